@@ -1,14 +1,15 @@
-//! Lays a release out so that a sidecar touches little of it.
+//! Link options that reduce the resident memory of a release build.
 //!
-//! The kernel maps 64 KiB around each page that is touched, and what an idle sidecar runs would lie in more than a hundred such places: `order.ld` has it in
-//! one. A function that it does not name, or names in vain, costs some memory and nothing else; `make order` writes it anew.
+//! The kernel maps 64 KiB around each touched page, and an idle sidecar's code would be spread over
+//! more than a hundred such regions. `order.ld` places it contiguously. A missing or stale entry
+//! only costs some memory; `make order` regenerates the file.
 //!
-//! Relocations are packed: a sidecar applies them itself when it starts, and reads 700 KB less for it.
+//! Relocations are packed. A sidecar applies them itself at startup, and so reads 700 KB less.
 
 use std::env;
 use std::process::Command;
 
-/// The first glibc that can, linked into the program, apply packed ones.
+/// The first glibc that can apply packed relocations when statically linked.
 const MIN_GLIBC: (u32, u32) = (2, 36);
 
 fn main() {
@@ -19,7 +20,7 @@ fn main() {
     let order = concat!(env!("CARGO_MANIFEST_DIR"), "/order.ld");
     println!("cargo::rerun-if-changed={order}");
     println!("cargo::rustc-link-arg-bins=-T{order}");
-    // Another system's libc cannot be asked.
+    // The target's libc version cannot be queried when cross-compiling.
     let is_native = env::var("HOST").ok() == env::var("TARGET").ok();
     if is_native && glibc_version().is_some_and(|version| version >= MIN_GLIBC) {
         println!("cargo::rustc-link-arg-bins=-Wl,-z,pack-relative-relocs");

@@ -1,8 +1,10 @@
-//! The access log: one line on standard output for each request and each opaque connection that came in. `docs/reference/access-log.md` has the
-//! fields; an Envoy's lines are made of the same ones by the control plane.
+//! The access log: one line on stdout for each inbound request or opaque connection.
+//! `docs/reference/access-log.md` lists the fields. The control plane configures Envoy with the
+//! same ones.
 //!
-//! Whoever serves a request puts its finished line into a queue and goes on. One thread, which there is from the first line on, writes what has
-//! gathered. So a slow reader of standard output costs lines, which are counted, and never a request's time.
+//! Request tasks enqueue finished lines without blocking. One thread, started at the first line,
+//! writes them in batches. A slow stdout reader therefore causes dropped lines, which are counted,
+//! and never delays a request.
 
 mod entry;
 mod line;

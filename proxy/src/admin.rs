@@ -1,6 +1,8 @@
-//! What an operator on the host, a prober and a scraper ask. Administration is loopback only and holds no secret, and on a host
-//! only root and the process's own user change something by it; the metrics port is on every address and serves readiness,
-//! liveness and metrics alone.
+//! The admin and metrics HTTP servers, for operators, probes and scrapers.
+//!
+//! The admin port is loopback only and exposes no secrets. On a host, only root and the process's
+//! own user can make changes through it. The metrics port listens on all addresses and serves only
+//! readiness, liveness and metrics.
 
 mod certificates;
 mod dump;

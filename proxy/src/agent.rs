@@ -1,8 +1,9 @@
-//! What stands beside an Envoy or a gRPC program: keeps its certificate, and carries its calls to the control plane.
+//! The agent for an Envoy or a proxyless gRPC app. It maintains the workload's certificate and
+//! relays xDS to the control plane. It handles no application traffic.
 //!
-//! One Unix socket, and a port of the loopback for libraries that cannot call that. SDS is answered here, for the private
-//! key leaves neither the host nor its user; ADS and load reports are passed on to a controller over the agent's own mutual
-//! TLS. Absent: traffic.
+//! It listens on a Unix socket, and on a loopback port for libraries that cannot use that. It
+//! serves SDS itself, so that the private key never leaves the host or its user. ADS and load
+//! reports are relayed to a controller over the agent's mutual TLS connection.
 
 mod certificate;
 mod executor;

@@ -1,4 +1,4 @@
-//! The process: parts are started in order and stopped in reverse.
+//! Process wiring: components start in order and stop in reverse.
 
 mod agent;
 mod common;
@@ -23,13 +23,13 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 
-/// The name of the threads that look up hosts and write files.
+/// The name of the blocking pool's threads, which resolve hosts and write files.
 const BLOCKING_THREAD_NAME: &str = "blocking";
-/// For each workload. They stay, so there are few. More lookups than this at a time wait for each other.
+/// Blocking threads per workload. They never exit, so there are few. Further lookups queue.
 const BLOCKING_THREADS: usize = 16;
 
-/// Takes the connections of one workload or of several, until it is told to stop; `kept` is what the sidecar before has left. An
-/// error is a reason not to go on.
+/// Runs the sidecar for one or more workloads until shutdown or a fatal error. `fd_store` holds the
+/// sockets inherited from the previous sidecar.
 pub fn run_sidecar(configs: ProxyConfig, fd_store: FdStore) -> anyhow::Result<()> {
     let first = configs.workloads().first();
     let first = first.context("no workload is configured")?.clone();
@@ -42,8 +42,8 @@ pub fn run_sidecar(configs: ProxyConfig, fd_store: FdStore) -> anyhow::Result<()
     })
 }
 
-/// Stands beside a program that takes its connections itself, until it is told to stop. Where that is an Envoy, `envoy_admin` is
-/// its administration. An error is a reason not to go on.
+/// Runs the agent for an Envoy or a proxyless gRPC app until shutdown or a fatal error.
+/// `envoy_admin` is the Envoy's admin address.
 pub fn run_agent(config: Config, envoy_admin: SocketAddr) -> anyhow::Result<()> {
     run(&config.clone(), 1, async |log| {
         agent::serve(config, envoy_admin, log).await
@@ -59,16 +59,18 @@ fn run(
     let log = telemetry::start(&config.log, config.log_format).context("cannot set up logging")?;
     raise_open_files();
     disable_core_dumps();
-    // One thread serves everything: a sidecar mostly gets one core. Further workers have runtimes of their own.
+    // A sidecar usually gets one core, so one thread serves everything. Additional workers have
+    // their own runtimes.
     let runtime = runtime(workloads).context("cannot start the runtime")?;
     let outcome = runtime.block_on(serve(log));
-    // What is left are connections that the drain has given up and lookups in the thread pool.
+    // Do not wait for connections that outlived the drain, or for lookups in the blocking pool.
     runtime.shutdown_background();
     outcome
 }
 
-/// Has a thread for what blocks from the start, and keeps it: an application can use up all that its pod may have, and tokio
-/// panics where there is none and none can be made.
+/// Builds a runtime that starts a blocking thread up front and keeps it. The application may
+/// exhaust the pod's thread limit, and tokio panics if it has no blocking thread and cannot spawn
+/// one.
 fn runtime(workloads: usize) -> io::Result<Runtime> {
     let runtime = Builder::new_current_thread()
         .enable_all()
@@ -80,7 +82,8 @@ fn runtime(workloads: usize) -> io::Result<Runtime> {
     Ok(runtime)
 }
 
-/// Each connection takes two descriptors, and container runtimes leave a process at 1,024 until it asks for more.
+/// Raises the open file limit. Each connection needs two descriptors, and container runtimes
+/// default to 1,024.
 fn raise_open_files() {
     let now = getrlimit(Resource::Nofile);
     let raised = Rlimit {
@@ -92,8 +95,9 @@ fn raise_open_files() {
     }
 }
 
-/// A core would hold the workload's key. With a limit of 0 the kernel still gives it to a program that takes cores from a pipe, as most systems have one; with
-/// 1 to nobody (`fs/coredump.c`).
+/// Disables core dumps, which would contain the workload's key. With a limit of 0, the kernel still
+/// pipes a dump to a handler, which most systems have. A limit of 1 prevents that
+/// (`fs/coredump.c`).
 fn disable_core_dumps() {
     let limit = Rlimit {
         current: Some(1),
@@ -104,8 +108,8 @@ fn disable_core_dumps() {
     }
 }
 
-/// Whatever starts after the sidecar must not pass it by. The last words of a process stand in its pod's status, and by them the control plane knows which
-/// pods to evict.
+/// Fails if traffic is not redirected, so that later containers cannot bypass the sidecar. The
+/// error appears in the pod's status, from which the control plane learns which pods to evict.
 fn check_redirection(config: &Config) -> anyhow::Result<()> {
     let addresses = &config.workload.addresses;
     let is_redirected = config.redirection == Redirection::Unchecked
@@ -133,7 +137,7 @@ mod tests {
         };
         setrlimit(Resource::Core, unlimited).unwrap();
         disable_core_dumps();
-        // Where the test may have none at all it keeps that.
+        // A hard limit of 0 cannot be raised.
         assert!(matches!(getrlimit(Resource::Core).current, Some(0 | 1)));
     }
 
@@ -157,7 +161,7 @@ mod tests {
     fn blocking_thread_is_started_up_front() {
         let _runtime = runtime(1).unwrap();
         let threads = fs::read_dir("/proc/self/task").unwrap();
-        // Those of other tests come and go.
+        // Other tests' threads may exit during the scan.
         let mut names = threads.filter_map(|thread| {
             let name = thread.ok()?.path().join("comm");
             fs::read_to_string(name).ok()

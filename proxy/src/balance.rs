@@ -1,4 +1,5 @@
-//! Which endpoint gets a request or a connection. What is learnt of an endpoint survives every change of the snapshot.
+//! Load balancing: picks the endpoint for a request or connection. Per-endpoint statistics survive
+//! snapshot updates.
 
 mod ejection;
 mod endpoint;
@@ -25,7 +26,8 @@ use std::time::Duration;
 use tiers::LocalityTiers;
 use tokio::time::Instant;
 
-/// One cluster's endpoints and what is known of them. `T` is what the caller keeps with each endpoint: its connections.
+/// The load balancer of one cluster. `T` is the caller's per-endpoint data, such as its
+/// connections.
 #[derive(Debug)]
 pub struct Balancer<T> {
     state: ArcSwap<BalancerState<T>>,
@@ -45,7 +47,8 @@ struct BalancerState<T> {
 }
 
 impl<T> Balancer<T> {
-    /// A balancer of a workload that stands at `here`. `make` gives what is kept with an endpoint.
+    /// Creates a balancer for a workload in the given locality. `make_data` creates the
+    /// per-endpoint data.
     pub fn new(
         cluster: Arc<Cluster>,
         source: Arc<Endpoints>,
@@ -63,7 +66,7 @@ impl<T> Balancer<T> {
         }
     }
 
-    /// Takes over what the snapshot says now. Cheap where nothing changed.
+    /// Updates the balancer from the current snapshot. Cheap if nothing changed.
     pub fn refresh(
         &self,
         cluster: &Arc<Cluster>,
@@ -74,7 +77,7 @@ impl<T> Balancer<T> {
         if Arc::ptr_eq(&state.cluster, cluster) && Arc::ptr_eq(&state.source, source) {
             return;
         }
-        // What is kept with an endpoint was made with the time that connecting may take.
+        // Per-endpoint data embeds the connect timeout, so rebuild it if that changes.
         let same_timeout = state.cluster.connect_timeout == cluster.connect_timeout;
         let previous = state
             .endpoints
@@ -92,18 +95,19 @@ impl<T> Balancer<T> {
         self.state.store(Arc::new(next));
     }
 
-    /// How long connecting to an endpoint may take.
+    /// Returns the cluster's connect timeout.
     pub fn connect_timeout(&self) -> Duration {
         self.state.load().cluster.connect_timeout
     }
 
-    /// What `pick` hashes for a request: the header that the cluster names, or `client`.
+    /// Returns a request's hash key for `pick`: the configured header's hash, or else `client`.
     pub fn hash_key(&self, client: u64, request: &Parts) -> u64 {
         let state = self.state.load();
         match &state.cluster.balancing {
             Balancing::RingHash(HashKey::Header(name))
             | Balancing::Maglev(HashKey::Header(name)) => {
-                // HTTP/2 has the host in the target; where there is one, `Host` does not count (RFC 9112 §3.2.2).
+                // HTTP/2 carries the host in the URI authority, which overrides `Host` (RFC 9112
+                // §3.2.2).
                 let host = request.uri.authority().filter(|_| *name == HOST);
                 let host = host.map(|host| host.as_str().as_bytes());
                 let value = host.or_else(|| Some(request.headers.get(name)?.as_bytes()));
@@ -113,8 +117,8 @@ impl<T> Balancer<T> {
         }
     }
 
-    /// Picks an endpoint, not one of `tried` where there is another. None: there is no endpoint at all.
-    /// `key` is what a hashing balancer hashes.
+    /// Picks an endpoint, avoiding those in `tried` if possible. Returns `None` only if the cluster
+    /// is empty. Hashing balancers use `key`.
     pub fn pick(
         &self,
         now: Instant,
@@ -123,7 +127,8 @@ impl<T> Balancer<T> {
     ) -> Option<EndpointLease<T>> {
         let state = self.state.load();
         let endpoints = &state.endpoints;
-        // The next try rather goes to an endpoint that was ejected, and may be back, than to one that has just failed it.
+        // A retry prefers an ejected endpoint, which may have recovered, to one that just failed
+        // it.
         let untried = |index: usize| !contains(tried, &endpoints[index]);
         let usable = |index: usize| !endpoints[index].is_ejected(now) && untried(index);
         if let Some(table) = &state.table {
@@ -134,7 +139,8 @@ impl<T> Balancer<T> {
             return Some(EndpointLease::new(endpoints[index].clone(), now));
         }
         let random = rand::random::<u64>();
-        // Nothing healthy is left: rather any endpoint than none, else one bad moment of all is made an outage.
+        // Panic mode: with no healthy endpoint, use any, so that a brief failure of all is not an
+        // outage.
         let tiers = &state.tiers;
         let tier = tiers
             .choose(random, usable)
@@ -159,7 +165,7 @@ impl<T> Balancer<T> {
         Some(EndpointLease::new(endpoints[index].clone(), now))
     }
 
-    /// The endpoint with which is kept what `is_it` looks for.
+    /// Returns the endpoint whose data satisfies `predicate`.
     pub fn find(&self, predicate: impl Fn(&T) -> bool) -> Option<Arc<EndpointState<T>>> {
         let state = self.state.load();
         let mut endpoints = state.endpoints.iter();
@@ -175,7 +181,7 @@ impl<T> Balancer<T> {
             .find(|index| usable(*index))
     }
 
-    /// Whether there is an endpoint beside those of `tried`.
+    /// Returns whether an endpoint exists that is not in `tried`.
     pub fn has_other(&self, tried: &[Arc<EndpointState<T>>]) -> bool {
         let state = self.state.load();
         state
@@ -184,7 +190,7 @@ impl<T> Balancer<T> {
             .any(|endpoint| !contains(tried, endpoint))
     }
 
-    /// Says how a request or connection to a picked endpoint went.
+    /// Records the outcome of a request or connection, for outlier ejection.
     pub fn report(&self, endpoint: &EndpointState<T>, outcome: AttemptOutcome, now: Instant) {
         let state = self.state.load();
         let Some(outlier) = &state.cluster.outlier else {
@@ -208,22 +214,22 @@ impl<T> Balancer<T> {
         }
     }
 
-    /// Counts a request, if the cluster takes one more.
+    /// Acquires a request permit from the circuit breaker.
     pub fn try_request(&self) -> Result<CircuitPermit, Overloaded> {
         self.counts.request(&self.state.load().cluster.limits)
     }
 
-    /// Counts a connection, if the cluster takes one more.
+    /// Acquires a connection permit from the circuit breaker.
     pub fn try_connection(&self) -> Result<CircuitPermit, Overloaded> {
         self.counts.connection(&self.state.load().cluster.limits)
     }
 
-    /// Counts a request that waits for a connection, if one more may.
+    /// Acquires a circuit breaker permit for a request that waits for a connection.
     pub fn try_pending(&self) -> Result<CircuitPermit, Overloaded> {
         self.counts.pending(&self.state.load().cluster.limits)
     }
 
-    /// Counts a retry, if the budget has room.
+    /// Acquires a permit from the retry budget.
     pub fn try_retry(&self) -> Option<RetryPermit> {
         self.counts
             .retry(&self.state.load().cluster.limits.retry_budget)
@@ -234,7 +240,7 @@ fn contains<T>(tried: &[Arc<EndpointState<T>>], endpoint: &Arc<EndpointState<T>>
     tried.iter().any(|other| Arc::ptr_eq(other, endpoint))
 }
 
-/// The cheaper of two usable endpoints drawn at random (Mitzenmacher, "The Power of Two Choices").
+/// Returns the cheaper of two random usable endpoints (Mitzenmacher, "The Power of Two Choices").
 fn two_choices(
     tier: &[usize],
     usable: impl Fn(usize) -> bool,
@@ -260,7 +266,7 @@ fn two_choices(
     })
 }
 
-/// The first usable place at or after `start`.
+/// Returns the first usable position at or after `start`, wrapping around.
 fn first_usable(tier: &[usize], start: usize, usable: impl Fn(usize) -> bool) -> Option<usize> {
     (0..tier.len())
         .map(|step| (start + step) % tier.len())

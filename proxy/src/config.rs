@@ -1,4 +1,5 @@
-//! The proxy's settings: one YAML file, read strictly, every mistake reported at once, the resolved value printable.
+//! The proxy's configuration: one strictly parsed YAML file. All validation errors are reported
+//! together, and the resolved config can be printed.
 
 mod agent;
 mod fields;
@@ -39,82 +40,84 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// Where the key, the certificate and the last good snapshot are kept.
+/// The default directory for the key, the certificate and the last good snapshot.
 const DATA_DIRECTORY: &str = "/var/lib/maille-proxy";
-/// A sidecar rarely gets more cores than this, and each worker has pools of its own.
+/// A sidecar rarely gets more cores than this, and each worker has its own connection pools.
 const WORKERS: RangeInclusive<u64> = 1..=64;
-/// Past an hour the host's own supervisor has long killed the process.
+/// After an hour, the host's supervisor will have killed the process anyway.
 const DRAIN_TIMEOUT: RangeInclusive<Duration> = Duration::ZERO..=Duration::from_secs(3_600);
-/// What peers need to hear that the workload is gone; longer only delays the end.
+/// The delay only has to let peers learn of the withdrawal. More just slows shutdown.
 const DRAIN_DELAY: RangeInclusive<Duration> = Duration::ZERO..=Duration::from_secs(60);
-/// `MeshSettings.vipRange`'s own defaults.
+/// The defaults of `MeshSettings.vipRange`.
 const VIRTUAL_RANGES: [&str; 2] = ["240.0.0.0/4", "fd4d:6169:6c6c:65::/64"];
-/// More controllers than a cluster has members, learners included.
+/// More than the members of any cluster, including learners.
 const MAX_CONTROLLERS: usize = 64;
 
-/// Everything that the file says of one workload, with defaults filled in.
+/// The complete configuration for one workload, with defaults applied.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Config {
-    /// Where controllers serve xDS and identity. Empty: those that the join token names.
+    /// The controllers' xDS and identity addresses. If empty, those in the join token are used.
     pub controllers: Vec<HostPort>,
-    /// Name servers that know the controllers' names. Empty: the system looks them up.
+    /// DNS servers for resolving the controllers' names. If empty, the system resolver is used.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub controller_resolvers: Vec<SocketAddr>,
-    /// How a first certificate is got. None: there must be one in `data_directory` already.
+    /// The token for the first certificate. If `None`, `data_directory` must already hold a
+    /// certificate.
     #[serde(flatten)]
     pub join_token: Option<JoinTokenSource>,
-    /// The same where the workload is a Kubernetes pod, which registers nothing: the control plane knows it from Kubernetes.
+    /// The credentials of a Kubernetes pod. A pod does not register, because the control plane
+    /// learns of it from Kubernetes.
     #[serde(flatten)]
     pub pod: Option<PodConfig>,
-    /// Key, certificate and last good snapshot; made with mode 0700.
+    /// The directory for the key, certificate and last good snapshot. Created with mode 0700.
     #[serde(rename = "dataDir")]
     pub data_directory: PathBuf,
-    /// What the control plane's trust domain must be. None: what the join token says.
+    /// The control plane's expected trust domain. If `None`, the join token's is used.
     pub trust_domain: Option<String>,
-    /// What stands behind the proxy.
+    /// The workload behind the proxy.
     pub workload: WorkloadConfig,
-    /// Where the proxy listens.
+    /// The proxy's listen addresses.
     pub listen: ListenConfig,
-    /// What others are told.
+    /// The settings advertised to peers.
     pub advertise: Advertise,
-    /// What happens to destinations outside the mesh.
+    /// The policy for destinations outside the mesh.
     pub egress: Egress,
-    /// Addresses that exist only in the mesh: never dialled as they are. Must hold `MeshSettings.vipRange`, but for a family that is not redirected here.
+    /// Virtual IP ranges, which are never dialled directly. They must contain
+    /// `MeshSettings.vipRange` for each redirected IP family.
     pub virtual_ranges: Vec<IpNet>,
-    /// Whether it looks, before it starts, if connections are redirected to it.
+    /// Whether to verify at startup that traffic is redirected to the proxy.
     pub redirection: Redirection,
-    /// Where DNS questions about other names go. Empty: what `/etc/resolv.conf` says.
+    /// Upstream DNS servers for other names. If empty, `/etc/resolv.conf` is used.
     pub resolvers: Vec<SocketAddr>,
     /// Limits on HTTP messages and streams.
     pub http: HttpLimits,
     /// How the application learns the address of its client.
     pub client_address: ClientAddress,
-    /// Threads of the data path.
+    /// The number of data path threads.
     pub workers: usize,
-    /// From the end of `drain_delay` until connections that are left are cut.
+    /// The time from the end of `drain_delay` until remaining connections are closed.
     #[serde(serialize_with = "values::span")]
     pub drain_timeout: Duration,
-    /// From the withdrawal until the listeners close, so that peers hear of it first.
+    /// The time from withdrawal until the listeners close, so that peers learn of it first.
     #[serde(serialize_with = "values::span")]
     pub drain_delay: Duration,
-    /// Directives such as `info` or `info,maille_proxy::xds=debug`.
+    /// Log filter directives, such as `info` or `info,maille_proxy::xds=debug`.
     pub log: String,
-    /// How log lines look.
     pub log_format: LogFormat,
-    /// What the kubelet asks the proxy for, of the containers beside it.
+    /// The kubelet probes that the proxy runs for the pod's other containers.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub probes: Vec<ContainerProbe>,
-    /// What the agent does beside; a sidecar does not look at it.
+    /// The agent's settings, which a sidecar ignores.
     pub agent: AgentConfig,
 }
 
-/// Where the join token stands.
+/// The source of the join token.
 #[derive(Clone, PartialEq, Eq)]
 pub enum JoinTokenSource {
-    /// In the file itself.
+    /// The token is in the configuration file.
     Inline(String),
-    /// In a file of its own, read when a certificate is needed.
+    /// The token is in a separate file, which is read when a certificate is needed.
     File(PathBuf),
 }
 
@@ -138,16 +141,16 @@ impl std::fmt::Debug for JoinTokenSource {
     }
 }
 
-/// What others are told where it differs from what is bound.
+/// The values advertised to peers, if they differ from the bound ones.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Advertise {
-    /// Where other proxies reach this one.
+    /// The port at which other proxies reach this one.
     pub mesh_port: u16,
 }
 
 impl Config {
-    /// The resolved value as YAML; the join token is left out.
+    /// Renders the resolved config as YAML, with the join token redacted.
     pub fn to_yaml(&self) -> String {
         render_yaml(self)
     }
@@ -162,11 +165,10 @@ impl FromStr for Config {
 }
 
 fn render_yaml(value: &impl Serialize) -> String {
-    serde_saphyr::to_string(value)
-        .expect("a configuration is made of texts, numbers and lists, which YAML can always hold")
+    serde_saphyr::to_string(value).expect("strings, numbers and lists always serialize to YAML")
 }
 
-/// What is a workload's own.
+/// The settings that differ between workloads.
 struct PerWorkload {
     join_token: Option<JoinTokenSource>,
     data_directory: PathBuf,
@@ -174,7 +176,7 @@ struct PerWorkload {
     agent: AgentConfig,
 }
 
-/// What a file says, whose workloads are `Own`.
+/// Parses and validates the top-level fields of a configuration file.
 fn read_config(mut fields: FieldReader<'_>) -> Option<ProxyConfig> {
     let multiple = has_multiple_workloads(&fields);
     let controllers = read_controllers(&mut fields);
@@ -235,7 +237,7 @@ fn read_config(mut fields: FieldReader<'_>) -> Option<ProxyConfig> {
     let workers = usize::try_from(workers).ok()?;
     let virtual_ranges = virtual_ranges.unwrap_or_else(default_ranges);
     let drain_timeout = drain_timeout.unwrap_or(Duration::from_secs(30));
-    // A pod's peers have heard of its end when its sidecar is told.
+    // A pod's peers already know that it is terminating when its sidecar gets the signal.
     let delay = Duration::from_secs(u64::from(pod.is_none()));
     let drain_delay = drain_delay.unwrap_or(delay);
     let build = |entry: PerWorkload| Config {
@@ -275,7 +277,7 @@ fn read_config(mut fields: FieldReader<'_>) -> Option<ProxyConfig> {
     Some(ProxyConfig::Single(Box::new(build(entry))))
 }
 
-/// Whether the file names `workloads`; it must name them, or one `workload`.
+/// Returns whether the file uses `workloads`. It must have either that or `workload`.
 fn has_multiple_workloads(fields: &FieldReader<'_>) -> bool {
     let multiple = fields.has("workloads");
     match (multiple, fields.has("workload")) {
@@ -352,14 +354,11 @@ fn read_advertise(mut fields: FieldReader<'_>, listen: &ListenConfig) -> Adverti
 }
 
 fn default_ranges() -> Vec<IpNet> {
-    let range = |text: &str| {
-        text.parse()
-            .expect("the text stands in the code and is tested")
-    };
+    let range = |text: &str| text.parse().expect("the default ranges are valid");
     VIRTUAL_RANGES.map(range).into()
 }
 
-/// A resolver is an address, with a port where it is not 53.
+/// A DNS server address. The port defaults to 53.
 struct ResolverAddress(SocketAddr);
 
 impl FromStr for ResolverAddress {
@@ -379,7 +378,7 @@ fn read_resolvers(fields: &mut FieldReader<'_>, name: &'static str) -> Vec<Socke
     resolvers.into_iter().map(|resolver| resolver.0).collect()
 }
 
-/// `path`: where the workload stands.
+/// Validates a workload against the other settings. `path` is the workload's field path.
 fn validate_workload(
     fields: &FieldReader<'_>,
     path: &str,

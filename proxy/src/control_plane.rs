@@ -1,4 +1,4 @@
-//! How the proxy reaches its controllers: which one, over what TLS, and when to try again.
+//! The control plane client: controller selection, TLS connections and backoff.
 
 mod backoff;
 mod connect;
@@ -20,18 +20,18 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Every controller, asked in an order that each process draws for itself, so that clients spread.
+/// The known controllers. Each process tries them in its own random order, which spreads the load.
 #[derive(Debug, Clone)]
 pub struct Controllers {
     configured: Arc<[HostPort]>,
-    /// Who knows their names; none: the system.
+    /// The DNS servers for controller names. If `None`, the system resolver is used.
     resolvers: Option<DnsUpstreams>,
-    /// What they say themselves, for all clones.
+    /// The members that controllers have reported. Shared between clones.
     discovered: Arc<DiscoveredControllers>,
 }
 
 impl Controllers {
-    /// Those that the configuration or the join token names; there must be one.
+    /// Creates the set from the configuration or the join token. `configured` must not be empty.
     pub fn new(configured: Vec<HostPort>) -> Self {
         Self {
             configured: configured.into(),
@@ -40,32 +40,33 @@ impl Controllers {
         }
     }
 
-    /// Has this file keep which controllers there are, as they say, for the next process.
+    /// Persists the discovered controllers in `file`, for the next process.
     pub fn persisted_in(mut self, file: PathBuf) -> Self {
         self.discovered = Arc::new(DiscoveredControllers::load(file));
         self
     }
 
-    /// Takes in what the controller that was reached at `by` says: where each of them is. Those that were named may all have been replaced since; they
-    /// are asked all the same.
+    /// Records the member addresses reported by the controller reached at `via`. Configured
+    /// controllers are still tried, even if all have been replaced.
     pub fn update(&self, members: &[String], via: &HostPort) {
         self.discovered.update(members, via);
     }
 
-    /// Has these name servers asked for their names, where there are any.
+    /// Resolves controller names with these DNS servers, if there are any.
     pub fn with_resolvers(mut self, resolvers: &[SocketAddr]) -> Self {
         self.resolvers =
             (!resolvers.is_empty()).then(|| DnsUpstreams::from_addresses(resolvers.to_vec()));
         self
     }
 
-    /// All of them in a fresh random order. Names are looked up each time: on Kubernetes one name is all controllers.
+    /// Returns all controllers in a new random order. Resolves names each time, because on
+    /// Kubernetes one name covers all controllers.
     pub async fn shuffled(&self) -> Vec<HostPort> {
         self.shuffled_after(None).await
     }
 
-    /// The same with one behind the others: it has just ended a connection, because it stops or has too many. At the end come those that are likely
-    /// not there, or not reachable from here.
+    /// Like `shuffled`, but puts `last` after the others, as it just closed a connection to shut
+    /// down or shed load. Controllers that are probably gone or unreachable come at the very end.
     pub async fn shuffled_after(&self, last: Option<&HostPort>) -> Vec<HostPort> {
         let resolvers = self.resolvers.as_ref();
         let found = self
@@ -74,7 +75,8 @@ impl Controllers {
             .map(|addr| resolve::addresses(addr, resolvers));
         let found = join_all(found).await;
         let (mut discovered, reached) = self.discovered.members();
-        // What controllers call themselves may mean nothing here: whoever comes by a load balancer goes on doing so.
+        // Reported addresses may be unroutable from here, so a client behind a load balancer keeps
+        // using it.
         let is_routable = reached || discovered.iter().any(|addr| self.configured.contains(addr));
         let (mut order, mut fallback) = (Vec::new(), Vec::new());
         for (seed, addresses) in self.configured.iter().zip(found) {
@@ -143,12 +145,12 @@ mod tests {
         let controllers = start();
         announce(&controllers, &[first, second], first);
         check(&controllers, first, [&[second], &[]]).await;
-        // A clone hears of it, too. One of an earlier version says nothing.
+        // Clones share updates. An older controller reports no members.
         announce(&controllers.clone(), &[second, third], second);
         announce(&controllers, &[], first);
         check(&controllers, second, [&[third], &[first]]).await;
         let stored = || {
-            // What the disk had no time for is stored with a later answer.
+            // An update skipped during a write is saved with a later one.
             announce(&controllers, &[second, third], second);
             let next = start();
             let (members, _) = next.discovered.members();

@@ -1,18 +1,19 @@
-//! What a connection speaks, from its first bytes. Pure: who reads, and how long it waits, is `inbound`'s and `outbound`'s.
+//! Protocol detection from a connection's first bytes. Pure: `inbound` and `outbound` do the
+//! reading and apply the timeouts.
 
 mod first_line;
 pub mod sni;
 
 pub use first_line::{FirstLine, HiddenRequest};
 
-/// What HTTP/2 opens with (RFC 9113 §3.4).
+/// The HTTP/2 connection preface (RFC 9113 §3.4).
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// The longest HTTP/1 request line that is waited for; what is longer without its end is what it looks like.
+/// The longest HTTP/1 request line to wait for. A longer one is classified by its start.
 const MAX_REQUEST_LINE: usize = 8 * 1024;
-/// The longest method registered with IANA has 17 letters; WebDAV's relatives and people's own fit too.
+/// The longest IANA-registered method has 17 letters. This also fits WebDAV and custom methods.
 const MAX_METHOD_LEN: usize = 24;
 
-/// What was found.
+/// The result of protocol detection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DetectedProtocol {
     /// HTTP/1.0 or HTTP/1.1.
@@ -26,7 +27,7 @@ pub enum DetectedProtocol {
 }
 
 impl DetectedProtocol {
-    /// As metrics and the log say it.
+    /// Returns the name used in metrics and logs.
     pub fn name(self) -> &'static str {
         match self {
             Self::Http1 => "http1",
@@ -37,12 +38,12 @@ impl DetectedProtocol {
     }
 }
 
-/// Judges the first bytes. None: it could still be several things, more bytes are needed.
+/// Detects the protocol from the first bytes. Returns `None` if more are needed.
 pub fn detect(bytes: &[u8]) -> Option<DetectedProtocol> {
     if bytes.first() == Some(&0x16) {
         return detect_tls(bytes);
     }
-    // Servers skip empty lines before a request (RFC 9112 §2.2), so they do not make it anything else.
+    // Servers skip empty lines before a request (RFC 9112 §2.2), so ignore them too.
     let empty = bytes.iter().take_while(|byte| is_line_end(**byte)).count();
     let bytes = &bytes[empty..];
     if bytes.is_empty() {
@@ -71,7 +72,8 @@ pub fn guess_incomplete(bytes: &[u8]) -> DetectedProtocol {
     }
 }
 
-/// A handshake record (22), version 3.x, whose first message is a ClientHello (1) (RFC 8446 §5.1, §4).
+/// A handshake record (22), version 3.x, whose first message is a ClientHello (1) (RFC 8446 §5.1,
+/// §4).
 fn detect_tls(bytes: &[u8]) -> Option<DetectedProtocol> {
     let plausible =
         |index: usize, expected: u8| bytes.get(index).is_none_or(|byte| *byte == expected);
@@ -101,7 +103,7 @@ fn detect_http1(bytes: &[u8]) -> Option<DetectedProtocol> {
         if bytes[end..].iter().any(|byte| !is_text(*byte)) {
             return Some(DetectedProtocol::Opaque);
         }
-        // Proxies are asked for whole URLs, of which some are longer.
+        // Requests to a forward proxy carry a full URL, which may exceed the limit.
         let is_absolute_form = is_uppercase && bytes[end + 1..].starts_with(b"http://");
         return (bytes.len() > MAX_REQUEST_LINE).then_some(match is_absolute_form {
             true => DetectedProtocol::Http1,
@@ -213,7 +215,7 @@ mod tests {
         for bytes in [&b"G"[..], b"\r\n", b"PRI * HT"] {
             assert_eq!(guess_incomplete(bytes), DetectedProtocol::Http1);
         }
-        // ZooKeeper's commands have no line's end.
+        // ZooKeeper's commands have no line ending.
         for bytes in [&b"ruok"[..], b"\x16\x03"] {
             assert_eq!(guess_incomplete(bytes), DetectedProtocol::Opaque);
         }

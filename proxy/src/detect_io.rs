@@ -18,9 +18,9 @@ use std::time::Duration;
 /// How long the sidecar waits for conclusive bytes before it connects to the server. A client on
 /// the same host sends them sooner. Other protocols pay this delay once for each connection.
 pub const HEAD_START: Duration = Duration::from_millis(10);
-/// How long the rest of a first line or a ClientHello may take, if there is no server to ask.
+/// How long the rest of a first line or a ClientHello may take, if there is no server to race.
 const PARTIAL_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a silent client is waited for once a drain has begun. Its request may be in transit.
+/// How long to wait for a silent client once a drain has begun. Its request may be in transit.
 const DRAIN_GRACE: Duration = Duration::from_millis(100);
 
 /// The result of protocol detection. The client's stream still holds all bytes that were read.
@@ -134,7 +134,7 @@ pub async fn read_client_hello<E: From<io::Error>>(client: &mut Stream) -> Resul
     Ok(DetectedProtocol::Tls.into())
 }
 
-/// Reads into `first` until `decide` has a result. Returns `None` if the client pauses after its
+/// Reads into `prefix` until `decide` has a result. Returns `None` if the client pauses after its
 /// first byte, and `Opaque` if it closes. Cancelling this future loses no bytes.
 async fn read_until(
     client: &mut Stream,

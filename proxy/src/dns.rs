@@ -1,4 +1,5 @@
-//! DNS for the host: `<service>.<namespace>.mesh` is answered from what the control plane tells, everything else is passed on.
+//! The host's DNS server. It answers `<service>.<namespace>.mesh` from the control plane's config
+//! and forwards all other queries.
 
 pub(crate) mod message;
 mod serve;
@@ -12,20 +13,20 @@ use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 
-/// What became of a question.
+/// The outcome of a query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
 enum QueryOutcome {
-    /// Answered with addresses, or that there are none of this kind.
+    /// Answered with records, or with NODATA.
     Answered,
-    /// There is no such service.
+    /// The service does not exist (NXDOMAIN).
     Missing,
-    /// Nobody could say: SERVFAIL.
+    /// The name could not be resolved (SERVFAIL).
     Unavailable,
-    /// A resolver answered.
+    /// An upstream resolver responded.
     Forwarded,
-    /// Not understood.
+    /// The query was malformed or unsupported.
     Refused,
-    /// There were too many at once.
+    /// A concurrency limit was reached.
     Dropped,
 }
 
@@ -34,7 +35,7 @@ struct DnsLabels {
     outcome: QueryOutcome,
 }
 
-/// Counts questions.
+/// Query counters, by outcome.
 #[derive(Debug, Clone, Default)]
 struct DnsMetrics {
     queries: Family<DnsLabels, Counter>,

@@ -1,4 +1,4 @@
-//! Asks name servers, packet by packet: the host's own, or those that the configuration names.
+//! Upstream DNS client. Forwards raw queries to the host's resolvers, or to the configured ones.
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -14,26 +14,27 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
-/// Until the next resolver is asked, too: c-ares gives up a question after 2 s.
+/// Time before the next resolver is queried too. c-ares abandons a query after 2 s.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// Questions, over all resolvers: the last turn ends before the C library's 5 s do.
+/// Attempts across all resolvers. The last one ends before the C library's 5 s timeout.
 const MIN_ATTEMPTS: usize = 3;
-/// The largest UDP answer there can be.
+/// The largest possible UDP response.
 const MAX_UDP_SIZE: usize = 65_535;
-/// As many as the C library takes.
+/// The C library's limit on name servers.
 const MAX_RESOLVERS: usize = 3;
-/// Which ports the kernel gives to programs that name none, of UDP and TCP, v4 and v6.
+/// The kernel's ephemeral port range, for UDP and TCP over IPv4 and IPv6.
 const EPHEMERAL_RANGE_FILE: &str = "/proc/sys/net/ipv4/ip_local_port_range";
-/// Below these a port takes rights.
+/// Lower ports require privileges.
 const FIRST_UNPRIVILEGED: u16 = 1_024;
-/// As many ports as have to be there to ask from: who would forge an answer has to guess one.
+/// Minimum size of the source port range, which an attacker must guess from to forge a response.
 const MIN_SOURCE_PORTS: usize = 1_024;
-/// Ports that are tried for one question: of so many hardly one is in use.
+/// Source ports to try for one query. Few ports of such a large range are in use.
 const BIND_ATTEMPTS: usize = 8;
-/// The two bytes of the id, and where the questions begin.
+/// The size of the DNS header, which starts with a two-byte ID and precedes the questions.
 const HEADER_LEN: usize = 12;
 
-/// The host's resolvers: given, or those of `resolv.conf`, read again when it changes.
+/// The upstream resolvers: a fixed list, or those of `resolv.conf`, which is reloaded when it
+/// changes.
 #[derive(Debug, Clone)]
 pub struct DnsUpstreams {
     source: Arc<ResolverSource>,
@@ -44,7 +45,7 @@ enum ResolverSource {
     Static(Vec<SocketAddr>),
     File {
         path: PathBuf,
-        /// Our own addresses, lest we ask ourselves.
+        /// The proxy's own addresses, which are excluded to prevent loops.
         own_addresses: Vec<SocketAddr>,
         cache: Mutex<CachedResolvers>,
     },
@@ -57,14 +58,14 @@ struct CachedResolvers {
 }
 
 impl DnsUpstreams {
-    /// Always these.
+    /// Uses a fixed list of resolvers.
     pub fn from_addresses(resolvers: Vec<SocketAddr>) -> Self {
         Self {
             source: Arc::new(ResolverSource::Static(resolvers)),
         }
     }
 
-    /// Those of a `resolv.conf`, without `own`.
+    /// Uses the resolvers of a `resolv.conf`, except `own_addresses`.
     pub fn from_resolv_conf(path: PathBuf, own_addresses: Vec<SocketAddr>) -> Self {
         let cache = Mutex::default();
         Self {
@@ -100,8 +101,9 @@ impl DnsUpstreams {
         cache.resolvers.clone()
     }
 
-    /// Asks one after the other, with a question as it stands, and hears those that are late all the same. Where none is left it begins anew: a
-    /// packet may be lost. Where one refuses, the next may know: so does the C library, which sees only us. `None`: none of them answered.
+    /// Sends the query unchanged to each resolver in turn, and still accepts late responses. Cycles
+    /// through the list, because packets may be lost. After a failure response it tries the next
+    /// resolver, as the C library would if it saw them. Returns `None` if none responded.
     pub(crate) async fn query(&self, packet: &[u8], udp: bool) -> Option<Vec<u8>> {
         let resolvers = self.current();
         let attempts = resolvers.len().max(MIN_ATTEMPTS);
@@ -124,7 +126,7 @@ impl DnsUpstreams {
     }
 }
 
-/// The first answer that says something of the name. `None`: all that were asked refuse, or cannot be asked.
+/// Returns the first conclusive response, or `None` if all pending queries fail.
 async fn first_answer(
     pending: &mut FuturesUnordered<impl Future<Output = io::Result<Vec<u8>>>>,
     failure: &mut Option<Vec<u8>>,
@@ -156,7 +158,8 @@ fn parse(text: &str, own_addresses: &[SocketAddr]) -> Vec<SocketAddr> {
         .collect()
 }
 
-/// A name server's address. One that is good on one link alone, as home routers tell it, comes with its interface: `fe80::1%eth0`.
+/// Parses a name server's address. A link-local one, as home routers announce, includes its
+/// interface: `fe80::1%eth0`.
 fn parse_nameserver(text: &str) -> Option<SocketAddr> {
     let Some((ip, interface)) = text.split_once('%') else {
         return Some(SocketAddr::new(text.parse().ok()?, 53));
@@ -167,13 +170,13 @@ fn parse_nameserver(text: &str) -> Option<SocketAddr> {
     Some(SocketAddrV6::new(ip.parse().ok()?, 53, 0, index.ok()?).into())
 }
 
-/// The number of an interface. Any socket will do to ask for it.
+/// Returns the index of an interface. Any socket works for the lookup.
 fn interface_index(interface: &str) -> io::Result<u32> {
     let socket = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
     Ok(name_to_index(&socket, interface)?)
 }
 
-/// From a socket of its own, with an id of its own: whoever wants to slip in an answer has to guess both.
+/// Queries over UDP with a fresh socket and a random ID, so that a spoofer must guess both.
 async fn query_udp(resolver: SocketAddr, packet: &[u8]) -> io::Result<Vec<u8>> {
     let any: IpAddr = match resolver {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
@@ -183,7 +186,7 @@ async fn query_udp(resolver: SocketAddr, packet: &[u8]) -> io::Result<Vec<u8>> {
     socket.connect(resolver).await?;
     let query = with_id(packet, rand::rng().random());
     socket.send(&query).await?;
-    // Not filled with zeros: of hundreds that wait, each would hold as many pages as the largest answer has.
+    // Not zeroed, because each of hundreds of pending queries would then occupy all these pages.
     let mut response = Vec::<u8>::with_capacity(MAX_UDP_SIZE);
     loop {
         response.clear();
@@ -194,8 +197,10 @@ async fn query_udp(resolver: SocketAddr, packet: &[u8]) -> io::Result<Vec<u8>> {
     }
 }
 
-/// Binds a port that no program gets by itself. The kernel remembers for a while whether what goes from one port to a name server is redirected. So a question of
-/// the workload from a port that we have just used would pass us by, and a name of the mesh be unknown; and from a port that it has just used we would ask ourselves.
+/// Binds a port outside the ephemeral range. Conntrack remembers for a while whether traffic from a
+/// port to a name server is redirected. A workload's query from a port that the proxy just used
+/// would bypass the proxy, and fail to resolve mesh names. In the reverse case, the proxy would
+/// query itself.
 async fn bind_source_port(any: IpAddr) -> io::Result<UdpSocket> {
     static SOURCE_PORTS: LazyLock<Option<RangeInclusive<u16>>> =
         LazyLock::new(|| non_ephemeral_ports(&std::fs::read_to_string(EPHEMERAL_RANGE_FILE).ok()?));
@@ -210,7 +215,7 @@ async fn bind_source_port(any: IpAddr) -> io::Result<UdpSocket> {
     UdpSocket::bind((any, 0)).await
 }
 
-/// Ports above those that the kernel gives, or else below them. None: it gives nearly all.
+/// Returns the ports above the ephemeral range, or else below it. `None` if too few are left.
 fn non_ephemeral_ports(ephemeral: &str) -> Option<RangeInclusive<u16>> {
     let mut bounds = ephemeral.split_whitespace().map(str::parse::<u16>);
     let (first, last) = (bounds.next()?.ok()?, bounds.next()?.ok()?);
@@ -247,7 +252,7 @@ fn with_id(packet: &[u8], id: u16) -> Vec<u8> {
     changed
 }
 
-/// Whether a packet is the answer to what was asked: the id, the answer bit, and the same question.
+/// Returns whether a packet responds to the query: same ID, QR bit set, and same question.
 pub(crate) fn is_response_to(query: &[u8], response: &[u8]) -> bool {
     let Some(end) = question_end(query) else {
         return false;
@@ -256,7 +261,7 @@ pub(crate) fn is_response_to(query: &[u8], response: &[u8]) -> bool {
     if !is_response || response[..2] != query[..2] {
         return false;
     }
-    // A resolver that refuses may leave the question out.
+    // A resolver that refuses the query may omit the question.
     let questions = u16::from_be_bytes([response[4], response[5]]);
     let same = || {
         response
@@ -266,12 +271,12 @@ pub(crate) fn is_response_to(query: &[u8], response: &[u8]) -> bool {
     questions == 0 || same()
 }
 
-/// Whether an answer says nothing of the name: SERVFAIL, NOTIMP or REFUSED (RFC 1035 §4.1.1).
+/// Returns whether a response is inconclusive: SERVFAIL, NOTIMP or REFUSED (RFC 1035 §4.1.1).
 fn is_server_failure(response: &[u8]) -> bool {
     matches!(response[3] & 0x0f, 2 | 4 | 5)
 }
 
-/// Where the first question ends: its labels, its type and its class.
+/// Returns the offset after the first question's name, type and class.
 fn question_end(packet: &[u8]) -> Option<usize> {
     let mut at = HEADER_LEN;
     loop {
@@ -280,7 +285,7 @@ fn question_end(packet: &[u8]) -> Option<usize> {
         match length {
             0 => return (at + 4 <= packet.len()).then_some(at + 4),
             1..=63 => {}
-            // A question has nothing before it that a pointer could lead to.
+            // The first question has no earlier name that a compression pointer could refer to.
             _ => return None,
         }
     }
@@ -290,7 +295,7 @@ fn question_end(packet: &[u8]) -> Option<usize> {
 mod tests {
     use super::*;
 
-    /// For the address of `a`.
+    /// An A query for `a`.
     const QUERY: &[u8] = b"\x12\x34\x01\0\0\x01\0\0\0\0\0\0\x01a\0\0\x01\0\x01";
 
     #[test]
@@ -320,7 +325,8 @@ mod tests {
 
     #[tokio::test]
     async fn query_is_sent_from_a_non_ephemeral_port() {
-        let ephemeral = std::fs::read_to_string(EPHEMERAL_RANGE_FILE).expect("Linux says it");
+        let ephemeral =
+            std::fs::read_to_string(EPHEMERAL_RANGE_FILE).expect("Linux provides the range");
         let server = UdpSocket::bind("127.0.0.1:0").await.expect("a free port");
         let address = server.local_addr().expect("an address");
         let task = tokio::spawn(async move {
@@ -328,7 +334,7 @@ mod tests {
                 .query(QUERY, true)
                 .await
         });
-        let (_, client) = server.recv_from(&mut [0; 512]).await.expect("a question");
+        let (_, client) = server.recv_from(&mut [0; 512]).await.expect("a query");
         task.abort();
         let port = client.port();
         assert!(
@@ -337,7 +343,7 @@ mod tests {
         );
     }
 
-    /// A name server that answers everything with this code.
+    /// Starts a name server that responds to every query with this RCODE.
     async fn server_with_rcode(code: u8) -> SocketAddr {
         let socket = UdpSocket::bind("127.0.0.1:0").await.expect("a free port");
         let address = socket.local_addr().expect("an address");
@@ -346,29 +352,29 @@ mod tests {
             while let Ok((length, client)) = socket.recv_from(&mut packet).await {
                 packet[2] |= 0x80;
                 packet[3] = code;
-                // A test that ends does not wait for it.
+                // The test may end without reading the response.
                 socket.send_to(&packet[..length], client).await.ok();
             }
         });
         address
     }
 
-    /// What a name server sends back, and to whom.
+    /// Receives a query, and returns its response and the client's address.
     async fn recv_query(server: &UdpSocket) -> (Vec<u8>, SocketAddr) {
         let mut packet = vec![0; 512];
-        let (length, client) = server.recv_from(&mut packet).await.expect("a question");
+        let (length, client) = server.recv_from(&mut packet).await.expect("a query");
         packet.truncate(length);
         packet[2] |= 0x80;
         (packet, client)
     }
 
-    /// There is an answer where the name servers do this.
+    /// Asserts that a query succeeds while the name servers run `script`.
     async fn check(servers: &[&UdpSocket], script: impl Future<Output = ()>) {
         let address = |server: &&UdpSocket| server.local_addr().expect("an address");
         let resolvers = DnsUpstreams::from_addresses(servers.iter().map(address).collect());
         let both = async { tokio::join!(resolvers.query(QUERY, true), script) };
         let limit = Duration::from_secs(30);
-        let (response, ()) = timeout(limit, both).await.expect("all questions");
+        let (response, ()) = timeout(limit, both).await.expect("all queries");
         assert!(response.is_some());
     }
 
@@ -379,7 +385,9 @@ mod tests {
         let script = async {
             let (response, client) = recv_query(&slow).await;
             recv_query(&silent).await;
-            slow.send_to(&response, client).await.expect("it is sent");
+            slow.send_to(&response, client)
+                .await
+                .expect("the response is sent");
         };
         check(&[&slow, &silent], script).await;
     }
@@ -390,7 +398,10 @@ mod tests {
         let script = async {
             recv_query(&server).await;
             let (response, client) = recv_query(&server).await;
-            server.send_to(&response, client).await.expect("it is sent");
+            server
+                .send_to(&response, client)
+                .await
+                .expect("the response is sent");
         };
         check(&[&server], script).await;
     }
@@ -400,7 +411,7 @@ mod tests {
         for (codes, expected) in [([5, 0], 0), ([2, 3], 3), ([3, 0], 3), ([5, 2], 5)] {
             let [first, second] = codes.map(server_with_rcode);
             let resolvers = DnsUpstreams::from_addresses(vec![first.await, second.await]);
-            let response = resolvers.query(QUERY, true).await.expect("an answer");
+            let response = resolvers.query(QUERY, true).await.expect("a response");
             assert_eq!(response[3], expected, "{codes:?}");
         }
     }

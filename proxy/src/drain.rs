@@ -1,43 +1,46 @@
-//! Draining: whoever has work under way holds a `Work`; a drain tells all of them and waits until they are gone.
+//! Graceful draining. Each in-flight task holds a `DrainGuard`. A drain signals them all and waits
+//! until they are dropped.
 
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// How long a drain waits at its end for what has begun while it went on. A new HTTP/2 connection is told to leave after a second.
+/// The extra wait for work that started during the drain. A new HTTP/2 connection gets GOAWAY after
+/// one second.
 const LATE_WORK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The drain of a process, and where work begins. Cheap to clone; nobody waits for who holds it.
+/// The process's drain coordinator. Cheap to clone; holding it does not delay a drain.
 #[derive(Debug, Clone, Default)]
 pub struct Drain {
     started: Arc<watch::Sender<bool>>,
-    /// Of work that begins during the drain: there may always be more of it.
+    /// The signal for work that starts during the drain, which may never stop arriving.
     late: Arc<watch::Sender<bool>>,
-    /// Cancelled when only that is left.
+    /// Cancelled when only late work remains.
     closing: CancellationToken,
 }
 
-/// Held while work is under way. Cheap to clone; every clone counts.
+/// A guard that delays the drain while work is in flight. Cheap to clone; every clone counts.
 #[derive(Debug, Clone)]
 pub struct DrainGuard {
     started: watch::Receiver<bool>,
 }
 
 impl Drain {
-    /// Tells everyone, and waits until all work is done or the limit is over, then a moment for what has begun meanwhile. Answers how many pieces were left.
+    /// Signals all guards and waits up to `limit` for them, then briefly for late work. Returns the
+    /// number of guards left.
     pub async fn drain(&self, limit: Duration) -> usize {
         self.late.send_replace(true);
         self.started.send_replace(true);
         let done = tokio::time::timeout(limit, self.started.closed()).await;
         let remaining = done.map_or_else(|_| self.started.receiver_count(), |()| 0);
         self.closing.cancel();
-        // A moment without any is soon there, or never.
+        // Late work either reaches zero quickly or never does.
         let late_done = tokio::time::timeout(LATE_WORK_TIMEOUT, self.late.closed()).await;
         remaining + late_done.map_or_else(|_| self.late.receiver_count(), |()| 0)
     }
 
-    /// Begins a piece of work. What begins while a drain goes on is waited for at its end, and not for long.
+    /// Creates a guard. One created during a drain is awaited only briefly, at the end.
     pub fn guard(&self) -> DrainGuard {
         let sender = match *self.started.borrow() {
             true => &self.late,
@@ -48,27 +51,27 @@ impl Drain {
         }
     }
 
-    /// Ends when the drain begins.
+    /// Returns a future that completes when the drain starts.
     pub fn started(&self) -> impl Future<Output = ()> + Send + 'static {
         let mut guard = self.guard();
         async move { guard.signalled().await }
     }
 
-    /// Ends when nothing more should begin: it would soon be cut off.
+    /// Waits until new work should no longer start, because it would soon be aborted.
     pub async fn closing(&self) {
         self.closing.cancelled().await;
     }
 }
 
 impl DrainGuard {
-    /// Waits until the drain begins: finish what is under way.
+    /// Waits until the drain starts. The holder should then finish its work.
     pub async fn signalled(&mut self) {
-        // An error means that the `Drain` is gone, and with it the process.
+        // An error means that the `Drain` was dropped, so the process is exiting.
         self.started.wait_for(|started| *started).await.ok();
     }
 }
 
-/// A drain that somebody asks for at the administration's port. Cheap to clone.
+/// A drain requested through the admin port. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct DrainRequest {
     shutdown: CancellationToken,
@@ -77,18 +80,19 @@ pub struct DrainRequest {
 }
 
 impl DrainRequest {
-    /// Asks for a drain and the end.
+    /// Requests a drain followed by exit.
     pub fn request_shutdown(&self) {
         self.shutdown.cancel();
     }
 
-    /// Asks for a drain after which the process stays until it is told to end: whoever is still there needs its DNS. Answers whether the drain is over.
+    /// Requests a drain, after which the process keeps serving DNS for remaining applications until
+    /// it is stopped. Returns whether the drain has finished.
     pub fn withdraw(&self) -> bool {
         self.withdrawal.cancel();
         self.withdrawn.is_cancelled()
     }
 
-    /// Waits until either is asked for. Answers whether the process is to stay.
+    /// Waits for either request. Returns whether the process should keep running after the drain.
     pub async fn requested(&self) -> bool {
         tokio::select! {
             biased;
@@ -97,12 +101,12 @@ impl DrainRequest {
         }
     }
 
-    /// Waits until the end is asked for.
+    /// Waits until exit is requested.
     pub async fn shutdown_requested(&self) {
         self.shutdown.cancelled().await;
     }
 
-    /// Says that the drain is over.
+    /// Marks the drain as finished.
     pub fn complete(&self) {
         self.withdrawn.cancel();
     }
@@ -161,12 +165,12 @@ mod tests {
     async fn withdrawal_reports_when_the_drain_has_finished() {
         let request = DrainRequest::default();
         assert!(!request.withdraw());
-        assert!(request.requested().await, "it stays");
+        assert!(request.requested().await, "the process should keep running");
         assert!(!request.withdraw());
         request.complete();
         assert!(request.withdraw());
         request.request_shutdown();
         request.shutdown_requested().await;
-        assert!(!request.requested().await, "it ends");
+        assert!(!request.requested().await, "the process should exit");
     }
 }

@@ -1,4 +1,5 @@
-//! For the tests of several modules: an authority that issues at once, and controllers that serve what a test gives them.
+//! Shared test fakes: a CA that issues immediately, and controllers that serve what a test
+//! supplies.
 #![allow(clippy::unwrap_used)]
 
 use crate::config::HostPort;
@@ -29,12 +30,12 @@ use tonic::transport::server::{Connected, Server};
 
 pub(crate) const TRUST_DOMAIN: &str = "mesh.test";
 
-/// `spiffe://mesh.test/ns/<namespace>/sa/<account>`.
+/// Returns `spiffe://mesh.test/ns/<namespace>/sa/<account>`.
 pub(crate) fn spiffe(namespace: &str, account: &str) -> String {
     format!("spiffe://{TRUST_DOMAIN}/ns/{namespace}/sa/{account}")
 }
 
-/// A root that signs leaves itself.
+/// A root CA that signs leaf certificates directly.
 pub(crate) struct TestCa {
     issuer: Issuer<'static, KeyPair>,
     pub(crate) root: CertificateDer<'static>,
@@ -62,7 +63,7 @@ impl TestCa {
         params
     }
 
-    /// Signs a request, whatever it says, for `id`.
+    /// Signs a CSR for `id`, ignoring the names in it.
     pub(crate) fn sign(&self, request: &[u8], id: &str, lifetime: Duration) -> Bytes {
         let mut request = CertificateSigningRequestParams::from_der(&request.into()).unwrap();
         request.params = Self::leaf(request.params, id, lifetime);
@@ -70,7 +71,7 @@ impl TestCa {
         Bytes::copy_from_slice(leaf.der())
     }
 
-    /// A leaf with a key of its own.
+    /// Issues a leaf certificate with a new key.
     pub(crate) fn issue(&self, id: &str) -> (CertificateDer<'static>, PrivateKeyDer<'static>) {
         let key = KeyPair::generate().unwrap();
         let params = Self::leaf(CertificateParams::default(), id, Duration::from_secs(3600));
@@ -81,7 +82,7 @@ impl TestCa {
         )
     }
 
-    /// What a workload of this authority holds.
+    /// Issues the credentials of a workload.
     pub(crate) fn credentials(&self, id: &str) -> Arc<Credentials> {
         let key = crate::identity::PrivateKey::generate().unwrap();
         let leaf = self.sign(&key.csr().unwrap(), id, Duration::from_secs(3600));
@@ -94,7 +95,7 @@ impl TestCa {
         ))
     }
 
-    /// A controller's TLS: the controller's own identity, client certificates taken and not demanded.
+    /// Returns a controller's TLS config, with its identity and optional client certificates.
     pub(crate) fn controller(&self) -> Arc<ServerConfig> {
         let (leaf, key) = self.issue(&crate::identity::controller_id(TRUST_DOMAIN));
         let mut roots = rustls::RootCertStore::empty();
@@ -115,7 +116,7 @@ impl TestCa {
     }
 }
 
-/// A controller on loopback, gone when it is dropped, its connections with it.
+/// A controller on loopback. Dropping it closes its listener and connections.
 pub(crate) struct FakeController {
     pub(crate) address: SocketAddr,
     task: JoinHandle<()>,
@@ -129,15 +130,15 @@ impl Drop for FakeController {
 }
 
 impl FakeController {
-    /// Ends it, and gives back its address once that is free again, for this test alone.
+    /// Stops the controller and returns its address, free again and reserved for this test.
     pub(crate) async fn stop(mut self) -> SocketAddr {
         self.task.abort();
-        // The error says that it was aborted.
+        // The error reports the abort.
         (&mut self.task).await.unwrap_err();
         reserve_address(self.address)
     }
 
-    /// Nothing passes any more on the connections that a front has now. They stay open.
+    /// Stops forwarding on a TLS front's current connections, but leaves them open.
     pub(crate) fn stall(&self) {
         self.stalled.notify_waiters();
     }
@@ -147,7 +148,7 @@ impl FakeController {
     }
 }
 
-/// Serves `routes` on a free port of loopback.
+/// Serves `routes` on a free loopback port.
 pub(crate) async fn serve(tls: Arc<ServerConfig>, routes: Routes) -> FakeController {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -172,7 +173,7 @@ fn incoming_tls(
     futures_util::stream::unfold((listener, tls), |(listener, tls)| async move {
         loop {
             let (stream, _) = listener.accept().await.unwrap();
-            // A client that does not like us, or that we do not like, is its own business.
+            // Ignore failed handshakes.
             if let Ok(stream) = tls.accept(stream).await {
                 return Some((Ok(AcceptedStream(stream)), (listener, tls)));
             }
@@ -180,7 +181,7 @@ fn incoming_tls(
     })
 }
 
-/// Who is at the other end of a call, in the request's extensions.
+/// The client's identity, stored in the request's extensions.
 #[derive(Debug, Clone)]
 pub(crate) struct CallerIdentity(pub(crate) Option<String>);
 
@@ -231,7 +232,7 @@ impl AsyncWrite for AcceptedStream {
     }
 }
 
-/// Waits until `found` answers something, at most ten seconds.
+/// Polls `found` until it returns a value, for at most ten seconds.
 pub(crate) async fn eventually<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> T {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(10);
     loop {
@@ -240,20 +241,20 @@ pub(crate) async fn eventually<T>(what: &str, mut found: impl FnMut() -> Option<
         }
         assert!(
             tokio::time::Instant::now() < deadline,
-            "{what}: not in ten seconds"
+            "{what}: timed out after ten seconds"
         );
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
-/// Has a disk stand still: whoever writes the file waits until what this gives is called, or for ten seconds. That answers whether it was in time. What was
-/// written by then is lost.
+/// Simulates a stalled disk: writing the file blocks until the returned closure is called, or for
+/// ten seconds. The closure returns whether it was called in time. The written data is lost.
 pub(crate) fn stall_disk(file: PathBuf) -> impl FnOnce() -> bool {
-    // Whoever opens it to write waits for a reader.
+    // Opening a FIFO for writing blocks until it has a reader.
     let mode = rustix::fs::Mode::RUSR | rustix::fs::Mode::WUSR;
     rustix::fs::mkfifoat(rustix::fs::CWD, file.as_path(), mode).unwrap();
     let (resume, resumed) = std::sync::mpsc::channel();
-    // The test's own thread may be the one that waits.
+    // Use a separate thread, because the test's own may be the one that blocks.
     let disk = std::thread::spawn(move || {
         let in_time = resumed.recv_timeout(Duration::from_secs(10)).is_ok();
         let mut reader = std::fs::File::options();
@@ -262,18 +263,19 @@ pub(crate) fn stall_disk(file: PathBuf) -> impl FnOnce() -> bool {
         in_time
     });
     move || {
-        // An error: it has gone on by itself.
+        // An error means that the thread has already timed out.
         resume.send(()).ok();
         disk.join().unwrap()
     }
 }
 
-/// TLS before a server that speaks plain TCP: `backend`, which may come and go.
+/// Starts a TLS-terminating front for the plaintext server `backend`, which need not be running.
 pub(crate) async fn tls_front(tls: Arc<ServerConfig>, backend: SocketAddr) -> FakeController {
     tls_front_on("127.0.0.1:0".parse().unwrap(), tls, backend).await
 }
 
-/// The same on an address, the one of a front that was there before and whose connections are gone with it.
+/// Like [`tls_front`], on the address of an earlier front that has stopped and closed its
+/// connections.
 pub(crate) async fn tls_front_on(
     address: SocketAddr,
     tls: Arc<ServerConfig>,

@@ -1,4 +1,4 @@
-//! Bytes that outlive the process: files that are whole or absent, versioned and checksummed, in a directory of our own.
+//! Persistent files: written atomically, versioned and checksummed, in a private directory.
 
 use rustix::fs::{Mode, OFlags};
 use std::fs::{self, DirBuilder, File, Permissions};
@@ -6,63 +6,57 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-/// Magic, version, length of the body.
+/// The header: magic, version and body length.
 const HEADER_LEN: usize = 8 + 4 + 8;
-/// CRC-32C over header and body.
+/// The trailing CRC-32C of the header and body.
 const CHECKSUM_LEN: usize = 4;
-/// A snapshot of 2,048 destinations with many endpoints each stays far below; more would be damage.
+/// Far above a snapshot of 2,048 destinations with many endpoints each. A larger file is corrupt.
 const MAX_FILE_LEN: u64 = 256 * 1024 * 1024;
 
-/// What a kind of file begins with.
+/// The magic and version that identify a kind of file.
 #[derive(Debug, Clone, Copy)]
 pub struct FileFormat {
-    /// Tells kinds of files apart.
     pub magic: [u8; 8],
-    /// The version that is written. Older ones that can still be read are the caller's business.
+    /// The version to write. The caller handles any older readable versions.
     pub version: u32,
 }
 
-/// A file cannot be used. All of them are harmless: the proxy gets what was in it from a controller.
+/// An unusable file. Never fatal, because the proxy can fetch the contents from a controller.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
-    /// The disk said no.
+    /// A file system operation failed.
     #[error("cannot {doing} {path}")]
     Io {
-        /// What was attempted.
+        /// The operation that failed.
         doing: &'static str,
-        /// On what.
         path: PathBuf,
-        /// Why not.
         source: io::Error,
     },
-    /// The bytes are not what was written.
+    /// The file's contents are corrupt.
     #[error("{path} is corrupt ({what}); ignoring it")]
     Corrupt {
-        /// Which file.
         path: PathBuf,
-        /// What does not fit.
+        /// The check that failed.
         what: &'static str,
     },
-    /// Another version of the proxy wrote it.
+    /// Another version of the proxy wrote the file.
     #[error("{path} has format version {found}, but this proxy reads version {known}; ignoring it")]
     Version {
-        /// Which file.
         path: PathBuf,
-        /// Its version.
+        /// The file's format version.
         found: u32,
-        /// Ours.
+        /// The format version that this proxy reads.
         known: u32,
     },
-    /// Others could read what is in the directory.
+    /// The directory belongs to another user, who could read its contents.
     #[error(
         "{path} is owned by user {owner}, but this process runs as user {user}; change its owner or set another dataDir"
     )]
     Owner {
-        /// Which directory.
         path: PathBuf,
-        /// Whose it is.
+        /// The directory owner's UID.
         owner: u32,
-        /// Who we are.
+        /// This process's UID.
         user: u32,
     },
 }
@@ -76,7 +70,7 @@ fn io_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> FileE
     }
 }
 
-/// Makes a directory that only its owner can enter, or takes that right from others where it exists.
+/// Creates a directory with mode 0700, or restricts an existing one to its owner.
 pub fn ensure_private_directory(path: &Path) -> Result<(), FileError> {
     DirBuilder::new()
         .recursive(true)
@@ -99,7 +93,7 @@ pub fn ensure_private_directory(path: &Path) -> Result<(), FileError> {
     Ok(())
 }
 
-/// Writes the file whole: a crash leaves the old one or the new one.
+/// Writes a file atomically: a crash leaves either the old or the new contents.
 pub fn write(path: &Path, format: FileFormat, body: &[u8]) -> Result<(), FileError> {
     let mut bytes = Vec::with_capacity(HEADER_LEN + body.len() + CHECKSUM_LEN);
     bytes.extend_from_slice(&format.magic);
@@ -119,7 +113,7 @@ pub fn write(path: &Path, format: FileFormat, body: &[u8]) -> Result<(), FileErr
     sync_directory(path)
 }
 
-/// Removes the file; one that is not there is fine.
+/// Removes a file if it exists.
 pub fn remove(path: &Path) -> Result<(), FileError> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -129,7 +123,8 @@ pub fn remove(path: &Path) -> Result<(), FileError> {
     }
 }
 
-/// Has what was last made, renamed or removed beside this path survive a power cut.
+/// Syncs the parent directory of `path`, so that creations, renames and removals survive a power
+/// cut.
 pub fn sync_directory(path: &Path) -> Result<(), FileError> {
     let directory = path.parent().unwrap_or(Path::new("/"));
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
@@ -138,7 +133,7 @@ pub fn sync_directory(path: &Path) -> Result<(), FileError> {
     rustix::fs::fsync(opened).map_err(|error| io_error("sync", directory)(error.into()))
 }
 
-/// Reads the body. `None`: there is no such file.
+/// Reads and verifies a file's body. Returns `None` if the file does not exist.
 pub fn read(path: &Path, format: FileFormat) -> Result<Option<Vec<u8>>, FileError> {
     let file = match File::open(path) {
         Ok(file) => file,
@@ -231,7 +226,7 @@ mod tests {
             fs::write(&path, &flipped).unwrap();
             assert!(read(&path, FORMAT).is_err(), "byte {offset} changed");
             fs::write(&path, &original[..offset]).unwrap();
-            assert!(read(&path, FORMAT).is_err(), "cut at {offset}");
+            assert!(read(&path, FORMAT).is_err(), "truncated at {offset}");
         }
     }
 

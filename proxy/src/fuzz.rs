@@ -30,7 +30,7 @@ const LIMITS: HttpLimits = HttpLimits {
     max_concurrent_streams: 1,
 };
 
-/// The recipient of a forwarded request finds the same request, and nothing after it.
+/// Checks that a forwarded request parses to the same request, with no trailing bytes.
 fn http1_request(input: &[u8]) {
     let Some((section, rest)) = split_head(input, &LIMITS) else {
         return;
@@ -53,7 +53,7 @@ fn http1_request(input: &[u8]) {
     check_body(head.framing, &rest);
 }
 
-/// The same for a response.
+/// Checks that a forwarded response parses to the same status and framing.
 fn http1_response(input: &[u8]) {
     let Some((section, rest)) = split_head(input, &LIMITS) else {
         return;
@@ -89,7 +89,7 @@ fn complete_head(encoded: &[u8]) -> Bytes {
     section
 }
 
-/// Decoding does not depend on how the bytes arrive, and encoding preserves the content.
+/// Checks that decoding is independent of chunking, and that encoding preserves the content.
 fn check_body(framing: Framing, input: &[u8]) {
     let unsplit = decode(framing, input, usize::MAX);
     assert_eq!(unsplit, decode(framing, input, 3));
@@ -127,7 +127,7 @@ fn decode(
     Ok((content, trailers, unused))
 }
 
-/// Covers everything that looks at the bytes of a connection without consuming them.
+/// Exercises every parser that inspects a connection's bytes without consuming them.
 fn detection(input: &[u8]) {
     // Bytes that are forwarded before the protocol is known never contain a request line.
     if detect::detect(input).is_none() && detect::may_forward(input) {

@@ -1,5 +1,5 @@
-//! Whether the application serves: each port is asked again and again, and a few answers in a row decide. In a pod the kubelet decides, and asks
-//! through `container`.
+//! Active health checks: each application port is probed periodically, and consecutive results
+//! decide its health. In a pod the kubelet decides, and probes through `container`.
 
 mod container;
 mod damping;
@@ -24,25 +24,25 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-/// How long an application that does not serve is left alone at most: asking costs little, and it is wanted back.
+/// The maximum interval after a failed check. Probes are cheap, and recovery should be noticed
+/// fast.
 const MAX_UNHEALTHY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A port's health as others are told.
+/// A port's health, as reported to the control plane.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Health {
-    /// Not known yet: not sent traffic.
+    /// Not checked yet. The port gets no traffic.
     Unknown,
-    /// It serves.
     Healthy,
-    /// It does not.
     Unhealthy,
 }
 
-/// Every port's health, by the port's number.
+/// The health of each port, by port number.
 pub type PortHealth = BTreeMap<u16, Health>;
 
-/// Starts a check for each port that has one. The others are taken as healthy. `own`: the workload's addresses.
+/// Starts each port's health check. Ports without one count as healthy. `addresses` holds the
+/// workload's addresses.
 pub fn start(
     ports: &[PortConfig],
     addresses: &watch::Sender<Vec<IpAddr>>,
@@ -67,20 +67,21 @@ pub fn start(
     receiver
 }
 
-/// Where a port's application may listen: the same places to which its peers' connections are taken.
+/// Returns the addresses at which a port's application may listen, the same that inbound traffic
+/// uses.
 fn probe_addresses(port: &PortConfig, addresses: &[IpAddr]) -> Vec<SocketAddr> {
     if let Some(configured) = port.application {
         return vec![configured];
     }
     let first = iter::once(Ipv4Addr::LOCALHOST.into());
-    // One that others know it by, as behind a NAT, leads to the sidecar itself.
+    // An address that is only advertised, as behind NAT, would lead to the sidecar itself.
     let is_local = |ip: &IpAddr| std::net::UdpSocket::bind((*ip, 0)).is_ok();
     let ips = first.chain(addresses.iter().copied().filter(is_local));
     let ips = ips.chain([Ipv6Addr::LOCALHOST.into()]);
     ips.map(|ip| SocketAddr::new(ip, port.port)).collect()
 }
 
-/// Asks at the first of these places where anybody listens.
+/// Probes the first address that accepts a connection.
 async fn run_probe(probe: &HealthProbe, targets: &[SocketAddr]) -> Result<(), HealthCheckError> {
     let [others @ .., last] = targets else {
         return Ok(());
@@ -115,7 +116,7 @@ async fn monitor(
     let Some(settings) = &port.health else { return };
     let mut damping = HealthThresholds::new(settings.healthy_after, settings.unhealthy_after);
     loop {
-        // The host may get its address later than the sidecar starts.
+        // The host may get its address after the sidecar starts.
         let targets = probe_addresses(&port, &addresses.borrow());
         let outcome = tokio::select! {
             () = stopping.cancelled() => return,
@@ -152,7 +153,7 @@ mod tests {
     use crate::supervise::tasks;
     use crate::testing::pair::free_address;
 
-    /// A port whose health a command tells.
+    /// Returns a port with an exec health check.
     fn port(command: &[String], timeout: Duration) -> PortConfig {
         PortConfig {
             name: String::new(),
@@ -171,12 +172,12 @@ mod tests {
         }
     }
 
-    /// Waits until this is said of it.
+    /// Waits until the port has the expected health.
     async fn wait_for_health(receiver: &mut watch::Receiver<PortHealth>, expected: Health) {
         let limit = Duration::from_secs(20);
         let reached = receiver.wait_for(|ports| ports[&80] == expected);
         let reached = tokio::time::timeout(limit, reached).await;
-        assert!(reached.is_ok(), "never {expected:?}");
+        assert!(reached.is_ok(), "the port never became {expected:?}");
     }
 
     #[tokio::test]

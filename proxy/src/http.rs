@@ -1,7 +1,9 @@
-//! HTTP as the proxy sees it: one form of request and response for HTTP/1, HTTP/2 and `maille/1`, and what is done to them.
+//! HTTP proxying: one request and response representation for HTTP/1, HTTP/2 and `maille/1`, with
+//! its clients, servers and filters.
 //!
-//! Inside, an upgrade is an exchange whose bodies are the bytes of the new protocol: the request carries `Upgrade`, the
-//! response is 101 (or 2xx to a CONNECT). Each server and client here translates that to and from its own wire.
+//! Internally, an upgrade is an exchange whose bodies carry the bytes of the new protocol. The
+//! request has `Upgrade`, and the response is 101 (or 2xx to a CONNECT). Each server and client
+//! converts this to and from its wire format.
 
 mod admission;
 mod client;

@@ -1,4 +1,5 @@
-//! Who this workload is: its key, which never leaves the host, its certificate, and whom it trusts.
+//! Workload identity: the private key, which never leaves the host, the certificate and the trust
+//! roots.
 
 mod credentials;
 mod issue;
@@ -23,7 +24,7 @@ pub use store::{IdentityStore, StoreError};
 pub(crate) use verify::SpiffeVerifier;
 pub use verify::{LeafError, spiffe_id_of};
 
-/// The SPIFFE id that a controller of the trust domain must prove.
+/// Returns the SPIFFE ID of the trust domain's controllers.
 pub fn controller_id(trust_domain: &str) -> String {
     format!("spiffe://{trust_domain}/ns/maille-system/sa/maille-controller")
 }

@@ -1,7 +1,8 @@
-//! The life of a connection towards this workload: who it is from, what it may do, and on to the application.
+//! The inbound path: identifies the client, authorizes the connection and forwards it to the
+//! application.
 //!
-//! The mesh port takes both what peers send there, mutual TLS with `maille/1` in it, and what was redirected from an
-//! application's port, which is unmeshed. The original destination tells which.
+//! The mesh port accepts both mTLS from peers, which carries `maille/1`, and unmeshed connections
+//! that were redirected from an application port. The original destination distinguishes them.
 
 mod demux;
 mod connection;
@@ -29,42 +30,43 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 
-/// An application on the same host is there at once or refuses. Where its backlog is full the kernel drops the first packet, and repeats it
-/// after one second and after three.
+/// A local application accepts or refuses at once, unless its backlog is full. The kernel then
+/// drops the SYN, and retransmits it after one and after three seconds.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
-/// Why a peer is refused that names a port of another workload, or of none, than the one that has proved itself to it.
+/// The error reason for a peer that requests a port of a workload other than the one it verified.
 const ANOTHER_WORKLOAD: &str = "another_workload";
 
-/// What the configuration says of the application's side.
+/// The settings of the inbound path.
 #[derive(Debug, Clone, Default)]
 pub struct InboundSettings {
-    /// The workload's ports, each with its application's address where that is not the port itself.
+    /// The workload's ports, each with the application's address if that differs from the port.
     pub applications: HashMap<u16, Option<SocketAddr>>,
-    /// By which addresses others reach the workload.
+    /// The addresses at which peers reach the workload.
     pub addresses: Vec<IpAddr>,
-    /// Where the proxy itself listens: never an application.
+    /// The proxy's own listen addresses, which are never forwarded to.
     pub listen_addresses: Vec<SocketAddr>,
-    /// Whether the host has other workloads: then ports that are not this one's are not reached through it.
+    /// Whether the host has other workloads. If so, only this workload's declared ports are
+    /// reachable.
     pub multi_workload: bool,
     /// How the application learns the address of its client.
     pub client_address: ClientAddress,
-    /// What the log has named as refused, the same for all workers.
+    /// Rate limit for logging rejections, shared by all workers.
     pub log_throttle: Arc<LogThrottle<String>>,
 }
 
-/// How a connection came to the mesh port.
+/// How a connection reached the mesh port.
 enum InboundKind {
-    /// From a peer.
+    /// A peer connected directly.
     Mesh(ConnectionAddrs),
-    /// It was going to an application's port.
+    /// The connection was redirected from this application address.
     Redirected(SocketAddr),
 }
 
-/// Where a connection begins and ends.
+/// The client and local addresses of a connection.
 #[derive(Debug, Clone, Copy)]
 struct ConnectionAddrs {
     client: SocketAddr,
-    /// Where it reached this host.
+    /// The address at which the connection reached this host.
     local: IpAddr,
 }
 
@@ -94,7 +96,7 @@ impl InboundKind {
     }
 }
 
-/// Whether the proxy listens there itself.
+/// Returns whether the proxy itself listens on `address`.
 fn is_proxy_address(listener: &[SocketAddr], address: SocketAddr) -> bool {
     listener.iter().any(|listener| {
         listener.port() == address.port()
@@ -111,7 +113,7 @@ pub struct Inbound {
 }
 
 impl Inbound {
-    /// Serves nothing yet.
+    /// Creates the inbound path without starting it.
     pub fn new(shared: WorkerContext, settings: InboundSettings) -> Arc<Self> {
         Arc::new(Self {
             applications: ClientCache::new(CONNECT_TIMEOUT, shared.limits, shared.tasks.clone()),
@@ -120,7 +122,7 @@ impl Inbound {
         })
     }
 
-    /// Serves what `listener` accepts, until the drain begins.
+    /// Serves the connections of `listener` until the drain begins.
     pub async fn run(self: Arc<Self>, listener: TcpListener) {
         let (tasks, drain) = (self.shared.tasks.clone(), self.shared.drain.clone());
         let (inbound, draining) = (self.clone(), drain.started());
@@ -133,7 +135,7 @@ impl Inbound {
         }
     }
 
-    /// One connection, from its first byte to its last.
+    /// Serves one connection until it closes.
     pub async fn serve(self: Arc<Self>, stream: TcpStream, client: SocketAddr) {
         match InboundKind::classify(&stream, client, &self.settings.listen_addresses) {
             Ok(InboundKind::Mesh(addrs)) => mesh::serve(self, stream, addrs).await,
@@ -144,7 +146,7 @@ impl Inbound {
         }
     }
 
-    /// One connection that was going to `original`, an application's port: it is not from the mesh.
+    /// Serves an unmeshed connection that was redirected from the application address `original`.
     pub async fn serve_redirected(
         self: Arc<Self>,
         stream: TcpStream,
@@ -154,19 +156,19 @@ impl Inbound {
         plain::serve(self, stream, client, original).await;
     }
 
-    /// Whether peers may reach a port through this workload at all.
+    /// Returns whether peers may reach `port` through this workload.
     fn serves_port(&self, port: u16) -> bool {
         !self.settings.multi_workload || self.settings.applications.contains_key(&port)
     }
 
-    /// Whether an application listens at `port` that has another port in the mesh.
+    /// Returns whether `port` belongs to an application that the mesh exposes on another port.
     fn is_remapped_target(&self, port: u16) -> bool {
         let mut applications = self.settings.applications.values().flatten();
         applications.any(|application| application.port() == port)
     }
 
-    /// Returns the application behind `port` for a connection with these `ends`, or `None` if
-    /// clients may not reach that port. With `of`, its connections serve only that identity.
+    /// Returns the client for the application behind `port`, or `None` if that port is not
+    /// reachable. With `dedicated_to`, its connections serve only that identity.
     fn application(
         &self,
         port: u16,
@@ -176,8 +178,9 @@ impl Inbound {
         let local = addrs.local;
         let addresses = match self.settings.applications.get(&port) {
             Some(Some(address)) => vec![*address],
-            // An application of the workload may listen on the loopback only. That comes last: many programs trust whoever calls from there. Of any
-            // other port peers get no more than they could reach without the proxy.
+            // An application may listen only on loopback. That is tried last, because many
+            // applications trust loopback clients. On undeclared ports, peers reach no more than
+            // they could without the proxy.
             Some(None) => {
                 let loopback: [IpAddr; 2] =
                     [[127, 0, 0, 1].into(), std::net::Ipv6Addr::LOCALHOST.into()];
@@ -190,9 +193,9 @@ impl Inbound {
                     .map(|address| SocketAddr::new(address, port))
                     .into()
             }
-            // Whoever came by this number would be judged by other rules than those that were written for it.
+            // A client that used this port would bypass the rules written for the mesh port.
             None if self.is_remapped_target(port) => Vec::new(),
-            // Peers come by one of the workload's addresses, and a program may listen on those of the other family alone.
+            // The application may listen only on the workload's addresses of the other IP family.
             None => {
                 let others = self.settings.addresses.iter().copied();
                 let others = others.filter(|other| other.is_ipv4() != local.is_ipv4());
@@ -218,7 +221,7 @@ impl Inbound {
                     .get((reachable, dedicated_to.map(|peer| peer.id.clone()))),
             );
         }
-        // These connections name one client, so no other may use them.
+        // These connections identify one client, so no other may use them.
         let mut dialer = Dialer::new(reachable);
         if preserves_source {
             dialer.preserve_source(addrs.client.ip());
@@ -246,7 +249,7 @@ mod tests {
         let busy = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
         busy.bind(&any.into()).unwrap();
-        // The kernel keeps one connection for it, and lets the next ones wait.
+        // The kernel queues one connection, and makes further ones wait.
         busy.listen(0).unwrap();
         let address = busy.local_addr().unwrap().as_socket().unwrap();
         let _queued = TcpStream::connect(address).await.unwrap();
@@ -256,7 +259,7 @@ mod tests {
             None,
         );
         let application = application.unwrap();
-        // It has time once somebody waits.
+        // The backlog drains while the next connection is waiting.
         let accepting = async { busy.accept().unwrap() };
         let (connected, _accepted) = tokio::join!(application.connect(), accepting);
         connected.unwrap();

@@ -1,7 +1,8 @@
-//! The sidecar: takes the connections of one workload, in and out, and carries them over mutual TLS. And the agent: what of
-//! it an Envoy or a gRPC program needs beside itself.
+//! The sidecar proxy, which carries a workload's inbound and outbound connections over mTLS, and
+//! the agent, which supports an Envoy or a proxyless gRPC application.
 //!
-//! Modules are listed leaves first; a module uses only modules above it. Absent: Raft, the model, the admin API.
+//! Modules are listed leaves first, and a module uses only those above it. This crate does not
+//! depend on Raft, the model or the admin API.
 
 pub mod supervise;
 pub mod config;

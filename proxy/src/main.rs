@@ -1,4 +1,4 @@
-//! `maille-proxy`: the sidecar, and the agent beside an Envoy or a gRPC program.
+//! `maille-proxy`: the sidecar proxy, and the agent for Envoy and proxyless gRPC applications.
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use maille_proxy::app::{self, Registered};
@@ -12,12 +12,12 @@ use std::process::ExitCode;
 use std::time::Duration;
 use xds_api::{duration, stderr};
 
-/// The system's allocator keeps what thousands of connections have left behind; this one gives it back within seconds. Its
-/// settings stand in `.cargo/config.toml`.
+/// jemalloc returns the memory of thousands of closed connections within seconds, which the system
+/// allocator retains. It is configured in `.cargo/config.toml`.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// The configuration cannot be used.
+/// The exit code for an invalid configuration.
 const EXIT_CONFIG: u8 = 2;
 
 /// The sidecar proxy of the Maille service mesh.
@@ -110,7 +110,8 @@ fn main() -> ExitCode {
     xds_api::host_names::by_files_and_dns();
     match Arguments::parse().command {
         Command::Run(settings) => {
-            // First of all: nobody is to wait for a sidecar whose configuration cannot be used.
+            // Do this first, so that clients do not wait on the sockets of a sidecar with an
+            // invalid config.
             let fd_store = FdStore::from_env();
             with_config(&settings, Ok, |config| {
                 exit_code(app::run_sidecar(config, fd_store))
@@ -176,7 +177,8 @@ fn report_error(error: anyhow::Error) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// The exit code holds where nobody reads: `println!` and `eprintln!` would panic.
+/// Writes `text` and ignores errors. On a closed pipe `println!` would panic and change the exit
+/// code.
 fn print(mut out: impl Write, text: impl Display) {
     let _ignored = write!(out, "{text}");
 }

@@ -1,4 +1,5 @@
-//! What is counted, in Prometheus' form. Counters are looked up once per route, connection or cluster and then only incremented.
+//! Prometheus metrics. Counters are looked up once per route, connection or cluster, and then only
+//! incremented.
 
 mod bounded;
 mod envoy;
@@ -30,12 +31,12 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// What every name begins with.
+/// The prefix of all metric names.
 const PREFIX: &str = "maille";
-/// Series of one family. A sidecar of a busy service sees some hundred; past this, labels are folded into `other`,
-/// so that no peer, path or host can make the proxy grow.
+/// Cardinality limit of one family. A busy sidecar has a few hundred series. Beyond the limit,
+/// labels are folded into `other`, so that no peer, path or host can grow the proxy's memory.
 const MAX_SERIES: usize = 1_000;
-/// Histograms cost twelve times a counter.
+/// A histogram costs twelve times as much as a counter.
 const MAX_HISTOGRAMS: usize = 250;
 
 /// All of the data path's metrics. Cheap to clone.
@@ -43,15 +44,15 @@ const MAX_HISTOGRAMS: usize = 250;
 pub struct Metrics {
     families: Arc<Families>,
     loads: LoadStats,
-    /// Whose they are where the host has several workloads.
+    /// The `workload` label on a multi-workload host.
     workload: Option<Arc<str>>,
 }
 
 #[derive(Debug)]
 struct Families {
-    /// What is counted of traffic.
+    /// The traffic metrics.
     traffic: Mutex<Registry>,
-    /// What other parts of the process count.
+    /// The metrics that other components register.
     others: Mutex<Registry>,
     requests: BoundedFamily<StatusLabels, Counter>,
     grpc: BoundedFamily<GrpcLabels, Counter>,
@@ -73,17 +74,17 @@ struct Families {
 #[derive(Debug, Clone)]
 pub struct ConnectionMetrics {
     open: Arc<Gauge>,
-    /// Bytes from the application's or client's side.
+    /// Bytes read from the client side.
     pub read: ByteCount,
-    /// Bytes to the application's or client's side.
+    /// Bytes written to the client side.
     pub written: ByteCount,
 }
 
-/// Bytes of a connection, counted with those of all that have its labels.
+/// A connection's byte counter, shared by all connections with the same labels.
 #[derive(Debug, Clone)]
 pub struct ByteCount {
     total: Arc<Counter>,
-    /// This connection's alone, where somebody wants to know.
+    /// An optional counter of only this connection.
     per_connection: Option<Counter>,
 }
 
@@ -95,12 +96,12 @@ impl ByteCount {
         }
     }
 
-    /// Counts them in `own`, too.
+    /// Also adds the bytes to `counter`.
     pub fn add_counter(&mut self, counter: &Counter) {
         self.per_connection = Some(counter.clone());
     }
 
-    /// So many more.
+    /// Adds `count` bytes.
     pub fn inc_by(&self, count: u64) {
         self.total.inc_by(count);
         if let Some(counter) = &self.per_connection {
@@ -115,7 +116,7 @@ impl Drop for OpenConnection {
     }
 }
 
-/// Counts as open until it is dropped.
+/// A guard that counts a connection as open until it is dropped.
 #[derive(Debug)]
 pub struct OpenConnection {
     /// The connection's counters.
@@ -129,7 +130,7 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// Empty families in a registry of their own.
+    /// Creates empty families in a new registry.
     pub fn new() -> Self {
         let mut registry = Registry::with_prefix(PREFIX);
         let folded = Family::<OverflowLabels, Counter>::default();
@@ -183,12 +184,13 @@ impl Metrics {
         }
     }
 
-    /// What is counted for load reports.
+    /// Returns the counters for load reporting (LRS).
     pub fn loads(&self) -> &LoadStats {
         &self.loads
     }
 
-    /// The same families, for one of several workloads, `<namespace>/<name>`; its load reports are its own.
+    /// Returns a handle for one workload, `<namespace>/<name>`, of a multi-workload host. It shares
+    /// the families, but has its own load reports.
     pub fn for_workload(&self, workload: &str) -> Self {
         Self {
             families: self.families.clone(),
@@ -201,17 +203,18 @@ impl Metrics {
         self.workload.as_ref()
     }
 
-    /// Lets another part of the process add its own metrics.
+    /// Registers another component's metrics.
     pub fn register(&self, add: impl FnOnce(&mut Registry)) {
         add(&mut lock(&self.families.others));
     }
 
-    /// Everything in the OpenMetrics text form.
+    /// Encodes all metrics in the OpenMetrics text format.
     pub fn encode(&self) -> Result<String, std::fmt::Error> {
         self.encode_with(self)
     }
 
-    /// The same, but traffic as it is counted there: by the program that an agent stands beside.
+    /// Like [`Self::encode`], but takes the traffic metrics from `traffic`. The agent passes those
+    /// of the process it supports.
     pub fn encode_with(&self, traffic: &Metrics) -> Result<String, std::fmt::Error> {
         let mut text = String::new();
         encode_registry(&mut text, &lock(&traffic.families.traffic))?;
@@ -220,7 +223,7 @@ impl Metrics {
         Ok(text)
     }
 
-    /// Counters of one route or port.
+    /// Returns the counters of one route or port.
     pub fn requests(&self, labels: RequestLabels) -> Arc<RequestMetrics> {
         Arc::new(RequestMetrics::new(self.clone(), labels))
     }
@@ -239,7 +242,7 @@ impl Metrics {
         OpenConnection { metrics }
     }
 
-    /// An exchange or connection that the proxy ended by itself.
+    /// Counts a request or connection that the proxy itself failed or rejected.
     pub fn error(&self, direction: Direction, service: &str, reason: &'static str) {
         let labels = ErrorLabels {
             direction,
@@ -249,7 +252,7 @@ impl Metrics {
         self.families.errors.get(&labels, self.workload()).inc();
     }
 
-    /// The counter of retries that ended so.
+    /// Returns the counter of retries with this outcome.
     pub fn retries(&self, service: &str, outcome: &'static str) -> Arc<Counter> {
         let labels = RetryLabels {
             service: service.to_owned(),
@@ -258,7 +261,7 @@ impl Metrics {
         self.families.retries.get(&labels, self.workload())
     }
 
-    /// A copy of a request to `service` that ended so.
+    /// Counts a mirrored request to `service` with this outcome.
     pub fn mirrored(&self, service: &str, backend: &str, outcome: &'static str) {
         let labels = MirrorLabels {
             service: service.to_owned(),
@@ -268,7 +271,7 @@ impl Metrics {
         self.families.mirrored.get(&labels, self.workload()).inc();
     }
 
-    /// The counter of a cluster's ejections.
+    /// Returns the counter of a cluster's outlier ejections.
     pub fn ejections(&self, cluster: &str) -> Arc<Counter> {
         let labels = ClusterLabels {
             cluster: cluster.to_owned(),
@@ -276,18 +279,19 @@ impl Metrics {
         self.families.ejections.get(&labels, self.workload())
     }
 
-    /// A decision about a connection or a request.
+    /// Returns the counter of an authorization decision.
     pub fn authorization(&self, labels: &AuthorizationLabels) -> Arc<Counter> {
         self.families.authorizations.get(labels, self.workload())
     }
 
-    /// A TLS handshake: `role` is client or server, `outcome` full, resumed or failed.
+    /// Counts a TLS handshake. `role` is client or server, and `outcome` is full, resumed or
+    /// failed.
     pub fn handshake(&self, role: &'static str, outcome: &'static str) {
         let labels = HandshakeLabels { role, outcome };
         self.families.handshakes.get(&labels, self.workload()).inc();
     }
 
-    /// What detection found.
+    /// Counts a result of protocol detection.
     pub fn detected(&self, direction: Direction, protocol: &'static str) {
         let labels = DetectLabels {
             direction,
@@ -301,7 +305,7 @@ fn lock(registry: &Mutex<Registry>) -> MutexGuard<'_, Registry> {
     registry.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Registers families as it makes them.
+/// Creates and registers metric families.
 struct FamilyBuilder<'a> {
     registry: &'a mut Registry,
     folded: &'a Family<OverflowLabels, Counter>,

@@ -1,4 +1,4 @@
-//! Sockets: accepting, where a redirected connection was going, connecting, cutting.
+//! Socket helpers: listen, accept, original destination, connect and reset.
 
 mod dialer;
 mod fd_store;
@@ -23,52 +23,51 @@ use std::time::Duration;
 use tokio::io::Interest;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
-/// Connections that the kernel keeps while the proxy is busy: a burst of a few thousand clients, not more than the
-/// kernel's own limit allows anyway.
+/// The listen backlog. It fits a burst of a few thousand clients, within the kernel's own limit.
 const BACKLOG: i32 = 4_096;
-/// How long to wait when the process or the machine has no descriptors left. Accepting fails at once until one is
-/// closed, so without a pause the proxy would spin.
+/// Backoff when file descriptors are exhausted. `accept` then fails at once, so the proxy would
+/// spin.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
-/// A silent peer is asked after this, so that one whose host is gone does not hold a connection for ever. And so that the kernel does not forget where a
-/// redirected connection was going: once one side has ended its half it does after 60 s of silence (`nf_conntrack_tcp_timeout_close_wait`), and whoever
-/// still waits for an answer gets none.
+/// Idle time before TCP keepalive starts, which detects peers whose host is gone. It also preserves
+/// the conntrack entry of a redirected connection. After a half-close, the kernel drops that entry
+/// after 60 s of silence (`nf_conntrack_tcp_timeout_close_wait`), and a pending response is lost.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
-/// And then this often.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// The peer counts as gone after 15 minutes without a reply. TCP retransmits data for as long, so
 /// an idle connection survives every network pause that a busy one survives.
 const KEEPALIVE_PROBES: u32 = 90;
-/// How addresses begin that stand for one of IPv4 where there is only IPv6 (NAT64): always for a public one (RFC 6052 §3.1).
+/// The well-known NAT64 prefix, which always stands for a public IPv4 address (RFC 6052 §3.1).
 const NAT64_PREFIX: [u16; 6] = [0x64, 0xff9b, 0, 0, 0, 0];
 
-/// Why there is no connection.
+/// The reason why a connection could not be opened.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ConnectError {
-    /// The kernel said no.
+    /// The kernel returned an error.
     #[error("cannot connect to {address}: {kind}")]
     Refused {
-        /// Who was called.
+        /// The destination.
         address: SocketAddr,
-        /// What the kernel said.
+        /// The kernel's error.
         kind: io::ErrorKind,
     },
-    /// It was there for a moment.
+    /// The connection closed immediately after it opened.
     #[error("the connection closed immediately: {0}")]
     Closed(io::ErrorKind),
     /// There was no address to try.
     #[error("there is no address to connect to")]
     NoAddress,
-    /// Nobody answered in time.
+    /// The server did not respond in time.
     #[error("connecting to {address} timed out after {timeout:?}")]
     TimedOut {
-        /// Who was called.
+        /// The destination.
         address: SocketAddr,
-        /// How long it was waited.
+        /// The timeout that expired.
         timeout: Duration,
     },
 }
 
-/// Whether an address is one of the internet's. Networks of clusters are private, shared (RFC 6598) or reserved ones.
+/// Returns whether an address is public. Cluster networks are private, shared (RFC 6598) or
+/// reserved.
 pub fn is_public(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(v4) => {
@@ -83,7 +82,8 @@ pub fn is_public(address: IpAddr) -> bool {
     }
 }
 
-/// Listens. With `shared` several sockets may listen on one address, and the kernel spreads connections over them.
+/// Binds a listener. With `reuse_port`, several sockets may listen on one address, and the kernel
+/// balances connections across them.
 pub fn listen(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
     let socket = Socket::new(
         Domain::for_address(address),
@@ -96,7 +96,7 @@ pub fn listen(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> 
         socket.set_reuse_port(true)?;
     }
     if address.is_ipv6() {
-        // v4 has a listener of its own; a dual socket would show v4 peers as mapped addresses.
+        // IPv4 has its own listener. A dual-stack socket would show IPv4 peers as mapped addresses.
         socket.set_only_v6(true)?;
     }
     socket.bind(&address.into())?;
@@ -104,7 +104,7 @@ pub fn listen(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> 
     TcpListener::from_std(socket.into())
 }
 
-/// The next connection. Failures of one connection are passed over; a lack of descriptors is waited out.
+/// Accepts the next connection. Skips per-connection errors, and backs off when out of descriptors.
 pub async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     loop {
         let error = match listener.accept().await {
@@ -118,7 +118,7 @@ pub async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     }
 }
 
-/// The same at a Unix socket.
+/// Like [`accept`], for a Unix socket.
 pub async fn accept_unix(listener: &UnixListener) -> UnixStream {
     loop {
         match listener.accept().await {
@@ -137,7 +137,7 @@ async fn handle_accept_error(error: io::Error) {
     }
 }
 
-/// Errors that `accept` reports but that say nothing about the listener.
+/// Returns whether an `accept` error concerns one connection rather than the listener.
 fn is_connection_error(error: &io::Error) -> bool {
     use io::ErrorKind as Kind;
     matches!(
@@ -153,7 +153,7 @@ fn is_connection_error(error: &io::Error) -> bool {
     )
 }
 
-/// Where the connection was going before it was redirected; its local address where it was not.
+/// Returns the destination before redirection, or the local address if there was no redirection.
 pub fn original_destination(stream: &TcpStream) -> io::Result<SocketAddr> {
     let local = stream.local_addr()?;
     let socket = SockRef::from(stream);
@@ -169,7 +169,7 @@ pub fn original_destination(stream: &TcpStream) -> io::Result<SocketAddr> {
         .unwrap_or(local))
 }
 
-/// Connects, within `limit`.
+/// Connects with a timeout.
 pub async fn connect(address: SocketAddr, timeout: Duration) -> Result<TcpStream, ConnectError> {
     connect_with(TcpStream::connect(address), address, timeout).await
 }
@@ -191,7 +191,7 @@ async fn connect_with(
     Ok(stream)
 }
 
-/// Small messages leave at once, and a dead peer is found.
+/// Enables `TCP_NODELAY` and TCP keepalive.
 fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let keepalive = TcpKeepalive::new()
@@ -201,7 +201,7 @@ fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
     SockRef::from(stream).set_tcp_keepalive(&keepalive)
 }
 
-/// Closes the connection with a reset, so that the peer does not take it for complete.
+/// Closes the connection with a reset, so that the peer does not mistake it for complete.
 pub fn reset(stream: TcpStream) {
     reset_on_close(&stream);
 }
@@ -215,7 +215,7 @@ pub fn reset_on_close(stream: &TcpStream) {
 
 /// Returns a future that completes when the kernel has sent all bytes that were written.
 pub fn wait_until_sent(stream: &TcpStream) -> impl Future<Output = ()> + use<> {
-    // With this mark, the socket is writable only while no byte is unsent.
+    // With this low-water mark, the socket is writable only while no byte is unsent.
     let configured = SockRef::from(stream).set_tcp_notsent_lowat(1);
     let stream = configured.and_then(|()| duplicate(stream));
     async move {
@@ -279,7 +279,7 @@ mod tests {
             let socket = SockRef::from(&stream);
             assert!(socket.keepalive().unwrap());
             let idle = socket.tcp_keepalive_time().unwrap();
-            // One question may be lost.
+            // One probe may be lost.
             let second_probe = idle + socket.tcp_keepalive_interval().unwrap();
             assert!(second_probe < Duration::from_secs(60), "{second_probe:?}");
         }
@@ -301,7 +301,7 @@ mod tests {
         let busy = Socket::new(Domain::IPV4, Type::STREAM, Some(Protocol::TCP)).unwrap();
         let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
         busy.bind(&any.into()).unwrap();
-        // The kernel keeps one connection for it, and lets the next ones wait.
+        // The kernel queues one connection, and makes further ones wait.
         busy.listen(0).unwrap();
         let address = busy.local_addr().unwrap().as_socket().unwrap();
         let _queued = connect(address, Duration::from_secs(5)).await.unwrap();

@@ -1,4 +1,5 @@
-//! The life of a connection from this workload: where it goes, what it speaks, which route and endpoint, and on to the peer.
+//! The outbound path: resolves the destination, detects the protocol, selects a route and an
+//! endpoint, and forwards to the peer.
 
 mod destination;
 mod uid_map;
@@ -29,28 +30,29 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// How long the control plane may take to say what an unknown destination is, or again who serves a service of which no endpoint can be reached. It
-/// covers the change to another controller: two seconds until a silent one is left, and an election where that led.
+/// Timeout for the control plane to resolve a destination, or to refresh a service whose endpoints
+/// are all unreachable. It covers a failover: two seconds to abandon an unresponsive controller,
+/// plus an election if that was the leader.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// To a destination outside the mesh: the kernel would try for two minutes.
+/// Connect timeout for destinations outside the mesh. The kernel would try for two minutes.
 const EGRESS_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What the configuration says of calls out.
+/// The settings of the outbound path.
 #[derive(Debug, Clone, Default)]
 pub struct OutboundSettings {
     /// Whether destinations outside the mesh may be reached.
     pub egress: bool,
-    /// Addresses that exist only inside the mesh: never dialled as they are.
+    /// Address ranges that exist only inside the mesh, and are never dialled directly.
     pub virtual_ranges: Vec<ipnet::IpNet>,
-    /// On which ports sidecars tell what they have counted.
+    /// The ports on which sidecars serve metrics.
     pub metrics_ports: Vec<u16>,
-    /// Where this workload stands.
+    /// This workload's locality.
     pub locality: Locality,
-    /// By which addresses others reach it.
+    /// The addresses at which peers reach this workload.
     pub addresses: watch::Sender<Vec<IpAddr>>,
-    /// Where the host has several workloads: what tells their callers apart, and which of them this is.
+    /// On a multi-workload host: the resolver of source workloads, and this workload's index.
     pub source_resolver: Option<(Arc<SourceResolver>, usize)>,
-    /// Refused destinations, the same for all workers.
+    /// Rate limit for logging rejected destinations, shared by all workers.
     pub log_throttle: Arc<LogThrottle<String>>,
 }
 
@@ -63,7 +65,7 @@ pub struct Outbound {
 }
 
 impl Outbound {
-    /// Serves nothing yet.
+    /// Creates the outbound path without starting it.
     pub fn new(shared: WorkerContext, settings: OutboundSettings) -> Arc<Self> {
         Arc::new(Self {
             destinations: Destinations::new(shared.clone(), settings.locality.clone()),
@@ -72,7 +74,8 @@ impl Outbound {
         })
     }
 
-    /// Serves redirected connections that `listener` accepts. While the process drains, too: the workload lives on.
+    /// Serves redirected connections from `listener`. Continues during a drain, because the
+    /// workload still runs.
     pub async fn run(self: Arc<Self>, listener: TcpListener) {
         let (tasks, drain) = (self.shared.tasks.clone(), self.shared.drain.clone());
         let outbound = self.clone();
@@ -82,7 +85,7 @@ impl Outbound {
         .await;
     }
 
-    /// One redirected connection, from its first byte to its last.
+    /// Serves one redirected connection until it closes.
     async fn serve(self: Arc<Self>, stream: TcpStream) {
         match net::original_destination(&stream) {
             Ok(destination) => self.serve_to(stream, destination).await,
@@ -90,7 +93,7 @@ impl Outbound {
         }
     }
 
-    /// One connection that was going to `destination`.
+    /// Serves a connection whose original destination is `destination`.
     async fn serve_to(self: Arc<Self>, stream: TcpStream, destination: SocketAddr) {
         if stream.local_addr().is_ok_and(|local| local == destination) {
             self.shared.metrics.error(Direction::Outbound, "", "loop");
@@ -111,7 +114,7 @@ impl Outbound {
                 connection::serve(self, stream, listener.name.clone()).await
             }
             Resolution::Missing => Box::pin(self.egress(stream, destination)).await,
-            // Where everything is redirected, calls out of the mesh do not end with the control plane.
+            // When all traffic is redirected, egress must survive a control plane outage.
             Resolution::Unavailable if is_external => {
                 Box::pin(self.egress(stream, destination)).await;
             }
@@ -119,7 +122,7 @@ impl Outbound {
         }
     }
 
-    /// One connection to an explicit listener, which leads to `target`.
+    /// Serves a connection to the explicit listener for `target`.
     async fn serve_explicit(self: Arc<Self>, stream: TcpStream, target: Arc<str>) {
         if let Some((resolver, workload)) = &self.settings.source_resolver
             && !resolver.allows(*workload, &stream)
@@ -143,8 +146,9 @@ impl Outbound {
         resolver.resolve(name, Instant::now() + timeout).await
     }
 
-    /// No endpoint that was tried could be reached. Whether there is another one after all, once the control plane has said again
-    /// who is there: what a proxy knows is old where its controller has fallen silent.
+    /// Waits for the control plane to confirm the endpoints after all attempts have failed, and
+    /// returns whether an untried one exists. The cached endpoints are stale if the controller is
+    /// unresponsive.
     async fn refresh_endpoints(
         &self,
         destination: &Destination,
@@ -154,18 +158,18 @@ impl Outbound {
         let name = &destination.listener.name;
         let deadline = Instant::now() + RESOLVE_TIMEOUT;
         self.shared.resolver.revalidated(name, deadline).await;
-        // Brings the balancers up to date.
+        // This updates the load balancers.
         self.destinations.current(name, None);
         cluster.has_other(tried)
     }
 
-    /// There is no such destination, or nobody could say.
+    /// Rejects a connection whose destination does not exist or could not be resolved.
     fn reject_unknown(&self, stream: TcpStream, name: &str) {
         let destination = name.strip_prefix("out/").unwrap_or(name);
         self.reject(stream, destination, "no_destination");
     }
 
-    /// The client sees a reset and nothing else, so the log says where it was going.
+    /// Resets a connection. The client sees only the reset, so the log names the destination.
     fn reject(&self, stream: TcpStream, destination: &str, reason: &'static str) {
         self.shared.metrics.error(Direction::Outbound, "", reason);
         if self.should_log(destination) {
@@ -174,13 +178,13 @@ impl Outbound {
         net::reset(stream);
     }
 
-    /// Whether the log is to say that a destination is refused. Applications try again and again.
+    /// Rate-limits the logging of a rejected destination, because applications retry constantly.
     fn should_log(&self, destination: &str) -> bool {
         let throttle = &self.settings.log_throttle;
         throttle.should_log(destination.to_owned(), Instant::now())
     }
 
-    /// A destination that the mesh does not know: the egress policy decides.
+    /// Applies the egress policy to a destination that the mesh does not know.
     async fn egress(&self, stream: TcpStream, destination: SocketAddr) {
         let is_virtual = self
             .settings
@@ -198,7 +202,7 @@ impl Outbound {
         self.passthrough(stream, destination).await;
     }
 
-    /// Carries a connection as it is.
+    /// Relays a connection unchanged to its original destination.
     async fn passthrough(&self, stream: TcpStream, destination: SocketAddr) {
         match net::connect(destination, EGRESS_CONNECT_TIMEOUT).await {
             Ok(upstream) => opaque::passthrough(&self.shared, stream, upstream).await,
@@ -209,26 +213,28 @@ impl Outbound {
         }
     }
 
-    /// Whether an address is a public one while this workload has a private one: then it is hardly one of the mesh's.
+    /// Returns whether `address` is public while this workload's is private, so is unlikely to be
+    /// in the mesh.
     fn is_external(&self, address: IpAddr) -> bool {
         let local = self.local_address_like(address);
         net::is_public(address) && local.is_some_and(|local| !net::is_public(local))
     }
 
-    /// This workload's own address in the family of `other`.
+    /// Returns this workload's address in the IP family of `other`.
     fn local_address_like(&self, other: IpAddr) -> Option<IpAddr> {
         let addresses = self.settings.addresses.borrow();
         let mut local = addresses.iter().copied();
         local.find(|local| local.is_ipv4() == other.is_ipv4())
     }
 
-    /// Where nothing may leave the mesh, only what is in it is asked.
+    /// Returns whether a scrape is allowed. With egress disabled, its target must be in the mesh.
     async fn may_scrape(&self, name: &str) -> bool {
         self.settings.egress || matches!(self.resolve(name).await, Resolution::Found(_))
     }
 
-    /// Whether somebody calls another sidecar for what it has counted. That one tells it in plain text, and no service stands for it. Clouds give pods
-    /// public addresses of IPv6.
+    /// Returns whether the connection scrapes another sidecar's metrics, which are served in
+    /// plaintext and belong to no service. The address may be public, because clouds give pods
+    /// public IPv6 addresses.
     fn is_scrape(&self, destination: SocketAddr) -> bool {
         let is_metrics_port = self.settings.metrics_ports.contains(&destination.port());
         let address = destination.ip();
@@ -245,7 +251,7 @@ mod tests {
     use crate::testing::{Authority, LogCapture, pair};
     use tracing::Level;
 
-    /// What the task of a connection that is silent, or speaks HTTP/1, may take. Ten thousand of them are 25 MB.
+    /// Size limit of the task of a silent or HTTP/1 connection. Ten thousand of them take 25 MB.
     const MAX_TASK_SIZE: usize = 2_500;
 
     #[tokio::test]

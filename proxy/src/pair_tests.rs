@@ -1,4 +1,4 @@
-//! A pair of proxies on the loopback, end to end: what the application sees, and what the client gets.
+//! End-to-end tests of a client proxy and a server proxy on loopback.
 
 mod access_log;
 mod client_address;

@@ -1,5 +1,5 @@
-//! Who may do what: denials first, then, where anything is allowed by rule, one allowance must match. What is only rehearsed is asked last, about whom
-//! the rest lets in. Pure.
+//! Authorization policy evaluation. Deny rules come first. Then, if there are allow rules, one must
+//! match. Audit-mode rules come last, and apply only to allowed traffic. No IO.
 
 mod path;
 
@@ -13,13 +13,13 @@ use std::sync::Arc;
 pub struct PeerIdentity {
     /// `spiffe://<trust domain>/ns/<namespace>/sa/<service account>`.
     pub id: Arc<str>,
-    /// The namespace in it.
+    /// The namespace in the ID.
     pub namespace: Arc<str>,
-    /// The trust domain in it.
+    /// The trust domain in the ID.
     pub trust_domain: Arc<str>,
 }
 
-/// What of a request the rules look at.
+/// The attributes of a request that rules can match.
 #[derive(Debug)]
 pub struct RequestAttributes<'a> {
     /// The method.
@@ -28,19 +28,19 @@ pub struct RequestAttributes<'a> {
     pub path: RequestPath<'a>,
 }
 
-/// What was decided, and by which rule.
+/// An authorization decision, with the policy that made it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict<'a> {
-    /// Go on; the policy whose rule allowed it, if one had to.
+    /// Allowed, with the policy whose rule matched if a match was required.
     Allow(Option<&'a str>),
-    /// Go on, though this policy would refuse it if it were more than a rehearsal.
+    /// Allowed, but this policy in audit mode would have denied it.
     Audit(&'a str),
-    /// Refuse.
+    /// Denied.
     Deny(Denial<'a>),
 }
 
 impl<'a> Verdict<'a> {
-    /// The policy whose rule has decided; none where no rule matched.
+    /// Returns the policy that decided, or `None` if no rule matched.
     pub fn policy(self) -> Option<&'a str> {
         match self {
             Self::Allow(policy) => policy,
@@ -49,7 +49,7 @@ impl<'a> Verdict<'a> {
         }
     }
 
-    /// The policy that would have refused it.
+    /// Returns the policy in audit mode that would have denied.
     pub fn audit(self) -> Option<&'a str> {
         match self {
             Self::Audit(policy) => Some(policy),
@@ -57,25 +57,25 @@ impl<'a> Verdict<'a> {
         }
     }
 
-    /// Whether it goes on.
+    /// Returns whether the traffic may proceed.
     pub fn is_allowed(self) -> bool {
         !matches!(self, Self::Deny(_))
     }
 }
 
-/// Why it was refused.
+/// The reason for a denial.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Denial<'a> {
-    /// Plaintext where mutual TLS is demanded.
+    /// The client used plaintext where mTLS is required.
     Plaintext,
-    /// A rule of this policy denies it.
+    /// A deny rule of this policy matched.
     Denied(&'a str),
-    /// Something is allowed here, and this is not it.
+    /// An allow policy applies, and none of its rules matched.
     NotAllowed,
 }
 
 impl<'a> Denial<'a> {
-    /// As metrics and the log say it.
+    /// Returns the `policy` value for metrics and logs.
     pub fn policy(self) -> &'a str {
         match self {
             Self::Plaintext => "(plaintext)",
@@ -85,7 +85,7 @@ impl<'a> Denial<'a> {
     }
 }
 
-/// Judges a request (`request` is given), or a connection whose content is not looked at.
+/// Authorizes a request, or an opaque connection if `request` is `None`.
 pub fn authorize<'a>(
     port: &'a InboundPort,
     peer: Option<&PeerIdentity>,
@@ -117,7 +117,7 @@ pub fn authorize<'a>(
     }
 }
 
-/// Whether some requests of a peer may be let in, whatever holds for its opaque connections.
+/// Returns whether any request of the peer may be allowed, regardless of its opaque connections.
 pub fn may_allow_requests(port: &InboundPort, peer: Option<&PeerIdentity>) -> bool {
     if peer.is_none() && port.mtls == MtlsMode::Strict {
         return false;
@@ -135,14 +135,16 @@ pub fn may_allow_requests(port: &InboundPort, peer: Option<&PeerIdentity>) -> bo
         && (!must_match || peer_rules(RuleAction::Allow).next().is_some())
 }
 
-/// Whether somebody is allowed some paths and not others.
+/// Returns whether any allow rule is limited to certain paths.
 pub fn has_path_allow_rules(port: &InboundPort) -> bool {
     let mut rules = port.rules.iter();
     rules.any(|rule| rule.action == RuleAction::Allow && !rule.paths.is_empty())
 }
 
-/// On an opaque connection nobody can tell the method or the path, so a denial of some denies all. A CONNECT begins one, and a server that answers
-/// any method with 200 takes what follows for requests. Some servers take `delete` for DELETE.
+/// Returns whether a deny rule matches. An opaque connection has no visible method or path, so a
+/// rule that denies some requests denies it. The same holds for CONNECT: a server that returns 200
+/// for any method would parse the tunnel as requests. Methods ignore case, because some servers
+/// read `delete` as DELETE.
 fn denies(
     rule: &Rule,
     peer: Option<&PeerIdentity>,
@@ -157,7 +159,8 @@ fn denies(
         })
 }
 
-/// And an allowance of some allows none.
+/// Returns whether an allow rule matches. A rule limited to some requests allows no opaque
+/// connection.
 fn allows(
     rule: &Rule,
     peer: Option<&PeerIdentity>,

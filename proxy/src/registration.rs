@@ -1,4 +1,5 @@
-//! Tells the control plane where the workload is and how it does, keeps that alive, and takes it back before a drain.
+//! Workload registration: reports the workload's addresses and health to the control plane, renews
+//! the lease, and withdraws before a drain.
 
 mod instance;
 mod lease;

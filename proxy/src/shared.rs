@@ -1,4 +1,4 @@
-//! What both directions of the data path hold.
+//! State that the inbound and outbound data paths share.
 
 use crate::access_log::AccessLog;
 use crate::config::HttpLimits;
@@ -16,20 +16,20 @@ use std::sync::Arc;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-/// Cheap to clone; one set a worker.
+/// The data path's state for one worker. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct WorkerContext {
-    /// What is known of the mesh.
+    /// The mesh configuration and destination resolver.
     pub resolver: Arc<dyn DestinationResolver>,
-    /// This workload's certificate, once there is one.
+    /// This workload's TLS context, once it has a certificate.
     pub tls_context: watch::Receiver<Option<Arc<TlsContext>>>,
-    /// What is counted.
+    /// The traffic metrics.
     pub metrics: Metrics,
-    /// What is written of whatever comes in.
+    /// The access log of inbound traffic.
     pub access_log: AccessLog,
-    /// Where connections' tasks are started.
+    /// The spawner of connection tasks.
     pub tasks: Tasks,
-    /// Waits for what is under way.
+    /// Tracks in-flight work for graceful shutdown.
     pub drain: Drain,
     /// Limits on HTTP messages and streams.
     pub limits: HttpLimits,
@@ -37,24 +37,24 @@ pub struct WorkerContext {
     pub slots: SharedSlots,
 }
 
-/// What the process has once, whichever workload a connection is for.
+/// Process-wide state that belongs to no workload.
 #[derive(Debug, Clone)]
 pub struct ProcessContext {
-    /// What is counted of connections that are no workload's.
+    /// Metrics of connections that belong to no workload.
     pub metrics: Metrics,
-    /// Where connections' tasks are started.
+    /// The spawner of connection tasks.
     pub tasks: Tasks,
-    /// Waits for what is under way.
+    /// Tracks in-flight work for graceful shutdown.
     pub drain: Drain,
 }
 
 impl WorkerContext {
-    /// Looks at the snapshot that holds now. Do not hold on to what it gives.
+    /// Calls `read` with the current snapshot. Do not retain what it returns.
     pub fn snapshot<T>(&self, read: impl FnOnce(&Arc<Snapshot>) -> T) -> T {
         read(&self.resolver.snapshots().borrow())
     }
 
-    /// Serves an HTTP/1 connection. After `ending` has completed, it takes no new request.
+    /// Serves an HTTP/1 connection. After `shutdown` has completed, it takes no new request.
     pub fn serve_http1<E: Future<Output = ()>, H: Handler>(
         &self,
         stream: Stream,
@@ -94,7 +94,7 @@ pub async fn accept_all<F>(
     loop {
         let (stream, client) = crate::net::accept(&listener).await;
         let work = drain.guard();
-        // Not an async block around it: that would take the room of the connection's whole life twice.
+        // An async block would double the size of the connection's future.
         tasks.spawn(serve(stream, client).map(move |()| drop(work)));
     }
 }

@@ -1,4 +1,5 @@
-//! What the control plane told us: immutable values in the proxy's own terms, published whole, read without locks.
+//! Config snapshots from the control plane: immutable values in the proxy's own types, published
+//! atomically and read without locks.
 
 mod cluster;
 mod resolver;
@@ -26,28 +27,28 @@ pub use upstreams::{UpstreamWorker, Upstreams};
 
 use std::sync::Arc;
 
-/// One resource kind's values by resource name. A copy shares its parts, so that a change costs what it changes.
+/// Resources of one kind, by name. Clones share structure, so an update costs only what it changes.
 pub type ResourceMap<T> = imbl::HashMap<Arc<str>, Arc<T>>;
 
-/// Everything known at one mesh index. A change makes a new value that shares what did not change, so that a
-/// reader sees by pointer what it has to look at again.
+/// The config at one mesh index. An update shares the unchanged parts, so readers can detect
+/// changes by comparing pointers.
 #[derive(Debug, Clone, Default)]
 pub struct Snapshot {
-    /// Counts restores of the control plane; indexes of different incarnations cannot be compared.
+    /// The number of control plane restores. Indexes of different incarnations are not comparable.
     pub incarnation: u64,
-    /// The mesh index that all of this was made from, or a later one at which nothing here had changed.
+    /// The mesh index that the snapshot was built from, or a later one at which it was unchanged.
     pub index: u64,
-    /// `in/<namespace>/<workload>`. None: nothing has been told, so nothing is accepted.
+    /// `in/<namespace>/<workload>`. While this is `None`, no inbound traffic is accepted.
     pub inbound: Option<Arc<InboundResource>>,
-    /// `out/…`: each since everything that it reached was here.
+    /// The `out/…` listeners. Each appears only once all its dependencies have arrived.
     pub listeners: ResourceMap<Listener>,
     /// Routes of `<namespace>/<service>:<port>`.
     pub routes: ResourceMap<Routes>,
-    /// How `<namespace>/<service>:<port>` is reached.
+    /// Clusters, by `<namespace>/<service>:<port>`.
     pub clusters: ResourceMap<Cluster>,
-    /// Who serves `<namespace>/<service>:<port>`.
+    /// Endpoints, by `<namespace>/<service>:<port>`.
     pub endpoints: ResourceMap<Endpoints>,
-    /// `host/<service>.<namespace>`: what DNS answers.
+    /// DNS records, by `host/<service>.<namespace>`.
     pub hosts: ResourceMap<Host>,
     /// Trust roots by trust domain.
     pub roots: ResourceMap<Roots>,

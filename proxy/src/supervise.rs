@@ -1,4 +1,4 @@
-//! Where tasks are started: each has a name, and a vital one that ends takes the process with it.
+//! Task supervision. Spawns all tasks, and stops the process when a vital task exits.
 
 mod readiness;
 
@@ -14,42 +14,42 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{Instrument, Span, debug, error, error_span, warn};
 
-/// How long tasks may take to end once told to. What they still hold is on disk or not worth waiting for.
+/// The grace period for tasks at shutdown. Their state is on disk or not worth waiting for.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A vital task that ended although nobody had asked it to.
+/// The unexpected exit of a vital task.
 #[derive(Debug, thiserror::Error)]
 #[error("the vital task `{task}` exited; the proxy cannot continue without it")]
 pub struct VitalTaskExited {
-    /// Its name.
+    /// The task's name.
     pub task: &'static str,
-    /// Why, where it could say.
+    /// The task's error, if it returned one.
     pub source: Option<Box<dyn Error + Send + Sync>>,
 }
 
-/// The work of a vital task, whichever it is.
+/// The type-erased future of a vital task.
 type VitalFuture = Pin<Box<dyn Future<Output = Result<(), Box<dyn Error + Send + Sync>>> + Send>>;
 
-/// Starts tasks. Cheap to clone.
+/// A task spawner. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Tasks {
     vital: TaskTracker,
     ordinary: TaskTracker,
     stopping: CancellationToken,
     exits: mpsc::UnboundedSender<VitalTaskExited>,
-    /// In which they are started.
+    /// The tracing span of the spawned tasks.
     span: Span,
 }
 
-/// Tells of vital tasks that ended.
+/// A receiver for the unexpected exits of vital tasks.
 #[derive(Debug)]
 pub struct TaskExits {
     exits: mpsc::UnboundedReceiver<VitalTaskExited>,
 }
 
-/// A process's tasks, and where their untimely ends are told.
+/// Creates the process's task spawner and the receiver for unexpected exits.
 pub fn tasks() -> (Tasks, TaskExits) {
-    // Unbounded is bounded here: a vital task sends once, when it ends.
+    // Bounded in practice: each vital task sends once, when it exits.
     let (sender, exits) = mpsc::unbounded_channel();
     let tasks = Tasks {
         vital: TaskTracker::new(),
@@ -62,27 +62,27 @@ pub fn tasks() -> (Tasks, TaskExits) {
 }
 
 impl TaskExits {
-    /// Waits until a vital task ends on its own.
+    /// Waits until a vital task exits unexpectedly.
     pub async fn next(&mut self) -> VitalTaskExited {
         match self.exits.recv().await {
             Some(exit) => exit,
-            // Every `Tasks` is gone, so no task is left that could end.
+            // Every `Tasks` was dropped, so no task is left that could exit.
             None => std::future::pending().await,
         }
     }
 }
 
 impl Tasks {
-    /// The same process's, for one of several workloads: what its tasks log carries its name.
+    /// Returns a spawner whose tasks log the workload's name, for multi-workload processes.
     pub fn for_workload(&self, workload: &str) -> Self {
         Self {
-            // Whatever the log's level, a line must not lose whose it is.
+            // An error-level span is enabled at every log level.
             span: error_span!("workload", name = workload),
             ..self.clone()
         }
     }
 
-    /// Starts a task that must live as long as the process.
+    /// Spawns a task that must run for the lifetime of the process.
     pub fn spawn_vital(
         &self,
         task: &'static str,
@@ -91,7 +91,7 @@ impl Tasks {
         self.spawn_boxed(task, Box::pin(future.map(Ok)));
     }
 
-    /// Starts a task that must live as long as the process and can say why it does not.
+    /// Spawns a vital task that can return an error.
     pub fn spawn_vital_fallible<E>(
         &self,
         task: &'static str,
@@ -102,7 +102,7 @@ impl Tasks {
         self.spawn_boxed(task, Box::pin(future.err_into()));
     }
 
-    /// Boxed, so that a task's machinery is in the program once and not for each of them.
+    /// Takes a boxed future, so that the task code is monomorphized only once.
     fn spawn_boxed(&self, task: &'static str, future: VitalFuture) {
         let guard = ExitGuard {
             task,
@@ -111,7 +111,7 @@ impl Tasks {
             exits: self.exits.clone(),
         };
         let guarded = async move {
-            // All of it moves in, so that it is dropped with the task, whatever way that ends.
+            // Capture the entire guard, so that it is dropped however the task exits.
             let mut guard = guard;
             guard.source = future.await.err();
         };
@@ -119,23 +119,23 @@ impl Tasks {
         debug!(task, "started");
     }
 
-    /// Starts a task that may end when its work is done: one connection, one question. Nobody waits for it at the end: what
-    /// must be finished is held by the drain.
+    /// Spawns a short-lived task, such as one connection or query. Shutdown does not wait for it:
+    /// work that must finish has to hold the drain open.
     pub fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) {
         self.ordinary.spawn(future.instrument(self.span.clone()));
     }
 
-    /// Is cancelled once the tasks are to end. A task watches it and returns.
+    /// Returns the token that is cancelled at shutdown. Tasks watch it and return.
     pub fn stopping(&self) -> CancellationToken {
         self.stopping.clone()
     }
 
-    /// How many tasks there are now.
+    /// Returns the number of running tasks.
     pub fn count(&self) -> usize {
         self.vital.len() + self.ordinary.len()
     }
 
-    /// Tells the tasks to end and waits for the vital ones, within a limit.
+    /// Signals shutdown and waits for the vital tasks, with a timeout.
     pub async fn stop(&self) {
         self.stopping.cancel();
         self.vital.close();
@@ -150,7 +150,7 @@ impl Tasks {
     }
 }
 
-/// Tells of the end of a vital task, by return or by panic.
+/// Reports the exit of a vital task, whether it returns or panics.
 struct ExitGuard {
     task: &'static str,
     source: Option<Box<dyn Error + Send + Sync>>,
@@ -164,7 +164,7 @@ impl Drop for ExitGuard {
             return;
         }
         error!(task = self.task, "a vital task exited");
-        // Nobody listens once the process is already ending.
+        // The receiver is gone if the process is already exiting.
         let (task, source) = (self.task, self.source.take());
         self.exits.send(VitalTaskExited { task, source }).ok();
     }

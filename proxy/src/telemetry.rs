@@ -1,4 +1,4 @@
-//! What the process tells of itself: the log, whose level can be changed while it runs.
+//! Logging, with a level that can be changed at run time.
 
 mod log_throttle;
 
@@ -13,48 +13,48 @@ use tracing_subscriber::{EnvFilter, Layer, Registry, fmt};
 use xds_api::log_filter::{self, LogFilterError};
 use xds_api::stderr::{self, Stderr};
 
-/// The log could not be set up or changed.
+/// An error in setting up or reconfiguring logging.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    /// The text is no filter.
+    /// The level is not a valid filter.
     #[error(
         "invalid log level `{level}`; use a filter such as `info` or `info,maille_proxy::xds=debug`"
     )]
     Level {
-        /// What was given.
+        /// The rejected input.
         level: String,
-        /// What is wrong with it.
+        /// The parse error.
         source: tracing_subscriber::filter::ParseError,
     },
-    /// The text has a word that is neither a level nor a module path.
+    /// The filter has a word that is neither a level nor a module path.
     #[error(transparent)]
     Filter(#[from] LogFilterError),
-    /// Somebody set the log up before.
+    /// A global subscriber is already installed.
     #[error("logging is already set up in this process")]
     AlreadySet,
-    /// Nobody would write it.
+    /// The writer thread could not be spawned.
     #[error("cannot start the logging thread")]
     Thread(#[source] std::io::Error),
-    /// The log is gone.
+    /// The subscriber was dropped.
     #[error("cannot change the log level")]
     Reload(#[source] reload::Error),
 }
 
-/// The log's level. Cheap to clone.
+/// A handle to the log filter. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct LogLevel {
     filter: reload::Handle<EnvFilter, Registry>,
 }
 
 impl LogLevel {
-    /// The directives in force.
+    /// Returns the current filter directives.
     pub fn get(&self) -> Result<String, LogError> {
         self.filter
             .with_current(ToString::to_string)
             .map_err(LogError::Reload)
     }
 
-    /// Puts other directives in force.
+    /// Replaces the filter directives.
     pub fn set(&self, level: &str) -> Result<(), LogError> {
         let filter = parse(level)?;
         self.filter.reload(filter).map_err(LogError::Reload)
@@ -70,7 +70,8 @@ fn parse(level: &str) -> Result<EnvFilter, LogError> {
         })
 }
 
-/// Sends the log to standard error: standard output is for what a command was asked for. Nobody who logs waits for its reader.
+/// Starts logging to stderr, because stdout is for command output. Logging never blocks on a slow
+/// reader.
 pub fn start(level: &str, format: LogFormat) -> Result<LogLevel, LogError> {
     let (filter, handle) = reload::Layer::new(parse(level)?);
     let lines = fmt::layer().with_writer(|| Stderr);
@@ -93,12 +94,12 @@ pub fn start(level: &str, format: LogFormat) -> Result<LogLevel, LogError> {
     Ok(LogLevel { filter: handle })
 }
 
-/// An error with its causes, in one line.
+/// Formats an error and its causes on one line.
 pub fn describe(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {
-        // Some causes are told by the error that they caused.
+        // Some errors already include their cause in their message.
         let cause_text = cause.to_string();
         if !text.ends_with(&cause_text) {
             text.push_str(": ");
@@ -111,9 +112,9 @@ pub fn describe(error: &dyn std::error::Error) -> String {
 
 #[cfg(test)]
 impl LogLevel {
-    /// A level that nobody logs by; the filter must live as long as the handle.
+    /// Creates a handle that controls no output. Leaks the filter, which must outlive the handle.
     pub(crate) fn for_test() -> Self {
-        let filter = parse("info").expect("a level");
+        let filter = parse("info").expect("a valid filter");
         let (filter, handle) = reload::Layer::new(filter);
         let subscriber = tracing_subscriber::registry().with(filter);
         Box::leak(Box::new(subscriber));

@@ -1,4 +1,4 @@
-//! What the data path's tests share: an authority that makes certificates, the log, a pair of proxies, applications to call.
+//! Test helpers for the data path: a CA, log capture, a pair of proxies and test applications.
 #![allow(clippy::unwrap_used)]
 
 pub(crate) mod apps;
@@ -19,7 +19,7 @@ use tempfile::NamedTempFile;
 use tracing::subscriber::{DefaultGuard, NoSubscriber};
 use tracing::{Dispatch, Level};
 
-/// The data directory that a sidecar of the last release left behind. Tests only read it.
+/// Returns the data directory written by a sidecar of the last release. Tests only read it.
 pub(crate) fn released_data_directory() -> &'static std::path::Path {
     concat!(
         env!("CARGO_MANIFEST_DIR"),
@@ -28,7 +28,7 @@ pub(crate) fn released_data_directory() -> &'static std::path::Path {
     .as_ref()
 }
 
-/// What this thread writes to the log while this lives.
+/// Captures the current thread's log output until dropped.
 pub(crate) struct LogCapture {
     file: NamedTempFile,
     _second_dispatch: Dispatch,
@@ -41,7 +41,8 @@ impl LogCapture {
         let lines = tracing_subscriber::fmt().with_writer(Arc::new(file.reopen().unwrap()));
         let lines = lines.with_max_level(level).with_ansi(false);
         Self {
-            // Where there is one subscriber alone, an event is off for all threads once another test's, which has none, was the first to come to it.
+            // With a single subscriber, a callsite is disabled for all threads if another test's
+            // thread, which has no subscriber, reaches it first.
             _second_dispatch: Dispatch::new(NoSubscriber::new()),
             _guard: tracing::subscriber::set_default(lines.finish()),
             file,
@@ -53,12 +54,12 @@ impl LogCapture {
     }
 }
 
-/// Makes a socket another user's, whom no host has by name. False: only root can give one away.
+/// Changes a socket's owner to an unnamed UID. Returns false without root permissions.
 pub(crate) fn chown_socket(socket: impl AsFd) -> bool {
     fchown(socket, Some(61_003), None).is_ok()
 }
 
-/// Makes certificates of the trust domain `mesh.test`.
+/// A test CA for the trust domain `mesh.test`.
 #[derive(Debug)]
 pub(crate) struct Authority {
     issuer: CertifiedIssuer<'static, KeyPair>,
@@ -75,7 +76,7 @@ impl Authority {
         }
     }
 
-    /// A workload's certificate, trusting this authority.
+    /// Issues a workload certificate, and returns a TLS context that trusts this CA.
     pub(crate) fn tls_context(&self, namespace: &str, account: &str) -> TlsContext {
         self.tls_context_trusting(namespace, account, &[self])
     }
@@ -89,7 +90,7 @@ impl Authority {
         self.issue(CertificateParams::default(), namespace, account, trusted)
     }
 
-    /// The same, with a certificate that soon ends.
+    /// Like `tls_context`, with a certificate that expires soon.
     pub(crate) fn short_lived_tls_context(
         &self,
         namespace: &str,
@@ -121,7 +122,7 @@ impl Authority {
     }
 }
 
-/// Returns true, and says so, if a test that needs root must be skipped. In CI, it fails instead.
+/// Returns true and prints a notice if a test that needs root must be skipped. Panics in CI.
 pub(crate) fn skip_unless_root() -> bool {
     use std::io::Write;
     let skip = !rustix::process::geteuid().is_root();

@@ -1,4 +1,5 @@
-//! Mutual TLS between proxies: TLS 1.3 only, both sides prove SPIFFE ids, a client demands the one of its endpoint.
+//! Mutual TLS between proxies, TLS 1.3 only. Both sides present SPIFFE IDs, and the client requires
+//! its endpoint's identity.
 
 mod deny;
 mod socket;
@@ -23,14 +24,14 @@ use tokio::net::TcpStream;
 use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
 use verify::ClientVerifier;
 
-/// What is spoken over a connection, as ALPN names it.
+/// The application protocol of a connection, as negotiated by ALPN.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Alpn {
-    /// `maille/1`: native to native.
+    /// `maille/1`, between two native sidecars.
     Native,
-    /// Plain HTTP/2 of an Envoy or a gRPC program. The target port stands in SNI.
+    /// Plain HTTP/2 with an Envoy or a proxyless gRPC app. SNI carries the target port.
     Http2,
-    /// Plain HTTP/1 of an Envoy.
+    /// Plain HTTP/1 with an Envoy.
     Http1,
     /// The bytes of one opaque connection.
     Opaque,
@@ -39,9 +40,9 @@ pub enum Alpn {
 /// The revision of `maille/1` that two sidecars have negotiated by ALPN.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Revision {
-    /// `maille/1`, as the first release speaks it.
+    /// `maille/1`, as implemented by the first release.
     Original,
-    /// `maille/1.1`. The [`crate::wire`] module lists the differences.
+    /// `maille/1.1`. The [`crate::transport`] module lists the differences.
     Current,
 }
 
@@ -59,10 +60,10 @@ impl Revision {
 }
 
 impl Alpn {
-    /// Every form, the best first.
+    /// All protocols, in order of preference.
     const ALL: [Self; 4] = [Self::Native, Self::Http2, Self::Http1, Self::Opaque];
 
-    /// Returns the ALPN identifiers, the best first.
+    /// Returns the ALPN identifiers, in order of preference.
     fn ids(self) -> &'static [&'static [u8]] {
         match self {
             Self::Native => &[Revision::CURRENT_ALPN, b"maille/1"],
@@ -84,16 +85,16 @@ impl Alpn {
     }
 }
 
-/// What SNI ends with; before it stands the target port.
+/// The suffix that follows the target port in SNI.
 const SNI_SUFFIX: &str = ".maille";
-/// What a handshake may take at the accepting side. A busy machine and a slow link take a second, nobody takes ten.
+/// The server-side handshake timeout. A busy machine on a slow link needs about a second.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Sessions kept for one endpoint: tickets are used once, and few connections are opened to one endpoint.
+/// Sessions cached per endpoint. Tickets are single-use, and an endpoint gets few connections.
 const SESSION_CACHE_SIZE: usize = 4;
-/// A connection carries many streams, so a record holds as much as TLS allows.
+/// Allows full-size TLS records, because a connection carries many streams.
 const TLS_BUFFER: usize = 64 * 1024;
 
-/// Why there is no TLS.
+/// An error in establishing mutual TLS.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum TlsError {
     /// The certificate or the key cannot be used.
@@ -102,13 +103,13 @@ pub enum TlsError {
     /// The handshake failed.
     #[error("TLS handshake failed: {0}")]
     Handshake(String),
-    /// It took too long.
+    /// The handshake timed out.
     #[error("TLS handshake timed out after {0:?}")]
     TimedOut(Duration),
-    /// A resumed session whose certificate has ended meanwhile, or whose peer cannot be told.
+    /// The peer's certificate is missing, expired, revoked or has no valid identity.
     #[error("the peer's certificate is not valid: {0}")]
     Peer(String),
-    /// It speaks something else.
+    /// ALPN negotiation failed.
     #[error("the peer does not support the requested protocol (ALPN)")]
     Protocol,
 }
@@ -116,17 +117,17 @@ pub enum TlsError {
 /// An accepted connection.
 #[derive(Debug)]
 pub struct AcceptedTls {
-    /// What it runs on.
+    /// The TLS stream.
     pub tls: tokio_rustls::server::TlsStream<AbortableSocket>,
-    /// Who called.
+    /// The client's identity.
     pub peer: PeerIdentity,
-    /// What is spoken.
+    /// The negotiated protocol.
     pub alpn: Alpn,
-    /// The target port that SNI names. None: it names none; then only the native form can say.
+    /// The target port from SNI. Without it, only the native protocol can specify a port.
     pub port: Option<u16>,
 }
 
-/// This workload's certificate and what it trusts, ready for handshakes. Made anew when either changes.
+/// This workload's certificate and trust roots, ready for handshakes. Rebuilt when either changes.
 #[derive(Debug)]
 pub struct TlsContext {
     identity: PeerIdentity,
@@ -138,7 +139,8 @@ pub struct TlsContext {
 }
 
 impl TlsContext {
-    /// `chain`: the leaf first. `roots`: those of this workload's trust domain. `deny`: whom to refuse all the same; the same list before and after a renewal.
+    /// Creates a context from a leaf-first `chain` and the `roots` of this workload's trust domain.
+    /// Pass the same `deny` list across renewals.
     pub fn new(
         chain: Vec<CertificateDer<'static>>,
         key: &PrivateKeyDer<'static>,
@@ -174,17 +176,18 @@ impl TlsContext {
         })
     }
 
-    /// Whom it refuses.
+    /// Returns the deny list.
     pub fn deny_list(&self) -> &DenyList {
         &self.deny
     }
 
-    /// Who this workload is.
+    /// Returns this workload's identity.
     pub fn identity(&self) -> &PeerIdentity {
         &self.identity
     }
 
-    /// A configuration for one endpoint: it demands `expected`, speaks `form` alone, and keeps that endpoint's sessions.
+    /// Builds the client config for one endpoint. It requires the identity `expected`, offers only
+    /// `alpn`, and caches that endpoint's sessions.
     pub fn client_config(
         &self,
         expected: &Arc<str>,
@@ -203,7 +206,7 @@ impl TlsContext {
         Ok(Arc::new(client))
     }
 
-    /// The accepting side of a handshake: who called, for which port, and how it speaks.
+    /// Performs the server side of a handshake.
     pub async fn accept(&self, stream: TcpStream) -> Result<AcceptedTls, TlsError> {
         let acceptor = tokio_rustls::TlsAcceptor::from(self.server.clone());
         let handshake = acceptor.accept_with(AbortableSocket::new(stream), |state| {
@@ -215,7 +218,7 @@ impl TlsContext {
         )
     }
 
-    /// The same for a peer whose first words have been read.
+    /// Completes a handshake whose ClientHello has already been read.
     pub async fn finish_accept(&self, pending: PendingHandshake) -> Result<AcceptedTls, TlsError> {
         let config = self.server.clone();
         let handshake = pending
@@ -246,10 +249,10 @@ fn verify_accepted(
     })
 }
 
-/// What a peer has said before it was answered: for which port it comes, so that the certificate can be chosen.
+/// A handshake paused after the ClientHello, so that the target port can select the certificate.
 pub struct PendingHandshake {
     start: StartHandshake<AbortableSocket>,
-    /// The target port that SNI names.
+    /// The target port from SNI.
     pub port: Option<u16>,
 }
 
@@ -261,7 +264,7 @@ impl std::fmt::Debug for PendingHandshake {
     }
 }
 
-/// Reads what a peer says first.
+/// Reads the ClientHello.
 pub async fn read_client_hello(stream: TcpStream) -> Result<PendingHandshake, TlsError> {
     let reading = LazyConfigAcceptor::new(Acceptor::default(), AbortableSocket::new(stream));
     let start = with_timeout(HANDSHAKE_TIMEOUT, reading).await?;
@@ -269,18 +272,18 @@ pub async fn read_client_hello(stream: TcpStream) -> Result<PendingHandshake, Tl
     Ok(PendingHandshake { start, port })
 }
 
-/// The port in `8080.maille`.
+/// Parses the port from a server name such as `8080.maille`.
 fn sni_port(name: &str) -> Option<u16> {
     let port: u16 = name.strip_suffix(SNI_SUFFIX)?.parse().ok()?;
     (port > 0).then_some(port)
 }
 
-/// Tickets that only this configuration can read: they end with the certificate and the roots they were made under.
+/// Creates a ticket key for one config, so that tickets do not outlive its certificate and roots.
 fn ticketer() -> Result<Arc<dyn ProducesTickets>, TlsError> {
     rustls::crypto::aws_lc_rs::Ticketer::new().map_err(TlsError::Certificate)
 }
 
-/// The calling side of a handshake. `port` is the target port that SNI names.
+/// Performs the client side of a handshake, and sends the target `port` in SNI.
 pub async fn connect(
     deny: &DenyList,
     client: Arc<ClientConfig>,
@@ -297,7 +300,7 @@ pub async fn connect(
     });
     let tls = with_timeout(timeout, handshake).await?;
     let (socket, state) = tls.get_ref();
-    // A server that knows no ALPN agrees to nothing, and would be spoken to in a form that nobody has named.
+    // A server without ALPN support selects nothing, which would leave the protocol undefined.
     if !offered
         .iter()
         .any(|offered| state.alpn_protocol() == Some(offered))
@@ -337,13 +340,13 @@ pub fn is_rejection(error: &std::io::Error) -> bool {
     )
 }
 
-/// Whether the session was resumed.
+/// Returns whether the session was resumed.
 pub fn resumed(state: &CommonState) -> bool {
     state.handshake_kind() == Some(HandshakeKind::Resumed)
 }
 
-/// How long the peer's certificate is still good for. After that it has to prove itself anew before it asks for more; the bytes of
-/// an opaque connection go on.
+/// Returns the remaining validity of the peer's certificate. After that, the peer needs a new
+/// handshake for further requests. Opaque connections stay open.
 pub fn valid_for(state: &CommonState) -> Duration {
     let leaf = state.peer_certificates().and_then(<[_]>::first);
     leaf.map_or(Duration::ZERO, |leaf| {
@@ -362,8 +365,8 @@ async fn with_timeout<T>(
     }
 }
 
-/// What holds for full and resumed sessions alike: the peer, and that its certificate has neither ended nor been revoked. A
-/// resumed session is not verified again by TLS itself.
+/// Returns the peer's identity, unless its certificate is expired or revoked. Also covers resumed
+/// sessions, which TLS does not verify again.
 fn verify_peer(
     state: &CommonState,
     socket: &AbortableSocket,

@@ -4,7 +4,7 @@
 //! exchange, `http/1.0`, nothing for HTTP/1.1, or `tcp` for a CONNECT stream of opaque bytes. An
 //! HTTP/1 upgrade is an extended CONNECT (RFC 8441) whose `:protocol` is the `Upgrade` header. Its
 //! method is in `maille-method` unless it is GET, and a 101 returns as 200 with `maille-upgrade`.
-//! [`UNSEEN`] is an additional error code.
+//! [`UNPROCESSED`] is an additional error code.
 //!
 //! If both sidecars negotiate `maille/1.1` ([`crate::tls::Revision`]), then also:
 //!
@@ -40,15 +40,15 @@ use crate::config::HttpLimits;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use std::time::Duration;
 
-/// How all that proxies say to each other begins.
+/// The prefix of all proxy-to-proxy headers.
 const HEADER_PREFIX: &str = "maille-";
 /// The target port.
 pub const PORT: HeaderName = HeaderName::from_static("maille-port");
-/// What the stream stands for.
+/// The protocol that the stream carries.
 pub const FORM: HeaderName = HeaderName::from_static("maille-form");
 /// The method of an upgrade that is not a GET.
 pub const METHOD: HeaderName = HeaderName::from_static("maille-method");
-/// The protocol that a 101 agreed to.
+/// The protocol selected by a 101 response.
 pub const UPGRADE: HeaderName = HeaderName::from_static("maille-upgrade");
 /// The `Content-Length` of a message on an upgrade's stream, where HTTP/2 would enforce it.
 pub const LENGTH: HeaderName = HeaderName::from_static("maille-length");
@@ -61,11 +61,11 @@ pub const HTTP_2: HeaderValue = HeaderValue::from_static("h2");
 /// `maille-form` of HTTP/1.0.
 pub const HTTP_10: HeaderValue = HeaderValue::from_static("http/1.0");
 
-/// The reason of a reset: the application ended its connection before it had looked at the request. To whoever does not know it, it
-/// is an error like another (RFC 9113 §7).
+/// The reset code for a request that the application did not process before it closed its
+/// connection. Peers that do not know the code treat it as a generic error (RFC 9113 §7).
 pub const UNPROCESSED: u32 = u32::from_be_bytes(*b"mail");
 
-/// Removes from a request what only proxies say to each other, whatever later versions of them say, too: who has written it before would speak for this one.
+/// Strips all `maille-` headers, even those of later versions, so that a client cannot spoof them.
 pub fn strip_mesh_headers(headers: &mut HeaderMap) {
     let names = headers
         .keys()
@@ -76,30 +76,32 @@ pub fn strip_mesh_headers(headers: &mut HeaderMap) {
     }
 }
 
-/// Streams on one connection; past it another is opened. One connection's TLS and framing are one task's work, so more
-/// streams on it would wait for each other, and fewer would cost handshakes.
+/// Streams per connection, before another is opened. One task does a connection's TLS and framing,
+/// so more streams would delay each other, and fewer would cost handshakes.
 const MAX_STREAMS: u32 = 256;
 /// The limit that a sidecar advertises to another. It leaves room for streams that the client has
 /// finished and the server has not.
 const MAX_PEER_STREAMS: u32 = 4 * MAX_STREAMS;
-/// What may be under way to one stream: enough for 1 GB/s at 1 ms.
+/// The flow control window of a stream: enough for 1 GB/s at a 1 ms round trip.
 const STREAM_WINDOW: u32 = 1024 * 1024;
-/// The same on a connection on which much lies unread: a slow reader then costs little, and a fast one still gets 128 MB/s at 1 ms.
+/// The stream window while a connection has much unconsumed data. A slow reader then uses little
+/// memory, and a fast one still gets 128 MB/s at a 1 ms round trip.
 const REDUCED_WINDOW: u32 = 128 * 1024;
-/// What may be under way on one connection, beside what lies unread on it.
+/// The flow control window of a connection, excluding its unconsumed bytes.
 const CONNECTION_WINDOW: u32 = 4 * 1024 * 1024;
-/// What may lie unread in the whole process beyond its connections' own windows: some 120 readers that have stopped.
+/// The process-wide limit on connection window growth: enough for about 120 stalled readers.
 const WINDOW_BUDGET: u32 = 16 * 1024 * 1024;
-/// Of one DATA frame: four TLS records, so that bulk takes few frames and others still get between.
+/// The DATA frame size: four TLS records. Bulk data needs few frames, and streams still interleave.
 const MAX_FRAME_SIZE: u32 = 64 * 1024;
-/// Streams that were given up before anybody had looked at them: after a stall all come at once whose callers have stopped waiting.
+/// The limit on streams reset before they are accepted. After a stall, all the requests that
+/// clients have cancelled arrive at once.
 const MAX_PENDING_RESETS: usize = 4 * MAX_STREAMS as usize;
-/// What frames of less than 256 bytes may take beside their content while they lie unread: 130,000 of them. A tunnel of small
-/// messages comes to that where its reader pauses.
+/// The allowed overhead of unconsumed frames under 256 bytes: about 130,000 frames. A tunnel of
+/// small messages reaches that when its reader pauses.
 const SMALL_FRAME_BUDGET: usize = 32 * 1024 * 1024;
-/// What a stream may keep that its window does not yet take.
+/// The bytes that a stream may buffer while it waits for flow control.
 const SEND_BUFFER: usize = 256 * 1024;
-/// A connection without streams is closed after this: a little longer than clients keep their own.
+/// The idle timeout of a connection, slightly longer than that of typical clients.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// The size that HTTP/2 adds to each field of a header list (RFC 9113 §6.5.2).
 const FIELD_OVERHEAD: usize = 32;

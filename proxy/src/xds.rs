@@ -1,7 +1,9 @@
-//! The conversation with the control plane: asks, translates, publishes, remembers.
+//! The xDS client: subscribes to resources, translates them, and publishes and persists snapshots.
 //!
-//! `state` is pure: responses in, requests and snapshots out. `client` is the task around it, `stream` what it says and hears in time, `reports` tells a
-//! controller what was called. What was told last is kept on disk (`saving` says when), and stays in force while the control plane is silent.
+//! `state` is a pure state machine that turns responses into requests and snapshots. `client` is
+//! the task that drives it, `stream` does IO with timeouts, and `lrs` sends load reports. The last
+//! config is cached on disk (`persist` decides when), and stays in effect while the control plane
+//! is unreachable.
 
 mod client;
 mod resolver;

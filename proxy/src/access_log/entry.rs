@@ -1,4 +1,4 @@
-//! What is known of a request or an opaque connection until its end.
+//! The access log entry of a request or opaque connection in flight.
 
 use super::line;
 use super::writer::AccessLog;
@@ -13,23 +13,23 @@ use tokio::time::Instant;
 
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
-/// Why there is no whole answer: the client did not wait for it.
+/// The reason logged when the client did not wait for the complete response.
 const CANCELLED: &str = "cancelled";
-/// The answer broke off.
+/// The reason logged when the response was cut short.
 const RESET: &str = "reset";
 
-/// Who called what.
+/// The client and destination of an inbound connection.
 #[derive(Debug, Clone)]
 pub struct ConnectionInfo {
-    /// The other end of the connection.
+    /// The client's socket address.
     pub address: SocketAddr,
-    /// The verified identity; none for plain text.
+    /// The client's verified identity, or `None` for plaintext.
     pub peer: Option<Arc<str>>,
     /// `<namespace>/<workload>:<port>`.
     pub service: Arc<str>,
 }
 
-/// A request or an opaque connection under way. Dropped, it is a line.
+/// The record of a request or opaque connection in flight. Writes its log line on drop.
 #[derive(Debug)]
 pub struct AccessLogEntry {
     log: AccessLog,
@@ -37,7 +37,7 @@ pub struct AccessLogEntry {
     pub(super) time: Timestamp,
     pub(super) started: Instant,
     pub(super) caller: ConnectionInfo,
-    /// None: an opaque connection.
+    /// `None` for an opaque connection.
     pub(super) request_info: Option<RequestInfo>,
     pub(super) status: Option<u16>,
     pub(super) grpc_status: Option<u32>,
@@ -45,13 +45,13 @@ pub struct AccessLogEntry {
     pub(super) reason: Option<&'static str>,
     pub(super) policy: Option<Box<str>>,
     pub(super) audit: Option<Box<str>>,
-    /// Bytes from the client. This connection's or request's alone, and in no registry.
+    /// Bytes from the client on this request or connection. Not registered as a metric.
     pub received: Counter,
     /// Bytes to the client.
     pub sent: Counter,
 }
 
-/// What a request says. Copied: its own texts would hold on to the buffer that they were read into.
+/// The logged fields of a request. Copied, because the originals would pin the read buffer.
 #[derive(Debug)]
 pub(super) struct RequestInfo {
     pub(super) protocol: &'static str,
@@ -65,7 +65,7 @@ pub(super) struct RequestInfo {
 }
 
 impl AccessLog {
-    /// A request has come.
+    /// Starts an entry for a request.
     pub fn request<B>(
         &self,
         format: AccessLogFormat,
@@ -87,7 +87,7 @@ impl AccessLog {
         self.entry(format, caller, Some(request_info))
     }
 
-    /// An opaque connection has come.
+    /// Starts an entry for an opaque connection.
     pub fn connection(
         &self,
         format: AccessLogFormat,
@@ -122,17 +122,17 @@ impl AccessLog {
 }
 
 impl AccessLogEntry {
-    /// A policy of this name has decided.
+    /// Records the authorization policy that made the decision.
     pub fn set_policy(&mut self, policy: Option<&str>) {
         self.policy = policy.map(Into::into);
     }
 
-    /// A policy of this name would have refused it, if it were more than a rehearsal.
+    /// Records the audit-mode policy that would have denied the request.
     pub fn set_audit_policy(&mut self, policy: Option<&str>) {
         self.audit = policy.map(Into::into);
     }
 
-    /// The head of the answer is there. `reason`: the proxy gives it itself.
+    /// Records the response head. `reason` is set if the proxy generated the response.
     pub fn set_response<B>(&mut self, response: &http::Response<B>, reason: Option<&'static str>) {
         self.status = Some(response.status().as_u16());
         self.reason = reason;
@@ -141,22 +141,22 @@ impl AccessLogEntry {
         }
     }
 
-    /// It was gRPC and ended with this status.
+    /// Records the final gRPC status.
     pub fn set_grpc_status(&mut self, status: u32) {
         self.grpc_status = Some(status);
     }
 
-    /// The proxy ends it.
+    /// Records why the proxy ended the request or connection.
     pub fn set_reason(&mut self, reason: &'static str) {
         self.reason = Some(reason);
     }
 
-    /// The answer did not come to its end.
+    /// Records that the response was cut short.
     pub fn mark_reset(&mut self) {
         self.reason.get_or_insert(RESET);
     }
 
-    /// The client did not take the answer to its end.
+    /// Records that the client did not read the whole response.
     pub fn mark_cancelled(&mut self) {
         self.reason.get_or_insert(CANCELLED);
     }
@@ -174,7 +174,7 @@ impl Drop for AccessLogEntry {
     }
 }
 
-/// As Envoy calls them.
+/// Returns the HTTP version as Envoy names it.
 fn protocol(version: Version) -> &'static str {
     match version {
         Version::HTTP_2 => "HTTP/2",
@@ -187,7 +187,7 @@ fn header(headers: &HeaderMap, name: impl AsHeaderName) -> Option<Box<str>> {
     headers.get(name).map(header_text)
 }
 
-/// What is no UTF-8 is taken byte by byte, as Latin 1.
+/// Decodes a header value as UTF-8, falling back to Latin-1.
 fn header_text(value: &HeaderValue) -> Box<str> {
     let bytes = value.as_bytes();
     match std::str::from_utf8(bytes) {

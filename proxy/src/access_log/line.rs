@@ -1,22 +1,22 @@
-//! A line's text. Whatever a client sends, it stays one line, and what it sends stays within its own field.
+//! Access log line formats. Client input is escaped, so it cannot leave its field or line.
 
 use super::entry::{AccessLogEntry, RequestInfo};
 use serde::Serialize;
 use std::io::Write;
 use tokio::time::Instant;
 
-/// What most lines take.
+/// A buffer size that fits most lines.
 const LINE_CAPACITY: usize = 512;
-/// What stands where there is nothing, as in Apache's own logs.
+/// The placeholder for a missing value, as in Apache's logs.
 const MISSING: &str = "-";
 
-/// An object of the fields that there are.
+/// An incrementally written JSON object.
 struct JsonObject(Vec<u8>);
 
 impl JsonObject {
     fn put(&mut self, name: &str, value: impl Serialize) {
         self.0.push(if self.0.is_empty() { b'{' } else { b',' });
-        // Writing to memory cannot fail, and neither can texts and numbers as JSON.
+        // Serializing strings and numbers to memory cannot fail.
         serde_json::to_writer(&mut self.0, name).ok();
         self.0.push(b':');
         serde_json::to_writer(&mut self.0, &value).ok();
@@ -29,7 +29,7 @@ impl JsonObject {
     }
 }
 
-/// One object.
+/// Formats an entry as one JSON object.
 pub(super) fn json(entry: &AccessLogEntry) -> Vec<u8> {
     let (caller, request) = (&entry.caller, entry.request_info.as_ref());
     let millis = |end: Instant| end.duration_since(entry.started).as_millis();
@@ -61,7 +61,7 @@ pub(super) fn json(entry: &AccessLogEntry) -> Vec<u8> {
     line.0
 }
 
-/// As in Apache's combined log; the user is the client's identity.
+/// Formats an entry in Apache's combined log format, with the client's identity as the user.
 pub(super) fn apache(entry: &AccessLogEntry) -> Vec<u8> {
     let (caller, request) = (&entry.caller, entry.request_info.as_ref());
     let mut line = Vec::with_capacity(LINE_CAPACITY);
@@ -95,13 +95,13 @@ pub(super) fn apache(entry: &AccessLogEntry) -> Vec<u8> {
     line
 }
 
-/// Without an end of its quotes in it.
+/// Appends text, escaped for use inside double quotes.
 fn push_escaped(line: &mut Vec<u8>, text: &str) {
     for byte in text.bytes() {
         match byte {
             b'"' | b'\\' => line.extend([b'\\', byte]),
             b'\t' => line.extend(b"\\t"),
-            // No header has others; nobody has to rely on that here.
+            // Valid headers contain no other control characters, but do not rely on that.
             0..0x20 | 0x7f => write!(line, "\\x{byte:02x}").unwrap_or_default(),
             _ => line.push(byte),
         }

@@ -1,4 +1,4 @@
-//! The queue of finished lines, and the thread that writes them.
+//! The access log's queue and writer thread.
 
 use crate::metrics::Metrics;
 use crate::supervise::Tasks;
@@ -11,17 +11,18 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Bytes that may wait to be written: a second of some ten thousand requests. What comes when it is full is dropped and counted.
+/// Queue limit: about one second at ten thousand requests a second. Further lines are dropped and
+/// counted.
 const MAX_QUEUED_BYTES: usize = 4 * 1024 * 1024;
-/// For so long lines gather before they are written at once: a thread that woke for each would cost as much as the request.
+/// How long lines are batched. Waking the thread for each line would cost as much as the request.
 const BATCH_DELAY: Duration = Duration::from_millis(50);
 
-/// What takes the lines.
+/// The destination of log lines.
 pub(crate) trait Output: Write + Send + Debug {}
 
 impl<T: Write + Send + Debug> Output for T {}
 
-/// Where finished lines go. Cheap to clone.
+/// A handle to the access log. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct AccessLog {
     shared: Arc<Shared>,
@@ -30,9 +31,8 @@ pub struct AccessLog {
 #[derive(Debug)]
 struct Shared {
     queue: OnceLock<Sender<Queued>>,
-    /// Until there is a line to write.
+    /// Moved to the writer thread at the first line.
     output: Mutex<Option<Box<dyn Output>>>,
-    /// Bytes in the queue.
     queued_bytes: AtomicUsize,
     written: Counter,
     dropped: Counter,
@@ -41,12 +41,12 @@ struct Shared {
 #[derive(Debug)]
 enum Queued {
     Line(Vec<u8>),
-    /// Told once everything before it is written.
+    /// Signalled once all earlier lines are written.
     Flush(oneshot::Sender<()>),
 }
 
 impl AccessLog {
-    /// To standard output. Its last lines are written before the process's tasks end.
+    /// Creates a log that writes to stdout and flushes at shutdown.
     pub fn new(metrics: &Metrics, tasks: &Tasks) -> Self {
         let log = Self::with_output(metrics, io::stdout());
         let (stopping, flusher) = (tasks.stopping(), log.clone());
@@ -77,7 +77,7 @@ impl AccessLog {
         }
     }
 
-    /// Has a line written, soon. It ends with its newline.
+    /// Enqueues a line, which must end with a newline.
     pub(super) fn write(&self, line: Vec<u8>) {
         let (shared, size) = (&self.shared, line.len());
         if shared.queued_bytes.fetch_add(size, Ordering::Relaxed) + size > MAX_QUEUED_BYTES {
@@ -87,25 +87,25 @@ impl AccessLog {
         }
         let queue = shared.queue.get_or_init(|| self.start());
         if queue.send(Queued::Line(line)).is_err() {
-            // There is no thread: it could not be started.
+            // The writer thread failed to start.
             shared.queued_bytes.fetch_sub(size, Ordering::Relaxed);
             shared.dropped.inc();
         }
     }
 
-    /// Waits until all lines that there are now have been written.
+    /// Waits until all lines enqueued so far are written.
     pub async fn flush(&self) {
         let Some(queue) = self.shared.queue.get() else {
             return;
         };
         let (done, written) = oneshot::channel();
         if queue.send(Queued::Flush(done)).is_ok() {
-            // An error means that there is no thread, and so nothing to wait for.
+            // An error means that there is no writer thread to wait for.
             written.await.ok();
         }
     }
 
-    /// Once.
+    /// Starts the writer thread. Called once.
     fn start(&self) -> Sender<Queued> {
         let (sender, receiver) = channel();
         let mut output = self
@@ -158,7 +158,7 @@ impl AccessLog {
             lines = 0;
             text = Vec::new();
             for done in waiters.drain(..) {
-                // Whoever asked has waited long enough.
+                // The waiter may have given up.
                 done.send(()).ok();
             }
         }
@@ -171,7 +171,7 @@ mod tests {
     use super::*;
     use std::sync::mpsc::SyncSender;
 
-    /// Takes a line when the test has taken the one before.
+    /// An output whose writes block until the test receives them.
     #[derive(Debug)]
     struct BlockingOutput(SyncSender<usize>);
 

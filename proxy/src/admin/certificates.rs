@@ -1,4 +1,4 @@
-//! The certificate in force and the roots, as far as they are public.
+//! The `/certificates` page: public details of the current certificate and the trust roots.
 
 use crate::identity::Credentials;
 use aws_lc_rs::digest::{SHA256, digest};
@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// Everything but the key.
+/// Renders the credentials as JSON, without the private key.
 pub(super) fn certificates(credentials: Option<&Credentials>) -> Value {
     let Some(current) = credentials else {
         return Value::Null;

@@ -1,4 +1,4 @@
-//! The snapshot as JSON, for people. The maps are sorted, so that two dumps can be compared.
+//! Config dump: the snapshot as readable JSON. Maps are sorted, so that dumps can be diffed.
 
 mod route;
 
@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use std::fmt::Debug;
 use std::time::Duration;
 
-/// All of it.
+/// Renders a snapshot.
 pub(super) fn dump(snapshot: &Snapshot) -> Value {
     json!({
         "incarnation": snapshot.incarnation,
@@ -33,7 +33,7 @@ fn by_name<T>(items: &ResourceMap<T>, show: impl Fn(&T) -> Value) -> Value {
     Value::Object(items.iter().map(entry).collect::<Map<_, _>>())
 }
 
-/// An enum's variant, in small letters.
+/// Renders an enum variant's name in lower case.
 fn variant_name(value: impl Debug) -> Value {
     format!("{value:?}").to_lowercase().into()
 }

@@ -1,4 +1,4 @@
-//! The Envoy that an agent stands beside: what it has counted, asked anew for every scrape.
+//! Scrapes the statistics of the agent's Envoy, on every scrape of the agent.
 
 use crate::metrics::{Metrics, envoy_stats_path, parse_envoy_stats};
 use ::http::{Request, header};
@@ -13,19 +13,19 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::net::TcpStream;
 
-/// It answers in milliseconds; a scraper waits ten seconds for all of us.
+/// Envoy responds in milliseconds, and a scraper allows ten seconds for the whole scrape.
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(2);
-/// An Envoy that calls a thousand services says half of this.
+/// Twice the response of an Envoy that calls a thousand services.
 const MAX_RESPONSE_BYTES: usize = 4 << 20;
 
-/// What became of a question.
+/// The outcome of a scrape.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
 enum ScrapeOutcome {
-    /// It has answered.
+    /// Envoy returned its statistics.
     Told,
-    /// It is not there, or has answered with something else.
+    /// Envoy is unreachable or returned something else.
     Unavailable,
-    /// It has taken too long.
+    /// The scrape timed out.
     Late,
 }
 
@@ -36,7 +36,7 @@ struct ScrapeLabels {
 
 type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Where its administration is.
+/// A client for the statistics on Envoy's admin port.
 #[derive(Debug)]
 pub struct EnvoyScraper {
     address: SocketAddr,
@@ -44,7 +44,7 @@ pub struct EnvoyScraper {
 }
 
 impl EnvoyScraper {
-    /// An Envoy with its administration at this address.
+    /// Creates a scraper for the admin port at `address`.
     pub fn new(address: SocketAddr, metrics: &Metrics) -> Self {
         let outcomes: Family<ScrapeLabels, Counter> = Family::default();
         let help = "Scrapes of Envoy's statistics, by outcome";
@@ -52,7 +52,7 @@ impl EnvoyScraper {
         Self { address, outcomes }
     }
 
-    /// What it has counted so far; `None` where it does not say.
+    /// Returns Envoy's statistics as metrics, or `None` if the scrape fails.
     pub(super) async fn scrape(&self) -> Option<Metrics> {
         let (outcome, scraped) = match tokio::time::timeout(SCRAPE_TIMEOUT, self.fetch()).await {
             Ok(Ok(text)) => (ScrapeOutcome::Told, Some(parse_envoy_stats(&text))),
@@ -86,7 +86,7 @@ impl EnvoyScraper {
         let mut fetching = std::pin::pin!(fetching);
         tokio::select! {
             result = &mut fetching => result,
-            // The connection may end before the answer's last part is taken over.
+            // The connection may close before the last of the response is consumed.
             _closed = connection => fetching.await,
         }
     }
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
     use tokio::net::TcpListener;
 
-    /// What an Envoy at this address comes to, and that it was counted.
+    /// Checks that scraping `address` fails and is counted under `outcome`.
     async fn check(address: SocketAddr, outcome: &str) {
         let metrics = Metrics::new();
         let scraped = EnvoyScraper::new(address, &metrics).scrape().await;

@@ -1,4 +1,4 @@
-//! The small HTTP server under both ports.
+//! The minimal HTTP server behind the admin and metrics ports.
 
 use super::pages::{Admin, AdminScope, text};
 use crate::config::BindAddress;
@@ -21,14 +21,15 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, info, warn};
 
-/// Connections at once on one port: a scraper, probes and a person or two.
+/// Concurrent connections per port: enough for a scraper, probes and an operator or two.
 const MAX_CONNECTIONS: usize = 64;
-/// For a client to send a request's head, then for its body, then to read the answer. Who takes longer makes room for another.
+/// Timeout for each step: sending the request head, sending the body, and reading the response. It
+/// stops slow clients from holding connection slots.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
-/// The longest body is a log level.
+/// The largest valid body is a log level.
 const MAX_BODY_BYTES: usize = 4 * 1024;
 
-/// An address cannot be listened on.
+/// A failure to listen on an address.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "cannot listen on {address} ({field}); check whether another process uses the address, or set {field} to a free one"
@@ -39,7 +40,7 @@ pub struct BindError {
     source: io::Error,
 }
 
-/// Binds every address and starts serving. A v6 address that is only there by default may be missing.
+/// Binds every address and starts serving. A default IPv6 address that cannot be bound is skipped.
 pub fn bind(
     field: &'static str,
     binds: &[BindAddress],
@@ -84,7 +85,8 @@ async fn serve(
             () = stopping.cancelled() => return,
             accepted = net::accept(&listener) => accepted,
         };
-        // At the limit the newcomer is closed: it may come again, and nobody waits unseen.
+        // At the limit, close the new connection: the client can retry, and nothing queues
+        // invisibly.
         let Ok(permit) = Arc::clone(&connections).try_acquire_owned() else {
             continue;
         };
@@ -100,7 +102,7 @@ async fn serve(
     }
 }
 
-/// What a caller is served. The kernel is asked anew for each: they are few, and mostly nobody calls at all.
+/// Returns a caller's scope. Opens a new kernel query each time, because callers are rare.
 fn caller_scope(caller: SocketAddr, address: SocketAddr, scope: AdminScope) -> AdminScope {
     if scope != AdminScope::Host {
         return scope;
@@ -116,7 +118,7 @@ fn caller_scope(caller: SocketAddr, address: SocketAddr, scope: AdminScope) -> A
     }
 }
 
-/// Serves one request, within `limit` for each thing that its client has to do. Whoever has had an answer holds no place.
+/// Serves one request and closes the connection. `limit` applies to each step of the client.
 pub(super) async fn serve_request(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     limit: Duration,
@@ -152,7 +154,7 @@ pub(super) async fn serve_request(
         sleep(limit).await;
     };
     tokio::select! {
-        // A client that goes away in the middle is its own business.
+        // Ignore errors: they only mean that the client disconnected.
         _ = serving => {}
         () = write_timeout => {}
     }

@@ -1,4 +1,4 @@
-//! The pages. Each is a function of what the proxy knows.
+//! The admin pages. Each is a function of the proxy's state.
 
 use super::certificates::certificates;
 use super::dump::dump;
@@ -18,56 +18,56 @@ use hyper::body::Bytes;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
-/// Which of the pages a port serves.
+/// The set of pages that a client may use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AdminScope {
-    /// All of them.
+    /// All pages.
     Loopback,
-    /// All of them, to look at: what changes something is for root and the process's own user.
+    /// All pages, read-only. Changes require root or the process's own user.
     Host,
     /// `/ready`, `/registered`, `/live`, `/metrics` and `/probe/…`.
     Public,
 }
 
-/// What the pages show and change.
+/// The state that the admin pages show and change.
 #[derive(Debug)]
 pub struct Admin {
-    /// What the process waits for.
+    /// The conditions that the process waits for before it is ready.
     pub readiness: Readiness,
     /// Pending until callers can be expected to know the workload's endpoints. Separate from
     /// `readiness`, which must hold without a controller and before the application starts.
     pub registration: Readiness,
-    /// What is counted.
+    /// The process's metrics.
     pub metrics: Metrics,
-    /// Who counts the traffic in place of this process.
+    /// The Envoy that supplies the traffic metrics instead of this process.
     pub envoy: Option<EnvoyScraper>,
-    /// The log's level.
+    /// A handle to the log level.
     pub log: LogLevel,
-    /// Whom it stands beside.
+    /// The workloads that the proxy serves.
     pub workloads: AdminWorkloads,
     /// The resolved configuration, as YAML.
     pub configuration: String,
-    /// Begins the drain, as SIGTERM does.
+    /// Starts the drain, as SIGTERM does.
     pub drain: DrainRequest,
-    /// What the kubelet asks of the containers beside the proxy.
+    /// The kubelet probes of the pod's other containers.
     pub probes: ContainerProbes,
 }
 
-/// A workload as the pages show it.
+/// The per-workload state that the pages show.
 #[derive(Debug, Clone)]
 pub struct AdminWorkload {
-    /// The certificate.
+    /// The workload's certificate.
     pub identity: Identity,
-    /// What the control plane told.
+    /// The config received from the control plane.
     pub xds: XdsHandle,
 }
 
-/// Whom the proxy stands beside.
+/// The workloads that the proxy serves.
 #[derive(Debug, Clone)]
 pub enum AdminWorkloads {
-    /// One: the pages are its own.
+    /// A single workload, shown at the top level of each page.
     Single(AdminWorkload),
-    /// Several, by name: each page has one after the other under `workloads`.
+    /// Multiple workloads, shown by name under `workloads`.
     Multiple(BTreeMap<String, AdminWorkload>),
 }
 
@@ -87,7 +87,7 @@ impl AdminWorkloads {
 
 type Page = Response<Full<Bytes>>;
 
-/// A page of plain text.
+/// Builds a plain text response.
 pub(super) fn text(status: u16, text: impl Into<Bytes>) -> Page {
     page(status, "text/plain; charset=utf-8", text.into())
 }
@@ -97,7 +97,7 @@ fn page(status: u16, content_type: &'static str, body: Bytes) -> Page {
         .status(status)
         .header(header::CONTENT_TYPE, content_type)
         .body(Full::new(body))
-        .expect("a status and a type that stand in the code make a response")
+        .expect("the status and content type are valid constants")
 }
 
 fn json_page(value: &Value) -> Page {
@@ -114,7 +114,7 @@ fn readiness_page(readiness: &Readiness) -> Page {
 }
 
 impl Admin {
-    /// The answer to a request, which may take as long as a probe of the application.
+    /// Handles a request. This may take as long as a probe of the application.
     pub(super) async fn handle(&self, scope: AdminScope, head: &Parts, body: &[u8]) -> Page {
         let path = head.uri.path();
         if let Some(probe) = self.probes.run(path) {
@@ -123,7 +123,7 @@ impl Admin {
                 Err(ProbeFailure { status, reason }) => text(status, format!("{reason}\n")),
             };
         }
-        // A page in a browser must not change anything here; no tool sends this header.
+        // Prevent CSRF: browsers send `Origin`, and command-line tools do not.
         if head.headers.contains_key(header::ORIGIN) {
             return text(403, "requests from web pages are not allowed\n");
         }

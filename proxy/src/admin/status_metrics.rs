@@ -1,4 +1,4 @@
-//! How each workload stands with the control plane, looked up at each scrape: what somebody is to be woken for.
+//! Gauges of each workload's control plane status, for alerting. Computed at each scrape.
 
 use super::pages::{AdminWorkload, AdminWorkloads};
 use prometheus_client::collector::Collector;
@@ -6,7 +6,7 @@ use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
 use std::fmt;
 
-/// Name, help, and a workload's value.
+/// A gauge's name, help text and value function.
 type Gauge = (&'static str, &'static str, fn(&AdminWorkload) -> i64);
 
 const GAUGES: [Gauge; 3] = [

@@ -1,4 +1,4 @@
-//! Which page is where, what it says, and what it refuses.
+//! Tests of the admin pages: routing, content and access control.
 #![allow(clippy::unwrap_used)]
 
 use super::http::serve_request;
@@ -16,7 +16,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 
-/// The log can be set up once a process.
+/// Logging can be initialized only once per process.
 static LOG: LazyLock<telemetry::LogLevel> = LazyLock::new(telemetry::LogLevel::for_test);
 
 async fn send_request(
@@ -90,7 +90,7 @@ async fn each_page_is_served_only_in_its_scope() {
         let status_code = send_request(&admin, AdminScope::Public, method, path, "")
             .await
             .0;
-        assert_eq!(status_code, public, "{method} {path} everywhere");
+        assert_eq!(status_code, public, "{method} {path} on the metrics port");
     }
 }
 
@@ -182,13 +182,13 @@ async fn stalled_client_times_out() {
         "PUT /log-level HTTP/1.1\r\nhost: a\r\ncontent-length: 5\r\n\r\nde",
         "GET /config HTTP/1.1\r\nhost: a\r\n\r\n",
     ] {
-        // Less than any answer.
+        // The buffer is smaller than any response.
         let (mut client, server) = tokio::io::duplex(100);
         client.write_all(sent.as_bytes()).await.unwrap();
         let limit = Duration::from_millis(10);
         let serving = serve_request(server, limit, AdminScope::Loopback, Arc::clone(&admin));
         let result = tokio::time::timeout(TEST_TIMEOUT, serving).await;
-        assert!(result.is_ok(), "it is waited for after {sent:?}");
+        assert!(result.is_ok(), "no timeout after sending {sent:?}");
     }
 }
 
@@ -223,7 +223,7 @@ async fn metrics_report_control_plane_status_per_workload() {
     let world = Fixture::new().await;
     let (admin, proxy) = admin(&world).await;
     let AdminWorkloads::Single(workload) = &admin.workloads else {
-        panic!("it has one");
+        panic!("expected a single workload");
     };
     let multiple = [("shop/web".to_owned(), workload.clone())];
     let multiple = AdminWorkloads::Multiple(multiple.into());

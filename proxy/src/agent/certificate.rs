@@ -1,4 +1,4 @@
-//! The own certificate in the forms in which programs take it: PEM, and a resource of SDS.
+//! The workload's certificate, encoded as PEM and as an SDS resource.
 
 use crate::identity::Credentials;
 use rustls::pki_types::CertificateDer;
@@ -9,25 +9,25 @@ use xds_api::pem;
 use xds_api::resource::Resource;
 use zeroize::Zeroizing;
 
-/// The one secret that is served.
+/// The name of the only secret that the agent serves.
 pub(super) const SECRET_NAME: &str = "own";
 
-/// The leaf first, then the issuing certificate.
+/// Returns the chain as PEM: the leaf, then the issuer.
 pub(super) fn chain(credentials: &Credentials) -> String {
     certificates(&credentials.chain)
 }
 
-/// Everybody who is trusted.
+/// Returns the trust roots as PEM.
 pub(super) fn roots(credentials: &Credentials) -> String {
     certificates(&credentials.roots)
 }
 
-/// PKCS#8.
+/// Returns the private key as PKCS#8 PEM.
 pub(super) fn key(credentials: &Credentials) -> Zeroizing<String> {
     Zeroizing::new(pem::private_key(credentials.key().secret_der()))
 }
 
-/// What SDS says of it. Its version is the hash of its bytes.
+/// Builds the SDS resource. Its version is the hash of its bytes.
 pub(super) fn resource(credentials: &Credentials) -> Resource {
     let inline = |pem: String| DataSource {
         specifier: Some(Specifier::InlineBytes(pem.into())),

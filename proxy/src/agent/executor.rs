@@ -1,10 +1,10 @@
-//! Where hyper starts the tasks of its connections: under the supervisor, like every other task.
+//! A hyper executor that spawns connection tasks under the supervisor, like all other tasks.
 
 use crate::supervise::Tasks;
 use hyper::rt::Executor;
 use std::future::Future;
 
-/// Starts what hyper asks for as ordinary tasks.
+/// An executor that spawns hyper's futures as ordinary tasks.
 #[derive(Debug, Clone)]
 pub(super) struct SupervisedExecutor(pub(super) Tasks);
 

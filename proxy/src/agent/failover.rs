@@ -1,5 +1,5 @@
-//! A call until a controller has answered it. Where one has no answer another is asked the same: a gRPC library lets its
-//! program's calls fail when a stream ends before its first response.
+//! Failover of a relayed RPC until its first response. gRPC libraries fail the application's calls
+//! if an xDS stream closes before then, so the RPC is replayed to another controller.
 
 use super::replay::{ReplayBody, ReplayBuffer};
 use super::upstream::{ControllerConnection, RECONNECT_BACKOFF, RelayUpstream};
@@ -18,14 +18,15 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 use tracing::debug;
 
-/// How long others are asked after the first had no answer: a controller that is started anew is back by then. Clients take
-/// what has not come after 15 s for something that does not exist, so they are told before.
+/// How long failover continues after the first failure. A restarting controller is back by then. It
+/// must be under 15 s, after which clients assume that a resource does not exist.
 pub(super) const FAILOVER_TIMEOUT: Duration = Duration::from_secs(5);
-/// The same for a client that has been answered before, and goes on with what it has. Told that nobody is there it would stay away for longer each time, gRPC's
-/// libraries for two minutes at last, and hear late of what has changed. After this it is back within seconds.
+/// The failover timeout for a client that already has config. Failing its RPC would grow its
+/// backoff, up to two minutes in gRPC libraries, and delay updates. After this timeout it
+/// reconnects within seconds.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Whether a client has been answered on one of its connections.
+/// Records whether a client has received a response on any of its connections.
 #[derive(Debug, Clone, Default)]
 pub(super) struct ClientHistory(Arc<AtomicBool>);
 
@@ -38,7 +39,7 @@ impl ClientHistory {
     }
 }
 
-/// What is asked, and where.
+/// A relayed RPC that has no response yet.
 #[derive(Debug)]
 pub(super) struct PendingCall {
     upstream: Arc<RelayUpstream>,
@@ -47,11 +48,11 @@ pub(super) struct PendingCall {
     head: Parts,
     replay: ReplayBuffer,
     backoff: Backoff,
-    /// Until when others are asked; set once a controller had no answer.
+    /// When failover stops. Set at the first failure.
     deadline: Option<Instant>,
 }
 
-/// An answer that has begun, by a head without a status.
+/// A response whose headers have arrived without a gRPC status.
 pub(super) struct StartedResponse {
     pub(super) call: PendingCall,
     pub(super) connection: ControllerConnection,
@@ -77,7 +78,7 @@ impl PendingCall {
         }
     }
 
-    /// Asks one controller after another. The error is the status with which the call ends.
+    /// Tries one controller after another. The error is the RPC's final status.
     pub(super) async fn send(mut self) -> Result<StartedResponse, Status> {
         loop {
             let result = self.attempt().await;
@@ -102,7 +103,7 @@ impl PendingCall {
         }
     }
 
-    /// Asks others than the one at the end of this connection, which has left it unanswered.
+    /// Abandons a connection that gave no response and tries other controllers.
     pub(super) async fn fail_over(
         mut self,
         failed: ControllerConnection,
@@ -112,7 +113,8 @@ impl PendingCall {
         self.send().await
     }
 
-    /// Whether there is time for others, and they can be told all that the client has said.
+    /// Ends the current attempt. Returns whether time remains and the request can be replayed in
+    /// full.
     pub(super) fn prepare_retry(&mut self) -> bool {
         let now = Instant::now();
         let deadline = *self
@@ -121,7 +123,7 @@ impl PendingCall {
         now < deadline && self.replay.end_attempt()
     }
 
-    /// Something of the answer is passed on: nobody else is asked.
+    /// Disables failover, because part of the response has been forwarded.
     pub(super) fn commit(self) {
         self.client.0.store(true, Ordering::Relaxed);
         self.replay.discard();
@@ -158,7 +160,7 @@ impl PendingCall {
         Err(status)
     }
 
-    /// The same path at this controller.
+    /// Builds the request for a controller, with the original path.
     fn build_request(&self, controller: &HostPort) -> Request<ReplayBody> {
         let mut request = Request::from_parts(self.head.clone(), self.replay.start_attempt());
         let path = self.head.uri.path_and_query().cloned();
@@ -167,7 +169,7 @@ impl PendingCall {
             .authority(controller.to_string())
             .path_and_query(path.unwrap_or(PathAndQuery::from_static("/")))
             .build();
-        // A controller's name may be no authority only where it is no name at all; then nothing was connected to.
+        // Only an invalid host name fails to parse, and connecting to it would already have failed.
         if let Ok(uri) = uri {
             *request.uri_mut() = uri;
         }

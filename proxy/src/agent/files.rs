@@ -1,5 +1,7 @@
-//! Certificate, key and roots as files for gRPC's `file_watcher`. The three names lead through one symbolic link to a
-//! directory of a generation; moving the link changes all three at once, as Kubernetes does it with a volume.
+//! Writes the certificate, key and roots as files for gRPC's `file_watcher`.
+//!
+//! All three paths resolve through one symlink to a generation directory. Replacing that link
+//! updates them atomically, as Kubernetes does for a volume.
 
 use super::certificate;
 use crate::control_plane::Backoff;
@@ -17,30 +19,28 @@ use tokio::task::spawn_blocking;
 use tracing::warn;
 use zeroize::Zeroizing;
 
-/// Between attempts to write: a full disk, most of all.
+/// Backoff between write attempts. The usual cause is a full disk.
 const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
-/// The link to the generation in force.
+/// The symlink to the current generation.
 const CURRENT: &str = "..current";
-/// What the directories of generations begin with.
+/// The name prefix of generation directories.
 const GENERATION_PREFIX: &str = "..generation-";
 const CERTIFICATE: &str = "certificate.pem";
 const KEY: &str = "key.pem";
 const ROOTS: &str = "roots.pem";
 
-/// The files could not be written.
+/// A failure to write the certificate files.
 #[derive(Debug, thiserror::Error)]
 pub enum CertificateFilesError {
-    /// The directory is not ours, or cannot be made or synced.
+    /// The directory belongs to another user, or cannot be created or synced.
     #[error(transparent)]
     Directory(#[from] crate::files::FileError),
-    /// The system said no.
+    /// A file system operation failed.
     #[error("cannot {doing} {path}")]
     Io {
-        /// What was attempted.
+        /// The operation that failed.
         doing: &'static str,
-        /// On what.
         path: PathBuf,
-        /// Why not.
         source: io::Error,
     },
 }
@@ -54,19 +54,19 @@ fn io_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Certi
     }
 }
 
-/// The directory that a gRPC program watches.
+/// The directory of certificate files that a gRPC app watches.
 #[derive(Debug, Clone)]
 pub struct CertificateFiles {
     directory: PathBuf,
 }
 
 impl CertificateFiles {
-    /// Keeps them there.
+    /// Creates a writer for `directory`.
     pub fn new(directory: PathBuf) -> Self {
         Self { directory }
     }
 
-    /// Writes a generation and puts it in force: readers find the old three or the new three.
+    /// Writes a generation and switches to it atomically.
     pub fn write(&self, credentials: &Credentials) -> Result<(), CertificateFilesError> {
         crate::files::ensure_private_directory(&self.directory)?;
         let chain = certificate::chain(credentials);
@@ -82,13 +82,13 @@ impl CertificateFiles {
         for (file, _) in files {
             self.link(file, &Path::new(CURRENT).join(file))?;
         }
-        // Whoever has just followed the link before still reads that one.
+        // Retain the previous generation for readers that have just followed the old link.
         let retained = [Some(PathBuf::from(&name)), before];
         self.remove_old_generations(&retained);
         Ok(())
     }
 
-    /// Writes them at every change. `written` is dropped after the first time.
+    /// Rewrites the files whenever the credentials change. Drops `written` after the first success.
     pub(super) async fn run(
         self,
         mut credentials: watch::Receiver<Option<Arc<Credentials>>>,
@@ -98,7 +98,7 @@ impl CertificateFiles {
         let mut backoff = Backoff::new(RETRY_BACKOFF.0, RETRY_BACKOFF.1);
         loop {
             let current = credentials.borrow_and_update().clone();
-            // Beside the thread that serves: a disk that stands still would hold up all else that the agent does.
+            // Write on a blocking thread, so that a stalled disk does not block the agent.
             let files = self.clone();
             let writing = spawn_blocking(move || current.map(|current| files.write(&current)));
             let retry_delay = match writing.await.unwrap_or_default() {
@@ -125,7 +125,7 @@ impl CertificateFiles {
         self.directory.join(name)
     }
 
-    /// Whether a generation is whole. A power cut may have left less of it than its name promises.
+    /// Returns whether a generation has the expected contents. A power cut may have truncated it.
     fn is_complete(&self, name: &str, files: &[(&str, &String)]) -> bool {
         let directory = self.path(name);
         let mut files = files.iter();
@@ -135,7 +135,8 @@ impl CertificateFiles {
         })
     }
 
-    /// All of it is on disk when this returns: a program may read it before the agent has looked.
+    /// Writes and syncs a generation. After a crash, the application may read it before the agent
+    /// checks it.
     fn write_generation(
         &self,
         name: &str,
@@ -143,7 +144,7 @@ impl CertificateFiles {
     ) -> Result<(), CertificateFilesError> {
         let directory = self.path(name);
         match DirBuilder::new().mode(0o700).create(&directory) {
-            // It is left of a life that was cut short here.
+            // Left over from an interrupted run.
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
             result => result.map_err(io_error("create directory", &directory))?,
         }
@@ -160,7 +161,7 @@ impl CertificateFiles {
         Ok(crate::files::sync_directory(&directory)?)
     }
 
-    /// Points a link elsewhere in one step; one that already points there stays untouched.
+    /// Atomically points a symlink at `target`, unless it already points there.
     fn link(&self, name: &str, target: &Path) -> Result<(), CertificateFilesError> {
         let path = self.path(name);
         if fs::read_link(&path).is_ok_and(|found| found == target) {
@@ -199,7 +200,7 @@ async fn sleep_or_pend(delay: Option<Duration>) {
     }
 }
 
-/// Equal content, equal name: a restart with the same certificate changes nothing.
+/// Names a generation by content hash, so that a restart with the same certificate changes nothing.
 fn generation(files: &[(&str, &String)]) -> String {
     let mut hash = Context::new(&SHA256);
     for (_, text) in files {
@@ -250,7 +251,7 @@ mod tests {
         let authority = TestCa::new();
         for count in 1..=4 {
             let credentials = authority.credentials(&spiffe("shop", "web"));
-            // Opened before the change: a reader that has followed the link once reads all of the old ones.
+            // A reader that resolved the link before the change must still see all the old files.
             let old = fs::read_link(directory.join(CURRENT)).map(|name| directory.join(name));
             let before = old.as_ref().map(|old| read(old)).ok();
             files.write(&credentials).unwrap();
@@ -309,7 +310,7 @@ mod tests {
         let files = CertificateFiles::new(directory.path().to_owned());
         let mut running = pin!(files.run(receiver, readiness.wait_for("files")));
         assert!(running.as_mut().now_or_never().is_none());
-        assert!(resume(), "the thread that serves waited for the disk");
+        assert!(resume(), "the runtime thread blocked on the disk");
         let written = async {
             tokio::select! {
                 () = running => {}
@@ -317,7 +318,7 @@ mod tests {
             }
         };
         let written = tokio::time::timeout(Duration::from_secs(10), written).await;
-        assert!(written.is_ok(), "they are not written again");
+        assert!(written.is_ok(), "the files were not rewritten");
         assert_eq!(read(directory.path()), expected(&credentials));
     }
 

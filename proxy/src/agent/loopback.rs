@@ -1,5 +1,5 @@
-//! A port of 127.0.0.1 for gRPC libraries that cannot call an abstract socket. It lets in whom the socket lets in: the kernel is
-//! asked whose the other end of a connection is.
+//! A port on 127.0.0.1 for gRPC libraries that cannot use an abstract socket. It admits the same
+//! users as the socket, by asking the kernel who owns the client's end of each connection.
 
 use crate::net::{self, SockDiag, SocketOwner, is_trusted_uid};
 use std::io;
@@ -7,25 +7,23 @@ use std::net::{Ipv4Addr, SocketAddr};
 use tokio::net::{TcpListener, TcpStream};
 use tracing::{debug, warn};
 
-/// The agent is not reached at a port.
+/// A failure to open the agent's loopback port.
 #[derive(Debug, thiserror::Error)]
 pub enum LoopbackError {
-    /// Anybody could come in.
+    /// Socket owners are unavailable, so any user could connect.
     #[error(
         "cannot restrict agent.port to this user: the kernel does not report socket owners (SOCK_DIAG for TCP, modules inet_diag and tcp_diag); load the modules or remove agent.port"
     )]
     Owners(#[source] io::Error),
-    /// Another program is there, most of all.
+    /// The port cannot be bound, usually because it is in use.
     #[error("cannot listen on {address}; set agent.port to a free port")]
     Listen {
-        /// Where.
         address: SocketAddr,
-        /// Why not.
         source: io::Error,
     },
 }
 
-/// A listening port.
+/// A loopback listener that authenticates clients by UID.
 #[derive(Debug)]
 pub struct LoopbackListener {
     listener: TcpListener,
@@ -34,7 +32,7 @@ pub struct LoopbackListener {
 }
 
 impl LoopbackListener {
-    /// Listens there.
+    /// Listens on a port of 127.0.0.1.
     pub fn bind(port: u16) -> Result<Self, LoopbackError> {
         let owners = SockDiag::new().map_err(LoopbackError::Owners)?;
         let address = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port);
@@ -46,7 +44,7 @@ impl LoopbackListener {
         })
     }
 
-    /// The next connection of one who may come.
+    /// Accepts the next connection from a permitted user.
     pub(super) async fn accept(&self) -> TcpStream {
         let own = rustix::process::geteuid().as_raw();
         loop {
@@ -87,7 +85,7 @@ mod tests {
         let [closed, other_user, same_user] =
             [(); 3].map(|()| std::net::TcpStream::connect(address).unwrap());
         drop(closed);
-        // Where the test is not root it is closed, too.
+        // Without root the socket cannot change owner, so close it too.
         let _other_user = chown_socket(&other_user).then_some(other_user);
         let stream = loopback.accept().await;
         assert_eq!(stream.peer_addr().unwrap(), same_user.local_addr().unwrap());

@@ -1,4 +1,4 @@
-//! Passes calls on to a controller, bytes untouched, both ways, with trailers.
+//! Relays RPCs to a controller unmodified, in both directions, including trailers.
 
 use super::failover::{ClientHistory, PendingCall};
 use super::response::RelayedBody;
@@ -18,28 +18,28 @@ use tokio::sync::{Semaphore, watch};
 use tonic::{Code, Status};
 use tracing::debug;
 
-/// Calls under way at once. Envoy has one stream of ADS and one of load reports, a gRPC program both for each of its targets
-/// (gRFC A71); more than this is a loop.
+/// Limit on concurrent RPCs. Envoy has one ADS and one LRS stream, and a gRPC app has both for each
+/// target (gRFC A71). More than this indicates a loop.
 pub(super) const MAX_CALLS: usize = 512;
-/// What may be under way unread on one call, each way: a response of the largest size that a controller sends at once.
+/// HTTP/2 flow control window per RPC and direction. It fits a controller's largest response.
 pub(super) const STREAM_WINDOW: u32 = 1 << 20;
-/// And on all calls of one connection.
+/// HTTP/2 flow control window per connection.
 pub(super) const CONNECTION_WINDOW: u32 = 4 << 20;
 
-/// The services that controllers answer.
+/// The gRPC services that are relayed to controllers.
 const SERVICES: [&str; 2] = [
     "/envoy.service.discovery.v3.AggregatedDiscoveryService/",
     "/envoy.service.load_stats.v3.LoadReportingService/",
 ];
 
-/// What became of a call.
+/// The outcome of a relayed RPC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
 enum RelayOutcome {
-    /// A controller has answered.
+    /// A controller responded.
     Relayed,
-    /// No controller could be reached, or none had an answer.
+    /// No controller was reachable, or none responded.
     Unavailable,
-    /// There were too many at once.
+    /// The concurrency limit was reached.
     Refused,
 }
 
@@ -48,7 +48,7 @@ struct RelayLabels {
     outcome: RelayOutcome,
 }
 
-/// The way to the controllers. Cheap to clone.
+/// The relay to the controllers. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Relay {
     upstream: Arc<RelayUpstream>,
@@ -58,7 +58,7 @@ pub struct Relay {
 }
 
 impl Relay {
-    /// A relay to one of these controllers at a time, as long as the workload stands there.
+    /// Creates a relay that uses one controller at a time, while the workload is registered.
     pub fn new(
         controllers: Controllers,
         identity: Identity,
@@ -77,12 +77,12 @@ impl Relay {
         }
     }
 
-    /// Whether this is a call for a controller.
+    /// Returns whether an RPC path is relayed to a controller.
     pub(super) fn handles(path: &str) -> bool {
         SERVICES.iter().any(|service| path.starts_with(service))
     }
 
-    /// Ends what was opened with a certificate that has been replaced, so that a controller sees the new one.
+    /// Closes connections that use a replaced certificate, so that controllers see the new one.
     pub(super) async fn follow_renewals(self) {
         let mut credentials = self.identity.credentials();
         while credentials.changed().await.is_ok() {
@@ -93,12 +93,12 @@ impl Relay {
         }
     }
 
-    /// Ends all calls once the workload is withdrawn.
+    /// Closes all RPCs once the workload is withdrawn.
     pub(super) async fn follow_withdrawal(self) {
         self.upstream.follow_withdrawal().await;
     }
 
-    /// Passes one call on.
+    /// Relays one RPC.
     pub(super) async fn forward(
         &self,
         client: ClientHistory,

@@ -1,4 +1,5 @@
-//! A client's half of a call. Until the call is answered it is kept, so that another controller can be told the same.
+//! The replay buffer of a relayed RPC. It retains the request stream until the first response, so
+//! that the RPC can fail over to another controller.
 
 use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming};
@@ -6,32 +7,35 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
-/// What is kept of one call, in bytes. A gRPC library's first requests have a few hundred, an Envoy's up to 61 KB each.
+/// Buffer limit per RPC. A gRPC library's first requests take a few hundred bytes, and Envoy's up
+/// to 61 KB each.
 const MAX_BUFFERED_BYTES: usize = 256 << 10;
 
-/// How many controllers are told at most. In a cluster without a majority none has an answer, and each costs it a handshake.
+/// Limit on controllers tried. Without a quorum none responds, and each attempt costs the cluster a
+/// handshake.
 const MAX_ATTEMPTS: usize = 4;
 
-/// What the client has said and will say.
+/// The client's request stream, with a buffer of the data read so far.
 #[derive(Debug, Clone)]
 pub(super) struct ReplayBuffer(Arc<Mutex<ReplayState>>);
 
 #[derive(Debug)]
 struct ReplayState {
     body: Incoming,
-    /// All that was read of it. Nothing once nobody else is to be told, or it was too much, or the client has ended it.
+    /// The data read so far. `None` once failover is disabled, the limit is exceeded or the client
+    /// has ended the stream.
     buffered: Option<Vec<Bytes>>,
-    /// How much more may be kept.
+    /// Remaining buffer capacity, in bytes.
     remaining: usize,
-    /// How many controllers were told.
+    /// The number of attempts started.
     attempts: usize,
-    /// Whether the last of them hears more. Those before do not.
+    /// Whether the latest attempt still receives data. Earlier attempts never do.
     is_active: bool,
-    /// Whoever waits for the client's next words.
+    /// The task that waits for more data from the client.
     waker: Option<Waker>,
 }
 
-/// It from the beginning, for one controller.
+/// The request body of one attempt, which replays the stream from the start.
 #[derive(Debug)]
 pub(super) struct ReplayBody {
     buffer: ReplayBuffer,
@@ -52,7 +56,7 @@ impl ReplayBuffer {
         Self(Arc::new(Mutex::new(state)))
     }
 
-    /// For a controller: the first, or the next one after [`Self::take_back`].
+    /// Starts the first attempt, or the next one after [`Self::end_attempt`].
     pub(super) fn start_attempt(&self) -> ReplayBody {
         let mut state = self.state();
         state.attempts += 1;
@@ -64,25 +68,26 @@ impl ReplayBuffer {
         }
     }
 
-    /// Lets who was told hear no more: the call ends there. Whether another controller may be told all of it.
+    /// Ends the current attempt's body. Returns whether the RPC can be replayed again.
     pub(super) fn end_attempt(&self) -> bool {
         let mut state = self.state();
         state.is_active = false;
-        // The client's next words will wake somebody else, and a call that does not end keeps its connection.
+        // Wake the old attempt so that it ends and releases its connection. New data will wake
+        // another task.
         if let Some(waker) = state.waker.take() {
             waker.wake();
         }
         state.buffered.is_some() && state.attempts < MAX_ATTEMPTS
     }
 
-    /// No other controller will be told.
+    /// Discards the buffer, which disables failover.
     pub(super) fn discard(&self) {
         self.state().buffered = None;
     }
 
     fn state(&self) -> MutexGuard<'_, ReplayState> {
         let state = self.0.lock();
-        state.expect("no code panics while it reads a client's half")
+        state.expect("the replay buffer mutex is not poisoned")
     }
 }
 

@@ -1,5 +1,6 @@
-//! An answer on its way back. Where its controller goes away before it has said anything, another one is asked. Later it ends with
-//! a gRPC status that says so, so that the client opens its stream again and comes to another controller.
+//! The response body of a relayed RPC. If the controller disconnects before its first message, the
+//! RPC fails over. After that, it ends with a gRPC status that makes the client reopen its stream,
+//! which reaches another controller.
 
 use super::failover::{PendingCall, StartedResponse};
 use super::upstream::ControllerConnection;
@@ -13,32 +14,32 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::WaitForCancellationFutureOwned;
 use tonic::{Code, Status};
 
-/// Where gRPC says how a call has ended.
+/// The trailer that holds an RPC's status code.
 const GRPC_STATUS: &str = "grpc-status";
 
-/// A body that is passed on frame by frame, in the client's pace.
+/// A body that is forwarded frame by frame, with the client's backpressure.
 pub(super) struct RelayedBody {
     source: UpstreamBody,
-    /// Others are asked, for the source had no answer.
+    /// The failover in progress, if the source gave no response.
     failover: Option<FailoverFuture>,
-    /// Whether the call's status has been passed on.
+    /// Whether the RPC's status has been forwarded.
     status_sent: bool,
     finished: bool,
-    /// The call counts as long as this lives.
+    /// Counts the RPC against the concurrency limit.
     _permit: OwnedSemaphorePermit,
 }
 
 type FailoverFuture = Pin<Box<dyn Future<Output = Result<StartedResponse, Status>> + Send>>;
 
-/// One controller's answer, watched: once its connection has ended it is over.
+/// One controller's response body, which ends when its connection closes.
 struct UpstreamBody {
     body: Incoming,
     closed: Pin<Box<WaitForCancellationFutureOwned>>,
-    /// What is said where the controller says nothing.
+    /// The status message to use if the controller sends none.
     close_reason: String,
-    /// What others can be asked, until something of the answer is passed on.
+    /// The RPC to replay, until part of the response is forwarded.
     retryable: Option<PendingCall>,
-    /// It ends with the last who has it, and all calls on it do.
+    /// Keeps the connection open. It closes, with all its RPCs, when the last handle is dropped.
     connection: ControllerConnection,
 }
 
@@ -53,7 +54,7 @@ impl UpstreamBody {
         }
     }
 
-    /// Turns to others where the call ends here, by this frame or by none, without an answer.
+    /// Starts a failover if the RPC ends, with this frame or with none, before any response.
     fn try_fail_over(&mut self, frame: Option<&Frame<Bytes>>) -> Option<FailoverFuture> {
         let mut call = self.retryable.take()?;
         if let Some(frame) = frame {
@@ -67,7 +68,7 @@ impl UpstreamBody {
         can_retry.then(|| Box::pin(call.fail_over(self.connection.clone())) as FailoverFuture)
     }
 
-    /// Why the call ends, where nobody else had an answer either.
+    /// Returns the RPC's status after failover has also failed.
     fn final_status(&self, last: Status) -> Status {
         match last.code() {
             Code::Unavailable => {
@@ -79,7 +80,7 @@ impl UpstreamBody {
 }
 
 impl RelayedBody {
-    /// Passes an answer on.
+    /// Builds the response that forwards `started` to the client.
     pub(super) fn into_response(
         started: StartedResponse,
         permit: OwnedSemaphorePermit,
@@ -99,14 +100,14 @@ impl RelayedBody {
         response.map(|body| tonic::body::Body::new(relayed(body)))
     }
 
-    /// The end, once: with a status if there was none yet.
+    /// Ends the body. The first call returns trailers with `status`, unless a status was forwarded.
     fn finish(&mut self, status: &Status) -> Option<Frame<Bytes>> {
         let needs_status = !std::mem::replace(&mut self.finished, true) && !self.status_sent;
         needs_status.then(|| Frame::trailers(trailers(status)))
     }
 }
 
-/// What another controller may do better.
+/// Returns a frame's UNAVAILABLE status, after which another controller may succeed.
 fn unavailable_status(frame: &Frame<Bytes>) -> Option<Status> {
     let status = Status::from_header_map(frame.trailers_ref()?)?;
     (status.code() == Code::Unavailable).then_some(status)
@@ -115,7 +116,7 @@ fn unavailable_status(frame: &Frame<Bytes>) -> Option<Status> {
 fn trailers(status: &Status) -> HeaderMap {
     let mut trailers = HeaderMap::new();
     if status.add_header(&mut trailers).is_err() {
-        // The reason holds something that no header can; the code alone says enough.
+        // The message is not a valid header value, so send only the code.
         trailers.insert(GRPC_STATUS, (status.code() as i32).into());
     }
     trailers
@@ -134,7 +135,7 @@ impl Body for RelayedBody {
                 let result = ready!(failover.as_mut().poll(context));
                 self.failover = None;
                 match result {
-                    // Its head says what the first one's said.
+                    // Discard the new headers, which equal those already sent.
                     Ok(StartedResponse {
                         call,
                         connection,
@@ -146,7 +147,7 @@ impl Body for RelayedBody {
                     }
                 }
             }
-            // What has come is passed on before the end is told.
+            // Forward buffered frames before reporting a closed connection.
             let frame = match Pin::new(&mut self.source.body).poll_frame(context) {
                 Poll::Ready(frame) => frame.and_then(Result::ok),
                 Poll::Pending => {

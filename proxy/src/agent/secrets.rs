@@ -1,4 +1,5 @@
-//! SDS: the one secret `own`, in deltas and in whole states, pushed anew at every renewal.
+//! The agent's SDS server. It serves the single secret `secret`, by delta or state-of-the-world
+//! xDS, and pushes it at every certificate renewal.
 
 use super::certificate::{self, SECRET_NAME};
 use super::sotw;
@@ -19,7 +20,7 @@ use xds_api::type_url::TypeUrl;
 
 type Responses<T> = std::pin::Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// The service. Streams that open before there is a certificate wait for it.
+/// The SDS service. Streams that open before a certificate exists wait for it.
 #[derive(Debug, Clone)]
 pub(super) struct SdsService {
     credentials: watch::Receiver<Option<Arc<Credentials>>>,
@@ -55,7 +56,7 @@ impl SecretDiscoveryService for SdsService {
     }
 }
 
-/// Either form of the conversation.
+/// The protocol state of an SDS stream: delta or state of the world.
 trait SdsProtocol: Send + 'static {
     type Request: Send + 'static;
     type Response: Send + 'static;
@@ -70,7 +71,7 @@ impl SdsProtocol for delta::Server {
 
     fn on_request(&mut self, mut request: DeltaDiscoveryRequest) -> Result<(), delta::Refusal> {
         if request.type_url.is_empty() {
-            // On a stream of one type the type may be left out.
+            // The type URL is optional on a single-type stream.
             request.type_url = TypeUrl::Secret.to_string();
         }
         self.request(request).map(drop)
@@ -103,7 +104,7 @@ impl SdsProtocol for sotw::SotwStream {
     }
 }
 
-/// One stream.
+/// One SDS stream.
 struct SdsStream<C: SdsProtocol> {
     requests: Streaming<C::Request>,
     state: C,
@@ -129,7 +130,8 @@ impl<C: SdsProtocol + Unpin> SdsStream<C> {
         stream
     }
 
-    /// Takes over the certificate in force. One that has expired without another stays: Envoy would keep it anyway.
+    /// Loads the current certificate. An expired one stays until it is replaced, as Envoy would
+    /// keep it anyway.
     fn refresh(&mut self) {
         let current = self.credentials.borrow_and_update().clone();
         if let Some(current) = current {
@@ -153,7 +155,7 @@ impl<C: SdsProtocol + Unpin> SdsStream<C> {
                 return Some(Ok(response));
             }
             tokio::select! {
-                // A client that goes away, in whatever manner, needs no answer.
+                // A client that disconnects, for any reason, needs no response.
                 request = self.requests.message() => match self.state.on_request(request.ok()??) {
                     Ok(()) => {}
                     Err(error) => {
@@ -172,7 +174,7 @@ impl<C: SdsProtocol + Unpin> SdsStream<C> {
     }
 }
 
-/// All that there is.
+/// The resource view that contains only the workload's certificate.
 struct SecretView<'a>(Option<&'a Arc<Resource>>);
 
 impl View for SecretView<'_> {
@@ -185,12 +187,12 @@ impl View for SecretView<'_> {
         false
     }
 
-    /// A key is given only to who names it.
+    /// The key is sent only on an explicit subscription.
     fn wildcard(&self, _: TypeUrl) -> Vec<Arc<str>> {
         Vec::new()
     }
 
-    /// Before there is a certificate nothing is answered: `own` would be told to be gone.
+    /// Do not respond before a certificate exists, or the secret would be reported as removed.
     fn ready(&self, kind: TypeUrl) -> bool {
         kind == TypeUrl::Secret && self.0.is_some()
     }

@@ -1,4 +1,4 @@
-//! What comes in at the socket and the port: connections, and which service each call is for.
+//! The agent's gRPC server: accepts connections on the socket and the port, and routes each RPC.
 
 use super::executor::SupervisedExecutor;
 use super::failover::ClientHistory;
@@ -26,28 +26,30 @@ use tower_service::Service;
 use tracing::{debug, info, warn};
 use xds_api::envoy::service::secret::v3::secret_discovery_service_server::SecretDiscoveryServiceServer;
 
-/// Connections at once. An Envoy opens one for each of its worker threads that has a stream, a gRPC program one for each of its targets.
+/// Connection limit. Envoy opens one per worker thread with a stream, and a gRPC app one per
+/// target.
 const MAX_CONNECTIONS: usize = 1_024;
-/// Streams at once on one connection: one for each secret, and those that are relayed.
+/// Stream limit per connection: one for each secret, plus the relayed ones.
 const MAX_STREAMS: u32 = 256;
 const SDS_PREFIX: &str = "/envoy.service.secret.v3.SecretDiscoveryService/";
 
-/// What the agent is made of.
+/// The components of the agent.
 #[derive(Debug)]
 pub struct AgentSettings {
-    /// Where it is reached.
+    /// The Unix socket to serve on.
     pub socket: AgentSocket,
-    /// Where it is reached, too.
+    /// An additional loopback port to serve on.
     pub loopback: Option<LoopbackListener>,
-    /// Whose certificate is served.
+    /// The identity whose certificate SDS serves.
     pub identity: Identity,
-    /// Who answers the rest.
+    /// The relay for ADS and LRS.
     pub relay: Relay,
-    /// Where the certificate is kept as files, too.
+    /// Where to also write the certificate as files.
     pub files: Option<CertificateFiles>,
 }
 
-/// Starts serving. `served` is dropped once connections are accepted, `written` once the files are there, if they are wanted.
+/// Starts the server. Drops `listening` once it accepts connections, and `files_written` once any
+/// certificate files exist.
 pub fn start(
     settings: AgentSettings,
     listening: ReadinessGuard,
@@ -121,7 +123,7 @@ async fn accept(loopback: Option<&LoopbackListener>) -> TcpStream {
     }
 }
 
-/// Serves a connection beside the others. At the limit the newcomer is closed: it comes again.
+/// Spawns a task for a connection. At the limit, closes it instead; the client will reconnect.
 fn spawn_connection<S>(stream: S, connections: &Arc<Semaphore>, router: &AgentRouter, tasks: &Tasks)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -162,7 +164,7 @@ async fn serve_connection(
     }
 }
 
-/// Which service a call is for.
+/// Routes each RPC to SDS or the relay.
 #[derive(Debug, Clone)]
 struct AgentRouter {
     secrets: SecretDiscoveryServiceServer<SdsService>,

@@ -1,5 +1,7 @@
-//! The Unix socket: for its own user alone. One in the file system is put in the place of one that a dead process left, and taken away at the end;
-//! an abstract one is a name in the network namespace, without a mode, so that who calls is asked of the kernel.
+//! The agent's Unix socket, restricted to its own user.
+//!
+//! A file system socket replaces a stale one and is removed on exit. An abstract socket is a name
+//! in the network namespace and has no file mode, so clients are checked by peer credentials.
 
 use crate::net::{self, is_trusted_uid};
 use rustix::fs::{FileType, Mode, Stat};
@@ -11,50 +13,39 @@ use std::path::{Path, PathBuf};
 use tokio::net::{UnixListener, UnixStream as Stream};
 use tracing::{debug, warn};
 
-/// Connections that wait to be accepted. A program opens one or two.
+/// The listen backlog. An application opens one or two connections.
 const BACKLOG: i32 = 64;
 
-/// There can be no socket.
+/// A failure to create the socket.
 #[derive(Debug, thiserror::Error)]
 pub enum SocketError {
-    /// Something else has the path.
+    /// The path exists and is not a socket.
     #[error("{path} exists and is not a socket; set agent.socket to another path")]
-    NotASocket {
-        /// The path.
-        path: PathBuf,
-    },
-    /// Another agent serves there.
+    NotASocket { path: PathBuf },
+    /// Another agent is listening on the path.
     #[error("another process is listening on {path}; stop it, or set agent.socket to another path")]
-    AlreadyListening {
-        /// The path.
-        path: PathBuf,
-    },
-    /// Another agent has the name.
+    AlreadyListening { path: PathBuf },
+    /// Another agent has bound the abstract name.
     #[error(
         "the abstract socket {name} is in use in this network namespace by another agent with the same workload and dataDir, or the same agent.socket; stop that agent, or set agent.socket to another name"
     )]
-    InUse {
-        /// The name.
-        name: String,
-    },
-    /// The system said no.
+    InUse { name: String },
+    /// A system call failed.
     #[error("cannot {doing} the socket {path}")]
     Io {
-        /// What was attempted.
+        /// The operation that failed.
         doing: &'static str,
-        /// The path.
         path: PathBuf,
-        /// Why not.
         source: io::Error,
     },
 }
 
-/// A listening socket. Its path is gone when this is dropped, unless another process has put its own there.
+/// A listening Unix socket. Dropping it removes the path, unless another process has replaced it.
 #[derive(Debug)]
 pub struct AgentSocket {
     listener: UnixListener,
     path: PathBuf,
-    /// Device and inode of what was bound; nothing of an abstract one.
+    /// The device and inode of the socket file. `None` for an abstract socket.
     bound: Option<(u64, u64)>,
 }
 
@@ -68,13 +59,13 @@ fn io_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Socke
 }
 
 impl AgentSocket {
-    /// Binds the path, with mode 0600 from the first moment on.
+    /// Binds a path, which has mode 0600 before any client can connect.
     pub fn bind(path: &Path) -> Result<Self, SocketError> {
         remove_stale(path)?;
         let address = SockAddr::unix(path).map_err(io_error("build the address of", path))?;
         let socket = new_socket(path)?;
         socket.bind(&address).map_err(io_error("bind", path))?;
-        // Nobody can connect before `listen`, so nobody comes in before this.
+        // There is no race: clients cannot connect before `listen`.
         let private = Mode::RUSR | Mode::WUSR;
         rustix::fs::chmod(path, private)
             .map_err(|error| io_error("restrict permissions of", path)(error.into()))?;
@@ -82,7 +73,7 @@ impl AgentSocket {
         Self::listening(socket, path.to_owned(), Some(file_id(&stat)))
     }
 
-    /// Binds an abstract name; the kernel forgets it with the socket.
+    /// Binds an abstract name, which the kernel releases when the socket closes.
     pub fn bind_abstract(name: &str) -> Result<Self, SocketError> {
         let path = PathBuf::from(format!("@{name}"));
         let address =
@@ -113,7 +104,8 @@ impl AgentSocket {
         })
     }
 
-    /// The next connection of one who may come: a path's mode keeps others off, an abstract name has none.
+    /// Accepts the next connection from a permitted user. An abstract socket has no mode to enforce
+    /// this.
     pub(super) async fn accept(&self) -> Stream {
         let own = rustix::process::geteuid().as_raw();
         loop {
@@ -131,7 +123,6 @@ impl AgentSocket {
         }
     }
 
-    /// Its path.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -158,7 +149,7 @@ fn new_socket(path: &Path) -> Result<socket2::Socket, SocketError> {
     Ok(socket)
 }
 
-/// Removes what a process that is gone has left.
+/// Removes a stale socket left by a dead process.
 fn remove_stale(path: &Path) -> Result<(), SocketError> {
     let stat = match lstat(path) {
         Ok(stat) => stat,
@@ -209,7 +200,7 @@ mod tests {
     async fn stale_socket_is_replaced_but_a_live_one_is_not() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("agent.sock");
-        // Closed without being removed, as `kill -9` leaves it.
+        // Close without unlinking, as after `kill -9`.
         drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
         let live = AgentSocket::bind(&path).unwrap();
         assert!(matches!(

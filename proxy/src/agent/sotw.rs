@@ -1,4 +1,4 @@
-//! The state-of-the-world half of SDS on one stream: what was asked for, what was sent last. Pure.
+//! The state-of-the-world SDS protocol for one stream, as a pure state machine.
 
 use super::certificate::SECRET_NAME;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use xds_api::google::protobuf::Any;
 use xds_api::resource::{Resource, Version};
 use xds_api::type_url::TypeUrl;
 
-/// One stream. A name that is not there has no answer in this form: the client waits for it.
+/// The state of one stream. This protocol has no response for an unknown name, so the client waits.
 #[derive(Debug, Default)]
 pub(super) struct SotwStream {
     subscribed: bool,
@@ -16,7 +16,7 @@ pub(super) struct SotwStream {
 }
 
 impl SotwStream {
-    /// Takes a request: a subscription, an ACK or a NACK. What was rejected is not sent again until it changes.
+    /// Handles a subscription, ACK or NACK. A rejected secret is not resent until it changes.
     pub(super) fn request(&mut self, request: &DiscoveryRequest) {
         let current = request.response_nonce.is_empty()
             || request.response_nonce == self.last_nonce.to_string();
@@ -28,13 +28,13 @@ impl SotwStream {
             .iter()
             .any(|name| name == SECRET_NAME);
         if !subscribed {
-            // Asked for anew it is sent anew.
+            // Resend the secret if the client subscribes again.
             self.sent = None;
         }
         self.subscribed = subscribed;
     }
 
-    /// The response that is due.
+    /// Returns the next response, if one is due.
     pub(super) fn next(&mut self, secret: Option<&Arc<Resource>>) -> Option<DiscoveryResponse> {
         let secret =
             secret.filter(|secret| self.subscribed && self.sent != Some(secret.version()))?;
@@ -75,9 +75,9 @@ mod tests {
     fn secret_is_sent_once_and_again_when_it_changes() {
         let (first, second) = (secret(b"1"), secret(b"2"));
         let mut stream = SotwStream::default();
-        assert!(stream.next(Some(&first)).is_none(), "nobody has asked");
+        assert!(stream.next(Some(&first)).is_none(), "not subscribed yet");
         stream.request(&request(&[SECRET_NAME], ""));
-        assert!(stream.next(None).is_none(), "there is none yet");
+        assert!(stream.next(None).is_none(), "no certificate yet");
         let sent = stream.next(Some(&first)).unwrap();
         assert_eq!(sent.resources[0].value, *first.body());
         assert_eq!(sent.version_info, first.version().to_string());
@@ -86,11 +86,11 @@ mod tests {
         let sent = stream.next(Some(&second)).unwrap();
         assert_eq!(sent.version_info, second.version().to_string());
         stream.request(&request(&[], "1"));
-        assert!(stream.subscribed, "that was about a response before");
+        assert!(stream.subscribed, "a stale nonce must be ignored");
         stream.request(&request(&[], &sent.nonce));
-        assert!(stream.next(Some(&first)).is_none(), "not wanted any more");
+        assert!(stream.next(Some(&first)).is_none(), "unsubscribed");
         stream.request(&request(&[SECRET_NAME], &sent.nonce));
-        assert!(stream.next(Some(&second)).is_some(), "wanted again");
+        assert!(stream.next(Some(&second)).is_some(), "subscribed again");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The agent over its socket, as an Envoy or a gRPC program reaches it.
+//! Tests of the agent through its socket, as Envoy or a gRPC app uses it.
 #![allow(clippy::unwrap_used)]
 
 mod relay;
@@ -23,7 +23,7 @@ use tokio::sync::watch;
 use tonic::transport::{Channel, Endpoint};
 use tower_service::Service;
 
-/// An agent, and the authority that its certificates come from.
+/// An agent and the CA that issues its certificates.
 struct TestAgent {
     authority: TestCa,
     credentials: watch::Sender<Option<Arc<Credentials>>>,
@@ -36,7 +36,7 @@ struct TestAgent {
 }
 
 impl TestAgent {
-    /// Without a certificate yet.
+    /// Starts an agent that has no certificate yet.
     fn new(authority: TestCa, controllers: Vec<HostPort>) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("agent.sock");
@@ -73,14 +73,14 @@ impl TestAgent {
         }
     }
 
-    /// Puts a new certificate with a new key in force.
+    /// Installs a new certificate with a new key.
     fn issue_certificate(&self) -> Arc<Credentials> {
         let credentials = self.authority.credentials(&spiffe("shop", "web"));
         self.credentials.send_replace(Some(credentials.clone()));
         credentials
     }
 
-    /// A connection to the socket.
+    /// Connects to the agent's socket.
     async fn channel(&self) -> Channel {
         let endpoint = Endpoint::from_static("http://agent");
         let connector = UnixConnector(self.path.clone());
@@ -88,7 +88,7 @@ impl TestAgent {
     }
 }
 
-/// Connects to the socket, whatever the address says.
+/// A connector that dials the socket and ignores the URI.
 struct UnixConnector(PathBuf);
 
 impl Service<Uri> for UnixConnector {

@@ -1,4 +1,5 @@
-//! The connection to a controller that relayed calls share: opened when it is needed, elsewhere when it has ended.
+//! The controller connection that relayed RPCs share. It is opened on demand, and reopened to
+//! another controller after it closes.
 
 use super::executor::SupervisedExecutor;
 use super::relay::{CONNECTION_WINDOW, STREAM_WINDOW};
@@ -20,73 +21,73 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-/// Between rounds over all controllers; who calls meanwhile is told at once. Envoy itself tries again within a second.
+/// Backoff between rounds over all controllers. Meanwhile, callers get an error immediately. Envoy
+/// retries within a second.
 pub(super) const RECONNECT_BACKOFF: (Duration, Duration) =
     (Duration::from_millis(100), Duration::from_secs(1));
 
-/// How long the workload may take to be registered once controllers are there: the longest pause between two attempts (5 s), and the call.
+/// How long registration may take once controllers are reachable: its maximum backoff (5 s) plus
+/// the RPC.
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(7);
 
-/// There is no connection to any controller.
+/// A failure to connect to any controller.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum UpstreamError {
-    /// This one could not be reached; none of the others either.
+    /// No controller was reachable. Holds the last error.
     #[error(transparent)]
     Dial(#[from] SocketError),
-    /// What answers there does not speak HTTP/2.
+    /// The peer does not speak HTTP/2.
     #[error("HTTP/2 handshake with controller {controller} failed")]
     Handshake {
-        /// Which one.
         controller: HostPort,
-        /// What it said.
         source: hyper::Error,
     },
-    /// A round has just failed.
+    /// The last round failed, and its backoff has not elapsed.
     #[error("waiting to retry; last error: {0}")]
     BackingOff(String),
-    /// The agent is ending.
+    /// The agent is shutting down.
     #[error("the workload is withdrawn and the agent is shutting down")]
     Withdrawn,
 }
 
-/// One connection to one controller.
+/// A connection to one controller.
 #[derive(Debug, Clone)]
 pub(super) struct ControllerConnection {
     pub(super) controller: Arc<HostPort>,
     pub(super) sender: http2::SendRequest<ReplayBody>,
-    /// Cancelled when it is over: every call on it ends.
+    /// Cancelled when the connection closes, which ends all its RPCs.
     pub(super) closed: CancellationToken,
     credentials: Arc<Credentials>,
 }
 
 impl ControllerConnection {
-    /// What is said of it when it is over.
+    /// Returns the status message for RPCs that end because the connection closed.
     pub(super) fn close_reason(&self) -> String {
         let controller = &self.controller;
         format!("the connection to controller {controller} was closed")
     }
 }
 
-/// Where calls go.
+/// The manager of the shared controller connection.
 #[derive(Debug)]
 pub(super) struct RelayUpstream {
     controllers: Controllers,
     registration: watch::Receiver<RegistrationState>,
-    /// Cancelled once the workload is withdrawn, and with it every connection.
+    /// Cancelled once the workload is withdrawn, which closes every connection.
     withdrawn: CancellationToken,
     tasks: Tasks,
     state: Mutex<UpstreamState>,
-    /// Why controllers are not reached: each is tried every second.
+    /// Rate limit for connection failure logs, as each controller is retried every second.
     failure_log: LogThrottle<String>,
 }
 
 #[derive(Debug)]
 struct UpstreamState {
     connection: Option<ControllerConnection>,
-    /// The controller of the connection before.
+    /// The controller of the previous connection.
     last: Option<HostPort>,
     backoff: Backoff,
-    /// Until when nothing is tried, and why.
+    /// When the current backoff ends, and the error that caused it.
     retry_at: Option<(Instant, String)>,
 }
 
@@ -112,16 +113,19 @@ impl RelayUpstream {
         }
     }
 
-    /// Waits until the workload is registered, or has had the time for it. To a program that returns before, controllers would say that all that is its own is gone.
+    /// Waits, with a timeout, until the workload is registered. Before that, controllers would
+    /// report a reconnecting app's per-workload resources as removed.
     pub(super) async fn wait_registered(&self) {
         let mut registration = self.registration.clone();
         let settled =
             registration.wait_for(|registration| *registration != RegistrationState::Unknown);
-        // One that takes longer may be refused; the program hears of the mesh all the same.
+        // A slower registration may have been rejected. The app should still receive the mesh
+        // config.
         drop(timeout(REGISTRATION_TIMEOUT, settled).await);
     }
 
-    /// Ends every connection once the workload is withdrawn: the program is to serve with what it has, until its callers know.
+    /// Closes every connection once the workload is withdrawn. The app then keeps serving with its
+    /// current config until its clients learn of the withdrawal.
     pub(super) async fn follow_withdrawal(&self) {
         let mut registration = self.registration.clone();
         let withdrawn =
@@ -131,8 +135,8 @@ impl RelayUpstream {
         }
     }
 
-    /// The connection in use if it is still good and made with this certificate, else one to the first controller that
-    /// answers. One that was made with another certificate ends.
+    /// Returns the current connection if it is open and uses this certificate. Otherwise connects
+    /// to the first reachable controller. Closes a connection that uses another certificate.
     pub(super) async fn connection(
         &self,
         credentials: &Arc<Credentials>,
@@ -172,7 +176,7 @@ impl RelayUpstream {
         }
     }
 
-    /// A call has failed on it: the next one goes elsewhere. What else is under way on it may go on.
+    /// Stops using a connection for new RPCs after one has failed. RPCs in flight continue.
     pub(super) async fn evict(&self, connection: &ControllerConnection) {
         let mut state = self.state.lock().await;
         let current = state.connection.as_ref();
@@ -181,7 +185,7 @@ impl RelayUpstream {
         }
     }
 
-    /// Ends the connection if it was made with another certificate than this.
+    /// Closes the current connection if it uses a different certificate.
     pub(super) async fn close_if_outdated(&self, credentials: &Credentials) {
         let mut state = self.state.lock().await;
         let old =
@@ -240,7 +244,7 @@ impl RelayUpstream {
         let guard = closed.clone().drop_guard();
         let on_close = closed.clone();
         self.tasks.spawn(async move {
-            // However this ends, the calls hear of it.
+            // Notify the RPCs however this task ends.
             let _guard = guard;
             tokio::select! {
                 () = on_close.cancelled() => {}

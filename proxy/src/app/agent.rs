@@ -1,4 +1,4 @@
-//! Starts the agent's parts, leaves first, and waits for the end.
+//! Starts the agent's components in dependency order and runs until shutdown.
 
 use super::common::Components;
 use super::shutdown::Signals;
@@ -14,8 +14,8 @@ use std::net::SocketAddr;
 use tokio::sync::watch;
 use xds_api::maille::v1::Mesh;
 
-/// From the first part to the last, and back. The program beside it keeps its own connections; nothing is drained here but
-/// the registration. `envoy_admin`: where an Envoy says what it has counted.
+/// Runs the agent. The application handles its own connections, so only the registration is
+/// drained. `envoy_admin` is where an Envoy serves its statistics.
 pub(super) async fn serve(
     config: Config,
     envoy_admin: SocketAddr,
@@ -51,7 +51,7 @@ pub(super) async fn serve(
 
     let registration_state = match running.registrations.first() {
         Some(registration) => registration.state(),
-        // Of a pod Kubernetes says that it is there.
+        // Kubernetes registers pods.
         None => watch::channel(RegistrationState::Registered).1,
     };
     let identity = workload.identity;

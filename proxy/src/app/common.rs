@@ -1,4 +1,4 @@
-//! The parts that sidecar and agent have in common: identity, what the control plane tells, DNS, registration, administration.
+//! The components that sidecar and agent share: identity, xDS, DNS, registration and admin.
 
 use super::shutdown::RunningProxy;
 use super::trim;
@@ -19,14 +19,14 @@ use std::sync::Arc;
 use tracing::info;
 use xds_api::maille::v1::Mesh;
 
-/// Where the system keeps its resolvers.
+/// The system's resolver configuration.
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 
-/// What has been started.
+/// The running shared components.
 pub(super) struct Components {
-    /// What the process has once, whichever its workloads are.
+    /// The process-wide settings, which are the same for all workloads.
     pub(super) config: Arc<Config>,
-    /// At least one.
+    /// Never empty.
     pub(super) workloads: Vec<RunningWorkload>,
     pub(super) metrics: Metrics,
     pub(super) tasks: Tasks,
@@ -38,8 +38,9 @@ pub(super) struct Components {
 }
 
 impl Components {
-    /// One workload: identity first, then the conversation with the control plane, then what is shown of both. Where there
-    /// is no way to an identity there is no use in going on. `envoy`: the administration of the Envoy that takes the traffic.
+    /// Starts identity, xDS and the admin server, in that order, for a single workload. Failure to
+    /// obtain an identity is fatal. `envoy` is the admin address of the Envoy that handles the
+    /// traffic.
     pub(super) fn start_single(
         config: Config,
         envoy: Option<SocketAddr>,
@@ -70,7 +71,7 @@ impl Components {
         Ok(components)
     }
 
-    /// Several workloads. One that gets no identity leaves the others alone.
+    /// Starts multiple workloads. One that fails to obtain an identity does not affect the others.
     pub(super) fn start_multiple(
         configs: Vec<Config>,
         configuration: String,
@@ -133,7 +134,7 @@ impl Components {
             address: listen.admin,
             required: true,
         }];
-        // A pod's containers may end its sidecar, whatever users they have: its work is theirs.
+        // Any container in a pod may stop its sidecar, whichever user it runs as.
         let scope = match self.config.pod {
             Some(_) => AdminScope::Loopback,
             None => AdminScope::Host,
@@ -150,7 +151,7 @@ impl Components {
         Ok(())
     }
 
-    /// Answers the names of the mesh.
+    /// Starts the DNS server for mesh names.
     pub(super) async fn start_dns(&self, fd_store: &FdStore) -> anyhow::Result<()> {
         let binds = &self.config.listen.dns;
         let resolvers = match self.config.resolvers.is_empty() {
@@ -175,8 +176,8 @@ impl Components {
         Ok(())
     }
 
-    /// The last step. A pure client, without ports, is registered too: so the control plane knows whose policy it is asked
-    /// for.
+    /// Registers the workloads, as the last startup step. A client without ports registers too, so
+    /// that the control plane knows which workload's policy it requests.
     pub(super) fn register(self, mesh: Mesh, drain: Drain) -> RunningProxy {
         let workloads = self.workloads.iter();
         let registrations = workloads.filter_map(|workload| workload.register(mesh));

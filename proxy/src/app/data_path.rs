@@ -1,4 +1,4 @@
-//! The accept loops of both directions, on one worker or several.
+//! The inbound and outbound accept loops, on one or more workers.
 
 use super::common::Components;
 use super::workload::RunningWorkload;
@@ -25,7 +25,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 use tracing::{info, warn};
 
-/// What the data path is made of.
+/// The components of the data path.
 #[derive(Clone)]
 pub(super) struct DataPath {
     config: Arc<Config>,
@@ -36,15 +36,15 @@ pub(super) struct DataPath {
     fd_store: Arc<FdStore>,
 }
 
-/// Whose connections it takes.
+/// The workloads whose connections the sidecar handles.
 enum ServedWorkloads {
-    /// Everything is one workload's.
+    /// All connections belong to one workload.
     Single(ServedWorkload),
-    /// Connections have to be told apart.
+    /// Connections must be demultiplexed.
     Multiple(Arc<SourceResolver>, Vec<ServedWorkload>),
 }
 
-/// A workload whose connections it takes.
+/// The data path state of one workload.
 struct ServedWorkload {
     config: Arc<Config>,
     addresses: watch::Sender<Vec<IpAddr>>,
@@ -73,7 +73,7 @@ impl From<&RunningWorkload> for ServedWorkload {
     }
 }
 
-/// Whom the control plane says to refuse, as that changes.
+/// Returns a deny list that follows the control plane's revocations.
 fn deny_list(resolver: &impl DestinationResolver, tasks: &Tasks) -> Arc<DenyList> {
     let deny = Arc::new(DenyList::default());
     let mut snapshots = resolver.snapshots().clone();
@@ -97,7 +97,7 @@ fn deny_list(resolver: &impl DestinationResolver, tasks: &Tasks) -> Arc<DenyList
     handle
 }
 
-/// The certificate in force, ready for handshakes.
+/// Returns a watch of the TLS context for the current certificate.
 fn watch_tls_context(
     identity: &Identity,
     deny: Arc<DenyList>,
@@ -147,14 +147,14 @@ fn tls_context(
     )
 }
 
-/// One worker's sockets, bound before anything is served.
+/// One worker's sockets, bound before it starts serving.
 struct WorkerListeners {
     mesh: Vec<TcpListener>,
     outbound: Vec<TcpListener>,
 }
 
 impl DataPath {
-    /// Opens nothing yet.
+    /// Creates the data path without opening any socket.
     pub(super) fn new(
         components: &Components,
         multiple: bool,
@@ -177,8 +177,8 @@ impl DataPath {
         })
     }
 
-    /// Binds every listener and starts the workers. Each workload's place in `listeners` is dropped once all of its own are
-    /// open.
+    /// Binds every listener and starts the workers. Drops each workload's entry in `listeners` once
+    /// all its listeners are open.
     pub(super) fn start(self, drain: &Drain, listeners: Vec<ReadinessGuard>) -> anyhow::Result<()> {
         let listeners: Vec<_> = listeners.into_iter().map(Arc::new).collect();
         for worker in 1..self.config.workers {
@@ -188,7 +188,7 @@ impl DataPath {
         self.start_worker(drain, listeners)
     }
 
-    /// A further worker: a thread with a runtime, sockets and pools of its own.
+    /// Starts an additional worker: a thread with its own runtime, sockets and pools.
     fn start_thread(
         &self,
         worker: usize,
@@ -273,7 +273,7 @@ impl DataPath {
         Ok(())
     }
 
-    /// A workload's two sides. `gate`: its place among several.
+    /// Builds a workload's inbound and outbound proxies. `source` identifies it among several.
     fn build_directions(
         &self,
         workload: &ServedWorkload,
@@ -322,14 +322,14 @@ impl DataPath {
         )
     }
 
-    /// Keeps a workload's explicit listeners; `pending` is dropped once those that it is told first are open.
+    /// Maintains a workload's explicit listeners. Drops `pending` once the initial ones are open.
     fn follow_upstreams(&self, outbound: Arc<Outbound>, pending: Option<Arc<ReadinessGuard>>) {
         let (open, opened) = oneshot::channel();
         let multiple = self.config.workers > 1;
         self.tasks
             .spawn(outbound.reconcile_listeners(multiple, open));
         self.tasks.spawn(async move {
-            // An error means that the drain came first; then nobody asks whether the process is ready.
+            // An error means that the drain started first, so readiness is irrelevant.
             opened.await.ok();
             drop(pending);
         });
@@ -348,7 +348,8 @@ impl DataPath {
         }
     }
 
-    /// An inbound accept loop ends by itself when the drain begins; before that its end is the process's.
+    /// Spawns an accept loop as a vital task. An inbound loop returns when the drain starts, which
+    /// must not stop the process.
     fn accept(&self, name: &'static str, accepting: impl Future<Output = ()> + Send + 'static) {
         let stopping = self.tasks.stopping();
         self.tasks.spawn_vital(name, async move {
@@ -364,18 +365,19 @@ impl DataPath {
         let multiple = self.config.workers > 1;
         let listen = &self.config.listen;
         Ok(WorkerListeners {
-            // Not kept for the next process: a drain closes it early, and peers that are refused go to another endpoint at once.
+            // Not saved for the next process: a drain closes it early, so that refused peers retry
+            // another endpoint immediately.
             mesh: bind("listen.mesh", &listen.mesh, |address| {
                 net::listen(address, multiple)
             })?,
-            // The workload has nowhere else to go.
+            // Saved for the next process, because the workload has no alternative.
             outbound: bind("listen.outbound", &listen.outbound, |address| {
                 self.fd_store.listen(address, multiple)
             })?,
         })
     }
 
-    /// Where the proxy itself listens.
+    /// Returns the proxy's own listen addresses.
     fn own_addresses(&self) -> Vec<SocketAddr> {
         let listen = &self.config.listen;
         let lists = [&listen.outbound, &listen.mesh, &listen.dns, &listen.metrics];
@@ -384,13 +386,14 @@ impl DataPath {
     }
 }
 
-/// Accepts; where the socket `is_passed_on`, until the drain is over. Whoever comes then would be cut off here, and waits for the next process.
+/// Runs an accept loop. If the next process inherits the socket (`is_inherited`), stops accepting
+/// after the drain, so that new clients wait for that process instead of being disconnected.
 async fn accept_until_handover(
     accepting: impl Future<Output = ()>,
     drain: Drain,
     is_inherited: bool,
 ) {
-    // It holds the socket, also when it does not go on.
+    // The future owns the socket, so keep it alive even when it is not polled.
     let mut accepting = pin!(accepting);
     tokio::select! {
         biased;
@@ -399,7 +402,7 @@ async fn accept_until_handover(
     }
 }
 
-/// What tells the callers of several workloads apart.
+/// Builds the lookup that maps an outbound connection to its workload.
 fn source_resolver(
     states: &[RunningWorkload],
     metrics: &Metrics,
@@ -446,7 +449,8 @@ mod tests {
     use tokio::net::TcpStream;
     use tokio::sync::mpsc;
 
-    /// How many of two clients are accepted within this time: one comes before the end of a drain, and one after it.
+    /// Checks how many of two clients are accepted in time. One connects before the drain ends, and
+    /// one after.
     async fn check(is_inherited: bool, accepted: usize, within: Duration) {
         let listener = net::listen("127.0.0.1:0".parse().unwrap(), false).unwrap();
         let address = listener.local_addr().unwrap();
@@ -464,7 +468,7 @@ mod tests {
         let _late = TcpStream::connect(address).await.unwrap();
         let next = tokio::time::timeout(within, receiver.recv()).await;
         count += usize::from(next.is_ok_and(|next| next.is_some()));
-        assert_eq!(count, accepted, "passed on: {is_inherited}");
+        assert_eq!(count, accepted, "inherited: {is_inherited}");
     }
 
     #[tokio::test]

@@ -1,4 +1,4 @@
-//! What the configuration says of the way to the control plane: the join token and the controllers.
+//! Resolves the join token and the controller addresses from the configuration.
 
 use crate::config::{Config, HostPort, JoinTokenSource as Where, PodConfig};
 use crate::control_plane::Controllers;
@@ -9,34 +9,31 @@ use std::io;
 use std::path::{Path, PathBuf};
 use xds_api::join_token::{JoinToken, JoinTokenError};
 
-/// What is stored of the last join token: a line for each controller that it names.
+/// The format of the file that saves the last join token's controllers, one per line.
 const CONTROLLERS_FORMAT: FileFormat = FileFormat {
     magic: *b"MAILLECO",
     version: 1,
 };
 
-/// There is no way to the control plane.
+/// The configuration provides no way to reach the control plane.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    /// The token's file cannot be read.
+    /// The token file cannot be read.
     #[error(
         "cannot read the join token from {path}; make the sidecar's user the owner of the file (with the Debian packages: `chown maille-proxy:`)"
     )]
     File {
-        /// joinTokenFile.
+        /// The value of `joinTokenFile`.
         path: PathBuf,
-        /// Why not.
         source: io::Error,
     },
-    /// The text is no token.
+    /// The token cannot be parsed.
     #[error("invalid join token")]
     Token(#[from] JoinTokenError),
-    /// The token names a controller that cannot be one.
+    /// The token contains an invalid controller address.
     #[error("the join token contains an invalid controller address {address:?}: {problem}")]
     Address {
-        /// What it names.
         address: String,
-        /// What is wrong with it.
         problem: &'static str,
     },
     /// Neither the configuration nor a token names a controller.
@@ -46,7 +43,8 @@ pub enum JoinError {
     NoControllers,
 }
 
-/// How a first certificate is got, and whom to ask. A token's file may be gone once there is a certificate.
+/// Returns how to obtain the first certificate, and the controllers to use. The token file may be
+/// absent once a certificate exists.
 pub(super) fn join(config: &Config) -> Result<(JoinMethod, Controllers), JoinError> {
     if let Some(pod) = &config.pod {
         let joining = JoinMethod::Pod(projected_token(config, pod));
@@ -74,7 +72,8 @@ pub(super) fn join(config: &Config) -> Result<(JoinMethod, Controllers), JoinErr
     ))
 }
 
-/// The controllers that the token names; where that is gone, for it is good once, those that it has named.
+/// Returns and saves the token's controllers. A token is single-use and may be deleted; then this
+/// returns the saved ones.
 fn token_controllers(token: Option<&JoinToken>, stored: &Path) -> Result<Vec<HostPort>, JoinError> {
     let Some(token) = token else {
         let text = files::read(stored, CONTROLLERS_FORMAT).unwrap_or_else(|error| {
@@ -114,7 +113,7 @@ fn build_controllers(config: &Config, controllers: Vec<HostPort>) -> Controllers
 }
 
 fn projected_token(config: &Config, pod: &PodConfig) -> PodIdentity {
-    // Both are there where a pod is: the configuration has seen to that.
+    // Config validation guarantees that a pod has both.
     let trust_domain = config.trust_domain.as_deref().unwrap_or_default();
     let account = config.workload.service_account.as_ref();
     let account = account.map_or("", |account| account.as_str());
@@ -128,11 +127,12 @@ fn projected_token(config: &Config, pod: &PodConfig) -> PodIdentity {
     }
 }
 
-/// The same for one of several workloads: its token is found when it is needed, and the controllers are in the configuration.
+/// Like [`join`], for one of several workloads. The token is read on demand, and the controllers
+/// come from the configuration.
 pub(super) fn join_shared(config: &Config) -> Result<(JoinMethod, Controllers), JoinError> {
     let joining = match &config.join_token {
         None => JoinMethod::Source(Box::new(NoToken)),
-        // What stands in the configuration itself does not heal.
+        // An invalid inline token cannot be corrected at run time, so fail immediately.
         Some(Where::Inline(text)) => JoinMethod::Source(Box::new(InlineToken(text.parse()?))),
         Some(Where::File(path)) => JoinMethod::Source(Box::new(FileToken(path.clone()))),
     };

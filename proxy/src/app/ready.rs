@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(20));
 /// The timeout of one poll. A running sidecar responds immediately.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// The most bytes read of a response; real ones have a line or two.
+/// The maximum bytes read from a response. Real ones have a line or two.
 const MAX_RESPONSE: u64 = 16 * 1_024;
 /// The longest wait for the registration: enough for an application that starts together with the
 /// sidecar, and a bounded delay for one that starts only after `await` returns.
@@ -30,7 +30,7 @@ pub struct NotReady {
 pub enum Registered {
     /// The workload is registered as healthy, or needs no registration.
     Yes,
-    /// The registration is pending. This is no error: the application may start later, and a
+    /// The registration is pending. This is not an error: the application may start later, and a
     /// restarted sidecar serves traffic while no controller is reachable.
     NotYet,
 }

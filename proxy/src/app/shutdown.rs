@@ -1,4 +1,4 @@
-//! The end: others are told first, then what is under way finishes, then the parts stop.
+//! Graceful shutdown: withdraw the workload, drain in-flight traffic, then stop the components.
 
 use crate::config::Config;
 use crate::drain::{Drain, DrainRequest};
@@ -13,13 +13,13 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
-/// For the control plane to agree that the workload is gone. Past it its lease ends by itself.
+/// Timeout for the control plane to commit the withdrawal. After that, the lease is left to expire.
 const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// From one look whether the application still listens to the next.
+/// Interval between checks of whether the application still listens.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// SIGTERM and SIGINT, which mean the same here.
+/// SIGTERM and SIGINT, which are handled alike.
 pub(super) struct Signals {
     terminate: Signal,
     interrupt: Signal,
@@ -41,12 +41,12 @@ impl Signals {
     }
 }
 
-/// What has to be stopped.
+/// The running components that shutdown must stop.
 pub(super) struct RunningProxy {
     pub(super) config: Arc<Config>,
     pub(super) drain: Drain,
     pub(super) drain_request: DrainRequest,
-    /// Of each workload.
+    /// One for each workload.
     pub(super) registrations: Vec<Registration>,
     pub(super) readiness: Readiness,
     pub(super) tasks: Tasks,
@@ -54,7 +54,7 @@ pub(super) struct RunningProxy {
 }
 
 impl RunningProxy {
-    /// Waits until somebody wants the end, and brings it about.
+    /// Waits for a signal, a drain request or a vital task's exit, then shuts down.
     pub(super) async fn run(mut self, mut signals: Signals) -> anyhow::Result<()> {
         let keep_running = tokio::select! {
             signal = signals.next() => {
@@ -70,7 +70,7 @@ impl RunningProxy {
                 return Err(exit.into());
             }
         };
-        // From now on probes say so.
+        // Fail readiness probes during the drain.
         let _draining = self.readiness.wait_for("the end of the drain");
         tokio::select! {
             () = self.drain() => {
@@ -94,7 +94,7 @@ impl RunningProxy {
         if self.config.pod.is_some() {
             self.wait_for_application().await;
         }
-        // Who was never registered is called by nobody.
+        // A workload that never registered has no clients to notify.
         let registered = |registration: &&Registration| *registration.registered().borrow();
         let withdrawals = self.registrations.iter().filter(registered);
         let withdrawals: Vec<_> = withdrawals
@@ -107,11 +107,11 @@ impl RunningProxy {
                     "cannot notify the control plane of the drain; peers will notice only when their requests fail"
                 );
             }
-            // Peers hear of it within this time and send nothing new.
+            // Give peers time to receive the withdrawal and stop sending new requests.
             tokio::time::sleep(self.config.drain_delay).await;
         }
         let spent = match self.config.pod {
-            // The kubelet's patience has begun with the signal.
+            // The kubelet's grace period started with the signal.
             Some(_) => started.elapsed(),
             None => Duration::ZERO,
         };
@@ -122,8 +122,9 @@ impl RunningProxy {
         }
     }
 
-    /// A pod's peers hear from Kubernetes that it goes. What still comes is served for as long as the application listens: a native sidecar is told to end
-    /// after it, a classic one at the same time.
+    /// Keeps serving a terminating pod while its application listens. Kubernetes notifies the
+    /// peers. A native sidecar gets its signal after the application exits, and a classic one at
+    /// the same time.
     async fn wait_for_application(&self) {
         tokio::time::sleep(self.config.drain_delay).await;
         let stopped = async {

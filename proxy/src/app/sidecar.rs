@@ -1,4 +1,4 @@
-//! Starts the sidecar's parts, leaves first, and waits for the end.
+//! Starts the sidecar's components in dependency order and runs until shutdown.
 
 use super::common::Components;
 use super::data_path::DataPath;
@@ -21,7 +21,7 @@ use xds_api::maille::v1::Mesh;
 /// some 20 ms at the 99th percentile; the rest is margin for a busy host.
 const PROPAGATION_DELAY: Duration = Duration::from_millis(500);
 
-/// From the first part to the last, and back.
+/// Runs the sidecar.
 pub(super) async fn serve(
     configs: ProxyConfig,
     fd_store: FdStore,
@@ -61,7 +61,7 @@ pub(super) async fn serve(
     let fd_store = Arc::new(fd_store);
     DataPath::new(&components, multiple, fd_store.clone())?.start(&drain, listeners)?;
     components.start_dns(&fd_store).await?;
-    // Closes what the sidecar before has left and this one has no use for.
+    // Close inherited sockets that this sidecar does not use.
     drop(fd_store);
     let running = components.register(Mesh::Native, drain);
     if running.registrations.is_empty() {
@@ -87,7 +87,7 @@ fn release_when_propagated(
     }
 }
 
-/// What the process waits for, for one workload, before it is ready.
+/// One workload's readiness conditions.
 struct ReadyConditions {
     certificate: ReadinessGuard,
     configuration: ReadinessGuard,
@@ -95,7 +95,7 @@ struct ReadyConditions {
 }
 
 impl ReadyConditions {
-    /// For each workload; each by its name where there are several.
+    /// Creates the conditions of each workload, labelled with its name if there are several.
     fn for_workloads(configs: &ProxyConfig, readiness: &Readiness) -> Vec<Self> {
         let name = |config: &crate::config::Config| match configs {
             ProxyConfig::Single(_) => String::new(),
@@ -115,7 +115,8 @@ impl ReadyConditions {
     }
 }
 
-/// Drops what readiness waits for as it comes. What has come once stays: a control plane that goes away stops nothing.
+/// Drops each readiness condition once it is met. Losing the control plane later does not make the
+/// sidecar unready.
 async fn track_readiness(
     workload: RunningWorkload,
     certificate: ReadinessGuard,
@@ -126,7 +127,7 @@ async fn track_readiness(
     let result = snapshots
         .wait_for(|snapshot| snapshot.inbound.is_some())
         .await;
-    // An error means that the client is gone, and with it the process.
+    // An error means that the xDS client has stopped, so the process is exiting.
     if result.is_ok() {
         drop(configuration);
     }

@@ -1,4 +1,5 @@
-//! Gives back the pages of the program that only its start has needed. The kernel would leave each mapped that was ever touched.
+//! Gives back the pages of the program that only its start has needed. The kernel would leave each
+//! mapped that was ever touched.
 
 use crate::supervise::Readiness;
 use rustix::mm::{Advice, madvise};
@@ -22,8 +23,8 @@ pub(super) async fn when_ready(readiness: Readiness) {
     }
 }
 
-/// What is needed again is found in the page cache, and on the disk where the node was short of memory. Pages that are locked
-/// (`mlockall(2)`) stay: that is an error.
+/// What is needed again is found in the page cache, and on the disk where the node was short of
+/// memory. Pages that are locked (`mlockall(2)`) stay: that is an error.
 #[allow(
     unsafe_code,
     reason = "nothing safe tells the kernel which pages a process can do without"
@@ -33,15 +34,17 @@ fn trim() -> io::Result<()> {
     let smaps = fs::read_to_string("/proc/self/smaps")?;
     for range in as_in_file(&smaps, &program.to_string_lossy()) {
         let start = ptr::without_provenance_mut(range.start);
-        // SAFETY: the range is the program's own, which stays mapped and read-only until the process ends. None of it differs from
-        // the file, so whoever reads or runs it meanwhile gets the same bytes again.
+        // SAFETY: the range is the program's own, which stays mapped and read-only until the
+        // process ends. None of it differs from the file, so whoever reads or runs it meanwhile
+        // gets the same bytes again.
         unsafe { madvise(start, range.len(), Advice::LinuxDontNeed) }?;
     }
     Ok(())
 }
 
-/// The program's read-only mappings of which no page was ever written, by `proc_pid_smaps(5)`. The tables that are relocated at the
-/// start are read-only, too, but only since then: they are in no file, and would be lost.
+/// The program's read-only mappings of which no page was ever written, by `proc_pid_smaps(5)`. The
+/// tables that are relocated at the start are read-only, too, but only since then: they are in no
+/// file, and would be lost.
 fn as_in_file(smaps: &str, program: &str) -> Vec<Range<usize>> {
     // The last field of each.
     let mappings = smaps.split("VmFlags:");
@@ -70,7 +73,8 @@ mod tests {
     use std::hint::black_box;
     use std::os::unix::fs::FileExt;
 
-    /// Of a release, shortened: heap, constants, code, relocated tables, the same swapped out, data, and the kernel's own code.
+    /// Of a release, shortened: heap, constants, code, relocated tables, the same swapped out,
+    /// data, and the kernel's own code.
     const SMAPS: &str = "\
 555557a8e000-555557ab1000 rw-p 00000000 00:00 0                          [heap]
 Anonymous:            12 kB

@@ -1,4 +1,4 @@
-//! One workload beside the process: its identity, its conversation with the control plane, its health, its registration.
+//! The per-workload tasks: identity, xDS client, health checks and registration.
 
 use super::join::{join, join_shared};
 use crate::admin;
@@ -18,22 +18,22 @@ use tokio::sync::watch;
 use tracing::info;
 use xds_api::maille::v1::Mesh;
 
-/// What has been started for it.
+/// The running components of one workload.
 #[derive(Clone)]
 pub(super) struct RunningWorkload {
     pub(super) config: Arc<Config>,
     pub(super) controllers: Controllers,
     pub(super) identity: Identity,
     pub(super) xds: XdsHandle,
-    /// Where others reach it: as the configuration says, or else as its registration finds out.
+    /// The workload's advertised addresses: as configured, or else as registration detects them.
     pub(super) addresses: watch::Sender<Vec<IpAddr>>,
-    /// Carry its name where there are several.
+    /// Labelled with the workload's name if there are several workloads.
     pub(super) metrics: Metrics,
     pub(super) tasks: Tasks,
 }
 
 impl RunningWorkload {
-    /// The only one: its end is the process's.
+    /// Starts the only workload. Its failure stops the process.
     pub(super) fn start(
         config: Arc<Config>,
         metrics: &Metrics,
@@ -44,7 +44,7 @@ impl RunningWorkload {
         Self::start_joining(config, joining, controllers, metrics, tasks)
     }
 
-    /// One of several.
+    /// Starts one of several workloads.
     pub(super) fn start_shared(
         config: Arc<Config>,
         metrics: &Metrics,
@@ -95,12 +95,12 @@ impl RunningWorkload {
         })
     }
 
-    /// `<namespace>/<name>`.
+    /// Returns `<namespace>/<name>`.
     pub(super) fn node(&self) -> String {
         self.config.workload.node()
     }
 
-    /// What the administration's pages show of it.
+    /// Returns the state that the admin pages show.
     pub(super) fn admin_view(&self) -> admin::AdminWorkload {
         admin::AdminWorkload {
             identity: self.identity.clone(),
@@ -108,7 +108,8 @@ impl RunningWorkload {
         }
     }
 
-    /// Drops what readiness waits for with the first certificate. Until then that says why there is none, where somebody has to do something about it.
+    /// Drops the readiness condition at the first certificate. Until then, the condition reports
+    /// any problem that needs an operator.
     pub(super) async fn await_certificate(mut self, certificate: ReadinessGuard) {
         let mut problem = self.identity.last_error();
         loop {
@@ -121,7 +122,7 @@ impl RunningWorkload {
         }
     }
 
-    /// Tells the control plane what it called.
+    /// Starts load reporting (LRS) to the control plane.
     pub(super) fn report_loads(&self) {
         xds::start_load_reports(
             self.controllers.clone(),
@@ -133,8 +134,8 @@ impl RunningWorkload {
         );
     }
 
-    /// Has its health asked for, and tells the control plane of it. Of a pod that knows by Kubernetes: where it is, whether it
-    /// is ready, and that it goes.
+    /// Starts health checks and registration. Returns `None` for a pod, whose address, readiness
+    /// and termination the control plane learns from Kubernetes.
     pub(super) fn register(&self, mesh: Mesh) -> Option<Registration> {
         if self.config.pod.is_some() {
             return None;
@@ -159,7 +160,7 @@ impl RunningWorkload {
     }
 }
 
-/// As whom it speaks with the control plane.
+/// Returns the workload identity that xDS streams present.
 fn xds_workload(config: &Config) -> xds::WorkloadInfo {
     xds::WorkloadInfo {
         namespace: config.workload.namespace.to_string(),

@@ -1,10 +1,10 @@
-//! What is under way to one cluster, and how much more it takes.
+//! Per-cluster circuit breakers and retry budget.
 
 use crate::snapshot::{ClusterLimits, RetryBudget};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// The cluster takes no more.
+/// A circuit breaker limit is reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the {what} limit of {limit} is reached")]
 pub struct Overloaded {
@@ -12,7 +12,7 @@ pub struct Overloaded {
     limit: u32,
 }
 
-/// What is under way.
+/// A cluster's in-flight counters.
 #[derive(Debug, Default)]
 pub(super) struct InFlight {
     requests: AtomicU32,
@@ -21,7 +21,7 @@ pub(super) struct InFlight {
     retries: AtomicU32,
 }
 
-/// A request or a connection, counted until it is dropped.
+/// A request or connection, counted until it is dropped.
 #[derive(Debug)]
 pub struct CircuitPermit {
     counts: Arc<InFlight>,
@@ -34,7 +34,7 @@ impl Drop for CircuitPermit {
     }
 }
 
-/// A retry, counted from its decision until its end.
+/// A retry, counted from when it is granted until it ends.
 #[derive(Debug)]
 pub struct RetryPermit {
     _permit: CircuitPermit,
@@ -74,11 +74,12 @@ impl InFlight {
         )
     }
 
-    /// A part of the requests under way, and a few always.
+    /// Acquires a retry permit. The budget is a percentage of the requests in flight, with a
+    /// minimum.
     pub(super) fn retry(self: &Arc<Self>, budget: &RetryBudget) -> Option<RetryPermit> {
         let active = f64::from(self.requests.load(Ordering::Relaxed));
         let share = (active * budget.percent.clamp(0.0, 100.0) / 100.0).floor();
-        // The share of a u32 is never negative and never larger than one.
+        // A percentage of a `u32` is non-negative and fits in a `u32`.
         let limit = (share as u32).max(budget.min_concurrency);
         let permit = self.acquire(|counts| &counts.retries, Some(limit), "retries");
         permit.ok().map(|permit| RetryPermit { _permit: permit })

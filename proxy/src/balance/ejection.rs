@@ -1,23 +1,23 @@
-//! Passive ejection: an endpoint that fails several times in a row is left alone, each time for longer.
+//! Outlier ejection: an endpoint with consecutive failures is ejected, for longer each time.
 
 use super::AttemptOutcome;
 use crate::snapshot::OutlierConfig;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// What counts against one endpoint.
+/// The failure history of one endpoint.
 #[derive(Debug, Default)]
 pub(super) struct FailureRecord {
     failures: u32,
     gateway_failures: u32,
-    /// How often in a row it was ejected; the next time is so much longer.
+    /// Consecutive ejections, which multiply the next ejection time.
     ejections: u32,
-    /// When `ejections` was last counted up or down.
+    /// When `ejections` last changed.
     updated_at: Option<Instant>,
 }
 
 impl FailureRecord {
-    /// Counts an outcome; says for how long the endpoint is ejected now, if it is.
+    /// Records an outcome. Returns the ejection time if the outcome ejects the endpoint.
     pub(super) fn record(
         &mut self,
         outlier: &OutlierConfig,
@@ -57,7 +57,7 @@ impl FailureRecord {
         Some(time)
     }
 
-    /// Every interval without an ejection makes the next one shorter again.
+    /// Decrements the multiplier for each interval without an ejection.
     fn decay(&mut self, outlier: &OutlierConfig, now: Instant, ejected: bool) {
         let Some(updated_at) = self.updated_at.filter(|_| !ejected && self.ejections > 0) else {
             return;
@@ -72,7 +72,8 @@ impl FailureRecord {
     }
 }
 
-/// Whether one more of `all` may be ejected while `out` are. One always may, unless the limit is 0 percent.
+/// Returns whether another of `total` endpoints may be ejected while `ejected` are. One is always
+/// allowed unless the limit is 0 percent.
 pub(super) fn can_eject(outlier: &OutlierConfig, total: usize, ejected: usize) -> bool {
     let percent = usize::try_from(outlier.max_ejection_percent.min(100)).unwrap_or(100);
     percent > 0 && (ejected == 0 || (ejected + 1) * 100 <= total * percent)

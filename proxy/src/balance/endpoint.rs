@@ -1,4 +1,4 @@
-//! One endpoint: how long it takes, how much it has to do, whether it is left alone.
+//! Per-endpoint load balancing state: latency, requests in flight and ejection.
 
 use super::ejection::FailureRecord;
 use super::latency::PeakEwma;
@@ -9,12 +9,15 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// What a failure counts as: an endpoint that refuses at once must not look like the fastest one.
+/// The minimum latency recorded for a failure, so that an endpoint that fails fast does not look
+/// best.
 const FAILURE_PENALTY: Duration = Duration::from_secs(1);
-/// Latencies less than so many times apart are the same: on one machine the scheduler alone makes such a difference.
+/// Latencies within this factor count as equal. Scheduling alone causes such differences on one
+/// host.
 const LATENCY_TOLERANCE: f64 = 2.0;
 
-/// What makes an endpoint the same one in the next snapshot. Pods take over each other's addresses: the next one is not judged by the last.
+/// An endpoint's identity across snapshots. Pods reuse addresses, and a new pod must not inherit
+/// its predecessor's statistics.
 pub(super) type EndpointKey = (SocketAddr, Arc<str>, Option<MeshAddress>);
 
 pub(super) fn key(endpoint: &Endpoint) -> EndpointKey {
@@ -22,34 +25,34 @@ pub(super) fn key(endpoint: &Endpoint) -> EndpointKey {
     (endpoint.address, workload, endpoint.mesh.clone())
 }
 
-/// How a request or a connection went.
+/// The outcome of a request or connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AttemptOutcome {
-    /// It was answered, and not with a 5xx or a gRPC status that stands for one.
+    /// A response that is neither a 5xx nor an equivalent gRPC status.
     Success,
-    /// It was answered with a 5xx other than 502, 503, 504.
+    /// A 5xx response other than 502, 503 or 504.
     ServerError,
-    /// It was answered with 502, 503, 504, or not at all.
+    /// A 502, 503 or 504 response, or no response.
     GatewayFailure,
 }
 
-/// An endpoint and what is known of it.
+/// An endpoint with its statistics.
 #[derive(Debug)]
 pub struct EndpointState<T> {
-    /// As the snapshot has it.
+    /// The endpoint from the snapshot.
     pub endpoint: Endpoint,
-    /// What the caller keeps with it.
+    /// The caller's per-endpoint data.
     pub data: Arc<T>,
     stats: Arc<EndpointStats>,
 }
 
-/// What outlives a change of the endpoint's other properties.
+/// The statistics that survive changes to the endpoint's other properties.
 #[derive(Debug)]
 struct EndpointStats {
     in_flight: AtomicU32,
     latency: Mutex<PeakEwma>,
     record: Mutex<FailureRecord>,
-    /// Nanoseconds after `start` until which it is ejected.
+    /// The end of the ejection, in nanoseconds after `start`.
     ejected_until: AtomicU64,
     start: Instant,
 }
@@ -70,7 +73,7 @@ impl<T> EndpointState<T> {
         }
     }
 
-    /// The same endpoint as a later snapshot has it.
+    /// Returns the state for the same endpoint in a later snapshot.
     pub(super) fn with_endpoint(self: &Arc<Self>, endpoint: &Endpoint) -> Arc<Self> {
         if self.endpoint == *endpoint {
             return self.clone();
@@ -95,12 +98,12 @@ impl<T> EndpointState<T> {
         f64::from(self.endpoint.weight.max(1))
     }
 
-    /// Requests under way, for its weight.
+    /// Returns the requests in flight, divided by the weight.
     pub(super) fn weighted_load(&self) -> f64 {
         f64::from(self.stats.in_flight.load(Ordering::Relaxed)) / self.weight()
     }
 
-    /// Whether it is the better one of two: latency times load decides, or load alone where both are about as fast.
+    /// Compares latency times load, or only load if the latencies are similar.
     pub(super) fn cheaper_than(&self, other: &Self, now: Instant) -> bool {
         let ((latency, load), (their_latency, their_load)) = (self.cost(now), other.cost(now));
         if latency < their_latency * LATENCY_TOLERANCE
@@ -111,7 +114,7 @@ impl<T> EndpointState<T> {
         latency * load < their_latency * their_load
     }
 
-    /// How long it takes, and what it has to do with one request more, for its weight.
+    /// Returns the latency, and the weighted load including one more request.
     fn cost(&self, now: Instant) -> (f64, f64) {
         let pending = self.stats.in_flight.load(Ordering::Relaxed);
         let latency = self.stats.latency().get(now, pending > 0);
@@ -123,7 +126,7 @@ impl<T> EndpointState<T> {
         self.cost(now).0
     }
 
-    /// Counts the outcome; true where it is ejected now.
+    /// Records an outcome and returns whether it ejected the endpoint.
     pub(super) fn record_outcome(
         &self,
         outlier: &OutlierConfig,
@@ -156,20 +159,20 @@ impl EndpointStats {
     }
 }
 
-/// A picked endpoint, counted as busy until this is dropped.
+/// A picked endpoint, which counts as one request in flight until this is dropped.
 #[derive(Debug)]
 pub struct EndpointLease<T> {
-    /// Who was picked.
+    /// The picked endpoint.
     pub state: Arc<EndpointState<T>>,
     since: Instant,
-    /// Nanoseconds after `since` that it took to connect.
+    /// The time taken to connect, in nanoseconds after `since`.
     connecting: AtomicU64,
-    /// Whether it is known how it went.
+    /// Whether the outcome has been recorded.
     recorded: AtomicBool,
 }
 
 impl<T> EndpointLease<T> {
-    /// Of an endpoint that gets a request, or a connection, now.
+    /// Creates a lease for a request or connection that starts at `since`.
     pub fn new(state: Arc<EndpointState<T>>, since: Instant) -> Self {
         state.stats.in_flight.fetch_add(1, Ordering::Relaxed);
         Self {
@@ -180,24 +183,24 @@ impl<T> EndpointLease<T> {
         }
     }
 
-    /// There is a connection now. That the first request had to wait for it says nothing of the next ones.
+    /// Excludes the connect time from the latency, because later requests do not pay it.
     pub fn record_connected(&self, now: Instant) {
         let waited = now.saturating_duration_since(self.since).as_nanos();
         let waited = u64::try_from(waited).unwrap_or(u64::MAX);
         self.connecting.store(waited, Ordering::Relaxed);
     }
 
-    /// The first byte of the answer is here.
+    /// Records the latency to the first byte of the response.
     pub fn record_response(&self, now: Instant) {
         self.record_latency(self.elapsed(now), now);
     }
 
-    /// There will be no answer.
+    /// Records a failure without a response.
     pub fn record_failure(&self, now: Instant) {
         self.record_latency(self.elapsed(now).max(FAILURE_PENALTY), now);
     }
 
-    /// What became of it says nothing of the endpoint.
+    /// Records no latency, because the outcome does not reflect on the endpoint.
     pub fn skip_recording(&self) {
         self.recorded.store(true, Ordering::Relaxed);
     }
@@ -213,7 +216,8 @@ impl<T> EndpointLease<T> {
         self.state.stats.latency().add(elapsed.as_secs_f64(), now);
     }
 
-    /// The caller has gone before there was an answer. An endpoint that hangs is known by nothing else: it takes at least this long.
+    /// Records a cancellation as a lower bound on latency. This is the only sign of a hung
+    /// endpoint.
     fn record_cancelled(&self, now: Instant) {
         let waited = now
             .saturating_duration_since(self.since)

@@ -1,40 +1,42 @@
-//! Affinity: a ring of hashes, and Maglev's table (Eisenbud et al., NSDI 2016, §3.4).
+//! Consistent hashing for session affinity: ring hash and Maglev (Eisenbud et al., NSDI 2016,
+//! §3.4).
 
 use super::EndpointState;
 use std::sync::Arc;
 
-/// Places on the ring for an endpoint of mean weight: with 160 the load differs by some 8 %.
+/// Ring points for an endpoint of mean weight. With 160, load varies by about 8 %.
 const RING_POINTS: u64 = 160;
-/// Places on the whole ring: 16 bytes each, for every cluster that hashes.
+/// Maximum points on a ring. Each takes 16 bytes, in every cluster that hashes.
 const MAX_RING_POINTS: u64 = 65_536;
-/// Slots of Maglev's table: a prime, a hundred times the endpoints of a large service.
+/// The size of the Maglev table: a prime, 100 times the endpoints of a large service.
 const MAGLEV_SLOTS: u64 = 65_537;
-/// A key whose endpoint cannot be used goes to the next; so many are asked before any is taken.
+/// Entries to probe for a usable endpoint before falling back to any endpoint.
 const MAX_PROBES: usize = 1_024;
 
-/// Where keys go.
+/// A lookup table from hash keys to endpoints.
 #[derive(Debug)]
 pub(super) enum HashTable {
-    /// Hashes in order, each with its endpoint's place.
+    /// Sorted hashes, each with its endpoint's index.
     Ring(Vec<(u64, u32)>),
-    /// Endpoints' places.
+    /// An endpoint index for each slot.
     Maglev(Vec<u32>),
 }
 
-/// A hash that is the same in every process: all proxies must agree where a key goes (FNV-1a, mixed).
+/// Hashes bytes with mixed FNV-1a. Stable across processes, so that all proxies map a key alike.
 pub fn hash(bytes: &[u8]) -> u64 {
     let fold = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
     mix(bytes.iter().fold(0xcbf2_9ce4_8422_2325, fold))
 }
 
-/// Spreads a number over all 64 bits (the finaliser of SplitMix64).
+/// Spreads a number over all 64 bits (the SplitMix64 finalizer).
 fn mix(mut value: u64) -> u64 {
     value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     value = (value ^ (value >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     value ^ (value >> 31)
 }
 
-/// The address alone is not enough: several workloads of one host may serve the same port, each behind its own proxy.
+/// Hashes an endpoint's address and workload. Workloads on one host may share a port, each behind
+/// its own proxy.
 fn endpoint_hash<T>(endpoint: &EndpointState<T>) -> u64 {
     let endpoint = &endpoint.endpoint;
     let (address, namespace, workload) =
@@ -47,8 +49,7 @@ fn weight<T>(endpoint: &EndpointState<T>) -> u64 {
 }
 
 fn to_u32(index: usize) -> u32 {
-    u32::try_from(index)
-        .expect("a cluster has fewer endpoints than fit the memory that four billion would take")
+    u32::try_from(index).expect("a cluster has fewer than 2^32 endpoints")
 }
 
 impl HashTable {
@@ -75,7 +76,7 @@ impl HashTable {
             .map(|endpoint| weight(endpoint))
             .max()
             .unwrap_or(1);
-        // Each endpoint walks the slots in an order of its own; an endpoint of less weight is passed over in some rounds.
+        // Each endpoint visits the slots in its own order. Lighter endpoints skip some rounds.
         let mut cursors: Vec<_> = endpoints
             .iter()
             .map(|endpoint| MaglevCursor::new(endpoint))
@@ -93,7 +94,7 @@ impl HashTable {
         Self::Maglev(slots)
     }
 
-    /// The endpoint of a key, or the next that can be used.
+    /// Returns the endpoint for a key, or the next usable one.
     pub(super) fn pick(&self, key: u64, usable: impl Fn(usize) -> bool) -> Option<usize> {
         let (start, length) = match self {
             Self::Ring(ring) => (ring.partition_point(|(hash, _)| *hash < key), ring.len()),
@@ -112,7 +113,7 @@ impl HashTable {
     }
 }
 
-/// One endpoint's walk over Maglev's slots.
+/// One endpoint's position in its permutation of the Maglev slots.
 struct MaglevCursor {
     next: u64,
     step: u64,

@@ -1,29 +1,31 @@
-//! How long an endpoint takes: a moving average that jumps up to a peak and comes down slowly (Finagle's and linkerd's peak
-//! EWMA). Between answers it decays towards nothing, so that an endpoint that was slow once is tried again.
+//! Peak EWMA latency, as in Finagle and linkerd: a moving average that jumps to a peak and falls
+//! slowly. It decays towards zero between responses, so that a once-slow endpoint is tried again.
 
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// What an endpoint that has not answered yet is taken to need while it is being tried: high enough not to be flooded.
+/// The latency assumed while an endpoint's first request is in flight. High enough to avoid
+/// flooding it.
 const INITIAL_ESTIMATE: Duration = Duration::from_millis(30);
-/// After this long a past latency counts a third.
+/// The time constant: after this long, a sample has about a third of its weight.
 const DECAY: Duration = Duration::from_secs(10);
-/// So many answers make a latency worth remembering for `DECAY`. Fewer are forgotten sooner, in proportion: a first answer
-/// has warmed up the application, and one that nobody doubts for half a minute would starve the endpoint.
+/// Samples needed for the full `DECAY`. Fewer decay proportionally faster, because a first response
+/// includes warm-up and would otherwise starve the endpoint for half a minute.
 const FULL_CONFIDENCE_SAMPLES: u32 = 10;
-/// Up to here the first two terms of the exponential are exact to half a percent, and cost no call.
+/// Below this, `1 - x` is within half a percent of `exp(-x)` and cheaper.
 const LINEAR_THRESHOLD: f64 = 0.1;
 
 #[derive(Debug, Default)]
 pub(super) struct PeakEwma {
     seconds: f64,
     samples: u32,
-    /// When the last answer came.
+    /// The time of the last sample.
     updated_at: Option<Instant>,
 }
 
 impl PeakEwma {
-    /// What the next request may take, in seconds. `busy`: requests are under way. Who has never answered is tried first.
+    /// Returns the estimated latency in seconds. `busy` means that requests are in flight. An idle
+    /// endpoint without samples gets zero, so that it is tried first.
     pub(super) fn get(&self, now: Instant, busy: bool) -> f64 {
         match self.updated_at {
             Some(at) => self.seconds * self.decay_factor(at, now),
@@ -44,7 +46,7 @@ impl PeakEwma {
         self.updated_at = Some(now);
     }
 
-    /// The part of a past latency that still counts.
+    /// Returns the remaining weight of a sample taken at `at`.
     fn decay_factor(&self, at: Instant, now: Instant) -> f64 {
         let time_constant =
             DECAY.as_secs_f64() * f64::from(self.samples) / f64::from(FULL_CONFIDENCE_SAMPLES);
@@ -63,7 +65,7 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// After `answers` of one second and a pause.
+    /// Returns the estimate after `samples` samples of one second and an idle period.
     fn after(samples: u32, idle: Duration) -> f64 {
         let (mut latency, now) = (PeakEwma::default(), Instant::now());
         (0..samples).for_each(|_| latency.add(1.0, now));

@@ -1,4 +1,4 @@
-//! Balancing as values: endpoints and outcomes in, picks out.
+//! Load balancer tests without IO: endpoints and outcomes in, picks out.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -63,7 +63,7 @@ fn balancer(balancing: Balancing, source: Arc<Endpoints>) -> Balancer<()> {
     )
 }
 
-/// How often each port is picked in `count` picks that end at once.
+/// Counts the picks of each port in `count` requests that finish immediately.
 fn pick_counts<T>(balancer: &Balancer<T>, count: u64, now: Instant) -> HashMap<u16, u64> {
     let mut picked = HashMap::new();
     for key in 0..count {
@@ -134,7 +134,7 @@ fn slow_endpoint_gets_fewer_requests() {
     assert!(picked.get(&1).copied().unwrap_or(0) < 10, "{picked:?}");
 }
 
-/// How often each port is picked in `count` requests one after the other, each answered after what `takes` says.
+/// Counts the picks of each port in `count` sequential requests, with latencies from `latency`.
 fn sequential_picks(
     balancer: &Balancer<()>,
     count: u32,
@@ -159,7 +159,7 @@ fn hung_endpoint_does_not_look_fast() {
     sequential_picks(&balancer, 40, start, |_| SECOND / 200);
     let others = &balancer.state.load().endpoints[1..];
     let hanging = [(); 5].map(|()| balancer.pick(start, 0, others).unwrap());
-    // Their callers give up after a second.
+    // The callers cancel after one second.
     drop(hanging);
     let picked = pick_counts(&balancer, 1_000, Instant::now());
     assert!(picked.get(&1).copied().unwrap_or(0) < 10, "{picked:?}");
@@ -181,7 +181,7 @@ fn slow_first_response_is_soon_forgotten() {
     let balancer = balancer(Balancing::PeakEwma, n_endpoints(3));
     let now = Instant::now();
     let slow = |port: u16| Duration::from_millis(if port == 1 { 300 } else { 10 });
-    // Drawn by chance, one of three may be left out for long: those that were tried are not drawn again.
+    // Random picks could skip an endpoint for a long time, so exclude those already tried.
     let mut tried = Vec::new();
     for _ in 0..3 {
         let lease = balancer.pick(now, 0, &tried).unwrap();
@@ -270,7 +270,7 @@ fn consecutive_failures_eject_for_longer_each_time() {
     assert_eq!(
         pick_counts(&balancer, 10, now).len(),
         2,
-        "a success in between starts anew"
+        "a success resets the failure count"
     );
     for time in [10, 20, 25] {
         fail(&balancer, 1, AttemptOutcome::GatewayFailure, 2, now);
@@ -279,7 +279,7 @@ fn consecutive_failures_eject_for_longer_each_time() {
         assert_eq!(
             pick_counts(&balancer, 10, now).len(),
             1,
-            "still out before {time} s"
+            "still ejected before {time} s"
         );
         now += SECOND / 5;
         assert_eq!(
@@ -396,7 +396,7 @@ fn local_zone_is_preferred_and_spills_over_as_it_shrinks() {
     let near = picked[&2];
     assert!(
         (600..800).contains(&near),
-        "one of two left takes 70 %: {picked:?}"
+        "a half-healthy zone should take 70 %: {picked:?}"
     );
     fail(&balancer, 2, AttemptOutcome::ServerError, 3, now);
     let picked = pick_counts(&balancer, 1_000, now);

@@ -1,14 +1,14 @@
-//! Locality: the own zone first, then the own region, then everywhere, spilling over as endpoints go missing. Where the control plane says what is near,
-//! that holds.
+//! Locality-aware load balancing: the local zone, then the local region, then the rest, spilling
+//! over as endpoints become unusable. Priorities from the control plane take precedence.
 
 use crate::snapshot::{Endpoint, Locality};
 use std::collections::BTreeMap;
 
-/// A tier takes all its traffic while so much more than this part of it is usable (Envoy's overprovisioning factor,
-/// 1.4): down to 71 % usable nothing spills, below that the missing part goes one tier on.
+/// Envoy's overprovisioning factor. A tier takes all traffic while at least 71 % of it is usable.
+/// Below that, the shortfall spills to the next tier.
 const OVERPROVISIONING_PERCENT: u64 = 140;
 
-/// Places of endpoints, nearest tier first, and all of them.
+/// Endpoint indexes grouped by tier, nearest first.
 #[derive(Debug)]
 pub(super) struct LocalityTiers {
     tiers: Vec<Vec<usize>>,
@@ -37,12 +37,12 @@ impl LocalityTiers {
         }
     }
 
-    /// All places.
+    /// Returns all endpoint indexes.
     pub(super) fn all(&self) -> &[usize] {
         &self.all
     }
 
-    /// The tier that this pick goes to. None: nothing anywhere is usable.
+    /// Chooses the tier for one pick. Returns `None` if no endpoint is usable.
     pub(super) fn choose(&self, random: u64, usable: impl Fn(usize) -> bool) -> Option<&[usize]> {
         if let [only] = self.tiers.as_slice() {
             return only.iter().any(|index| usable(*index)).then_some(only);
@@ -61,12 +61,13 @@ impl LocalityTiers {
             }
             draw -= share;
         }
-        // Less than 100 % is left of all tiers together: the nearest that has anything takes the rest.
+        // The shares add up to less than 100 %, so the nearest usable tier takes the rest.
         nearest
     }
 }
 
-/// 0: the same zone; 1: the same region; 2: elsewhere. Who does not know where it stands is near to all.
+/// Returns 0 for the same zone, 1 for the same region and 2 otherwise. A proxy without a locality
+/// is near every endpoint.
 fn distance(local: &Locality, remote: &Locality) -> u32 {
     if local.region.is_empty() || *local == *remote {
         return 0;

@@ -1,4 +1,4 @@
-//! The agent's part: how an Envoy or a gRPC program that stands beside it gets its certificate and its configuration.
+//! The agent's configuration: how an Envoy or a proxyless gRPC app gets its certificate and xDS.
 
 use super::WorkloadConfig;
 use super::fields::FieldReader;
@@ -8,37 +8,38 @@ use serde::Serialize;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-/// What the kernel takes as the address of a Unix socket, less the zero at its end.
+/// The kernel's limit on a Unix socket path, excluding the trailing NUL.
 const MAX_SOCKET_PATH: usize = 107;
-/// In the data directory.
+/// The default socket name in the data directory.
 const SOCKET_FILE: &str = "agent.sock";
-/// What an abstract name begins with: it stands in no file system.
+/// The prefix of an abstract socket name, which has no file.
 const ABSTRACT_PREFIX: char = '@';
-/// How much of `<namespace>.<workload>` a person finds in the name; the hash behind it tells agents apart.
+/// The bytes of `<namespace>.<workload>` kept in a default socket name. A hash makes it unique.
 const MAX_READABLE_LEN: usize = 72;
 
-/// What `maille-proxy agent` does beside what a sidecar does.
+/// The settings specific to `maille-proxy agent`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct AgentConfig {
-    /// The Unix socket on which secrets and the controllers' services are reached. `@<name>` is an abstract one.
+    /// The Unix socket that serves SDS and relays to the controllers. `@<name>` is an abstract
+    /// socket.
     pub socket: PathBuf,
-    /// What stands beside it.
+    /// The kind of client that the agent serves.
     pub kind: AgentKind,
-    /// Where key, certificate and roots are kept as files. None: nowhere.
+    /// The directory for the key, certificate and roots as files, if any.
     pub files: Option<PathBuf>,
-    /// The port of 127.0.0.1 on which the same is reached. None: on none.
+    /// A port on 127.0.0.1 with the same services as the socket, if any.
     pub port: Option<u16>,
 }
 
-/// What an agent stands beside.
+/// The kind of client that an agent serves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum AgentKind {
-    /// An Envoy: it takes its certificate from the socket.
+    /// An Envoy, which gets its certificate by SDS.
     #[default]
     Envoy,
-    /// A program with gRPC's xDS in it: it takes its certificate from files.
+    /// A proxyless gRPC app, which reads its certificate from files.
     Grpc,
 }
 
@@ -55,7 +56,7 @@ impl FromStr for AgentKind {
 }
 
 impl AgentConfig {
-    /// What a sidecar's configuration holds that has no agent: a host's with several workloads.
+    /// Returns unused default settings, for a sidecar with several workloads.
     pub(super) fn placeholder(data_directory: &Path) -> Self {
         Self {
             socket: data_directory.join(SOCKET_FILE),
@@ -103,16 +104,17 @@ impl AgentConfig {
         }
     }
 
-    /// The name of the socket, where it is an abstract one.
+    /// Returns the socket's name if it is abstract.
     pub fn abstract_socket(&self) -> Option<&str> {
         self.socket.to_str()?.strip_prefix(ABSTRACT_PREFIX)
     }
 }
 
-/// The same for the same workload with the same directory, and for no other agent of the network namespace.
+/// Derives a socket name that is stable for a workload and data directory, and unique within the
+/// network namespace.
 fn abstract_name(data_directory: &Path, workload: Option<&WorkloadConfig>) -> PathBuf {
     let label = workload.map(|w| format!("{}.{}", w.namespace, w.name));
-    // Without a workload the configuration is refused anyway.
+    // A configuration without a workload is rejected anyway.
     let label = label.unwrap_or_default();
     let directory = std::path::absolute(data_directory);
     let directory = directory.unwrap_or_else(|_| data_directory.to_owned());
@@ -125,7 +127,7 @@ fn abstract_name(data_directory: &Path, workload: Option<&WorkloadConfig>) -> Pa
     format!("{ABSTRACT_PREFIX}maille-{readable}-{hash}").into()
 }
 
-/// What is wrong with the socket of an agent of this kind.
+/// Returns the validation errors of a socket path for an agent of this kind.
 fn validate_socket(socket: &Path, kind: AgentKind) -> Vec<String> {
     let mut errors = Vec::new();
     let (shown, length) = (socket.display(), socket.as_os_str().len());
@@ -141,7 +143,7 @@ fn validate_socket(socket: &Path, kind: AgentKind) -> Vec<String> {
         (AgentKind::Envoy, Some(_)) => errors.push(format!(
             "{shown}: an abstract socket is only valid with kind grpc; use a file path"
         )),
-        // gRPC's C core sends the path, or the name, as HTTP/2's authority; percent signs and slashes are none.
+        // gRPC's C core sends the path or name as `:authority`, where `%` and `/` are invalid.
         (AgentKind::Grpc, None) => errors.push(format!(
             "{shown}: kind grpc requires an abstract socket; use '@<name>', or omit the field"
         )),

@@ -1,14 +1,14 @@
-//! Everything that is wrong with a configuration, collected instead of stopping at the first.
+//! Configuration validation errors, which are collected and reported together.
 
 use std::cell::RefCell;
 use std::fmt;
 
-/// One mistake: where it stands and what to do.
+/// A validation error in one field.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FieldError {
     /// The field's path, for example `workload.ports[0].port`.
     pub path: String,
-    /// What is wrong and what to do.
+    /// The error and how to fix it.
     pub message: String,
 }
 
@@ -22,10 +22,10 @@ impl fmt::Display for FieldError {
     }
 }
 
-/// A configuration that cannot be used.
+/// An invalid configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InvalidConfig {
-    /// All of them, in the order of the fields.
+    /// All errors, in field order.
     pub errors: Vec<FieldError>,
 }
 
@@ -43,7 +43,7 @@ impl fmt::Display for InvalidConfig {
 
 impl std::error::Error for InvalidConfig {}
 
-/// Where the readers of the fields put what they find.
+/// The collector that field readers add errors to.
 #[derive(Debug, Default)]
 pub(super) struct ConfigErrors {
     errors: RefCell<Vec<FieldError>>,

@@ -1,4 +1,4 @@
-//! Reads the fields of one mapping by name and type, and reports every field that nobody asked for.
+//! A typed reader for the fields of a YAML mapping. It reports unknown fields.
 
 use super::errors::ConfigErrors;
 use super::values::ConfigDuration;
@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// One mapping of the file. `finish` must be called: it reports the fields that are left.
+/// A reader for one mapping. Call `finish` to report the fields that were not read.
 pub(super) struct FieldReader<'a> {
     path: String,
     map: Map<String, Value>,
@@ -41,7 +41,7 @@ impl<'a> FieldReader<'a> {
         }
     }
 
-    /// The path of a field of this mapping.
+    /// Returns the full path of a field of this mapping.
     pub(super) fn path_of(&self, name: &str) -> String {
         if self.path.is_empty() {
             name.to_owned()
@@ -59,19 +59,19 @@ impl<'a> FieldReader<'a> {
         self.map.remove(name).filter(|value| !value.is_null())
     }
 
-    /// Whether the field is there and not null.
+    /// Returns whether a field is present and not null.
     pub(super) fn has(&self, name: &str) -> bool {
         self.map.get(name).is_some_and(|value| !value.is_null())
     }
 
-    /// A mapping inside; an absent one reads as empty.
+    /// Reads a nested mapping. An absent one is empty.
     pub(super) fn mapping(&mut self, name: &'static str) -> FieldReader<'a> {
         let path = self.path_of(name);
         let value = self.take(name).unwrap_or(Value::Null);
         Self::new(path, value, self.errors)
     }
 
-    /// A list of mappings; an absent one reads as empty.
+    /// Reads a list of mappings. An absent one is empty.
     pub(super) fn mappings(&mut self, name: &'static str) -> Vec<FieldReader<'a>> {
         let path = self.path_of(name);
         let values = self.values(name).unwrap_or_default();
@@ -90,7 +90,7 @@ impl<'a> FieldReader<'a> {
         }
     }
 
-    /// Text that `T` can be read from.
+    /// Reads a string and parses it as `T`.
     pub(super) fn string<T>(&mut self, name: &'static str) -> Option<T>
     where
         T: FromStr,
@@ -100,7 +100,7 @@ impl<'a> FieldReader<'a> {
         self.parse(self.path_of(name), value)
     }
 
-    /// The same for a setting that can be `off`, which YAML 1.1 reads as a boolean.
+    /// Like `string`, but accepts `off`, which YAML 1.1 parses as a boolean.
     pub(super) fn string_or_off<T>(&mut self, name: &'static str) -> Option<T>
     where
         T: FromStr,
@@ -112,7 +112,7 @@ impl<'a> FieldReader<'a> {
         self.string(name)
     }
 
-    /// A list of texts, or one text alone. `None` where the field is absent.
+    /// Reads a list of strings, or a single string. Returns `None` if the field is absent.
     pub(super) fn strings<T>(&mut self, name: &'static str) -> Option<Vec<T>>
     where
         T: FromStr,
@@ -127,7 +127,7 @@ impl<'a> FieldReader<'a> {
         Some(values.into_iter().enumerate().filter_map(item).collect())
     }
 
-    /// The same, where whole numbers may stand for themselves.
+    /// Like `strings`, but also accepts unsigned integers.
     pub(super) fn strings_or_numbers<T>(&mut self, name: &'static str) -> Option<Vec<T>>
     where
         T: FromStr,
@@ -146,7 +146,7 @@ impl<'a> FieldReader<'a> {
         self.strings(name)
     }
 
-    /// A mapping of texts.
+    /// Reads a mapping of strings.
     pub(super) fn labels(&mut self, name: &'static str) -> Vec<(String, String)> {
         let inner = self.mapping(name);
         let path = inner.path.clone();
@@ -179,7 +179,7 @@ impl<'a> FieldReader<'a> {
         }
     }
 
-    /// A whole number within `range`.
+    /// Reads an integer within `range`.
     pub(super) fn number(&mut self, name: &'static str, range: RangeInclusive<u64>) -> Option<u64> {
         let value = self.take(name)?;
         let number = value.as_u64().filter(|number| range.contains(number));
@@ -191,7 +191,7 @@ impl<'a> FieldReader<'a> {
         number
     }
 
-    /// A duration such as `500ms`, `5s` or `2m` within `range`.
+    /// Reads a duration such as `500ms`, `5s` or `2m` within `range`.
     pub(super) fn duration(
         &mut self,
         name: &'static str,
@@ -207,7 +207,7 @@ impl<'a> FieldReader<'a> {
         None
     }
 
-    /// Reports what nobody asked for.
+    /// Reports the unread fields as unknown.
     pub(super) fn finish(self) {
         for name in self.map.keys() {
             // Without a space after its colon, a value such as a token becomes part of the key.

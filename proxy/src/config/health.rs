@@ -1,4 +1,4 @@
-//! How the health of a port is asked for.
+//! Health check configuration for a port.
 
 use super::fields::FieldReader;
 use super::values::span;
@@ -6,62 +6,63 @@ use serde::Serialize;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// Shorter would be load, longer would not notice.
+/// A shorter interval adds load, and a longer one misses failures.
 const INTERVAL: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(300);
 const TIMEOUT: RangeInclusive<Duration> = Duration::from_millis(10)..=Duration::from_secs(60);
-/// More checks than these would damp a failure away.
+/// A higher threshold would mask failures.
 const THRESHOLD: RangeInclusive<u64> = 1..=20;
-/// What goes further belongs into a script.
+/// A longer command belongs in a script.
 const MAX_COMMAND_ARGS: usize = 64;
-/// Longer than any name of a service in a `.proto`.
+/// Longer than any realistic gRPC service name.
 const MAX_SERVICE_LEN: usize = 256;
-/// The forms of a question, in the order in which they are named when several stand together.
+/// The probe kinds, in the order in which a conflict error lists them.
 const PROBE_KINDS: [&str; 4] = ["http", "grpc", "exec", "tcp"];
 
-/// How a port's health is found out.
+/// A port's health check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct HealthCheck {
-    /// What is asked.
+    /// The probe to run.
     #[serde(flatten)]
     pub probe: HealthProbe,
-    /// From the end of one check to the next; at most a second while the application does not serve.
+    /// The time between checks. Capped at one second while the application is not serving.
     #[serde(serialize_with = "span")]
     pub interval: Duration,
-    /// How long one check may take.
+    /// The timeout of one check.
     #[serde(serialize_with = "span")]
     pub timeout: Duration,
-    /// Successes in a row until it counts as healthy.
+    /// Consecutive successes needed to become healthy.
     pub healthy_after: u32,
-    /// Failures in a row until it counts as unhealthy.
+    /// Consecutive failures needed to become unhealthy.
     pub unhealthy_after: u32,
 }
 
-/// One health question.
+/// A health probe and its success condition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum HealthProbe {
-    /// A connection is accepted.
+    /// A TCP connection is accepted.
     Tcp {},
-    /// `GET path` is answered with 200 to 399.
+    /// `GET path` returns a status from 200 to 399.
     Http {
-        /// Begins with `/`.
+        /// Starts with `/`.
         path: String,
     },
-    /// `grpc.health.v1.Health/Check` over plain HTTP/2 is answered with `SERVING`.
+    /// `grpc.health.v1.Health/Check` over plaintext HTTP/2 returns `SERVING`.
     Grpc {
-        /// Whose health is asked for. Empty: the server's as a whole.
+        /// The service to check. Empty means the whole server.
         service: String,
     },
-    /// A command ends with exit code 0.
+    /// A command exits with code 0.
     Exec {
-        /// The program and its arguments; there is no shell between.
+        /// The program and its arguments, run without a shell.
         command: Vec<String>,
     },
 }
 
 impl HealthCheck {
-    /// Reads an absent mapping as a TCP check with defaults; the caller drops that.
+    /// Reads a health check. An absent mapping yields a default TCP check, which the caller
+    /// discards.
     pub(super) fn read(mut fields: FieldReader<'_>) -> Option<Self> {
         let probe = HealthProbe::read(&mut fields);
         let interval = fields.duration("interval", INTERVAL);
@@ -82,7 +83,7 @@ impl HealthCheck {
 }
 
 impl HealthProbe {
-    /// All forms are read, so that every mistake in them is found; a TCP check where none is named.
+    /// Reads the probe, defaulting to TCP. Parses every kind, so that all errors are reported.
     fn read(fields: &mut FieldReader<'_>) -> Self {
         let present: Vec<&str> = PROBE_KINDS
             .into_iter()

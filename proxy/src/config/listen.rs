@@ -1,4 +1,4 @@
-//! Where the proxy listens. Every address can be set, so that several sidecars can share a host.
+//! The proxy's listen addresses. All are configurable, so that several sidecars can share a host.
 
 use super::fields::FieldReader;
 use super::values::ConfigAddress;
@@ -6,23 +6,21 @@ use serde::{Serialize, Serializer};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-/// Outgoing connections, redirected or explicit.
+/// The port for outbound connections, redirected or explicit.
 pub(super) const OUTBOUND_PORT: u16 = 4740;
-/// Mesh TLS from other proxies, and redirected incoming connections.
+/// The port for mesh TLS from other proxies and for redirected inbound connections.
 pub(super) const MESH_PORT: u16 = 4743;
-/// DNS.
 pub(super) const DNS_PORT: u16 = 4753;
-/// Administration, loopback only.
+/// The admin port, on loopback only.
 pub(super) const ADMIN_PORT: u16 = 4790;
-/// Readiness and metrics, every address.
+/// The readiness and metrics port, on all addresses.
 pub(super) const METRICS_PORT: u16 = 4791;
 
-/// One address to listen on.
+/// An address to listen on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BindAddress {
-    /// What to bind.
     pub address: SocketAddr,
-    /// False for the v6 half of a default: a host without IPv6 goes without it.
+    /// False for a default IPv6 address, which a host without IPv6 skips.
     pub required: bool,
 }
 
@@ -32,18 +30,18 @@ impl Serialize for BindAddress {
     }
 }
 
-/// Every address that the proxy listens on.
+/// All of the proxy's listen addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ListenConfig {
-    /// Connections that leave the application by redirection. Empty: there is no redirection.
+    /// For redirected outbound connections. Empty disables redirection.
     pub outbound: Vec<BindAddress>,
-    /// Mesh TLS, and connections redirected from the application's own ports.
+    /// For mesh TLS, and for connections redirected from the application's ports.
     pub mesh: Vec<BindAddress>,
-    /// DNS over UDP and TCP. Empty: no DNS.
+    /// For DNS over UDP and TCP. Empty disables DNS.
     pub dns: Vec<BindAddress>,
-    /// Administration.
+    /// For the admin server.
     pub admin: SocketAddr,
-    /// `/ready`, `/live`, `/metrics`.
+    /// For `/ready`, `/live` and `/metrics`.
     pub metrics: Vec<BindAddress>,
 }
 

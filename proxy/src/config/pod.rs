@@ -1,17 +1,20 @@
-//! What a workload has that is a Kubernetes pod: who it is and whom it trusts first is mounted, and nobody has to register it.
+//! Settings for a Kubernetes pod. Its token and initial trust roots are mounted files, and it needs
+//! no registration.
 
 use super::fields::FieldReader;
 use super::{HostPort, JoinTokenSource};
 use serde::Serialize;
 use std::path::PathBuf;
 
-/// How a pod gets its first certificate.
+/// The credentials with which a pod gets its first certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct PodConfig {
-    /// The token of its service account, for the audience `maille`. The kubelet changes it in time: it is read at each use.
+    /// The service account token, with audience `maille`. Read at each use, as the kubelet rotates
+    /// it.
     #[serde(rename = "serviceAccountTokenFile")]
     pub token: PathBuf,
-    /// The mesh's roots as PEM, for the first connection to a controller. Later ones come from the control plane.
+    /// The mesh's trust roots as PEM, for the first controller connection. Later roots come from
+    /// the control plane.
     #[serde(rename = "rootsFile")]
     pub roots: PathBuf,
 }
@@ -36,7 +39,7 @@ impl PodConfig {
         }
     }
 
-    /// Everything that others read from a join token stands in the configuration.
+    /// Checks that the configuration has the values that a join token would otherwise supply.
     pub(super) fn validate(
         &self,
         fields: &FieldReader<'_>,

@@ -1,4 +1,5 @@
-//! The probes of a pod's containers, which the kubelet asks the proxy for: it would be plain text from outside, which strict mode refuses.
+//! Kubelet probes that the proxy runs for a pod's containers. Strict mTLS would reject the
+//! kubelet's own plaintext probes.
 
 use super::fields::FieldReader;
 use super::values::{DnsLabel, span};
@@ -10,62 +11,61 @@ use std::ops::RangeInclusive;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// A pod has few containers, each with three probes at most.
+/// A pod has few containers, each with at most three probes.
 const MAX_PROBES: usize = 192;
 const MAX_HEADERS: usize = 64;
-/// What Kubernetes takes as `timeoutSeconds`, as far as anybody waits.
+/// The useful range of Kubernetes' `timeoutSeconds`.
 const TIMEOUT: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(3_600);
 const PORT: RangeInclusive<u64> = 1..=65_535;
-/// The forms of a question, in the order in which they are named when several stand together.
+/// The probe actions, in the order in which a conflict error lists them.
 const ACTION_KINDS: [&str; 3] = ["http", "grpc", "tcp"];
 
-/// One probe of one container: served as `/probe/<container>/<kind>`.
+/// One probe of one container, served at `/probe/<container>/<kind>`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ContainerProbe {
-    /// The container that it is of.
+    /// The container's name.
     pub container: DnsLabel,
-    /// What Kubernetes does with the answer.
     pub kind: ProbeKind,
-    /// How long the kubelet waits for the answer.
+    /// How long the kubelet waits for the result.
     #[serde(serialize_with = "span")]
     pub timeout: Duration,
-    /// What is asked.
+    /// The check to perform.
     #[serde(flatten)]
     pub question: ProbeAction,
 }
 
-/// What Kubernetes does with a probe's answers.
+/// The purpose of a probe or lifecycle hook in Kubernetes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ProbeKind {
-    /// The other two begin with its first success.
+    /// Readiness and liveness probes start after its first success.
     Startup,
-    /// The pod gets traffic.
+    /// Decides whether the pod receives traffic.
     Readiness,
-    /// The container is started anew where it fails.
+    /// A failure restarts the container.
     Liveness,
-    /// No probe, but asked in the same way: once, when the container has started.
+    /// A lifecycle hook that runs once, after the container starts.
     PostStart,
-    /// The same, before it is told to end.
+    /// A lifecycle hook that runs once, before the container is signalled to stop.
     PreStop,
 }
 
-/// What the kubelet would ask the application.
+/// The check that the kubelet would run against the application.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ProbeAction {
-    /// A request that is answered with 200 to 399.
+    /// An HTTP request returns a status from 200 to 399.
     Http(HttpGetAction),
-    /// A connection that is accepted.
+    /// A TCP connection is accepted.
     Tcp {
-        /// Where the application listens.
+        /// The application's port.
         port: u16,
     },
-    /// `grpc.health.v1.Health/Check` that is answered with `SERVING`.
+    /// `grpc.health.v1.Health/Check` returns `SERVING`.
     Grpc {
-        /// Where the application listens.
+        /// The application's port.
         port: u16,
-        /// Whose health is asked for. Empty: the server's as a whole.
+        /// The service to check. Empty means the whole server.
         service: String,
     },
 }
@@ -73,32 +73,31 @@ pub enum ProbeAction {
 /// Kubernetes' `httpGet`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct HttpGetAction {
-    /// Where the application listens.
+    /// The application's port.
     pub port: u16,
-    /// With its query.
+    /// The request path, including the query.
     pub path: String,
-    /// Whether it is over TLS.
     pub scheme: ProbeScheme,
-    /// Another host than the pod. Empty: the pod.
+    /// The host to connect to. Empty means the pod.
     pub host: String,
-    /// Sent beside the kubelet's own.
+    /// Headers to send in addition to the kubelet's defaults.
     #[serde(serialize_with = "as_map")]
     pub headers: Vec<(HeaderName, HeaderValue)>,
 }
 
-/// As Kubernetes writes it.
+/// The scheme of an HTTP probe, spelled as in Kubernetes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum ProbeScheme {
-    /// In the clear.
+    /// Plaintext.
     #[default]
     Http,
-    /// Over TLS, whoever the certificate names.
+    /// TLS, without verifying the server's name.
     Https,
 }
 
 impl ProbeScheme {
-    /// As it stands in a URL.
+    /// Returns the scheme as it appears in a URL.
     pub fn name(self) -> &'static str {
         match self {
             Self::Http => "http",
@@ -184,7 +183,7 @@ impl ContainerProbe {
         Some(Self {
             container: container?,
             kind: kind?,
-            // Kubernetes' own default.
+            // The Kubernetes default.
             timeout: timeout.unwrap_or(Duration::from_secs(1)),
             question: question?,
         })
@@ -238,7 +237,7 @@ impl HttpGetAction {
         let path = fields
             .string::<String>("path")
             .filter(|path| !path.is_empty());
-        // Kubernetes takes a path without its slash.
+        // Kubernetes accepts a path without a leading slash.
         let path = match path {
             Some(path) if path.starts_with('/') => path,
             Some(path) => format!("/{path}"),

@@ -1,4 +1,4 @@
-//! What the configuration accepts, what it says about the rest, and what it prints.
+//! Tests of configuration parsing, validation errors and printing.
 #![allow(clippy::unwrap_used)]
 
 use super::{ClientAddress, ForwardedFor};
@@ -76,7 +76,7 @@ fn the_join_token_is_never_printed() {
     assert!(!format!("{config:?}").contains("c2VjcmV0"));
 }
 
-/// The text must be refused with exactly these lines.
+/// Checks that `text` is rejected with exactly these errors.
 fn check(text: &str, expected: &[&str]) {
     let error = text.parse::<Config>().unwrap_err();
     let lines: Vec<String> = error.errors.iter().map(ToString::to_string).collect();

@@ -69,7 +69,7 @@ impl HttpLimits {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ClientAddress {
-    /// What happens to the `X-Forwarded-For` header of inbound requests.
+    /// How the `X-Forwarded-For` header of inbound requests is handled.
     pub forwarded_for: ForwardedFor,
     /// Ports where the sidecar connects to the application from the client's IP address.
     pub preserve_ports: BTreeSet<u16>,
@@ -104,7 +104,7 @@ impl FromStr for PortNumber {
     }
 }
 
-/// What happens to the `X-Forwarded-For` header of an inbound request.
+/// The handling of an inbound request's `X-Forwarded-For` header.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub enum ForwardedFor {

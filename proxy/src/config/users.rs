@@ -1,4 +1,4 @@
-//! Whose connections are a workload's: users of the host, by number, range of numbers or name.
+//! The host users whose connections belong to a workload, given by UID, UID range or name.
 
 use super::fields::FieldReader;
 use serde::ser::SerializeSeq;
@@ -7,18 +7,18 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
-/// Where the host keeps its users.
+/// The host's user database.
 const PASSWD: &str = "/etc/passwd";
-/// The kernel's -1: nobody has it.
+/// The kernel's `(uid_t)-1`, which no user has.
 const INVALID_UID: u32 = u32::MAX;
-/// A workload runs as a few users; what goes further is a range.
+/// A workload runs as few users. Larger sets should use ranges.
 const MAX_ENTRIES: usize = 256;
 
-/// Users of the host. Ranges do not meet each other.
+/// A set of UIDs, as disjoint ranges.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct UidSet(Vec<RangeInclusive<u32>>);
 
-/// One entry: a number, a range, or a name that stands for a number.
+/// One configured entry: a UID, a range, or a user name resolved to its UID.
 struct UserEntry(RangeInclusive<u32>);
 
 impl UidSet {
@@ -38,17 +38,16 @@ impl UidSet {
         Self(ranges)
     }
 
-    /// Whether nobody is named.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// The ranges, the lowest first.
+    /// Returns the ranges in ascending order.
     pub fn ranges(&self) -> &[RangeInclusive<u32>] {
         &self.0
     }
 
-    /// Users that both name.
+    /// Returns the first range of UIDs that both sets contain.
     pub(super) fn first_overlap(&self, other: &Self) -> Option<DisplayRange> {
         let pairs = self
             .0
@@ -62,7 +61,7 @@ impl UidSet {
     }
 }
 
-/// A range as people write it.
+/// Displays a range in configuration syntax.
 pub(super) struct DisplayRange(RangeInclusive<u32>);
 
 impl fmt::Display for DisplayRange {
@@ -112,7 +111,7 @@ fn read_passwd() -> Result<String, String> {
     std::fs::read_to_string(PASSWD).map_err(|error| format!("cannot read {PASSWD}: {error}"))
 }
 
-/// The number of a name, as `passwd(5)` has it.
+/// Looks up a user's UID in `passwd(5)` text.
 fn lookup_user(name: &str, passwd: &str) -> Result<UserEntry, String> {
     let uids = passwd.lines().filter_map(|line| {
         let mut parts = line.split(':');
@@ -143,7 +142,7 @@ mod tests {
         check("1001", 1001..=1001);
         check("2000-2999", 2000..=2999);
         check("4294967294", 4_294_967_294..=4_294_967_294);
-        // Every host has it.
+        // Every host has this user.
         check("root", 0..=0);
         assert_eq!(
             lookup_user("web", SAMPLE_PASSWD).map(|user| user.0),

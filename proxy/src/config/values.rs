@@ -1,4 +1,4 @@
-//! Checked values that the configuration is made of.
+//! Validated value types for the configuration.
 
 use serde::{Serialize, Serializer};
 use std::fmt;
@@ -7,10 +7,10 @@ use std::str::FromStr;
 use std::time::Duration;
 use xds_api::duration::DurationError;
 
-/// A place to connect to, by name or by address. A v6 address stands in brackets.
+/// A host name or IP address with a port. An IPv6 address is written in brackets.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct HostPort {
-    /// A DNS name or an address without brackets.
+    /// A DNS name, or an IP address without brackets.
     pub host: String,
     /// From 1 to 65535.
     pub port: u16,
@@ -52,13 +52,12 @@ impl Serialize for HostPort {
     }
 }
 
-/// A name as Kubernetes takes it for namespaces and services (RFC 1123 label).
+/// An RFC 1123 label, as Kubernetes requires for namespaces and services.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
 pub struct DnsLabel(String);
 
 impl DnsLabel {
-    /// The name.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -86,13 +85,12 @@ impl FromStr for DnsLabel {
     }
 }
 
-/// A name as Kubernetes takes it for service accounts and pods (RFC 1123 subdomain).
+/// An RFC 1123 subdomain, as Kubernetes requires for service accounts and pods.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
 pub struct DnsSubdomain(String);
 
 impl DnsSubdomain {
-    /// The name.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -124,11 +122,11 @@ impl FromStr for DnsSubdomain {
     }
 }
 
-/// How the bytes of a port are understood; the words of the mesh's own language.
+/// A port's protocol, with the same names as in mesh manifests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ProtocolSetting {
-    /// From the first bytes.
+    /// Detected from the first bytes.
     #[default]
     Detect,
     /// HTTP/1.
@@ -137,7 +135,7 @@ pub enum ProtocolSetting {
     Http2,
     /// gRPC.
     Grpc,
-    /// Opaque bytes, server-first protocols included.
+    /// Opaque bytes, including server-speaks-first protocols.
     Tcp,
     /// The application's own TLS, passed through.
     Tls,
@@ -159,14 +157,14 @@ impl FromStr for ProtocolSetting {
     }
 }
 
-/// What happens to a connection towards a destination that the mesh does not know.
+/// The policy for connections to destinations outside the mesh.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Egress {
-    /// It is passed on as it is.
+    /// The connection is passed through.
     #[default]
     Allow,
-    /// It is refused.
+    /// The connection is rejected.
     Deny,
 }
 
@@ -182,14 +180,14 @@ impl FromStr for Egress {
     }
 }
 
-/// Whether connections have to be redirected to the proxy before it starts.
+/// Whether traffic redirection must be in place before the proxy starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Redirection {
-    /// Nobody looks.
+    /// Redirection is not checked.
     #[default]
     Unchecked,
-    /// Where they are not, the process ends.
+    /// The process exits if traffic is not redirected.
     Required,
 }
 
@@ -205,14 +203,14 @@ impl FromStr for Redirection {
     }
 }
 
-/// How log lines look.
+/// The format of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
@@ -228,7 +226,7 @@ impl FromStr for LogFormat {
     }
 }
 
-/// An IP address with a port. The host `localhost` stands for 127.0.0.1.
+/// An IP address with a port. The host `localhost` means 127.0.0.1.
 pub(super) struct ConfigAddress(pub(super) SocketAddr);
 
 impl FromStr for ConfigAddress {
@@ -259,7 +257,7 @@ impl FromStr for ConfigDuration {
     }
 }
 
-/// Writes a duration so that it can be read again.
+/// Serializes a duration in a form that parses back.
 pub(super) fn span<S: Serializer>(duration: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
     match duration.subsec_nanos() {
         0 => serializer.collect_str(&format_args!("{}s", duration.as_secs())),

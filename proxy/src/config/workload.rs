@@ -1,4 +1,4 @@
-//! What stands behind the proxy: the workload and its ports.
+//! The configuration of a workload and its ports.
 
 use super::JoinTokenSource;
 use super::fields::FieldReader;
@@ -15,28 +15,30 @@ use std::str::FromStr;
 
 pub(super) const PORT: RangeInclusive<u64> = 1..=65_535;
 
-/// A workload that this proxy stands beside.
+/// A workload that this proxy serves.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct WorkloadConfig {
-    /// Must be the namespace of the identity.
+    /// Must match the namespace of the workload's identity.
     pub namespace: DnsLabel,
-    /// Unique within the namespace. A host's is a label.
+    /// Unique within the namespace. Outside Kubernetes, it must be a DNS label.
     pub name: DnsSubdomain,
-    /// What the identity's must be. None: what the join token or the stored certificate says.
+    /// The identity's expected service account. If `None`, the join token or stored certificate
+    /// decides.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub service_account: Option<DnsSubdomain>,
-    /// Whose connections are this workload's, where the host has several.
+    /// The users whose connections belong to this workload, if the host has several workloads.
     #[serde(skip_serializing_if = "UidSet::is_empty")]
     pub users: UidSet,
-    /// What Services select by.
+    /// The labels that Services select on.
     pub labels: BTreeMap<String, String>,
-    /// Where other hosts reach it. Empty: at the address from which its host calls controllers. A pod's are always there.
+    /// The addresses to advertise. If empty, the source address of connections to the controllers
+    /// is used. Required for a pod.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<IpAddr>,
     /// `<region>/<zone>`, may be empty.
     pub locality: String,
-    /// What the application serves. Empty: a pure client.
+    /// The application's ports. Empty for a client-only workload.
     pub ports: Vec<PortConfig>,
 }
 
@@ -45,24 +47,24 @@ pub struct WorkloadConfig {
 pub struct PortConfig {
     /// May be empty.
     pub name: String,
-    /// The port by which the mesh names it.
+    /// The port number in the mesh.
     pub port: u16,
-    /// What its bytes are.
     pub protocol: ProtocolSetting,
-    /// Where the application listens. None: the original destination, or `127.0.0.1:<port>`.
+    /// The application's listen address. Defaults to the original destination, or
+    /// `127.0.0.1:<port>`.
     pub application: Option<SocketAddr>,
-    /// None: taken as healthy while the proxy runs.
+    /// If `None`, the port counts as healthy while the proxy runs.
     pub health: Option<HealthCheck>,
 }
 
-/// A workload, and what stands with it where the host has several.
+/// A workload, with the settings that are per workload if the host has several.
 pub(super) struct ParsedWorkload {
     pub(super) workload: WorkloadConfig,
     pub(super) join_token: Option<JoinTokenSource>,
     pub(super) data_directory: Option<PathBuf>,
 }
 
-/// One address, or several as Kubernetes says a pod's: `10.0.0.7,fd00::7`.
+/// One or more addresses, comma-separated as in Kubernetes: `10.0.0.7,fd00::7`.
 struct Addresses(Vec<IpAddr>);
 
 impl FromStr for Addresses {
@@ -152,7 +154,7 @@ impl WorkloadConfig {
         })
     }
 
-    /// `<namespace>/<name>`, as the control plane names the node.
+    /// Returns the xDS node ID, `<namespace>/<name>`.
     pub fn node(&self) -> String {
         format!("{}/{}", self.namespace, self.name)
     }

@@ -1,4 +1,4 @@
-//! A file comes to one workload's configuration, or to one for each of several that share the host's sidecar.
+//! A parsed configuration file: either one workload, or several that share the host's sidecar.
 
 use super::errors::ConfigErrors;
 use super::fields::FieldReader;
@@ -12,32 +12,32 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-/// Each has a key, a stream and checks of its own; a host with more is better off with containers.
+/// Each workload has its own key, xDS stream and health checks. Larger hosts should use containers.
 const MAX_WORKLOADS: usize = 64;
 
-/// How a file names its workloads.
+/// How a file declares its workloads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum WorkloadLayout {
     /// `workload`.
     Single,
-    /// `workload`, which is a Kubernetes pod.
+    /// `workload`, for a Kubernetes pod.
     Pod,
     /// `workloads`.
     Multiple,
 }
 
-/// What a file comes to.
+/// A parsed configuration file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProxyConfig {
-    /// The proxy stands beside one workload: whatever leaves the host through it is its own.
+    /// A single workload, which owns all of the proxy's outbound traffic.
     Single(Box<Config>),
-    /// Beside several: each with a complete configuration, equal but for what is its own. The directory is that in which
-    /// theirs lie where nothing else is said.
+    /// Several workloads, whose configs differ only in per-workload settings. The path is the
+    /// default parent of their data directories.
     Multiple(PathBuf, Vec<Config>),
 }
 
 impl ProxyConfig {
-    /// Reads and checks a file.
+    /// Reads and validates a file.
     pub fn load(path: &Path) -> Result<Self, InvalidConfig> {
         let text = xds_api::yaml::read_file(path).map_err(|error| InvalidConfig {
             errors: vec![FieldError {
@@ -48,7 +48,7 @@ impl ProxyConfig {
         text.parse()
     }
 
-    /// The only workload's. An agent has one: a program beside it is one workload.
+    /// Returns the only workload's config. Fails if there are several, which an agent cannot serve.
     pub fn into_single(self) -> Result<Config, InvalidConfig> {
         match self {
             Self::Single(config) => Ok(*config),
@@ -61,7 +61,7 @@ impl ProxyConfig {
         }
     }
 
-    /// Each workload's configuration.
+    /// Returns each workload's config.
     pub fn workloads(&self) -> &[Config] {
         match self {
             Self::Single(config) => std::slice::from_ref(config),
@@ -69,7 +69,7 @@ impl ProxyConfig {
         }
     }
 
-    /// The resolved value as YAML; join tokens are left out.
+    /// Renders the resolved config as YAML, with join tokens redacted.
     pub fn to_yaml(&self) -> String {
         match self {
             Self::Single(config) => config.to_yaml(),
@@ -97,7 +97,7 @@ impl FromStr for ProxyConfig {
     }
 }
 
-/// Several workloads as the file has them: what they share once.
+/// Several workloads in the layout of the file, with shared settings listed once.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct ResolvedView<'a> {
@@ -121,9 +121,8 @@ struct WorkloadView<'a> {
 
 impl<'a> ResolvedView<'a> {
     fn new(data_directory: &'a Path, first: &Config, workloads: &'a [Config]) -> Self {
-        let mut shared = serde_json::to_value(first).expect(
-            "a configuration is made of texts, numbers and lists, which JSON can always hold",
-        );
+        let mut shared = serde_json::to_value(first)
+            .expect("strings, numbers and lists always serialize to JSON");
         if let Some(fields) = shared.as_object_mut() {
             for key in ["workload", "joinToken", "joinTokenFile", "dataDir", "agent"] {
                 fields.remove(key);
@@ -142,8 +141,8 @@ impl<'a> ResolvedView<'a> {
     }
 }
 
-/// How several workloads come to the control plane: each by a token of its own, all at the same controllers. Those that a
-/// token names would be gone with the token.
+/// Validates the join settings for several workloads. Each needs its own token. The controllers
+/// must be configured, because those in a token would be lost with it.
 pub(super) fn validate_join(
     fields: &FieldReader<'_>,
     controllers: &[HostPort],
@@ -160,7 +159,7 @@ pub(super) fn validate_join(
     }
 }
 
-/// Reads `workloads`, and checks what they must not share.
+/// Reads `workloads` and checks them for conflicts.
 pub(super) fn read(fields: &mut FieldReader<'_>, data_directory: &Path) -> Vec<PerWorkload> {
     let is_present = fields.has("workloads");
     let entries = fields.mappings("workloads");
@@ -194,7 +193,7 @@ pub(super) fn read(fields: &mut FieldReader<'_>, data_directory: &Path) -> Vec<P
     parsed
 }
 
-/// What two workloads of one host must not have in common. Each says both names, and what to do.
+/// Returns the conflicts between two workloads. Each message names both and suggests a fix.
 fn conflicts(first: &PerWorkload, second: &PerWorkload) -> Vec<String> {
     let (a, b) = (first.workload.node(), second.workload.node());
     let mut errors = Vec::new();
@@ -230,7 +229,7 @@ fn conflicts(first: &PerWorkload, second: &PerWorkload) -> Vec<String> {
     errors
 }
 
-/// Each port, and where its application listens as far as peers are sent there first.
+/// Returns each port with its primary application address.
 fn ports(entry: &PerWorkload) -> impl Iterator<Item = (u16, SocketAddr)> {
     entry.workload.ports.iter().map(|port| {
         let default = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port.port);

@@ -1,9 +1,9 @@
-//! Pauses between attempts: exponential with full jitter, so that ten thousand proxies do not come back at once.
+//! Exponential backoff with full jitter, so that ten thousand proxies do not reconnect at once.
 
 use rand::RngExt;
 use std::time::Duration;
 
-/// The pauses of one thing that is tried again and again.
+/// The backoff state of one retried operation.
 #[derive(Debug, Clone)]
 pub struct Backoff {
     base: Duration,
@@ -12,7 +12,7 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// The first pause is drawn from 0 to `base`, each further one from twice the range, up to `longest`.
+    /// Creates a backoff whose first delay is up to `base`. The range then doubles, up to `max`.
     pub fn new(base: Duration, max: Duration) -> Self {
         Self {
             base,
@@ -21,14 +21,14 @@ impl Backoff {
         }
     }
 
-    /// The next pause.
+    /// Returns the next delay.
     pub fn next_delay(&mut self) -> Duration {
         let delay = rand::rng().random_range(Duration::ZERO..=self.range);
         self.range = (self.range * 2).min(self.max);
         delay
     }
 
-    /// After a success the pauses are short again.
+    /// Resets the delay range after a success.
     pub fn reset(&mut self) {
         self.range = self.base;
     }

@@ -1,4 +1,4 @@
-//! One connection to a controller: TCP, TLS by the given settings, HTTP/2.
+//! Connections to a controller: TCP, TLS and HTTP/2, with their timeouts and keepalives.
 
 use crate::config::HostPort;
 use hyper_util::rt::TokioIo;
@@ -17,39 +17,36 @@ use tokio_rustls::client::TlsStream;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tower_service::Service;
 
-/// TCP and TLS together. A controller that takes longer is not worth waiting for while there are others.
+/// Timeout for TCP and TLS together. Trying another controller is better than waiting longer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// TCP alone. A host that is gone answers nothing at all; one lost packet is sent again within this time.
+/// Timeout for TCP alone, as a dead host never responds. It allows for one retransmitted packet.
 const TCP_CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// The kernel asks a controller that says nothing after this time, and then every second.
+/// Idle time before the kernel sends TCP keepalive probes, which then repeat every second.
 const TCP_KEEPALIVE_IDLE: Duration = Duration::from_secs(2);
 const TCP_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
-/// A host that is gone, or to which nothing gets through, is given up after this time. A controller that is only busy answers all
-/// the same: its kernel does.
+/// Timeout for a dead or partitioned host. A busy controller is unaffected, as its kernel responds.
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(4);
-/// A controller that is there and does nothing any more is noticed after interval plus timeout.
+/// HTTP/2 keepalive, which detects a hung controller after the interval plus the timeout.
 pub(crate) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// TCP or TLS to a controller failed.
+/// A TCP or TLS connection to a controller failed.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot open a connection to controller {controller}")]
 pub struct SocketError {
-    /// Which one.
     controller: HostPort,
     source: io::Error,
 }
 
-/// A controller could not be reached.
+/// A gRPC channel to a controller could not be opened.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot connect to controller {controller}")]
 pub struct ChannelError {
-    /// Which one.
     controller: HostPort,
     source: tonic::transport::Error,
 }
 
-/// Connects, or says why not. The channel is one connection; it does not connect again by itself to another controller.
+/// Opens a gRPC channel with one connection. It never fails over to another controller.
 pub async fn connect(
     controller: &HostPort,
     tls: Arc<ClientConfig>,
@@ -75,7 +72,7 @@ pub async fn connect(
         .map_err(to_error)
 }
 
-/// Opens the connection for tonic, which calls again after the first one is lost.
+/// The tonic connector. tonic calls it again after a connection is lost.
 struct ControllerConnector {
     controller: HostPort,
     tls: TlsConnector,
@@ -97,7 +94,7 @@ impl Service<Uri> for ControllerConnector {
 }
 
 async fn open(controller: &HostPort, tls: TlsConnector) -> io::Result<TlsStream<TcpStream>> {
-    // DNS knows a name without looking for it in other domains where it ends in a dot; TLS has none there.
+    // A trailing dot skips DNS search domains, but a TLS server name must not have one.
     let name = ServerName::try_from(controller.host.trim_end_matches('.').to_owned());
     let name = name.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
     let address = (controller.host.as_str(), controller.port);
@@ -115,7 +112,7 @@ async fn open(controller: &HostPort, tls: TlsConnector) -> io::Result<TlsStream<
     tls.connect(name, stream).await
 }
 
-/// Opens TCP and TLS alone, for whoever speaks HTTP/2 over it itself.
+/// Opens TCP and TLS only, for callers that run HTTP/2 themselves.
 pub async fn dial(
     controller: &HostPort,
     tls: Arc<ClientConfig>,

@@ -1,4 +1,4 @@
-//! Which controllers there are, as they say themselves, in memory and in a file.
+//! Controller addresses discovered at run time, cached in memory and in a file.
 
 use crate::config::HostPort;
 use crate::files::{self, FileFormat};
@@ -8,13 +8,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
-/// A line for each.
+/// The file format: one address per line.
 const MEMBERS_FORMAT: FileFormat = FileFormat {
     magic: *b"MAILLEME",
     version: 1,
 };
 
-/// What was heard last.
+/// The member list that a controller last reported.
 #[derive(Debug, Default)]
 pub(super) struct DiscoveredControllers {
     file: Option<PathBuf>,
@@ -24,16 +24,16 @@ pub(super) struct DiscoveredControllers {
 #[derive(Debug, Default)]
 struct DiscoveryState {
     members: Vec<HostPort>,
-    /// Whether the one that said so was reached by what it calls itself.
+    /// Whether the reporting controller was reached at its own reported address.
     routable: bool,
-    /// Whether the file has these members.
+    /// Whether the file contains these members.
     stored: bool,
-    /// Whether the disk is busy with some.
+    /// Whether a write is in progress.
     storing: bool,
 }
 
 impl DiscoveredControllers {
-    /// Begins with what the file has.
+    /// Loads the members from `file`, and saves later updates there.
     pub(super) fn load(file: PathBuf) -> Self {
         let text = files::read(&file, MEMBERS_FORMAT).unwrap_or_else(|error| {
             let error = &error as &dyn Error;
@@ -63,19 +63,20 @@ impl DiscoveredControllers {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The members, and whether one was reached by what it calls itself.
+    /// Returns the members, and whether one was reached at its reported address.
     pub(super) fn members(&self) -> (Vec<HostPort>, bool) {
         let state = self.lock();
         (state.members.clone(), state.routable)
     }
 
-    /// Takes them in. They are stored where they are others than before, or the disk has not taken them so far: that may take seconds, and nothing waits for it.
+    /// Records the members. If they changed or are not yet saved, writes them in the background,
+    /// because that may take seconds.
     pub(super) fn update(self: &Arc<Self>, members: &[String], via: &HostPort) {
         let members: Vec<HostPort> = members
             .iter()
             .filter_map(|entry| entry.parse().ok())
             .collect();
-        // Pods say nothing, nor do controllers of an earlier version.
+        // Controllers in pods, and older versions, report no members.
         if members.is_empty() {
             return;
         }
@@ -84,7 +85,7 @@ impl DiscoveredControllers {
         let is_new = members != state.members;
         state.stored &= !is_new;
         state.members.clone_from(&members);
-        // Those that come while others are being stored wait for a later answer.
+        // An update that arrives during a write is saved with a later one.
         if state.stored || state.storing {
             return;
         }

@@ -1,4 +1,4 @@
-//! A name may stand for several controllers: then each of its addresses is one.
+//! DNS resolution of controller names. Each address of a name counts as one controller.
 
 use crate::config::HostPort;
 use crate::dns_upstream::DnsUpstreams;
@@ -10,13 +10,14 @@ use std::time::Duration;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
-/// For one name. The others are asked at the same time, and connecting by the name would take as long again.
+/// Timeout for one name. Names resolve concurrently, and connecting by name would take as long
+/// again.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
-/// More members than a cluster has, learners included; DNS decides nothing beyond.
+/// More than the members of any cluster, including learners. Further addresses are ignored.
 const MAX_ADDRESSES: usize = 64;
 
-/// The controllers behind `named`, by address where there are several, or where only `resolvers` know the name. One that cannot be
-/// looked up is given back as it is, so that whoever connects says why it cannot be reached.
+/// Expands a name to its addresses if it has several, or if `resolvers` is set. Returns an
+/// unresolvable name unchanged, so that connecting reports the error.
 pub(super) async fn addresses(
     controller: &HostPort,
     resolvers: Option<&DnsUpstreams>,
@@ -46,7 +47,7 @@ pub(super) async fn addresses(
     }
 }
 
-/// The addresses of a controller, as every program of the host finds them.
+/// Resolves a controller's name with the system resolver.
 pub(crate) async fn system_lookup(controller: &HostPort) -> Vec<IpAddr> {
     let found = timeout(
         LOOKUP_TIMEOUT,
@@ -57,7 +58,7 @@ pub(crate) async fn system_lookup(controller: &HostPort) -> Vec<IpAddr> {
     found.map(|address| address.ip()).collect()
 }
 
-/// The name is taken as a whole one: no domain is tried behind it.
+/// Resolves a name as fully qualified, without search domains.
 async fn dns_lookup(resolvers: &DnsUpstreams, name: &str) -> Vec<IpAddr> {
     let families = [RecordType::A, RecordType::AAAA];
     let found = join_all(families.map(|family| records(resolvers, name, family))).await;
@@ -97,7 +98,7 @@ mod tests {
         check("nowhere.invalid:4700", None, &["nowhere.invalid:4700"]).await;
     }
 
-    /// A name server that knows one name, by an address of each family.
+    /// Starts a DNS server with an A and an AAAA record for one name.
     async fn dns_server(known_name: &'static str) -> DnsUpstreams {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = socket.local_addr().unwrap();

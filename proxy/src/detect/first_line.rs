@@ -1,71 +1,73 @@
-//! The first line of a connection that passes as opaque bytes. It may end long after these have begun to pass, and turn out to be a request's: an HTTP
-//! server would believe whatever that says of its caller.
+//! Guards against HTTP requests smuggled in opaque connections. The first line may end long after
+//! forwarding has begun and turn out to be a request line. An HTTP server would then trust that
+//! request's claims about its caller.
 
 use super::is_token;
 use std::io;
 
-/// What the last word of a request line begins with (RFC 9112 §3).
+/// The prefix of a request line's last word (RFC 9112 §3).
 const VERSION_PREFIX: &[u8] = b"HTTP/";
 
-/// Why a connection is cut whose first line is a request's after all.
+/// The error that closes an opaque connection whose first line is a request line.
 #[derive(Debug, thiserror::Error)]
 #[error("detected an HTTP request on a connection that was classified as opaque")]
 pub struct HiddenRequest;
 
-/// How far the line has come, as two kinds of servers read it. However long it is, nothing of it is kept.
+/// A constant-space scanner for the first line, which models two kinds of HTTP server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FirstLine {
     line: LineState,
     third: ThirdWordState,
 }
 
-/// To most it is a request's where it begins with a method and its last word is a version.
+/// The parser of most servers: a request line starts with a method and ends with a version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum LineState {
-    /// Not begun: servers skip empty lines, and some of them spaces.
+    /// Before the line. Servers skip empty lines, and some skip spaces.
     Empty,
-    /// In its first word.
+    /// In the first word.
     Method,
-    /// In a later word, of which so many bytes are those of a version.
+    /// In a later word, with the number of bytes that match a version.
     Word(u8),
-    /// In a word that is no version.
+    /// In a word that is not a version.
     Other,
-    /// Behind a word.
+    /// After a word.
     Blank {
-        /// Whether that was a version.
+        /// Whether that word was a version.
         versioned: bool,
     },
-    /// It has ended, or it never was a request's.
+    /// The line has ended or cannot be a request line.
     Done,
 }
 
-/// To gunicorn before 22 it is one where its third word begins with a version, whatever stands before and behind. A line feed alone does not end
-/// it, but parts words.
+/// The parser of gunicorn before 22: any line whose third word starts with a version is a request
+/// line. A bare line feed separates words but does not end the line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ThirdWordState {
-    /// Behind so many words.
+    /// After the given number of words.
     AfterWord(u8),
-    /// In the first, or in the second.
+    /// In the first or second word.
     InWord(u8),
-    /// In the third, or behind it: so many bytes of it are those of a version.
+    /// In or after the third word, with the number of bytes that match a version.
     InThird(u8),
-    /// It is no version.
+    /// The third word is not a version.
     Other,
 }
 
 impl FirstLine {
-    /// Nothing was said yet.
+    /// The initial state.
     pub const EMPTY: Self = Self {
         line: LineState::Empty,
         third: ThirdWordState::AfterWord(0),
     };
-    /// There is nothing to look for.
+    /// The final state, in which nothing is checked.
     pub const DONE: Self = Self {
         line: LineState::Done,
         third: ThirdWordState::Other,
     };
 
-    /// Looks at what the client says next. An error: with these bytes the line would be a request's, so they must not pass.
+    /// Scans the client's next bytes. Fails if they complete a request line, in which case they
+    /// must not be forwarded.
     pub fn check(&mut self, bytes: &[u8]) -> io::Result<()> {
         for byte in bytes {
             if *self == Self::DONE {
@@ -82,7 +84,7 @@ impl FirstLine {
 }
 
 impl LineState {
-    /// Whether it is one if it ends here.
+    /// Returns whether the line would be a request line if it ended here.
     fn is_request(self) -> bool {
         match self {
             Self::Word(matched) => is_version(matched),
@@ -129,12 +131,12 @@ impl ThirdWordState {
     }
 }
 
-/// Whether so many bytes are all that a version begins with.
+/// Returns whether the whole version prefix has matched.
 fn is_version(matched: u8) -> bool {
     usize::from(matched) == VERSION_PREFIX.len()
 }
 
-/// How many they are with one more. None: the word is no version.
+/// Returns the match length after one more byte, or `None` if the word is not a version.
 fn match_version_byte(matched: u8, byte: u8) -> Option<u8> {
     match VERSION_PREFIX.get(usize::from(matched)) {
         None => Some(matched),
@@ -142,7 +144,8 @@ fn match_version_byte(matched: u8, byte: u8) -> Option<u8> {
     }
 }
 
-/// What servers take for a space between the words of a request line. Python's go furthest: `str.split` of Latin-1.
+/// Returns whether any server treats a byte as a word separator. Python servers accept the most,
+/// with `str.split` on Latin-1.
 fn is_blank(byte: u8) -> bool {
     matches!(byte, b'\t' | 0x0b..=b'\r' | 0x1c..=b' ' | 0x85 | 0xa0)
 }
@@ -151,7 +154,7 @@ fn is_blank(byte: u8) -> bool {
 mod tests {
     use super::*;
 
-    /// Whole and byte by byte, as it may come.
+    /// Checks the input both whole and byte by byte.
     fn check(bytes: &[u8], passes: bool) {
         let mut line = FirstLine::EMPTY;
         assert_eq!(
@@ -196,7 +199,7 @@ mod tests {
             b"log HTTP/1.1 200\n",
             b"log XHTTP/1.1\n",
             b"<13>web: GET / HTTP/1.1\n",
-            // uwsgi: a length before each text.
+            // uwsgi prefixes each string with its length.
             b"\x00\x1e\x00\x00\x0f\x00SERVER_PROTOCOL\x08\x00HTTP/1.1\n\x00",
             b"\x16\x03\x01 HTTP/1.1\n",
         ] {

@@ -1,27 +1,28 @@
-//! The name that a client asks for when it opens TLS (SNI). Only that is read: the rest is between the application and its server.
+//! SNI extraction from a TLS ClientHello. The rest of the handshake is left to the application and
+//! its server.
 
-/// The longest ClientHello that is waited for. Those with post-quantum keys have about 2 KiB.
+/// The largest ClientHello to wait for. With post-quantum keys, one has about 2 KiB.
 const MAX_HELLO_LEN: usize = 16 * 1024;
-/// The content type of a handshake's records (RFC 8446 §5.1).
+/// The content type of handshake records (RFC 8446 §5.1).
 const HANDSHAKE: usize = 22;
-/// The type of a ClientHello (RFC 8446 §4).
+/// The handshake type of a ClientHello (RFC 8446 §4).
 const CLIENT_HELLO: usize = 1;
-/// The extension with the name, and the type of a host's (RFC 6066 §3).
+/// The `server_name` extension type and the `host_name` name type (RFC 6066 §3).
 const SERVER_NAME: usize = 0;
 const HOST_NAME: usize = 0;
 
-/// What the first bytes of a connection ask for.
+/// The result of looking for SNI in a connection's first bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SniResult {
     /// More bytes are needed.
     Incomplete,
-    /// A server by its name, in lower case.
+    /// The server name, in lower case.
     Found(String),
-    /// None in particular, or it is no TLS.
+    /// There is no server name, or the connection is not TLS.
     Absent,
 }
 
-/// Reads a ClientHello, which may come in several records.
+/// Extracts the SNI from a ClientHello, which may span several records.
 pub fn parse_sni(bytes: &[u8]) -> SniResult {
     let mut records = Reader(bytes);
     let mut message = Vec::new();
@@ -49,7 +50,7 @@ pub fn parse_sni(bytes: &[u8]) -> SniResult {
     }
 }
 
-/// RFC 8446 §4.1.2: version, random, session, ciphers, compressions, extensions.
+/// Parses RFC 8446 §4.1.2: version, random, session ID, cipher suites, compression, extensions.
 fn server_name(mut hello: Reader<'_>) -> Option<String> {
     hello.take(2 + 32)?;
     hello.vector(1)?;
@@ -70,7 +71,7 @@ fn server_name(mut hello: Reader<'_>) -> Option<String> {
     }
 }
 
-/// What is not read yet.
+/// A cursor over the unread bytes.
 struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
@@ -80,13 +81,13 @@ impl<'a> Reader<'a> {
         Some(taken)
     }
 
-    /// A number of so many bytes.
+    /// Reads a big-endian integer of `bytes` bytes.
     fn number(&mut self, bytes: usize) -> Option<usize> {
         let bytes = self.take(bytes)?.iter();
         Some(bytes.fold(0, |number, byte| number << 8 | usize::from(*byte)))
     }
 
-    /// What has its length before it, in so many bytes.
+    /// Reads a vector with a length prefix of `bytes` bytes.
     fn vector(&mut self, bytes: usize) -> Option<Self> {
         let length = self.number(bytes)?;
         self.take(length).map(Self)
@@ -102,7 +103,7 @@ mod tests {
     use rustls::{ClientConfig, ClientConnection, RootCertStore};
     use std::sync::Arc;
 
-    /// What rustls opens with.
+    /// Returns the ClientHello that rustls sends.
     fn client_hello(name: &str) -> Vec<u8> {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let config = ClientConfig::builder_with_provider(provider)
@@ -117,7 +118,7 @@ mod tests {
         bytes
     }
 
-    /// The same handshake in records of one byte each.
+    /// Splits a handshake record into one-byte records.
     fn fragmented(record: &[u8]) -> Vec<u8> {
         let (head, message) = record.split_at(5);
         let byte = |byte: &u8| [head[0], head[1], head[2], 0, 1, *byte];
@@ -137,7 +138,7 @@ mod tests {
             }
             assert_eq!(parse_sni(&bytes), SniResult::Found("db.example".to_owned()));
         }
-        // Addresses are not asked for.
+        // Clients send no SNI for an IP address.
         assert_eq!(parse_sni(&client_hello("192.0.2.1")), SniResult::Absent);
     }
 

@@ -1,4 +1,4 @@
-//! Questions and answers as bytes. Pure.
+//! DNS query parsing and response encoding, without IO.
 
 use crate::snapshot::Host;
 use hickory_proto::op::{Edns, Header, Message, MessageType, OpCode, ResponseCode};
@@ -8,18 +8,18 @@ use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use hickory_proto::serialize::binary::{BinDecodable, BinDecoder};
 use std::net::IpAddr;
 
-/// The zone of the mesh.
+/// The mesh's DNS zone.
 const ZONE: &str = "mesh";
-/// How long a resolver may remember that a name has no answer. A service that is made is found soon after.
+/// The negative caching TTL, in seconds. Short, so that a new service resolves quickly.
 const NEGATIVE_TTL: u32 = 5;
-/// What fits into a UDP answer where the asker does not say (RFC 1035).
+/// The UDP response size limit without EDNS (RFC 1035).
 const DEFAULT_UDP_SIZE: usize = 512;
-/// What we take over UDP where we say (DNS flag day 2020).
+/// The UDP payload size advertised with EDNS (DNS flag day 2020).
 const EDNS_UDP_SIZE: u16 = 1_232;
-/// The half of a cookie that its asker has made; the other half is a server's (RFC 7873 §4).
+/// The length of the client part of a cookie. The rest is the server's (RFC 7873 §4).
 const CLIENT_COOKIE_LEN: u16 = 8;
 
-/// A question that can be answered.
+/// A valid DNS query.
 #[derive(Debug)]
 pub(crate) struct DnsQuery {
     message: Message,
@@ -27,33 +27,33 @@ pub(crate) struct DnsQuery {
     kind: RecordType,
 }
 
-/// Where the answer is to be found.
+/// The kind of name that a query is for.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum QueryTarget {
-    /// `<service>.<namespace>` of the mesh.
+    /// A mesh service, as `<service>.<namespace>`.
     Service(String),
-    /// The mesh's zone itself or a namespace: the name exists and holds nothing.
+    /// The zone apex or a namespace: the name exists but has no records.
     EmptyNode,
-    /// In the mesh's zone, and no name of a service.
+    /// A name in the mesh zone that cannot be a service.
     Nonexistent,
-    /// An address is given, and its name asked for (RFC 1035 §3.5).
+    /// A reverse lookup of an address (RFC 1035 §3.5).
     Reverse(IpAddr),
-    /// Not ours.
+    /// A name outside the mesh zone.
     Upstream,
 }
 
-/// What is known about a name in the zone.
+/// The result of looking up a name in the mesh zone.
 #[derive(Debug)]
 pub(super) enum DnsLookup<'a> {
     Host(&'a Host),
-    /// Who has the address that was given.
+    /// The service that has the address in a reverse lookup.
     Pointer(&'a Host),
     NoData,
     NxDomain,
     Unavailable,
 }
 
-/// Reads a packet. The error is the answer to give, if one can be given at all.
+/// Parses a packet. The error holds the response to send, if there is one.
 pub(crate) fn parse_query(packet: &[u8]) -> Result<DnsQuery, Option<Vec<u8>>> {
     let parsed = Message::from_vec(packet).ok();
     let Some(message) = parsed.or_else(|| parse_questions(packet)) else {
@@ -61,11 +61,12 @@ pub(crate) fn parse_query(packet: &[u8]) -> Result<DnsQuery, Option<Vec<u8>>> {
     };
     let meta = &message.metadata;
     if meta.message_type != MessageType::Query {
-        // Never answer an answer: two servers could go on for ever.
+        // Never reply to a response, or two servers could loop forever.
         return Err(None);
     }
     let query = match message.queries.as_slice() {
-        // A name server may understand what we do not: updates, keys, and what is asked of itself.
+        // Forward other names unchecked: upstream may support updates, keys and server info
+        // queries.
         [query] if !is_mesh_name(&query.name) => query,
         _ if meta.op_code != OpCode::Query => {
             return Err(error_response(&message, ResponseCode::NotImp));
@@ -82,7 +83,7 @@ pub(crate) fn parse_query(packet: &[u8]) -> Result<DnsQuery, Option<Vec<u8>>> {
     })
 }
 
-/// The header and the questions, where something behind them cannot be read.
+/// Parses only the header and questions, for packets whose later sections are unreadable.
 fn parse_questions(packet: &[u8]) -> Option<Message> {
     let mut decoder = BinDecoder::new(packet);
     let header = Header::read(&mut decoder).ok()?;
@@ -97,7 +98,7 @@ fn is_mesh_name(name: &Name) -> bool {
     zone.is_some_and(|zone| zone.eq_ignore_ascii_case(ZONE.as_bytes()))
 }
 
-/// The header of a query alone is enough to say that the rest was not understood.
+/// Builds a FORMERR response, which needs only the query's header.
 fn format_error(packet: &[u8]) -> Option<Vec<u8>> {
     let id = u16::from_be_bytes([*packet.first()?, *packet.get(1)?]);
     let is_response = packet.get(2)? & 0x80 != 0;
@@ -113,7 +114,7 @@ fn error_response(request: &Message, code: ResponseCode) -> Option<Vec<u8>> {
 }
 
 impl DnsQuery {
-    /// Where the answer is to be found.
+    /// Classifies the queried name.
     pub(crate) fn target(&self) -> QueryTarget {
         if self.kind == RecordType::PTR
             && let Ok(net) = self.name.parse_arpa_name()
@@ -135,7 +136,7 @@ impl DnsQuery {
         }
     }
 
-    /// The answer's bytes; over UDP cut to what the asker takes.
+    /// Encodes the response. Over UDP, truncates it if it exceeds the client's size limit.
     pub(super) fn encode_response(&self, lookup: DnsLookup<'_>, udp: bool) -> Option<Vec<u8>> {
         let mut message = self.response();
         match lookup {
@@ -202,8 +203,9 @@ impl DnsQuery {
     }
 }
 
-/// To the asker we are one server with those that we pass questions on to. systemd-resolved asks a server that forgets `DO` for no signatures any more, and
-/// c-ares drops answers without a cookie from one that has given it a cookie before.
+/// Builds the response's EDNS record. Clients see this server and its upstreams as one, so it must
+/// match their behaviour. systemd-resolved stops requesting signatures from a server that drops
+/// `DO`, and c-ares discards cookieless responses from a server that has sent a cookie before.
 fn response_edns(request: &Edns) -> Edns {
     let mut edns = Edns::new();
     edns.set_max_payload(EDNS_UDP_SIZE);
@@ -215,10 +217,10 @@ fn response_edns(request: &Edns) -> Edns {
     edns
 }
 
-/// Says how long "there is none" may be remembered (RFC 2308).
+/// Adds the SOA record that sets the negative caching TTL (RFC 2308).
 fn add_soa(message: &mut Message) {
-    let zone = Name::from_ascii("mesh.").expect("a label of four letters is a name");
-    let server = Name::from_ascii("maille.mesh.").expect("two short labels are a name");
+    let zone = Name::from_ascii("mesh.").expect("the zone name is valid");
+    let server = Name::from_ascii("maille.mesh.").expect("the server name is valid");
     let ttl = i32::try_from(NEGATIVE_TTL).unwrap_or(i32::MAX);
     let soa = SOA::new(server.clone(), server, 1, ttl, ttl, ttl, NEGATIVE_TTL);
     let record = Record::from_rdata(zone, NEGATIVE_TTL, RData::SOA(soa));

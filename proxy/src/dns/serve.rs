@@ -1,4 +1,4 @@
-//! The sockets: UDP and TCP on each address.
+//! The DNS server: UDP and TCP listeners, concurrency limits, mesh lookups and forwarding.
 
 use super::message::{DnsLookup, DnsQuery, QueryTarget, parse_query};
 use super::{DnsMetrics, QueryOutcome};
@@ -24,22 +24,24 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
-/// Questions at once, over both transports. A host asks a few at a time; more than this is a loop or a flood.
+/// Limit on concurrent queries over both transports. A host sends few; more indicates a loop or
+/// flood.
 const MAX_QUERIES: usize = 1_024;
-/// Of them, those that are passed on: silent name servers must not keep out the names of the mesh.
+/// Limit on forwarded queries, so that unresponsive upstreams cannot starve mesh names.
 const MAX_FORWARDED: usize = 768;
-/// TCP connections at once.
+/// Limit on concurrent TCP connections.
 const MAX_CONNECTIONS: usize = 128;
-/// Questions of one connection at once: a resolver may send all that it has over one.
+/// Limit on concurrent queries per connection. A resolver may send all its queries over one.
 const MAX_PIPELINED: usize = 32;
-/// A connection without a question for so long is closed.
+/// A TCP connection without a query for this long is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// For the control plane to say what a name is; the C library asks again after 5 s.
+/// Timeout for the control plane to resolve a name. The C library retries after 5 s.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Updates of a hundred records and Kerberos' tickets need less. Over UDP what is larger is cut, over TCP it ends its connection: thousands may wait at once.
+/// Packet size limit, as thousands may be buffered at once. It fits 100-record updates and Kerberos
+/// tickets. A larger packet is truncated over UDP, and closes a TCP connection.
 const MAX_PACKET_LEN: usize = 8_192;
 
-/// An address cannot be listened on.
+/// A failure to listen on a DNS address.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "cannot listen on {address} for DNS ({transport}); check whether another process uses the address, or set listen.dns to a free one, or to [] to disable DNS"
@@ -50,8 +52,11 @@ pub struct DnsBindError {
     source: io::Error,
 }
 
-/// Binds every address and starts answering from what any of the host's workloads is told. A v6 address that is only there by default may be missing.
-/// Of a family without `virtual_ranges` no address is told: it is not redirected, and a program that tries it first would wait in vain.
+/// Binds every address and serves names from the config of any of the host's workloads. A default
+/// IPv6 address that cannot be bound is skipped.
+///
+/// Addresses of an IP family without `virtual_ranges` are omitted. That family is not redirected,
+/// so an application that tried it first would hang.
 pub async fn start(
     binds: &[BindAddress],
     fd_store: &FdStore,
@@ -128,7 +133,7 @@ impl DnsServer {
                 () = stopping.cancelled() => return,
                 received = socket.recv_from(&mut buffer) => received,
             };
-            // An error is an ICMP message about an earlier answer: nothing to do with this question.
+            // An error is an ICMP message about an earlier response, unrelated to any new query.
             let Ok((length, client)) = received else {
                 continue;
             };
@@ -140,7 +145,7 @@ impl DnsServer {
             let (server, socket) = (self.clone(), Arc::clone(&socket));
             self.tasks.spawn(async move {
                 if let Some(response) = server.respond(&packet, true).await {
-                    // Whoever asked and is gone needs no answer.
+                    // A client that has gone needs no response.
                     socket.send_to(&response, client).await.ok();
                 }
                 drop(permit);
@@ -163,7 +168,7 @@ impl DnsServer {
             self.tasks.spawn(async move {
                 tokio::select! {
                     () = stopping.cancelled() => {}
-                    // The asker's end, whatever its way, is the end of this.
+                    // Ignore errors: any disconnect just ends the task.
                     _ = server.serve_connection(stream) => {}
                 }
                 drop(permit);
@@ -171,7 +176,8 @@ impl DnsServer {
         }
     }
 
-    /// Answers go out as they are found: a slow one keeps back none behind it (RFC 7766 §6.2.1.1).
+    /// Serves a TCP connection. Responses go out as they are ready, to avoid head-of-line blocking
+    /// (RFC 7766 §6.2.1.1).
     async fn serve_connection(self, connection: TcpStream) -> io::Result<()> {
         let (reader, mut writer) = connection.into_split();
         let packets = stream::unfold(reader, |mut reader| async move {
@@ -193,7 +199,7 @@ impl DnsServer {
         self.respond(&packet, false).await
     }
 
-    /// The answer to one packet. `None`: it deserves none.
+    /// Returns the response to a packet, or `None` if none should be sent.
     async fn respond(&self, packet: &[u8], udp: bool) -> Option<Vec<u8>> {
         let query = match parse_query(packet) {
             Ok(query) => query,
@@ -268,7 +274,7 @@ impl DnsServer {
         }
     }
 
-    /// A service with those of its addresses that lead to it from here.
+    /// Removes a service's addresses of IP families that are not redirected.
     fn filter_redirected(&self, mut host: Arc<Host>) -> Arc<Host> {
         let is_redirected = |address: &IpAddr| {
             let mut ranges = self.virtual_ranges.iter();
@@ -280,7 +286,8 @@ impl DnsServer {
         host
     }
 
-    /// Who has a virtual address, of those whose names were asked for here: Java and Kerberos look back from it for a server's full name.
+    /// Finds the service with a virtual IP, among the names already resolved here. Java and
+    /// Kerberos use reverse lookups to get a server's full name.
     fn reverse_lookup(&self, address: IpAddr) -> Option<Arc<Host>> {
         self.clients.iter().find_map(|xds| {
             let snapshot = xds.current();
@@ -291,10 +298,11 @@ impl DnsServer {
         })
     }
 
-    /// What the workloads know of a name. One that has lost its controllers for long, as where its certificate is revoked, knows what was: it is heard
-    /// where no other has the name.
+    /// Resolves a name through the workloads' xDS clients. A client that lost its controllers long
+    /// ago, for example after a revocation, has stale data and is used only as a fallback.
     async fn lookup_host(&self, name: &str) -> XdsLookup<Arc<Host>> {
-        // Who has been told nothing at all, for want of a certificate, would make the others' names wait.
+        // Skip clients without any config, such as those with no certificate, which would delay the
+        // lookup.
         let clients = |xds: &&XdsHandle| xds.snapshots().borrow().inbound.is_some();
         let clients = self.clients.iter().filter(clients);
         let (stale, current): (Vec<_>, Vec<_>) = clients.partition(|xds| xds.is_disconnected());
@@ -313,7 +321,7 @@ impl DnsServer {
     }
 }
 
-/// A packet behind its length, as TCP carries it.
+/// Reads a length-prefixed packet from a TCP connection.
 async fn read_framed(reader: &mut OwnedReadHalf) -> io::Result<Vec<u8>> {
     let length = usize::from(timeout(IDLE_TIMEOUT, reader.read_u16()).await??);
     if length > MAX_PACKET_LEN {
@@ -324,7 +332,8 @@ async fn read_framed(reader: &mut OwnedReadHalf) -> io::Result<Vec<u8>> {
     Ok(packet)
 }
 
-/// The first answer that knows the name: an address is the same for all that see it. There is no such name where all say so.
+/// Returns the first result that finds the name, as all clients see the same addresses. The name is
+/// missing only if all report so.
 async fn resolve_any(clients: Vec<&XdsHandle>, name: &str) -> XdsLookup<Arc<Host>> {
     let deadline = Instant::now() + RESOLVE_TIMEOUT;
     let mut responses: FuturesUnordered<_> = clients
@@ -352,9 +361,9 @@ mod tests {
     use crate::fakes::eventually;
     use crate::supervise::tasks;
 
-    /// For the address of `a`.
+    /// An A query for `a`.
     const EXTERNAL_QUERY: &[u8] = b"\0\x01\x01\0\0\x01\0\0\0\0\0\0\x01a\0\0\x01\0\x01";
-    /// For the address of `mesh`.
+    /// An A query for `mesh`.
     const MESH_QUERY: &[u8] = b"\0\x02\x01\0\0\x01\0\0\0\0\0\0\x04mesh\0\0\x01\0\x01";
 
     async fn socket() -> (UdpSocket, SocketAddr) {
@@ -385,18 +394,21 @@ mod tests {
             client
                 .send_to(EXTERNAL_QUERY, address)
                 .await
-                .expect("it is sent");
+                .expect("the query is sent");
         }
         let outcome = QueryOutcome::Dropped;
         let dropped = || counters.queries.get(&DnsLabels { outcome }).map(|_| ());
-        eventually("a question too many", dropped).await;
+        eventually("a dropped query", dropped).await;
         client
             .send_to(MESH_QUERY, address)
             .await
-            .expect("it is sent");
+            .expect("the query is sent");
         let mut response = [0; 512];
         let received = timeout(Duration::from_secs(10), client.recv(&mut response));
-        received.await.expect("an answer").expect("an answer");
+        received
+            .await
+            .expect("a response arrives in time")
+            .expect("the response is received");
         assert_eq!(response[..2], MESH_QUERY[..2]);
     }
 }

@@ -1,4 +1,4 @@
-//! Raw packets over UDP and TCP against a fake control plane and a fake resolver.
+//! DNS tests with raw packets over UDP and TCP, against a fake control plane and a fake resolver.
 #![allow(clippy::unwrap_used)]
 
 use super::message::{DnsLookup, QueryTarget, parse_query};
@@ -32,7 +32,7 @@ fn query(name: &str, kind: RecordType) -> Message {
     message
 }
 
-/// The answer in one line: code, answers, authority.
+/// Renders a response on one line: code, answers and authority.
 fn summary(message: &Message) -> String {
     let records = |records: &[hickory_proto::rr::Record]| {
         let format_record = |record: &hickory_proto::rr::Record| {
@@ -58,7 +58,7 @@ fn summary(message: &Message) -> String {
     format!("{code:?}{truncated} [{}]{soa}", records(&message.answers))
 }
 
-/// What a known service answers to one question, without any network.
+/// Checks the response to one query for a known service, without a network.
 fn check(name: &str, kind: RecordType, expected: &str) {
     let known = Host {
         namespace: "shop".into(),
@@ -74,7 +74,7 @@ fn check(name: &str, kind: RecordType, expected: &str) {
     assert_eq!(summary(&response), expected, "for {name} {kind}");
     assert_eq!(response.metadata.id, 4711);
     assert!(response.metadata.authoritative && response.metadata.recursion_available);
-    // By its letters an asker knows its answer: who forges one has to guess them, too.
+    // The name's case must be echoed: clients randomize it to make spoofing harder.
     assert_eq!(response.queries[0].name.to_ascii(), name);
 }
 
@@ -166,7 +166,7 @@ fn queries_that_upstream_may_support_are_forwarded() {
     update.metadata.op_code = OpCode::Update;
     let mut version = query("version.bind.", RecordType::TXT);
     version.queries[0].query_class = DNSClass::CH;
-    // `dig +subnet=0` names an address family of 0.
+    // `dig +subnet=0` sends an address family of 0.
     let mut zero_subnet = query("example.org.", RecordType::A).to_vec().unwrap();
     zero_subnet[11] = 1;
     zero_subnet.extend(b"\0\0\x29\x04\xd0\0\0\0\0\0\x08\0\x08\0\x04\0\0\0\0");
@@ -183,9 +183,10 @@ fn queries_that_upstream_may_support_are_forwarded() {
     }
 }
 
-/// A resolver that answers everything with SERVFAIL over TCP and with one address over UDP, after a forged answer.
+/// Starts a fake resolver. It responds YXDOMAIN over TCP, and NOERROR over UDP after a forged
+/// response.
 async fn resolver() -> SocketAddr {
-    // In this order: the tests have hundreds of ports of TCP, and few of UDP, where the same number must be free.
+    // Bind TCP first: the same port must be free for both, and tests use far more TCP ports.
     let tcp = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = tcp.local_addr().unwrap();
     let udp = UdpSocket::bind(address).await.unwrap();
@@ -265,13 +266,13 @@ async fn receive(stream: &mut TcpStream) -> Message {
     Message::from_vec(&response).unwrap()
 }
 
-/// Answers on an address of its own what these workloads are told.
+/// Starts a DNS server for these xDS clients on a free address.
 async fn serve(clients: Vec<XdsHandle>, resolvers: DnsUpstreams, tasks: &Tasks) -> SocketAddr {
     let ranges = ["240.0.0.0/4", "fd00::/8"];
     serve_redirected(&ranges, clients, resolvers, tasks).await
 }
 
-/// The same where connections to these networks are redirected.
+/// Like [`serve`], with the given redirected ranges.
 async fn serve_redirected(
     ranges: &[&str],
     clients: Vec<XdsHandle>,
@@ -298,7 +299,7 @@ async fn mesh_names_are_answered_and_others_are_forwarded() {
     world
         .server
         .set("host/api.shop", &host(&["240.0.0.1", "fd00::1"]));
-    // No virtual address was left for it.
+    // A service for which no virtual IP was left.
     let mut late = host(&[]);
     late.name = "host/late.shop".into();
     world.server.set("host/late.shop", &late);
@@ -386,7 +387,7 @@ async fn oversized_query_closes_its_connection() {
     let mut packet = query("mesh.", RecordType::A).to_vec().unwrap();
     packet.resize(usize::from(u16::MAX), 0);
     stream.write_u16(u16::MAX).await.unwrap();
-    // It may end before all of this is sent.
+    // The connection may close before the whole packet is sent.
     stream.write_all(&packet).await.ok();
     let response = timeout(Duration::from_secs(10), stream.read_u16());
     assert!(response.await.unwrap().is_err());

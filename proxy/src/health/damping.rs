@@ -1,8 +1,8 @@
-//! Turns single answers into a state that does not flap. Pure.
+//! Flap damping: a pure state machine that turns probe results into a stable health state.
 
 use super::Health;
 
-/// One port's memory.
+/// The health state of one port.
 #[derive(Debug)]
 pub(super) struct HealthThresholds {
     healthy_after: u32,
@@ -21,8 +21,8 @@ impl HealthThresholds {
         }
     }
 
-    /// Notes an answer. `Some`: the state has changed to this. The first answer of a process that starts decides at once when it
-    /// is good, so that a restart costs no traffic.
+    /// Records a probe result and returns the new state if it changed. An initial success takes
+    /// effect immediately, so that a restart loses no traffic.
     pub(super) fn record(&mut self, passed: bool) -> Option<Health> {
         let (observed, needed) = match passed {
             true => (Health::Healthy, self.healthy_after),
@@ -32,7 +32,8 @@ impl HealthThresholds {
             self.consecutive = 0;
             return None;
         }
-        // From unknown there is nothing to flap from; a bad answer may be an application that is still starting.
+        // An unknown state cannot flap. A failure may come from an application that is still
+        // starting.
         let needed = match (self.state, passed) {
             (Health::Unknown, true) => 1,
             _ => needed,
@@ -54,7 +55,8 @@ impl HealthThresholds {
 mod tests {
     use super::*;
 
-    /// `+` and `-` are answers; the result has the state's first letter where it changes.
+    /// In `results`, `+` is a success and `-` a failure. `expected` has the new state's initial at
+    /// each change.
     fn check(results: &str, expected: &str) {
         let mut damping = HealthThresholds::new(2, 3);
         let letter = |result| match damping.record(result == '+') {

@@ -1,4 +1,5 @@
-//! The Envoy before the application: where it is gone nobody reaches a port, however well the application does.
+//! Health check of the workload's Envoy. If it is down, no port is reachable, however healthy the
+//! application is.
 
 use super::{Health, PortHealth};
 use crate::supervise::Tasks;
@@ -9,10 +10,12 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-/// From one look to the next, and for one. Who is asked on the own host answers at once, or is busy.
+/// The interval between checks, and the timeout of one. A local Envoy responds immediately unless
+/// busy.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The ports' health as callers find it: none serves once the Envoy that has listened at these places does not any more. One that was never seen is not judged.
+/// Returns the ports' health as clients see it: all are unhealthy once Envoy stops listening at
+/// `addresses`. An Envoy that has never listened does not count as down.
 pub fn behind_envoy(
     addresses: Vec<SocketAddr>,
     mut application: watch::Receiver<PortHealth>,
@@ -66,7 +69,7 @@ async fn monitor(
     }
 }
 
-/// Whether anybody does at one of these. Who is slow to answer is there.
+/// Returns whether any address has a listener. A slow connect counts as listening.
 async fn is_listening(addresses: &[SocketAddr]) -> bool {
     for address in addresses {
         let result = timeout(CHECK_INTERVAL, TcpStream::connect(address)).await;
@@ -85,11 +88,11 @@ mod tests {
     use crate::testing::pair::free_address;
     use tokio::net::TcpListener;
 
-    /// Waits until this is said of the one port.
+    /// Waits until the only port has the expected health.
     async fn wait_for_health(receiver: &mut watch::Receiver<PortHealth>, expected: Health) {
         let reached = receiver.wait_for(|ports| ports[&80] == expected);
         let reached = timeout(Duration::from_secs(20), reached).await;
-        assert!(reached.is_ok(), "never {expected:?}");
+        assert!(reached.is_ok(), "the port never became {expected:?}");
     }
 
     #[tokio::test]

@@ -1,4 +1,5 @@
-//! A command that is the question: it runs without a shell, as the proxy's user, and its exit code is the answer.
+//! Exec health checks. The command runs as the proxy's user, without a shell, and its exit code is
+//! the result.
 
 use super::probe::HealthCheckError;
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -8,18 +9,18 @@ use std::process::{ExitStatus, Stdio};
 use tokio::net::unix::pipe::Receiver;
 use tokio::process::{Child, Command};
 
-/// Where programs are looked for; all that the command's environment holds.
+/// The command's only environment variable.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-/// What is kept of the output: the end of it, in which the last line stands.
+/// Bytes of output to retain. Only the end matters, because it contains the last line.
 const MAX_OUTPUT: usize = 4 * 1024;
-/// Read at once.
 const READ_SIZE: usize = 4 * 1024;
-/// Read after the end: as much as a pipe holds. A child that the command left behind may go on writing.
+/// Bytes to read after the command exits: the capacity of a pipe. An orphaned child may keep
+/// writing.
 const MAX_DRAIN: usize = 64 * 1024;
-/// Of the last line, in the log.
+/// Maximum length of the logged line, in characters.
 const MAX_LINE: usize = 200;
 
-/// The command ends with exit code 0. Whoever drops this in the middle kills it, and all that it has started.
+/// Runs the command and succeeds on exit code 0. Dropping the future kills its process group.
 pub(super) async fn run(command: &[String]) -> Result<(), HealthCheckError> {
     let (mut group, output) = start(command).map_err(HealthCheckError::Start)?;
     let mut tail = OutputTail::default();
@@ -38,7 +39,7 @@ fn start(command: &[String]) -> io::Result<(ProcessGroup, Receiver)> {
     let [program, arguments @ ..] = command else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
-    // One pipe for both, so that the last line is the last line.
+    // A single pipe keeps stdout and stderr in order.
     let (reader, writer) = io::pipe()?;
     let output = Receiver::from_owned_fd(OwnedFd::from(reader))?;
     let mut command = Command::new(program);
@@ -55,13 +56,15 @@ fn start(command: &[String]) -> io::Result<(ProcessGroup, Receiver)> {
     Ok((ProcessGroup { child }, output))
 }
 
-/// A command and what it has started: a process group of its own, which is killed when this is dropped before its end.
+/// A command in its own process group. The group is killed if this is dropped before the command
+/// exits.
 struct ProcessGroup {
     child: Child,
 }
 
 impl ProcessGroup {
-    /// Until it ends. What it says is read all the while, else it would stop at a full pipe.
+    /// Waits for the command to exit. Reads its output meanwhile, so that a full pipe cannot block
+    /// it.
     async fn wait(&mut self, output: &Receiver, tail: &mut OutputTail) -> io::Result<ExitStatus> {
         let mut open = true;
         loop {
@@ -81,7 +84,7 @@ impl ProcessGroup {
 
 impl Drop for ProcessGroup {
     fn drop(&mut self) {
-        // Once it has been waited for it has no pid any more, and its number may be another's.
+        // A reaped child has no PID, and another process may have reused the number.
         let pid = self.child.id();
         let group = pid.and_then(|pid| Pid::from_raw(pid.cast_signed()));
         if let Some(group) = group
@@ -92,12 +95,11 @@ impl Drop for ProcessGroup {
     }
 }
 
-/// The end of an output.
 #[derive(Default)]
 struct OutputTail(Vec<u8>);
 
 impl OutputTail {
-    /// Takes what is there: how much it was, or `None` where there was nothing after all.
+    /// Reads the available bytes and returns their count, or `None` if the read would block.
     fn read_from(&mut self, output: &Receiver) -> io::Result<Option<usize>> {
         let mut chunk = [0; READ_SIZE];
         match output.try_read(&mut chunk) {
@@ -110,7 +112,7 @@ impl OutputTail {
         }
     }
 
-    /// What is still in the pipe. An error here costs a line in the log.
+    /// Reads the output left in the pipe. Ignores errors, which only affect a log line.
     fn drain_pipe(&mut self, output: &Receiver) {
         let mut total = 0;
         while total < MAX_DRAIN {
@@ -127,7 +129,7 @@ impl OutputTail {
         self.0.drain(..excess);
     }
 
-    /// The last line that says something, without what a terminal or a log could misunderstand.
+    /// Returns the last non-blank line, without control characters.
     fn last_line(&self) -> String {
         let text = String::from_utf8_lossy(&self.0);
         let line = text.lines().rev().map(str::trim);
@@ -148,7 +150,6 @@ mod tests {
         ["/bin/sh", "-c", script].map(str::to_owned).into()
     }
 
-    /// What becomes of a command.
     async fn check(command: &[String], expected: &str) {
         let outcome = tokio::time::timeout(Duration::from_secs(20), run(command)).await;
         let actual = match outcome.unwrap() {
@@ -192,7 +193,7 @@ mod tests {
 
     #[tokio::test]
     async fn large_output_is_read_but_not_retained() {
-        // More than a pipe holds, with the word at its end.
+        // The output exceeds the capacity of a pipe, and ends with the message.
         let script = "head -c 1000000 /dev/zero | tr '\\0' x; echo; echo 'the end'; exit 1";
         let expected = "the command failed with exit status: 1; output: the end";
         check(&shell(script), expected).await;
@@ -213,13 +214,13 @@ mod tests {
     async fn cancellation_kills_the_process_group() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("children");
-        // It says the numbers of itself and of a child, and then both wait.
+        // The script writes its own PID and a child's, then both wait.
         let path = file.display();
         let script = format!("sleep 1000 & echo $$ $! > {path}.new; mv {path}.new {path}; wait");
         let command = shell(&script);
         let task = tokio::spawn(async move { run(&command).await });
         let read_pids = || std::fs::read_to_string(&file).ok();
-        let pids = eventually("the command's word", read_pids).await;
+        let pids = eventually("the command's PIDs", read_pids).await;
         let pids: Vec<i32> = pids
             .split_whitespace()
             .map(|pid| pid.parse().unwrap())
@@ -228,11 +229,11 @@ mod tests {
         task.abort();
         assert!(task.await.unwrap_err().is_cancelled());
         for pid in pids {
-            eventually("the process's end", || (!is_alive(pid)).then_some(())).await;
+            eventually("the process to exit", || (!is_alive(pid)).then_some(())).await;
         }
     }
 
-    /// A zombie that nobody has waited for yet does not live.
+    /// Returns whether the process is running. A zombie counts as dead.
     fn is_alive(pid: i32) -> bool {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
         let state = stat.rsplit_once(") ").map(|(_, rest)| rest.to_owned());

@@ -1,5 +1,5 @@
-//! gRPC's own health question, `grpc.health.v1.Health/Check`, over plain HTTP/2. Two messages of one field each stand here:
-//! <https://github.com/grpc/grpc/blob/master/doc/health-checking.md>.
+//! gRPC health checks: `grpc.health.v1.Health/Check` over plaintext HTTP/2. The two messages are
+//! specified in <https://github.com/grpc/grpc/blob/master/doc/health-checking.md>.
 
 use super::probe::HealthCheckError;
 use prost::Message;
@@ -11,7 +11,7 @@ use tonic::{Code, Request, Status};
 use tonic_prost::ProstCodec;
 
 const METHOD: &str = "/grpc.health.v1.Health/Check";
-/// The answer is one number.
+/// The response contains a single number.
 const MAX_RESPONSE_SIZE: usize = 1_024;
 
 #[derive(Clone, PartialEq, Message)]
@@ -36,7 +36,7 @@ enum ServingStatus {
 }
 
 impl ServingStatus {
-    /// As gRPC's own tools write it.
+    /// Returns the name that gRPC tools print.
     fn as_str(self) -> &'static str {
         match self {
             Self::Unknown => "UNKNOWN",
@@ -47,7 +47,8 @@ impl ServingStatus {
     }
 }
 
-/// The application says `SERVING` of `service`. A connection of its own for each question: that it accepts one is part of it.
+/// Succeeds if `service` is `SERVING`. Each check opens a new connection, because accepting one is
+/// part of the check.
 pub(super) async fn check(address: SocketAddr, service: &str) -> Result<(), HealthCheckError> {
     let endpoint =
         Endpoint::from_shared(format!("http://{address}")).map_err(HealthCheckError::Connect)?;
@@ -97,7 +98,7 @@ mod tests {
     use tonic::service::Routes;
     use tonic::transport::server::Server as Transport;
 
-    /// A health service as gRPC's libraries have it: it knows some services, and says what it is told of them.
+    /// A gRPC health service with a fixed status for each known service.
     #[derive(Clone)]
     struct FakeHealth(Arc<HashMap<&'static str, i32>>);
 
@@ -173,14 +174,14 @@ mod tests {
             ("", "healthy"),
             ("shop.Orders", "the gRPC health status is NOT_SERVING"),
             ("shop.Old", "the gRPC health status is UNKNOWN"),
-            // A status that nobody has defined yet reads as the first.
+            // An undefined status decodes as the default.
             ("shop.New", "the gRPC health status is UNKNOWN"),
             (
                 "shop.None",
                 "the gRPC health service does not know the service \"shop.None\"",
             ),
         ] {
-            assert_eq!(outcome(address, service).await, expected, "of {service:?}");
+            assert_eq!(outcome(address, service).await, expected, "for {service:?}");
         }
     }
 

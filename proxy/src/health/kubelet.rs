@@ -13,18 +13,17 @@ use http::{HeaderValue, Request, Response, StatusCode, Uri};
 use std::io;
 use tokio::net::TcpStream;
 
-/// How many redirects are followed.
 const MAX_REDIRECTS: usize = 10;
-/// Programs know probes by how this begins.
+/// Applications recognize probes by the `kube-probe/` prefix.
 const PROBE_USER_AGENT: &str = "kube-probe/1 (maille-proxy)";
 
-/// Where the next request goes.
+/// The URL of the next request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct ProbeUrl {
     scheme: ProbeScheme,
     host: String,
     port: u16,
-    /// With its query.
+    /// The path and query.
     path: String,
 }
 
@@ -52,7 +51,7 @@ pub(super) async fn http(
             true => response.headers().get(LOCATION),
             false => None,
         };
-        // Whoever sends elsewhere is there; where that is, is not asked.
+        // A redirect to another host counts as a success and is not followed.
         match next.and_then(|next| url.redirect_target(next.to_str().ok()?)) {
             Some(next) => url = next,
             None => return Ok(()),
@@ -110,7 +109,7 @@ impl ProbeUrl {
         }
     }
 
-    /// Where `location` leads. None: to another host, or nowhere.
+    /// Resolves `location`. Returns `None` if it is invalid or names another host.
     fn redirect_target(&self, location: &str) -> Option<Self> {
         let location = location.split('#').next()?;
         let absolute = match location.strip_prefix("//") {
@@ -142,7 +141,7 @@ impl ProbeUrl {
         })
     }
 
-    /// A path as seen from the one that was asked for.
+    /// Resolves a relative reference against the current path.
     fn resolve(&self, path: &str) -> String {
         let base = self.path.split('?').next().unwrap_or("/");
         match path.chars().next() {

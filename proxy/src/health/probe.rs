@@ -1,4 +1,4 @@
-//! One question to the application.
+//! TCP and HTTP health checks, and the error type of all checks.
 
 use std::error::Error as _;
 use std::io;
@@ -8,10 +8,9 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, ToSocketAddrs};
 
-/// More than any status line.
 const MAX_STATUS_LINE: usize = 1_024;
 
-/// The application does not serve.
+/// The reason why a health check failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum HealthCheckError {
     #[error("cannot reach the application: {0}")]
@@ -40,7 +39,7 @@ pub(super) enum HealthCheckError {
     Exit { status: ExitStatus, output: String },
 }
 
-/// tonic says "transport error"; what happened stands at the end of its causes.
+/// Returns the innermost cause, because tonic's own message is only "transport error".
 fn root_cause(error: &tonic::transport::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
@@ -51,13 +50,13 @@ fn root_cause(error: &tonic::transport::Error) -> String {
     text
 }
 
-/// A connection is accepted.
+/// Succeeds if the application accepts a connection.
 pub(super) async fn tcp(address: impl ToSocketAddrs) -> Result<(), HealthCheckError> {
     TcpStream::connect(address).await?;
     Ok(())
 }
 
-/// `GET path` is answered with 200 to 399.
+/// Succeeds if `GET path` returns a status from 200 to 399.
 pub(super) async fn http(address: SocketAddr, path: &str) -> Result<(), HealthCheckError> {
     let mut stream = TcpStream::connect(address).await?;
     let request = format!(
@@ -91,7 +90,7 @@ mod tests {
     use super::*;
     use tokio::net::TcpListener;
 
-    /// The outcome of one HTTP check against an application that answers so.
+    /// Runs one HTTP check against a server that sends the given response.
     async fn check(response: &'static str, expected: &str) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();

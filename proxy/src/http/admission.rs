@@ -1,8 +1,8 @@
-//! Backpressure on HTTP/2 clients, across all their connections.
+//! Admission control (backpressure) for HTTP/2 clients, across all their connections.
 //!
-//! The stream limit bounds one connection, but a client can open many. So each connection has a few
-//! slots of its own for requests that await a response, and shares the rest with all others. A
-//! request without a slot waits, which costs little memory.
+//! The stream limit bounds one connection, but a client can open many. So each connection reserves
+//! a few slots for requests that await a response, and shares the rest with all others. A request
+//! without a slot waits, which costs little memory.
 
 use super::failure::Failure;
 use crate::config::HttpLimits;

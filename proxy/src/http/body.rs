@@ -1,4 +1,4 @@
-//! One body type for everything that is carried, so that nothing is boxed on the way.
+//! The body type of all proxied messages. A single type avoids boxing.
 
 use super::failure::Failure;
 use super::h1::{Incoming, ReadError};
@@ -19,31 +19,33 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
-/// Why a body ended early.
+/// The reason why a body ended early.
 #[derive(Debug, thiserror::Error)]
 pub enum BodyError {
-    /// On an HTTP/1 connection.
+    /// The HTTP/1 connection failed.
     #[error("the HTTP/1 message was interrupted")]
     Http1(#[from] ReadError),
-    /// On an HTTP/2 stream.
+    /// The HTTP/2 stream failed.
     #[error("the HTTP/2 stream was interrupted")]
     Http2(#[from] h2::Error),
-    /// The request is being sent again, from its beginning.
+    /// A retry has taken over the request body.
     #[error("the request is being retried")]
     Superseded,
-    /// The route's time is over.
+    /// The route timeout expired.
     #[error("the route timeout expired during the response")]
     TimedOut,
 }
 
 impl BodyError {
-    /// Whether the client has given the exchange up: this proxy resets a stream that it opened only where the request breaks off.
+    /// Returns whether the client aborted the exchange. The proxy resets a stream that it opened
+    /// only if the request is interrupted.
     pub(super) fn is_client_abort(&self) -> bool {
         matches!(self, Self::Http2(error)
             if error.is_reset() && !error.is_remote() && !error.is_library())
     }
 
-    /// How a gRPC answer ends that breaks off so. None: its server has reset the stream, and the reason goes on.
+    /// Returns the trailers that end a gRPC response after this error. Returns `None` if the server
+    /// reset the stream, because that reason is forwarded.
     fn grpc_trailers(&self) -> Option<HeaderMap> {
         let failure = match self {
             Self::Http2(error) if error.is_reset() => return None,
@@ -54,16 +56,16 @@ impl BodyError {
     }
 }
 
-/// A body, and what watches over it until its end.
+/// A message body, with an optional guard that lives until the body ends.
 #[derive(Debug)]
 pub struct Body {
     source: Source,
-    /// Whether it ends with a status where it breaks off.
+    /// Whether an error ends the body with a gRPC status.
     is_grpc: bool,
     strips_field_names: bool,
     strips_forged_trailers: bool,
     guard: Option<Box<ResponseGuard>>,
-    /// Where its bytes are counted.
+    /// Counts the bytes read.
     counter: Option<Counter>,
 }
 
@@ -74,7 +76,7 @@ enum Source {
     Http1(Incoming),
     Http2 {
         receive: RecvBody,
-        /// The count of the stream, where this proxy opened it.
+        /// The stream's share of its connection, if this proxy opened the stream.
         _lease: Option<StreamLease>,
         /// Cancels the rest of the request, which would keep an abandoned stream open.
         upload: Option<oneshot::Sender<()>>,
@@ -83,12 +85,12 @@ enum Source {
     Deferred(oneshot::Receiver<Body>),
     Replay(RetryBody),
     Tee(Box<TeeBody>),
-    /// All of it is there.
+    /// A completely buffered body.
     Buffered(mpsc::UnboundedReceiver<Frame<Bytes>>),
     Peeked(Box<Peeked>),
 }
 
-/// A body of which something has come.
+/// A body whose first frame has been read ahead.
 #[derive(Debug)]
 struct Peeked {
     first: Option<Result<Frame<Bytes>, BodyError>>,
@@ -96,12 +98,12 @@ struct Peeked {
 }
 
 impl Body {
-    /// Nothing.
+    /// Creates an empty body.
     pub fn empty() -> Self {
         Source::Empty.into()
     }
 
-    /// These bytes.
+    /// Creates a body that contains `bytes`.
     pub fn full(bytes: Bytes) -> Self {
         if bytes.is_empty() {
             Self::empty()
@@ -110,12 +112,12 @@ impl Body {
         }
     }
 
-    /// What comes on an HTTP/2 stream.
+    /// Creates a body that reads from an HTTP/2 stream.
     pub fn http2(stream: RecvBody) -> Self {
         Self::from_stream(stream, None, None)
     }
 
-    /// What comes on a stream that this proxy opened.
+    /// Creates a body that reads from a stream that this proxy opened.
     pub(super) fn http2_response(
         stream: RecvBody,
         lease: StreamLease,
@@ -160,7 +162,8 @@ impl Body {
         Source::Buffered(frames).into()
     }
 
-    /// The same once its beginning is there, or the time is over. One that ends with nothing in it is empty from then on.
+    /// Waits for the first frame or the timeout. A body that ends without data becomes an empty
+    /// body.
     pub(super) async fn peek(mut self, timeout: Duration) -> Self {
         let Ok(first) = tokio::time::timeout(timeout, self.frame()).await else {
             return self;
@@ -173,7 +176,7 @@ impl Body {
         }
     }
 
-    /// What it ends with where it is empty and all of it has come. Nothing is waited for.
+    /// Returns the trailers if the body has no data and has arrived completely. Does not wait.
     pub fn peek_trailers(&mut self) -> Option<&HeaderMap> {
         if let Some(Some(first)) = self.frame().now_or_never() {
             let rest = std::mem::replace(self, Self::empty());
@@ -186,7 +189,7 @@ impl Body {
         peeked.first.as_ref()?.as_ref().ok()?.trailers_ref()
     }
 
-    /// That of a gRPC answer: it has a status in any case.
+    /// Marks the body as a gRPC response, which must end with a status even after an error.
     pub(super) fn with_grpc_status(mut self) -> Self {
         self.is_grpc = true;
         self
@@ -197,7 +200,8 @@ impl Body {
         self.strips_field_names = true;
     }
 
-    /// Removes the trailers that claim who the client is. Some servers merge trailers into headers.
+    /// Removes trailers that assert the client's identity. Some servers merge trailers into
+    /// headers.
     pub(super) fn strip_forged_trailers(&mut self) {
         self.strips_forged_trailers = true;
     }
@@ -212,13 +216,13 @@ impl Body {
         }
     }
 
-    /// Watched over by `watch` until its end.
+    /// Attaches a guard that observes the body until it ends.
     pub fn with_guard(mut self, guard: ResponseGuard) -> Self {
         self.guard = Some(Box::new(guard));
         self
     }
 
-    /// Counts its bytes in `counter` as they are read.
+    /// Adds the body's bytes to `counter` as they are read.
     pub fn set_counter(&mut self, counter: &Counter) {
         self.counter = Some(counter.clone());
     }

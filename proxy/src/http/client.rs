@@ -1,5 +1,5 @@
-//! A server that speaks plain HTTP: the local application, an endpoint outside the mesh, or an
-//! Envoy or a gRPC application behind mutual TLS.
+//! HTTP client for a server that does not speak `maille/1`: the local application, an endpoint
+//! outside the mesh, or an Envoy or proxyless gRPC application behind mTLS.
 
 use super::body::Body;
 use super::connection_auth::ConnectionAuth;
@@ -24,18 +24,19 @@ use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio_rustls::TlsStream;
 
-/// How long an application's idle connection is reused. A request that crosses the server's
-/// keep-alive timeout fails, and cannot be told from one that was processed. No common server has
-/// a timeout below a second.
+/// Idle timeout of connections to an application. A request that races with the server's keep-alive
+/// timeout fails, and is indistinguishable from one that was processed. No common server has a
+/// timeout below a second.
 const APP_IDLE_TIMEOUT: Duration = Duration::from_millis(500);
-/// The same for a proxy, which keeps connections for an hour. A new one costs a handshake.
+/// Idle timeout of connections to a proxy, which keeps them for an hour. A new one costs a
+/// handshake.
 const PROXY_IDLE_TIMEOUT: Duration = Duration::from_secs(50);
 /// How long an HTTP/2 request that rarely has a body waits for one. Go's client waits as long.
 const BODY_START_TIMEOUT: Duration = Duration::from_millis(200);
 /// The number of handshakes that may continue after their requests were cancelled.
 const MAX_DETACHED_HANDSHAKES: usize = 4;
 
-/// One server, with its HTTP/1 and HTTP/2 connections.
+/// The client of one server, with its HTTP/1 and HTTP/2 connections.
 #[derive(Debug)]
 pub struct HttpClient {
     dial: DialMode,
@@ -74,7 +75,7 @@ impl CheckIn {
 }
 
 impl HttpClient {
-    /// A server that is reached in plaintext.
+    /// Creates a client for a plaintext server.
     pub fn new(
         dialer: Dialer,
         connect_timeout: Duration,
@@ -91,7 +92,7 @@ impl HttpClient {
         )
     }
 
-    /// A server behind mutual TLS, with one route for HTTP/1 and one for HTTP/2.
+    /// Creates a client for an mTLS server, with one connector for HTTP/1 and one for HTTP/2.
     pub fn mtls(
         (http1, http2): (MtlsConnector, MtlsConnector),
         connect_timeout: Duration,
@@ -102,7 +103,8 @@ impl HttpClient {
         Self::from_parts(DialMode::Mtls(http1), http2, connect_timeout, limits, tasks)
     }
 
-    /// The server behind `port` of a sidecar, with each HTTP/1 connection in its own tunnel.
+    /// Creates a client for the server behind `port` of a sidecar. Each HTTP/1 connection is a
+    /// tunnel.
     pub fn tunnelled(
         peer: Arc<Http2Pool>,
         port: HeaderValue,
@@ -143,7 +145,7 @@ impl HttpClient {
         }
     }
 
-    /// Returns whether the client of `login` has an authenticated connection to this server.
+    /// Returns whether the downstream client has an authenticated connection to this server.
     pub fn has_pinned_connection(&self, auth: &ConnectionAuth) -> bool {
         auth.has_connection(&self.pool)
     }
@@ -158,7 +160,7 @@ impl HttpClient {
         request.body_mut().strip_forged_trailers();
         if request.version() == Version::HTTP_2 {
             let (peer, timeout, tasks) = (&self.http2, self.connect_timeout, &self.tasks);
-            // An application that does not answer probes may only be busy.
+            // An application that does not respond to probes may only be busy.
             return exchange(peer, timeout, tasks, None, request, queue, || false).await;
         }
         if may_be_empty(&request) {
@@ -321,7 +323,7 @@ mod tests {
         let mesh = mesh_address(&listener, MeshProtocol::Plain);
         let (accepted_tx, accepted_rx) = oneshot::channel();
         let (cancelled_tx, cancelled_rx) = oneshot::channel();
-        // It takes one connection and no other.
+        // The server accepts only one connection.
         tokio::spawn(async move {
             let (stream, _) = crate::net::accept(&listener).await;
             accepted_tx.send(()).unwrap();
@@ -344,11 +346,11 @@ mod tests {
         let client = Arc::new(client);
         let send = || client.exchange(Request::new(Body::empty()), || Ok(()));
         tokio::select! {
-            _ = send() => panic!("nobody has answered"),
+            _ = send() => panic!("the request completed without a response"),
             accepted_tx = accepted_rx => accepted_tx.unwrap(),
         }
         cancelled_tx.send(()).unwrap();
-        eventually("a connection that rests", || !client.pool.is_empty()).await;
+        eventually("an idle connection", || !client.pool.is_empty()).await;
         assert_eq!(send().await.unwrap().status(), 204);
     }
 }

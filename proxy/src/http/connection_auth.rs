@@ -1,24 +1,25 @@
-//! Logins that hold for a connection and not for one request (NTLM, Negotiate): what the proxy connects to the application for
-//! such a client must serve no other (RFC 4559 §6).
+//! Connection pinning for connection-based authentication (NTLM, Negotiate). An upstream connection
+//! that one client has authenticated must not serve another (RFC 4559 §6).
 
 use super::pool::{Http1Pool, Pooled};
 use http::header::{AUTHORIZATION, PROXY_AUTHORIZATION};
 use http::{HeaderMap, Request};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-/// The schemes by which a connection is logged in.
+/// The schemes that authenticate a connection rather than a request.
 const SCHEMES: [&str; 2] = ["NTLM", "Negotiate"];
 
 /// Connections, each with the pool that identifies its server.
 type PinnedConnections = Vec<(Arc<Http1Pool>, Pooled)>;
 
-/// In a request's extensions: its client logs in, or has done so, on the connection that it came on. Keeps the applications'
-/// connections that are this client's alone, and ends them with its own.
+/// A request extension: the client has authenticated its connection, or is doing so. Holds the
+/// upstream connections pinned to this client, which close with the client's connection.
 #[derive(Debug, Clone, Default)]
 pub struct ConnectionAuth(Arc<Mutex<PinnedConnections>>);
 
 impl ConnectionAuth {
-    /// Marks a request that came on a client's connection. `own` is empty until there is a login on that.
+    /// Adds the extension to a request. `slot` is the state of the client's connection, and is
+    /// empty until the first credentials arrive.
     pub(super) fn mark<B>(request: &mut Request<B>, slot: &OnceLock<Self>) {
         let auth = match uses_connection_auth(request.headers()) {
             true => Some(slot.get_or_init(Self::default)),
@@ -29,8 +30,8 @@ impl ConnectionAuth {
         }
     }
 
-    /// That of a request. Where nobody knows which others are of the same client, it is this one's alone, and its connection ends
-    /// with it.
+    /// Returns the state for a request. An unmarked request with credentials cannot be linked to
+    /// others of its client, so it gets a single-use connection.
     pub(super) fn from_request<B>(request: &Request<B>) -> Option<Self> {
         let marked = request.extensions().get::<Self>().cloned();
         marked.or_else(|| uses_connection_auth(request.headers()).then(Self::default))
@@ -47,12 +48,13 @@ impl ConnectionAuth {
         Some(connections.swap_remove(position?).1)
     }
 
-    /// Keeps a connection for the client's next request.
+    /// Pins a connection for the client's next request.
     pub(super) fn put(&self, pool: Arc<Http1Pool>, connection: Pooled) {
         self.lock().push((pool, connection));
     }
 
-    /// Also drops the closed connections, because endpoints come and go.
+    /// Finds the connection to the server of `pool`. Also drops closed connections, because
+    /// endpoints come and go.
     fn position(
         &self,
         pool: &Arc<Http1Pool>,
@@ -70,7 +72,7 @@ impl ConnectionAuth {
     }
 }
 
-/// Whether a request logs in the connection that it is sent on.
+/// Returns whether a request has connection-based credentials.
 fn uses_connection_auth(headers: &HeaderMap) -> bool {
     let authorization = headers.get_all(AUTHORIZATION).into_iter();
     let mut credentials = authorization.chain(headers.get_all(PROXY_AUTHORIZATION));

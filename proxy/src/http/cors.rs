@@ -1,4 +1,5 @@
-//! What browsers are told of other sites' scripts (the Fetch standard, "CORS protocol"), as Gateway API and Envoy's filter have it. Pure.
+//! CORS filter (Fetch standard, "CORS protocol"), with the semantics of Gateway API and Envoy. No
+//! IO.
 
 use super::body::Body;
 use crate::snapshot::Cors;
@@ -10,7 +11,7 @@ use http::header::{
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
 
-/// A request of another site's script, where that may see the answer.
+/// A cross-origin request from an allowed origin.
 #[derive(Debug)]
 pub struct CorsRequest<'a> {
     cors: &'a Cors,
@@ -18,7 +19,7 @@ pub struct CorsRequest<'a> {
 }
 
 impl<'a> CorsRequest<'a> {
-    /// None: the route says nothing of it, it is no such request, or its site is not allowed.
+    /// Returns `None` if the route has no CORS filter, or `Origin` is missing or not allowed.
     pub fn from_headers(cors: Option<&'a Cors>, headers: &HeaderMap) -> Option<Self> {
         let (cors, origin) = (cors?, headers.get(ORIGIN)?);
         let text = origin.to_str().ok()?;
@@ -29,7 +30,7 @@ impl<'a> CorsRequest<'a> {
         })
     }
 
-    /// Lets the script see an answer.
+    /// Adds the CORS headers to a response.
     pub fn add_headers(&self, headers: &mut HeaderMap) {
         headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, self.origin.clone());
         if self.cors.credentials {
@@ -42,7 +43,8 @@ impl<'a> CorsRequest<'a> {
     }
 }
 
-/// The answer to a browser that asks whether it may send a request, which the application does not hear of. Without leave it says nothing.
+/// Responds to a preflight request, which never reaches the application. The response has no CORS
+/// headers if the origin is not allowed.
 pub fn preflight(cors: Option<&Cors>, request: &Parts) -> Option<Response<Body>> {
     let (cors, request_headers) = (cors?, &request.headers);
     let is_preflight = request.method == Method::OPTIONS
@@ -56,7 +58,7 @@ pub fn preflight(cors: Option<&Cors>, request: &Parts) -> Option<Response<Body>>
         let headers = response.headers_mut();
         let mut allow =
             |name: HeaderName, configured: &Option<HeaderValue>, requested: HeaderName| {
-                // `*` would mean a header of that name where there are credentials.
+                // With credentials, browsers treat `*` as a literal name.
                 let value = match configured {
                     Some(configured) if configured == "*" => request_headers.get(requested),
                     configured => configured.as_ref(),
@@ -101,7 +103,8 @@ mod tests {
         }
     }
 
-    /// What a preflight's answer and any other say, in a line each; none where there is no preflight.
+    /// Checks the CORS headers of the preflight response and of an ordinary response, if there are
+    /// any.
     fn check(allow_all: bool, request: &str, expected: [Option<&str>; 2]) {
         let mut fields = request.split(' ');
         let mut builder = Request::builder().method(fields.next().unwrap());

@@ -25,7 +25,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// The number of connections that may turn out to be closing before one takes the request.
+/// Maximum number of connections to try, because each may turn out to be closing.
 const MAX_LEASE_ATTEMPTS: usize = 4;
 
 /// Sends a request to `peer`. `port` is the target port if the peer is a sidecar.
@@ -42,7 +42,7 @@ pub async fn exchange<Q>(
     queue: impl Fn() -> Result<Q, Failure>,
     may_fail_over: impl Fn() -> bool,
 ) -> Result<Response<Body>, ExchangeError> {
-    // HTTP/2 cannot express it. The peer would reset the stream, and get the blame.
+    // HTTP/2 cannot express this target. The peer would reset the stream, and be blamed for it.
     if !is_valid_target(request.uri(), request.method()) {
         return Err(Failure::BadRequest.into());
     }
@@ -129,7 +129,7 @@ impl H2Exchange {
         })
     }
 
-    /// Sends the body, passes on the interim responses, and returns the final one.
+    /// Sends the body, forwards the interim responses, and returns the final one.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<Response<RecvStream>, Failure>> {
         while let Poll::Ready(Some(Ok(response))) = self.response.poll_informational(context) {
             if let Some(interim) = &self.interim {
@@ -161,7 +161,7 @@ impl H2Exchange {
     }
 }
 
-/// Returns a connection that takes one more stream.
+/// Returns a connection that can accept another stream.
 async fn acquire_stream<Q>(
     peer: &Arc<Http2Pool>,
     timeout: Duration,

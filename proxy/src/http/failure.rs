@@ -1,4 +1,4 @@
-//! What the proxy answers where it cannot pass an answer on. The one place that maps failures to statuses.
+//! Local error responses. This is the only place that maps failures to HTTP and gRPC statuses.
 
 use super::body::Body;
 use super::headers::is_grpc;
@@ -9,43 +9,43 @@ use h2::Reason;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 
-/// Names the failure, on every answer that the proxy makes itself.
+/// The header that names the failure in every local error response.
 pub(super) const ERROR_HEADER: HeaderName = HeaderName::from_static("maille-error");
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 
-/// Why there is no answer to pass on.
+/// The reason why there is no upstream response to forward.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Failure {
     /// No route matches.
     NoRoute,
-    /// The route leads to a service that does not exist.
+    /// The route's backend service does not exist.
     NoBackend,
     /// The route's rule is unsupported, or none of its backends is usable.
     InvalidRoute(StatusCode),
-    /// The service has no endpoint.
+    /// The service has no endpoints.
     NoEndpoint,
-    /// The destination is no longer known.
+    /// The destination is unknown or was removed.
     NoDestination,
-    /// No connection to the endpoint.
+    /// Connecting to the endpoint failed.
     Connect,
-    /// The endpoint's connection could not be secured.
+    /// The TLS handshake with the endpoint failed.
     Tls,
-    /// The endpoint refused the stream before it looked at it.
+    /// The endpoint refused the stream without processing it.
     Refused,
-    /// The endpoint ended its connection, and had not looked at the stream by then.
+    /// The endpoint closed its connection without processing the stream.
     Unprocessed,
-    /// The exchange broke off before the response.
+    /// The connection or stream was reset before the response.
     Reset,
-    /// The route's timeout, or the last try's.
+    /// The route timeout, or the per-try timeout of the last attempt, expired.
     Timeout,
-    /// A limit of the service.
+    /// The service's circuit breaker rejected the request.
     Overloaded,
-    /// A limit that protects the sidecar's memory.
+    /// A limit that protects the sidecar's memory was reached.
     OutOfCapacity,
-    /// The policy of this workload.
+    /// This workload's authorization policy denied the request.
     Denied,
-    /// A request that no hop can carry.
+    /// The request is invalid and cannot be forwarded.
     BadRequest,
     /// The request's head exceeds the configured limits.
     HeadersTooLarge,
@@ -53,21 +53,21 @@ pub enum Failure {
     UriTooLong,
     /// The server's response is invalid, or its head exceeds the configured limits.
     BadResponse,
-    /// Bytes that are not HTTP, at a port that is.
+    /// An HTTP port received non-HTTP data.
     NotHttp,
 }
 
-/// How an answer that the proxy makes itself must look.
+/// The format that a local response must have to match its request.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ResponseStyle {
-    /// As a gRPC status.
+    /// Whether failures are reported as a gRPC status.
     pub is_grpc: bool,
-    /// Without a body.
+    /// Whether the response must have no body.
     pub is_head: bool,
 }
 
 impl ResponseStyle {
-    /// By this request.
+    /// Returns the style that `request` requires.
     pub fn from_request<B>(request: &Request<B>) -> Self {
         Self {
             is_grpc: is_grpc(request.headers()),
@@ -75,7 +75,7 @@ impl ResponseStyle {
         }
     }
 
-    /// The response as it was asked for.
+    /// Removes the body from a response to HEAD.
     pub fn apply(self, mut response: Response<Body>) -> Response<Body> {
         if self.is_head {
             *response.body_mut() = Body::empty();
@@ -84,17 +84,17 @@ impl ResponseStyle {
     }
 }
 
-/// A request without a response.
+/// The error of a request that got no response.
 #[derive(Debug)]
 pub enum ExchangeError {
-    /// It was not sent, so it can go elsewhere.
+    /// The request was not sent, so it can go to another endpoint.
     Unsent(Box<Request<Body>>, Failure),
-    /// It may have been looked at.
+    /// The request may have been processed.
     Failed(Failure),
 }
 
 impl ExchangeError {
-    /// Why.
+    /// Returns the cause.
     pub fn failure(&self) -> Failure {
         match self {
             Self::Unsent(_, failure) | Self::Failed(failure) => *failure,
@@ -120,7 +120,7 @@ impl From<SyntaxError> for Failure {
 }
 
 impl Failure {
-    /// Its name, and what it tells a person.
+    /// Returns the name and the human-readable message.
     fn describe(self) -> (&'static str, &'static str) {
         match self {
             Self::NoRoute => ("no_route", "no route matches this request"),
@@ -171,11 +171,11 @@ impl Failure {
         }
     }
 
-    /// The HTTP status, and gRPC's (`google.rpc.Code`).
+    /// Returns the HTTP status and the gRPC status (`google.rpc.Code`).
     fn codes(self) -> (StatusCode, u32) {
         match self {
             Self::NoRoute => (StatusCode::NOT_FOUND, 12),
-            // By Gateway API: 500 for a request, UNAVAILABLE for a call.
+            // Gateway API requires 500 for HTTP and UNAVAILABLE for gRPC.
             Self::NoBackend => (StatusCode::INTERNAL_SERVER_ERROR, 14),
             Self::Timeout => (StatusCode::GATEWAY_TIMEOUT, 4),
             Self::InvalidRoute(status) => (status, 14),
@@ -195,23 +195,26 @@ impl Failure {
         }
     }
 
-    /// As metrics and the `maille-error` header say it.
+    /// Returns the name used in metrics and in the `maille-error` header.
     pub fn name(self) -> &'static str {
         self.describe().0
     }
 
-    /// The HTTP status.
+    /// Returns the HTTP status.
     pub fn status(self) -> StatusCode {
         self.codes().0
     }
 
-    /// How a peer learns of it by the end of its stream, so that its sidecar sees what happened and may try again. None: it
-    /// gets an answer. REFUSED_STREAM says that nobody has looked at the request (RFC 9113 §8.7); the reason of a reset says
-    /// nothing to whoever retries.
+    /// Returns the stream reset reason that reports this failure to the client's sidecar, so that
+    /// it can retry. Returns `None` if the failure is sent as a response.
+    ///
+    /// REFUSED_STREAM means that the request was not processed (RFC 9113 §8.7). The reason used for
+    /// a reset makes no such promise.
     pub fn reset_reason(self) -> Option<Reason> {
         match self {
             Self::Reset => Some(Reason::INTERNAL_ERROR),
-            // An application that cannot be connected to has not seen it either.
+            // An application that did not accept the connection has not processed the request
+            // either.
             Self::Refused | Self::Connect => Some(Reason::REFUSED_STREAM),
             Self::Unprocessed => Some(Reason::from(transport::UNPROCESSED)),
             _ => None,
@@ -227,7 +230,7 @@ impl Failure {
         )
     }
 
-    /// Whether the endpoint, or the way to it, is to blame.
+    /// Returns whether the endpoint, or the network path to it, caused the failure.
     pub fn is_endpoint_failure(self) -> bool {
         matches!(
             self,
@@ -241,7 +244,8 @@ impl Failure {
         )
     }
 
-    /// The end of a gRPC answer that has begun. `text` is for people.
+    /// Returns the trailers that end an already started gRPC response. `text` is the status
+    /// message.
     pub(super) fn grpc_trailers(self, text: &str) -> HeaderMap {
         let mut trailers = HeaderMap::new();
         trailers.insert(ERROR_HEADER, HeaderValue::from_static(self.name()));
@@ -252,7 +256,7 @@ impl Failure {
         trailers
     }
 
-    /// The answer. gRPC clients get a status of their own.
+    /// Builds the error response. gRPC clients get a gRPC status.
     pub fn response(self, style: ResponseStyle) -> Response<Body> {
         let ((name, text), (status, code)) = (self.describe(), self.codes());
         let mut response = Response::new(Body::empty());

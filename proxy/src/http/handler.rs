@@ -1,4 +1,4 @@
-//! What the HTTP servers call for each request.
+//! The request handler trait of the HTTP servers.
 
 use super::body::Body;
 use super::failure::Failure;

@@ -1,4 +1,4 @@
-//! Headers: what belongs to one hop only, what is forged, what a route changes.
+//! Header manipulation: hop-by-hop headers, forged client identities and route header modifiers.
 
 use crate::http1::tokens;
 use crate::snapshot::HeaderChanges;
@@ -7,21 +7,22 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 
-/// Who the client is, as its verified certificate says (Envoy's XFCC).
+/// The client's identity from its verified certificate (Envoy's XFCC).
 pub const FORWARDED_CLIENT_CERT: HeaderName = HeaderName::from_static("x-forwarded-client-cert");
-/// The addresses of the client and of the proxies between.
+/// The addresses of the client and of the intermediate proxies.
 pub const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 const PROXY_CONNECTION: HeaderName = HeaderName::from_static("proxy-connection");
 const TRAILERS: HeaderValue = HeaderValue::from_static("trailers");
 
-/// Removes what one hop says to the next (RFC 9110 §7.6.1). `te: trailers` stays: it says that the client takes trailers.
+/// Removes hop-by-hop headers (RFC 9110 §7.6.1). Keeps `te: trailers`, which signals that the
+/// client accepts trailers.
 pub fn strip_hop_by_hop(headers: &mut HeaderMap) {
     if headers.contains_key(CONNECTION) {
         strip_connection_options(headers);
     }
     if headers.remove(TRANSFER_ENCODING).is_some() {
-        // It does not count beside chunks, and may be wrong (RFC 9112 §6.3).
+        // `Transfer-Encoding` overrides the length, which may be wrong (RFC 9112 §6.3).
         headers.remove(CONTENT_LENGTH);
     }
     headers.remove(UPGRADE);
@@ -41,7 +42,8 @@ pub fn strip_hop_by_hop(headers: &mut HeaderMap) {
     }
 }
 
-/// Removes what a request says itself of who sends it, or announces to say behind its body: some servers take trailers for headers.
+/// Removes client-supplied XFCC headers, and a `Trailer` header that announces one. Some servers
+/// merge trailers into headers.
 pub fn strip_xfcc(headers: &mut HeaderMap) {
     let forged = headers.keys().filter(|name| is_xfcc(name));
     let forged: Vec<HeaderName> = forged.cloned().collect();
@@ -53,7 +55,8 @@ pub fn strip_xfcc(headers: &mut HeaderMap) {
     }
 }
 
-/// To applications behind CGI's heirs (WSGI, Rack) `_` in a name is the same as `-`, and behind lighttpd all is that is neither a letter nor a digit.
+/// Matches every spelling of XFCC. CGI-style servers (WSGI, Rack) treat `_` in a name as `-`, and
+/// lighttpd does so for every non-alphanumeric character.
 fn is_xfcc(name: &HeaderName) -> bool {
     let normalize = |byte: u8| match byte.is_ascii_alphanumeric() {
         true => byte,
@@ -66,7 +69,7 @@ fn is_xfcc(name: &HeaderName) -> bool {
         .eq(expected.as_str().bytes())
 }
 
-/// A response without what belongs to its hop; a 101 keeps the protocol that it agrees to.
+/// Removes hop-by-hop headers from a response. A 101 keeps its `Upgrade` header.
 pub fn strip_response_hop_by_hop<B>(response: &mut Response<B>) {
     let protocol = (response.status() == StatusCode::SWITCHING_PROTOCOLS)
         .then(|| response.headers_mut().remove(UPGRADE))
@@ -79,7 +82,7 @@ pub fn strip_response_hop_by_hop<B>(response: &mut Response<B>) {
 
 fn strip_connection_options(headers: &mut HeaderMap) {
     let names: Vec<HeaderName> = listed_names(headers, CONNECTION)
-        // `Connection: te` is how HTTP/1 sends `te: trailers`, which goes on.
+        // HTTP/1 sends `te: trailers` with `Connection: te`, and it must be forwarded.
         .filter(|name| *name != TE)
         .collect();
     for name in names {
@@ -88,7 +91,7 @@ fn strip_connection_options(headers: &mut HeaderMap) {
     headers.remove(CONNECTION);
 }
 
-/// The headers whose names `list` holds.
+/// Returns the header names that the `list` header contains.
 fn listed_names(headers: &HeaderMap, list: HeaderName) -> impl Iterator<Item = HeaderName> {
     tokens(headers, list).filter_map(|name| HeaderName::from_bytes(name.as_bytes()).ok())
 }
@@ -115,7 +118,7 @@ fn join(headers: &mut HeaderMap, name: HeaderName, separator: &[u8]) {
     }
 }
 
-/// Applies a route's changes.
+/// Applies a route's header modifiers.
 pub fn apply_header_changes(headers: &mut HeaderMap, changes: &HeaderChanges) {
     for name in &changes.remove {
         headers.remove(name);
@@ -129,7 +132,7 @@ pub fn apply_header_changes(headers: &mut HeaderMap, changes: &HeaderChanges) {
     }
 }
 
-/// Whether errors are told as gRPC statuses.
+/// Returns whether the content type is gRPC, in which case errors are reported as gRPC statuses.
 pub fn is_grpc(headers: &HeaderMap) -> bool {
     headers.get(CONTENT_TYPE).is_some_and(|value| {
         let rest = value.as_bytes().strip_prefix(b"application/grpc");

@@ -13,8 +13,8 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 
-/// The number of interim responses that may wait for the client. Further ones are dropped, which
-/// no client can tell from a server that sent fewer.
+/// Maximum number of interim responses queued for the client. Further ones are dropped, which the
+/// client cannot distinguish from a server that sent fewer.
 const MAX_QUEUED: usize = 32;
 
 /// A request extension: the queue of interim responses for the client.

@@ -10,9 +10,10 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// A head up to this size needs no reservation.
 const MAX_UNRESERVED: usize = 64 * 1024;
-/// What all larger heads together may use beyond that. Each exists in about three copies.
+/// Total bytes that all larger heads may use beyond that size. Each exists in about three copies.
 const BUDGET: usize = 16 * 1024 * 1024;
-/// What a field takes in a `HeaderMap`, beside its name and value. HPACK sends one in a byte.
+/// Memory per field in a `HeaderMap`, besides its name and value. HPACK can send a field in one
+/// byte.
 const FIELD_OVERHEAD: usize = 128;
 
 static AVAILABLE: Semaphore = Semaphore::const_new(BUDGET);

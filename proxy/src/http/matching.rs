@@ -1,4 +1,4 @@
-//! Which route a request takes: the first whose every part matches. Pure.
+//! Route matching: a request takes the first route whose conditions all match. No IO.
 
 use crate::snapshot::{
     HeaderCondition, HeaderMatch, PathMatch, QueryMatch, Route, RouteMatch, StringMatch,
@@ -8,7 +8,8 @@ use http::request::Parts;
 use http::{Method, Uri};
 use std::borrow::Cow;
 
-/// Whether a request may ask for this: a host in place of the path is for CONNECT, and nothing else is (RFC 9112 §3.2.3).
+/// Returns whether the target is valid for the method. CONNECT requires the authority form, and no
+/// other method allows it (RFC 9112 §3.2.3).
 pub fn is_valid_target(target: &Uri, method: &Method) -> bool {
     match *method {
         Method::CONNECT => target.path().is_empty() && target.authority().is_some(),
@@ -16,7 +17,7 @@ pub fn is_valid_target(target: &Uri, method: &Method) -> bool {
     }
 }
 
-/// The place of the first route that matches.
+/// Returns the index of the first matching route.
 pub fn select_route(routes: &[Route], request: &Parts) -> Option<usize> {
     routes
         .iter()
@@ -67,13 +68,14 @@ impl StringMatch {
     }
 }
 
-/// Patterns mean the whole text; whoever compiled them anchored them at both ends.
+/// Matches the entire text. Patterns are anchored at both ends when they are compiled.
 fn full_match(pattern: &regex::Regex, text: &str) -> bool {
     pattern.is_match(text)
 }
 
 fn header_matches(matcher: &HeaderMatch, request: &Parts) -> bool {
-    // HTTP/2 has it in the target, and where HTTP/1 has one there, too, `Host` does not count (RFC 9112 §3.2.2).
+    // HTTP/2 has the host in the target. An absolute HTTP/1 target also overrides `Host` (RFC 9112
+    // §3.2.2).
     if matcher.name == HOST
         && let Some(host) = request.uri.authority()
     {

@@ -1,5 +1,5 @@
-//! Converts heads between the proxy's own form and HTTP/2: `maille/1` between sidecars, and plain
-//! HTTP/2 with everything else.
+//! Converts message heads between the proxy's internal representation and HTTP/2: `maille/1`
+//! between sidecars, and plain HTTP/2 with all other peers.
 
 use super::failure::Failure;
 use super::large_heads::content_size;
@@ -16,7 +16,7 @@ use std::net::IpAddr;
 /// The number of fields in a request that a sidecar of the first release accepts.
 const ORIGINAL_MAX_FIELDS: usize = 512;
 
-/// What a stream of `maille/1` carries.
+/// The payload type of a `maille/1` stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StreamKind {
     /// Opaque bytes.
@@ -30,7 +30,7 @@ pub enum StreamKind {
 pub struct StreamInfo {
     /// The target port.
     pub port: u16,
-    /// What the stream carries.
+    /// The payload type.
     pub kind: StreamKind,
 }
 
@@ -94,12 +94,13 @@ pub(super) fn prepare_request(
     Ok(())
 }
 
-/// Far beyond its limit, such a sidecar closes the connection that other requests share.
+/// Checks the head against the limit of a first-release sidecar. Far beyond that limit, such a
+/// sidecar closes the connection that other requests share.
 fn fits_original(headers: &HeaderMap, target: usize) -> bool {
     transport::fits_original_revision(content_size(headers) + target, headers.len())
 }
 
-/// Returns false if the body has a transfer coding that the recipient cannot learn of.
+/// Returns false if the body has a transfer coding that cannot be signalled to the recipient.
 fn add_verbatim(headers: &mut HeaderMap, verbatim: Option<Verbatim>, is_current: bool) -> bool {
     match verbatim {
         Some(verbatim) if is_current => verbatim.insert_into(headers),
@@ -115,7 +116,7 @@ fn hide_length(headers: &mut HeaderMap, is_current: bool) {
     headers.extend(length.map(|length| (transport::LENGTH, length)));
 }
 
-/// An HTTP/2 application expects `:authority` where HTTP/1 has `Host`.
+/// Moves `Host` to `:authority`, where an HTTP/2 application expects it.
 fn host_to_authority(request: &mut request::Parts) {
     if request.uri.authority().is_some() {
         return;
@@ -191,7 +192,7 @@ pub(super) fn restore_upgrade(request: &mut request::Parts) -> Option<()> {
     Some(())
 }
 
-/// The client of a stream, as far as the form of its responses depends on it.
+/// The properties of a stream's client that determine the format of its responses.
 #[derive(Debug, Clone, Copy)]
 pub struct Recipient {
     /// `None` if it is not a sidecar.
@@ -206,7 +207,7 @@ impl Recipient {
         is_head_upgrade: false,
     };
 
-    /// Describes the sidecar that sent `request`, after [`arrive`].
+    /// Describes the sidecar that sent `request`, after [`restore_request`].
     pub fn sidecar(revision: Revision, request: &request::Parts) -> Self {
         Self {
             revision: Some(revision),
@@ -222,7 +223,7 @@ impl Recipient {
     /// Converts the head of an interim or a final response.
     pub(super) fn prepare(self, response: &mut response::Parts) -> Result<(), Failure> {
         let (headers, is_current) = (&mut response.headers, self.understands_verbatim());
-        // An application must not speak for its sidecar.
+        // An application must not forge its sidecar's headers.
         headers.remove(transport::UPGRADE);
         headers.remove(transport::LENGTH);
         Verbatim::take_from(headers);

@@ -1,4 +1,4 @@
-//! The idle HTTP/1 connections to one server.
+//! HTTP/1 connection pool: the idle connections to one server.
 
 use super::h1::Connection;
 use crate::supervise::Tasks;
@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// More idle connections than a busy sidecar needs, and fewer than an application minds.
+/// More idle connections than a busy sidecar needs, but few enough not to burden an application.
 const CAPACITY: usize = 256;
 
 /// A connection, and the certificate that it was opened with.

@@ -1,4 +1,4 @@
-//! A request body that is kept while it is small, so that it can be sent again.
+//! Request body buffering for retries. A small body is retained so that it can be replayed.
 
 use super::body::{Body, BodyError};
 use bytes::Bytes;
@@ -7,10 +7,11 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
-/// What is kept of one body; a larger one is sent once.
+/// A larger body is sent only once.
 const MAX_BUFFERED: usize = 64 * 1024;
 
-/// One reading of a kept body. Only the latest goes on: an earlier one would take from it what comes, and the word that it has come.
+/// One reader of a buffered body. Only the latest reader may proceed, because an earlier one would
+/// steal its frames and wakeups.
 #[derive(Debug)]
 pub struct RetryBody {
     shared: Arc<Mutex<SharedBuffer>>,
@@ -21,14 +22,14 @@ pub struct RetryBody {
 #[derive(Debug)]
 struct SharedBuffer {
     source: Body,
-    /// The number of the latest reading, and who waits for it.
+    /// The attempt number of the latest reader.
     latest: usize,
     waker: Option<Waker>,
     frames: Vec<BufferedFrame>,
     size: usize,
-    /// Past the limit: nothing is kept any more.
+    /// Whether the body exceeded the limit, which ends buffering.
     too_large: bool,
-    /// Nobody will read it from the start again.
+    /// Whether further replays have been ruled out.
     released: bool,
     ended: bool,
     failed: bool,
@@ -50,7 +51,7 @@ impl BufferedFrame {
 }
 
 impl RetryBody {
-    /// Nothing of it is read yet.
+    /// Wraps a body that has not been read yet.
     pub fn new(source: Body) -> Self {
         Self {
             shared: Arc::new(Mutex::new(SharedBuffer {
@@ -69,24 +70,24 @@ impl RetryBody {
         }
     }
 
-    /// Whether it can be read from the start again: not too much has gone by.
+    /// Returns whether the body can still be replayed from the start.
     pub fn is_replayable(&self) -> bool {
         let shared = self.shared();
         !shared.too_large && !shared.released && !shared.failed
     }
 
-    /// Whether its sender has sent all of it.
+    /// Returns whether the client has sent the entire body.
     pub fn is_fully_received(&self) -> bool {
         let shared = self.shared();
         shared.ended || shared.source.is_end_stream()
     }
 
-    /// Keeps nothing more than the latest reading still needs: it will not be read again.
+    /// Rules out further replays. The buffer is freed once the latest reader has consumed it.
     pub fn release(&self) {
         self.shared().released = true;
     }
 
-    /// As a body for one try. That of the try before ends with an error.
+    /// Returns the body for a new attempt. The previous attempt's body fails with an error.
     pub fn body(&self) -> Body {
         let mut shared = self.shared();
         shared.latest += 1;
@@ -185,7 +186,7 @@ mod tests {
         assert!(!large.is_replayable());
     }
 
-    /// A body that is on its way, and who sends it.
+    /// Returns a streaming body and its sender.
     async fn streaming_body() -> (h2::SendStream<Bytes>, Body) {
         let (client_io, server_io) = tokio::io::duplex(MAX_BUFFERED);
         let opened = tokio::join!(
@@ -218,22 +219,24 @@ mod tests {
         sending
             .send_data(Bytes::from_static(b"one"), false)
             .unwrap();
-        eventually("a reading that waits", || {
+        eventually("a waiting reader", || {
             replay.shared().waker.is_some() && replay.shared().frames.len() == 1
         })
         .await;
         let retry = replay.body();
         let earlier = tokio::time::timeout(TEST_TIMEOUT, earlier).await;
-        let (first, second, mut before) = earlier.expect("it goes on").unwrap();
+        let (first, second, mut before) = earlier
+            .expect("the superseded reader is still waiting")
+            .unwrap();
         assert_eq!(first.unwrap().unwrap().into_data().unwrap(), "one");
         assert!(matches!(second, Some(Err(BodyError::Superseded))));
 
         let reading = tokio::spawn(retry.collect());
-        eventually("a reading that waits", || replay.shared().waker.is_some()).await;
+        eventually("a waiting reader", || replay.shared().waker.is_some()).await;
         assert!(before.frame().await.unwrap().is_err());
         sending.send_data(Bytes::from_static(b"two"), true).unwrap();
         let collected = tokio::time::timeout(TEST_TIMEOUT, reading).await;
-        let collected = collected.expect("nobody told it that there is more");
+        let collected = collected.expect("the reader was not woken");
         assert_eq!(collected.unwrap().unwrap().to_bytes(), "onetwo");
     }
 

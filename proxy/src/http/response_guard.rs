@@ -1,4 +1,5 @@
-//! What is held and counted until an exchange has ended, whichever way it ends.
+//! Drop guards that record metrics and the access log, and release resources, however an exchange
+//! ends.
 
 use super::body::BodyError;
 use super::failure::Failure;
@@ -15,12 +16,12 @@ use std::sync::Arc;
 use std::task::Context;
 use tokio::time::{Instant, Sleep};
 
-/// gRPC's status of a call that its client gave up.
+/// The gRPC status of an RPC that its client cancelled.
 const CANCELLED: u32 = 1;
-/// That of one which was cut off, as gRPC clients see it.
+/// The gRPC status that clients see for an interrupted RPC.
 const UNKNOWN: u32 = 2;
 
-/// Counts the exchange when it is dropped with the response's body.
+/// A guard that records the exchange when it is dropped with the response body.
 #[derive(Debug)]
 pub struct ResponseGuard {
     metrics: Arc<RequestMetrics>,
@@ -29,18 +30,17 @@ pub struct ResponseGuard {
     grpc_status: Option<u32>,
     started: Instant,
     deadline: Option<Pin<Box<Sleep>>>,
-    /// The try that was answered.
+    /// The attempt that produced the response.
     in_flight: Option<InFlightGuard>,
-    /// Its line in the access log.
     log_entry: Option<Box<AccessLogEntry>>,
-    /// Whether all of the body was there.
+    /// Whether the body was read to its end.
     complete: bool,
-    /// Leases and permits, given back at the end.
+    /// Leases and permits to release at the end.
     _resources: Option<Box<dyn Any + Send>>,
 }
 
 impl ResponseGuard {
-    /// Over a response whose request came at `started`.
+    /// Creates a guard for the response to a request that arrived at `started`.
     pub fn new<B>(
         metrics: Arc<RequestMetrics>,
         response: &http::Response<B>,
@@ -61,38 +61,38 @@ impl ResponseGuard {
         }
     }
 
-    /// The body must have ended by then.
+    /// Sets the deadline for the end of the body.
     pub fn with_deadline(mut self, deadline: Option<Instant>) -> Self {
         self.deadline = deadline.map(|deadline| Box::pin(tokio::time::sleep_until(deadline)));
         self
     }
 
-    /// Counts the try that was answered with it.
+    /// Attaches the attempt that produced the response, to record its outcome.
     pub fn with_in_flight(mut self, in_flight: InFlightGuard) -> Self {
         self.in_flight = Some(in_flight);
         self
     }
 
-    /// Writes the exchange down when it has ended.
+    /// Attaches an access log entry, which is written when the exchange ends.
     pub fn with_log_entry(mut self, log_entry: Option<Box<AccessLogEntry>>) -> Self {
         self.log_entry = log_entry;
         self
     }
 
-    /// Keeps `held` until the end.
+    /// Holds `resources` until the exchange ends.
     pub fn with_resources(mut self, resources: impl Any + Send) -> Self {
         self._resources = Some(Box::new(resources));
         self
     }
 
-    /// Whether the time is over.
+    /// Returns whether the deadline has passed.
     pub(super) fn poll_deadline(&mut self, context: &mut Context<'_>) -> bool {
         self.deadline
             .as_mut()
             .is_some_and(|deadline| deadline.as_mut().poll(context).is_ready())
     }
 
-    /// Looks at what the body brought.
+    /// Records a frame, an error or the end of the body.
     pub(super) fn on_frame(&mut self, frame: Option<&Result<Frame<Bytes>, BodyError>>) {
         self.complete = match frame {
             Some(Ok(frame)) => frame.is_trailers(),
@@ -130,12 +130,12 @@ impl ResponseGuard {
         }
     }
 
-    /// Whether somebody wants to know if the body has ended, and it was not seen to.
+    /// Returns whether a cancellation would be recorded and the end of the body has not been seen.
     pub(super) fn may_be_unfinished(&self) -> bool {
         (self.log_entry.is_some() || self.is_grpc) && !self.complete
     }
 
-    /// The client has not waited for the body's end.
+    /// Records that the client left before the end of the body.
     pub(super) fn on_cancel(&mut self) {
         if self.is_grpc {
             self.grpc_status.get_or_insert(CANCELLED);
@@ -168,7 +168,7 @@ impl Drop for ResponseGuard {
     }
 }
 
-/// A request that waits for its answer. Dropped before that is there, it is counted without one: its client did not wait.
+/// A guard for a request that awaits its response. Dropping it counts the request as cancelled.
 #[derive(Debug)]
 pub struct PendingRequest<'a> {
     metrics: &'a RequestMetrics,
@@ -178,7 +178,7 @@ pub struct PendingRequest<'a> {
 }
 
 impl<'a> PendingRequest<'a> {
-    /// It came at `started`.
+    /// Creates a guard for a request that arrived at `started`.
     pub fn new(metrics: &'a RequestMetrics, is_grpc: bool, started: Instant) -> Self {
         Self {
             metrics,
@@ -188,7 +188,7 @@ impl<'a> PendingRequest<'a> {
         }
     }
 
-    /// From now on a [`Watch`] counts it.
+    /// Disarms the guard, because a [`ResponseGuard`] records the request instead.
     pub fn disarm(mut self) {
         self.has_response = true;
     }
@@ -206,7 +206,7 @@ impl Drop for PendingRequest<'_> {
     }
 }
 
-/// Bytes of a body in a frame.
+/// Returns the number of data bytes in a frame.
 pub(super) fn data_len(frame: &Frame<Bytes>) -> u64 {
     frame.data_ref().map_or(0, |data| data.len() as u64)
 }

@@ -1,4 +1,4 @@
-//! Whether and when a request is tried again. Pure.
+//! Retry conditions and backoff. No IO.
 
 use super::failure::Failure;
 use crate::snapshot::{RetryOn, RetryPolicy};
@@ -7,12 +7,12 @@ use std::time::Duration;
 
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 
-/// The gRPC status in headers or trailers.
+/// Parses the gRPC status in headers or trailers.
 pub fn grpc_status(headers: &HeaderMap) -> Option<u32> {
     headers.get(GRPC_STATUS)?.to_str().ok()?.parse().ok()
 }
 
-/// Whether this answer, or the lack of one, is worth another try.
+/// Returns whether the policy retries this response or failure.
 pub fn should_retry<B>(policy: &RetryPolicy, result: &Result<Response<B>, Failure>) -> bool {
     match result {
         Ok(response) => is_retriable_response(policy, response),
@@ -31,7 +31,7 @@ fn is_retriable_response<B>(policy: &RetryPolicy, response: &Response<B>) -> boo
             .is_some_and(|status| is_retriable_grpc_status(on, status))
 }
 
-/// Whether a call that ends with this gRPC status is.
+/// Returns whether the conditions retry this gRPC status.
 pub fn is_retriable_grpc_status(on: &RetryOn, status: u32) -> bool {
     match status {
         1 => on.cancelled,
@@ -52,7 +52,7 @@ fn is_retriable_failure(policy: &RetryPolicy, failure: Failure) -> bool {
         Failure::Refused | Failure::Unprocessed => {
             on.refused_stream || on.server_error || on.gateway_error
         }
-        // The lack of an answer counts as a 5xx, as in Envoy.
+        // A missing response counts as a 5xx, as in Envoy.
         Failure::Reset => on.reset || on.server_error || on.gateway_error,
         Failure::BadResponse => on.server_error || on.gateway_error,
         Failure::Timeout => on.server_error || on.gateway_error || on.deadline_exceeded,
@@ -60,12 +60,13 @@ fn is_retriable_failure(policy: &RetryPolicy, failure: Failure) -> bool {
     }
 }
 
-/// 502, 503, 504.
+/// Returns whether the status is 502, 503 or 504.
 pub fn is_gateway_error(status: StatusCode) -> bool {
     matches!(status.as_u16(), 502..=504)
 }
 
-/// The pause before try `number` (1: the first retry), drawn from a range that doubles. `random` is from 0 to 1.
+/// Returns the exponential backoff with full jitter before a retry. `retry` starts at 1, and
+/// `random` is from 0 to 1.
 pub fn backoff(policy: &RetryPolicy, retry: u32, random: f64) -> Duration {
     let range = policy
         .backoff_base

@@ -1,4 +1,4 @@
-//! Where a request goes instead: rewritten paths and redirects. Pure.
+//! Path rewrites and redirects. No IO.
 
 use super::body::Body;
 use crate::snapshot::{PathMatch, PathRewrite, Redirect, RedirectPath};
@@ -8,7 +8,7 @@ use http::request::Parts;
 use http::uri::PathAndQuery;
 use http::{HeaderValue, Response, Uri};
 
-/// The request's target with its path changed. None: the result is no path.
+/// Returns the URI with its path rewritten, or `None` if the result is not a valid path.
 pub fn rewrite(uri: &Uri, matched: &PathMatch, rewrite: &PathRewrite) -> Option<Uri> {
     let path = match rewrite {
         PathRewrite::Prefix(prefix) => replace_prefix(uri.path(), matched, prefix),
@@ -25,7 +25,8 @@ pub fn rewrite(uri: &Uri, matched: &PathMatch, rewrite: &PathRewrite) -> Option<
     Uri::from_parts(parts).ok()
 }
 
-/// Replaces what matched. By segments, `/a` → `/` of `/a/b` is `/b`, not `//b` (Gateway API, ReplacePrefixMatch).
+/// Replaces the matched prefix. In a segment match, replacing `/a` with `/` turns `/a/b` into `/b`,
+/// not `//b` (Gateway API, ReplacePrefixMatch).
 fn replace_prefix(path: &str, matched: &PathMatch, replacement: &str) -> String {
     let (prefix, segments) = match matched {
         PathMatch::Segments(prefix) => (&**prefix, true),
@@ -42,7 +43,7 @@ fn replace_prefix(path: &str, matched: &PathMatch, replacement: &str) -> String 
     }
 }
 
-/// The answer that sends the client elsewhere.
+/// Builds a redirect response.
 pub fn redirect(request: &Parts, matched: &PathMatch, config: &Redirect) -> Response<Body> {
     let host = request.uri.authority().map(http::uri::Authority::as_str);
     let host = host.or_else(|| {
@@ -55,7 +56,8 @@ pub fn redirect(request: &Parts, matched: &PathMatch, config: &Redirect) -> Resp
     let host = config.host.as_deref().unwrap_or(host);
     let scheme = config.scheme.as_deref().unwrap_or("http");
     let default_port = if scheme == "https" { 443 } else { 80 };
-    // A new scheme or host without a port means that scheme's port (Gateway API, HTTPRequestRedirectFilter.port).
+    // A new scheme without a port implies its default port (Gateway API,
+    // HTTPRequestRedirectFilter.port).
     let inherited_port = if config.scheme.is_some() {
         None
     } else {
@@ -93,7 +95,7 @@ fn redirected_path(uri: &Uri, matched: &PathMatch, path: Option<&RedirectPath>) 
     }
 }
 
-/// `host:port`, v6 in brackets.
+/// Splits `host:port`. An IPv6 host is in brackets.
 fn split_port(authority: &str) -> (&str, Option<u16>) {
     match authority.rsplit_once(':') {
         Some((host, port)) if !port.ends_with(']') => match port.parse() {

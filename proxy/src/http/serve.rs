@@ -1,4 +1,4 @@
-//! Serves HTTP/2 connections, and sends the response on a stream.
+//! HTTP/2 server: serves connections, and sends responses on their streams.
 
 use super::admission::{Admission, SharedSlots};
 use super::body::Body;
@@ -26,7 +26,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Notify, SemaphorePermit};
 
 /// Serves a client that is not a sidecar until either side closes the connection. After a drain
-/// has begun or `ending` has completed, it takes no new request.
+/// has begun or `shutdown` has completed, it takes no new request.
 pub async fn serve_http2(
     io: impl AsyncRead + AsyncWrite + Unpin,
     client: transport::ClientKind,
@@ -61,7 +61,7 @@ struct Http2Server<H> {
 }
 
 impl<H: Handler> Http2Server<H> {
-    /// The futures that follow are boxed, so that a stream is small while it waits.
+    /// Admits and serves a stream. The inner futures are boxed, so that a waiting stream is small.
     async fn admit(&self, mut stream: transport::ServerStream) {
         let (uri, headers) = (stream.request.uri(), stream.request.headers());
         let admitted = match HeadReservation::for_http2(uri, headers, &self.limits) {
@@ -88,7 +88,7 @@ impl<H: Handler> Http2Server<H> {
         send_final_response(respond, Recipient::APPLICATION, failure.response(style)).await;
     }
 
-    /// `held` is released when the response begins.
+    /// Serves an admitted stream. `permits` is released when the response begins.
     async fn serve(
         &self,
         stream: transport::ServerStream,
@@ -102,7 +102,7 @@ impl<H: Handler> Http2Server<H> {
         if parts.uri.authority().is_some() {
             parts.headers.remove(HOST);
         }
-        // Routes and balancers look at the header as a whole.
+        // Routes and load balancers need the header as a single value.
         join_cookies(&mut parts.headers);
         if mesh::restore_upgrade(&mut parts).is_none() {
             let rejecting = self.reject(
@@ -157,7 +157,8 @@ pub async fn serve_request<F>(
     let result = {
         let mut handling = pin!(maybe_done(handle(request)));
         poll_fn(|context| {
-            // First, because a cancelled request also fails, which would be blamed on the server.
+            // Check this first: a cancelled request also fails, which would be blamed on the
+            // server.
             while respond.poll_reset(context).is_pending() {
                 match ready!(interim.poll_next(handling.as_mut(), context)) {
                     NextResponse::Final(result) => return Poll::Ready(Some(result)),
@@ -206,7 +207,7 @@ pub async fn send_final_response(
         let is_empty = http_body::Body::is_end_stream(&body);
         match respond.send_response(Response::from_parts(parts, ()), is_empty) {
             Ok(_) if is_empty => return,
-            // Not CANCEL, which a client takes for its own doing.
+            // Not CANCEL, which a client would attribute to itself.
             Ok(stream) => transport::SendBody::new(stream, body, Reason::INTERNAL_ERROR),
             Err(error) => return tracing::debug!(%error, "cannot send the response"),
         }

@@ -1,4 +1,5 @@
-//! A body that is copied while it goes by. Whoever reads it waits for nobody: the copy is made of what was read.
+//! Tees a body for request mirroring. The copy consists of the frames read, and never delays the
+//! reader.
 
 use super::body::{Body, BodyError};
 use bytes::Bytes;
@@ -7,28 +8,28 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::sync::{mpsc, oneshot};
 
-/// What is copied of one body; of a larger one there is no copy.
+/// A larger body is not copied.
 const MAX_COPY_SIZE: usize = 64 * 1024;
 
-/// Why there is no copy.
+/// The reason why a body was not copied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum CopyError {
-    /// More than is kept.
+    /// The body exceeds the size limit.
     #[error("the body is too large to copy")]
     TooLarge,
-    /// It was not read to its end.
+    /// The body was not read to its end.
     #[error("the body was interrupted")]
     Interrupted,
 }
 
-/// A body on its way, and its copy so far.
+/// A body that copies its frames as they are read.
 #[derive(Debug)]
 pub(super) struct TeeBody {
     source: Body,
     sink: Option<CopySender>,
 }
 
-/// What was copied lies with the other end: where that gives up, nothing is kept.
+/// The sending half of a copy. The receiver owns the frames, so dropping it frees them.
 #[derive(Debug)]
 struct CopySender {
     frames: mpsc::UnboundedSender<Frame<Bytes>>,
@@ -36,7 +37,7 @@ struct CopySender {
     done: oneshot::Sender<Result<(), CopyError>>,
 }
 
-/// The copy of a body that may still be on its way.
+/// The copy of a body that may still be in flight.
 #[derive(Debug)]
 pub struct BodyCopy {
     frames: mpsc::UnboundedReceiver<Frame<Bytes>>,
@@ -44,9 +45,9 @@ pub struct BodyCopy {
 }
 
 impl BodyCopy {
-    /// The same body, and its copy.
+    /// Returns the original body and its copy.
     pub fn tee(source: Body) -> (Body, Self) {
-        // Bounded by what is copied.
+        // [`MAX_COPY_SIZE`] bounds this channel.
         let (sender, frames) = mpsc::unbounded_channel();
         let (done_tx, done) = oneshot::channel();
         let mut tee = TeeBody {
@@ -67,7 +68,7 @@ impl BodyCopy {
         (body, Self { frames, done })
     }
 
-    /// Waits until it is whole.
+    /// Waits for the complete copy.
     pub async fn collect(self) -> Result<Body, CopyError> {
         self.done.await.unwrap_or(Err(CopyError::Interrupted))?;
         Ok(Body::buffered(self.frames))
@@ -85,7 +86,7 @@ impl TeeBody {
             Some(Err(_)) => self.sink = None,
             None => {}
         }
-        // A reader that knows the end does not ask again.
+        // A reader that sees the end of the stream does not poll again.
         if frame.is_none() || self.source.is_end_stream() {
             self.finish(Ok(()));
         }
@@ -113,7 +114,7 @@ impl TeeBody {
 
     fn finish(&mut self, result: Result<(), CopyError>) {
         if let Some(sink) = self.sink.take() {
-            // Nobody may want it any more.
+            // The receiver may have been dropped.
             sink.done.send(result).ok();
         }
     }

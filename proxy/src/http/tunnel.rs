@@ -1,4 +1,4 @@
-//! Connections to a peer's application, each of them a stream of `maille/1`.
+//! TCP tunnels to a peer's application. Each tunnel is one `maille/1` stream.
 
 use super::exchange::classify_dial_error;
 use super::failure::{ERROR_HEADER, Failure};
@@ -8,31 +8,31 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Connections that may turn out to be closing before one takes the stream.
+/// Maximum number of connections to skip because they turn out to be closing.
 const MAX_LEASE_ATTEMPTS: usize = 4;
 
-/// Why there is no connection to a peer's application.
+/// The reason why a tunnel could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum TunnelError {
-    /// None to its proxy.
+    /// Connecting to the peer's proxy failed.
     #[error(transparent)]
     Dial(#[from] DialError),
-    /// It broke off.
+    /// The stream failed.
     #[error("the stream failed")]
     Stream(#[from] h2::Error),
-    /// By its rules.
+    /// The peer's policy denied the stream.
     #[error("the peer rejected the stream: {0}")]
     Denied(String),
-    /// The application is not there, or has no time.
+    /// The application is unreachable or overloaded.
     #[error("the peer's application did not accept the connection: {0}")]
     Unavailable(String),
-    /// Its proxy says nothing.
+    /// The peer's proxy did not respond in time.
     #[error("no response within {0:?}")]
     TimedOut(Duration),
 }
 
 impl TunnelError {
-    /// As metrics and answers call it.
+    /// Classifies the error for metrics and error responses.
     pub(super) fn failure(&self) -> Failure {
         match self {
             Self::Dial(error) => classify_dial_error(error),
@@ -45,7 +45,8 @@ impl TunnelError {
     }
 }
 
-/// Connects to the application behind `port` of a peer. `connected` is called when there is a connection to its proxy.
+/// Opens a tunnel to the application behind `port` of a peer. Calls `on_connected` once the
+/// connection to the peer's proxy is ready.
 pub async fn tunnel(
     peer: &Arc<Http2Pool>,
     port: &HeaderValue,
@@ -72,7 +73,7 @@ pub async fn tunnel(
         .headers_mut()
         .insert(transport::FORM, transport::TCP);
     let (response, stream) = send.send_request(request, false)?;
-    // The peer answers once its application has taken the connection.
+    // The peer responds once its application has accepted the connection.
     let response = tokio::time::timeout(timeout, response)
         .await
         .map_err(|_| TunnelError::TimedOut(timeout))??;

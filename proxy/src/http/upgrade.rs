@@ -10,8 +10,8 @@ use http::{HeaderValue, Method, StatusCode, Version};
 pub struct Upgrade(pub Option<HeaderValue>);
 
 impl Upgrade {
-    /// Returns what an HTTP/1 request asks for. The offer of a request with a body is dropped:
-    /// between sidecars, that body and the new protocol could not be told apart.
+    /// Returns the upgrade that an HTTP/1 request asks for. Ignores the offer of a request with a
+    /// body: between sidecars, that body would be indistinguishable from the new protocol.
     pub(super) fn requested_by(request: &Parts, has_body: bool) -> Option<Self> {
         if request.method == Method::CONNECT {
             return Some(Self(None));

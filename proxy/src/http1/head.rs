@@ -136,7 +136,7 @@ fn unless_canonical(is_canonical: bool, text: Bytes) -> Option<HeaderValue> {
     HeaderValue::from_maybe_shared(text).ok()
 }
 
-/// RFC 9112 §9.3.
+/// Returns whether the connection persists (RFC 9112 §9.3).
 fn keeps_alive(version: Version, headers: &HeaderMap) -> bool {
     !has_token(headers, CONNECTION, "close")
         && (version == Version::HTTP_11 || has_token(headers, CONNECTION, "keep-alive"))

@@ -11,7 +11,7 @@ const MAX_LENGTH: usize = u16::MAX as usize - 1;
 /// percent-encoded, and a fragment is dropped.
 pub(super) fn to_uri(target: &Bytes) -> Result<Uri, SyntaxError> {
     if let Ok(uri) = Uri::from_maybe_shared(target.clone()) {
-        // `Uri` does not look at a fragment.
+        // `Uri` does not validate a fragment.
         if !target.iter().any(is_space_or_control) {
             return Ok(uri);
         }

@@ -1,34 +1,33 @@
-//! How the first certificate is got: by a join token, once, or by whichever is there when one is needed; a pod's by what Kubernetes has
-//! mounted.
+//! Identity bootstrap: how a workload authenticates the request for its first certificate.
 
 use super::pod::PodIdentity;
 use super::renewal::IdentityError;
 use xds_api::join_token::JoinToken;
 
-/// Where a join token is found each time that one is needed.
+/// A source of join tokens, which is read each time a token is needed.
 pub trait TokenSource: Send + Sync + std::fmt::Debug {
-    /// The token that is there now.
+    /// Returns the current token, if there is one.
     fn read(&self) -> Result<Option<JoinToken>, Box<dyn std::error::Error + Send + Sync>>;
 }
 
-/// How the first certificate is got.
+/// The way to obtain the first certificate.
 #[derive(Debug)]
 pub enum JoinMethod {
-    /// By this token. Where it is of no use there is no use in going on: the process ends.
+    /// With a fixed join token. The process exits if the token is unusable.
     Token(Option<JoinToken>),
-    /// By the token that is there, now or later: others serve on, whatever becomes of this workload.
+    /// With a join token that may appear later. Other workloads keep running if this one fails.
     Source(Box<dyn TokenSource>),
     /// As a Kubernetes pod, without a join token.
     Pod(PodIdentity),
 }
 
 impl JoinMethod {
-    /// Whether a token may come later.
+    /// Returns whether another token may appear later.
     pub(super) fn can_retry(&self) -> bool {
         matches!(self, Self::Source(_))
     }
 
-    /// The token that is there now.
+    /// Returns the current token, if there is one.
     pub(super) fn token(&self) -> Result<Option<JoinToken>, IdentityError> {
         match self {
             Self::Token(token) => Ok(token.clone()),

@@ -1,4 +1,4 @@
-//! One certificate with its key and the roots beside it, ready for handshakes.
+//! TLS credentials: a certificate with its private key and trust roots.
 
 use super::key::{KeyError, PrivateKey};
 use super::verify::{BootstrapVerifier, SpiffeVerifier};
@@ -19,41 +19,41 @@ const ALPN: &[u8] = b"h2";
 static PROVIDER: LazyLock<Arc<CryptoProvider>> =
     LazyLock::new(|| Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
 
-/// Key, certificate and roots do not make working TLS settings.
+/// The reason why a key, certificate and roots cannot form a TLS config.
 #[derive(Debug, thiserror::Error)]
 pub enum CredentialError {
-    /// rustls refuses them.
+    /// rustls rejected the certificate or the key.
     #[error("the certificate and its key cannot be used together")]
     Rejected(#[from] rustls::Error),
-    /// There is nobody to trust.
+    /// No trust root is usable.
     #[error("there are no usable trust roots")]
     NoRoots,
 }
 
-/// The workload's certificate, key and roots with ready TLS settings. TLS 1.3 only.
+/// The workload's certificate, key and trust roots, with a prebuilt TLS config. TLS 1.3 only.
 pub struct Credentials {
-    /// The SPIFFE id of the certificate.
+    /// The certificate's SPIFFE ID.
     pub identity: Arc<str>,
-    /// Its trust domain.
+    /// The trust domain of the identity.
     pub trust_domain: Arc<str>,
     /// The leaf first, then the issuing certificate.
     pub chain: Vec<CertificateDer<'static>>,
-    /// DER.
+    /// The trust roots, in DER.
     pub roots: Vec<CertificateDer<'static>>,
-    /// The state of the mesh that the roots are of.
+    /// The mesh version at which the roots were read.
     pub(super) roots_version: MeshVersion,
-    /// Seconds since the epoch.
+    /// Start of validity, in Unix seconds.
     pub not_before: i64,
-    /// Seconds since the epoch.
+    /// End of validity, in Unix seconds.
     pub not_after: i64,
-    /// When the certificate is to be renewed, in seconds since the epoch.
+    /// Scheduled renewal time, in Unix seconds.
     pub renew_at: i64,
     key: PrivateKey,
     root_store: Arc<RootCertStore>,
     controller_tls: Arc<ClientConfig>,
 }
 
-/// What credentials are made of.
+/// The inputs of [`Credentials`].
 #[derive(Debug, Clone)]
 pub(super) struct CredentialParts {
     pub(super) identity: Arc<str>,
@@ -92,7 +92,7 @@ impl Credentials {
         })
     }
 
-    /// What a test's authority issued.
+    /// Builds credentials from a certificate that a test CA issued.
     #[cfg(test)]
     pub(crate) fn for_test(
         identity: &str,
@@ -112,7 +112,7 @@ impl Credentials {
             not_after: i64::MAX,
             renew_at: i64::MAX,
         };
-        Self::new(parts).expect("a test's authority issues what fits together")
+        Self::new(parts).expect("the test CA issues valid credentials")
     }
 
     pub(super) fn to_parts(&self) -> CredentialParts {
@@ -129,12 +129,12 @@ impl Credentials {
         }
     }
 
-    /// The key, for whoever makes TLS settings from these credentials. Never logged, never sent.
+    /// Returns the private key for building a TLS config. It must never be logged or sent.
     pub fn key(&self) -> PrivateKeyDer<'static> {
         self.key.der()
     }
 
-    /// What says who asks with `csr`, once the certificate has ended.
+    /// Signs `csr` with this key, to authenticate a renewal after the certificate has expired.
     pub(super) fn sign_expired_renewal(&self, csr: &[u8]) -> Result<LapsedCertificate, KeyError> {
         Ok(LapsedCertificate {
             chain: self.chain.iter().map(|der| der.to_vec().into()).collect(),
@@ -142,12 +142,12 @@ impl Credentials {
         })
     }
 
-    /// The roots, ready for verifiers.
+    /// Returns the trust roots for certificate verifiers.
     pub fn root_store(&self) -> &Arc<RootCertStore> {
         &self.root_store
     }
 
-    /// For a connection to a controller of the own trust domain.
+    /// Returns the TLS config for connections to a controller of this trust domain.
     pub fn controller_tls(&self) -> Arc<ClientConfig> {
         Arc::clone(&self.controller_tls)
     }
@@ -162,7 +162,7 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// The own certificate, whoever asks.
+/// A resolver that presents the workload's certificate to every server.
 #[derive(Debug)]
 struct ClientCertResolver(Arc<CertifiedKey>);
 
@@ -212,7 +212,8 @@ fn client_builder(
         .with_custom_certificate_verifier(verifier)
 }
 
-/// Without a certificate that holds: the controller must prove its identity by these roots; who we are is said in the request.
+/// Builds a TLS config for a workload without a valid certificate. It verifies the controller
+/// against `roots`, and the request authenticates the workload.
 pub(super) fn anonymous_config(
     roots: &[CertificateDer<'static>],
     trust_domain: &str,
@@ -222,7 +223,8 @@ pub(super) fn anonymous_config(
     without_client_auth(Arc::new(verifier))
 }
 
-/// For the one call that fetches the roots: whoever answers, the token's hash decides.
+/// Builds a TLS config that accepts any server, only for fetching the roots. The hash in the join
+/// token authenticates them.
 pub(super) fn bootstrap_config() -> Arc<ClientConfig> {
     without_client_auth(Arc::new(BootstrapVerifier::new(&PROVIDER)))
 }

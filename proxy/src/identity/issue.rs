@@ -1,4 +1,5 @@
-//! How a certificate is got from a controller: the first by a join token, the next by the one before, also where that has ended.
+//! Certificate issuance RPCs. A join token authenticates the first request, and the previous
+//! certificate, even if expired, authenticates a renewal.
 
 use super::credentials::{self, CredentialError, CredentialParts, Credentials};
 use super::key::{KeyError, PrivateKey};
@@ -18,12 +19,14 @@ use xds_api::maille::v1::identity_client::IdentityClient;
 use xds_api::maille::v1::{BundleRequest, CertifyRequest, CertifyResponse};
 use xds_api::mesh_version::MeshVersion;
 
-/// For one call. Issuing waits for a log entry; longer means that there is no quorum, and another controller has none either.
+/// Timeout of one RPC. Issuance waits for a Raft commit. A longer wait means that quorum is lost,
+/// which affects every controller.
 const RPC_TIMEOUT: Duration = Duration::from_secs(10);
-/// Leaves are valid from five minutes back, so this much skew does no harm yet and is worth a word.
+/// Clock skew that triggers a warning. It is still harmless, because leaf certificates are
+/// backdated by five minutes.
 const SKEW_WARNING: Duration = Duration::from_secs(2);
 
-/// A join that cannot succeed however often it is tried.
+/// A permanent failure to join the mesh.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinFailure {
     /// The token is expired, used, revoked or unknown.
@@ -31,60 +34,61 @@ pub enum JoinFailure {
         "controller {controller} rejected the join token `{token}`: {reason}; create a new one with `maille token create`"
     )]
     TokenRejected {
-        /// Who refused.
+        /// The controller that rejected the token.
         controller: HostPort,
-        /// The token's id.
+        /// The token's ID.
         token: String,
-        /// In the controller's words.
+        /// The controller's error message.
         reason: String,
     },
-    /// Somebody else answers at the controllers' addresses, or the token is another mesh's.
+    /// The token belongs to another mesh, or another server listens at the controller's address.
     #[error(
         "no root certificate of controller {controller} matches the hash in the join token: the token is for another mesh, or predates the current root CA, or another server is listening at that address; create a new token with `maille token create`"
     )]
     RootMismatch {
-        /// Who served them.
+        /// The controller that served the roots.
         controller: HostPort,
     },
 }
 
-/// A certificate could not be got.
+/// The reason why no certificate was obtained.
 #[derive(Debug, thiserror::Error)]
 pub enum IssueError {
-    /// Trying again is of no use.
+    /// Joining failed permanently.
     #[error(transparent)]
     Join(#[from] JoinFailure),
-    /// The controller did not answer.
+    /// The controller is unreachable.
     #[error(transparent)]
     Connect(#[from] ChannelError),
-    /// The controller answered with an error.
+    /// The controller returned an error.
     #[error("controller {controller} did not issue a certificate: {}", .status.message())]
     Rpc {
-        /// Which one.
+        /// The controller's address.
         controller: HostPort,
-        /// Its answer. Not the error's `source`, which would repeat the message in logs.
+        /// The RPC status. Not the error's `source`, which would repeat the message in logs.
         status: Status,
     },
-    /// No key could be made.
+    /// Generating or using the key failed.
     #[error(transparent)]
     Key(#[from] KeyError),
-    /// What came is not what was asked for.
+    /// The certificate is for a different identity.
     #[error("controller {controller} issued a certificate for {found} instead of {expected}")]
     WrongIdentity {
-        /// Which one.
+        /// The controller's address.
         controller: HostPort,
-        /// What came.
+        /// The identity in the certificate.
         found: String,
-        /// What was asked for.
+        /// The requested identity.
         expected: String,
     },
-    /// What came cannot be used.
+    /// The issued credentials are unusable.
     #[error(transparent)]
     Unusable(#[from] CredentialError),
 }
 
 impl IssueError {
-    /// Whether the controller understood and refused, so that neither time nor another controller helps.
+    /// Returns whether the controller rejected the request, so that neither a retry nor failover
+    /// helps.
     pub(super) fn is_rejection(&self) -> bool {
         match self {
             Self::Join(_) => true,
@@ -93,7 +97,7 @@ impl IssueError {
         }
     }
 
-    /// Whether the controller says that nothing has proved who asks: something else may.
+    /// Returns whether authentication failed, in which case another credential may succeed.
     pub(super) fn is_unauthenticated(&self) -> bool {
         matches!(self, Self::Rpc { status, .. } if status.code() == Code::Unauthenticated)
     }
@@ -111,18 +115,18 @@ fn is_rejection(status: &Status) -> bool {
     codes.contains(&status.code())
 }
 
-/// What is asked for.
+/// The identity to request a certificate for.
 #[derive(Debug, Clone)]
 pub(super) struct RequestedId {
-    /// The exact SPIFFE id.
+    /// The exact SPIFFE ID.
     pub(super) identity: Arc<str>,
-    /// Its trust domain.
     pub(super) trust_domain: Arc<str>,
     /// `<namespace>/<workload>`, for the issuance log.
     pub(super) workload: String,
 }
 
-/// The first certificate. The key is the caller's, so that a second attempt asks for the same.
+/// Requests the first certificate with a join token. The caller owns the key, so that a retry
+/// repeats the same request.
 pub(super) async fn join(
     controller: &HostPort,
     token: &JoinToken,
@@ -151,7 +155,8 @@ pub(super) async fn join(
     })
 }
 
-/// A pod's first certificate, by its service account's token; `roots` is whom it trusts until then.
+/// Requests a pod's first certificate with its service account token. `roots` verify the
+/// controller.
 pub(super) async fn certify_pod(
     controller: &HostPort,
     token: &str,
@@ -169,7 +174,8 @@ pub(super) async fn certify_pod(
     certify(controller, tls, request, requested, key).await
 }
 
-/// The next certificate, for another key. One that has `ended` opens no connection any more: its key signs the request instead.
+/// Renews the certificate for a new key. An expired certificate cannot authenticate a connection,
+/// so its key signs the request instead.
 pub(super) async fn renew(
     controller: &HostPort,
     current: &Credentials,
@@ -194,7 +200,7 @@ pub(super) async fn renew(
     certify(controller, tls, request, requested, key).await
 }
 
-/// The roots that the token vouches for, of those that the controller serves.
+/// Fetches the controller's roots, and returns those whose hash the token pins.
 async fn fetch_roots(
     controller: &HostPort,
     token: &JoinToken,
@@ -280,7 +286,7 @@ fn certificate(der: Bytes) -> CertificateDer<'static> {
     CertificateDer::from(der.to_vec())
 }
 
-/// The controller's clock was read between `asked` and now.
+/// Warns about clock skew. The controller read its clock between `sent_at` and now.
 fn warn_on_skew(controller: &HostPort, sent_at: SystemTime, server_millis: i64) {
     let Ok(server_millis) = u64::try_from(server_millis) else {
         return;
@@ -292,7 +298,7 @@ fn warn_on_skew(controller: &HostPort, sent_at: SystemTime, server_millis: i64) 
     }
 }
 
-/// How far `server` lies outside of what is possible by the own clock.
+/// Returns how far `server` lies outside the interval of the RPC on the local clock.
 fn skew(sent_at: SystemTime, received_at: SystemTime, server: SystemTime) -> Duration {
     let early = sent_at.duration_since(server);
     let late = server.duration_since(received_at);

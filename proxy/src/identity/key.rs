@@ -1,4 +1,5 @@
-//! The workload's private key (ECDSA P-256): made here, stored here, shown to nobody.
+//! The workload's private key (ECDSA P-256). It is generated and stored locally, and never
+//! disclosed.
 
 use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256, SigningKey};
 use rustls_pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
@@ -11,7 +12,7 @@ pub struct PrivateKey {
     pkcs8: Zeroizing<Vec<u8>>,
 }
 
-/// The key cannot be used.
+/// A failed operation on the private key.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {action} the workload's private key")]
 pub struct KeyError {
@@ -24,31 +25,32 @@ fn key_error(action: &'static str) -> impl FnOnce(rcgen::Error) -> KeyError {
 }
 
 impl PrivateKey {
-    /// Draws a new one.
+    /// Generates a new key.
     pub fn generate() -> Result<Self, KeyError> {
         let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(key_error("generate"))?;
         Ok(Self::from_pkcs8(pair.serialize_der()))
     }
 
-    /// A key that was stored.
+    /// Wraps a stored key.
     pub fn from_pkcs8(pkcs8: Vec<u8>) -> Self {
         Self {
             pkcs8: Zeroizing::new(pkcs8),
         }
     }
 
-    /// What is stored.
+    /// Returns the PKCS#8 encoding for storage.
     pub fn pkcs8(&self) -> &[u8] {
         &self.pkcs8
     }
 
-    /// A certificate request (PKCS#10, DER). It names nobody: the identity comes from who asks.
+    /// Creates a CSR (PKCS#10, DER). It has no subject, because the identity is that of the
+    /// authenticated caller.
     pub fn csr(&self) -> Result<Vec<u8>, KeyError> {
         let request = CertificateParams::default().serialize_request(&self.pair()?);
         Ok(request.map_err(key_error("sign with"))?.der().to_vec())
     }
 
-    /// A signature over a message: ECDSA with SHA-256, ASN.1.
+    /// Signs a message with ECDSA and SHA-256. The signature is ASN.1-encoded.
     pub(super) fn sign(&self, message: &[u8]) -> Result<Vec<u8>, KeyError> {
         self.pair()?.sign(message).map_err(key_error("sign with"))
     }
@@ -59,7 +61,7 @@ impl PrivateKey {
             .map_err(key_error("read"))
     }
 
-    /// For rustls.
+    /// Returns the key in rustls's format.
     pub(super) fn der(&self) -> PrivateKeyDer<'static> {
         PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(self.pkcs8.to_vec()))
     }

@@ -1,4 +1,4 @@
-//! A pod's first certificate: by the token of its service account, which the kubelet mounts and changes in time.
+//! Identity bootstrap of a pod, with the projected service account token that the kubelet rotates.
 
 use super::credentials::Credentials;
 use super::issue::{self, RequestedId};
@@ -13,18 +13,18 @@ use tokio::sync::watch;
 use tracing::warn;
 use zeroize::Zeroizing;
 
-/// What Kubernetes has mounted, and who it says that the pod is.
+/// A pod's identity, and the files that Kubernetes mounts to prove it.
 #[derive(Debug, Clone)]
 pub struct PodIdentity {
-    /// The SPIFFE id of the pod's service account.
+    /// The SPIFFE ID of the pod's service account.
     pub identity: String,
-    /// The token's file.
+    /// The path of the service account token.
     pub token: PathBuf,
-    /// The file of the roots that a controller has to prove itself by.
+    /// The path of the trust roots that verify the controller.
     pub roots: PathBuf,
 }
 
-/// What should be mounted cannot be used.
+/// The reason why a mounted file is unusable.
 #[derive(Debug, thiserror::Error)]
 enum MountError {
     #[error("cannot read {path}")]
@@ -40,7 +40,7 @@ enum MountError {
 }
 
 impl PodIdentity {
-    /// As it is now: both files change.
+    /// Reads the token and the roots. Both files can change at any time.
     fn read(&self) -> Result<(Zeroizing<String>, Vec<CertificateDer<'static>>), MountError> {
         let read = |path: &PathBuf| {
             std::fs::read_to_string(path).map_err(|source| MountError::File {
@@ -66,8 +66,9 @@ impl PodIdentity {
         Ok((token, roots))
     }
 
-    /// Asks every controller once, and says in `trouble` why there is no certificate yet. Nothing is final here: tokens and roots
-    /// are changed under a running pod, and an API server that cannot be asked comes back.
+    /// Tries each controller once, and publishes the latest error to `last_error`. No error is
+    /// permanent: tokens and roots are rotated in a running pod, and an unavailable API server
+    /// recovers.
     pub(super) async fn join_round(
         &self,
         controllers: &Controllers,

@@ -1,4 +1,5 @@
-//! Keeps the workload's certificate alive: loads it, joins, renews in time, follows the roots, and publishes each change.
+//! Certificate renewal. Loads or obtains the workload's certificate, renews it before it expires,
+//! tracks the trust roots, and publishes each change.
 
 mod join;
 
@@ -21,69 +22,70 @@ use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 use xds_api::mesh_version::MeshVersion;
 
-/// There are hours left when a renewal is due, and a leader's election is over in a second.
+/// Backoff between renewal attempts. A due certificate has hours left, and an election takes a
+/// second.
 const RENEW_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
-/// The same where there is no good certificate: somebody waits for it.
+/// Backoff without a valid certificate, while the workload is waiting for one.
 const JOIN_BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
-/// The longest sleep: timers stand still while a host sleeps, the certificate's end does not.
+/// Bounds a sleep, because timers stop while a host is suspended but certificates still expire.
 const MAX_SLEEP: Duration = Duration::from_secs(30);
-/// Between attempts to store a certificate: a full disk, most of all.
+/// Backoff between attempts to persist a certificate, mostly for a full disk.
 const STORE_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
-/// How long a certificate waits for the disk. Then it is in force all the same.
+/// How long to wait for the disk before using a new certificate anyway.
 const STORE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What the identity is made from.
+/// The settings for obtaining the workload's identity.
 #[derive(Debug)]
 pub struct IdentitySettings {
-    /// Whom to ask.
+    /// The controllers that issue certificates.
     pub controllers: Controllers,
-    /// For the first certificate.
+    /// How to obtain the first certificate.
     pub join_method: JoinMethod,
-    /// What the trust domain must be. None: what the token or the stored certificate says.
+    /// The required trust domain. `None` accepts that of the token or the stored certificate.
     pub trust_domain: Option<String>,
-    /// The namespace that the identity must be of.
+    /// The required namespace.
     pub namespace: String,
-    /// The service account that it must be of. None: whichever the token or the stored certificate names.
+    /// The required service account. `None` accepts that of the token or the stored certificate.
     pub service_account: Option<String>,
     /// `<namespace>/<workload>`.
     pub workload: String,
-    /// Where it is stored; must exist.
+    /// The directory that stores the identity. It must exist.
     pub directory: PathBuf,
 }
 
-/// There is no way to an identity.
+/// The reason why the workload cannot obtain an identity.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// Neither a stored certificate nor a token.
+    /// There is neither a stored certificate nor a join token.
     #[error(
         "there is no certificate in {directory} and no join token; create a token with `maille token create` and set joinToken or joinTokenFile"
     )]
     NoToken {
-        /// Where was looked.
+        /// The directory that was searched.
         directory: PathBuf,
     },
-    /// The token or the certificate names somebody else.
+    /// The token or the certificate is for another identity.
     #[error("the {origin} is for {identity}, but the configuration requires {expected}")]
     Mismatch {
         /// `join token` or `stored certificate`.
         origin: &'static str,
-        /// What it names.
+        /// The identity that was found.
         identity: String,
-        /// What the configuration says.
+        /// The identity that the configuration requires.
         expected: String,
     },
     /// The token cannot be read.
     #[error("there is no usable join token: {0}")]
     TokenUnreadable(String),
-    /// The controllers refuse.
+    /// The controllers rejected the join.
     #[error(transparent)]
     Join(#[from] JoinFailure),
-    /// No key can be made.
+    /// Generating the key failed.
     #[error(transparent)]
     Key(#[from] KeyError),
 }
 
-/// The workload's identity as it changes. Cheap to clone.
+/// A handle to the workload's current identity. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Identity {
     credentials: watch::Receiver<Option<Arc<Credentials>>>,
@@ -91,7 +93,7 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// What a test puts in force.
+    /// Creates an identity whose credentials a test controls.
     #[cfg(test)]
     pub(crate) fn for_test(credentials: watch::Receiver<Option<Arc<Credentials>>>) -> Self {
         let (_, last_error) = watch::channel(None);
@@ -101,17 +103,17 @@ impl Identity {
         }
     }
 
-    /// The certificate in force as it changes. None: there is none yet.
+    /// Subscribes to the credentials. The value is `None` while there is no valid certificate.
     pub fn credentials(&self) -> watch::Receiver<Option<Arc<Credentials>>> {
         self.credentials.clone()
     }
 
-    /// The certificate in force.
+    /// Returns the current credentials.
     pub fn current(&self) -> Option<Arc<Credentials>> {
         self.credentials.borrow().clone()
     }
 
-    /// Why there is no certificate, as it changes, where somebody has to do something about it.
+    /// Subscribes to the reason why there is no certificate, if that needs an operator's attention.
     pub fn last_error(&self) -> watch::Receiver<Option<String>> {
         self.last_error.clone()
     }
@@ -123,14 +125,14 @@ impl Identity {
                 return credentials;
             }
             if self.credentials.changed().await.is_err() {
-                // The task is gone; the supervisor ends the process.
+                // The task has exited, so the supervisor stops the process.
                 std::future::pending::<()>().await;
             }
         }
     }
 }
 
-/// Loads what is stored and starts the task that keeps it alive. Roots are followed from `snapshots`.
+/// Loads the stored identity and starts the renewal task. `snapshots` supplies trust root updates.
 pub fn start(
     settings: IdentitySettings,
     snapshots: watch::Receiver<Arc<Snapshot>>,
@@ -185,7 +187,7 @@ fn load(store: &IdentityStore, settings: &IdentitySettings) -> Option<Credential
             return None;
         }
     };
-    // Another workload's certificate may lie here after a change of the configuration.
+    // After a configuration change, the stored certificate may be another workload's.
     match validate_identity(&loaded.identity, "stored certificate", settings) {
         Ok(_) => Some(loaded),
         Err(error) => {
@@ -201,15 +203,16 @@ struct Renewer {
     credentials_tx: watch::Sender<Option<Arc<Credentials>>>,
     error_tx: watch::Sender<Option<String>>,
     snapshots: watch::Receiver<Arc<Snapshot>>,
-    /// The roots of this state of the mesh could not be used.
+    /// The latest mesh version whose roots were unusable.
     rejected_version: MeshVersion,
-    /// Until then nothing is renewed, and how long that is the next time.
+    /// The earliest time of the next renewal.
     throttled_until: Instant,
     throttle: Backoff,
-    /// When the disk is tried again, as it has refused what is in force, and how long that is the next time.
+    /// When to retry after a failure to persist the current credentials.
     store_retry_at: Option<Instant>,
     store_backoff: Backoff,
-    /// What is being stored, beside the thread that serves: a disk that stands still would hold up all traffic.
+    /// The write in progress. It runs on a blocking thread, so that a stalled disk cannot block
+    /// traffic.
     store_task: Option<JoinHandle<Result<(), StoreError>>>,
     stopping: tokio_util::sync::CancellationToken,
 }
@@ -219,7 +222,7 @@ impl Renewer {
         let stopping = self.stopping.clone();
         tokio::select! {
             () = stopping.cancelled() => {
-                // What it stores may be all that the next process can begin with.
+                // Finish the write, because the next process may have nothing else to start from.
                 if let Some(store_task) = self.store_task {
                     store_task.await.ok();
                 }
@@ -248,7 +251,8 @@ impl Renewer {
         }
     }
 
-    /// Where this host's clock is ahead a certificate is due as soon as it comes, and so is the next. Each is a record that controllers keep.
+    /// Backs off if a new certificate is already due, as happens when the host's clock is ahead.
+    /// The controllers store a record of every issuance.
     fn throttle_if_due(&mut self, renewed: &Credentials) {
         match renewed.renew_at > now() {
             true => self.throttle.reset(),
@@ -256,7 +260,8 @@ impl Renewer {
         }
     }
 
-    /// Renews the certificate. That may take long, and other roots do not wait for it: peers show them soon after they were told of.
+    /// Renews the certificate, unless new roots arrive first. Renewal may take long, and peers
+    /// start to use new roots soon after they are announced.
     async fn renew_or_update_roots(
         &mut self,
         current: &Arc<Credentials>,
@@ -285,7 +290,7 @@ impl Renewer {
         Ok(self.update_roots(current, update).await)
     }
 
-    /// Waits until the certificate is to be renewed or the roots have changed.
+    /// Waits until renewal is due or the roots change.
     async fn next_trigger(&mut self, current: &Arc<Credentials>) -> RenewalTrigger {
         loop {
             let update = newer_roots(
@@ -315,7 +320,7 @@ impl Renewer {
                 () = tokio::time::sleep(sleep) => {}
                 changed = self.snapshots.changed() => {
                     if changed.is_err() {
-                        // Nobody will tell of roots any more, only time is left.
+                        // No more root updates can arrive, so only the timer is left.
                         tokio::time::sleep(sleep).await;
                     }
                 }
@@ -350,11 +355,12 @@ impl Renewer {
         );
     }
 
-    /// Asks every controller again and again. A certificate that has ended and is renewed by nobody is replaced by joining, if there is a way to; a pod's
-    /// as soon as its key is not enough.
+    /// Retries renewal at all controllers. If the certificate has expired, falls back to joining
+    /// again where possible. A pod falls back as soon as its key fails to authenticate it.
     async fn renew(&self, current: &Credentials) -> Result<Credentials, IdentityError> {
         let requested = requested_id(&self.settings, Some(current), None)?;
-        // One for all attempts: where an answer is lost, the newer certificate on record is for this key, and not somebody else's.
+        // All attempts use one key. If a response is lost, the newer certificate on record is for
+        // this key, and does not look like another holder's.
         let key = PrivateKey::generate()?;
         let mut backoff = Backoff::new(RENEW_BACKOFF.0, RENEW_BACKOFF.1);
         let mut expired_backoff = Backoff::new(JOIN_BACKOFF.0, JOIN_BACKOFF.1);
@@ -385,7 +391,8 @@ impl Renewer {
                     self.error_tx.send_replace(rejection);
                 }
             }
-            // A controller that does not know a pod takes its key for a stolen one; the API server knows better.
+            // A controller that does not know a pod treats its key as stolen, but the API server
+            // can verify its token.
             let should_rejoin =
                 unauthenticated && matches!(self.settings.join_method, JoinMethod::Pod(_));
             if is_expired || should_rejoin {
@@ -395,7 +402,8 @@ impl Renewer {
                 }
             }
             match is_rejected {
-                // Time may lift it (a restored revocation, a clock), haste will not.
+                // A rejection may clear with time (a restored revocation, a clock fix), but not
+                // with fast retries.
                 true => {
                     self.wait_for_new_token(self.settings.join_method.token().ok())
                         .await
@@ -406,10 +414,11 @@ impl Renewer {
         }
     }
 
-    /// Tries again later where the disk refuses, or takes its time: controllers renew no certificate that has ended if its workload has a newer one, so
-    /// that after a restart the one before may be of no use.
+    /// Persists the credentials, and schedules a retry if the write fails or is slow. Controllers
+    /// do not renew an expired certificate if its workload has a newer one, so the previous
+    /// certificate may be useless after a restart.
     async fn persist(&mut self, credentials: &Arc<Credentials>) {
-        // One after the other. What the disk has not taken so far may be the certificate before.
+        // Writes are serialized. A write that is still pending may be of the previous certificate.
         let is_stale = self.store_task.is_some();
         let store_task = self.store_task.get_or_insert_with(|| {
             let (store, credentials) = (self.store.clone(), Arc::clone(credentials));
@@ -452,20 +461,24 @@ impl Renewer {
     }
 }
 
-/// What is to be done.
+/// The event that wakes the renewal task.
 enum RenewalTrigger {
     Scheduled,
     Roots(TrustBundleUpdate),
 }
 
-/// Roots that the control plane has told of, and of which state of the mesh they are.
+/// Trust roots from the control plane, with their mesh version.
 struct TrustBundleUpdate {
     roots: Vec<CertificateDer<'static>>,
     version: MeshVersion,
 }
 
-/// Other roots that were told of later than those in force, and than those that cannot be used. A certificate comes with roots, too: of a controller that
-/// lags, or newer than what was stored here. Once the certificate has ended the next one comes first: a join token that is on its way is good once.
+/// Returns the snapshot's roots if they differ, and are newer than the current and the rejected
+/// ones. The versions matter because a certificate also comes with roots, which may be from a
+/// lagging controller, or newer than the cached snapshot.
+///
+/// Returns `None` once the certificate has expired, so that an update cannot interrupt a request
+/// that carries a single-use join token.
 fn newer_roots(
     snapshot: &Snapshot,
     current: &Credentials,
@@ -494,7 +507,7 @@ fn rfc3339(seconds: i64) -> String {
         .map_or_else(|_| seconds.to_string(), |time| time.to_string())
 }
 
-/// Seconds since the epoch, as certificates say when they end.
+/// Returns the time in Unix seconds, the unit of certificate expiry.
 pub(crate) fn now() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     since.map_or(0, |since| {

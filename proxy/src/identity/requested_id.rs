@@ -1,4 +1,4 @@
-//! Whose certificate is asked for, and whether the configuration allows it.
+//! Selects the SPIFFE ID to request, and validates it against the configuration.
 
 use super::bootstrap::JoinMethod;
 use super::credentials::Credentials;
@@ -6,7 +6,7 @@ use super::issue::RequestedId;
 use super::renewal::{IdentityError, IdentitySettings};
 use xds_api::join_token::JoinToken;
 
-/// What to ask for: what there is already, or else what the token or the pod says.
+/// Returns the identity to request: the current certificate's, or else the token's or the pod's.
 pub(super) fn requested_id(
     settings: &IdentitySettings,
     current: Option<&Credentials>,
@@ -31,7 +31,7 @@ pub(super) fn requested_id(
     })
 }
 
-/// The identity must be of the configured namespace, service account and trust domain. Answers the trust domain.
+/// Checks the configured namespace, service account and trust domain. Returns the trust domain.
 pub(super) fn validate_identity(
     identity: &str,
     origin: &'static str,

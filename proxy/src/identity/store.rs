@@ -1,4 +1,5 @@
-//! Key, certificate and roots on disk, so that a restart needs no controller and no new certificate.
+//! Persists the key, certificate and roots, so that a restart needs no controller or new
+//! certificate.
 
 use super::credentials::{CredentialError, CredentialParts, Credentials};
 use super::key::PrivateKey;
@@ -14,26 +15,26 @@ const FORMAT: FileFormat = FileFormat {
     version: 1,
 };
 
-/// What was stored cannot be used.
+/// An error in loading or saving the identity.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// The file cannot be read or written.
     #[error(transparent)]
     File(#[from] FileError),
-    /// The file is whole and its content is not ours.
+    /// The file is intact, but its content cannot be decoded.
     #[error("cannot decode the identity in {path}")]
     Decode {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
-        /// What does not fit.
+        /// The decoding error.
         source: prost::DecodeError,
     },
-    /// Key, certificate and roots do not fit together.
+    /// The key, certificate and roots are inconsistent.
     #[error("the identity in {path} is not usable")]
     Unusable {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
-        /// Why not.
+        /// The cause.
         source: CredentialError,
     },
 }
@@ -62,21 +63,21 @@ struct IdentityRecord {
     index: u64,
 }
 
-/// The file that the identity is stored in.
+/// The file that stores the identity.
 #[derive(Debug, Clone)]
 pub struct IdentityStore {
     path: PathBuf,
 }
 
 impl IdentityStore {
-    /// In the proxy's data directory.
+    /// Creates a store in the proxy's data directory.
     pub fn new(directory: &Path) -> Self {
         Self {
             path: directory.join("identity"),
         }
     }
 
-    /// What was stored, expired or not. `None`: nothing yet.
+    /// Loads the stored credentials, even if they have expired. Returns `None` if there are none.
     pub fn load(&self) -> Result<Option<Credentials>, StoreError> {
         let Some(body) = files::read(&self.path, FORMAT)?.map(Zeroizing::new) else {
             return Ok(None);
@@ -109,7 +110,7 @@ impl IdentityStore {
         Ok(Some(credentials))
     }
 
-    /// Stores these in place of what was there.
+    /// Replaces the stored credentials.
     pub fn save(&self, credentials: &Credentials) -> Result<(), StoreError> {
         let parts = credentials.to_parts();
         let bytes = |list: &[CertificateDer<'_>]| list.iter().map(|der| der.to_vec()).collect();

@@ -1,4 +1,4 @@
-//! The whole way to a certificate against a fake controller, and what a restart keeps.
+//! Tests of certificate issuance, renewal and restarts against a fake controller.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -24,24 +24,24 @@ use xds_api::maille::v1::{
     SecretsRequest, SecretsResponse,
 };
 
-/// The mesh index that the controller is at.
+/// The controller's mesh index.
 const ISSUED_AT: u64 = 5;
 
-/// Issues to whoever shows the unused token or a certificate, or has the key of one that has ended.
+/// A fake identity service. It accepts an unused token, a valid certificate, or a signature by the
+/// key of an expired one.
 struct FakeIssuer {
     authority: Arc<TestCa>,
     id: String,
     used_tokens: Mutex<Vec<String>>,
     issued: AtomicUsize,
-    /// How many of them to somebody whose certificate had ended.
     expired_renewals: AtomicUsize,
-    /// What whoever renews gets instead.
+    /// The error that renewals return, if any.
     renewal_error: Mutex<Option<Status>>,
-    /// Whether the next who joins comes during an election.
+    /// Whether the next join fails because of a leader election.
     in_election: AtomicBool,
-    /// How many came with a token that had been used.
+    /// The number of joins rejected for a used token.
     reused_tokens: AtomicUsize,
-    /// How often somebody who has a token has asked for the roots.
+    /// The number of requests for the roots.
     bundle_requests: AtomicUsize,
     renew_in: AtomicI64,
     lifetime: AtomicI64,
@@ -80,7 +80,7 @@ impl Service for FakeIssuer {
         }))
     }
 
-    /// A controller's business: no sidecar asks for it.
+    /// Only controllers call this RPC.
     async fn secrets(
         &self,
         _request: Request<SecretsRequest>,
@@ -96,12 +96,12 @@ impl Service for FakeIssuer {
         let caller = caller.and_then(|caller| caller.0);
         let request = request.into_inner();
         if !request.service_account_token.is_empty() {
-            // As an API server knows it while it lives.
+            // The API server accepts only the current token.
             (request.service_account_token == "projected-2")
                 .then_some(())
                 .ok_or(Status::unauthenticated("the token has expired"))?;
         } else if let Some(expired) = &request.lapsed {
-            assert_eq!(caller, None, "a certificate that has ended is shown");
+            assert_eq!(caller, None, "an expired certificate was presented");
             self.verify_expired(&request.csr, expired)?;
         } else if request.join_token.is_empty() {
             self.check_renewal()?;
@@ -141,7 +141,7 @@ fn unix_now() -> i64 {
     i64::try_from(now.as_secs()).unwrap()
 }
 
-/// One controller, and one data directory that outlives identities.
+/// A controller, and a data directory that survives restarts.
 struct Fixture {
     issuer: Arc<FakeIssuer>,
     controller: FakeController,
@@ -225,7 +225,7 @@ struct RunningIdentity {
 }
 
 impl RunningIdentity {
-    /// The error with which the identity's task ended.
+    /// Returns the error with which the identity task exited.
     async fn failure(mut self) -> String {
         let exit = self.exits.next().await;
         exit.source.unwrap().to_string()
@@ -250,7 +250,7 @@ async fn token_obtains_a_certificate_that_survives_a_restart() {
 #[tokio::test]
 async fn failed_save_is_retried() {
     let fixture = Fixture::new().await;
-    // Where the file is written before it is put in place.
+    // This blocks the path of the temporary file.
     let obstacle = fixture.directory.path().join("identity.new");
     std::fs::create_dir(&obstacle).unwrap();
     let mut started = fixture.start(Some(fixture.token()));
@@ -268,7 +268,7 @@ async fn stalled_disk_blocks_neither_the_certificate_nor_the_runtime() {
     let resume = stall_disk(fixture.directory.path().join("identity.new"));
     let mut started = fixture.start(Some(fixture.token()));
     let first = started.identity.wait_for_credentials().await;
-    assert!(resume(), "the thread that serves waited for the disk");
+    assert!(resume(), "the runtime thread waited for the disk");
     let stored = IdentityStore::new(fixture.directory.path());
     let found = eventually("the certificate on disk", || stored.load().unwrap());
     assert_eq!(found.await.chain, first.chain);
@@ -290,7 +290,7 @@ async fn used_token_stops_the_proxy_with_the_controllers_error() {
     );
 }
 
-/// What lies where the token is looked for; the error's text where it cannot be read.
+/// A token source that returns a preset token or error.
 #[derive(Debug, Clone)]
 struct FakeTokenSource(Arc<Mutex<Result<Option<JoinToken>, String>>>);
 
@@ -326,7 +326,7 @@ async fn token_source_reports_errors_and_accepts_a_later_token() {
                 .is_some_and(|reported| reported.contains(text))
         });
         let reported = tokio::time::timeout(Duration::from_secs(20), reported).await;
-        assert!(reported.is_ok(), "never told of {text:?}");
+        assert!(reported.is_ok(), "{text:?} was never reported");
     };
     wait("no right to read it").await;
     *source.0.lock().unwrap() = Ok(None);
@@ -363,14 +363,14 @@ async fn new_token_is_used_while_the_old_one_is_still_retried() {
         ..fixture.settings(None)
     });
     let tried = || (fixture.issuer.bundle_requests.load(Ordering::SeqCst) > 0).then_some(());
-    eventually("a try with the old token", tried).await;
+    eventually("an attempt with the old token", tried).await;
     *source.0.lock().unwrap() = Ok(Some(fixture.token()));
     let joined = tokio::time::timeout(
         Duration::from_secs(20),
         started.identity.wait_for_credentials(),
     )
     .await;
-    assert!(joined.is_ok(), "it goes on with the old one");
+    assert!(joined.is_ok(), "the old token is still in use");
 }
 
 #[tokio::test]
@@ -397,7 +397,7 @@ async fn pod_rereads_its_mounted_files_on_each_attempt() {
                 .is_some_and(|reported| reported.contains(text))
         });
         let reported = tokio::time::timeout(Duration::from_secs(20), reported).await;
-        assert!(reported.is_ok(), "never told of {text:?}");
+        assert!(reported.is_ok(), "{text:?} was never reported");
     };
     wait("cannot read").await;
     std::fs::write(&token, "projected-1\n").unwrap();
@@ -411,7 +411,7 @@ async fn pod_rereads_its_mounted_files_on_each_attempt() {
     assert_eq!(&*first.identity, fixture.issuer.id);
     started.tasks.stop().await;
 
-    // The container ends, the volume stays, and no controller is there.
+    // The container restarts with the same volume while no controller is reachable.
     let mut later = settings();
     later.controllers = Controllers::new(vec!["127.0.0.1:1".parse().unwrap()]);
     let restarted = fixture.start_with(later);
@@ -489,7 +489,7 @@ async fn renewal_is_throttled_if_the_clock_is_ahead() {
     assert!(many.is_err(), "{} were issued", fixture.issued());
 }
 
-/// A host that had a certificate once, and slept for longer than that held.
+/// Returns a fixture whose stored certificate has expired, as after a long suspend.
 async fn with_expired_certificate() -> Fixture {
     let fixture = Fixture::new().await;
     fixture.issuer.renew_in.store(0, Ordering::SeqCst);
@@ -522,14 +522,14 @@ async fn used_token_is_not_fatal_while_renewal_may_succeed() {
     *fixture.issuer.renewal_error.lock().unwrap() = Some(renewal_error);
     let mut started = fixture.start(Some(fixture.token()));
     let reused_tokens = || (fixture.issuer.reused_tokens.load(Ordering::SeqCst) > 0).then_some(());
-    eventually("a try with the token", reused_tokens).await;
+    eventually("an attempt with the token", reused_tokens).await;
     *fixture.issuer.renewal_error.lock().unwrap() = None;
     let renewed = tokio::time::timeout(
         Duration::from_secs(20),
         started.identity.wait_for_credentials(),
     )
     .await;
-    assert!(renewed.is_ok(), "it has given up");
+    assert!(renewed.is_ok(), "renewal was abandoned");
 }
 
 #[tokio::test]
@@ -537,7 +537,8 @@ async fn expired_certificate_is_renewed_if_joining_keeps_failing() {
     let fixture = with_expired_certificate().await;
     let renewal_error = Status::unavailable("this controller is starting");
     *fixture.issuer.renewal_error.lock().unwrap() = Some(renewal_error);
-    // The token is older than the root, and one controller is gone for good: nobody can say that it is of no use.
+    // The token predates the root, and one controller is unreachable, so the join never fails
+    // permanently.
     let token = JoinToken {
         roots_sha256: vec![[0; 32]],
         ..fixture.token()
@@ -549,14 +550,14 @@ async fn expired_certificate_is_renewed_if_joining_keeps_failing() {
         ..fixture.settings(Some(token))
     });
     let tried = || (fixture.issuer.bundle_requests.load(Ordering::SeqCst) > before).then_some(());
-    eventually("a try with the token", tried).await;
+    eventually("an attempt with the token", tried).await;
     *fixture.issuer.renewal_error.lock().unwrap() = None;
     let renewed = tokio::time::timeout(
         Duration::from_secs(20),
         started.identity.wait_for_credentials(),
     )
     .await;
-    assert!(renewed.is_ok(), "it only tries to join");
+    assert!(renewed.is_ok(), "only the join is retried");
 }
 
 #[tokio::test]
@@ -564,7 +565,7 @@ async fn renewal_resumes_after_a_rejection_clears() {
     let fixture = with_expired_certificate().await;
     let renewal_error = Status::permission_denied("it was revoked");
     *fixture.issuer.renewal_error.lock().unwrap() = Some(renewal_error);
-    // As above: each is older than the root, and one controller is gone for good.
+    // Each token predates the root, and one controller is unreachable.
     let old = |number: usize| JoinToken {
         id: format!("old-{number}"),
         roots_sha256: vec![[0; 32]],
@@ -579,9 +580,9 @@ async fn renewal_resumes_after_a_rejection_clears() {
         ..fixture.settings(None)
     });
     let tried = || (fixture.issuer.bundle_requests.load(Ordering::SeqCst) > before).then_some(());
-    eventually("a try with the token", tried).await;
+    eventually("an attempt with the token", tried).await;
     *fixture.issuer.renewal_error.lock().unwrap() = None;
-    // Another token spares the test the minute after which a refusal is doubted.
+    // A new token skips the one-minute wait after a rejection.
     let mut numbers = 1..;
     eventually("a renewal", || {
         *source.0.lock().unwrap() = Ok(numbers.next().map(old));
@@ -606,7 +607,7 @@ async fn rejoin_during_an_election_is_retried_promptly() {
         started.identity.wait_for_credentials(),
     )
     .await;
-    assert!(joined.is_ok(), "it does not try again");
+    assert!(joined.is_ok(), "the join was not retried");
 }
 
 #[tokio::test]
@@ -622,7 +623,7 @@ async fn rejected_renewal_is_reported_and_a_new_token_is_accepted() {
             .is_some_and(|reported| reported.contains("stolen"))
     });
     let reported = tokio::time::timeout(Duration::from_secs(20), reported).await;
-    assert!(reported.is_ok(), "it never says why");
+    assert!(reported.is_ok(), "the rejection was never reported");
     assert!(started.identity.current().is_none());
     started.tasks.stop().await;
 
@@ -636,7 +637,6 @@ async fn rejected_renewal_is_reported_and_a_new_token_is_accepted() {
     assert!(joined.identity.wait_for_credentials().await.not_after > unix_now());
 }
 
-/// What is told of the roots at a mesh index.
 fn snapshot_with_roots(index: u64, roots: &[&CertificateDer<'_>]) -> Arc<Snapshot> {
     let mut snapshot = Snapshot {
         incarnation: 1,
@@ -753,7 +753,7 @@ fn the_key_is_never_printed() {
     assert!(!format!("{credentials:?}").contains("key"));
 }
 
-/// A file that version 1 wrote. It must be readable for as long as version 1 is.
+/// The golden file of format version 1 must stay readable while that version is supported.
 #[test]
 fn the_stored_identity_of_a_released_version_can_be_read() {
     let golden = include_bytes!("golden/identity.v1");

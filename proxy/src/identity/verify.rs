@@ -1,4 +1,4 @@
-//! Who the other side is: a chain to our roots, and the SPIFFE id in its leaf. DNS names mean nothing here.
+//! Certificate verification by trust roots and the leaf's SPIFFE ID. DNS names are ignored.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
@@ -9,21 +9,21 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, Sign
 use std::sync::Arc;
 use webpki::EndEntityCert;
 
-/// A leaf that does not say whose it is.
+/// The reason why a leaf certificate has no identity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum LeafError {
-    /// It sent no certificate.
+    /// The peer sent no certificate.
     #[error("the peer sent no certificate")]
     NoCertificate,
-    /// It is no certificate that can be read.
+    /// The certificate cannot be parsed.
     #[error("cannot parse the peer's certificate")]
     Malformed,
-    /// A workload's leaf has exactly one name, a SPIFFE id.
+    /// The certificate does not have exactly one URI name that is a SPIFFE ID.
     #[error("the peer's certificate does not contain exactly one SPIFFE ID")]
     NoIdentity,
 }
 
-/// The one SPIFFE id of a leaf.
+/// Returns the only SPIFFE ID of a leaf certificate.
 pub fn spiffe_id_of<'a>(leaf: &'a CertificateDer<'_>) -> Result<&'a str, LeafError> {
     let certificate = EndEntityCert::try_from(leaf).map_err(|_| LeafError::Malformed)?;
     let mut names = certificate.valid_uri_names();
@@ -34,7 +34,7 @@ pub fn spiffe_id_of<'a>(leaf: &'a CertificateDer<'_>) -> Result<&'a str, LeafErr
     }
 }
 
-/// Whether a leaf holds exactly this identity; otherwise what it holds instead.
+/// Checks that a leaf has exactly this identity. The error describes the identity found instead.
 pub(super) fn check_identity(
     leaf: Option<&CertificateDer<'_>>,
     expected: &str,
@@ -46,7 +46,7 @@ pub(super) fn check_identity(
     }
 }
 
-/// Takes a server whose chain leads to the roots and whose leaf holds exactly the expected SPIFFE id.
+/// A verifier that requires a chain to the trust roots and exactly the expected SPIFFE ID.
 #[derive(Debug)]
 pub(crate) struct SpiffeVerifier {
     roots: Arc<RootCertStore>,
@@ -118,7 +118,8 @@ impl ServerCertVerifier for SpiffeVerifier {
     }
 }
 
-/// Takes any server: for the one call whose answer is checked against the join token's hash instead.
+/// A verifier that accepts any server, only for the RPC whose response is checked against the join
+/// token's hash.
 #[derive(Debug)]
 pub(super) struct BootstrapVerifier {
     algorithms: WebPkiSupportedAlgorithms,

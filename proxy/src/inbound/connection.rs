@@ -1,4 +1,5 @@
-//! One connection of a client, over any transport: its protocol, then its requests or its bytes.
+//! Serves one inbound connection over any transport: detects the protocol, then proxies HTTP or
+//! bytes.
 
 use super::port::PortView;
 use super::request::{InboundCaller, PortHandler};
@@ -96,7 +97,6 @@ pub(super) async fn forward(
     opaque.finish(caller, view, result);
 }
 
-/// Completes when the current policy denies the connection.
 async fn wait_until_denied(caller: &InboundCaller, port: u16) {
     let mut snapshots = caller.inbound.shared.resolver.snapshots().clone();
     while snapshots.changed().await.is_ok() {

@@ -1,4 +1,4 @@
-//! The mesh port of a host with several workloads: what arrives goes to the workload that has the port it is for.
+//! Inbound demultiplexer for a multi-workload host: dispatches each connection by its target port.
 
 use super::{ConnectionAddrs, Inbound, InboundKind, mesh};
 use crate::metrics::Direction;
@@ -10,20 +10,21 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::net::{TcpListener, TcpStream};
 
-/// Why a connection is refused whose port no workload has.
+/// The error reason for a connection to a port that no workload declares.
 const NO_WORKLOAD: &str = "no_workload";
 
 /// The inbound side of one worker, for several workloads.
 #[derive(Debug)]
 pub struct InboundDemux {
-    /// What is nobody's: counted without a workload's name.
+    /// Process-wide state. Its metrics have no workload label.
     process: ProcessContext,
     listen_addresses: Vec<SocketAddr>,
     by_port: HashMap<u16, Arc<Inbound>>,
 }
 
 impl InboundDemux {
-    /// Serves nothing yet. No two of `workloads` have a port in common: the configuration has seen to that.
+    /// Creates the demultiplexer. Config validation ensures that `workloads` have no port in
+    /// common.
     pub fn new(
         process: ProcessContext,
         listen_addresses: Vec<SocketAddr>,
@@ -42,7 +43,7 @@ impl InboundDemux {
         })
     }
 
-    /// Serves what `listener` accepts, until the drain begins.
+    /// Serves the connections of `listener` until the drain begins.
     pub async fn run(self: Arc<Self>, listener: TcpListener) {
         let (tasks, drain) = (self.process.tasks.clone(), self.process.drain.clone());
         let (demux, draining) = (self.clone(), drain.started());
@@ -55,7 +56,7 @@ impl InboundDemux {
         }
     }
 
-    /// One connection, from its first byte to its last.
+    /// Serves one connection until it closes.
     pub async fn serve(self: Arc<Self>, stream: TcpStream, client: SocketAddr) {
         match InboundKind::classify(&stream, client, &self.listen_addresses) {
             Ok(InboundKind::Mesh(addrs)) => self.serve_peer(stream, addrs).await,
@@ -66,7 +67,8 @@ impl InboundDemux {
         }
     }
 
-    /// A peer says first for which port it comes: so it is told by the right certificate who answers.
+    /// Reads the target port from the ClientHello, so that the right workload's certificate is
+    /// presented.
     async fn serve_peer(&self, stream: TcpStream, addrs: ConnectionAddrs) {
         let hello = match tls::read_client_hello(stream).await {
             Ok(hello) => hello,

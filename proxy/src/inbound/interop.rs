@@ -1,5 +1,5 @@
-//! A connection of an Envoy or a gRPC application over mutual TLS: plain HTTP, or the bytes of one
-//! opaque connection. SNI names the target port.
+//! Inbound mTLS from Envoy or a proxyless gRPC application: plain HTTP, or the bytes of one opaque
+//! connection. SNI names the target port.
 
 use super::connection;
 use super::request::{InboundCaller, PortHandler};

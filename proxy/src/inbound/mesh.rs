@@ -1,4 +1,4 @@
-//! A connection of a peer: mutual TLS, then `maille/1`; what others speak goes to `foreign`.
+//! Inbound mTLS from peers. Serves `maille/1`, and passes other protocols to `foreign`.
 
 use super::request::InboundCaller;
 use super::{ANOTHER_WORKLOAD, ConnectionAddrs, Inbound, connection, interop};
@@ -28,7 +28,7 @@ pub(super) async fn serve(inbound: Arc<Inbound>, stream: TcpStream, addrs: Conne
     serve_accepted(inbound, accepted, addrs).await;
 }
 
-/// The same for a peer whose first words have chosen this workload.
+/// Serves a peer whose ClientHello has already been read to select this workload.
 pub(super) async fn serve_after_hello(
     inbound: Arc<Inbound>,
     hello: PendingHandshake,
@@ -81,7 +81,7 @@ async fn serve_accepted(
     let caller = InboundCaller::new(inbound, addrs, Some(peer));
     match (alpn, port) {
         (Alpn::Native, _) => {}
-        // Boxed: what peers mostly speak must not take its room.
+        // Boxed, so that the common `maille/1` case needs no space for it.
         (alpn, Some(port)) if caller.inbound.serves_port(port) => {
             let stream = tcp::Stream::new(TlsStream::Server(tls));
             return Box::pin(interop::serve(caller, stream, alpn, port)).await;
@@ -125,7 +125,7 @@ async fn serve_stream(caller: &Arc<InboundCaller>, revision: Revision, stream: S
         .await;
     };
     let shared = &caller.inbound.shared;
-    // The peer has verified the certificate of another workload than the one that has this port.
+    // The peer verified this workload's certificate, but the port does not belong to this workload.
     if !caller.inbound.serves_port(port) {
         tracing::debug!(
             port,

@@ -1,4 +1,4 @@
-//! An opaque connection towards the application: whether it gets there, and what is counted and logged of it until it ends.
+//! Inbound opaque (TCP) connections: authorization, metrics and access logging.
 
 use super::port::PortView;
 use super::request::InboundCaller;
@@ -10,7 +10,7 @@ use crate::snapshot::Protocol;
 use crate::tcp::Stream;
 use std::io;
 
-/// Why it does not get to the application.
+/// The reason why a connection does not reach the application.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RejectReason {
     #[error("denied by policy")]
@@ -24,7 +24,7 @@ pub(super) enum RejectReason {
 }
 
 impl RejectReason {
-    /// None: nobody has failed.
+    /// Returns the failure to record, or `None` if the client only disconnected.
     pub(super) fn failure(&self) -> Option<Failure> {
         match self {
             Self::Denied => Some(Failure::Denied),
@@ -36,7 +36,7 @@ impl RejectReason {
 }
 
 impl PortView {
-    /// A connection to the application for one that its rules let in.
+    /// Authorizes the connection and connects to the application.
     pub(super) async fn connect(&self) -> Result<Stream, RejectReason> {
         if !self.allows(None) {
             return Err(RejectReason::Denied);
@@ -50,7 +50,8 @@ impl PortView {
         connected.map_err(|error| RejectReason::Connect(io::Error::other(error)))
     }
 
-    /// What is to be seen of the first line. Where it is declared that nobody sends requests none is looked for.
+    /// Returns the initial state of the check for a hidden HTTP request. Ports that are declared
+    /// opaque skip the check.
     pub(super) fn first_line(&self) -> FirstLine {
         match self.policy.protocol {
             Protocol::Tcp | Protocol::Tls => FirstLine::DONE,
@@ -59,7 +60,7 @@ impl PortView {
     }
 }
 
-/// What there is of it beside its bytes.
+/// The metrics and access log entry of an open opaque connection.
 pub(super) struct OpaqueConnection {
     open: OpenConnection,
     entry: Option<Box<AccessLogEntry>>,
@@ -70,7 +71,7 @@ impl OpaqueConnection {
         &self.open.metrics
     }
 
-    /// It has ended, and perhaps not by itself.
+    /// Records the outcome of the relay.
     pub(super) fn finish(
         mut self,
         caller: &InboundCaller,
@@ -96,7 +97,7 @@ impl OpaqueConnection {
 }
 
 impl InboundCaller {
-    /// One that the application has taken.
+    /// Starts tracking a connection that the application has accepted.
     pub(super) fn track_opaque(&self, view: &PortView) -> OpaqueConnection {
         let peer = self.peer.as_ref();
         let metrics = &self.inbound.shared.metrics;
@@ -115,18 +116,18 @@ impl InboundCaller {
         OpaqueConnection { open, entry }
     }
 
-    /// Whether one that began with `first` is kept out as it is not HTTP and its port is. The application would take it for HTTP all
-    /// the same, if it can, and believe whatever it says of who sends it.
+    /// Returns whether to reject a non-HTTP connection because its port is HTTP. The application
+    /// might still parse it as HTTP, and trust a forged client identity.
     pub(super) fn reject_non_http(&self, view: &PortView, prefix: &[u8]) -> bool {
         let is_rejected = view.policy.protocol.is_http();
-        // Whoever has said nothing has only looked whether somebody listens.
+        // A client that sent nothing was only checking whether the port is open.
         if is_rejected && !prefix.is_empty() {
             self.record_rejection(view, &RejectReason::NotHttp);
         }
         is_rejected
     }
 
-    /// One that does not get to the application.
+    /// Counts and logs a connection that does not reach the application.
     pub(super) fn record_rejection(&self, view: &PortView, error: &RejectReason) {
         tracing::debug!(%error, port = view.port, "rejected an opaque connection");
         if let Some(failure) = error.failure() {
@@ -136,7 +137,7 @@ impl InboundCaller {
         }
     }
 
-    /// Its line in the access log.
+    /// Writes the access log entry of a rejected connection.
     pub(super) fn log_rejection(&self, view: &PortView, failure: Failure) {
         if let Some(mut entry) = self.connection_entry(view) {
             entry.set_reason(failure.name());

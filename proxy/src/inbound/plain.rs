@@ -1,4 +1,4 @@
-//! A connection from outside the mesh, redirected from an application's port.
+//! Inbound plaintext connections from outside the mesh, redirected from an application port.
 
 use super::port::PortView;
 use super::request::InboundCaller;
@@ -38,9 +38,10 @@ pub(super) async fn serve(
     }
 }
 
-/// Only peers may call the port. Not one byte is read, and the client sees a reset and nothing else, so the log says why.
+/// Records a rejection on a strict mTLS port. No byte is read and the client sees only a reset, so
+/// the log gives the reason.
 fn reject_plaintext(caller: &InboundCaller, view: &PortView) {
-    // Counted as a denial.
+    // This counts the denial.
     view.allows(None);
     let metrics = &caller.inbound.shared.metrics;
     metrics.error(Direction::Inbound, &view.service, "plaintext");

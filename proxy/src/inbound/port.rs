@@ -1,4 +1,5 @@
-//! One port as one connection sees it: its policy, its application, its counters, looked up once and again when told anew.
+//! A connection's cached view of one port: its policy, application and counters. The view is
+//! rebuilt when the config changes.
 
 use super::{ConnectionAddrs, Inbound};
 use crate::config::HttpLimits;
@@ -14,14 +15,14 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// Applications of one host that are remembered, once for all peers and once for each. A host has few, of which some have hundreds of
-/// peers, and a scan of all its ports must not stay in memory.
+/// Maximum number of cached clients, shared and per peer. A host has few applications, though some
+/// have hundreds of peers, and a port scan must not stay in memory.
 const MAX_CACHED_CLIENTS: usize = 1_024;
 
-/// Where an application listens, and who alone uses the connections to it.
+/// The application's addresses, and the peer identity that the connections are dedicated to.
 type PoolKey = (Vec<SocketAddr>, Option<Arc<str>>);
 
-/// The applications behind the proxy, and the connections to them.
+/// A cache of the clients, with their connection pools, of the local applications.
 #[derive(Debug)]
 pub(super) struct ClientCache {
     connect_timeout: Duration,
@@ -53,22 +54,23 @@ impl ClientCache {
         application
     }
 
-    /// Returns an application with connections of its own.
+    /// Creates an uncached client with its own connections.
     pub(super) fn create(&self, dialer: Dialer) -> Arc<HttpClient> {
         let (timeout, tasks) = (self.connect_timeout, self.tasks.clone());
         Arc::new(HttpClient::new(dialer, timeout, self.limits, tasks))
     }
 }
 
-/// What holds for one port, for one peer, under one inbound resource.
+/// The state of one port for one peer, under one version of the inbound config.
 #[derive(Debug)]
 pub(super) struct PortView {
     inbound: Arc<snapshot::InboundResource>,
     pub(super) port: u16,
     pub(super) policy: Arc<InboundPort>,
     pub(super) application: Option<Arc<HttpClient>>,
-    /// The same over connections that only this peer's requests take. In HTTP/2 one of them can have a server end the connection with all that is
-    /// on it: many do after some hundred resets, or too large a head.
+    /// A client whose connections carry only this peer's requests. One HTTP/2 request can make a
+    /// server close the whole connection: many do so after a few hundred resets, or an oversized
+    /// head.
     pub(super) http2: Option<Arc<HttpClient>>,
     pub(super) requests: Arc<RequestMetrics>,
     pub(super) service: Arc<str>,
@@ -78,7 +80,7 @@ pub(super) struct PortView {
 }
 
 impl Inbound {
-    /// The view of a port. None: nothing has been told yet, so nothing is accepted.
+    /// Builds the view of a port. Returns `None` before the first config, when nothing is accepted.
     pub(super) fn view(
         &self,
         port: u16,
@@ -98,7 +100,7 @@ impl Inbound {
         )))
     }
 
-    /// Whether a view still is what the control plane says.
+    /// Returns whether the view matches the current config.
     pub(super) fn is_current(&self, view: &PortView) -> bool {
         let same = |inbound: &Arc<snapshot::InboundResource>| Arc::ptr_eq(inbound, &view.inbound);
         self.shared
@@ -144,7 +146,8 @@ impl PortView {
         }
     }
 
-    /// As what the log names it. Ports that the control plane has not told of are one: somebody may try them all.
+    /// Returns the key for log throttling. Unconfigured ports share one key, because a client may
+    /// scan them all.
     pub(super) fn log_key(&self) -> String {
         match self.inbound.ports.contains_key(&self.port) {
             true => self.service.to_string(),
@@ -152,17 +155,17 @@ impl PortView {
         }
     }
 
-    /// What is written of whatever comes in.
+    /// Returns the access log format, if access logging is enabled.
     pub(super) fn access_log(&self) -> Option<AccessLogFormat> {
         self.inbound.access_log
     }
 
-    /// Judges a request, or the connection as a whole, and counts the decision.
+    /// Authorizes a request, or the whole connection, and counts the decision.
     pub(super) fn allows(&self, request: Option<RequestAttributes<'_>>) -> bool {
         self.authorize(request).is_allowed()
     }
 
-    /// The same, and by which policy.
+    /// Like [`Self::allows`], but returns the verdict with the deciding policy.
     pub(super) fn authorize(&self, request: Option<RequestAttributes<'_>>) -> Verdict<'_> {
         let verdict = authorize(&self.policy, self.peer.as_ref(), request);
         match verdict {
@@ -178,25 +181,26 @@ impl PortView {
         verdict
     }
 
-    /// The policy that decides about the connection as a whole.
+    /// Returns the policy that decides on the whole connection.
     pub(super) fn connection_policy(&self) -> Option<&str> {
         authorize(&self.policy, self.peer.as_ref(), None).policy()
     }
 
-    /// The same without counting, for connections that are judged again.
+    /// Authorizes an open connection again, without counting the decision.
     pub(super) fn still_allows(&self) -> bool {
         authorize(&self.policy, self.peer.as_ref(), None).is_allowed()
     }
 
-    /// How long a client may be silent before the application is asked whether it speaks first. None: for as long as it likes. So it is,
-    /// too, where its requests may be let in and opaque bytes may not: what it says first decides.
+    /// Returns how long to wait for the client before checking whether the server sends first.
+    /// `None` means indefinitely. That also applies if policy may allow the client's requests but
+    /// denies opaque bytes, because its first bytes then decide.
     pub(super) fn head_start(&self, delay: Duration) -> Option<Duration> {
         let speaks_first = self.policy.protocol == Protocol::Detect
             && (self.still_allows() || !may_allow_requests(&self.policy, self.peer.as_ref()));
         speaks_first.then_some(delay)
     }
 
-    /// Somebody is refused, or would be.
+    /// Logs and counts a deny or audit decision.
     fn record_decision(&self, decision: &'static str, policy: &str) {
         let peer = self.peer.as_ref().map_or("", |peer| &peer.id);
         tracing::debug!(

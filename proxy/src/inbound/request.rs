@@ -1,4 +1,4 @@
-//! One request towards the application: judged, cleaned, sent, its answer cleaned.
+//! Inbound HTTP requests: authorization, header sanitization and forwarding to the application.
 
 use super::port::PortView;
 use super::{ConnectionAddrs, Inbound};
@@ -23,27 +23,27 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// What one connection knows of whoever called: the same for all its requests.
+/// The client of one inbound connection, shared by all its requests.
 #[derive(Debug)]
 pub(super) struct InboundCaller {
     pub(super) inbound: Arc<Inbound>,
     pub(super) addrs: ConnectionAddrs,
     pub(super) peer: Option<PeerIdentity>,
-    /// When its certificate ends.
+    /// When the peer's certificate expires.
     cert_expiry: Option<Instant>,
-    /// What the application is told of a verified peer.
+    /// The XFCC header value for a verified peer.
     xfcc: Option<HeaderValue>,
-    /// Its IP address, for `X-Forwarded-For`.
+    /// The client's IP address, for `X-Forwarded-For`.
     address: HeaderValue,
-    /// Views of the ports that it has called. A peer's few, so they are searched in order.
+    /// Cached views of the requested ports. There are few, so the search is linear.
     views: Mutex<Vec<Arc<PortView>>>,
 }
 
-/// Ports that one connection remembers; a peer that calls more pays for it.
+/// Port views cached per connection. A peer that uses more ports causes cache misses.
 const MAX_VIEWS: usize = 16;
 
 impl InboundCaller {
-    /// A peer comes with the time for which its certificate is still good.
+    /// Creates a caller. `peer` includes the remaining lifetime of its certificate.
     pub(super) fn new(
         inbound: Arc<Inbound>,
         addrs: ConnectionAddrs,
@@ -71,7 +71,8 @@ impl InboundCaller {
         })
     }
 
-    /// Waits for the end of its certificate: it takes no request after that.
+    /// Completes when the peer's certificate expires. The connection accepts no requests after
+    /// that.
     pub(super) async fn cert_expired(&self) {
         match self.cert_expiry {
             Some(until) => tokio::time::sleep_until(until).await,
@@ -79,7 +80,7 @@ impl InboundCaller {
         }
     }
 
-    /// What holds for a port now.
+    /// Returns the current view of a port.
     pub(super) fn view(&self, port: u16) -> Option<Arc<PortView>> {
         let mut views = self.views.lock().unwrap_or_else(PoisonError::into_inner);
         let index = views.iter().position(|view| view.port == port);
@@ -97,12 +98,13 @@ impl InboundCaller {
         Some(view)
     }
 
-    /// Answers one request to a port.
+    /// Responds to a request from a client without a sidecar.
     pub(super) async fn respond(&self, port: u16, request: Request<Body>) -> Response<Body> {
         self.serve(port, request).await.0
     }
 
-    /// The same for a peer: where the application broke off, its sidecar is told by a reset, as it is the one that retries.
+    /// Responds to a peer's request. If the application fails to respond, resets the stream, so
+    /// that the peer's sidecar can retry.
     pub(super) async fn respond_to_peer(
         &self,
         port: u16,
@@ -111,12 +113,12 @@ impl InboundCaller {
         let (response, failure) = self.serve(port, request).await;
         match failure.and_then(Failure::reset_reason) {
             None => Ok(response),
-            // Dropped, the response is counted like any other.
+            // The dropped response is still counted.
             Some(reason) => Err(reason),
         }
     }
 
-    /// The answer, and why it is the proxy's own where it is.
+    /// Returns the response, and the failure if the proxy generated the response itself.
     async fn serve(
         &self,
         port: u16,
@@ -125,7 +127,8 @@ impl InboundCaller {
         let started = Instant::now();
         let style = ResponseStyle::from_request(&request);
         let Some(view) = self.view(port) else {
-            // Nobody has looked at it: a peer's sidecar asks another endpoint.
+            // The request was not processed, so the client's proxy can safely retry it on another
+            // endpoint.
             return (Failure::Refused.response(style), Some(Failure::Refused));
         };
         let mut entry = self.request_entry(&view, &mut request);
@@ -148,7 +151,7 @@ impl InboundCaller {
         (response.map(|body| body.with_guard(guard)), failure)
     }
 
-    /// What becomes the request's line in the access log, where there is one.
+    /// Starts the request's access log entry, if access logging is enabled.
     fn request_entry(
         &self,
         view: &PortView,
@@ -160,7 +163,7 @@ impl InboundCaller {
         Some(entry)
     }
 
-    /// As the access log knows it.
+    /// Describes the caller for the access log.
     pub(super) fn log_info(&self, view: &PortView) -> access_log::ConnectionInfo {
         access_log::ConnectionInfo {
             address: self.addrs.client,
@@ -176,9 +179,10 @@ impl InboundCaller {
         entry: &mut Option<Box<AccessLogEntry>>,
     ) -> Result<Response<Body>, Failure> {
         let (method, path) = (request.method(), request.uri().path());
-        // Lenient servers take `GET admin` for `/admin`, which no rule has seen, and the 200 of one that answers any method would begin a tunnel behind
-        // the rules. `*` is for OPTIONS (RFC 9112 §3.2.4): what an application does with every path it may do with this one, too, and no rule for `/*`
-        // has it.
+        // Lenient servers read `GET admin` as `/admin`, which no rule has checked. A 200 from a
+        // server that accepts any method would open a tunnel past the rules. `*` is only for
+        // OPTIONS (RFC 9112 §3.2.4): an application's catch-all handler may serve it, but no rule
+        // for `/*` matches it.
         let is_invalid_asterisk = path == "*" && method != Method::OPTIONS;
         if !is_valid_target(request.uri(), method) || is_invalid_asterisk {
             return Err(Failure::BadRequest);
@@ -195,7 +199,8 @@ impl InboundCaller {
         if !verdict.is_allowed() {
             return Err(Failure::Denied);
         }
-        // Of `//public/admin` some servers read `/admin` (Node's `new URL`), and `/public/admin` is allowed.
+        // Some servers read `//public/admin` as `/admin` (Node's `new URL`), but policy allowed
+        // `/public/admin`.
         if has_path_allow_rules(&view.policy)
             && let Some(slashes) = leading_slashes(request.uri().path())
         {
@@ -228,7 +233,7 @@ impl InboundCaller {
             _ => &view.application,
         };
         let application = application.as_ref().ok_or(Failure::Connect)?;
-        // How much waits for an application is bounded where it comes from.
+        // The number of waiting requests is limited at their source.
         let result = application.exchange(request, || Ok(())).await;
         let mut response = result.map_err(|error| error.failure())?;
         strip_response_hop_by_hop(&mut response);
@@ -267,26 +272,26 @@ fn header_value(address: IpAddr) -> HeaderValue {
     HeaderValue::try_from(address.to_string()).expect("an IP address is printed as visible ASCII")
 }
 
-/// A connection whose requests all go to one port.
+/// The request handler of a connection whose requests all go to one port.
 #[derive(Debug, Clone)]
 pub(super) struct PortHandler {
     pub(super) caller: Arc<InboundCaller>,
     pub(super) port: u16,
-    /// Whether requests of several clients come on it.
+    /// Whether the connection carries the requests of several clients.
     pub(super) pooled: bool,
 }
 
 impl Handler for PortHandler {
-    /// Who has no sidecar gets an answer in any case.
+    /// Handles a request. A client without a sidecar always gets a response rather than a reset.
     async fn handle(&self, mut request: Request<Body>) -> Result<Response<Body>, Reason> {
         if self.pooled {
-            // One of them may have logged in, and the others have not.
+            // One client's connection-based authentication must not apply to the others.
             request.extensions_mut().remove::<ConnectionAuth>();
         }
         match self.caller.peer {
             Some(_) => {
                 let result = self.caller.respond_to_peer(self.port, request).await;
-                // Whoever speaks plain HTTP knows only this reason for the same.
+                // Plain HTTP/2 clients know only this reason for an unprocessed request.
                 result.map_err(|reason| match u32::from(reason) {
                     transport::UNPROCESSED => Reason::REFUSED_STREAM,
                     _ => reason,

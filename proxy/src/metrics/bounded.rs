@@ -1,4 +1,4 @@
-//! A family of series that cannot grow past its limit.
+//! A metric family with a cardinality limit.
 
 use super::labels::{Folded, WorkloadLabels};
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder};
@@ -9,10 +9,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
-/// What nobody has used for so long makes room for others. If it ever comes back it begins at zero, as after a restart.
+/// A series that is idle for this long may be evicted. If it returns it starts at zero, as after a
+/// restart.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Label sets past the limit share one series, `other`, and are counted. Cheap to clone.
+/// A family whose label sets beyond the limit are folded into `other`, and counted. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(super) struct BoundedFamily<L, M> {
     series: Arc<RwLock<HashMap<WorkloadLabels<L>, Series<M>>>>,
@@ -23,9 +24,9 @@ pub(super) struct BoundedFamily<L, M> {
 #[derive(Debug)]
 struct Series<M> {
     metric: Arc<M>,
-    /// Whether somebody has asked for it since it was last looked at.
+    /// Whether the series was looked up since the last eviction pass.
     accessed: AtomicBool,
-    /// When it was last seen in use.
+    /// When the series was last seen in use.
     last_used: Instant,
 }
 
@@ -68,7 +69,8 @@ where
         }
     }
 
-    /// The metric of `labels`, or the shared one. Takes a lock: keep what it gives. Its series stays as long.
+    /// Returns the metric of `labels`, or the overflow metric. This takes a lock, so cache the
+    /// result. The series is not evicted while the result is held.
     pub(super) fn get(&self, labels: &L, workload: Option<&Arc<str>>) -> Arc<M> {
         let mut key = WorkloadLabels {
             labels: labels.clone(),
@@ -87,7 +89,8 @@ where
         series.entry(key).or_insert_with(Series::new).get()
     }
 
-    /// Forgets what rests, in a family that is half full. To be called when all has been told: nothing of it is lost then.
+    /// Evicts idle series if the family is over half full. Call it after encoding, so that no count
+    /// is lost.
     fn evict_idle(&self, now: Instant) {
         let mut series = self.series.write().unwrap_or_else(PoisonError::into_inner);
         let is_crowded = series.len() > self.limit / 2;
@@ -143,7 +146,7 @@ mod tests {
             family.evict_idle(now);
         }
         held.inc();
-        assert_eq!(family.folded.get(), 0, "the last has a series of its own");
+        assert_eq!(family.folded.get(), 0, "no series was folded");
         assert_eq!(get("held").get(), 1);
         assert_eq!(get("now and then").get(), 300);
         assert_eq!(get("pod-0").get(), 0);

@@ -1,7 +1,8 @@
-//! What an Envoy has counted, in our families and labels.
+//! Translates Envoy's statistics into Maille's metric families and labels.
 //!
-//! Its statistics carry the names that the control plane gives to filters and clusters; `docs/guides/envoy.md` says what becomes of which. A label that
-//! Envoy does not tell apart is `other`, as where a family is full. What is not in the table is left out.
+//! Stat names contain the names that the control plane gives to filters and clusters.
+//! `docs/guides/envoy.md` lists the mapping. A label that Envoy does not distinguish is `other`, as
+//! in a full family. Stats that are not in the table are omitted.
 
 mod stat_name;
 #[cfg(test)]
@@ -17,28 +18,28 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What stands for everything that is not told apart.
+/// The value of a label that Envoy does not distinguish.
 const OTHER: &str = "other";
 const CLIENT: &str = "client";
 const SERVER: &str = "server";
 
-/// What a statistic is here.
+/// The metric that an Envoy stat maps to.
 #[derive(Debug, Clone, Copy)]
 enum StatKind {
-    /// Requests that were answered with a status of this class.
+    /// Responses of this status class.
     Requests(&'static str),
-    /// How long requests took: the only histogram.
+    /// Request duration, the only histogram.
     Latency,
-    /// Requests that the rules let through: no others come to the router.
+    /// Allowed requests. No others reach the router.
     Allowed,
     Denied,
-    /// What was refused, and nobody knows at which port.
+    /// Connections denied at an unknown port.
     DeniedUnknownPort,
-    /// Requests that a rehearsal would refuse.
+    /// Requests that a policy in audit mode would deny.
     Audited,
-    /// Connections that it would refuse, at an unknown port.
+    /// Connections that a policy in audit mode would deny, at an unknown port.
     AuditedUnknownPort,
-    /// What Envoy itself has ended, and why.
+    /// Failures that Envoy generated, with their reason.
     Errors(&'static str),
     Connections,
     ConnectionsOpen,
@@ -46,11 +47,11 @@ enum StatKind {
     Written,
     Retries(&'static str),
     Ejections,
-    /// Handshakes that were completed, the resumed ones included.
+    /// Completed handshakes, including resumed ones.
     Handshakes(&'static str),
     Resumed(&'static str),
     Failed(&'static str),
-    /// Callers of opaque ports, whom the handshake asks for their names.
+    /// Clients of opaque ports whose identity the handshake rejected.
     SanRejected,
 }
 
@@ -60,7 +61,7 @@ use StatKind::{
     Written,
 };
 
-/// How a statistic's name begins, how it ends, and what it is here. Between the two stands what it is about.
+/// The prefix, suffix and kind of each translated stat. The scope lies between prefix and suffix.
 #[rustfmt::skip]
 const STATS: [(&str, &str, StatKind); 34] = [
     ("http.", ".downstream_rq_1xx", Requests("1xx")),
@@ -99,13 +100,13 @@ const STATS: [(&str, &str, StatKind); 34] = [
     ("listener.", ".ssl.fail_verify_san", SanRejected),
 ];
 
-/// The question to an Envoy's administration: only for what is translated, and of that for what was ever counted.
+/// Returns the Envoy admin path that selects only the translated stats that have been used.
 pub fn envoy_stats_path() -> String {
     let suffixes = STATS.map(|(_, suffix, _)| suffix).join("%7C");
     format!("/stats?usedonly&histogram_buckets=detailed&filter=({suffixes})$")
 }
 
-/// What the answer to [`envoy_query`] says.
+/// Translates the response to [`envoy_stats_path`].
 pub fn parse_envoy_stats(text: &str) -> Metrics {
     let mut translator = StatsTranslator::default();
     let mut histogram = None;
@@ -132,11 +133,11 @@ fn classify(name: &str) -> Option<(StatKind, &str)> {
     })
 }
 
-/// What has been taken over so far.
+/// The metrics translated so far.
 #[derive(Default)]
 struct StatsTranslator {
     metrics: Metrics,
-    /// By role: how many handshakes were completed, and how many of these were resumed.
+    /// The numbers of completed and of resumed handshakes, by role.
     handshakes: BTreeMap<&'static str, [u64; 2]>,
 }
 
@@ -156,7 +157,7 @@ impl StatsTranslator {
             AuditedUnknownPort => {
                 self.authorizations("audit", 0).inc_by(value);
             }
-            // Where a connection carries requests, it is nobody's in particular.
+            // A connection that carries requests is pooled, and belongs to no particular client.
             ConnectionsOpen if !stat_name::is_opaque(scope_name) => {}
             _ => {
                 if let Some(scope) = StatScope::parse(scope_name) {
@@ -178,7 +179,7 @@ impl StatsTranslator {
         }
     }
 
-    /// Where a statistic is counted here; `None`: it says nothing that the others do not say.
+    /// Returns the counter for a stat, or `None` if other stats already cover it.
     fn counter(&self, kind: StatKind, scope: &StatScope) -> Option<Arc<Counter>> {
         let families = &self.metrics.families;
         Some(match (kind, scope) {
@@ -201,7 +202,8 @@ impl StatsTranslator {
         })
     }
 
-    /// `bins`: `<lower bound>,<width>:<count>, …` in milliseconds. Envoy drops what is less than one.
+    /// Records a histogram. `bins` is `<lower bound>,<width>:<count>, …` in milliseconds. Envoy
+    /// truncates fractions of a millisecond.
     fn latency(&self, scope: &StatScope, bins: &str) {
         let (route, backend) = route_labels(scope);
         let labels = LatencyLabels {
@@ -232,7 +234,7 @@ impl StatsTranslator {
         handshakes.get(&labels, None).inc_by(value);
     }
 
-    /// Port 0: Envoy does not say which.
+    /// Returns the counter of a decision. Port 0 means that Envoy does not report the port.
     fn authorizations(&self, decision: &'static str, port: u16) -> Arc<Counter> {
         self.metrics.authorization(&AuthorizationLabels {
             decision,
@@ -262,7 +264,8 @@ fn parse_bin(text: &str) -> Option<(f64, f64, u64)> {
     ))
 }
 
-/// The labels `route` and `backend`: what comes in has none, and of what goes out Envoy does not tell them apart.
+/// Returns the `route` and `backend` labels: empty for inbound, and `other` for outbound, where
+/// Envoy does not distinguish them.
 fn route_labels(scope: &StatScope) -> (String, String) {
     let text = match scope.direction() {
         Direction::Inbound => "",
@@ -287,7 +290,7 @@ fn status_labels(scope: &StatScope, status: &'static str) -> StatusLabels {
     }
 }
 
-/// The labels of opaque connections, where there are any of that kind.
+/// Returns the labels of opaque connections, if this scope has any.
 fn connection_labels(scope: &StatScope) -> Option<ConnectionLabels> {
     let (tls, peer) = match scope {
         StatScope::Inbound { .. } | StatScope::Service(_) => (OTHER, OTHER),

@@ -1,4 +1,4 @@
-//! The label sets, and what each becomes when its family is full.
+//! Metric label sets, and their folded form for a family that has reached its cardinality limit.
 
 use prometheus_client::encoding::{
     EncodeLabel, EncodeLabelSet, EncodeLabelValue, LabelSetEncoder, LabelValueEncoder,
@@ -7,14 +7,14 @@ use std::fmt::Write as _;
 use std::hash::Hash;
 use std::sync::Arc;
 
-/// A label set that has a form for overflow.
+/// A label set that can be folded into an overflow series.
 pub(super) trait Folded:
     Clone + Hash + Eq + EncodeLabelSet + Send + Sync + std::fmt::Debug + 'static
 {
-    /// Replaces everything unbounded by `other`.
+    /// Replaces the labels of unbounded cardinality with `other`.
     fn fold(&mut self);
 
-    /// The same, folded.
+    /// Returns a folded copy.
     fn folded(&self) -> Self {
         let mut folded = self.clone();
         folded.fold();
@@ -22,7 +22,7 @@ pub(super) trait Folded:
     }
 }
 
-/// A label set, and whose it is where the host has several workloads: the label `workload`, `<namespace>/<name>`.
+/// A label set plus, on a multi-workload host, the `workload` label (`<namespace>/<name>`).
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct WorkloadLabels<L> {
     pub(super) labels: L,
@@ -39,7 +39,7 @@ impl<L: EncodeLabelSet> EncodeLabelSet for WorkloadLabels<L> {
     }
 }
 
-/// Which way a connection goes, seen from the workload.
+/// The direction of a connection, relative to the workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Direction {
     /// Towards the workload.
@@ -65,7 +65,7 @@ macro_rules! label_sets {
     ($($(#[$doc:meta])* $visibility:vis $name:ident { $($field:ident: $kind:ty),* } folds { $($folded:ident),* })*) => {$(
         $(#[$doc])*
         #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-        #[allow(missing_docs)] // each field is the label of its name
+        #[allow(missing_docs)] // Each field is the label of the same name.
         $visibility struct $name { $(pub $field: $kind),* }
 
         impl Folded for $name {
@@ -77,8 +77,9 @@ macro_rules! label_sets {
 }
 
 label_sets! {
-    /// Who sends what where. Outbound: `service` is `<namespace>/<service>:<port>` as called, `backend` the one chosen.
-    /// Inbound: `service` is `<namespace>/<workload>:<port>`, `peer` the verified identity, empty for plaintext.
+    /// Labels of a request. Outbound, `service` is the requested `<namespace>/<service>:<port>` and
+    /// `backend` the selected one. Inbound, `service` is `<namespace>/<workload>:<port>` and `peer`
+    /// the verified identity, or empty for plaintext.
     pub RequestLabels {
         direction: Direction, service: String, route: String, backend: String, peer: String
     } folds { service, route, backend, peer }
@@ -94,34 +95,37 @@ label_sets! {
     pub(super) LatencyLabels { direction: Direction, service: String, route: String, backend: String }
         folds { service, route, backend }
 
-    /// Why the proxy itself ended something.
+    /// Labels of a failure that the proxy generated.
     pub ErrorLabels { direction: Direction, service: String, reason: &'static str } folds { service }
 
-    /// One connection: `protocol` as found, `tls` mesh or none.
+    /// Labels of a connection. `protocol` is the detected one, and `tls` is mesh or none.
     pub ConnectionLabels {
         direction: Direction, service: String, protocol: &'static str, tls: &'static str, peer: String
     } folds { service, peer }
 
-    /// A retry: `outcome` is sent, succeeded, refused_by_budget or body_too_large.
+    /// Labels of a retry. `outcome` is sent, succeeded, refused_by_budget or body_too_large.
     pub RetryLabels { service: String, outcome: &'static str } folds { service }
 
-    /// A copy of a request to `service`: `outcome` is answered, failed, timed_out, overloaded, body_too_large or broken_off.
+    /// Labels of a mirrored request to `service`. `outcome` is answered, failed, timed_out,
+    /// overloaded, body_too_large or broken_off.
     pub MirrorLabels { service: String, backend: String, outcome: &'static str } folds { service, backend }
 
-    /// A cluster.
+    /// Labels of a cluster.
     pub ClusterLabels { cluster: String } folds { cluster }
 
-    /// A decision: `decision` is allow or deny, and audit for what was allowed and a rehearsed policy would deny; `policy` is `<namespace>/<policy>`, or why there was none.
+    /// Labels of an authorization decision. `decision` is allow, deny, or audit if a policy in
+    /// audit mode would have denied. `policy` is `<namespace>/<policy>`, or the reason why none
+    /// applied.
     pub AuthorizationLabels { decision: &'static str, port: u16, policy: String, peer: String } folds { policy, peer }
 
-    /// One way to shake hands.
+    /// Labels of a TLS handshake.
     pub HandshakeLabels { role: &'static str, outcome: &'static str } folds {}
 
-    /// One protocol found.
+    /// Labels of a protocol detection result.
     pub DetectLabels { direction: Direction, protocol: &'static str } folds {}
 }
 
-/// A family that overflowed.
+/// Labels of a family that overflowed.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(super) struct OverflowLabels {
     pub family: &'static str,

@@ -1,5 +1,5 @@
-//! How long exchanges took. The library's own histogram takes one observation at a time, and a lock for each; this one takes over what
-//! another program has counted, too.
+//! The request latency histogram. The library's histogram takes a lock for each single observation.
+//! This one is lock-free, and can import another process's counts in bulk.
 
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::{MetricType, TypedMetric};
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// Milliseconds; from a cache hit on the same machine to the longest request that people wait for.
+/// Bucket bounds, from a cache hit on the same host to the longest request that users wait for.
 const BOUNDS_MS: [u64; 12] = [1, 2, 5, 10, 20, 50, 100, 200, 500, 1_000, 5_000, 30_000];
 
 /// A histogram with the proxy's buckets. Cheap to clone.
@@ -16,13 +16,13 @@ pub(super) struct LatencyHistogram(Arc<HistogramData>);
 
 #[derive(Debug, Default)]
 struct HistogramData {
-    /// The last is for what took longer than every bound.
+    /// The last bucket counts durations beyond every bound.
     buckets: [AtomicU64; BOUNDS_MS.len() + 1],
     microseconds: AtomicU64,
 }
 
 impl LatencyHistogram {
-    /// So many exchanges took so long.
+    /// Records `count` observations of the same duration.
     pub(super) fn observe(&self, duration: Duration, count: u64) {
         let within = |bound: &u64| duration <= Duration::from_millis(*bound);
         let bucket = BOUNDS_MS.iter().position(within).unwrap_or(BOUNDS_MS.len());

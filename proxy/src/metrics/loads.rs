@@ -1,4 +1,5 @@
-//! What is counted for load reports: calls by cluster and locality, as counts since they were last taken. A call's counters are looked up once an endpoint.
+//! Counters for load reporting (LRS), by cluster and locality, as deltas since the last report.
+//! They are looked up once per endpoint.
 
 use crate::snapshot::Locality;
 use std::collections::HashMap;
@@ -7,24 +8,24 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Clusters that are counted: twice what the control plane lets a proxy hold, as those that have gone are forgotten only when their counts were taken.
-/// Of what is beyond nothing is reported.
+/// Twice the control plane's limit per proxy, because removed clusters stay until they are
+/// reported. Further clusters are not reported.
 const MAX_CLUSTERS: usize = 4_096;
-/// Localities of a cluster; a mesh has a handful.
+/// Maximum localities per cluster. A mesh has a handful.
 const MAX_LOCALITIES: usize = 64;
 
-/// Every cluster's counters. Cheap to clone.
+/// The load counters of all clusters. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct LoadStats(Arc<Mutex<HashMap<Arc<str>, Arc<ClusterLoad>>>>);
 
-/// Calls to one cluster.
+/// The load counters of one cluster.
 #[derive(Debug, Default)]
 pub struct ClusterLoad {
     dropped: AtomicU64,
     localities: Mutex<HashMap<Locality, Arc<LocalityLoad>>>,
 }
 
-/// Calls to the endpoints of one locality.
+/// The load counters of the endpoints in one locality.
 #[derive(Debug, Default)]
 pub struct LocalityLoad {
     issued: AtomicU64,
@@ -38,42 +39,42 @@ pub struct LocalityLoad {
     open: AtomicU64,
 }
 
-/// What was counted of a locality since it was last taken; what is in progress or open is so now.
+/// A locality's load since the last report. `in_progress` and `open` are current values.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LocalityCounts {
-    /// Requests, each try for itself.
+    /// Requests sent, counting each attempt.
     pub issued: u64,
-    /// Answered, and not with a failure of the server's.
+    /// Responses other than server errors.
     pub succeeded: u64,
-    /// Answered with one, or not at all.
+    /// Server errors, and requests without a response.
     pub failed: u64,
-    /// Under way.
+    /// Requests in flight.
     pub in_progress: u64,
-    /// Requests whose answer has begun.
+    /// Requests whose response has begun.
     pub responses: u64,
-    /// How long those took to, together.
+    /// Total time until those responses began.
     pub response_time: Duration,
     /// Opaque connections that were opened.
     pub opened: u64,
-    /// Those that could not be.
+    /// Opaque connections that could not be opened.
     pub connect_failures: u64,
-    /// Those that are open.
+    /// Opaque connections that are open.
     pub open: u64,
 }
 
-/// What was counted of a cluster since it was last taken.
+/// A cluster's load since the last report.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClusterCounts {
-    /// Its name.
+    /// The cluster's name.
     pub name: Arc<str>,
-    /// Requests that were not even sent, since the cluster's limits were reached or it has no endpoint.
+    /// Requests that were not sent, because of a circuit breaker or a lack of endpoints.
     pub dropped: u64,
-    /// Where there was any.
+    /// The localities that had any load.
     pub localities: Vec<(Locality, LocalityCounts)>,
 }
 
 impl LoadStats {
-    /// The counters of a cluster.
+    /// Returns the counters of a cluster.
     pub fn cluster(&self, name: &Arc<str>) -> Arc<ClusterLoad> {
         let mut clusters = self.clusters();
         if let Some(existing) = clusters.get(name) {
@@ -86,11 +87,12 @@ impl LoadStats {
         new
     }
 
-    /// Takes what was counted, where anything was, by cluster. Forgets clusters that nobody calls any more.
+    /// Returns and resets the nonzero counts, by cluster. Evicts clusters that are no longer in
+    /// use.
     pub fn take(&self) -> Vec<ClusterCounts> {
         let mut taken = Vec::new();
         self.clusters().retain(|name, cluster| {
-            // Whoever calls it holds it, or one of its localities.
+            // A user holds either the cluster or one of its localities.
             let held = Arc::strong_count(cluster) > 1;
             let (counts, in_use) = cluster.take(name);
             if counts.dropped > 0 || !counts.localities.is_empty() {
@@ -108,12 +110,12 @@ impl LoadStats {
 }
 
 impl ClusterLoad {
-    /// A request was not even sent.
+    /// Counts a request that was not sent.
     pub fn record_drop(&self) {
         self.dropped.fetch_add(1, Relaxed);
     }
 
-    /// The counters of the endpoints of a locality.
+    /// Returns the counters of a locality.
     pub fn locality(&self, locality: &Locality) -> Arc<LocalityLoad> {
         let mut localities = self.localities();
         if let Some(existing) = localities.get(locality) {
@@ -126,7 +128,7 @@ impl ClusterLoad {
         new
     }
 
-    /// What was counted, and whether anybody still calls.
+    /// Returns and resets the counts. Also returns whether any locality is still in use.
     fn take(&self, name: &Arc<str>) -> (ClusterCounts, bool) {
         let mut counts = ClusterCounts {
             name: name.clone(),
@@ -153,14 +155,14 @@ impl ClusterLoad {
 }
 
 impl LocalityLoad {
-    /// An opaque connection is open, until the value is dropped.
+    /// Counts an opaque connection as open until the guard is dropped.
     pub fn track_connection(self: &Arc<Self>) -> ConnectionGuard {
         self.opened.fetch_add(1, Relaxed);
         self.open.fetch_add(1, Relaxed);
         ConnectionGuard(self.clone())
     }
 
-    /// An opaque connection could not be opened.
+    /// Counts an opaque connection that could not be opened.
     pub fn connect_failed(&self) {
         self.connect_failures.fetch_add(1, Relaxed);
     }
@@ -181,7 +183,7 @@ impl LocalityLoad {
     }
 }
 
-/// An opaque connection, counted as open until this is dropped.
+/// A guard that counts an opaque connection as open.
 #[derive(Debug)]
 pub struct ConnectionGuard(Arc<LocalityLoad>);
 
@@ -191,7 +193,7 @@ impl Drop for ConnectionGuard {
     }
 }
 
-/// One try of a request, in progress until this is dropped. What nothing was said of has failed: nobody got an answer.
+/// A guard that counts one attempt as in flight. An attempt without a response counts as failed.
 #[derive(Debug)]
 pub struct InFlightGuard {
     load: Arc<LocalityLoad>,
@@ -200,7 +202,7 @@ pub struct InFlightGuard {
 }
 
 impl InFlightGuard {
-    /// It begins.
+    /// Starts an attempt.
     pub fn begin(load: &Arc<LocalityLoad>, now: Instant) -> Self {
         load.issued.fetch_add(1, Relaxed);
         load.in_progress.fetch_add(1, Relaxed);
@@ -211,7 +213,7 @@ impl InFlightGuard {
         }
     }
 
-    /// The head of the answer is there, and says whether it succeeds.
+    /// Records the response head, and whether it indicates success.
     pub fn on_response(&mut self, now: Instant, is_success: bool) {
         let elapsed = now.saturating_duration_since(self.started).as_nanos();
         let elapsed = u64::try_from(elapsed).unwrap_or(u64::MAX);
@@ -220,7 +222,7 @@ impl InFlightGuard {
         self.succeeded = is_success;
     }
 
-    /// The rest of the answer says that it has failed all the same.
+    /// Records a failure that came after the response head.
     pub fn mark_failed(&mut self) {
         self.succeeded = false;
     }
@@ -237,9 +239,11 @@ impl Drop for InFlightGuard {
     }
 }
 
-/// Whether a gRPC status is the server's failure: those that Envoy counts, as their HTTP statuses are 5xx.
+/// Returns whether a gRPC status is a server error. As in Envoy, these are the ones that map to
+/// 5xx.
 pub fn is_grpc_server_error(grpc_status: u32) -> bool {
-    // UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE, DATA_LOSS; and what gRPC has no name for is UNKNOWN.
+    // UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE and DATA_LOSS. Undefined
+    // codes count as UNKNOWN.
     matches!(grpc_status, 2 | 4 | 12..=15 | 17..)
 }
 

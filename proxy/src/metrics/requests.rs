@@ -1,4 +1,5 @@
-//! The counters of one route or port: each status' counter is looked up once, then only incremented.
+//! Request metrics of one route or port. Each status counter is looked up once, then only
+//! incremented.
 
 use super::labels::{GrpcLabels, LatencyLabels, StatusLabels};
 use super::latency::LatencyHistogram;
@@ -8,12 +9,12 @@ use prometheus_client::metrics::counter::Counter;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// By the status' first digit; 0 is no answer at all.
+/// Status classes by first digit. Index 0 means no response.
 const CLASSES: [&str; 6] = ["none", "1xx", "2xx", "3xx", "4xx", "5xx"];
-/// gRPC knows the statuses 0 to 16.
+/// gRPC defines the statuses 0 to 16.
 const GRPC_STATUSES: usize = 17;
 
-/// What is counted of one route or port.
+/// The request counters and latency histogram of one route or port.
 #[derive(Debug)]
 pub struct RequestMetrics {
     metrics: Metrics,
@@ -34,13 +35,13 @@ impl RequestMetrics {
         }
     }
 
-    /// An exchange has ended.
+    /// Records a completed request.
     pub fn finished(&self, status: StatusCode, duration: Duration) {
         let class = usize::from(status.as_u16() / 100);
         self.record(if class < CLASSES.len() { class } else { 0 }, duration);
     }
 
-    /// Its client did not wait for an answer.
+    /// Records a request whose client left before the response.
     pub fn cancelled(&self, duration: Duration) {
         self.record(0, duration);
     }
@@ -54,16 +55,16 @@ impl RequestMetrics {
             .observe(duration, 1);
     }
 
-    /// The proxy has ended one.
+    /// Counts a request that the proxy itself failed.
     pub fn error(&self, reason: &'static str) {
         let labels = &self.labels;
         let service = &labels.service;
         self.metrics.error(labels.direction, service, reason);
     }
 
-    /// It was gRPC and ended with this status.
+    /// Counts the final status of a gRPC request.
     pub fn grpc(&self, status: u32) {
-        // Unknown (2) is what gRPC says of a number that it does not know.
+        // gRPC treats an undefined code as UNKNOWN (2).
         let index = usize::try_from(status)
             .ok()
             .filter(|index| *index < GRPC_STATUSES)

@@ -40,7 +40,7 @@ impl Dialer {
         self.proxy_header = Some(format!("PROXY {family} {from} {to} {ports}\r\n"));
     }
 
-    /// Connects to the first address that does not refuse. `limit` applies to each.
+    /// Connects to the first address that does not refuse. `timeout` applies to each.
     pub async fn connect(&self, timeout: Duration) -> Result<TcpStream, ConnectError> {
         let mut last_error = ConnectError::NoAddress;
         for &address in &self.addresses {

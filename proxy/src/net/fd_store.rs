@@ -1,5 +1,5 @@
-//! Sockets that outlive the process: systemd keeps them for the next one, and who connects in between waits
-//! (<https://systemd.io/FILE_DESCRIPTOR_STORE/>).
+//! The systemd file descriptor store. It keeps listening sockets open across a restart, so that
+//! clients wait rather than fail (<https://systemd.io/FILE_DESCRIPTOR_STORE/>).
 
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use socket2::{Socket, Type};
@@ -15,24 +15,27 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::net::{TcpListener, UdpSocket};
 
-/// As what systemd knows each of them. Which is which they say themselves.
+/// The `FDNAME` of all stored sockets. They are distinguished by their type and address.
 const FD_NAME: &str = "listener";
-/// The first descriptor that systemd passes on, by `sd_listen_fds(3)`.
+/// The first descriptor that systemd passes (`sd_listen_fds(3)`).
 const LISTEN_FDS_START: RawFd = 3;
-/// For systemd to take a message, and to do what it says. That is a matter of milliseconds, but not while it reloads its units.
+/// Time for systemd to receive and process a message. It takes milliseconds, except during a
+/// reload.
 const NOTIFY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What the process before has left, and where this one leaves its own. By default that is nothing and nowhere.
+/// The sockets inherited from the previous process, and the store for the next. The default has
+/// neither.
 #[derive(Debug, Default)]
 pub struct FdStore {
-    /// What nobody has asked for yet. It is closed with this.
+    /// Inherited sockets that have not been claimed yet. They close when the store is dropped.
     inherited: Mutex<Vec<Socket>>,
-    /// systemd's socket. None: there is no systemd that keeps anything, or it has failed once.
+    /// `None` if systemd does not manage this process, or a notification has failed.
     notify_socket: Mutex<Option<PathBuf>>,
 }
 
 impl FdStore {
-    /// Takes what was left. systemd has it no more then: where this process ends before it listens, nobody waits for it.
+    /// Takes the inherited sockets and removes them from systemd's store, so that clients do not
+    /// wait if this process exits before it listens.
     pub fn from_env() -> Self {
         let get_env = |name: &str| env::var(name).ok();
         let pid = std::process::id();
@@ -43,7 +46,7 @@ impl FdStore {
         if let Some(manager) = &manager
             && !inherited.is_empty()
         {
-            // Where this fails, so does what `keep` says, and that is in the log.
+            // If this fails, so does `store_fd`, which logs the error.
             clear_store(manager).ok();
         }
         Self {
@@ -52,12 +55,12 @@ impl FdStore {
         }
     }
 
-    /// Listens as [`super::listen`] does, for the next process, too.
+    /// Like [`super::listen`], but reuses an inherited socket and stores it for the next process.
     pub fn listen(&self, address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
         let listener = match self.take_inherited(address, Type::STREAM) {
             Some(socket) => {
                 if reuse_port {
-                    // There may have been one worker, and there are several now.
+                    // The previous process may have had only one worker.
                     socket.set_reuse_port(true)?;
                 }
                 TcpListener::from_std(socket.into())?
@@ -68,7 +71,7 @@ impl FdStore {
         Ok(listener)
     }
 
-    /// A UDP socket, for the next process, too.
+    /// Binds or reuses a UDP socket, and stores it for the next process.
     pub async fn bind_udp(&self, address: SocketAddr) -> io::Result<UdpSocket> {
         let socket = match self.take_inherited(address, Type::DGRAM) {
             Some(socket) => UdpSocket::from_std(socket.into())?,
@@ -78,7 +81,7 @@ impl FdStore {
         Ok(socket)
     }
 
-    /// Whether the next process gets what was opened so far.
+    /// Returns whether the next process will inherit the sockets opened so far.
     pub fn is_active(&self) -> bool {
         let manager = self
             .notify_socket
@@ -87,7 +90,7 @@ impl FdStore {
         manager.is_some()
     }
 
-    /// What was left at exactly this address.
+    /// Takes the inherited socket that is bound to exactly this address.
     fn take_inherited(&self, address: SocketAddr, kind: Type) -> Option<Socket> {
         let mut inherited = self
             .inherited
@@ -98,14 +101,14 @@ impl FdStore {
         };
         let index = inherited.iter().position(is_match);
         if index.is_none() {
-            // Those at other addresses of the port would be in the way: 127.0.0.1 where it is to be 0.0.0.0.
+            // Other addresses on this port would conflict, such as 127.0.0.1 with 0.0.0.0.
             inherited
                 .retain(|socket| local_address(socket).map(|it| it.port()) != Some(address.port()));
         }
         index.map(|index| inherited.swap_remove(index))
     }
 
-    /// Gives systemd a duplicate.
+    /// Sends a duplicate of the socket to systemd.
     fn store_fd(&self, socket: BorrowedFd<'_>) {
         let mut manager = self
             .notify_socket
@@ -116,13 +119,13 @@ impl FdStore {
         };
         if let Err(error) = sd_notify(path, &format!("FDSTORE=1\nFDNAME={FD_NAME}"), Some(socket)) {
             tracing::warn!(%error, "cannot store the listening sockets with systemd; connections will be refused while this proxy restarts");
-            // The start would wait for it at each further socket.
+            // Otherwise each further socket would delay startup by the timeout.
             *manager = None;
         }
     }
 }
 
-/// Tells the systemd that has started this process that names are answered: it starts nobody who needs them before.
+/// Notifies systemd that DNS is being served, so that it can start the units that depend on it.
 pub fn notify_ready() {
     let get_env = |name: &str| env::var(name).ok();
     let Some(manager) = find_notify_socket(std::process::id(), get_env) else {
@@ -137,17 +140,17 @@ fn local_address(socket: &Socket) -> Option<SocketAddr> {
     socket.local_addr().ok()?.as_socket()
 }
 
-/// The socket of the systemd that has started the process `own`. Whoever was started by another program has inherited the variable,
-/// or it leads to that program.
+/// Returns the notification socket if systemd started the process `pid`. Otherwise the variable is
+/// inherited, or points to another program.
 fn find_notify_socket(pid: u32, get_env: impl Fn(&str) -> Option<String>) -> Option<PathBuf> {
     let is_for_us = get_env("SYSTEMD_EXEC_PID") == Some(pid.to_string());
     let socket = get_env("NOTIFY_SOCKET").filter(|_| is_for_us);
     socket.map(PathBuf::from)
 }
 
-/// Which descriptors systemd has passed to the process `own` out of its store.
+/// Returns the descriptors that systemd passed from its store to the process `pid`.
 fn passed_fds(pid: u32, get_env: impl Fn(&str) -> Option<String>) -> Vec<RawFd> {
-    // A child of the process that was meant has inherited the variables alone.
+    // A child of the intended process inherits the variables, but not the descriptors.
     if get_env("LISTEN_PID") != Some(pid.to_string()) {
         return Vec::new();
     }
@@ -158,10 +161,10 @@ fn passed_fds(pid: u32, get_env: impl Fn(&str) -> Option<String>) -> Vec<RawFd> 
         .collect()
 }
 
-/// Makes sockets of what was passed, once: whoever asks again gets none.
+/// Takes ownership of the passed descriptors. Later calls return nothing.
 #[allow(
     unsafe_code,
-    reason = "systemd says by numbers what it passes, and nothing safe makes a socket of a number"
+    reason = "systemd passes raw descriptor numbers, which no safe API converts to sockets"
 )]
 fn adopt_fds(passed: &[RawFd]) -> Vec<Socket> {
     static TAKEN: AtomicBool = AtomicBool::new(false);
@@ -169,9 +172,11 @@ fn adopt_fds(passed: &[RawFd]) -> Vec<Socket> {
         return Vec::new();
     }
     let adopt = |descriptor: &RawFd| {
-        // SAFETY: systemd has opened it before the process began, for this process alone, and nobody else makes anything of it.
+        // SAFETY: systemd opened the descriptor for this process before it started, and no other
+        // code uses it.
         let socket = Socket::from(unsafe { OwnedFd::from_raw_fd(*descriptor) });
-        // What a health check runs must not have it. One that is no good is closed, and bound anew.
+        // Health check commands must not inherit the socket. An unusable one is closed and bound
+        // again later.
         socket.set_cloexec(true).ok()?;
         socket.set_nonblocking(true).ok()?;
         Some(socket)
@@ -179,19 +184,19 @@ fn adopt_fds(passed: &[RawFd]) -> Vec<Socket> {
     passed.iter().filter_map(adopt).collect()
 }
 
-/// Empties the store, and returns when that is done: until then its addresses are in use.
+/// Empties the store and waits for completion, because its addresses are in use until then.
 fn clear_store(manager: &Path) -> io::Result<()> {
     sd_notify(manager, &format!("FDSTOREREMOVE=1\nFDNAME={FD_NAME}"), None)?;
     let (mut done, barrier) = UnixStream::pair()?;
     sd_notify(manager, "BARRIER=1", Some(barrier.as_fd()))?;
     drop(barrier);
     done.set_read_timeout(Some(NOTIFY_TIMEOUT))?;
-    // systemd closes its end once it has come to this message.
+    // systemd closes its end once it has processed this message.
     io::copy(&mut done, &mut io::sink())?;
     Ok(())
 }
 
-/// Says it as `sd_notify(3)` does, and passes a descriptor on.
+/// Sends a message and an optional descriptor, as `sd_notify(3)` does.
 fn sd_notify(manager: &Path, message: &str, fd: Option<BorrowedFd<'_>>) -> io::Result<()> {
     let socket = UnixDatagram::unbound()?;
     socket.connect(manager)?;
@@ -217,7 +222,7 @@ mod tests {
     use std::os::fd::IntoRawFd;
     use tokio::net::TcpStream;
 
-    /// What systemd hears.
+    /// The receiving end of the notification socket.
     struct FakeSystemd {
         socket: UnixDatagram,
         directory: tempfile::TempDir,
@@ -236,7 +241,7 @@ mod tests {
             self.directory.path().join("notify")
         }
 
-        /// A process to which it passes `left`.
+        /// Returns the store of a new process that inherits `inherited`.
         fn start(&self, inherited: Option<OwnedFd>) -> FdStore {
             FdStore {
                 inherited: Mutex::new(inherited.into_iter().map(Socket::from).collect()),
@@ -244,7 +249,7 @@ mod tests {
             }
         }
 
-        /// The next message, and what came with it.
+        /// Receives the next message and its descriptor.
         fn recv(&self) -> (String, Option<OwnedFd>) {
             let mut text = [0; 256];
             let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
@@ -260,7 +265,7 @@ mod tests {
             (text.into_owned(), passed)
         }
 
-        /// The socket that it is given to keep.
+        /// Receives a socket to store.
         fn expect_stored(&self) -> Option<OwnedFd> {
             let (message, socket) = self.recv();
             assert_eq!(message, "FDSTORE=1\nFDNAME=listener");
@@ -268,7 +273,7 @@ mod tests {
             socket
         }
 
-        /// Where a process has listened that is gone, and what it has left.
+        /// Returns the address and the stored socket of a process that has exited.
         fn run_previous_process(&self) -> (SocketAddr, Option<OwnedFd>) {
             let listener = self.start(None).listen(any_port(), false).unwrap();
             (listener.local_addr().unwrap(), self.expect_stored())
@@ -287,7 +292,7 @@ mod tests {
         let listener = manager.start(inherited).listen(address, false).unwrap();
         let (_, peer) = listener.accept().await.unwrap();
         assert_eq!(peer, client.local_addr().unwrap());
-        // And for the third.
+        // The socket is stored again for the next process.
         manager.expect_stored();
     }
 

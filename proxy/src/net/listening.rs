@@ -1,13 +1,14 @@
-//! Whether anybody else listens in this network namespace: in a pod that is the application.
+//! Detects whether another user listens in this network namespace. In a pod, that is the
+//! application.
 
 use std::io;
 
-/// What the kernel says of TCP, of either family. One that the host does not have has no table.
+/// The kernel's TCP socket tables. An IP family that the host lacks has no table.
 const TABLES: [&str; 2] = ["/proc/self/net/tcp", "/proc/self/net/tcp6"];
-/// `TCP_LISTEN`, as the tables have it.
+/// The listening state, as the tables print it.
 const TCP_LISTEN: &str = "0A";
 
-/// Whether a process of another user listens on TCP.
+/// Returns whether a process of another user listens on TCP.
 pub fn other_user_listens() -> io::Result<bool> {
     let own_uid = rustix::process::getuid().as_raw();
     for table in TABLES {
@@ -20,7 +21,8 @@ pub fn other_user_listens() -> io::Result<bool> {
     Ok(false)
 }
 
-/// The users of the sockets that listen: `sl local_address rem_address st tx:rx tr:when retrnsmt uid …`.
+/// Returns the UIDs of listening sockets. The columns are `sl local_address rem_address st tx:rx
+/// tr:when retrnsmt uid …`.
 fn listener_uids(table: &str) -> impl Iterator<Item = u32> {
     let lines = table.lines().skip(1);
     lines.filter_map(|line| {

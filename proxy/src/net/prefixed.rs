@@ -1,4 +1,4 @@
-//! A stream of which some bytes have been read already: they are read again first.
+//! A stream wrapper that replays bytes that have already been read.
 
 use bytes::{Buf, Bytes};
 use std::io;
@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Gives back `prefix`, then what the stream gives.
+/// A stream that yields `prefix` before its own bytes.
 #[derive(Debug)]
 pub struct Prefixed<S> {
     prefix: Bytes,
@@ -14,12 +14,12 @@ pub struct Prefixed<S> {
 }
 
 impl<S> Prefixed<S> {
-    /// Puts `prefix` before what `stream` still holds.
+    /// Prepends `prefix` to the unread bytes of `stream`.
     pub fn new(prefix: Bytes, stream: S) -> Self {
         Self { prefix, stream }
     }
 
-    /// The parts; the prefix is what has not been read again.
+    /// Returns the unread part of the prefix, and the stream.
     pub fn into_parts(self) -> (Bytes, S) {
         (self.prefix, self.stream)
     }
@@ -38,7 +38,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Prefixed<S> {
         buffer.put_slice(&self.prefix[..length]);
         self.prefix.advance(length);
         if self.prefix.is_empty() {
-            // The bytes may have lain in a larger buffer, which can go now.
+            // The prefix may be a slice of a larger buffer, which this frees.
             self.prefix = Bytes::new();
         }
         Poll::Ready(Ok(()))

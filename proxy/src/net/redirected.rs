@@ -1,4 +1,5 @@
-//! Whether the connections of this network namespace are redirected to the proxy. Its own never are, so it cannot try one out.
+//! Detects whether traffic in this network namespace is redirected to the proxy. The proxy's own
+//! connections never are, so it cannot test this by connecting.
 
 use ipnet::IpNet;
 use std::io;
@@ -7,8 +8,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 /// Nothing is sent, so any port will do.
 const PORT: u16 = 1;
 
-/// Whether virtual addresses lead to the loopback interface, in each family that the host has an address of. Whoever sets the rules (`maille-init`)
-/// sets these routes with them, and everywhere else such addresses lead out, or nowhere. A family without virtual ranges is not to be redirected.
+/// Returns whether virtual addresses route to loopback in each IP family that the host uses.
+/// `maille-init` installs these routes together with the redirection rules. Without them, such
+/// addresses route outward or nowhere. A family without virtual ranges needs no redirection.
 pub fn is_redirected(local: &[IpAddr], virtual_ranges: &[IpNet]) -> bool {
     let routes_to_loopback =
         |range: &IpNet| source_address(range.addr()).is_ok_and(|source| source.is_loopback());
@@ -19,7 +21,7 @@ pub fn is_redirected(local: &[IpAddr], virtual_ranges: &[IpNet]) -> bool {
     })
 }
 
-/// The address from which the kernel would send to `address`.
+/// Returns the source address that the kernel would use to reach `address`.
 pub fn source_address(address: IpAddr) -> io::Result<IpAddr> {
     let any: IpAddr = match address {
         IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
@@ -43,7 +45,8 @@ mod tests {
             let actual = is_redirected(&addresses, &networks);
             assert_eq!(actual, expected, "{local:?} {ranges:?}");
         };
-        // Addresses for documentation lead nowhere, or out; 127.0.0.0/8 leads to the loopback on every host.
+        // Documentation addresses route outward or nowhere, and 127.0.0.0/8 always routes to
+        // loopback.
         check(&["10.0.0.7"], &["127.0.0.0/8"], true);
         check(&["10.0.0.7"], &["198.51.100.0/24"], false);
         check(&["10.0.0.7"], &["198.51.100.0/24", "127.0.0.0/8"], true);

@@ -1,5 +1,4 @@
-//! Whose a connection of this host is: the kernel is asked by SOCK_DIAG (`sock_diag(7)`) for the user of the socket at its
-//! other end.
+//! Socket owner lookup: finds the UID at the other end of a local connection with `sock_diag(7)`.
 
 use rustix::io::Errno;
 use rustix::net::netlink::{SOCK_DIAG, SocketAddrNetlink};
@@ -12,40 +11,34 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::sync::{Mutex, PoisonError};
 
-/// `SOCK_DIAG_BY_FAMILY`.
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
-/// `NLMSG_ERROR`.
 const NLMSG_ERROR: u16 = 2;
-/// `NLMSG_DONE`.
 const NLMSG_DONE: u16 = 3;
-/// `NLM_F_REQUEST`.
 const NLM_F_REQUEST: u16 = 0x1;
-/// `NLM_F_DUMP`.
 const NLM_F_DUMP: u16 = 0x300;
-/// `IPPROTO_TCP`.
 const IPPROTO_TCP: u8 = 6;
-/// States in which a client's socket may be whose connection was just accepted: established, SYN sent, and both halves of
-/// having said all.
+/// The states of a just-accepted connection's client: ESTABLISHED, SYN_SENT, FIN_WAIT1 and
+/// FIN_WAIT2.
 const CLIENT_STATES: u32 = 1 << 1 | 1 << 2 | 1 << 4 | 1 << 5;
-/// `struct nlmsghdr`.
+/// The size of `struct nlmsghdr`.
 const HEADER_LEN: usize = 16;
-/// `struct inet_diag_msg`.
+/// The size of `struct inet_diag_msg`.
 const DIAG_MSG_LEN: usize = 72;
-/// What the kernel gives at once.
+/// The most that the kernel returns in one read.
 const RECV_BUFFER: usize = 32 * 1024;
 
-/// Who has opened a connection.
+/// The user that opened a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SocketOwner {
-    /// This user, by a socket with this local address.
+    /// The UID, and the local address of its socket.
     User(u32, SocketAddr),
-    /// Nobody any more: the socket was closed, and the kernel has forgotten whose it was.
+    /// The socket was closed, so the kernel no longer knows its owner.
     Closed,
-    /// The kernel knows of no such socket here, or of several users' that it may be.
+    /// There is no such local socket, or the candidates belong to several users.
     Unknown,
 }
 
-/// Asks the kernel. One for the whole process.
+/// A `sock_diag` client, shared by the whole process.
 #[derive(Debug)]
 pub struct SockDiag {
     netlink: Mutex<NetlinkSocket>,
@@ -57,18 +50,18 @@ struct NetlinkSocket {
     sequence: u32,
 }
 
-/// A socket as the kernel shows it.
+/// A socket as the kernel reports it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct SocketInfo {
     local: SocketAddr,
     remote: SocketAddr,
     uid: u32,
-    /// 0: no process has it any more, and `uid` means nothing.
+    /// 0 if no process holds the socket, in which case `uid` is meaningless.
     inode: u32,
 }
 
 impl SockDiag {
-    /// Opens the way to the kernel and tries it. An error: this kernel cannot say.
+    /// Opens the netlink socket and runs a test query. Fails if the kernel does not support it.
     pub fn new() -> io::Result<Self> {
         let diag = Self {
             netlink: Mutex::new(NetlinkSocket {
@@ -81,7 +74,7 @@ impl SockDiag {
         Ok(diag)
     }
 
-    /// Who has the socket with just these addresses.
+    /// Returns the owner of the socket with exactly these addresses.
     pub fn owner(&self, local: SocketAddr, remote: SocketAddr) -> io::Result<SocketOwner> {
         let mut netlink = self.netlink.lock().unwrap_or_else(PoisonError::into_inner);
         let found = netlink.query(canonical(local), canonical(remote))?;
@@ -92,11 +85,13 @@ impl SockDiag {
         })
     }
 
-    /// Who has opened a connection that came from `local` and was going to `remote` before it was redirected.
+    /// Returns the owner of a redirected connection from `local` whose original destination is
+    /// `remote`.
     ///
-    /// Two sockets with one port that were going to different places come to the same listener by the same addresses, so the
-    /// kernel gives the later another source port on its way (an implicit source translation). Then all sockets that were
-    /// going to `remote` are looked at. `taken` are those whose connections have been accepted already.
+    /// Two sockets with the same port but different destinations would reach the listener with
+    /// identical addresses, so the kernel changes the source port of the second (implicit source
+    /// NAT). In that case, all sockets connected to `remote` are candidates, except those for which
+    /// `is_accepted` returns true.
     pub fn redirected_owner(
         &self,
         local: SocketAddr,
@@ -108,7 +103,7 @@ impl SockDiag {
             SocketOwner::Unknown => {}
             known => return Ok(known),
         }
-        // A v6 socket may speak v4.
+        // An IPv6 socket may carry IPv4.
         let families: &[AddressFamily] = match local {
             SocketAddr::V4(_) => &[AddressFamily::INET, AddressFamily::INET6],
             SocketAddr::V6(_) => &[AddressFamily::INET6],
@@ -128,13 +123,14 @@ impl SockDiag {
     }
 }
 
-/// Whether a user may do what the process's own may. Root may read its memory anyway, and with it the key.
+/// Returns whether `uid` is the process's own user or root, which can read the key from memory
+/// anyway.
 pub fn is_trusted_uid(uid: u32, own_uid: u32) -> bool {
     uid == own_uid || uid == 0
 }
 
 impl NetlinkSocket {
-    /// The kernel answers within the call that asks, so nothing is waited for.
+    /// Looks up one socket. The kernel responds during the send, so this never blocks.
     fn query(&mut self, local: SocketAddr, remote: SocketAddr) -> io::Result<Option<SocketInfo>> {
         self.sequence = self.sequence.wrapping_add(1);
         let family = family(remote);
@@ -146,13 +142,14 @@ impl NetlinkSocket {
         loop {
             let (_, length) = recv(&self.socket, &mut buffer, RecvFlags::DONTWAIT)?;
             for (kind, sequence, body) in messages(&buffer[..length]) {
-                // What was left of a question that broke off.
+                // A stale response to an interrupted query.
                 if sequence != self.sequence {
                     continue;
                 }
                 match kind {
                     SOCK_DIAG_BY_FAMILY => {
-                        // Where there is no such socket the kernel looks for one that listens at `local`.
+                        // If there is no exact match, the kernel returns a socket that listens on
+                        // `local`.
                         return Ok(parse_socket(body).filter(|info| info.remote == remote));
                     }
                     NLMSG_ERROR => return parse_error(body).map(|()| None),
@@ -163,9 +160,10 @@ impl NetlinkSocket {
     }
 }
 
-/// All young sockets of a family that are going to `remote`. A walk through the kernel's table: for few connections.
+/// Lists a family's client sockets connected to `remote`. This scans the kernel's table, so use it
+/// rarely.
 fn dump(family: AddressFamily, remote: SocketAddr) -> io::Result<Vec<SocketInfo>> {
-    // A socket of its own: an answer that is not read to its end is no other question's.
+    // Use a separate socket, so that a partly read dump cannot affect another query.
     let socket = open()?;
     let wildcard = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), 0);
     let target = SocketAddr::new(wildcard.ip(), remote.port());
@@ -217,12 +215,12 @@ fn family(address: SocketAddr) -> AddressFamily {
     }
 }
 
-/// A v4 address that a v6 socket shows as its own kind is one of v4.
+/// Converts an IPv4-mapped address to IPv4.
 fn canonical(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
 }
 
-/// `struct nlmsghdr`, then `struct inet_diag_req_v2`.
+/// Encodes `struct nlmsghdr`, followed by `struct inet_diag_req_v2`.
 fn encode_request(
     family: AddressFamily,
     flags: u16,
@@ -231,7 +229,7 @@ fn encode_request(
     remote: SocketAddr,
 ) -> Vec<u8> {
     let mut body = Vec::with_capacity(HEADER_LEN + 56);
-    // The address families' numbers are below 256.
+    // Address family numbers are below 256.
     body.extend([family.as_raw().to_le_bytes()[0], IPPROTO_TCP, 0, 0]);
     body.extend(CLIENT_STATES.to_ne_bytes());
     body.extend(local.port().to_be_bytes());
@@ -263,7 +261,7 @@ fn address_bytes(address: IpAddr) -> [u8; 16] {
     }
 }
 
-/// The messages in an answer: kind, sequence number and body of each.
+/// Iterates over the type, sequence number and body of each message in a response.
 fn messages(mut bytes: &[u8]) -> impl Iterator<Item = (u16, u32, &[u8])> {
     std::iter::from_fn(move || {
         let length = usize::try_from(u32_at(bytes, 0)?).ok()?;
@@ -275,7 +273,7 @@ fn messages(mut bytes: &[u8]) -> impl Iterator<Item = (u16, u32, &[u8])> {
     })
 }
 
-/// An error's number is negative. There being no such socket is none.
+/// Decodes the negated errno of an error message. A missing socket is not an error.
 fn parse_error(body: &[u8]) -> io::Result<()> {
     let errno = u32_at(body, 0).map_or(0, u32::cast_signed);
     match Errno::from_raw_os_error(errno.saturating_neg()) {
@@ -284,7 +282,7 @@ fn parse_error(body: &[u8]) -> io::Result<()> {
     }
 }
 
-/// `struct inet_diag_msg`.
+/// Parses `struct inet_diag_msg`.
 fn parse_socket(body: &[u8]) -> Option<SocketInfo> {
     let body = body.get(..DIAG_MSG_LEN)?;
     let port = |at: usize| Some(u16::from_be_bytes(body.get(at..at + 2)?.try_into().ok()?));
@@ -319,7 +317,7 @@ mod tests {
         rustix::process::geteuid().as_raw()
     }
 
-    /// A connection and its accepted end.
+    /// Returns the client and server ends of a connection.
     fn pair(listen: &str, host: &str) -> (TcpStream, TcpStream) {
         let listener = TcpListener::bind(listen).unwrap();
         let port = listener.local_addr().unwrap().port();

@@ -1,4 +1,5 @@
-//! One connection to a known destination: what it speaks, then its requests or its bytes.
+//! Serves one outbound connection to a known destination: detects the protocol, then proxies HTTP
+//! or bytes.
 
 use super::Outbound;
 use super::destination::DestinationBinding;
@@ -21,22 +22,22 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::net::TcpStream;
 
-/// What one connection knows of its destination.
+/// The state that the requests of one outbound connection share.
 #[derive(Debug, Clone)]
 pub(super) struct OutboundConnection {
     pub(super) outbound: Arc<Outbound>,
     name: Arc<str>,
     last: Arc<Mutex<Arc<DestinationBinding>>>,
-    /// Its name is not let go while it is open.
+    /// Keeps the destination subscribed while the connection is open.
     _subscription: InUse,
-    /// The client's address, hashed: the same client goes to the same endpoint.
+    /// The hash of the client's address, for session affinity.
     pub(super) client_hash: u64,
     /// The client's address, if it says more than the address from which this sidecar connects.
     pub(super) distinct_address: Option<IpAddr>,
 }
 
 impl OutboundConnection {
-    /// The destination as it is now. None: it is gone.
+    /// Returns the current binding, or `None` if the destination was removed.
     pub(super) fn binding(&self) -> Option<Arc<DestinationBinding>> {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         let current = self
@@ -44,7 +45,7 @@ impl OutboundConnection {
             .destinations
             .current(&self.name, Some(&last))?;
         if !Arc::ptr_eq(&current, &last) {
-            // The application means whoever had the address when it connected.
+            // The application intends the service that had the address when it connected.
             if current.destination.listener.namespace != last.destination.listener.namespace {
                 return None;
             }
@@ -53,7 +54,8 @@ impl OutboundConnection {
         Some(current)
     }
 
-    /// The same. What is gone may have been let go for others, with more of them in use than a proxy holds: it is asked for again.
+    /// Like [`Self::binding`], but resolves a missing destination again. It may have been evicted
+    /// because more destinations are in use than a proxy can subscribe to.
     pub(super) async fn binding_or_resolve(&self) -> Option<Arc<DestinationBinding>> {
         if let Some(binding) = self.binding() {
             return Some(binding);
@@ -64,7 +66,7 @@ impl OutboundConnection {
 }
 
 impl Handler for OutboundConnection {
-    /// An application gets an answer in any case.
+    /// Handles a request. An application always gets a response rather than a reset.
     async fn handle(&self, request: Request<Body>) -> Result<Response<Body>, Reason> {
         Ok(super::request::handle_request(self, request).await)
     }
@@ -77,7 +79,8 @@ impl Handler for OutboundConnection {
     }
 }
 
-/// Who calls, for balancers that hash it. What a host redirects comes from its loopback, as on every other host: there it is the workload.
+/// Hashes the client's address for load balancing. Redirected connections come from loopback on
+/// every host, so the workload's address is used for them.
 fn hash_client(outbound: &Outbound, peer: Option<IpAddr>) -> u64 {
     let local = outbound.settings.addresses.borrow().first().copied();
     let address = peer.filter(|peer| !peer.is_loopback()).or(local);
@@ -148,7 +151,7 @@ pub(super) async fn serve(outbound: Arc<Outbound>, stream: TcpStream, name: Arc<
         distinct_address: peer.filter(|peer| is_distinct(&outbound, peer)),
     };
     if detection.upstream.is_none() {
-        // Nor is it counted any longer.
+        // Stop counting the tentative connection, which was dropped.
         connected = None;
     }
     let may_be_http = destination.routes.is_some();
@@ -204,7 +207,7 @@ async fn serve_opaque(
     }
 }
 
-/// Where the client always speaks first the server is never connected before it has.
+/// The connector for client-first protocols, which never connect to the server tentatively.
 async fn never_connect() -> Result<Stream, OpaqueError> {
     Err(OpaqueError::Unavailable(
         "the protocol requires the client to send first",

@@ -1,4 +1,4 @@
-//! The outbound listener of a host with several workloads: a connection belongs to the workload whose user has opened it.
+//! Outbound demultiplexer for a multi-workload host: dispatches each connection by its owner's UID.
 
 use super::{Outbound, SourceResolver};
 use crate::net;
@@ -11,12 +11,12 @@ use tokio::net::{TcpListener, TcpStream};
 pub struct OutboundDemux {
     process: ProcessContext,
     resolver: Arc<SourceResolver>,
-    /// By their places.
+    /// Indexed like the configured workloads.
     workloads: Vec<Arc<Outbound>>,
 }
 
 impl OutboundDemux {
-    /// Serves nothing yet.
+    /// Creates the demultiplexer without starting it.
     pub fn new(
         process: ProcessContext,
         resolver: Arc<SourceResolver>,
@@ -29,7 +29,8 @@ impl OutboundDemux {
         })
     }
 
-    /// Serves redirected connections that `listener` accepts. While the process drains, too: the workloads live on.
+    /// Serves redirected connections from `listener`. Continues during a drain, because the
+    /// workloads still run.
     pub async fn run(self: Arc<Self>, listener: TcpListener) {
         let (tasks, drain) = (self.process.tasks.clone(), self.process.drain.clone());
         let demux = self.clone();
@@ -46,7 +47,7 @@ impl OutboundDemux {
                 return tracing::debug!(%error, "connection closed before it could be inspected");
             }
         };
-        // Held as long as the connection is under way.
+        // The guard lives as long as the connection.
         let Some((index, _guard)) = self.resolver.resolve(&stream, destination) else {
             return net::reset(stream);
         };

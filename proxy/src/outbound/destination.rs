@@ -1,4 +1,5 @@
-//! A destination as the snapshot has it, bound to balancers and counters, so that a request looks nothing up.
+//! Per-destination state. Binds a destination from the snapshot to its load balancers and counters,
+//! so that a request needs no lookups.
 
 use super::mirror::{BoundMirror, MAX_MIRRORED};
 use super::target::EndpointClient;
@@ -15,18 +16,18 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use tokio::sync::Semaphore;
 
-/// Destinations and clusters that are kept without a look whether they are still there.
+/// The number of cached destinations and clusters below which removed ones are not swept.
 const MIN_SWEEP_SIZE: usize = 128;
 
-/// A cluster's balancer, with the way to each endpoint.
+/// A cluster's load balancer, with the transport to each endpoint.
 pub(super) type ClusterBalancer = Balancer<EndpointClient>;
-/// Endpoints of it that one request or connection was taken to.
+/// The endpoints that one request or connection has tried.
 pub(super) type TriedEndpoints = Vec<Arc<EndpointState<EndpointClient>>>;
 
-/// One destination, bound under one snapshot.
+/// A destination, bound for one snapshot.
 #[derive(Debug)]
 pub(super) struct DestinationBinding {
-    /// Not held: a connection that says nothing for days would keep what the mesh was when it last spoke.
+    /// Weak, so that a connection that is idle for days does not retain an old snapshot.
     snapshot: Weak<Snapshot>,
     pub(super) destination: Arc<Destination>,
 }
@@ -37,30 +38,31 @@ impl DestinationBinding {
     }
 }
 
-/// What of it stays the same while listener and routes do.
+/// The state of a destination, which is reused while its listener and routes are unchanged.
 #[derive(Debug)]
 pub(super) struct Destination {
     pub(super) listener: Arc<Listener>,
     pub(super) service: Arc<str>,
     pub(super) routes: Option<BoundRoutes>,
-    /// Where what is not HTTP goes. Empty: nowhere.
+    /// The backends for non-HTTP traffic. If empty, such traffic is rejected.
     opaque: Vec<BoundBackend>,
-    /// The same for each of the listener's `named`.
+    /// The backends for each SNI route of the listener.
     by_sni: Vec<Vec<BoundBackend>>,
-    /// Requests that no route takes.
+    /// Metrics of requests that match no route.
     pub(super) unrouted: Arc<RequestMetrics>,
-    /// Whether the server spoke first the last time, so that the next client is not waited for.
+    /// Whether the server sent first on the last connection. If so, the next client is not waited
+    /// for.
     pub(super) server_first: AtomicBool,
 }
 
-/// Routes, and the backends of each.
+/// Routes, with the backends of each.
 #[derive(Debug)]
 pub(super) struct BoundRoutes {
     pub(super) routes: Arc<Routes>,
     by_route: Vec<BoundRoute>,
 }
 
-/// Where the requests of one route go, and copies of them.
+/// The backends and mirrors of one route.
 #[derive(Debug, Default)]
 struct BoundRoute {
     backends: Vec<BoundBackend>,
@@ -70,7 +72,7 @@ struct BoundRoute {
 /// One backend of a route.
 #[derive(Debug)]
 pub(super) struct BoundBackend {
-    /// The sum of the weights up to and with this one.
+    /// The sum of the weights up to and including this backend.
     cumulative_weight: u64,
     pub(super) cluster: Option<Arc<ClusterBalancer>>,
     pub(super) name: Arc<str>,
@@ -88,7 +90,8 @@ impl BoundBackend {
 }
 
 impl BoundRoutes {
-    /// The backend that gets a request of this route, and its place: the one where its client has logged in, if there is one.
+    /// Selects a backend of the route, with its index. Prefers the one that the client's
+    /// authenticated connection is pinned to.
     pub(super) fn backend(
         &self,
         route: usize,
@@ -102,7 +105,7 @@ impl BoundRoutes {
         pinned.or_else(|| choose_weighted(backends))
     }
 
-    /// Who gets copies of the requests that a route takes.
+    /// Returns the mirrors of a route.
     pub(super) fn mirrors(&self, route: usize) -> &[BoundMirror] {
         &self.by_route[route].mirrors
     }
@@ -116,7 +119,7 @@ impl BoundRoutes {
     }
 }
 
-/// Draws by weight.
+/// Chooses a backend at random, by weight.
 pub(super) fn choose_weighted(backends: &[BoundBackend]) -> Option<(usize, &BoundBackend)> {
     let total = backends.last()?.cumulative_weight;
     if total == 0 {
@@ -132,7 +135,7 @@ pub(super) fn choose_weighted(backends: &[BoundBackend]) -> Option<(usize, &Boun
         .find(|(_, backend)| draw < backend.cumulative_weight)
 }
 
-/// All destinations in use, and the balancers that outlive each of them.
+/// The cache of destinations in use, and of the load balancers, which outlive them.
 #[derive(Debug)]
 pub(super) struct Destinations {
     shared: WorkerContext,
@@ -144,9 +147,9 @@ pub(super) struct Destinations {
 struct BindingCache {
     bindings: HashMap<Arc<str>, Arc<DestinationBinding>>,
     clusters: HashMap<Arc<str>, Arc<ClusterBalancer>>,
-    /// For copies to clusters that are mirrors.
+    /// The concurrency limit of each mirror cluster.
     mirror_permits: HashMap<Arc<str>, Arc<Semaphore>>,
-    /// How many bindings and clusters there may be before it is looked which are gone.
+    /// The number of bindings and clusters that triggers the next sweep.
     sweep_at: usize,
 }
 
@@ -159,7 +162,8 @@ impl Destinations {
         }
     }
 
-    /// `last` if nothing has changed since, else the destination as it is now. None: it is gone.
+    /// Returns `last` if it is still current, or else a new binding. `None` if the destination was
+    /// removed.
     pub(super) fn current(
         &self,
         name: &Arc<str>,
@@ -213,7 +217,8 @@ impl Destinations {
         Some(binding)
     }
 
-    /// Brings the balancers up to date. False: a cluster came or went, so the backends have to be bound anew.
+    /// Updates the load balancers. Returns false if a cluster was added or removed, which needs a
+    /// rebuild.
     fn refresh(&self, destination: &Destination, snapshot: &Snapshot) -> bool {
         let routed = destination
             .routes
@@ -293,7 +298,7 @@ impl Destinations {
             RouteAction::Forward(forward) => {
                 bind_backends(&route.name, &forward.backends, &forward.mirrors)
             }
-            // The proxy answers by itself; its answers are counted under no backend.
+            // The proxy responds itself, and counts these responses without a backend.
             RouteAction::Redirect(_) | RouteAction::Respond(_) => BoundRoute::default(),
         };
         let routes = routes.map(|routes| BoundRoutes {
@@ -321,7 +326,7 @@ impl Destinations {
         })
     }
 
-    /// The balancer of a cluster, one for all who use it.
+    /// Returns the load balancer of a cluster, which all destinations share.
     fn cluster(
         &self,
         clusters: &mut HashMap<Arc<str>, Arc<ClusterBalancer>>,
@@ -354,7 +359,7 @@ impl Destinations {
 }
 
 impl Destination {
-    /// Where a connection goes that is no HTTP, by what it has said. Empty: nowhere.
+    /// Selects the backends for a non-HTTP connection by its SNI. Empty if no route matches.
     pub(super) fn backends(&self, prefix: &[u8]) -> &[BoundBackend] {
         if self.by_sni.is_empty() {
             return &self.opaque;
@@ -380,8 +385,8 @@ impl Destination {
 }
 
 impl BindingCache {
-    /// Forgets what the snapshot no longer has, each time that there is twice as much as the last time. Metrics keep the series of
-    /// what is known here.
+    /// Evicts entries that are not in the snapshot, each time the cache has doubled. Cached entries
+    /// keep their metric series alive.
     fn sweep(&mut self, snapshot: &Snapshot) {
         if self.bindings.len() + self.clusters.len() < self.sweep_at {
             return;

@@ -1,4 +1,4 @@
-//! Explicit listeners: opened and closed as the control plane says.
+//! Explicit listeners, which are opened and closed to match the control plane's config.
 
 use super::Outbound;
 use crate::net;
@@ -10,18 +10,19 @@ use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// How soon an address that is in use is tried again.
+/// How often to retry an address that is in use.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// An open one: it closes when this is dropped.
+/// An open explicit listener, which closes when this is dropped.
 struct OpenListener {
     target: watch::Sender<Arc<str>>,
     _closing: DropGuard,
 }
 
 impl Outbound {
-    /// Keeps explicit listeners as the snapshot has them. With `shared` each worker has its own
-    /// socket on the same address. `ready` hears when those of the first snapshot are open.
+    /// Keeps the explicit listeners in sync with the snapshot. With `reuse_port`, each worker has
+    /// its own socket on the same address. Signals `ready` once the listeners of the first snapshot
+    /// are open.
     pub async fn reconcile_listeners(
         self: Arc<Self>,
         reuse_port: bool,
@@ -41,7 +42,8 @@ impl Outbound {
             let mut errors = Vec::new();
             for upstream in desired {
                 if let Some(listener) = open.get(&upstream.listen) {
-                    // It stays open: whoever connects between two listeners is refused.
+                    // Keep the socket open, because clients would be refused while it is being
+                    // replaced.
                     listener.target.send_replace(upstream.target.clone());
                     continue;
                 }
@@ -59,7 +61,7 @@ impl Outbound {
                 && errors.is_empty()
                 && let Some(ready) = ready.take()
             {
-                // Nobody waits any more where the process is ending.
+                // The receiver is gone if the process is shutting down.
                 ready.send(()).ok();
             }
             tokio::select! {
@@ -69,13 +71,14 @@ impl Outbound {
         }
     }
 
-    /// Opens one. Connections that it has accepted go on after its end.
+    /// Opens a listener. The connections that it accepts outlive it.
     fn listen(
         self: Arc<Self>,
         upstream: &ExplicitListener,
         reuse_port: bool,
     ) -> std::io::Result<OpenListener> {
-        // Workers share addresses, and the kernel would spread one workload's connections over another's listener.
+        // Workers share addresses, so the kernel could send one workload's connections to another's
+        // listener.
         let reservation = match &self.settings.source_resolver {
             Some((resolver, workload)) => Some(resolver.reserve(*workload, upstream.listen)?),
             None => None,
@@ -132,7 +135,7 @@ mod tests {
         let inbound = resolver.current().inbound.clone();
         let open = || resolver.upstreams().wait_open(inbound.as_ref());
         let is_closed = || open().now_or_never().is_none().then_some(());
-        eventually("the worker's word", is_closed).await;
+        eventually("the worker's report", is_closed).await;
         let error = resolver
             .upstreams()
             .bind_error(inbound.as_ref(), Instant::now());

@@ -1,4 +1,5 @@
-//! Copies of requests: sent beside them, never waited for, their answers thrown away.
+//! Request mirroring. Copies are sent concurrently, are never waited for, and their responses are
+//! discarded.
 
 use super::connection::OutboundConnection;
 use super::destination::{BoundBackend, ClusterBalancer};
@@ -15,12 +16,14 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-/// Copies to one mirror at once from one worker, each with a body of up to 64 KiB. What is beyond is left out.
+/// In-flight copies per mirror and worker, each with a body of up to 64 KiB. Further ones are
+/// skipped.
 pub(super) const MAX_MIRRORED: usize = 64;
-/// From the request's head to the end of the copy's answer: a mirror that is slow holds up copies no longer.
+/// Timeout from the request head to the end of the mirror's response. It bounds how long a slow
+/// mirror holds a permit.
 const MIRROR_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Who gets copies of the requests that a route takes.
+/// A backend that receives copies of a route's requests.
 #[derive(Debug)]
 pub(super) struct BoundMirror {
     backend: BoundBackend,
@@ -28,7 +31,7 @@ pub(super) struct BoundMirror {
     permits: Arc<Semaphore>,
 }
 
-/// A copy on its way.
+/// A mirrored request in flight.
 struct MirrorRequest {
     cluster: Arc<ClusterBalancer>,
     parts: Parts,
@@ -36,7 +39,7 @@ struct MirrorRequest {
     key: u64,
 }
 
-/// Has a request copied to every mirror that wants it. It goes on with the body that comes back.
+/// Copies a request to each mirror that samples it. Returns the body that the original must use.
 pub(super) fn mirror_request(
     connection: &OutboundConnection,
     service: &Arc<str>,
@@ -44,7 +47,7 @@ pub(super) fn mirror_request(
     parts: &Parts,
     body: Body,
 ) -> Body {
-    // What follows an upgrade is a conversation, and takes two.
+    // An upgraded connection is bidirectional, so it cannot be mirrored.
     if mirrors.is_empty() || parts.extensions.get::<Upgrade>().is_some() {
         return body;
     }
@@ -55,7 +58,7 @@ pub(super) fn mirror_request(
 }
 
 impl BoundMirror {
-    /// `room` is shared by all routes that copy to the same backend.
+    /// Creates a mirror. All routes that mirror to the same backend share `permits`.
     pub(super) fn new(backend: BoundBackend, per_million: u32, permits: Arc<Semaphore>) -> Self {
         Self {
             backend,
@@ -93,7 +96,7 @@ impl BoundMirror {
         };
         let mut parts = parts.clone();
         Interim::detach(&mut parts);
-        // The connection is for the client's own requests, one after the other.
+        // The pinned connection is only for the client's own sequential requests.
         parts.extensions.remove::<ConnectionAuth>();
         let (body, copy) = BodyCopy::tee(body);
         let request = MirrorRequest {
@@ -113,7 +116,7 @@ impl BoundMirror {
 }
 
 impl MirrorRequest {
-    /// Answers what became of it.
+    /// Sends the copy, and returns the `outcome` label.
     async fn run(self) -> &'static str {
         let body = match self.copy.collect().await {
             Ok(body) => body,

@@ -1,4 +1,4 @@
-//! Opaque bytes out: to an endpoint of the service, tried on others where one cannot be reached.
+//! Outbound opaque (TCP) connections, with failover to another endpoint if one is unreachable.
 
 use super::destination::{BoundBackend, ClusterBalancer, TriedEndpoints, choose_weighted};
 use super::target::{EndpointClient, OpaqueError};
@@ -14,17 +14,18 @@ use std::sync::Arc;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
-/// Endpoints that are tried for one connection.
+/// Maximum number of endpoints to try for one connection.
 const MAX_ATTEMPTS: usize = 3;
 
-/// A connection to an endpoint, and the count of it.
+/// A connection to an endpoint, with its guard.
 #[derive(Debug)]
 pub(super) struct UpstreamConnection {
     pub(super) upstream: Stream,
     pub(super) guard: UpstreamGuard,
 }
 
-/// Counted as under way until it is dropped.
+/// A guard that counts a connection as active for load balancing, circuit breaking and load
+/// reports.
 #[derive(Debug)]
 pub(super) struct UpstreamGuard {
     lease: EndpointLease<EndpointClient>,
@@ -67,7 +68,7 @@ pub(super) async fn connect(
                 };
                 return Ok(UpstreamConnection { upstream, guard });
             }
-            // A refusal by policy is the same everywhere.
+            // Every endpoint would deny the connection by the same policy.
             Err(error @ OpaqueError::Tunnel(TunnelError::Denied(_))) => return Err(error),
             Err(error) => {
                 outbound
@@ -105,7 +106,7 @@ fn report_outcome(
             lease.record_response(now);
             AttemptOutcome::Success
         }
-        // Its rules are not its health.
+        // A policy denial does not reflect the endpoint's health.
         Err(OpaqueError::Tunnel(TunnelError::Denied(_))) => return lease.skip_recording(),
         Err(_) => {
             lease.record_failure(now);
@@ -115,7 +116,7 @@ fn report_outcome(
     cluster.report(&lease.state, outcome, now);
 }
 
-/// Carries a connection until both sides have ended.
+/// Relays a connection until both sides have closed.
 pub(super) async fn proxy_opaque(
     outbound: &Outbound,
     destination: &Arc<Destination>,
@@ -153,7 +154,7 @@ pub(super) async fn proxy_opaque(
     }
 }
 
-/// No endpoint could be reached: the client sees what it would have seen without a proxy.
+/// Resets the client when no endpoint is reachable, as would happen without a proxy.
 pub(super) fn reject(
     outbound: &Outbound,
     destination: &Destination,
@@ -174,7 +175,7 @@ pub(super) fn reject(
     client.reset();
 }
 
-/// Carries a connection to a destination outside the mesh.
+/// Relays a connection to a destination outside the mesh.
 pub(super) async fn passthrough(shared: &WorkerContext, client: TcpStream, upstream: TcpStream) {
     let open = shared.metrics.connection(&ConnectionLabels {
         direction: Direction::Outbound,

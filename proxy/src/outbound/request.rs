@@ -1,4 +1,4 @@
-//! One request out: cleaned, routed, balanced, sent, tried again where that may help, its answer cleaned.
+//! Outbound HTTP requests: header sanitization, routing, load balancing, timeouts and retries.
 
 use super::connection::OutboundConnection;
 use super::destination::{BoundBackend, ClusterBalancer, Destination, TriedEndpoints};
@@ -21,22 +21,21 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Endpoints that one try is taken to, as long as the request never left.
+/// The number of endpoints that one attempt may fail over to while the request is unprocessed.
 const MAX_FAILOVER_ENDPOINTS: usize = 3;
 
-/// A response, and the try that it answers.
+/// A response, with the attempt that produced it.
 type AttemptResponse = (Response<Body>, Attempt);
-/// The same, and what is given back once it has ended.
+/// A response and its attempt, with the circuit breaker permit to release at its end.
 type BackendResponse = (Response<Body>, Attempt, CircuitPermit);
 
-/// A request at an endpoint.
+/// A request in flight to one endpoint.
 #[derive(Debug)]
 pub(super) struct Attempt {
     lease: EndpointLease<EndpointClient>,
     in_flight: InFlightGuard,
 }
 
-/// Answers one request.
 pub(super) async fn handle_request(
     connection: &OutboundConnection,
     mut request: Request<Body>,
@@ -47,14 +46,14 @@ pub(super) async fn handle_request(
     let Some(binding) = connection.binding_or_resolve().await else {
         errors.error(Direction::Outbound, "", Failure::NoDestination.name());
         let mut response = Failure::NoDestination.response(style);
-        // A service that is made again has another address, and only who connects anew asks for it.
+        // A recreated service has a new address, which the client resolves only when it reconnects.
         let headers = response.headers_mut();
         headers.insert(CONNECTION, HeaderValue::from_static("close"));
         return response;
     };
     let destination = &*binding.destination;
     strip_hop_by_hop(request.headers_mut());
-    // Only a proxy that has verified a peer may say who it is.
+    // Only a proxy that has verified a peer may assert its identity.
     strip_xfcc(request.headers_mut());
     if let Some(address) = connection.distinct_address {
         request.extensions_mut().insert(ClientIp(address));
@@ -70,7 +69,7 @@ pub(super) async fn handle_request(
     response.map(|body| body.with_guard(guard))
 }
 
-/// Follows the route that the request takes. A failure comes with the counters that it belongs to.
+/// Routes a request. An error includes the metrics to count it in.
 async fn route_request<'a>(
     connection: &OutboundConnection,
     destination: &'a Destination,
@@ -132,7 +131,7 @@ async fn route_request<'a>(
     pending.disarm();
     let (mut response, Attempt { lease, in_flight }, permit) =
         result.map_err(|failure| (&backend.requests, failure))?;
-    // A WebSocket has no end that could be in time, only a beginning.
+    // The timeout covers only the handshake of an upgrade such as WebSocket.
     let is_upgraded = upgrade.is_some_and(|upgrade| upgrade.is_accepted_by(response.status()));
     let deadline = routed.deadline.filter(|_| !is_upgraded);
     strip_response_hop_by_hop(&mut response);
@@ -162,7 +161,7 @@ fn direct_response(direct: &DirectResponse) -> Response<Body> {
     response
 }
 
-/// An answer that the route itself is.
+/// Applies the route's filters and metrics to a response that the proxy generates.
 fn finish_local_reply(
     metrics: &Arc<RequestMetrics>,
     route: &Route,
@@ -178,7 +177,7 @@ fn finish_local_reply(
     response.map(|body| body.with_guard(guard))
 }
 
-/// A request on its way to a backend.
+/// A request whose route and backend have been selected.
 struct RoutedRequest<'a> {
     connection: &'a OutboundConnection,
     destination: &'a Destination,
@@ -205,7 +204,7 @@ impl RoutedRequest<'_> {
             let original = ReplayableRequest::new(parts, body);
             let attempted = self.send_with_retries(cluster, &original, key).await;
             if let Err(Failure::NoEndpoint) = attempted {
-                // None that could count it.
+                // There is no endpoint to count the request for.
                 self.backend.load.record_drop();
             }
             original.release();
@@ -220,7 +219,7 @@ impl RoutedRequest<'_> {
         Ok((response, attempted, permit))
     }
 
-    /// What the route changes of the request.
+    /// Applies the route's rewrites and header modifiers.
     fn apply_filters(&self, parts: &mut Parts) -> Result<(), Failure> {
         if let Some(path_rewrite) = &self.forward.rewrite {
             parts.uri = rewrite(&parts.uri, &self.route.matches.path, path_rewrite)
@@ -249,9 +248,10 @@ impl RoutedRequest<'_> {
         key: u64,
     ) -> Result<AttemptResponse, Failure> {
         let policy = &self.forward.retry;
-        // What follows an upgrade is a conversation: whoever has looked at it is not asked again, and has its time.
+        // An upgrade that a server has processed is not retried, and has no per-try timeout.
         let upgrade = original.is_upgrade();
-        // A client that has logged in is known to one endpoint alone, and no ticket of Kerberos' is taken twice.
+        // An authenticated client is known to only one endpoint, and a Kerberos ticket cannot be
+        // replayed.
         let no_retry = upgrade || original.parts.extensions.get::<ConnectionAuth>().is_some();
         let max_retries = match no_retry || (policy.safe_only && !original.parts.method.is_safe()) {
             true => 0,
@@ -276,7 +276,7 @@ impl RoutedRequest<'_> {
             if retries > 0 && !retriable && result.as_ref().is_ok_and(is_success) {
                 self.count_retry("succeeded");
             }
-            // Also without the budget's last permit: an earlier retry of this request has ended.
+            // The previous retry has ended, so return its permit to the retry budget.
             drop(permit.take());
             let timed_out = self
                 .deadline
@@ -297,15 +297,16 @@ impl RoutedRequest<'_> {
             retries += 1;
             tried.push(attempted.lease.state.clone());
             drop((result, attempted));
-            // Before the pause: this try's body would go on meanwhile, and outgrow what is kept.
+            // Do this before the backoff, or the old attempt would keep reading the body and
+            // overflow the buffer.
             request = original.request();
             tokio::time::sleep(backoff(policy, retries, rand::random())).await;
         }
     }
 
-    /// One try. A request that never left, or that was refused unseen, goes to another endpoint, whether it may be tried again or
-    /// not. Where there is no other, one that was left unseen goes there once more: only its connection has come to its end. The outer
-    /// error: there is no endpoint.
+    /// Makes one attempt. An unsent or unprocessed request fails over to another endpoint, whatever
+    /// the retry policy says. If there is none, a request whose connection closed before processing
+    /// is resent once to the same endpoint. The outer error means that there is no endpoint.
     async fn send_with_failover(
         &self,
         cluster: &ClusterBalancer,
@@ -316,7 +317,8 @@ impl RoutedRequest<'_> {
         limits: AttemptLimits,
     ) -> Result<(Result<Response<Body>, Failure>, Attempt), Failure> {
         let outbound = &self.connection.outbound;
-        // The endpoint that had the request when its time was over is told from the others.
+        // Apply the deadline per attempt, so that a timeout is attributed to the endpoint that had
+        // the request.
         let time_until = |until: Instant| until.saturating_duration_since(Instant::now());
         let auth = original.parts.extensions.get::<ConnectionAuth>();
         let mut remaining = MAX_FAILOVER_ENDPOINTS;
@@ -382,10 +384,10 @@ impl RoutedRequest<'_> {
     }
 }
 
-/// A request that can be sent as often as somebody has to be asked anew, while its body is small.
+/// A request that can be sent repeatedly while its body is small.
 pub(super) struct ReplayableRequest {
     parts: Parts,
-    /// None: it has no body.
+    /// `None` if the request has no body.
     body: Option<RetryBody>,
 }
 
@@ -400,22 +402,22 @@ impl ReplayableRequest {
         Request::from_parts(self.parts.clone(), body)
     }
 
-    /// Whether it is to become something else.
     fn is_upgrade(&self) -> bool {
         self.parts.extensions.get::<Upgrade>().is_some()
     }
 
-    /// Whether its client has sent all of it. What follows an upgrade is no part of it.
+    /// Returns whether the client has sent the entire request. The bytes after an upgrade do not
+    /// count.
     fn is_fully_received(&self) -> bool {
         self.is_upgrade() || self.body.as_ref().is_none_or(RetryBody::is_fully_received)
     }
 
-    /// Whether it can be sent from its beginning once more.
+    /// Returns whether the request can be sent again from the start.
     fn is_replayable(&self) -> bool {
         self.body.as_ref().is_none_or(RetryBody::is_replayable)
     }
 
-    /// It has its answer: what still comes of a body that goes on, as gRPC's streams do, is not kept.
+    /// Stops buffering once there is a response. The body may continue, as in a gRPC stream.
     fn release(&self) {
         if let Some(body) = &self.body {
             body.release();
@@ -423,7 +425,7 @@ impl ReplayableRequest {
     }
 }
 
-/// The endpoint that gets a request: the one where its client has logged in, if there is one.
+/// Picks an endpoint. Prefers the one that the client's authenticated connection is pinned to.
 fn pick_endpoint(
     cluster: &ClusterBalancer,
     auth: Option<&ConnectionAuth>,
@@ -437,17 +439,17 @@ fn pick_endpoint(
     }
 }
 
-/// When an attempt is given up.
+/// The conditions under which an attempt is abandoned.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct AttemptLimits {
     timeout: Option<Duration>,
-    /// Whether the retry policy would send the request elsewhere if its connection broke. It is
-    /// then also given up if the endpoint's sidecar stops responding.
+    /// Whether the retry policy would send the request elsewhere if its connection broke. If so,
+    /// the attempt is also abandoned if the endpoint's sidecar stops responding.
     may_fail_over: bool,
 }
 
-/// Sends a request to one endpoint. `login` is the one that it is marked with. `origin` is `None`
-/// for a mirrored request.
+/// Sends a request to one endpoint. `auth` is the request's extension, and `original` is `None` for
+/// a mirrored request.
 pub(super) async fn send_attempt(
     cluster: &ClusterBalancer,
     lease: EndpointLease<EndpointClient>,
@@ -480,7 +482,7 @@ pub(super) async fn send_attempt(
     };
     let timed_out = matches!(&result, Err(ExchangeError::Failed(Failure::Timeout)));
     if timed_out && !original.is_none_or(ReplayableRequest::is_fully_received) {
-        // Its client was slow, and not who waited for the rest of it.
+        // The client was slow to send, which is not the endpoint's fault.
         lease.skip_recording();
     } else if let Some(outcome) = classify_outcome(&result) {
         let now = Instant::now();
@@ -496,7 +498,7 @@ pub(super) async fn send_attempt(
     (result, Attempt { lease, in_flight })
 }
 
-/// A request that waits for a connection.
+/// A guard for a request that waits for a connection.
 struct ConnectingGuard<'a> {
     lease: &'a EndpointLease<EndpointClient>,
     _permit: CircuitPermit,
@@ -508,13 +510,15 @@ impl Drop for ConnectingGuard<'_> {
     }
 }
 
-/// Whether the head of an answer tells of no failure of the server's. A gRPC call that fails at once has its status there, behind a 200.
+/// Returns whether a response head indicates no server error. An RPC that fails at once has its
+/// gRPC status in the head of a 200.
 fn is_success(response: &Response<Body>) -> bool {
     !response.status().is_server_error()
         && !grpc_status(response.headers()).is_some_and(is_grpc_server_error)
 }
 
-/// Whether a gRPC call is worth another try that has ended without a message. Servers with headers of their own put its status behind them.
+/// Returns whether a gRPC response without messages has a retriable status in its trailers. Servers
+/// that send custom headers put the status there.
 fn has_retriable_trailers(
     policy: &RetryPolicy,
     result: &mut Result<Response<Body>, Failure>,
@@ -527,8 +531,8 @@ fn has_retriable_trailers(
     status.is_some_and(|status| is_retriable_grpc_status(&policy.on, status))
 }
 
-/// What a try says of its endpoint. None: nothing, as the proxy's own limits ended it. A gRPC status in the headers counts as the HTTP status that it
-/// stands for, as in Envoy.
+/// Classifies an attempt for outlier detection. Returns `None` if the proxy's own limits ended it.
+/// As in Envoy, a gRPC status in the headers counts as its HTTP equivalent.
 fn classify_outcome(result: &Result<Response<Body>, ExchangeError>) -> Option<AttemptOutcome> {
     let response = match result {
         Ok(response) => response,

@@ -1,5 +1,5 @@
-//! Who calls, on a host with several workloads: the kernel says which user has opened a connection, and a user's connections
-//! belong to one workload. One for the whole process.
+//! Source workload resolution on a multi-workload host. The kernel reports the UID that opened a
+//! connection, and each UID belongs to one workload.
 
 use super::uid_map::UidMap;
 use crate::metrics::{Direction, Metrics};
@@ -12,16 +12,17 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
-/// Why a connection is nobody's: `reason` in the metrics.
+/// The reason why a connection is not attributed to a workload. It is the `reason` label in
+/// metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SourceError {
-    /// No workload has this user.
+    /// The user belongs to no workload.
     UnmappedUser(u32),
-    /// Another workload has this user.
+    /// The user belongs to another workload.
     OtherWorkload(u32),
-    /// Whoever opened it has closed it before it was looked at.
+    /// The client closed the socket before the lookup.
     Closed,
-    /// The kernel does not know whose it is, or cannot say which of several users'.
+    /// The kernel does not know the owner, or several users are candidates.
     Unknown,
 }
 
@@ -36,30 +37,30 @@ impl SourceError {
     }
 }
 
-/// Tells workloads' connections apart.
+/// Attributes connections to workloads. The whole process shares one.
 #[derive(Debug)]
 pub struct SourceResolver {
     sock_diag: SockDiag,
     uid_map: UidMap,
-    /// By their places.
+    /// Workload names, by index.
     names: Vec<String>,
     metrics: Metrics,
-    /// Refused users.
+    /// Rate limit for logging rejected users.
     log_throttle: LogThrottle<u32>,
-    /// Sockets of applications whose connections are being served, and where they were going.
+    /// The source and original destination of each connection being served.
     accepted: Mutex<HashSet<(SocketAddr, SocketAddr)>>,
-    /// Explicit listeners' addresses, and the workload that each belongs to, as often as it listens.
+    /// The workload index and listener count of each explicit listener address.
     listening: Mutex<HashMap<SocketAddr, (usize, usize)>>,
 }
 
-/// A connection under way; dropped with it.
+/// A guard that marks a connection as being served.
 #[derive(Debug)]
 pub(super) struct AcceptedGuard {
     resolver: Arc<SourceResolver>,
     socket: (SocketAddr, SocketAddr),
 }
 
-/// An explicit listener's address; dropped with the listener.
+/// A guard that reserves an explicit listener's address.
 #[derive(Debug)]
 pub(super) struct AddressGuard {
     resolver: Arc<SourceResolver>,
@@ -67,7 +68,8 @@ pub(super) struct AddressGuard {
 }
 
 impl SourceResolver {
-    /// `names` and `claims` are by the workloads' places. An error: this kernel cannot say whose a connection is.
+    /// Creates a resolver. `names` and `uid_map` use the same indexes. Fails if the kernel lacks
+    /// `sock_diag`.
     pub fn new(names: Vec<String>, uid_map: UidMap, metrics: Metrics) -> io::Result<Arc<Self>> {
         Ok(Arc::new(Self {
             sock_diag: SockDiag::new()?,
@@ -80,7 +82,8 @@ impl SourceResolver {
         }))
     }
 
-    /// The workload whose redirected connection this is. None: nobody's, it is counted and told of.
+    /// Returns the workload of a redirected connection. If there is none, counts and logs the
+    /// rejection.
     pub(super) fn resolve(
         self: &Arc<Self>,
         stream: &TcpStream,
@@ -112,8 +115,9 @@ impl SourceResolver {
         None
     }
 
-    /// Whether a connection to an explicit listener of the workload `own` may be its. Whoever no workload has may use it, as
-    /// there is no user of this host behind a connection from elsewhere; another workload's users may not.
+    /// Returns whether a connection may use an explicit listener of the workload `workload`. Other
+    /// workloads' users may not. Unmapped users may, because a remote connection has no local user
+    /// either.
     pub(super) fn allows(&self, workload: usize, stream: &TcpStream) -> bool {
         if !self.uid_map.has_entries() {
             return true;
@@ -122,7 +126,7 @@ impl SourceResolver {
             .peer_addr()
             .and_then(|peer| Ok((peer, stream.local_addr()?)));
         let Ok((peer, listener)) = addresses else {
-            // It is gone.
+            // The connection has closed.
             return false;
         };
         let rejection = match self.sock_diag.owner(peer, listener) {
@@ -141,7 +145,7 @@ impl SourceResolver {
         false
     }
 
-    /// The right to listen at an address, which other workloads lose meanwhile.
+    /// Reserves a listen address for one workload, excluding all others.
     pub(super) fn reserve(
         self: &Arc<Self>,
         workload: usize,

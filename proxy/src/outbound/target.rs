@@ -1,4 +1,4 @@
-//! What is kept with an endpoint: the way to it.
+//! The per-endpoint client: sends requests and opens connections over the endpoint's transport.
 
 use crate::http::{
     Body, ConnectionAuth, ExchangeError, Failure, HttpClient, TunnelError, exchange, tunnel,
@@ -15,37 +15,38 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio_rustls::TlsStream;
 
-/// One endpoint: the way to it, and where calls to it are counted.
+/// The transport and load counters of one endpoint.
 #[derive(Debug)]
 pub(super) struct EndpointClient {
     transport: EndpointTransport,
-    /// Of the locality that the endpoint had when it came.
+    /// The counters of the locality that the endpoint had when it was added.
     pub(super) load: Arc<LocalityLoad>,
 }
 
-/// The way to one endpoint.
+/// How an endpoint is reached.
 #[derive(Debug)]
 enum EndpointTransport {
-    /// By `maille/1`. Never in plain text.
+    /// Over `maille/1`, never in plaintext.
     Mesh {
         peer: Arc<Http2Pool>,
-        /// `maille-port`.
+        /// The value of `maille-port`.
         port: HeaderValue,
         tasks: crate::supervise::Tasks,
-        /// For clients that log in. Few endpoints have any.
+        /// The tunnelled client for connection-based authentication. Created lazily, because few
+        /// need it.
         pinned_client: OnceLock<Arc<HttpClient>>,
     },
-    /// Over mutual TLS in the application's own protocol: an Envoy, or a gRPC program. One TLS connection is one opaque
-    /// connection.
+    /// Over mTLS in the application's protocol, for Envoy or a proxyless gRPC application. Each
+    /// opaque connection is one TLS connection.
     Interop {
         client: Arc<HttpClient>,
         opaque: Box<MtlsConnector>,
     },
-    /// In plain text, as it is not in the mesh.
+    /// In plaintext, for an endpoint outside the mesh.
     Plain(Arc<HttpClient>),
 }
 
-/// Why there is no opaque connection to an endpoint.
+/// The reason why an opaque connection could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum OpaqueError {
     #[error(transparent)]
@@ -73,8 +74,8 @@ impl EndpointClient {
         }
     }
 
-    /// Sends a request that is marked with `login`. See [`exchange`] for the callbacks.
-    // Not looked up here: a request that is borrowed first keeps its room in the task once it has gone on.
+    /// Sends a request. `login` is its extension, if any. See [`exchange`] for the callbacks.
+    // The caller looks it up, because borrowing the request here would keep its space in the task.
     pub(super) async fn exchange<Q>(
         &self,
         request: Request<Body>,
@@ -95,7 +96,8 @@ impl EndpointClient {
                     return exchange(peer, timeout, tasks, port, request, queue, may_fail_over)
                         .await;
                 }
-                // The peer's proxy knows of no two streams that they are one client's. A tunnel is to it a client's connection.
+                // The peer's proxy cannot tell that two streams are from one client, but it treats
+                // a tunnel as one client connection.
                 let client = pinned_client.get_or_init(|| {
                     let (peer, port) = (peer.clone(), port.clone());
                     Arc::new(HttpClient::tunnelled(peer, port, timeout, tasks.clone()))
@@ -108,7 +110,7 @@ impl EndpointClient {
         }
     }
 
-    /// Whether it has the connection on which a client has logged in.
+    /// Returns whether the client's authenticated connection goes to this endpoint.
     pub(super) fn has_pinned_connection(&self, auth: &ConnectionAuth) -> bool {
         let client = match &self.transport {
             EndpointTransport::Mesh { pinned_client, .. } => pinned_client.get(),
@@ -119,7 +121,8 @@ impl EndpointClient {
         client.is_some_and(|client| client.has_pinned_connection(auth))
     }
 
-    /// Opens an opaque connection. `connected` is called when there is one to the proxy of a meshed endpoint.
+    /// Opens an opaque connection. Calls `on_connected` once the proxy of a meshed endpoint is
+    /// connected.
     pub(super) async fn connect(
         &self,
         timeout: Duration,

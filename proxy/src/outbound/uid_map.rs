@@ -1,16 +1,17 @@
-//! Which workload of a host a user's connections belong to. Pure.
+//! Maps UIDs to the workloads of a host. No IO.
 
 use std::ops::RangeInclusive;
 
-/// Users by number, each of one workload.
+/// A map from UID ranges to workload indexes.
 #[derive(Debug, Clone, Default)]
 pub struct UidMap {
-    /// The lowest first; no two meet.
+    /// Sorted and disjoint.
     ranges: Vec<(RangeInclusive<u32>, usize)>,
 }
 
 impl UidMap {
-    /// The users of each workload, by its place. No two have users in common: the configuration has seen to that.
+    /// Builds the map from each workload's UID ranges. Config validation ensures that they are
+    /// disjoint.
     pub fn new<'a>(workloads: impl Iterator<Item = &'a [RangeInclusive<u32>]>) -> Self {
         let entries = workloads
             .enumerate()
@@ -20,7 +21,7 @@ impl UidMap {
         Self { ranges }
     }
 
-    /// The workload whose user it is.
+    /// Returns the index of the workload that `uid` belongs to.
     pub fn workload_for(&self, uid: u32) -> Option<usize> {
         let after = self
             .ranges
@@ -29,7 +30,7 @@ impl UidMap {
         range.contains(&uid).then_some(*index)
     }
 
-    /// Whether any user is claimed.
+    /// Returns whether any UID is mapped.
     pub fn has_entries(&self) -> bool {
         !self.ranges.is_empty()
     }

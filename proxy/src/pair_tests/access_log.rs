@@ -1,4 +1,4 @@
-//! What a pair's server writes down of what comes in.
+//! Tests of the server proxy's access log.
 #![allow(clippy::unwrap_used)]
 
 use crate::snapshot::{AccessLogFormat, Protocol, Rule, RuleAction};
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// The lines, once there are so many.
+/// Waits until the log has `count` lines, and returns them.
 async fn wait_for_lines(pair: &ProxyPair, count: usize) -> Vec<String> {
     let written = async {
         loop {
@@ -22,7 +22,7 @@ async fn wait_for_lines(pair: &ProxyPair, count: usize) -> Vec<String> {
     tokio::time::timeout(TEST_TIMEOUT, written).await.unwrap()
 }
 
-/// A line without what is different each time.
+/// Parses a line, and removes the fields that vary between runs.
 fn stable_fields(line: &str) -> Value {
     let mut line: Value = serde_json::from_str(line).unwrap();
     let fields = line.as_object_mut().unwrap();
@@ -183,7 +183,7 @@ async fn cancelled_request_is_logged() {
         .write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n")
         .await
         .unwrap();
-    eventually("the request is under way", || {
+    eventually("the request is in flight", || {
         pair.server.count("maille_authorizations_total", &["allow"]) == 1.0
     })
     .await;

@@ -1,4 +1,5 @@
-//! The application learns the address of its client.
+//! Tests of forwarding the client's address: `X-Forwarded-For`, the PROXY protocol and source
+//! preservation.
 #![allow(clippy::unwrap_used)]
 
 use super::policy::redirected;

@@ -1,4 +1,5 @@
-//! Applications that log a connection in, not each request (NTLM, Negotiate): it stays its client's.
+//! Tests of connection-based authentication (NTLM, Negotiate): an authenticated connection serves
+//! only its client.
 #![allow(clippy::unwrap_used)]
 
 use super::idle::next_head;
@@ -14,7 +15,8 @@ use tokio::net::TcpStream;
 
 const OTHER: &str = "demo/other:80";
 
-/// Knows who calls by two requests on one connection, as with NTLM, and from then on by the connection. Its answers end with `!`.
+/// Starts a server that authenticates a connection with two requests, like NTLM. Responses end with
+/// `!`.
 fn ntlm_server() -> SocketAddr {
     apps::raw(|mut stream| async move {
         let (mut challenged, mut user) = (false, "nobody".to_owned());
@@ -40,7 +42,7 @@ fn ntlm_server() -> SocketAddr {
     })
 }
 
-/// One request on a connection that stays, and for whom the application takes its client.
+/// Sends a request on a keep-alive connection, and returns the user that the application sees.
 async fn request_user(
     client: &mut (impl AsyncRead + AsyncWrite + Unpin),
     credentials: &str,
@@ -64,7 +66,8 @@ async fn request_user(
     body.trim_end_matches('!').to_owned()
 }
 
-/// A pair whose requests go to three applications in turn, which are two services. `reached`: how an endpoint of the pair's is.
+/// Returns a pair that balances over three applications in two services. `make_endpoint` builds
+/// each endpoint.
 async fn balanced_pair(make_endpoint: impl Fn(&ProxyPair, SocketAddr) -> Endpoint) -> ProxyPair {
     let pair = ProxyPair::new(ntlm_server(), Protocol::Http1).await;
     pair.cluster(|cluster| cluster.balancing = Balancing::RoundRobin);

@@ -1,5 +1,5 @@
-//! Generated traffic gives the same result on a direct connection and through the sidecars.
-//! docs/reference/differences.md lists what is exempt.
+//! Differential tests: generated traffic gives the same result on a direct connection and through
+//! the sidecars. docs/reference/differences.md lists the exceptions.
 #![allow(clippy::unwrap_used)]
 
 mod closes;
@@ -45,7 +45,8 @@ struct Paths {
 }
 
 impl Paths {
-    /// Both sidecars and each one alone, for a declared and an undeclared port.
+    /// Builds paths through both sidecars and through each alone, for a declared and an undeclared
+    /// port.
     async fn new(application: SocketAddr, declared: Protocol) -> Self {
         let (mut addresses, mut pairs) = (Vec::new(), Vec::new());
         for protocol in [declared, Protocol::Detect] {

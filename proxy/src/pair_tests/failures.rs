@@ -1,4 +1,5 @@
-//! When the way to the service breaks: dead endpoints, wrong identities, limits, drains, interim answers.
+//! Tests of failure handling: dead endpoints, wrong identities, circuit breakers, drains and early
+//! responses.
 #![allow(clippy::unwrap_used)]
 
 use super::http1::{assert_echoes, open_upgraded, upgrade_server};
@@ -33,11 +34,11 @@ async fn websocket_fails_over_if_the_application_is_down() {
     let pair = ProxyPair::new(app, Protocol::Http1).await;
     pair.cluster(|cluster| cluster.balancing = Balancing::RoundRobin);
     let port = Some(pair.mesh.port());
-    // Nobody listens behind the first: its sidecar refuses the stream.
+    // The first endpoint's application is down, so its sidecar refuses the stream.
     pair.endpoints(vec![endpoint(free_address(), port), endpoint(app, port)]);
     for _ in 0..4 {
         let upgraded = tokio::time::timeout(TEST_TIMEOUT, open_upgraded(&pair)).await;
-        assert_echoes(&mut upgraded.expect("no conversation")).await;
+        assert_echoes(&mut upgraded.expect("the upgrade timed out")).await;
     }
 }
 
@@ -50,7 +51,7 @@ async fn endpoints_are_refreshed_when_all_known_ones_are_dead() {
     pair.withhold_endpoints(vec![alive]);
     assert_eq!(get(pair.listen, "/").await.0, 200);
     pair.endpoints(vec![endpoint(app, Some(free_address().port()))]);
-    assert_eq!(get(pair.listen, "/").await.0, 503, "there is none");
+    assert_eq!(get(pair.listen, "/").await.0, 503, "no endpoint is alive");
 }
 
 #[tokio::test]
@@ -87,7 +88,7 @@ async fn retargeting_an_explicit_listener_refuses_no_connection() {
         }
     };
     let requesting = tokio::time::timeout(TEST_TIMEOUT, requesting).await;
-    requesting.expect("it leads where it did");
+    requesting.expect("the listener still has its old target");
 }
 
 #[tokio::test]
@@ -120,12 +121,12 @@ async fn wrong_identity_is_rejected_without_plaintext_fallback() {
         sender.send(()).unwrap();
         std::future::ready(())
     });
-    // Something that speaks no TLS stands where the mesh port should be.
+    // A server without TLS listens on the mesh port.
     pair.endpoints(vec![endpoint(app, Some(plain.port()))]);
     assert_eq!(get(pair.listen, "/").await.0, 503);
     assert!(
         accepted.try_recv().is_ok(),
-        "it was called, and got a ClientHello at most"
+        "the proxy connected, and sent at most a ClientHello"
     );
 }
 
@@ -218,7 +219,7 @@ async fn a_drain_waits_for_a_websocket() {
     let drain = pair.client.drain.clone();
     let mut draining = tokio::spawn(async move { drain.drain(TEST_TIMEOUT).await });
     let drained = tokio::time::timeout(Duration::from_millis(300), &mut draining).await;
-    assert!(drained.is_err(), "it did not wait");
+    assert!(drained.is_err(), "the drain did not wait");
     assert_echoes(&mut client).await;
     drop(client);
     assert_eq!(draining.await.unwrap(), 0);
@@ -276,7 +277,7 @@ async fn expect_continue_is_negotiated_end_to_end() {
 
 #[tokio::test]
 async fn early_response_to_an_upload_reaches_the_client() {
-    // It closes the connection with nearly all of the upload unread.
+    // The server closes the connection with nearly all of the upload unread.
     let app = apps::raw(|mut stream| async move {
         stream.read_exact(&mut [0; 1024]).await.unwrap();
         let response = b"HTTP/1.1 413 Content Too Large\r\ncontent-length: 2\r\n\r\nno";
@@ -288,7 +289,7 @@ async fn early_response_to_an_upload_reaches_the_client() {
         "POST / HTTP/1.1\r\nhost: a\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{upload}",
         upload.len()
     );
-    // Behind its sidecar, and outside the mesh.
+    // Test both behind a sidecar and outside the mesh.
     for mesh in [Some(pair.mesh.port()), None] {
         pair.endpoints(vec![endpoint(app, mesh)]);
         for number in 0..30 {

@@ -1,4 +1,4 @@
-//! HTTP/1 through a pair: carried over `maille/1`, restored at the far side.
+//! Tests of HTTP/1 through a pair: carried over `maille/1`, and restored by the server proxy.
 #![allow(clippy::unwrap_used)]
 
 use crate::snapshot::{Listener, Protocol, RouteAction, Snapshot};
@@ -15,12 +15,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
-/// What the application saw of a raw request.
+/// Sends a raw request, and returns it as the application received it.
 async fn echoed_request(pair: &ProxyPair, request: &str) -> String {
     let response = send_raw(pair.listen, request).await;
     let (head, body) = response
         .split_once("\r\n\r\n")
-        .unwrap_or_else(|| panic!("no answer: {response}"));
+        .unwrap_or_else(|| panic!("no response: {response}"));
     assert!(head.starts_with("HTTP/1."), "{head}");
     body.to_owned()
 }
@@ -60,7 +60,7 @@ async fn request_cancelled_before_the_response_is_counted() {
     let mut client = TcpStream::connect(pair.listen).await.unwrap();
     let request = b"POST / HTTP/1.1\r\nhost: a\r\ncontent-type: application/grpc\r\ncontent-length: 0\r\n\r\n";
     client.write_all(request).await.unwrap();
-    eventually("the request is under way", || {
+    eventually("the request is in flight", || {
         pair.server.count("maille_authorizations_total", &["allow"]) == 1.0
     })
     .await;
@@ -98,7 +98,7 @@ async fn half_closed_client_gets_its_response() {
         client.shutdown().await.unwrap();
         let mut response = String::new();
         let reading = async {
-            // The application answers only once the sidecar has seen that no more comes.
+            // The application responds only after the sidecar has seen the half-close.
             let first = client.read_u8().await.unwrap();
             response.push(char::from(first));
             noticed.notify_one();
@@ -135,10 +135,10 @@ async fn application_notices_a_client_that_leaves_an_event_stream() {
     }
     drop(client);
     let result = tokio::time::timeout(TEST_TIMEOUT, closed.notified()).await;
-    result.expect("the application still answers");
+    result.expect("the application's connection is still open");
 }
 
-/// A kept connection hears once that there is no such destination any more, and ends.
+/// Asserts that after `change`, a keep-alive connection gets one `no_destination` error and closes.
 async fn assert_closes_after(change: impl FnOnce(&mut Snapshot)) {
     let pair = ProxyPair::new(echo_server(), Protocol::Http1).await;
     let mut stream = TcpStream::connect(pair.listen).await.unwrap();
@@ -240,7 +240,7 @@ async fn http_1_0_keep_alive_ends_at_a_response_without_length() {
         assert_eq!(has_keep_alive, keep_alive, "{response}");
     }
     let result = tokio::time::timeout(TEST_TIMEOUT, client.read_u8()).await;
-    assert!(result.expect("it is still open").is_err());
+    assert!(result.expect("the connection is still open").is_err());
 }
 
 #[tokio::test]
@@ -439,7 +439,7 @@ async fn large_bodies_pass_both_ways_under_backpressure() {
     );
 }
 
-/// Agrees to `echo/1`, and gives back what comes then.
+/// Starts a server that accepts an upgrade to `echo/1`, and then echoes.
 pub(super) fn upgrade_server() -> SocketAddr {
     apps::raw(|mut stream| async move {
         let mut head = Vec::new();
@@ -465,7 +465,7 @@ pub(super) fn upgrade_server() -> SocketAddr {
     })
 }
 
-/// A connection on which `echo/1` is spoken.
+/// Opens a connection that is upgraded to `echo/1`.
 pub(super) async fn open_upgraded(pair: &ProxyPair) -> TcpStream {
     let mut client = TcpStream::connect(pair.listen).await.unwrap();
     let request =
@@ -478,26 +478,25 @@ pub(super) async fn open_upgraded(pair: &ProxyPair) -> TcpStream {
     client
 }
 
-/// Whether what is said comes back.
 pub(super) async fn assert_echoes(client: &mut TcpStream) {
     client.write_all(b"ping").await.unwrap();
     let mut echo = [0; 4];
     let reading = tokio::time::timeout(TEST_TIMEOUT, client.read_exact(&mut echo));
-    reading.await.expect("nothing comes back").unwrap();
+    reading.await.expect("no echo").unwrap();
     assert_eq!(&echo, b"ping");
 }
 
 #[tokio::test]
 async fn websocket_outlives_the_route_timeout() {
     let pair = ProxyPair::new(upgrade_server(), Protocol::Http1).await;
-    // The way is open, so that the next needs no time for it.
+    // Warm up the mesh connection, so that the next handshake is fast.
     assert_echoes(&mut open_upgraded(&pair).await).await;
     let mut timed = forward();
     timed.timeout = Some(Duration::from_millis(500));
     pair.route(vec![route(RouteAction::Forward(timed))]);
     let mut client = open_upgraded(&pair).await;
     let result = tokio::time::timeout(Duration::from_millis(700), client.readable()).await;
-    assert!(result.is_err(), "it was cut");
+    assert!(result.is_err(), "the connection was closed");
     assert_echoes(&mut client).await;
 }
 
@@ -544,7 +543,7 @@ async fn a_websocket_and_a_connect_become_byte_streams() {
         assert_eq!(
             client.read_buf(&mut Vec::new()).await.unwrap(),
             0,
-            "the end passes through"
+            "the close is forwarded"
         );
     }
     let refused = send_raw(
@@ -558,19 +557,19 @@ async fn a_websocket_and_a_connect_become_byte_streams() {
     );
 }
 
-/// Tells what it was offered, and stays with HTTP/1.
+/// Starts a server that declines upgrades, and reports the offer in its response.
 pub(super) fn declining_server() -> SocketAddr {
     apps::http(|request| async move {
         let offered = request.headers().get("upgrade");
         let offered = offered.map_or("nothing", |offered| offered.to_str().unwrap());
         let body = Full::new(Bytes::from(format!("offered {offered}!")));
-        // What only a sidecar says, to another one.
+        // Only sidecars may send this header.
         let response = Response::builder().header("maille-upgrade", "echo/1");
         response.body(body).unwrap()
     })
 }
 
-/// Offers it other protocols, one request after the other on one connection.
+/// Offers several upgrades on one connection, and asserts that each is declined.
 pub(super) async fn assert_declined(pair: &ProxyPair) {
     let mut client = TcpStream::connect(pair.listen).await.unwrap();
     for (offered, seen) in [
@@ -590,7 +589,7 @@ pub(super) async fn assert_declined(pair: &ProxyPair) {
         };
         let result = tokio::time::timeout(TEST_TIMEOUT, reading).await;
         let response = String::from_utf8_lossy(&response).into_owned();
-        assert!(result.is_ok(), "no more than this: {response}");
+        assert!(result.is_ok(), "incomplete response: {response}");
         assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
         assert!(
             response.ends_with(&format!("offered {seen}!")),

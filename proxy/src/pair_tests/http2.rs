@@ -1,4 +1,5 @@
-//! HTTP/2 and gRPC through a pair: streams both ways, trailers, resets, failures as gRPC statuses.
+//! Tests of HTTP/2 and gRPC through a pair: bidirectional streams, trailers, resets and gRPC error
+//! statuses.
 #![allow(clippy::unwrap_used)]
 
 use super::policy::redirected;
@@ -22,7 +23,7 @@ pub(super) async fn client(address: SocketAddr) -> SendRequest<Bytes> {
     let stream = TcpStream::connect(address).await.unwrap();
     let (client, connection) = h2::client::handshake(stream).await.unwrap();
     tokio::spawn(async move {
-        // Ends with the test.
+        // The task ends with the test.
         connection.await.ok();
     });
     client
@@ -86,7 +87,7 @@ async fn a_unary_call_keeps_its_authority_and_trailers() {
         assert!(next_data(&mut body).await.is_none());
         assert_eq!(grpc_status(&body.trailers().await.unwrap().unwrap()), "5");
         for proxy in [&pair.client, &pair.server] {
-            eventually("the call is counted", || {
+            eventually("the RPC is counted", || {
                 proxy.count("maille_grpc_responses_total", &[r#"grpc_status="5""#]) == 1.0
             })
             .await;
@@ -114,7 +115,7 @@ async fn connection_closes_when_its_destination_is_removed() {
     let response = response.await.unwrap();
     assert_eq!(response.headers()["maille-error"], "no_destination");
     let ended = tokio::time::timeout(TEST_TIMEOUT, connection).await;
-    assert!(ended.is_ok(), "the client may go on with it");
+    assert!(ended.is_ok(), "the connection is still open");
 }
 
 #[tokio::test]
@@ -193,7 +194,7 @@ async fn one_peer_cannot_close_another_peers_upstream_connection() {
         let mut client = client(address).await;
         let (response, _) = client.send_request(request, true).unwrap();
         let result = tokio::time::timeout(TEST_TIMEOUT, response).await;
-        result.expect("no answer in time").unwrap().status()
+        result.expect("no response in time").unwrap().status()
     };
     let end = async {
         received.notified().await;
@@ -255,7 +256,7 @@ async fn client_cancellation_reaches_the_application() {
     assert_eq!(response.await.unwrap_err().reason(), Some(Reason::CANCEL));
 }
 
-/// Answers a call with one message. When it is told to it sends `last`, and ends its connection.
+/// Responds to an RPC with one message. Once notified, sends `last` and closes the connection.
 async fn respond_then_close(mut stream: TcpStream, trigger: Arc<Notify>, last: Vec<u8>) {
     stream.read_exact(&mut [0; 24]).await.unwrap();
     stream.write_all(&frame(SETTINGS, 0, 0, &[])).await.unwrap();
@@ -267,7 +268,7 @@ async fn respond_then_close(mut stream: TcpStream, trigger: Arc<Notify>, last: V
     trigger.notified().await;
     stream.write_all(&last).await.unwrap();
     stream.shutdown().await.unwrap();
-    // Whoever calls may be gone first.
+    // The client may close first.
     stream.read_to_end(&mut Vec::new()).await.ok();
 }
 
@@ -296,10 +297,10 @@ async fn rpc_aborted_by_the_server_is_not_reported_as_cancelled() {
     }
 }
 
-/// Waits until both proxies have counted the call so.
+/// Waits until both proxies have counted the RPC as cancelled.
 async fn assert_cancelled(pair: &ProxyPair) {
     for proxy in [&pair.client, &pair.server] {
-        eventually("the call is counted", || {
+        eventually("the RPC is counted", || {
             proxy.count("maille_grpc_responses_total", &[r#"grpc_status="1""#]) == 1.0
         })
         .await;
@@ -427,7 +428,7 @@ async fn requests_keep_their_version_at_a_port_that_accepts_both() {
     );
 }
 
-/// Agrees to `echo/1`, and answers whoever asks for something else.
+/// Accepts an upgrade to `echo/1`, and responds 200 to any other request.
 async fn accept_upgrade(mut stream: TcpStream) {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {

@@ -1,4 +1,4 @@
-//! Connections to an application that have rested: it may be closing them just now.
+//! Tests of idle connections to an application, which may close them at any moment.
 #![allow(clippy::unwrap_used)]
 
 use crate::snapshot::{Balancing, Protocol, RetryPolicy, Route, RouteAction};
@@ -13,10 +13,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::{Barrier, mpsc, oneshot};
 
-/// Twice as long as the proxy trusts a connection: it counts from when it has read the answer.
+/// Twice the proxy's idle timeout, which starts when the proxy has read the response.
 const IDLE: Duration = Duration::from_secs(1);
 
-/// The next request's head. None: the connection has ended.
+/// Reads the next request head. Returns `None` if the connection closes.
 pub(super) async fn next_head(stream: &mut TcpStream) -> Option<String> {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
@@ -48,8 +48,9 @@ fn without_retries() -> Vec<Route> {
     vec![route(RouteAction::Forward(once))]
 }
 
-/// Answers `/together` once so many ask for it, and `/die` never: the connection ends. So it does at a POST where it has rested. It
-/// counts those deaths, and says of each connection when it has rested.
+/// Starts a server that responds to `/together` once that many requests wait for it. It closes the
+/// connection on `/die`, and on a POST after an idle period. Also returns the count of `/die`
+/// requests, and a channel that reports each idle connection.
 fn closing_server(
     concurrency: usize,
 ) -> (SocketAddr, Arc<AtomicUsize>, mpsc::UnboundedReceiver<()>) {
@@ -139,7 +140,7 @@ async fn post_is_not_sent_on_an_idle_connection() {
     }
 }
 
-/// The next request's stream on an HTTP/2 connection. None: that has ended.
+/// Returns the stream ID of the next HTTP/2 request, or `None` if the connection closes.
 async fn next_stream(connection: &mut TcpStream) -> Option<u32> {
     loop {
         let (kind, stream) = frames::next(connection).await?;
@@ -152,7 +153,7 @@ async fn next_stream(connection: &mut TcpStream) -> Option<u32> {
 #[tokio::test]
 async fn get_on_a_closing_http2_connection_is_retried() {
     let (sender, mut idle) = mpsc::unbounded_channel();
-    // It ends a connection that has rested at the next request, without GOAWAY.
+    // The server closes an idle connection on the next request, without GOAWAY.
     let app = apps::raw(move |mut connection| {
         let sender = sender.clone();
         async move {
@@ -175,13 +176,14 @@ async fn get_on_a_closing_http2_connection_is_retried() {
     assert_eq!(get(pair.listen, "/").await.0, 200);
     idle.recv().await.unwrap();
     assert_eq!(get(pair.listen, "/").await.0, 200);
-    // The server may have processed it.
+    // The server may have processed the request.
     pair.route(without_retries());
     idle.recv().await.unwrap();
     assert_eq!(get(pair.listen, "/").await.0, 503);
 }
 
-/// An application that is about to end: it takes no second connection, and ends the first at the request that comes once that has rested.
+/// Starts a server that is about to exit. It accepts one connection, and closes it on the first
+/// request after an idle period.
 fn exiting_server() -> (SocketAddr, oneshot::Receiver<()>) {
     let listener = listener();
     let address = listener.local_addr().unwrap();
@@ -191,7 +193,7 @@ fn exiting_server() -> (SocketAddr, oneshot::Receiver<()>) {
         drop(listener);
         next_head(&mut stream).await.unwrap();
         send_ok(&mut stream).await;
-        assert!(goes_idle(&stream).await, "it was asked too soon");
+        assert!(goes_idle(&stream).await, "the next request came too soon");
         sender.send(()).unwrap();
         next_head(&mut stream).await;
     });
@@ -207,7 +209,7 @@ async fn request_to_an_exiting_application_fails_over() {
     assert_eq!(get(pair.listen, "/").await.0, 200);
     idle.await.unwrap();
     pair.endpoints(vec![endpoint(exiting, None), endpoint(echo_server(), None)]);
-    // Each of the two is the first choice once.
+    // Each endpoint is the first choice once.
     for _ in 0..2 {
         assert_eq!(get(pair.listen, "/").await.0, 200);
     }

@@ -1,4 +1,5 @@
-//! What an Envoy or a gRPC program does at the mesh port: plain HTTP and opaque bytes, the port in SNI.
+//! Tests of Envoy and proxyless gRPC clients at the mesh port: plain HTTP and opaque bytes, with
+//! the target port in SNI.
 #![allow(clippy::unwrap_used)]
 
 use super::http1::declining_server;
@@ -18,7 +19,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::client::TlsStream;
 
-/// A connection with the client's certificate, without its proxy.
+/// Connects with the client's certificate, bypassing its proxy.
 pub(super) async fn connect_as_client(
     pair: &ProxyPair,
     alpn: Alpn,
@@ -29,7 +30,7 @@ pub(super) async fn connect_as_client(
     connect(pair, client, port).await.unwrap()
 }
 
-/// The same with a configuration that may have sessions.
+/// Connects with the given TLS config, which may have resumable sessions.
 pub(super) async fn connect(
     pair: &ProxyPair,
     client: Arc<ClientConfig>,
@@ -39,15 +40,18 @@ pub(super) async fn connect(
     tls::connect(&DenyList::default(), client, port, stream, TEST_TIMEOUT).await
 }
 
-/// Sends bytes, and reads until the other side ends the connection.
+/// Sends bytes, and reads until the server closes the connection.
 async fn exchange(pair: &ProxyPair, alpn: Alpn, port: u16, bytes: &str) -> String {
     let mut stream = connect_as_client(pair, alpn, port).await;
     stream.write_all(bytes.as_bytes()).await.unwrap();
     stream.flush().await.unwrap();
     let mut response = Vec::new();
     let reading = tokio::time::timeout(TEST_TIMEOUT, stream.read_to_end(&mut response));
-    // A connection that is cut is an end, too.
-    reading.await.expect("no end in time").ok();
+    // A reset also counts as a close.
+    reading
+        .await
+        .expect("the connection did not close in time")
+        .ok();
     String::from_utf8_lossy(&response).into_owned()
 }
 
@@ -148,7 +152,7 @@ async fn http_sent_as_opaque_bytes_is_authorized_as_http() {
     let response = exchange(&pair, Alpn::Opaque, application.port(), GET).await;
     assert!(response.contains(&format!("URI={CLIENT}")), "{response}");
     assert!(!response.contains("forged"), "{response}");
-    // Known too late for that, it does not get there.
+    // A request that is detected too late does not reach the application.
     let long_method = GET.replace("GET", &"A".repeat(25));
     let response = exchange(&pair, Alpn::Opaque, application.port(), &long_method).await;
     assert_eq!(response, "");
@@ -178,7 +182,7 @@ async fn certificate_expiry_closes_http_but_not_opaque_connections() {
         }
     });
     let pair = ProxyPair::new(application, Protocol::Detect).await;
-    // Two connections are made with it first.
+    // The certificate must last long enough to open two connections.
     let lifetime = Duration::from_secs(5);
     let tls_context = pair
         .authority
@@ -194,7 +198,10 @@ async fn certificate_expiry_closes_http_but_not_opaque_connections() {
     requests.write_all(request).await.unwrap();
     let mut response = Vec::new();
     let reading = tokio::time::timeout(TEST_TIMEOUT, requests.read_to_end(&mut response));
-    reading.await.expect("it takes requests for ever").ok();
+    reading
+        .await
+        .expect("the connection outlived the certificate")
+        .ok();
     assert!(response.starts_with(b"HTTP/1.1 200 "), "{response:?}");
     assert_echoes(&mut bytes).await;
 }

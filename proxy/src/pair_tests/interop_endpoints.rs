@@ -1,4 +1,5 @@
-//! A native client that calls an Envoy or a gRPC program: the application's own protocol over mutual TLS.
+//! Tests of a native client that calls Envoy or a proxyless gRPC application: the application's
+//! protocol over mTLS.
 #![allow(clippy::unwrap_used)]
 
 use super::http1::{assert_declined, declining_server};
@@ -18,7 +19,8 @@ fn interop_endpoint(application: SocketAddr, mesh_port: u16) -> Endpoint {
     endpoint
 }
 
-/// A pair whose client takes the service for an Envoy. A native mesh port speaks what an Envoy's does.
+/// Returns a pair whose client treats the server as an Envoy. A native mesh port accepts the same
+/// protocols.
 async fn pair(application: SocketAddr, protocol: Protocol) -> ProxyPair {
     let pair = ProxyPair::new(application, protocol).await;
     pair.endpoints(vec![interop_endpoint(application, pair.mesh.port())]);
@@ -35,7 +37,7 @@ async fn http1_arrives_as_it_was_sent() {
         assert!(seen.contains(&format!("URI={CLIENT}")), "{seen}");
         assert!(!seen.contains("maille-port"), "{seen}");
     }
-    // The second request took the first one's connection.
+    // The second request reused the first one's connection.
     assert_eq!(
         pair.server
             .count("maille_tls_handshakes_total", &["server"]),
@@ -43,10 +45,10 @@ async fn http1_arrives_as_it_was_sent() {
     );
 }
 
-/// In which forms and for which ports connections came.
+/// The ALPN protocol and SNI port of each connection.
 type Handshakes = Arc<Mutex<Vec<(Alpn, Option<u16>)>>>;
 
-/// Answers every connection by TLS with the service's certificate, and notes in which form and for which port it came.
+/// Starts a TLS server with the service's certificate, which records each handshake.
 fn fake_envoy(pair: &ProxyPair) -> (SocketAddr, Handshakes) {
     let listener = listener();
     let address = listener.local_addr().unwrap();
@@ -97,7 +99,7 @@ async fn alpn_is_the_applications_protocol_and_sni_its_port() {
             let hello = b"GET / HTTP/1.1\r\nhost: a\r\n\r\n";
             stream.write_all(hello).await.unwrap();
         }
-        apps::eventually("a call", || !seen.lock().unwrap().is_empty()).await;
+        apps::eventually("a connection", || !seen.lock().unwrap().is_empty()).await;
         let expected = (alpn, Some(application.port()));
         assert_eq!(seen.lock().unwrap()[0], expected, "{protocol:?}");
     }
@@ -119,7 +121,7 @@ async fn http2_arrives_as_it_was_sent() {
     assert!(!seen.contains("maille-port"), "{seen}");
 }
 
-/// Agrees to anything, then says back what it hears.
+/// Accepts any upgrade, then echoes.
 async fn accept_upgrade(mut stream: TcpStream) {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {

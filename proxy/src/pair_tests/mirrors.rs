@@ -1,4 +1,4 @@
-//! Copies of requests: what the mirror gets, and that nobody waits for it.
+//! Tests of request mirroring: what the mirror receives, and that no request waits for it.
 #![allow(clippy::unwrap_used)]
 
 use crate::snapshot::{Cluster, Endpoints, Mirror, Protocol, RouteAction};
@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 const COPY: &str = "demo/copy:80";
 
-/// A pair whose requests are copied to `mirror`.
+/// Returns a pair that mirrors its requests to `mirror`.
 async fn mirrored(mirror: SocketAddr, per_million: u32) -> ProxyPair {
     let pair = ProxyPair::new(apps::echo_server(), Protocol::Http1).await;
     pair.client.change(|snapshot| {
@@ -66,9 +66,12 @@ async fn mirror_gets_the_request_and_its_response_is_discarded() {
     let mut seen = seen.lock().unwrap().clone();
     seen.sort();
     assert_eq!(seen, [("/a".to_owned(), 50_000), ("/a?b".to_owned(), 0)]);
-    // A large one goes where it is meant to go, and nowhere else.
+    // A large request goes only to its backend.
     assert_eq!(post(pair.listen, 100_000).await, 200);
-    eventually("its count", || count(&pair, "body_too_large") == 1.0).await;
+    eventually("the skipped copy is counted", || {
+        count(&pair, "body_too_large") == 1.0
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -87,7 +90,7 @@ async fn dead_or_unresponsive_mirror_delays_no_request() {
         assert_eq!(get(pair.listen, "/").await.0, 200);
     }
     assert!(started.elapsed() < Duration::from_secs(10));
-    // Those beyond the limit are left out at once.
+    // Copies beyond the concurrency limit are skipped at once.
     assert_eq!(count(&pair, "overloaded"), 36.0);
 }
 

@@ -1,4 +1,4 @@
-//! The mesh port of a host with two workloads: each answers for its own ports alone.
+//! Tests of the mesh port of a host with two workloads. Each serves only its own ports.
 #![allow(clippy::unwrap_used)]
 
 use crate::drain::Drain;
@@ -23,7 +23,7 @@ use tokio_rustls::client::TlsStream;
 const WEB: &str = "spiffe://mesh.test/ns/demo/sa/web";
 const API: &str = "spiffe://mesh.test/ns/demo/sa/api";
 
-/// A host with `web` and `api`, each with one application; a stranger calls it.
+/// A host with the workloads `web` and `api`, one application each, and an outside client.
 struct Host {
     proxies: Vec<TestProxy>,
     process: Metrics,
@@ -74,7 +74,7 @@ impl Host {
         }
     }
 
-    /// A connection for `port`, at which `expected` must answer.
+    /// Connects for `port`, and requires the server identity `expected`.
     async fn connect(
         &self,
         port: u16,
@@ -97,7 +97,7 @@ impl Host {
     }
 }
 
-/// The status of a request by `maille/1` for `port`.
+/// Sends a `maille/1` request for `port`, and returns its status.
 async fn request_status(tls: TlsStream<AbortableSocket>, method: Method, port: u16) -> StatusCode {
     let (mut send, connection) = h2::client::handshake(tls).await.unwrap();
     let task = tokio::spawn(connection);
@@ -132,7 +132,7 @@ async fn each_port_is_served_by_its_workload() {
         assert!(refused.to_string().contains(identity), "{refused}");
     }
     let counted = host.proxies[1].count("maille_requests_total", &["stranger", "2xx"]);
-    assert_eq!(counted, 1.0, "each counts its own");
+    assert_eq!(counted, 1.0, "each workload counts its own requests");
 }
 
 #[tokio::test]
@@ -143,7 +143,7 @@ async fn a_connection_to_one_workload_never_reaches_anothers_port() {
         let tls = host.connect(web, WEB, Alpn::Native).await.unwrap();
         assert_eq!(request_status(tls, method, api).await, 403);
     }
-    // A port that is nobody's is reached through neither.
+    // An undeclared port is unreachable through either workload.
     let tls = host.connect(web, WEB, Alpn::Native).await.unwrap();
     assert_eq!(
         request_status(tls, Method::GET, echo_server().port()).await,
@@ -152,7 +152,7 @@ async fn a_connection_to_one_workload_never_reaches_anothers_port() {
     let refused = |proxy: &TestProxy| proxy.count("maille_errors_total", &["another_workload"]);
     assert_eq!(refused(&host.proxies[0]), 3.0);
     let reached = host.proxies[1].count("maille_requests_total", &["inbound"]);
-    assert_eq!(reached, 0.0, "the other workload was not asked");
+    assert_eq!(reached, 0.0, "the other workload received no request");
 }
 
 #[tokio::test]
@@ -166,7 +166,7 @@ async fn undeclared_port_is_rejected_and_counted() {
         net::connect(accepting.local_addr().unwrap(), TEST_TIMEOUT),
         net::accept(&accepting)
     );
-    // It was not redirected, and is not for the mesh port: what it was going to is its own address.
+    // The connection was not redirected, so its original destination is its local address.
     host.demux.clone().serve(accepted.0, accepted.1).await;
     drop(client);
     let refused = [r#"direction="inbound""#, r#"reason="no_workload""#];

@@ -1,4 +1,5 @@
-//! Exchanges that share one connection between two proxies: what becomes of one is nothing to the others.
+//! Tests of stream isolation: exchanges that share a connection between two proxies do not affect
+//! each other.
 #![allow(clippy::unwrap_used)]
 
 use super::http2::client;
@@ -21,17 +22,18 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
 
-/// Whoever cannot write for so long waits for a reader that has stopped.
+/// A write that blocks for this long has a stalled reader.
 const STALL_TIMEOUT: Duration = Duration::from_millis(200);
-/// More readers that stop than the window of a connection has room for.
+/// More stalled readers than fit into the connection's flow-control window.
 const STALLED_READERS: usize = 6;
 
-/// Twenty headers with 2 MB, more than any hop takes.
+/// Returns twenty headers with a total of 2 MB, more than any hop accepts.
 fn large_head() -> impl Iterator<Item = (String, String)> {
     (0..20).map(|number| (format!("x-{number}"), "x".repeat(100_000)))
 }
 
-/// Answers `/patient` when it is told to, and `/large` with more headers than anybody takes.
+/// Starts a server that responds to `/patient` once released, and to `/large` with oversized
+/// headers.
 fn slow_server() -> (SocketAddr, mpsc::UnboundedReceiver<oneshot::Sender<()>>) {
     let (sender, started) = mpsc::unbounded_channel();
     let app = apps::http(move |request| {
@@ -60,7 +62,7 @@ fn slow_server() -> (SocketAddr, mpsc::UnboundedReceiver<oneshot::Sender<()>>) {
     (app, started)
 }
 
-/// A request that nobody asks again.
+/// Sends a slow request that is never retried.
 async fn slow_request(address: SocketAddr) -> String {
     let head =
         "POST /patient HTTP/1.1\r\nhost: a\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
@@ -79,12 +81,15 @@ async fn oversized_head_is_rejected_without_affecting_other_streams() {
         request.push_str(&format!("{name}: {value}\r\n"));
     }
     let mut client = TcpStream::connect(pair.listen).await.unwrap();
-    // Whoever refuses it need not have read it whole.
+    // The proxy may reject the head before it has read all of it.
     client.write_all(request.as_bytes()).await.ok();
     client.write_all(b"\r\n").await.ok();
     let mut response = Vec::new();
     let reading = tokio::time::timeout(TEST_TIMEOUT, client.read_to_end(&mut response));
-    reading.await.expect("no end of the answer in time").ok();
+    reading
+        .await
+        .expect("the response did not end in time")
+        .ok();
     let response = String::from_utf8_lossy(&response).into_owned();
     assert!(!response.contains(" 200 OK"), "{response}");
     assert_eq!(get(pair.listen, "/large").await.0, 502);
@@ -94,7 +99,7 @@ async fn oversized_head_is_rejected_without_affecting_other_streams() {
     assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
 }
 
-/// Calls that are given up beside one that goes on, on a connection to a proxy.
+/// Cancels a burst of requests on a connection to a proxy, and checks that a slow one survives.
 async fn cancel_burst(
     mut io: impl AsyncRead + AsyncWrite + Unpin,
     port: u16,
@@ -106,7 +111,7 @@ async fn cancel_burst(
     io.flush().await.unwrap();
     let release = started.recv().await.unwrap();
 
-    // As after a stall: requests, and that nobody waits for them any more, side by side.
+    // As after a stall, the requests and their cancellations arrive together.
     let mut burst = Vec::new();
     for number in 1..=50 {
         let stream = 2 * number + 1;
@@ -119,8 +124,8 @@ async fn cancel_burst(
     let mut release = Some(release);
     loop {
         let next = tokio::time::timeout(TEST_TIMEOUT, frames::next(&mut io)).await;
-        match next.unwrap().expect("the connection has ended") {
-            // All before it has been looked at.
+        match next.unwrap().expect("the connection closed") {
+            // All earlier frames have been processed.
             (PING, _) => release.take().unwrap().send(()).unwrap(),
             (HEADERS, 1) => break,
             (kind, _) => assert_ne!(kind, GOAWAY),
@@ -142,7 +147,7 @@ async fn burst_of_cancellations_does_not_affect_other_streams() {
     cancel_burst(direct, app.port(), &mut started).await;
 }
 
-/// Writes without end, and says when nobody takes it any more.
+/// Writes forever, and reports when the reader stalls.
 async fn write_forever(mut stream: TcpStream, stalled: mpsc::UnboundedSender<()>) {
     let bytes = vec![0; 64 * 1024];
     while let Ok(written) = tokio::time::timeout(STALL_TIMEOUT, stream.write(&bytes)).await {
@@ -154,11 +159,14 @@ async fn write_forever(mut stream: TcpStream, stalled: mpsc::UnboundedSender<()>
     while stream.write(&bytes).await.is_ok() {}
 }
 
-/// Takes ten megabytes.
+/// Reads ten megabytes.
 async fn read_bulk(stream: &mut TcpStream) {
     let mut buffer = vec![0; 10_000_000];
     let reading = tokio::time::timeout(TEST_TIMEOUT, stream.read_exact(&mut buffer));
-    reading.await.expect("it waits for the others").unwrap();
+    reading
+        .await
+        .expect("blocked by the stalled streams")
+        .unwrap();
 }
 
 #[tokio::test]
@@ -173,7 +181,7 @@ async fn stalled_readers_do_not_block_another_reader() {
     }
     read_bulk(&mut TcpStream::connect(pair.listen).await.unwrap()).await;
     assert_eq!(pair.server.count("maille_tls_handshakes_total", &[]), 1.0);
-    // Those that go on at last get theirs.
+    // The stalled readers get their data once they resume.
     for stream in &mut idle_readers {
         read_bulk(stream).await;
     }
@@ -202,12 +210,15 @@ async fn stalled_uploads_do_not_block_another_upload() {
     let writing = tokio::spawn(async move { write.write_all(&vec![0; 10_000_000]).await });
     let mut thanks = [0; 6];
     let reading = tokio::time::timeout(TEST_TIMEOUT, read.read_exact(&mut thanks));
-    reading.await.expect("it waits for the others").unwrap();
+    reading
+        .await
+        .expect("blocked by the stalled streams")
+        .unwrap();
     writing.await.unwrap().unwrap();
 }
 
-/// Answers the first of three requests that have come, and says that it has not looked at the others: the connection has come to its
-/// end. On later ones it answers all.
+/// On the first connection, responds to one of three requests, and sends a GOAWAY that marks the
+/// others unprocessed. On later connections, responds to all.
 async fn go_away_early(mut stream: TcpStream, first: bool) {
     stream.read_exact(&mut [0; 24]).await.unwrap();
     stream.write_all(&frame(SETTINGS, 0, 0, &[])).await.unwrap();

@@ -1,4 +1,5 @@
-//! Opaque bytes through a pair: server-first protocols, half-closes, resets, the application's own TLS.
+//! Tests of opaque connections through a pair: server-first protocols, half-closes, resets and the
+//! application's own TLS.
 #![allow(clippy::unwrap_used)]
 
 use crate::snapshot::Protocol;
@@ -46,7 +47,7 @@ async fn server_first_on_an_undeclared_port_is_delayed_only_once() {
 async fn http_client_that_sends_late_is_still_detected_as_http() {
     let pair = ProxyPair::new(echo_server(), Protocol::Detect).await;
     let mut client = TcpStream::connect(pair.listen).await.unwrap();
-    // The server was connected meanwhile: the client has been silent for longer than it had to be.
+    // The client stays silent until the proxy has connected to the server.
     apps::eventually("the tentative connection", || {
         pair.server.count("maille_tls_handshakes_total", &[]) > 0.0
     })
@@ -76,7 +77,7 @@ async fn late_http_client_is_served_by_a_single_connection_server() {
                 }
             }
             let response = b"HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n";
-            // Nobody may be there any more.
+            // The client may already be gone.
             stream.write_all(response).await.ok();
         }
     });
@@ -88,7 +89,9 @@ async fn late_http_client_is_served_by_a_single_connection_server() {
     client.write_all(request).await.unwrap();
     let mut response = String::new();
     let result = tokio::time::timeout(TEST_TIMEOUT, client.read_to_string(&mut response)).await;
-    result.expect("it waits for the first connection").unwrap();
+    result
+        .expect("the server is blocked by the tentative connection")
+        .unwrap();
     assert!(response.starts_with("HTTP/1.1 204 "), "{response}");
 }
 
@@ -165,7 +168,7 @@ async fn bulk_data_passes_intact() {
     writing.await.unwrap();
     assert!(
         echo == bytes,
-        "{} of {} bytes, or others",
+        "{} of {} bytes, or different content",
         echo.len(),
         bytes.len()
     );

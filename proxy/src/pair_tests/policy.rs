@@ -1,4 +1,5 @@
-//! Authorization through real connections: denied, cut, forged, not told yet.
+//! Tests of authorization over real connections: denials, policy changes, forged identities and
+//! missing config.
 #![allow(clippy::unwrap_used)]
 
 use crate::shared::accept_all;
@@ -28,7 +29,7 @@ fn deny(path: &str) -> Rule {
     }
 }
 
-/// As if redirected from the application's own port.
+/// Returns an address whose connections are served as if redirected from the application's port.
 pub(super) async fn redirected(pair: &ProxyPair, application: SocketAddr) -> SocketAddr {
     let listener = listener();
     let address = listener.local_addr().unwrap();
@@ -46,7 +47,7 @@ pub(super) async fn redirected(pair: &ProxyPair, application: SocketAddr) -> Soc
 async fn denied_client_gets_403_after_a_large_upload() {
     let pair = ProxyPair::new(echo_server(), Protocol::Http1).await;
     pair.policy(|port| port.rules = vec![deny("")]);
-    // More than there is room for on the way.
+    // The body exceeds all buffers on the path.
     let body = vec![0_u8; 16 * 1024 * 1024];
     let length = body.len();
     let head = format!(
@@ -55,7 +56,9 @@ async fn denied_client_gets_403_after_a_large_upload() {
     let mut client = TcpStream::connect(pair.listen).await.unwrap();
     client.write_all(head.as_bytes()).await.unwrap();
     let sending = tokio::time::timeout(TEST_TIMEOUT, client.write_all(&body)).await;
-    sending.expect("nobody reads it").expect("it was cut off");
+    sending
+        .expect("the upload was not read")
+        .expect("the upload was interrupted");
     let mut response = String::new();
     client.read_to_string(&mut response).await.unwrap();
     assert!(response.starts_with("HTTP/1.1 403 "), "{response}");
@@ -192,7 +195,7 @@ async fn policy_denial_does_not_eject_an_endpoint() {
     };
     pair.policy(|port| port.rules = vec![deny("")]);
     assert_eq!(ejections_after_reset().await, 0.0);
-    // One whose application is gone is.
+    // An endpoint whose application is down is ejected.
     pair.policy(|port| port.rules.clear());
     pair.endpoints(vec![endpoint(free_address(), Some(pair.mesh.port()))]);
     assert_eq!(ejections_after_reset().await, 1.0);
@@ -246,12 +249,12 @@ async fn drain_does_not_wait_for_a_silent_client() {
     let pair = ProxyPair::new(app, Protocol::Http1).await;
     pair.policy(|port| port.mtls = MtlsMode::Permissive);
     let plain = redirected(&pair, app).await;
-    // Once this is answered, what had connected before has been accepted.
+    // The response to the later request proves that this connection has been accepted.
     let mut client = TcpStream::connect(plain).await.unwrap();
     assert_eq!(get(plain, "/").await.0, 200);
     assert_eq!(pair.server.drain.drain(TEST_TIMEOUT).await, 0);
     let result = tokio::time::timeout(TEST_TIMEOUT, client.read(&mut [0; 1])).await;
-    assert_eq!(result.expect("it is still open").unwrap(), 0);
+    assert_eq!(result.expect("the connection is still open").unwrap(), 0);
 }
 
 #[tokio::test]
@@ -260,7 +263,8 @@ async fn nothing_is_accepted_before_the_policy_arrives() {
     let pair = ProxyPair::new(app, Protocol::Http1).await;
     let plain = redirected(&pair, app).await;
     pair.server.change(|snapshot| snapshot.inbound = None);
-    // Refused before anybody has looked at it, so that the caller's sidecar may ask another endpoint; here is none.
+    // The stream is refused unprocessed, so the client's sidecar could fail over, but has no other
+    // endpoint.
     assert_eq!(get(pair.listen, "/").await.0, 503);
     let mut client = TcpStream::connect(plain).await.unwrap();
     assert_eq!(
@@ -275,7 +279,7 @@ async fn late_client_is_served_if_only_some_requests_are_denied() {
     pair.policy(|port| port.rules = vec![deny("/admin")]);
     let mut client = TcpStream::connect(pair.listen).await.unwrap();
     let result = tokio::time::timeout(Duration::from_millis(300), client.readable()).await;
-    assert!(result.is_err(), "it was cut");
+    assert!(result.is_err(), "the connection was closed");
     let request = b"GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n";
     client.write_all(request).await.unwrap();
     let mut response = String::new();
@@ -304,7 +308,7 @@ async fn http_sent_as_opaque_is_authorized_and_sanitized_as_http() {
     assert!(response.starts_with("HTTP/1.1 403 "), "{response}");
 }
 
-/// A connection that the client's proxy passes on as it is, to a port of this protocol.
+/// Returns a pair whose client treats connections as opaque, and whose server port has `protocol`.
 async fn as_opaque(application: SocketAddr, protocol: Protocol) -> ProxyPair {
     let pair = ProxyPair::new(application, Protocol::Tcp).await;
     pair.policy(|port| port.protocol = protocol);
@@ -326,8 +330,8 @@ async fn unusual_first_bytes_cannot_forge_an_identity() {
         let pair = as_opaque(echo_server(), protocol).await;
         let mut client = TcpStream::connect(pair.listen).await.unwrap();
         client.write_all(b"G").await.unwrap();
-        // It connects tentatively on an undeclared port, and assumes HTTP on a declared one.
-        eventually("the proxy waits no longer", || {
+        // The proxy connects tentatively on an undeclared port, and assumes HTTP on a declared one.
+        eventually("the proxy stops waiting", || {
             let count = |metric| pair.server.count(metric, &[]);
             count("maille_authorizations_total") + count("maille_detected_total") > 0.0
         })
@@ -387,7 +391,7 @@ async fn request_detected_too_late_is_reset() {
         let mut client = TcpStream::connect(address).await.unwrap();
         client.write_all(&[b'A'; 25]).await.unwrap();
         passed += 1.0;
-        eventually("it is taken for opaque bytes", || {
+        eventually("the connection is detected as opaque", || {
             pair.server.count("maille_detected_total", &["opaque"]) == passed
         })
         .await;
@@ -395,7 +399,10 @@ async fn request_detected_too_late_is_reset() {
         client.write_all(rest).await.unwrap();
         let mut response = [0; 1];
         let reading = tokio::time::timeout(TEST_TIMEOUT, client.read(&mut response));
-        let refused = reading.await.expect("it waits").unwrap_err();
+        let refused = reading
+            .await
+            .expect("the connection is still open")
+            .unwrap_err();
         assert_eq!(refused.kind(), ErrorKind::ConnectionReset);
     }
     eventually("both are counted", || {

@@ -1,4 +1,4 @@
-//! Retries, their budget, timeouts, ejection: what the application is asked, and what the client gets.
+//! Tests of retries, the retry budget, timeouts and outlier ejection.
 #![allow(clippy::unwrap_used)]
 
 use super::http2::{client, grpc_request, next_data};
@@ -17,7 +17,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
-/// Fails as long as `fails` is not counted down, then tells the body's length.
+/// Starts a server that fails the first `fails` requests. Each response contains the request body's
+/// length.
 fn failing_server(fails: usize) -> (SocketAddr, Arc<AtomicUsize>) {
     let requests = Arc::new(AtomicUsize::new(0));
     let counter = requests.clone();
@@ -106,7 +107,7 @@ async fn retry_limit_is_honoured_and_5xx_is_not_retried_by_default() {
     assert_eq!(requests.load(Ordering::SeqCst), 4);
 }
 
-/// How many tries the client's load report calls failures, since the last look.
+/// Returns the failed attempts in the client's load report since the last call.
 fn reported_failures(pair: &ProxyPair) -> u64 {
     let clusters = pair.client.metrics.loads().take();
     let localities = clusters.iter().flat_map(|cluster| &cluster.localities);
@@ -136,11 +137,13 @@ async fn grpc_error_in_a_200_counts_as_a_failure() {
     assert_eq!(reported_failures(&pair), 2);
 }
 
-/// Ends each call without a message, with headers of its own before the status: the first as unavailable, all others well.
+/// Ends each RPC with headers and trailers but no message: the first with UNAVAILABLE, the others
+/// with OK.
 async fn respond_without_messages(mut stream: TcpStream, requests: Arc<AtomicUsize>) {
     stream.read_exact(&mut [0; 24]).await.unwrap();
     stream.write_all(&frame(SETTINGS, 0, 0, &[])).await.unwrap();
-    // 200 is in HPACK's static table, and so is the name `content-type`; 0 begins a name that is not.
+    // 200 is in HPACK's static table, and so is the name `content-type`; 0 begins a name that is
+    // not.
     let head = [&[0x88, 0x0f, 0x10, 16][..], b"application/grpc"].concat();
     while let Some((kind, number)) = frames::next(&mut stream).await {
         if kind != HEADERS {
@@ -181,7 +184,7 @@ async fn response_cut_by_the_route_timeout_is_reported_as_a_failure() {
         assert!(stream.read(&mut [0; 1_024]).await.unwrap() > 0);
         let partial = b"HTTP/1.1 200 OK\r\ncontent-length: 10\r\n\r\nhalf";
         stream.write_all(partial).await.unwrap();
-        // Until the proxy gives up.
+        // Wait until the proxy closes the connection.
         stream.read_to_end(&mut Vec::new()).await.ok();
     });
     let pair = ProxyPair::new(app, Protocol::Http1).await;
@@ -197,7 +200,8 @@ async fn response_cut_by_the_route_timeout_is_reported_as_a_failure() {
     assert_eq!(counted, 1.0);
 }
 
-/// Says each time when some of a body has come, and answers with all of it. The first `fails` requests are answered before that.
+/// Starts a server that reports each body frame and echoes the body. The first `fails` requests get
+/// an early 503.
 fn echo_server(fails: usize) -> (SocketAddr, UnboundedReceiver<()>) {
     let requests = Arc::new(AtomicUsize::new(0));
     let (sender, progress) = unbounded_channel();
@@ -211,7 +215,7 @@ fn echo_server(fails: usize) -> (SocketAddr, UnboundedReceiver<()>) {
                 received.extend(frame.unwrap().into_data().unwrap());
                 sender.send(()).unwrap();
                 if is_early {
-                    // What is still to come is taken all the same.
+                    // Keep reading the rest of the body.
                     tokio::spawn(body.collect());
                     let response = Response::builder().status(503);
                     return response.body(Full::default()).unwrap();
@@ -223,7 +227,7 @@ fn echo_server(fails: usize) -> (SocketAddr, UnboundedReceiver<()>) {
     (app, progress)
 }
 
-/// Sends the rest of a body once the application has the first bytes. The answer must have all of it.
+/// Sends the rest of a body once the application has the first part, and checks the echo.
 async fn send_in_two_parts(pair: &ProxyPair, progress: &mut UnboundedReceiver<()>, rest: &str) {
     let mut client = client(pair.listen).await;
     let request = Request::post("http://api.demo.mesh/").body(()).unwrap();
@@ -249,7 +253,7 @@ async fn streaming_body_continues_on_the_next_attempt() {
     let pair = ProxyPair::new(app, Protocol::Http2).await;
     pair.cluster(|cluster| cluster.balancing = Balancing::RoundRobin);
     let port = Some(pair.mesh.port());
-    // Nobody listens behind the first: its sidecar refuses the stream.
+    // The first endpoint's application is down, so its sidecar refuses the stream.
     pair.endpoints(vec![endpoint(free_address(), port), endpoint(app, port)]);
     for _ in 0..6 {
         send_in_two_parts(&pair, &mut progress, "two").await;
@@ -264,7 +268,8 @@ async fn streaming_body_continues_on_the_next_attempt() {
     send_in_two_parts(&pair, &mut progress, &"x".repeat(100_000)).await;
 }
 
-/// Breaks off the first exchange before any answer. The second value counts exchanges.
+/// Starts a server that aborts the first request without a response. Also returns the request
+/// count.
 fn aborting_server() -> (SocketAddr, Arc<AtomicUsize>) {
     let requests = Arc::new(AtomicUsize::new(0));
     let counter = requests.clone();
@@ -294,7 +299,7 @@ async fn only_safe_methods_are_retried_by_default() {
     let (app, requests) = aborting_server();
     let pair = ProxyPair::new(app, Protocol::Http1).await;
     set_retry_policy(&pair, policy(0), None);
-    assert_eq!(get(pair.listen, "/").await.0, 503, "it was turned off");
+    assert_eq!(get(pair.listen, "/").await.0, 503, "retries are disabled");
     assert_eq!(requests.load(Ordering::SeqCst), 1);
 }
 
@@ -383,7 +388,7 @@ async fn an_endpoint_that_fails_is_ejected_and_the_other_serves() {
         });
         cluster.balancing = Balancing::RoundRobin;
     });
-    // Both outside the mesh: what is plain stays plain.
+    // Both endpoints are outside the mesh, so the traffic is plaintext.
     pair.endpoints(vec![endpoint(bad, None), endpoint(good, None)]);
     let mut failed = 0;
     for _ in 0..40 {

@@ -1,4 +1,5 @@
-//! Revoked certificates: refused at either end, and what is live of them ends, whatever it carries.
+//! Tests of certificate revocation: either end rejects a revoked peer, and closes its open
+//! connections.
 #![allow(clippy::unwrap_used)]
 
 use crate::snapshot::{Protocol, Revocations};
@@ -13,7 +14,7 @@ use tokio::net::TcpStream;
 
 use super::interop::connect;
 
-/// Says back what it hears.
+/// Starts an echo server.
 fn echo() -> SocketAddr {
     apps::raw(|mut stream| async move {
         let (mut read, mut write) = stream.split();
@@ -21,7 +22,7 @@ fn echo() -> SocketAddr {
     })
 }
 
-/// Gives a proxy a deny list; the connections that it has ended are counted.
+/// Sets a proxy's deny list, and returns the number of connections that this closes.
 fn revoke(proxy: &TestProxy, identities: &[&str]) -> usize {
     let revoked = Revocations {
         identities: identities.iter().map(|&id| id.into()).collect(),
@@ -31,11 +32,13 @@ fn revoke(proxy: &TestProxy, identities: &[&str]) -> usize {
     tls_context.deny_list().replace(vec![Arc::new(revoked)])
 }
 
-/// What a connection has to say next.
+/// Reads at most one byte, with a timeout.
 async fn read_byte(stream: &mut (impl AsyncRead + Unpin)) -> std::io::Result<usize> {
     let mut buffer = [0; 1];
     let reading = tokio::time::timeout(TEST_TIMEOUT, stream.read(&mut buffer));
-    reading.await.expect("it neither speaks nor ends")
+    reading
+        .await
+        .expect("the connection neither sent data nor closed")
 }
 
 async fn assert_echoes(client: &mut TcpStream) {
@@ -84,7 +87,7 @@ async fn requests_fail_while_revoked_and_resume_afterwards() {
     assert_eq!(get(pair.listen, "/").await.0, 200);
 }
 
-/// TLS itself does not verify who resumes a session.
+/// TLS does not verify the peer again when it resumes a session.
 #[tokio::test]
 async fn no_session_outlives_a_revocation() {
     let application = echo();
@@ -94,7 +97,7 @@ async fn no_session_outlives_a_revocation() {
     let config = client.client_config(&SERVER.into(), Alpn::Opaque).unwrap();
     let mut first = connect(&pair, config.clone(), port).await.unwrap();
     first.write_all(b"x").await.unwrap();
-    // With the answer come the tickets.
+    // The session tickets arrive with the response.
     first.read_exact(&mut [0; 1]).await.unwrap();
     let second = connect(&pair, config.clone(), port).await.unwrap();
     assert!(resumed(second.get_ref().1));

@@ -1,4 +1,4 @@
-//! Routes through a pair: what each field does to what the application sees and to what the client gets.
+//! Tests of routing through a pair: the effect of each route field on requests and responses.
 #![allow(clippy::unwrap_used)]
 
 use crate::snapshot::{
@@ -117,6 +117,6 @@ async fn routes_change_under_a_live_connection() {
     assert_eq!(
         get(pair.listen, "/").await.0,
         0,
-        "a destination that is gone is a reset"
+        "a removed destination resets the connection"
     );
 }

@@ -1,4 +1,4 @@
-//! A network that pauses, and a server that hangs.
+//! Tests of a network that pauses, and a server that hangs.
 #![allow(clippy::unwrap_used)]
 
 use super::http2::grpc_request;
@@ -16,7 +16,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// Longer than it takes to notice a silent peer.
+/// Longer than it takes to detect an unresponsive peer.
 const PAUSE: Duration = Duration::from_secs(8);
 /// TCP's retransmission timeout doubles during a pause.
 const RECOVERY: Duration = Duration::from_secs(60);

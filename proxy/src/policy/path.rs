@@ -1,33 +1,36 @@
-//! The path as rules see it: what servers take for the same path is the same here, or a denial could be walked around.
+//! Path normalization for authorization. Paths that servers treat as equal must match equally, or a
+//! deny rule could be bypassed.
 
 use crate::snapshot::Pattern;
 use std::borrow::Cow;
 
-/// What parts a path, to some servers.
+/// The characters that some servers treat as path separators.
 const SLASHES: [char; 2] = ['/', '\\'];
 
-/// A path in the ways in which servers read it. Only for judging: what is sent on stays as it came.
+/// The interpretations that servers give a path. Only for authorization: the forwarded path is
+/// unchanged.
 #[derive(Debug)]
 pub struct RequestPath<'a> {
-    /// As most do.
+    /// The normalized path, which most servers use.
     normalized: Cow<'a, str>,
-    /// As it stands, where it has `..` in it: many resolve none.
+    /// The raw path if it contains `..`, which many servers do not resolve.
     literal: Option<&'a str>,
-    /// As a URL without a scheme, which `//host/path` is (RFC 3986 §4.2).
+    /// The path read as a scheme-relative URL, `//host/path` (RFC 3986 §4.2).
     after_host: Option<Cow<'a, str>>,
-    /// It has `..` in it, and what that leads out of is hidden: there are more ways than these.
+    /// Whether the path contains `..` and the segment it removes is ambiguous, so that more
+    /// interpretations exist.
     is_ambiguous: bool,
 }
 
 impl<'a> RequestPath<'a> {
-    /// Reads the path of a request, without its query.
+    /// Parses a request path without its query.
     pub fn parse(path: &'a str) -> Self {
         let resolved = normalize(path);
         let (mut literal, mut is_ambiguous) = (None, false);
-        // Nearly every path is as it should be.
+        // Nearly every path is already normalized.
         if matches!(resolved, Cow::Owned(_)) {
             let decoded = decode(path).replace('\\', "/");
-            // Servlets take `..;` for `..`.
+            // Servlet containers treat `..;` as `..`.
             let is_parent = |segment: &str| segment == ".." || segment.starts_with("..;");
             let has_parent = decoded.split('/').any(is_parent);
             is_ambiguous =
@@ -42,7 +45,7 @@ impl<'a> RequestPath<'a> {
         }
     }
 
-    /// Whether some server may take it for one of these: then a denial holds.
+    /// Returns whether any interpretation may match a pattern. Deny rules use this.
     pub(super) fn may_match(&self, paths: &[Pattern]) -> bool {
         let matches_any = |candidate: &str| {
             let bare = candidate
@@ -60,14 +63,15 @@ impl<'a> RequestPath<'a> {
             || self.after_host.as_deref().is_some_and(matches_any)
     }
 
-    /// Whether it is one of these, with its `..` resolved or not: then an allowance holds.
+    /// Returns whether the path matches a pattern both with and without resolving `..`. Allow rules
+    /// use this.
     pub(super) fn always_matches(&self, paths: &[Pattern]) -> bool {
         let matches_any = |candidate: &str| paths.iter().any(|path| path.matches(candidate));
         !self.is_ambiguous && matches_any(&self.normalized) && self.literal.is_none_or(matches_any)
     }
 }
 
-/// Whether some server may take `read` for what is meant: many know no case (Express, ASP.NET), and ask for no `/` at the end.
+/// Matches as lenient servers do (Express, ASP.NET), which ignore case and a trailing slash.
 fn matches_loosely(pattern: &Pattern, candidate: &str) -> bool {
     match pattern {
         Pattern::Exact(exact) => {
@@ -81,7 +85,7 @@ fn matches_loosely(pattern: &Pattern, candidate: &str) -> bool {
     }
 }
 
-/// As servlets read it: what follows a `;` in a name is no part of it (RFC 3986 §3.3).
+/// Removes the `;` parameters of each segment, as servlet containers do (RFC 3986 §3.3).
 fn without_parameters(path: &str) -> String {
     let names = path
         .split('/')
@@ -97,14 +101,14 @@ fn strip_host(path: &str) -> Option<&str> {
     Some(host.find(SLASHES).map_or("/", |end| &host[end..]))
 }
 
-/// The slashes that a path begins with, where they are several: some servers take what follows for a host.
+/// Returns the leading slashes if there are several. Some servers treat what follows as a host.
 pub fn leading_slashes(path: &str) -> Option<&str> {
     let host = path.trim_start_matches(SLASHES);
     let slashes = &path[..path.len() - host.len()];
     (slashes.len() > 1).then_some(slashes)
 }
 
-/// Decodes what need not be encoded, merges slashes, resolves `.` and `..` (RFC 3986 §6.2.2).
+/// Decodes unnecessary escapes, merges slashes, and resolves `.` and `..` (RFC 3986 §6.2.2).
 fn normalize(path: &str) -> Cow<'_, str> {
     let suspicious =
         path.contains('%') || path.contains("//") || path.contains("/.") || path.contains('\\');
@@ -129,7 +133,7 @@ fn normalize(path: &str) -> Cow<'_, str> {
     Cow::Owned(format!("/{}{end}", segments.join("/")))
 }
 
-/// Decodes printable ASCII; the rest stays encoded, as it cannot stand in a rule anyway.
+/// Decodes printable ASCII. Other bytes stay encoded, because a rule cannot contain them.
 fn decode(path: &str) -> String {
     let mut decoded = String::with_capacity(path.len());
     let mut rest = path;

@@ -1,4 +1,4 @@
-//! Authorization as a table: port, peer and request in, verdict out.
+//! Table tests of authorization: a port, a peer and a request give a verdict.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -83,7 +83,7 @@ fn requests_may_be_allowed_where_opaque_bytes_are_not() {
         let port = port(MtlsMode::Strict, rules);
         let caller = peer("a", "b");
         assert_eq!(may_allow_requests(&port, caller.as_ref()), expected);
-        assert!(!may_allow_requests(&port, None), "in plain text");
+        assert!(!may_allow_requests(&port, None), "in plaintext");
     };
     let mut for_others = rule(RuleAction::Allow, "demo/others");
     for_others.namespaces = vec!["c".into()];
@@ -295,7 +295,7 @@ fn audit_mode_denies_nothing_and_names_the_policy() {
     check_namespace(&port, "good", Verdict::Allow(None));
     check_namespace(&port, "bad", Verdict::Audit("demo/no"));
     check_namespace(&port, "other", Verdict::Audit("demo/some"));
-    // It opens nothing either.
+    // Audit mode allows nothing either.
     port.rules
         .push(namespace_rule(RuleAction::Allow, "demo/one", &["other"]));
     check_namespace(&port, "other", Verdict::Allow(Some("demo/one")));

@@ -1,4 +1,5 @@
-//! Where a workload is whose configuration does not say: at the address from which its host calls a controller.
+//! Detects the address to advertise if none is configured: the host's source address towards a
+//! controller.
 
 use crate::config::HostPort;
 use crate::control_plane::system_lookup;
@@ -8,7 +9,7 @@ use std::net::IpAddr;
 use tokio::sync::watch;
 use tracing::warn;
 
-/// Sets the workload's address to the one from which `controller` is called. Answers whether that has changed.
+/// Sets the workload's address to the source address for `controller`. Returns whether it changed.
 pub(super) fn update_address(addresses: &watch::Sender<Vec<IpAddr>>, controller: IpAddr) -> bool {
     let Ok(local) = net::source_address(controller) else {
         return false;
@@ -27,8 +28,9 @@ pub(super) fn update_address(addresses: &watch::Sender<Vec<IpAddr>>, controller:
     moved
 }
 
-/// The address of a controller to which this host has a way: of the one that is called, or of another where that one is on this host, for nobody else
-/// gets to the loopback. `source` says from which address an address is called.
+/// Returns a controller address that this host has a route to. Prefers `current`, unless that is
+/// local, because other hosts cannot reach loopback. `source` returns the source address for a
+/// destination.
 pub(super) async fn routable_controller(
     current: &HostPort,
     controllers: &[HostPort],
@@ -58,7 +60,7 @@ mod tests {
             true => Some(address),
             false => Some([10, 0, 0, 1].into()),
         };
-        // As Debian writes the host's own name into /etc/hosts.
+        // Debian maps the host's own name to 127.0.1.1 in /etc/hosts.
         let controllers =
             ["127.0.1.1:4700", "10.0.0.2:4700"].map(|text| text.parse::<HostPort>().unwrap());
         let remote = routable_controller(&controllers[0], &controllers, source).await;

@@ -1,11 +1,11 @@
-//! The workload as the control plane takes it.
+//! Builds the workload's registration message.
 
 use crate::config::{BindAddress, Config, PortConfig, ProtocolSetting};
 use crate::health::{Health, PortHealth};
 use std::net::{IpAddr, UdpSocket};
 use xds_api::maille::v1::{self, EnvoyListeners, Instance, InstancePort, Mesh};
 
-/// What is registered while the workload is reached at these addresses and the ports' health is this.
+/// Builds the instance to register for the given addresses and port health.
 pub fn build_instance(
     config: &Config,
     addresses: &[IpAddr],
@@ -33,7 +33,7 @@ pub fn build_instance(
     }
 }
 
-/// What the Envoy is to bind.
+/// Returns the addresses that Envoy should bind.
 fn envoy_listeners(config: &Config) -> EnvoyListeners {
     let addresses = |binds: &[BindAddress]| {
         let bindable = binds
@@ -47,7 +47,8 @@ fn envoy_listeners(config: &Config) -> EnvoyListeners {
     }
 }
 
-/// Whether this host has the address at all: Envoy refuses a whole listener for one that it cannot bind.
+/// Returns whether this host has the address. Envoy rejects a whole listener if it cannot bind one
+/// address.
 fn is_local_address(address: IpAddr) -> bool {
     UdpSocket::bind((address, 0)).is_ok()
 }

@@ -1,4 +1,4 @@
-//! The task that registers, renews and withdraws.
+//! The lease task, which registers, renews and withdraws the workload.
 
 use super::advertise::{routable_controller, update_address};
 use super::build_instance;
@@ -20,40 +20,42 @@ use tracing::{debug, info, warn};
 use xds_api::maille::v1::registration_client::RegistrationClient;
 use xds_api::maille::v1::{Mesh, RegisterRequest, RenewRequest, WithdrawRequest};
 
-/// Between attempts. The first are quick: a leader's election is over in a second.
+/// Backoff between attempts. It starts short, because a leader election takes about a second.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
-/// For one call; a write waits for a log entry and, without a leader, for the next leader.
+/// Timeout of one RPC. A write waits for a Raft commit and, without a leader, for an election.
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
-/// A lease that is told to be shorter or longer than this is a mistake.
+/// A lease duration outside these bounds is considered an error, and is clamped.
 const LEASE_BOUNDS: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(3_600));
 
-/// What is registered, and with whom.
+/// The settings of a workload's registration.
 #[derive(Debug)]
 pub struct RegistrationSettings {
-    /// Whom to tell.
+    /// The controllers to register with.
     pub controllers: Controllers,
-    /// The workload stands there.
+    /// The configuration that describes the workload.
     pub config: Arc<Config>,
-    /// Where others reach it. Where the configuration does not say, this is set to the address from which the controller is called, as that changes.
+    /// The workload's addresses. If none are configured, this tracks the source address of the
+    /// connection to the controller.
     pub addresses: watch::Sender<Vec<IpAddr>>,
-    /// What speaks at its mesh port.
+    /// The data plane that serves the mesh port.
     pub mesh: Mesh,
-    /// Where this proxy takes the traffic: what it is told. Until its own policy is there it would refuse everything.
+    /// The config, if this proxy carries the traffic. It rejects everything until its policy
+    /// arrives.
     pub snapshots: Option<watch::Receiver<Arc<Snapshot>>>,
 }
 
-/// Whether the control plane has the workload now.
+/// Whether the workload is currently registered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RegistrationState {
-    /// Not yet, or the last call has failed: the lease may have ended.
+    /// Not registered yet, or the last RPC failed, so the lease may have expired.
     Unknown,
-    /// It has.
+    /// The lease is active.
     Registered,
-    /// It has been asked to forget it.
+    /// Withdrawal has been requested.
     Withdrawn,
 }
 
-/// The registration as it stands.
+/// A handle to the registration task.
 #[derive(Debug)]
 pub struct Registration {
     registered: watch::Receiver<bool>,
@@ -63,12 +65,13 @@ pub struct Registration {
 }
 
 impl Registration {
-    /// Whether the control plane may know of the workload, as that changes: from the first call, answered or not, until it agrees that the workload is gone.
+    /// Subscribes to whether the control plane may have the workload: from the first RPC, even
+    /// without a response, until the withdrawal is confirmed.
     pub fn registered(&self) -> watch::Receiver<bool> {
         self.registered.clone()
     }
 
-    /// Whether it has it now, as that changes.
+    /// Subscribes to the registration state.
     pub fn state(&self) -> watch::Receiver<RegistrationState> {
         self.state.clone()
     }
@@ -82,7 +85,7 @@ impl Registration {
         }
     }
 
-    /// Takes the workload out, within `limit`. Answers whether the control plane has agreed.
+    /// Withdraws the workload within `max_wait`. Returns whether the control plane confirmed it.
     pub async fn withdraw(&self, max_wait: Duration) -> bool {
         let (done, confirmed) = oneshot::channel();
         let request = async {
@@ -93,7 +96,7 @@ impl Registration {
     }
 }
 
-/// Starts the task. A workload without ports has nothing to register.
+/// Starts the registration task. A workload without ports has nothing to register.
 pub fn start(
     settings: RegistrationSettings,
     identity: Identity,
@@ -133,7 +136,7 @@ pub fn start(
     }
 }
 
-/// A later process has a larger one, as far as the host's clock goes forward.
+/// Returns a number that is larger for a later process, provided that the host's clock advances.
 fn generation() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     since.map_or(1, |since| {
@@ -141,7 +144,7 @@ fn generation() -> u64 {
     })
 }
 
-/// A call was not answered as hoped.
+/// A failed registration RPC.
 #[derive(Debug, thiserror::Error)]
 enum RpcError {
     #[error(transparent)]
@@ -151,13 +154,12 @@ enum RpcError {
 }
 
 impl RpcError {
-    /// Whether the lease has ended.
     fn is_lease_expired(&self) -> bool {
         matches!(self, Self::Status(status) if status.code() == Code::NotFound)
     }
 }
 
-/// What is to be done next.
+/// The next step of the lease task.
 enum LeaseAction {
     Register,
     Renew,
@@ -171,13 +173,14 @@ struct LeaseTask {
     state_tx: watch::Sender<RegistrationState>,
     registered_healthy: watch::Sender<bool>,
     generation: u64,
-    /// Writes that were begun: their order is this process's, whichever controller passes them on when.
+    /// The number of writes started. It orders this process's writes, however controllers forward
+    /// them.
     sequence: u64,
-    /// Whether what holds now is agreed on: a change whose call failed is told again.
+    /// Whether the current state is committed. A change whose RPC failed is sent again.
     committed: bool,
-    /// The connection in use, the certificate that it was made with, and where it leads.
+    /// The current channel, the credentials that it was opened with, and its controller.
     connection: Option<(Channel, Arc<Credentials>, HostPort)>,
-    /// By which address a controller is called. None: the configuration says where the workload is.
+    /// The controller address for detecting the workload's address. `None` if that is configured.
     controller_ip: Option<IpAddr>,
 }
 
@@ -190,7 +193,8 @@ impl LeaseTask {
             let outcome = tokio::select! {
                 biased;
                 Some(done) = withdrawals.recv() => {
-                    // What is under way may be so at a controller that does not answer, and there is no time to find out.
+                    // The connection may be to an unresponsive controller, and there is no time to
+                    // find out.
                     self.connection = None;
                     self.state_tx.send_replace(RegistrationState::Withdrawn);
                     return self.withdraw(done).await;
@@ -209,7 +213,8 @@ impl LeaseTask {
                     self.connection = None;
                     self.state_tx.send_replace(RegistrationState::Unknown);
                     if error.is_lease_expired() {
-                        // The controllers are there again, and nobody can call the workload.
+                        // The controllers are back, and the workload is unreachable until it
+                        // registers.
                         backoff.reset();
                     }
                     at = Instant::now() + backoff.next_delay();
@@ -219,7 +224,7 @@ impl LeaseTask {
         }
     }
 
-    /// Waits until something is to be done, and does it.
+    /// Waits for the next action, and runs it.
     async fn step(&mut self, next: LeaseAction, at: Instant) -> Result<Duration, RpcError> {
         match self.wait(next, at).await {
             LeaseAction::Register => self.register().await,
@@ -227,7 +232,8 @@ impl LeaseTask {
         }
     }
 
-    /// After a failure what is not agreed on, or was lost, is registered; anything else is tried again.
+    /// Logs a failure. Registers again if the state is uncommitted or the lease expired, and
+    /// otherwise renews.
     fn action_after(&self, error: &RpcError) -> LeaseAction {
         let expired = error.is_lease_expired();
         let report = error as &dyn std::error::Error;
@@ -247,13 +253,13 @@ impl LeaseTask {
         }
     }
 
-    /// Until the time has come, the health has changed or the policy has come.
+    /// Waits until `at`, a health change, or the arrival of the policy.
     async fn wait(&mut self, next: LeaseAction, at: Instant) -> LeaseAction {
         let policy_arrived = wait_for_policy(&mut self.settings.snapshots);
         let health_changed = async {
             match self.health.changed().await {
                 Ok(()) => {}
-                // Nobody checks any more, what was told stays.
+                // Health checks have stopped, so the last reported health stays.
                 Err(_) => std::future::pending().await,
             }
         };
@@ -268,7 +274,7 @@ impl LeaseTask {
         }
     }
 
-    /// What is registered of the ports' health: nothing yet, as long as no traffic can be taken.
+    /// Returns the port health to register. It is unknown until the proxy can accept traffic.
     fn health(&mut self) -> PortHealth {
         let mut health = self.health.borrow_and_update().clone();
         let snapshots = self.settings.snapshots.as_ref();
@@ -292,7 +298,7 @@ impl LeaseTask {
             generation: self.generation,
             sequence: self.next_sequence(),
         };
-        // Whoever ends before the answer comes has it to take back all the same.
+        // A shutdown before the response must still withdraw the workload.
         self.registered.send_replace(true);
         let response = with_timeout(client.register(request)).await?.into_inner();
         self.committed = true;
@@ -318,7 +324,7 @@ impl LeaseTask {
             generation: self.generation,
         };
         let mut client = self.client().await?;
-        // The connection may have come back from another address without a word.
+        // The channel may have reconnected silently from another address.
         if self.refresh_address() {
             return self.register().await;
         }
@@ -331,14 +337,15 @@ impl LeaseTask {
         Ok(Duration::from_secs(response.lease_seconds.into()))
     }
 
-    /// Every answer says which controllers there are.
+    /// Applies the list of controllers that every response contains.
     fn update_controllers(&self, controllers: &[String]) {
         if let Some((.., source)) = &self.connection {
             self.settings.controllers.update(controllers, source);
         }
     }
 
-    /// The last thing that the task does: tried until it is agreed or nobody waits for it any more.
+    /// Retries the withdrawal until it is confirmed or the caller stops waiting. This is the task's
+    /// last action.
     async fn withdraw(mut self, mut done: oneshot::Sender<()>) {
         let workload = &self.settings.config.workload;
         let mut request = WithdrawRequest {
@@ -362,7 +369,7 @@ impl LeaseTask {
                 Ok(_) => {
                     info!("registration withdrawn");
                     self.registered.send_replace(false);
-                    // Whoever asked may have given up meanwhile.
+                    // The caller may have timed out.
                     done.send(()).ok();
                     break;
                 }
@@ -376,11 +383,11 @@ impl LeaseTask {
                 }
             }
         }
-        // A vital task stays until it is told to end.
+        // A vital task must not exit before it is stopped.
         std::future::pending().await
     }
 
-    /// Where the configuration does not say where the workload is, it is where its host is. Answers whether that has changed.
+    /// Detects the workload's address if none is configured. Returns whether it changed.
     fn refresh_address(&self) -> bool {
         let addresses = &self.settings.addresses;
         self.controller_ip
@@ -392,7 +399,7 @@ impl LeaseTask {
         self.sequence
     }
 
-    /// The connection in use, or one to the first controller that answers.
+    /// Returns a client on the current channel, or connects to the first reachable controller.
     async fn client(&mut self) -> Result<RegistrationClient<Channel>, RpcError> {
         let credentials = self.identity.wait_for_credentials().await;
         if let Some((channel, used, _)) = &self.connection
@@ -423,7 +430,8 @@ impl LeaseTask {
     }
 }
 
-/// Returns once the workload's own policy is there; never where nobody waits for it.
+/// Completes when the workload's inbound policy has arrived. Never completes if `snapshots` is
+/// `None`.
 async fn wait_for_policy(snapshots: &mut Option<watch::Receiver<Arc<Snapshot>>>) {
     let arrived = match snapshots {
         Some(snapshots) => snapshots

@@ -1,4 +1,4 @@
-//! The lease against a fake controller: what it is told, and when.
+//! Tests of registration and lease renewal against a fake controller.
 #![allow(clippy::unwrap_used)]
 
 use super::{Registration, RegistrationSettings, RegistrationState, start};
@@ -21,21 +21,21 @@ use xds_api::maille::v1::{
     WithdrawResponse,
 };
 
-/// Writes down what it is told.
+/// A fake registration service that records its calls.
 #[derive(Default)]
 struct FakeRegistry {
     calls: Mutex<Vec<String>>,
-    /// The next renewal is answered with this.
+    /// Whether the next renewal fails with an expired lease.
     expire_lease: Mutex<bool>,
-    /// The next renewal is never answered.
+    /// Whether the next renewal hangs.
     hang_renewal: Mutex<bool>,
-    /// The next registration is not answered.
+    /// Whether the next registration fails.
     fail_registration: Mutex<bool>,
-    /// Nor is any other, ever.
+    /// Whether all registrations hang.
     hang_registrations: bool,
-    /// Where the workload was, at each registration.
+    /// The addresses in each registration.
     addresses: Mutex<Vec<Vec<String>>>,
-    /// The number of the last write.
+    /// The sequence number of the last write.
     sequence: Mutex<u64>,
 }
 
@@ -144,7 +144,7 @@ async fn fixture_with(
     fixture_at("addresses: [10.0.0.1], ", registry, snapshots).await
 }
 
-/// `place`: what its configuration says of its addresses.
+/// Builds a fixture. `addresses_yaml` is the YAML that configures the workload's addresses.
 async fn fixture_at(
     addresses_yaml: &str,
     registry: FakeRegistry,
@@ -219,7 +219,7 @@ async fn workload_is_registered_renewed_and_withdrawn() {
 
 #[tokio::test]
 async fn every_response_updates_the_controller_list() {
-    // Once there was a next call, the answer before is taken in.
+    // The next call proves that the previous response has been processed.
     let check = async |hang_renewal: bool, calls: usize, expected: &str| {
         let fixture = fixture().await;
         *fixture.registry.hang_renewal.lock().unwrap() = hang_renewal;
@@ -243,9 +243,9 @@ async fn changed_host_address_is_registered() {
         let registered = || (addresses().len() >= expected.len()).then(addresses);
         assert_eq!(eventually("a registration", registered).await, expected);
     };
-    // From there it calls the controller.
+    // This is the source address towards the controller.
     check(&["127.0.0.1"]).await;
-    // As if that were new, and the connection had come back by itself.
+    // Simulate an address change after which the channel has reconnected.
     fixture.addresses.send_replace(vec![[10, 0, 0, 9].into()]);
     check(&["127.0.0.1", "127.0.0.1"]).await;
     fixture.tasks.stop().await;
@@ -350,7 +350,7 @@ async fn withdrawal_does_not_wait_for_a_hung_renewal() {
             .into_iter()
             .find(|it| it == "stuck")
     };
-    eventually("a renewal without an answer", hang_renewal).await;
+    eventually("a hung renewal", hang_renewal).await;
     assert!(fixture.registration.withdraw(Duration::from_secs(3)).await);
     fixture.tasks.stop().await;
 }

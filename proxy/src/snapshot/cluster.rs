@@ -1,10 +1,11 @@
-//! One port of a service as its endpoints see it: who serves it, how one is picked, what is too much.
+//! Clusters and endpoints: load balancing, outlier detection and circuit breakers of one service
+//! port.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How an endpoint is picked.
+/// The load balancing algorithm.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Balancing {
     /// Two random choices over peak EWMA latency times load.
@@ -12,51 +13,51 @@ pub enum Balancing {
     PeakEwma,
     /// Two random choices over requests in flight.
     LeastRequest,
-    /// In turn.
+    /// Round robin.
     RoundRobin,
-    /// A ring of hashes: the same key goes to the same endpoint while it is there.
+    /// Ring hash: the same key goes to the same endpoint while that exists.
     RingHash(HashKey),
-    /// Maglev's table: as the ring, more even, cheaper to ask.
+    /// Maglev hashing: like the ring, but more even and with faster lookups.
     Maglev(HashKey),
 }
 
-/// What is hashed.
+/// The key for consistent hashing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HashKey {
     /// The client's address.
     Client,
-    /// A request header's value; the client's address where it is missing.
+    /// A request header's value, or the client's address if the header is missing.
     Header(http::HeaderName),
 }
 
-/// When an endpoint is left alone for a while.
+/// Outlier detection: when an endpoint is temporarily ejected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OutlierConfig {
-    /// So many 5xx answers, or failures to get one, in a row. 0: not counted.
+    /// Consecutive 5xx responses or missing responses that eject an endpoint. 0 disables this.
     pub consecutive_5xx: u32,
-    /// So many 502, 503, 504, or failures to get an answer, in a row. 0: not counted.
+    /// Consecutive 502, 503, 504 or missing responses that eject an endpoint. 0 disables this.
     pub consecutive_gateway_failure: u32,
-    /// How often ejected endpoints are looked at.
+    /// How often ejected endpoints are checked.
     pub interval: Duration,
-    /// How long the first ejection lasts; the nth lasts n times as long.
+    /// The duration of the first ejection. The nth lasts n times as long.
     pub base_ejection_time: Duration,
-    /// No ejection lasts longer.
+    /// The maximum duration of an ejection.
     pub max_ejection_time: Duration,
-    /// No more than this part of the endpoints, and at least one, is ejected at a time.
+    /// The maximum share of endpoints ejected at a time. One endpoint can always be ejected.
     pub max_ejection_percent: u32,
 }
 
-/// How many retries may be under way.
+/// The limit on concurrent retries.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RetryBudget {
-    /// Percent of the requests under way.
+    /// The limit as a percentage of in-flight requests.
     pub percent: f64,
-    /// So many are always allowed.
+    /// The number of concurrent retries that is always allowed.
     pub min_concurrency: u32,
 }
 
 impl Default for RetryBudget {
-    /// What Envoy takes where a budget says nothing: a fifth, and three.
+    /// Returns Envoy's defaults.
     fn default() -> Self {
         Self {
             percent: 20.0,
@@ -65,16 +66,16 @@ impl Default for RetryBudget {
     }
 }
 
-/// What is too much for one destination, counted by this proxy.
+/// The circuit breakers of one destination, counted per proxy.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct ClusterLimits {
-    /// Connections, and opaque streams that stand for one.
+    /// Maximum connections, including opaque streams.
     pub max_connections: Option<u32>,
-    /// Requests that wait for a connection.
+    /// Maximum requests that wait for a connection.
     pub max_pending_requests: Option<u32>,
-    /// Requests under way.
+    /// Maximum in-flight requests.
     pub max_requests: Option<u32>,
-    /// Retries under way.
+    /// The limit on concurrent retries.
     pub retry_budget: RetryBudget,
 }
 
@@ -89,55 +90,55 @@ pub struct Cluster {
     pub service: Arc<str>,
     /// The service's port.
     pub port: u16,
-    /// For the TCP connection and the TLS handshake, each.
+    /// Applies separately to the TCP connection and the TLS handshake.
     pub connect_timeout: Duration,
-    /// How an endpoint is picked.
+    /// The load balancing algorithm.
     pub balancing: Balancing,
-    /// When an endpoint is left alone. None: never.
+    /// Outlier detection. `None` disables it.
     pub outlier: Option<OutlierConfig>,
-    /// What is too much.
+    /// The circuit breakers.
     pub limits: ClusterLimits,
 }
 
-/// Whether an endpoint says that it can serve.
+/// The health that an endpoint reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum EndpointHealth {
-    /// It is sent traffic.
+    /// The endpoint receives traffic.
     Healthy,
-    /// It is sent none, unless no endpoint is healthy.
+    /// The endpoint receives traffic only if no endpoint is healthy.
     Unhealthy,
 }
 
-/// What a meshed endpoint speaks inside of mutual TLS.
+/// The protocol that a meshed endpoint speaks inside mTLS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum MeshProtocol {
     /// `maille/1`.
     Native,
-    /// The application's own protocol: an Envoy, or a gRPC program.
+    /// The application's own protocol, for Envoy or a proxyless gRPC application.
     Plain,
 }
 
 /// How a meshed endpoint is reached.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct MeshAddress {
-    /// Where it is reached; the address is the endpoint's own.
+    /// The mesh port, on the endpoint's IP address.
     pub port: u16,
-    /// What is spoken there.
+    /// The protocol of the mesh port.
     pub protocol: MeshProtocol,
-    /// The SPIFFE id that it must prove.
+    /// The SPIFFE ID that the endpoint must present.
     pub identity: Arc<str>,
 }
 
-/// Where an endpoint stands; compared for equality only.
+/// The region and zone of an endpoint. Only compared for equality.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct Locality {
-    /// Its region.
+    /// The region.
     pub region: Arc<str>,
-    /// Its zone.
+    /// The zone.
     pub zone: Arc<str>,
 }
 
-/// One process that serves.
+/// One serving process.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Endpoint {
     /// The application's address and target port.
@@ -146,23 +147,23 @@ pub struct Endpoint {
     pub namespace: Arc<str>,
     /// The workload's name.
     pub workload: Arc<str>,
-    /// Where it stands.
+    /// The endpoint's locality.
     pub locality: Locality,
-    /// Smaller comes first, where the control plane says what is near; 0 throughout where it does not.
+    /// The locality priority, lowest first. All are 0 unless the control plane ranks localities.
     pub priority: u32,
-    /// Whether it is sent traffic.
+    /// Whether the endpoint receives traffic.
     pub health: EndpointHealth,
-    /// Relative to its neighbours; at least 1.
+    /// The weight relative to the other endpoints. At least 1.
     pub weight: u32,
-    /// None: it is reached in plain text.
+    /// `None` if the endpoint is reached in plaintext.
     pub mesh: Option<MeshAddress>,
 }
 
-/// Who serves one port of a service (EDS).
+/// The endpoints of one service port (EDS).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Endpoints {
     /// `<namespace>/<service>:<port>`.
     pub name: Arc<str>,
-    /// In the order in which they came.
+    /// In the order received.
     pub endpoints: Vec<Endpoint>,
 }

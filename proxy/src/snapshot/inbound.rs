@@ -1,43 +1,43 @@
-//! Who may call this workload, and where it calls out by explicit listeners.
+//! The workload's inbound config: mTLS mode, authorization rules and explicit listeners.
 
 use super::listener::Protocol;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// Whether plaintext is taken.
+/// Whether plaintext is accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MtlsMode {
-    /// Plaintext is taken; it matches no identity rule.
+    /// Plaintext is accepted, and matches no identity rule.
     Permissive,
-    /// Only verified peers.
+    /// Only verified peers are accepted.
     Strict,
 }
 
-/// What an authorization rule does where it matches.
+/// The effect of a matching authorization rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RuleAction {
-    /// One of the rules of this kind must match where there is any.
+    /// Allows. If there are any allow rules, one must match.
     Allow,
-    /// Refuses, whatever else matches.
+    /// Denies, regardless of other matches.
     Deny,
-    /// An allowance that is only rehearsed.
+    /// An allow rule in audit mode.
     WouldAllow,
-    /// A denial that is only rehearsed.
+    /// A deny rule in audit mode.
     WouldDeny,
 }
 
-/// A text, exact or with one `*` at its end.
+/// A string pattern: exact, or with one trailing `*`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Pattern {
-    /// The whole text.
+    /// Matches the entire string.
     Exact(Arc<str>),
-    /// What stands before the `*`.
+    /// Matches by the prefix before the `*`.
     Prefix(Arc<str>),
 }
 
 impl Pattern {
-    /// Reads `text` or `prefix*`.
+    /// Parses `text` or `prefix*`.
     pub fn new(text: &str) -> Self {
         text.strip_suffix('*').map_or_else(
             || Self::Exact(text.into()),
@@ -45,7 +45,7 @@ impl Pattern {
         )
     }
 
-    /// Whether `text` is meant.
+    /// Returns whether `text` matches.
     pub fn matches(&self, text: &str) -> bool {
         match self {
             Self::Exact(exact) => &**exact == text,
@@ -54,14 +54,15 @@ impl Pattern {
     }
 }
 
-/// One rule. Lists are alternatives, an empty list matches anything, the lists of one rule must all match.
+/// An authorization rule. Every list must match. A list matches if it is empty or any entry
+/// matches.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rule {
     /// Allow or deny.
     pub action: RuleAction,
     /// `<namespace>/<policy>`, for metrics and the log.
     pub policy: Arc<str>,
-    /// SPIFFE ids. Plaintext matches only an empty list.
+    /// SPIFFE IDs. Plaintext matches only an empty list.
     pub identities: Vec<Pattern>,
     /// Namespaces of the peer's identity. Plaintext matches only an empty list.
     pub namespaces: Vec<Arc<str>>,
@@ -71,27 +72,27 @@ pub struct Rule {
     pub paths: Vec<Pattern>,
 }
 
-/// What holds for one port.
+/// The policy of one inbound port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InboundPort {
-    /// How its bytes are understood.
+    /// The declared protocol.
     pub protocol: Protocol,
-    /// Whether plaintext is taken.
+    /// Whether plaintext is accepted.
     pub mtls: MtlsMode,
-    /// Denials and allowances, in any order: denials are asked first.
+    /// The rules in any order. Deny rules are evaluated first.
     pub rules: Vec<Rule>,
-    /// True where an allow policy selects the port: no match, no access.
+    /// Whether an allow policy selects the port, so that traffic without a match is denied.
     pub default_deny: bool,
-    /// The policy that would ask for a match if it were more than a rehearsal.
+    /// The policy in audit mode that would otherwise require a match.
     pub audited_by: Option<Arc<str>>,
 }
 
-/// How lines of the access log look.
+/// The format of access log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AccessLogFormat {
-    /// As Apache's combined log.
+    /// Apache's combined log format.
     Apache,
-    /// One object a line.
+    /// One JSON object per line.
     Json,
 }
 
@@ -102,30 +103,30 @@ pub struct InboundResource {
     pub namespace: Arc<str>,
     /// The workload's name.
     pub workload: Arc<str>,
-    /// The SPIFFE id that it must present.
+    /// The SPIFFE ID that the workload must present.
     pub identity: Arc<str>,
-    /// The ports that are named.
+    /// The policies of the declared ports.
     pub ports: HashMap<u16, Arc<InboundPort>>,
-    /// What holds for every other port.
+    /// The policy of all other ports.
     pub default: Arc<InboundPort>,
-    /// Where the workload calls out by explicit listeners.
+    /// The workload's explicit outbound listeners.
     pub upstreams: Vec<ExplicitListener>,
-    /// What is written of whatever comes in. None: nothing.
+    /// The access log format. `None` disables the log.
     pub access_log: Option<AccessLogFormat>,
 }
 
 impl InboundResource {
-    /// What holds for `port`.
+    /// Returns the policy of `port`.
     pub fn port(&self, port: u16) -> &Arc<InboundPort> {
         self.ports.get(&port).unwrap_or(&self.default)
     }
 }
 
-/// An explicit listener.
+/// A local listener that forwards to one service.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct ExplicitListener {
-    /// Where it listens.
+    /// The listen address.
     pub listen: SocketAddr,
-    /// The listener that it leads to: `out/<service>.<namespace>:<port>`.
+    /// The destination listener: `out/<service>.<namespace>:<port>`.
     pub target: Arc<str>,
 }

@@ -1,38 +1,38 @@
-//! Where a destination's bytes go first: its listener, its DNS answer, the roots it is checked against.
+//! Snapshot types for outbound listeners, DNS hosts, trust roots and revocations.
 
 use super::route::Backends;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// How the bytes of a port are understood.
+/// The protocol of a port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum Protocol {
-    /// From the first bytes; a server that speaks first is opaque.
+    /// Detected from the first bytes. A server-first protocol is treated as opaque.
     #[default]
     Detect,
     /// HTTP/1.0 and HTTP/1.1.
     Http1,
-    /// HTTP/2 without TLS of its own.
+    /// Cleartext HTTP/2 (h2c).
     Http2,
-    /// HTTP/2 whose errors are told as gRPC statuses.
+    /// HTTP/2, with errors reported as gRPC statuses.
     Grpc,
     /// Opaque bytes, server-first protocols included.
     Tcp,
     /// The application's own TLS, passed through.
     Tls,
-    /// HTTP/1 or HTTP/2, as the first bytes say.
+    /// HTTP/1 or HTTP/2, detected from the first bytes.
     Http,
 }
 
 impl Protocol {
-    /// Whether it is HTTP, whatever the first bytes look like.
+    /// Returns whether the port is always treated as HTTP, regardless of the first bytes.
     pub fn is_http(self) -> bool {
         matches!(self, Self::Http | Self::Http1 | Self::Http2 | Self::Grpc)
     }
 }
 
-/// One port of a service, as a client calls it.
+/// The outbound listener for one port of a service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listener {
     /// `out/<ip>:<port>` or `out/<service>.<namespace>:<port>`.
@@ -43,35 +43,36 @@ pub struct Listener {
     pub service: Arc<str>,
     /// The service's port.
     pub port: u16,
-    /// How its bytes are understood.
+    /// The port's protocol.
     pub protocol: Protocol,
-    /// The name of the routes that HTTP takes. None: the port is never HTTP.
+    /// The name of the HTTP route table. `None` if the port is never HTTP.
     pub routes: Option<Arc<str>>,
-    /// Where everything that is not HTTP goes. None: the port is always HTTP, or `named` says it.
+    /// The backends for non-HTTP traffic. `None` if the port is always HTTP or routed by SNI.
     pub opaque: Option<Arc<Backends>>,
-    /// Where the application's own TLS goes, by the name that it asks for. Empty: nothing looks for that.
+    /// SNI routes for TLS passthrough. If empty, SNI is not inspected.
     pub sni_routes: Vec<SniRoute>,
 }
 
 impl Listener {
-    /// Everywhere where opaque bytes may go.
+    /// Returns all backends for opaque traffic, including those of SNI routes.
     pub fn opaque_backends(&self) -> impl Iterator<Item = &Backends> {
         let by_sni = self.sni_routes.iter().map(|route| &route.backends);
         self.opaque.as_deref().into_iter().chain(by_sni)
     }
 }
 
-/// Servers by the names that clients ask for.
+/// A TLS passthrough route, selected by server name (SNI).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SniRoute {
-    /// In lower case; `*.` before a name: all that end so.
+    /// Lowercase server names. A leading `*.` makes a name a suffix wildcard.
     pub names: Vec<Arc<str>>,
-    /// Where their connections go.
+    /// The backends for matching connections.
     pub backends: Backends,
 }
 
 impl SniRoute {
-    /// How exactly a name is meant: an exact one more than any end, a longer end more than a shorter one. None: not at all.
+    /// Ranks the best match: an exact name beats any wildcard, and a longer suffix beats a shorter
+    /// one. Returns `None` if no name matches.
     pub fn specificity(&self, server_name: &str) -> Option<usize> {
         let specificity = |name: &Arc<str>| match name.strip_prefix('*') {
             Some(suffix) => (server_name.len() > suffix.len() && server_name.ends_with(suffix))
@@ -82,41 +83,41 @@ impl SniRoute {
     }
 }
 
-/// What DNS answers for one service.
+/// The DNS records of one service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Host {
     /// The service's namespace.
     pub namespace: Arc<str>,
     /// The service's name.
     pub service: Arc<str>,
-    /// Virtual addresses, v4 before v6. Empty: the name exists and has none.
+    /// Virtual IPs, IPv4 before IPv6. Empty if the name exists but has no address.
     pub addresses: Vec<IpAddr>,
-    /// Seconds that a resolver may keep the answer.
+    /// The TTL of the records.
     pub ttl_seconds: u32,
 }
 
-/// The roots of one trust domain.
+/// The root certificates of one trust domain.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Roots {
     /// The trust domain.
     pub trust_domain: Arc<str>,
-    /// DER.
+    /// DER-encoded certificates.
     pub certificates: Vec<Vec<u8>>,
-    /// Whom to refuse though the chain leads to them.
+    /// Peers to reject even though their chain is valid.
     pub revoked: Arc<Revocations>,
 }
 
 /// The control plane's deny list.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Revocations {
-    /// SHA-256 of leaves.
+    /// SHA-256 fingerprints of leaf certificates.
     pub certificates: BTreeSet<[u8; 32]>,
-    /// SPIFFE ids, with all of their certificates.
+    /// SPIFFE IDs whose certificates are all revoked.
     pub identities: BTreeSet<Arc<str>>,
 }
 
 impl Revocations {
-    /// Whether a certificate, by its SHA-256, or whose it is, is in it.
+    /// Returns whether the certificate fingerprint or the identity is revoked.
     pub fn contains(&self, certificate: &[u8; 32], identity: &str) -> bool {
         self.identities.contains(identity) || self.certificates.contains(certificate)
     }

@@ -1,4 +1,4 @@
-//! How the data path asks: for what is known now, and for a destination that is not known yet.
+//! The trait through which the data path reads the config and resolves destinations on demand.
 
 use super::{Listener, Snapshot, Upstreams};
 use std::future::Future;
@@ -7,51 +7,52 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// The answer about a destination.
+/// The result of resolving a destination.
 #[derive(Debug, Clone)]
 pub enum Resolution {
-    /// It exists, and everything that it reaches is in the current snapshot.
+    /// The destination exists, and the current snapshot has all its dependencies.
     Found(Arc<Listener>),
-    /// The control plane says that there is no such destination.
+    /// The control plane reports that the destination does not exist.
     Missing,
-    /// Nobody could say before the deadline.
+    /// No controller responded before the deadline.
     Unavailable,
 }
 
-/// A resolution under way.
+/// A pending resolution.
 pub type ResolveFuture<'a> = Pin<Box<dyn Future<Output = Resolution> + Send + 'a>>;
 
-/// A question under way.
+/// A pending revalidation.
 pub type RevalidateFuture<'a> = Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
 
-/// Held while a connection to a name is open.
+/// A guard that marks a name as in use while a connection to it is open.
 pub type InUse = Arc<()>;
 
-/// Everything that the data path knows of the mesh.
+/// The data path's view of the mesh.
 pub trait DestinationResolver: Send + Sync + std::fmt::Debug {
-    /// Snapshots as they come; the one that holds now is always there.
+    /// Returns the snapshot channel, which always holds the current snapshot.
     fn snapshots(&self) -> &watch::Receiver<Arc<Snapshot>>;
 
-    /// What `out/…` leads to. Called once a connection, so it also tells which names are in use.
+    /// Resolves an `out/…` name. It is called once per connection, so it also tracks which names
+    /// are in use.
     fn resolve<'a>(&'a self, name: &'a str, deadline: Instant) -> ResolveFuture<'a>;
 
-    /// While any of these lives, the name is let go after all that are not in use.
+    /// Marks a name as in use. While a guard lives, all unused names are evicted first.
     fn hold(&self, name: &str) -> InUse;
 
-    /// Whether there has been nobody to ask for longer than a change of controllers takes.
+    /// Returns whether no controller has been reachable for longer than a failover takes.
     fn is_disconnected(&self) -> bool;
 
-    /// Asks whether what was told of `out/…` still holds: an endpoint that is said to be there is not. A controller that does
-    /// not answer is left for another one.
+    /// Marks an `out/…` name as stale, because one of its endpoints is unreachable. Fails over to
+    /// another controller if the current one does not respond.
     fn revalidate(&self, name: &str);
 
-    /// Ends when a doubted name was told anew, with all that has changed since, or nobody could say before the deadline.
+    /// Completes when a stale name has been confirmed with all changes since, or at the deadline.
     fn revalidated<'a>(&'a self, name: &'a str, deadline: Instant) -> RevalidateFuture<'a>;
 
-    /// Where workers say whether the explicit listeners are open.
+    /// Returns the registry in which workers report the state of the explicit listeners.
     fn upstreams(&self) -> &Upstreams;
 
-    /// The snapshot that holds now.
+    /// Returns the current snapshot.
     fn current(&self) -> Arc<Snapshot> {
         self.snapshots().borrow().clone()
     }

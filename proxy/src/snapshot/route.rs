@@ -1,163 +1,163 @@
-//! How HTTP is led: matches compiled once, in the order in which they are tried.
+//! HTTP routes with precompiled matchers, in evaluation order.
 
 use http::{HeaderName, HeaderValue, StatusCode};
 use regex::Regex;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The routes of one port of a service.
+/// The route table for one port of a service.
 #[derive(Debug, Clone)]
 pub struct Routes {
     /// `<namespace>/<service>:<port>`.
     pub name: Arc<str>,
-    /// The first that matches is taken; none: 404.
+    /// The first match wins. If none matches, the response is 404.
     pub routes: Vec<Route>,
 }
 
-/// What matches, and what is done then.
+/// A request matcher and its action.
 #[derive(Debug, Clone)]
 pub struct Route {
-    /// For metrics and the log; may be empty.
+    /// The name in metrics and logs. May be empty.
     pub name: Arc<str>,
-    /// All of it must hold.
+    /// The match conditions.
     pub matches: RouteMatch,
-    /// What is done with the request.
+    /// The action for matching requests.
     pub action: RouteAction,
-    /// On the request, before the backend's own.
+    /// Request header changes, applied before the backend's.
     pub request_headers: HeaderChanges,
-    /// On the response, after the backend's own.
+    /// Response header changes, applied after the backend's.
     pub response_headers: HeaderChanges,
-    /// Which other sites' scripts may call. None: nothing is said of it.
+    /// The CORS policy, if any.
     pub cors: Option<Box<Cors>>,
 }
 
-/// Which other sites' scripts may call (CORS). Texts are the headers' values; `*` stands for what was asked for.
+/// A CORS policy. Fields hold header values, in which `*` echoes the requested value.
 #[derive(Debug, Clone)]
 pub struct Cors {
-    /// One must pass.
+    /// Allowed origins. One must match.
     pub origins: Vec<StringMatch>,
-    /// Whether cookies and the like may come along.
+    /// Whether credentials such as cookies are allowed.
     pub credentials: bool,
-    /// The methods of requests.
+    /// Allowed request methods.
     pub methods: Option<HeaderValue>,
-    /// The headers of requests.
+    /// Allowed request headers.
     pub headers: Option<HeaderValue>,
-    /// The headers of answers.
+    /// Response headers exposed to scripts.
     pub expose: Option<HeaderValue>,
-    /// Seconds for which a browser need not ask again.
+    /// How long a browser may cache the preflight result, in seconds.
     pub max_age: Option<HeaderValue>,
 }
 
-/// All parts must hold.
+/// The conditions of a route. All must match.
 #[derive(Debug, Clone)]
 pub struct RouteMatch {
-    /// Of the path, without the query.
+    /// Matches the path, without the query.
     pub path: PathMatch,
-    /// The method. None: any.
+    /// Matches the method. `None` matches any.
     pub method: Option<StringMatch>,
-    /// Each must hold.
+    /// Header conditions.
     pub headers: Vec<HeaderMatch>,
-    /// Each must hold.
+    /// Query parameter conditions.
     pub query: Vec<QueryMatch>,
 }
 
-/// A test of the path.
+/// A path matcher.
 #[derive(Debug, Clone)]
 pub enum PathMatch {
-    /// The whole path.
+    /// Matches the exact path.
     Exact(Box<str>),
-    /// The path starts with it, by bytes.
+    /// Matches a byte prefix.
     Prefix(Box<str>),
-    /// The path is it, or goes on with `/` after it. Stands without a `/` at its end.
+    /// Matches a prefix of complete path segments. Stored without a trailing `/`.
     Segments(Box<str>),
-    /// The whole path matches.
+    /// Matches the entire path against a regex.
     Regex(Regex),
 }
 
-/// A test of a text.
+/// A string matcher.
 #[derive(Debug, Clone)]
 pub enum StringMatch {
-    /// The whole text.
+    /// Matches the exact string.
     Exact(Box<str>),
-    /// The whole text matches; whoever builds it anchors the pattern at both ends.
+    /// Matches the entire string. The caller must anchor the pattern at both ends.
     Regex(Regex),
 }
 
-/// A test of one header.
+/// A header matcher.
 #[derive(Debug, Clone)]
 pub struct HeaderMatch {
-    /// Whose value is looked at; several values are joined with a comma.
+    /// The header name. Multiple values are joined with commas before matching.
     pub name: HeaderName,
-    /// What must hold.
+    /// The condition on the header.
     pub condition: HeaderCondition,
 }
 
-/// What a header must be.
+/// A condition on a header.
 #[derive(Debug, Clone)]
 pub enum HeaderCondition {
-    /// It is there, or it is not.
+    /// The header is present (true) or absent (false).
     Present(bool),
-    /// Its value passes.
+    /// The header's value matches.
     Value(StringMatch),
 }
 
-/// A test of one query parameter; the first of its name counts.
+/// A query parameter matcher. Only the first parameter with the name counts.
 #[derive(Debug, Clone)]
 pub struct QueryMatch {
-    /// Compared as it stands in the URL.
+    /// The parameter name, compared without percent-decoding.
     pub name: Box<str>,
-    /// What its value must be.
+    /// The condition on the value.
     pub condition: StringMatch,
 }
 
-/// What is done with a request.
+/// The action of a route.
 #[derive(Debug, Clone)]
 pub enum RouteAction {
-    /// It is sent to a backend.
+    /// Forward the request to a backend.
     Forward(Forward),
-    /// The client is told to go elsewhere.
+    /// Redirect the client.
     Redirect(Redirect),
-    /// The proxy answers.
+    /// Respond directly from the proxy.
     Respond(DirectResponse),
 }
 
-/// How a request is sent on.
+/// Settings for forwarding a request.
 #[derive(Debug, Clone)]
 pub struct Forward {
-    /// Who may get it.
+    /// The weighted backends.
     pub backends: Arc<Backends>,
-    /// For the whole exchange. None: no limit.
+    /// The timeout for the entire exchange, if any.
     pub timeout: Option<Duration>,
-    /// What becomes of the path.
+    /// The path rewrite.
     pub rewrite: Option<PathRewrite>,
-    /// What becomes of the host.
+    /// The host rewrite.
     pub host: Option<HeaderValue>,
-    /// When it is tried again.
+    /// The retry policy.
     pub retry: RetryPolicy,
-    /// Who gets copies.
+    /// The request mirrors.
     pub mirrors: Vec<Mirror>,
 }
 
-/// Who gets copies of requests; its answers are thrown away.
+/// A request mirror. Its responses are discarded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mirror {
-    /// Its cluster. One that the snapshot does not have gets none.
+    /// The target cluster. Nothing is mirrored if it is missing from the snapshot.
     pub cluster: Arc<str>,
-    /// How many of a million requests are copied.
+    /// The fraction of requests to mirror, per million.
     pub per_million: u32,
 }
 
-/// A weighted choice.
+/// A set of weighted backends.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Backends {
-    /// At least one.
+    /// Never empty.
     pub backends: Vec<Backend>,
-    /// The sum of the weights; at least 1.
+    /// The sum of the weights, at least 1.
     pub total_weight: u64,
 }
 
 impl Backends {
-    /// One cluster that gets everything.
+    /// Creates a set that sends all traffic to one cluster.
     pub fn single(cluster: impl Into<Arc<str>>) -> Self {
         Self::new(vec![Backend {
             cluster: cluster.into(),
@@ -167,7 +167,7 @@ impl Backends {
         }])
     }
 
-    /// Counts the weights.
+    /// Creates a set and sums its weights.
     pub fn new(backends: Vec<Backend>) -> Self {
         let total_weight = backends
             .iter()
@@ -180,50 +180,50 @@ impl Backends {
     }
 }
 
-/// One of the choices.
+/// One weighted backend.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Backend {
-    /// Its cluster. One that the snapshot does not have answers 500, or `UNAVAILABLE` to a gRPC call.
+    /// The cluster. If it is missing from the snapshot, requests get 500 (gRPC: `UNAVAILABLE`).
     pub cluster: Arc<str>,
-    /// Its part of the total.
+    /// The backend's share of the total weight.
     pub weight: u32,
-    /// On the request.
+    /// Request header changes.
     pub request_headers: HeaderChanges,
-    /// On the response.
+    /// Response header changes.
     pub response_headers: HeaderChanges,
 }
 
-/// What becomes of the path; the query stays.
+/// A path rewrite. The query is preserved.
 #[derive(Debug, Clone)]
 pub enum PathRewrite {
-    /// The matched prefix is replaced.
+    /// Replaces the matched prefix.
     Prefix(Box<str>),
-    /// Every match is replaced; the substitution is in the regex crate's notation.
+    /// Replaces every match. The substitution uses the `regex` crate's syntax.
     Regex(Regex, Box<str>),
 }
 
-/// When and how a request is tried again.
+/// The retry policy of a route.
 #[derive(Debug, Clone)]
 pub struct RetryPolicy {
-    /// Only one that changes nothing (RFC 9110 §9.2.1) is.
+    /// Whether to retry only safe methods (RFC 9110 §9.2.1).
     pub safe_only: bool,
-    /// What is worth another try.
+    /// The conditions that trigger a retry.
     pub on: RetryOn,
     /// Statuses for `retriable_status_codes`.
     pub statuses: Vec<StatusCode>,
-    /// Tries after the first.
+    /// The number of attempts after the first.
     pub max_retries: u32,
-    /// For each try. None: only the whole has a limit.
+    /// The timeout for each attempt. If `None`, only the route's timeout applies.
     pub per_try_timeout: Option<Duration>,
-    /// The first pause is drawn from 0 to this, each further one from twice the range.
+    /// The first backoff is random between 0 and this. Each further retry doubles the range.
     pub backoff_base: Duration,
-    /// The range grows no further.
+    /// The upper bound of the backoff range.
     pub backoff_max: Duration,
 }
 
 impl Default for RetryPolicy {
-    /// Where nobody says anything: a request that changes nothing is asked once more where the exchange broke off before any answer, as it
-    /// does when an application ends with requests under way. RFC 9110 §9.2.2 leaves this to a proxy.
+    /// Retries a safe request once if the exchange is reset before any response, as happens when an
+    /// application exits with requests in flight. RFC 9110 §9.2.2 leaves this to the proxy.
     fn default() -> Self {
         Self {
             safe_only: true,
@@ -240,9 +240,9 @@ impl Default for RetryPolicy {
     }
 }
 
-/// `retry_on`'s tokens.
+/// The conditions of Envoy's `retry_on`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-#[allow(missing_docs)] // each is the token of its name
+#[allow(missing_docs)] // Each field is named after its token.
 pub struct RetryOn {
     pub server_error: bool,
     pub gateway_error: bool,
@@ -257,7 +257,7 @@ pub struct RetryOn {
     pub internal: bool,
 }
 
-/// Where the client is sent; parts that are None stay as they are.
+/// A redirect. URL parts that are `None` stay unchanged.
 #[derive(Debug, Clone)]
 pub struct Redirect {
     /// 301, 302, 303, 307 or 308.
@@ -275,50 +275,50 @@ pub struct Redirect {
 /// The path of a redirect.
 #[derive(Debug, Clone)]
 pub enum RedirectPath {
-    /// All of it, the query too where it holds one.
+    /// Replaces the full path, and also the query if the value has one.
     Full(Box<str>),
-    /// The matched prefix is replaced.
+    /// Replaces the matched prefix.
     Prefix(Box<str>),
 }
 
-/// An answer of the proxy itself.
+/// A response generated by the proxy.
 #[derive(Debug, Clone)]
 pub struct DirectResponse {
-    /// Its status.
+    /// The status code.
     pub status: StatusCode,
-    /// Its body.
+    /// The response body.
     pub body: bytes::Bytes,
 }
 
-/// Changes of headers: removals first, then what is set or added.
+/// Header modifications. Removals are applied first.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct HeaderChanges {
-    /// Set or added, in order.
+    /// Headers to set or append, in order.
     pub set: Vec<HeaderChange>,
-    /// Removed.
+    /// Headers to remove.
     pub remove: Vec<HeaderName>,
 }
 
 impl HeaderChanges {
-    /// Whether nothing changes.
+    /// Returns whether there are no changes.
     pub fn is_empty(&self) -> bool {
         self.set.is_empty() && self.remove.is_empty()
     }
 }
 
-/// One header set or added.
+/// A header to set or append.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HeaderChange {
-    /// Its name.
+    /// The header name.
     pub name: HeaderName,
-    /// Its value.
+    /// The header value.
     pub value: HeaderValue,
-    /// True: beside what is there. False: in its place.
+    /// Whether to append to the existing values instead of replacing them.
     pub append: bool,
 }
 
 impl RouteMatch {
-    /// Every request whose path starts with `prefix`.
+    /// Matches every request whose path starts with `prefix`.
     pub fn prefix(prefix: &str) -> Self {
         Self {
             path: PathMatch::Prefix(prefix.into()),

@@ -1,4 +1,5 @@
-//! Whether the explicit listeners that were told are open, as each worker says it: the control plane hears of it.
+//! Tracks whether every worker has bound the explicit upstream listeners, so that the xDS client
+//! can ACK or NACK them.
 
 use super::InboundResource;
 use std::collections::BTreeMap;
@@ -6,12 +7,12 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-/// What a worker says, which has sockets of its own.
+/// The last report of a worker. Each worker has its own sockets.
 #[derive(Debug, Default)]
 struct BindStatus {
-    /// Whose listeners it has looked at last.
+    /// The config that the worker processed last.
     inbound: Option<Arc<InboundResource>>,
-    /// Those that it cannot open, and why.
+    /// The listeners that it cannot bind, with the reasons.
     error: Option<String>,
 }
 
@@ -21,14 +22,14 @@ impl BindStatus {
     }
 }
 
-/// One workload's explicit listeners.
+/// The bind status of one workload's explicit listeners.
 #[derive(Debug, Default)]
 pub struct Upstreams {
     workers: watch::Sender<BTreeMap<usize, BindStatus>>,
 }
 
 impl Upstreams {
-    /// A worker that opens them too. It is waited for until what this gives is dropped.
+    /// Registers a worker, which is waited for until the returned handle is dropped.
     pub fn register_worker(&self) -> UpstreamWorker {
         let mut id = 0;
         self.workers.send_modify(|workers| {
@@ -41,13 +42,13 @@ impl Upstreams {
         }
     }
 
-    /// Ends once every worker has opened all that `inbound` tells.
+    /// Waits until every worker has bound all listeners in `inbound`.
     pub async fn wait_open(&self, inbound: Option<&Arc<InboundResource>>) {
         self.wait_for_all(|status| status.is_for(inbound) && status.error.is_none())
             .await;
     }
 
-    /// Ends with `open`. Where a worker cannot open one until `deadline`, it ends then and says which, and why.
+    /// Like `wait_open`, but returns the bind error if a worker still has one at `deadline`.
     pub async fn bind_error(
         &self,
         inbound: Option<&Arc<InboundResource>>,
@@ -64,12 +65,12 @@ impl Upstreams {
     async fn wait_for_all(&self, predicate: impl Fn(&BindStatus) -> bool) {
         let mut workers = self.workers.subscribe();
         let all = workers.wait_for(|workers| workers.values().all(&predicate));
-        // Its sender is `self`.
+        // Cannot fail, because `self` holds the sender.
         all.await.ok();
     }
 }
 
-/// One worker's part in them.
+/// A worker's handle for reporting its bind status.
 #[derive(Debug)]
 pub struct UpstreamWorker {
     workers: watch::Sender<BTreeMap<usize, BindStatus>>,
@@ -77,7 +78,7 @@ pub struct UpstreamWorker {
 }
 
 impl UpstreamWorker {
-    /// Says that it has looked at what `inbound` tells, and what it could not open of it.
+    /// Reports that the worker has processed `inbound`, and which listeners it could not bind.
     pub fn report(&self, inbound: Option<&Arc<InboundResource>>, errors: &[String]) {
         let errors = (!errors.is_empty()).then(|| errors.join("; "));
         self.workers.send_if_modified(|workers| {

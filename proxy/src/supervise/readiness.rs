@@ -1,17 +1,17 @@
-//! Readiness as values that one holds and drops: ready is when nobody waits for anything.
+//! Readiness tracking with RAII guards. The process is ready when no guard is left.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// What the process still waits for before it can serve. Cheap to clone.
+/// The conditions that must be met before the process can serve. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct Readiness {
-    /// Each with why it has not come, where somebody knows.
+    /// The unmet conditions, each with the reason if it is known.
     pending: watch::Sender<BTreeMap<Arc<str>, Option<String>>>,
 }
 
-/// Something that must come before the process is ready. Dropping it says that it has come.
+/// An unmet readiness condition. Dropping the guard marks it as met.
 #[derive(Debug)]
 pub struct ReadinessGuard {
     name: Arc<str>,
@@ -19,7 +19,7 @@ pub struct ReadinessGuard {
 }
 
 impl Readiness {
-    /// The process is not ready until the returned value is dropped.
+    /// Adds a condition. The process is not ready until the returned guard is dropped.
     pub fn wait_for(&self, name: impl Into<Arc<str>>) -> ReadinessGuard {
         let name = name.into();
         self.set_reason(&name, None);
@@ -29,7 +29,7 @@ impl Readiness {
         }
     }
 
-    /// What is still missing, and why. Empty: the process is ready.
+    /// Returns the unmet conditions with their reasons. Empty if the process is ready.
     pub fn missing(&self) -> Vec<String> {
         let describe = |(name, reason): (&Arc<str>, &Option<String>)| match reason {
             Some(reason) => format!("{name} ({reason})"),
@@ -38,10 +38,10 @@ impl Readiness {
         self.pending.borrow().iter().map(describe).collect()
     }
 
-    /// Returns once nothing is missing.
+    /// Waits until all conditions are met.
     pub async fn ready(&self) {
         let mut pending = self.pending.subscribe();
-        // An error would mean that the sender is gone, and `self` holds it.
+        // Cannot fail, because `self` holds the sender.
         pending.wait_for(|pending| pending.is_empty()).await.ok();
     }
 
@@ -53,7 +53,7 @@ impl Readiness {
 }
 
 impl ReadinessGuard {
-    /// Says why it has not come yet; `None` takes that back.
+    /// Sets or clears the reason why the condition is unmet.
     pub fn set_reason(&self, reason: Option<String>) {
         self.readiness.set_reason(&self.name, reason);
     }

@@ -18,7 +18,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 const SMALL_READ: usize = 16 * 1024;
 /// The size of a read while a socket carries bulk data, which goes straight to the heap.
 const BULK_READ: usize = 64 * 1024;
-/// How long the last bytes of a broken connection wait for a recipient that does not read.
+/// How long to keep delivering a broken connection's last bytes to a peer that does not read.
 pub const LINGER: Duration = Duration::from_secs(2);
 
 /// A [`Transport`], with the bytes that were read but not used yet.
@@ -221,8 +221,8 @@ impl Stream {
         }
     }
 
-    /// Returns a future that completes when the written bytes have left, or after a time limit.
-    /// Await it before [`Self::reset`], which discards what is still queued.
+    /// Returns a future that completes when the written bytes have been sent, or after a timeout.
+    /// Await it before [`Self::reset`], which discards queued data.
     pub fn delivered(&mut self) -> impl Future<Output = ()> + use<> {
         let sent: BoxFuture<'static, ()> = match &mut self.transport {
             Transport::Tcp(socket) => net::wait_until_sent(socket).boxed(),

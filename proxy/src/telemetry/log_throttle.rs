@@ -1,4 +1,4 @@
-//! How often the log names what is refused again and again.
+//! Rate limiting for repeated log messages.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -6,19 +6,19 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// One that is refused is named in the log this often; what is refused in between is counted.
+/// The minimum time between two messages with the same key.
 const INTERVAL: Duration = Duration::from_secs(60);
-/// So many are remembered for that. A host on which more are refused within a minute is told of some of them twice.
+/// The number of keys tracked. With more keys in one interval, some messages are logged twice.
 const MAX_KEYS: usize = 256;
 
-/// When each was named last.
+/// A per-key rate limiter for log messages.
 #[derive(Debug, Default)]
 pub struct LogThrottle<K> {
     last_logged: Mutex<HashMap<K, Instant>>,
 }
 
 impl<K: Eq + Hash> LogThrottle<K> {
-    /// Whether it is time to name this one.
+    /// Returns whether to log the message with this key, and if so records the time.
     pub fn should_log(&self, key: K, now: Instant) -> bool {
         let mut last_logged = self
             .last_logged
@@ -49,7 +49,10 @@ mod tests {
         let start = Instant::now();
         assert!(throttle.should_log(7, start));
         assert!(!throttle.should_log(7, start + INTERVAL / 2));
-        assert!(throttle.should_log(8, start + INTERVAL / 2), "another one");
+        assert!(
+            throttle.should_log(8, start + INTERVAL / 2),
+            "a different key"
+        );
         assert!(throttle.should_log(7, start + INTERVAL));
         for key in 1_000..3_000 {
             throttle.should_log(key, start);

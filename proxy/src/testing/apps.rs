@@ -1,4 +1,4 @@
-//! Applications that know nothing of the mesh, and clients that know as little.
+//! Test servers and clients that are unaware of the mesh.
 
 use super::pair::listener;
 use bytes::Bytes;
@@ -13,10 +13,10 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// What no test should take.
+/// A timeout that no passing test should reach.
 pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Serves raw connections, one after the other and beside each other.
+/// Starts a TCP server that handles connections concurrently.
 pub(crate) fn raw<F>(serve: impl Fn(TcpStream) -> F + Send + 'static) -> SocketAddr
 where
     F: Future<Output = ()> + Send + 'static,
@@ -31,7 +31,7 @@ where
     address
 }
 
-/// Greets whoever comes, then answers everything at the end of what it was sent.
+/// Starts a server that sends a greeting, then echoes all input once the client half-closes.
 pub(crate) fn greeter() -> SocketAddr {
     raw(|mut stream| async move {
         stream.write_all(b"220 ready\r\n").await.unwrap();
@@ -41,7 +41,7 @@ pub(crate) fn greeter() -> SocketAddr {
     })
 }
 
-/// Hears a `greeter` out that has been told everything by then.
+/// Checks that a `greeter` still responds after the client has half-closed.
 pub(crate) async fn half_close(mut client: impl AsyncRead + AsyncWrite + Unpin) {
     let mut greeting = [0; 11];
     client.read_exact(&mut greeting).await.unwrap();
@@ -54,7 +54,7 @@ pub(crate) async fn half_close(mut client: impl AsyncRead + AsyncWrite + Unpin) 
     assert_eq!(rest, "EHLO me\r\n");
 }
 
-/// Serves HTTP/1 or HTTP/2, whichever the caller speaks.
+/// Starts a server for both HTTP/1 and HTTP/2.
 pub(crate) fn http<F, B>(
     handler: impl Fn(Request<Incoming>) -> F + Clone + Send + 'static,
 ) -> SocketAddr
@@ -71,7 +71,7 @@ where
         });
         async move {
             let builder = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
-            // A test that ends cuts its connections.
+            // Connections break when the test finishes.
             builder
                 .serve_connection_with_upgrades(TokioIo::new(stream), service)
                 .await
@@ -80,7 +80,7 @@ where
     })
 }
 
-/// Tells what it saw: the request's line and headers, sorted, then its body.
+/// Starts a server that responds with the request line, the sorted headers and the body.
 pub(crate) fn echo_server() -> SocketAddr {
     http(|request| async move {
         let (parts, body) = request.into_parts();
@@ -109,19 +109,19 @@ pub(crate) fn echo_server() -> SocketAddr {
     })
 }
 
-/// Sends raw bytes and reads until the server ends the connection.
+/// Sends raw bytes and reads until the server closes the connection.
 pub(crate) async fn send_raw(address: SocketAddr, request: &str) -> String {
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut response = Vec::new();
     tokio::time::timeout(TEST_TIMEOUT, stream.read_to_end(&mut response))
         .await
-        .expect("no end of the answer in time")
+        .expect("timed out reading the response")
         .ok();
     String::from_utf8_lossy(&response).into_owned()
 }
 
-/// A GET on a connection of its own: the status and the body.
+/// Sends a GET on a new connection, and returns the status and the body.
 pub(crate) async fn get(address: SocketAddr, path: &str) -> (u16, String) {
     let response = send_raw(
         address,
@@ -138,7 +138,7 @@ pub(crate) async fn get(address: SocketAddr, path: &str) -> (u16, String) {
     (status.unwrap_or(0), body.unwrap_or(response))
 }
 
-/// Waits until something holds.
+/// Waits until a condition is true.
 pub(crate) async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     let waiting = async {
         while !condition() {
@@ -147,5 +147,5 @@ pub(crate) async fn eventually(what: &str, mut condition: impl FnMut() -> bool) 
     };
     tokio::time::timeout(TEST_TIMEOUT, waiting)
         .await
-        .unwrap_or_else(|_| panic!("never came: {what}"));
+        .unwrap_or_else(|_| panic!("timed out waiting for {what}"));
 }

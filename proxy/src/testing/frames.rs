@@ -1,11 +1,11 @@
-//! HTTP/2 frame by frame (RFC 9113 §4.1), for what its libraries never do.
+//! Raw HTTP/2 frames (RFC 9113 §4.1), for behaviour that HTTP/2 libraries cannot produce.
 
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-/// What a client opens with: the preface, and no settings.
+/// The client connection preface, with an empty SETTINGS frame.
 pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
-/// Kinds of frames.
+/// Frame types.
 pub(crate) const DATA: u8 = 0;
 pub(crate) const HEADERS: u8 = 1;
 pub(crate) const RST_STREAM: u8 = 3;
@@ -13,23 +13,23 @@ pub(crate) const SETTINGS: u8 = 4;
 pub(crate) const PING: u8 = 6;
 pub(crate) const GOAWAY: u8 = 7;
 
-/// On a HEADERS frame: it is whole, and all that there is.
+/// The HEADERS flags of a request without a body.
 pub(crate) const END_STREAM_AND_HEADERS: u8 = 0x5;
 
-/// One frame.
+/// Encodes a frame.
 pub(crate) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
     let stream = stream.to_be_bytes();
     [&length[1..], &[kind, flags], &stream, payload].concat()
 }
 
-/// A GET by `maille/1`.
+/// Encodes a `maille/1` GET request.
 pub(crate) fn get(stream: u32, path: &str, port: u16) -> Vec<u8> {
     let text = |text: &str| {
         let length = u8::try_from(text.len()).unwrap();
         [&[length][..], text.as_bytes()].concat()
     };
-    // GET, http and the name `:path` are in HPACK's static table; 0 begins a name that is not.
+    // GET, http and the name `:path` are in HPACK's static table. 0 starts a literal name.
     let parts = [
         vec![0x82, 0x86, 0x04],
         text(path),
@@ -40,7 +40,7 @@ pub(crate) fn get(stream: u32, path: &str, port: u16) -> Vec<u8> {
     frame(HEADERS, END_STREAM_AND_HEADERS, stream, &parts.concat())
 }
 
-/// The next frame's kind and stream. None: there is none.
+/// Reads a frame and returns its type and stream ID, or `None` if the connection is closed.
 pub(crate) async fn next(io: &mut (impl AsyncRead + Unpin)) -> Option<(u8, u32)> {
     let mut head = [0; 9];
     io.read_exact(&mut head).await.ok()?;

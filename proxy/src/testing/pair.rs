@@ -1,4 +1,5 @@
-//! Two proxies on the loopback, with snapshots made by hand: a client's and a service's, and the service's application.
+//! Test fixture: a client proxy, a server proxy and its application, on loopback with hand-written
+//! snapshots.
 
 use super::Authority;
 use crate::access_log::AccessLog;
@@ -32,7 +33,7 @@ pub(crate) const OUT: &str = "out/api.demo:80";
 pub(crate) const CLIENT: &str = "spiffe://mesh.test/ns/demo/sa/web";
 pub(crate) const SERVER: &str = "spiffe://mesh.test/ns/demo/sa/api";
 
-/// A directory whose snapshot the test publishes.
+/// A `DestinationResolver` whose snapshots the test publishes.
 #[derive(Debug)]
 pub(crate) struct FakeResolver {
     receiver: watch::Receiver<Arc<Snapshot>>,
@@ -73,10 +74,10 @@ impl DestinationResolver for FakeResolver {
     }
 }
 
-/// One proxy's surroundings.
+/// The shared state of one proxy.
 pub(crate) struct TestProxy {
     pub(crate) snapshots: watch::Sender<Arc<Snapshot>>,
-    /// What the control plane has told and the proxy hears only when it asks again.
+    /// A config update that the proxy receives only when it revalidates.
     pub(crate) withheld: Arc<Mutex<Option<Snapshot>>>,
     pub(crate) metrics: Metrics,
     pub(crate) tasks: Tasks,
@@ -85,7 +86,7 @@ pub(crate) struct TestProxy {
     lines: LogBuffer,
 }
 
-/// An access log that a test reads.
+/// An in-memory access log.
 #[derive(Debug, Clone, Default)]
 struct LogBuffer(Arc<Mutex<Vec<u8>>>);
 
@@ -148,21 +149,21 @@ impl TestProxy {
         self.snapshots.send_replace(Arc::new(snapshot));
     }
 
-    /// What has been written to the access log.
+    /// Returns the lines of the access log.
     pub(crate) async fn access_log(&self) -> Vec<String> {
         self.shared.access_log.flush().await;
         let text = String::from_utf8(self.lines.0.lock().unwrap().clone()).unwrap();
         text.lines().map(ToOwned::to_owned).collect()
     }
 
-    /// Changes the snapshot, and the proxy does not hear of it.
+    /// Changes the snapshot, but withholds the update until the proxy revalidates.
     pub(crate) fn change_withheld(&self, change: impl FnOnce(&mut Snapshot)) {
         let mut snapshot = Snapshot::clone(&self.snapshots.borrow());
         change(&mut snapshot);
         *self.withheld.lock().unwrap() = Some(snapshot);
     }
 
-    /// The sum of all series of a metric whose line holds all of `parts`.
+    /// Sums the series of a metric whose lines contain all of `parts`.
     pub(crate) fn count(&self, metric: &str, parts: &[&str]) -> f64 {
         let text = self.metrics.encode().unwrap();
         let is_match =
@@ -172,14 +173,14 @@ impl TestProxy {
     }
 }
 
-/// A client's proxy, a service's proxy, and where to call.
+/// A client proxy and a server proxy, with their addresses.
 pub(crate) struct ProxyPair {
     pub(crate) authority: Authority,
     pub(crate) client: TestProxy,
     pub(crate) server: TestProxy,
     /// The client's explicit listener.
     pub(crate) listen: SocketAddr,
-    /// The service's mesh port.
+    /// The server's mesh port.
     pub(crate) mesh: SocketAddr,
     pub(crate) inbound: Arc<inbound::Inbound>,
 }
@@ -198,15 +199,16 @@ fn set_endpoints(endpoints: Vec<Endpoint>) -> impl FnOnce(&mut Snapshot) {
     }
 }
 
-/// An address on the loopback at which nobody listens unless the test does.
+/// Reserves an unused loopback address.
 pub(crate) fn free_address() -> SocketAddr {
     reserve_address("127.0.0.1:0".parse().unwrap())
 }
 
-/// Keeps an address from other tests for as long as this one runs: connections to it are refused, and this test may listen there.
+/// Reserves an address for the duration of this test. Connections to it are refused unless the test
+/// listens there.
 pub(crate) fn reserve_address(address: SocketAddr) -> SocketAddr {
     thread_local! {
-        // Each test has a thread of its own.
+        // Each test runs on its own thread.
         static RESERVED: RefCell<Vec<Socket>> = const { RefCell::new(Vec::new()) };
     }
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
@@ -222,7 +224,7 @@ pub(crate) fn listener() -> TcpListener {
 }
 
 impl ProxyPair {
-    /// `application` serves the service; both sides understand its port as `protocol`.
+    /// Starts a pair in front of `application`. Both proxies treat its port as `protocol`.
     pub(crate) async fn new(application: SocketAddr, protocol: Protocol) -> Self {
         Self::configured(
             application,
@@ -233,7 +235,7 @@ impl ProxyPair {
         .await
     }
 
-    /// The same with these settings in both proxies.
+    /// Like `new`, with these settings in both proxies.
     pub(crate) async fn configured(
         application: SocketAddr,
         protocol: Protocol,
@@ -305,12 +307,12 @@ impl ProxyPair {
         self.client.change(set_endpoints(endpoints));
     }
 
-    /// Replaces them, and the client does not hear of it.
+    /// Replaces the client's endpoints, but withholds the update until it revalidates.
     pub(crate) fn withhold_endpoints(&self, endpoints: Vec<Endpoint>) {
         self.client.change_withheld(set_endpoints(endpoints));
     }
 
-    /// Has the service's proxy write down what comes in.
+    /// Enables the server proxy's inbound access log.
     pub(crate) fn enable_access_log(&self, form: AccessLogFormat) {
         self.server.change(|snapshot| {
             let mut inbound = InboundResource::clone(snapshot.inbound.as_ref().unwrap());
@@ -319,7 +321,7 @@ impl ProxyPair {
         });
     }
 
-    /// Changes what holds for every port of the service.
+    /// Changes the server's default inbound policy.
     pub(crate) fn policy(&self, change: impl FnOnce(&mut InboundPort)) {
         self.server.change(|snapshot| {
             let mut inbound = InboundResource::clone(snapshot.inbound.as_ref().unwrap());
@@ -331,7 +333,7 @@ impl ProxyPair {
     }
 }
 
-/// The service's mesh port, at a listener of the test's.
+/// Returns a mesh address with the server's identity and the port of `listener`.
 pub(crate) fn mesh_address(listener: &TcpListener, form: MeshProtocol) -> MeshAddress {
     MeshAddress {
         port: listener.local_addr().unwrap().port(),
@@ -357,7 +359,7 @@ pub(crate) fn endpoint(address: SocketAddr, mesh_port: Option<u16>) -> Endpoint 
     }
 }
 
-/// A route for everything.
+/// Returns a catch-all route.
 pub(crate) fn route(action: RouteAction) -> Route {
     Route {
         name: "".into(),
@@ -380,7 +382,7 @@ pub(crate) fn forward() -> Forward {
     }
 }
 
-/// What the service's proxy is told.
+/// Returns the server proxy's snapshot.
 pub(crate) fn server_snapshot(protocol: Protocol) -> Snapshot {
     let port = InboundPort {
         protocol,
@@ -404,7 +406,7 @@ pub(crate) fn server_snapshot(protocol: Protocol) -> Snapshot {
     }
 }
 
-/// What the client's proxy is told.
+/// Returns the client proxy's snapshot.
 pub(crate) fn client_snapshot(
     listen: SocketAddr,
     protocol: Protocol,

@@ -1,4 +1,5 @@
-//! Who is refused though the chain of its certificate is good, and the connections that end when somebody comes to be.
+//! Certificate revocation. Rejects revoked peers with a valid chain, and aborts their open
+//! connections.
 
 use super::TlsError;
 use super::socket::{AbortSignal, AbortableSocket};
@@ -7,10 +8,11 @@ use aws_lc_rs::digest::{SHA256, digest};
 use rustls::pki_types::CertificateDer;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-/// Connections that are looked through at least before those that have ended are forgotten.
+/// The minimum number of tracked connections before closed ones are pruned.
 const MIN_PRUNE_THRESHOLD: usize = 64;
 
-/// The deny list in force, and every connection that it may come to end. Outlives certificates: connections do, too.
+/// The current deny list and the connections that it may have to abort. Like the connections, it
+/// outlives certificate renewals.
 #[derive(Debug, Default)]
 pub struct DenyList {
     inner: Mutex<Inner>,
@@ -18,10 +20,10 @@ pub struct DenyList {
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// One a trust domain.
+    /// One entry per trust domain.
     revoked: Vec<Arc<Revocations>>,
     connections: Vec<TrackedConnection>,
-    /// When there are so many, those that have ended are forgotten.
+    /// The number of tracked connections at which closed ones are pruned.
     prune_at: usize,
 }
 
@@ -40,7 +42,7 @@ impl Inner {
 }
 
 impl DenyList {
-    /// Puts another list in force and ends the connections of those who are in it. Gives back how many those are.
+    /// Replaces the list, aborts the connections of revoked peers and returns their number.
     pub fn replace(&self, revoked: Vec<Arc<Revocations>>) -> usize {
         let mut inner = self.inner();
         if inner.revoked == revoked {
@@ -58,13 +60,13 @@ impl DenyList {
         handles.map(|handle| handle.abort()).count()
     }
 
-    /// Whether a certificate is refused.
+    /// Returns whether a certificate is revoked.
     pub(super) fn denies(&self, leaf: &CertificateDer<'_>, identity: &str) -> bool {
         let inner = self.inner();
         !inner.revoked.is_empty() && inner.denies(&sha256(leaf), identity)
     }
 
-    /// Lets a peer in, for as long as it is not refused. Resumed sessions come here, too.
+    /// Rejects a revoked peer, or else tracks its connection. Also called for resumed sessions.
     pub(super) fn admit(
         &self,
         leaf: &CertificateDer<'_>,
@@ -72,7 +74,7 @@ impl DenyList {
         socket: &AbortableSocket,
     ) -> Result<(), TlsError> {
         let certificate = sha256(leaf);
-        // Under one lock with `replace`: a connection is either refused here or ended there.
+        // Shares the lock with `replace`, so a connection is either rejected here or aborted there.
         let mut inner = self.inner();
         if inner.denies(&certificate, identity) {
             return Err(TlsError::Peer(format!(

@@ -1,4 +1,4 @@
-//! What TLS runs on: a TCP connection that can be cut from elsewhere, whatever is spoken over it by now.
+//! The TCP connection under TLS. Another task can abort it, whatever protocol it carries.
 
 use futures_util::task::AtomicWaker;
 use std::io::{self, IoSlice};
@@ -9,17 +9,17 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::net::TcpStream;
 
-/// Read at once from the socket: TLS itself asks for 4 KiB at a time, a quarter of a record.
+/// The read buffer size. rustls reads only 4 KiB at a time, a quarter of a record.
 const READ_AHEAD: usize = 32 * 1024;
 
-/// A TCP connection. Reads and writes fail once it is cut.
+/// A TCP connection whose reads and writes fail once it is aborted.
 #[derive(Debug)]
 pub struct AbortableSocket {
     stream: BufReader<TcpStream>,
     signal: Arc<AbortSignal>,
 }
 
-/// The other end of the thread by which a connection hangs.
+/// The shared state through which a connection is aborted.
 #[derive(Debug, Default)]
 pub(super) struct AbortSignal {
     aborted: AtomicBool,
@@ -27,7 +27,7 @@ pub(super) struct AbortSignal {
 }
 
 impl AbortSignal {
-    /// Ends the connection: whoever waits for its bytes gets an error, and lets it go.
+    /// Aborts the connection. Its reader wakes up with an error and drops it.
     pub(super) fn abort(&self) {
         self.aborted.store(true, Ordering::Release);
         self.reader.wake();
@@ -72,7 +72,7 @@ impl AsyncRead for AbortableSocket {
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
         if read.is_pending() {
             self.signal.reader.register(context.waker());
-            // It may have been cut before anybody could be woken.
+            // The abort may have come before the waker was registered.
             self.signal.check()?;
         }
         read

@@ -1,4 +1,4 @@
-//! Handshakes over loopback with certificates made here.
+//! Tests of handshakes over loopback, with generated certificates.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -31,7 +31,7 @@ async fn handshake(
         let stream = net::connect(address, timeout).await.unwrap();
         let mut tls = connect(&DenyList::default(), client, 8080, stream, timeout).await?;
         let mut rest = Vec::new();
-        // Also takes in the session tickets, and shows a refusal that comes after the handshake.
+        // Also receives the session tickets, and surfaces a rejection that follows the handshake.
         tokio::io::AsyncReadExt::read_to_end(&mut tls, &mut rest)
             .await
             .map_err(|error| TlsError::Handshake(error.to_string()))?;

@@ -1,5 +1,6 @@
-//! Who calls at the mesh port: a chain to our roots, one SPIFFE id in it, of our trust domain. Who is called is verified as a
-//! controller is, by `identity`.
+//! Client certificate verification on the mesh port: a chain to the trusted roots, and exactly one
+//! SPIFFE ID in the local trust domain. The `identity` module verifies servers, as it does
+//! controllers.
 
 use super::DenyList;
 use crate::policy::PeerIdentity;
@@ -16,7 +17,7 @@ use std::time::Duration;
 use webpki::{EndEntityCert, KeyUsage};
 use xds_api::spiffe::{SpiffeError, SpiffeId};
 
-/// What a certificate can be refused for beyond its chain.
+/// The reasons to reject a certificate whose chain is valid.
 #[derive(Debug, thiserror::Error)]
 enum PeerIdentityError {
     #[error("the certificate does not contain exactly one workload SPIFFE ID")]
@@ -34,7 +35,7 @@ impl From<PeerIdentityError> for Error {
     }
 }
 
-/// The SPIFFE id of a workload's certificate: its only URI name (SPIFFE X.509-SVID §2).
+/// Returns the SPIFFE ID of a workload certificate, its only URI SAN (SPIFFE X.509-SVID §2).
 pub fn peer_identity(leaf: &CertificateDer<'_>) -> Result<PeerIdentity, Error> {
     let certificate = parse(leaf)?;
     let mut names = certificate.valid_uri_names();
@@ -42,7 +43,7 @@ pub fn peer_identity(leaf: &CertificateDer<'_>) -> Result<PeerIdentity, Error> {
         return Err(PeerIdentityError::NoSpiffeId.into());
     };
     let spiffe_id: SpiffeId = id.parse().map_err(PeerIdentityError::NotSpiffe)?;
-    // An administrator's certificate is nobody's in the mesh.
+    // An administrator's certificate has no namespace and is not a workload identity.
     let namespace = spiffe_id.namespace().ok_or(PeerIdentityError::NoSpiffeId)?;
     Ok(PeerIdentity {
         id: id.into(),
@@ -51,7 +52,7 @@ pub fn peer_identity(leaf: &CertificateDer<'_>) -> Result<PeerIdentity, Error> {
     })
 }
 
-/// Whether the certificate has not ended. Only for sessions whose chain was verified when they began.
+/// Checks only expiry. For resumed sessions, whose chain was verified in the first handshake.
 pub(super) fn check_not_expired(leaf: &CertificateDer<'_>, now: UnixTime) -> Result<(), String> {
     match remaining_validity(leaf, now) {
         Duration::ZERO => Err("the certificate has expired".to_owned()),
@@ -59,7 +60,7 @@ pub(super) fn check_not_expired(leaf: &CertificateDer<'_>, now: UnixTime) -> Res
     }
 }
 
-/// The time until the certificate ends; zero where it has, or cannot be read.
+/// Returns the time until the certificate expires, or zero if it is expired or malformed.
 pub(super) fn remaining_validity(leaf: &CertificateDer<'_>, now: UnixTime) -> Duration {
     use x509_parser::prelude::{FromDer, X509Certificate};
     let Ok((_, certificate)) = X509Certificate::from_der(leaf) else {
@@ -84,7 +85,7 @@ fn to_rustls_error(error: webpki::Error) -> Error {
     Error::InvalidCertificate(cause)
 }
 
-/// At the mesh port: any workload of our trust domain.
+/// A verifier that accepts any workload of the local trust domain.
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
     roots: Arc<RootCertStore>,
@@ -111,7 +112,7 @@ impl ClientVerifier {
 
 impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        // Every workload has one certificate; hints would only make the handshake longer.
+        // Every workload has one certificate, so hints would only enlarge the handshake.
         &[]
     }
 
@@ -138,7 +139,7 @@ impl ClientCertVerifier for ClientVerifier {
             let (found, local) = (found.id, self.local.clone());
             return Err(PeerIdentityError::ForeignDomain { found, local }.into());
         }
-        // Asked again once the handshake is over, for those that are resumed; here the peer is told why.
+        // Checked again after the handshake, for resumed sessions. Failing here tells the peer why.
         if self.deny.denies(leaf, &found.id) {
             return Err(Error::InvalidCertificate(CertificateError::Revoked));
         }

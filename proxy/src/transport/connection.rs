@@ -21,8 +21,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// Streams that a server is sent before it has said how many it takes; it refuses what is beyond. Few take less than this (RFC 9113
-/// §6.5.2).
+/// The stream limit until the server's SETTINGS arrive. A server refuses streams over its limit,
+/// which is rarely lower than this (RFC 9113 §6.5.2).
 const INITIAL_MAX_STREAMS: usize = 100;
 
 /// The kind of server on a connection.
@@ -42,7 +42,7 @@ pub struct Connection {
     state: Mutex<LoadState>,
     unread: Arc<UnreadBytes>,
     reads: Arc<Reads>,
-    /// Notified at each tick while the server is silent.
+    /// Notified at each tick while the server is unresponsive.
     silence: Notify,
 }
 
@@ -64,14 +64,14 @@ struct Reads {
     awaits_server: AtomicBool,
 }
 
-/// The right to open one stream, and the count of it until this is dropped.
+/// A reservation of one stream on a connection, released on drop.
 #[derive(Debug)]
 pub struct StreamLease {
     connection: Arc<Connection>,
 }
 
 impl Connection {
-    /// Begins HTTP/2 on `io`, and starts the task that drives it.
+    /// Performs the HTTP/2 handshake on `io`, and spawns the connection's driver task.
     pub async fn open<I>(
         io: I,
         server: ServerKind,
@@ -100,7 +100,7 @@ impl Connection {
             .max_header_list_size(max_header_list_size(limits, server != ServerKind::Other))
             .max_send_buffer_size(SEND_BUFFER)
             .data_frame_budget(SMALL_FRAME_BUDGET)
-            // They are counted over the whole life of a connection, and this one may live for months.
+            // `h2` counts these resets over the connection's lifetime, which may be months.
             .max_local_error_reset_streams(None)
             .enable_push(false)
             .handshake(io)
@@ -124,14 +124,14 @@ impl Connection {
         Ok(connection)
     }
 
-    /// Reserves a stream, unless the connection is full, closing or silent.
+    /// Reserves a stream, unless the connection is full, closing or unresponsive.
     pub fn lease(self: &Arc<Self>) -> Option<StreamLease> {
         let mut state = self.state();
         let limit = usize::try_from(MAX_STREAMS)
             .unwrap_or(usize::MAX)
             .min(self.send.current_max_send_streams());
         let is_full = usize::try_from(state.streams).unwrap_or(usize::MAX) >= limit;
-        // A read ends the silence before the next tick does.
+        // A read makes the connection usable again before the next tick.
         let is_silent = state.silent && !self.reads.received.load(Ordering::Relaxed);
         if state.closed || is_full || is_silent {
             return None;
@@ -143,12 +143,12 @@ impl Connection {
         })
     }
 
-    /// Opens no further streams; those that are open go on.
+    /// Stops new streams from being opened. Existing streams continue.
     pub fn close(&self) {
         self.state().closed = true;
     }
 
-    /// Whether it opens no further streams.
+    /// Returns whether the connection is closed to new streams.
     pub fn closed(&self) -> bool {
         self.state().closed
     }
@@ -188,12 +188,12 @@ impl Connection {
 }
 
 impl StreamLease {
-    /// The handle to open the stream with.
+    /// Returns the handle for opening the stream.
     pub fn send(&self) -> SendRequest<Bytes> {
         self.connection.send.clone()
     }
 
-    /// What comes on the stream that was opened.
+    /// Wraps the receiving half of the opened stream.
     pub fn receive(&self, stream: RecvStream) -> RecvBody {
         RecvBody::new(stream, &self.connection.unread)
     }
@@ -213,7 +213,7 @@ impl StreamLease {
         self.connection.silence.notified().await;
     }
 
-    /// The connection turned out to be ending: others must not try it.
+    /// Marks the connection as closing, so that other requests do not use it.
     pub fn close(&self) {
         self.connection.close();
     }
@@ -240,7 +240,7 @@ mod tests {
     use std::task::{Context, Poll};
     use tokio::io::{AsyncReadExt, DuplexStream, ReadBuf};
 
-    /// A connection with a stream, and its server's end after the preface.
+    /// Returns a lease on a new connection, and the server's side after the preface.
     async fn connect(server: ServerKind) -> (StreamLease, DuplexStream) {
         let (client_io, mut server_io) = tokio::io::duplex(64 * 1024);
         let (tasks, _) = supervise::tasks();
@@ -258,7 +258,7 @@ mod tests {
         assert_eq!(others.collect::<Vec<_>>().len(), INITIAL_MAX_STREAMS - 1);
     }
 
-    /// Panics where `h2` reads.
+    /// A reader that panics inside `h2`.
     struct Panicking;
 
     impl AsyncRead for Panicking {
@@ -279,7 +279,7 @@ mod tests {
             .await
             .unwrap();
         let closed = || connection.closed().then_some(());
-        eventually("its end", closed).await;
+        eventually("the connection to close", closed).await;
         assert!(connection.lease().is_none());
     }
 }

@@ -1,4 +1,5 @@
-//! The way to a meshed endpoint: TCP to its mesh port, then mutual TLS in one form, the endpoint's identity demanded.
+//! The mTLS connector for meshed endpoints. Connects to the mesh port and verifies the endpoint's
+//! identity.
 
 use super::connection::ServerKind;
 use super::pool::DialError;
@@ -14,7 +15,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio_rustls::client::TlsStream;
 
-/// One endpoint in one form.
+/// A connector for one endpoint and one ALPN protocol.
 #[derive(Debug)]
 pub struct MtlsConnector {
     address: SocketAddr,
@@ -23,9 +24,9 @@ pub struct MtlsConnector {
     alpn: Alpn,
     context: watch::Receiver<Option<Arc<TlsContext>>>,
     metrics: Metrics,
-    /// Holds the endpoint's sessions as long as the certificate is the same.
+    /// The client config with the endpoint's session cache, reused until the certificate changes.
     client: Mutex<Option<(Arc<TlsContext>, Arc<ClientConfig>)>>,
-    /// Whether the log has said that there is no TLS, since there was some.
+    /// Whether a TLS failure has been logged since the last success.
     failure_logged: AtomicBool,
 }
 
@@ -50,7 +51,7 @@ impl MtlsConnector {
         }
     }
 
-    /// Who is called.
+    /// Returns the address of the endpoint's mesh port.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
@@ -63,12 +64,13 @@ impl MtlsConnector {
         }
     }
 
-    /// The certificate in force.
+    /// Returns the current TLS context.
     pub fn context(&self) -> Option<Arc<TlsContext>> {
         self.context.borrow().clone()
     }
 
-    /// A new connection, and the certificate that it was made with. `limit` is for TCP and for TLS, each.
+    /// Connects, and also returns the TLS context used. `timeout` applies to TCP and to TLS
+    /// separately.
     pub async fn dial(
         &self,
         timeout: Duration,
@@ -76,7 +78,7 @@ impl MtlsConnector {
         let result = self.open(timeout).await;
         match &result {
             Ok(_) => self.failure_logged.store(false, Ordering::Relaxed),
-            // Every request may find it anew.
+            // Log only once, because every request may hit the same failure.
             Err(error @ DialError::Tls { cause, .. }) => {
                 if !self.failure_logged.swap(true, Ordering::Relaxed) {
                     tracing::warn!(%error, %cause, "cannot establish mTLS");

@@ -55,7 +55,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin> Driver<I> {
 
     pub(super) async fn run(mut self) {
         let mut ticks = tokio::time::interval_at(Instant::now() + TICK, TICK);
-        // If this process was paused, that is not the server's silence.
+        // A pause of this process must not count as the server being unresponsive.
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let result = poll_fn(|context| {
             while ticks.poll_tick(context).is_ready() {

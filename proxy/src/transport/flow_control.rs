@@ -1,5 +1,5 @@
-//! What lies unread on a connection. Its window grows by that: else a few streams whose readers have stopped would use it up, and
-//! all others on the connection would wait for them.
+//! HTTP/2 flow control. Grows the connection window by the bytes received but not yet consumed, so
+//! that stalled streams cannot block the others.
 
 use super::{CONNECTION_WINDOW, REDUCED_WINDOW, STREAM_WINDOW, WINDOW_BUDGET};
 use bytes::Buf;
@@ -13,24 +13,25 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 use tokio_util::io::InspectReader;
 
-/// A connection is looked at each time when so much has come: well before its window is used up.
+/// The bytes received between two checks of a connection: well below its window.
 const CHECK_BYTES: usize = CONNECTION_WINDOW as usize / 4;
-/// Where something lay unread it is looked at again after this: readers have gone on meanwhile, or other connections have given back.
+/// The delay before a connection with a backlog is checked again. By then its readers may have
+/// resumed, or other connections may have released budget.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What all connections of the process may still add to their windows.
+/// The bytes that all connections of the process may still add to their windows.
 static BUDGET: WindowBudget = WindowBudget(AtomicU32::new(WINDOW_BUDGET));
 
-/// The streams of one connection on which more may come than has been taken.
+/// The streams of one connection that may hold unconsumed bytes.
 #[derive(Debug, Default)]
 pub struct UnreadBytes {
     streams: Mutex<HashMap<StreamId, FlowControl>>,
-    /// What the connection has read since it was looked at.
+    /// The bytes read from the connection since the last check.
     received: AtomicUsize,
 }
 
 impl UnreadBytes {
-    /// Counts the bytes that are read from a connection, and shows them to `inspect`.
+    /// Counts the bytes read from a connection, and passes them to `inspect`.
     pub(super) fn count_reads<I, F>(
         self: &Arc<Self>,
         io: I,
@@ -56,7 +57,7 @@ impl UnreadBytes {
         drop(removed);
     }
 
-    /// Bytes that have come and that nobody has taken.
+    /// Returns the number of bytes received but not yet consumed.
     fn bytes(&self) -> u32 {
         let bytes: usize = self
             .streams()
@@ -66,8 +67,8 @@ impl UnreadBytes {
         u32::try_from(bytes).unwrap_or(u32::MAX)
     }
 
-    /// Tells the sender of what was taken before the streams' windows were changed. `h2` looks whether that is due only when something is
-    /// taken, and a smaller window may have stopped the sender for good by then.
+    /// Sends WINDOW_UPDATE for data consumed before the stream windows changed. `h2` checks for a
+    /// due update only when data is consumed, and a smaller window could stall the sender forever.
     fn flush_window_updates(&self) {
         for stream in self.streams().values_mut() {
             stream.release_capacity(0).ok();
@@ -79,12 +80,12 @@ impl UnreadBytes {
     }
 }
 
-/// Bytes that may be taken by whoever comes first.
+/// A byte budget, handed out first come, first served.
 #[derive(Debug)]
 struct WindowBudget(AtomicU32);
 
 impl WindowBudget {
-    /// As much of `wanted` as there is.
+    /// Takes up to `wanted` bytes, and returns how many were available.
     fn take(&self, wanted: u32) -> u32 {
         let take = |left: u32| left.saturating_sub(wanted);
         let left = self.0.update(Ordering::Relaxed, Ordering::Relaxed, take);
@@ -96,11 +97,11 @@ impl WindowBudget {
     }
 }
 
-/// Either side of an HTTP/2 connection, as far as its windows go.
+/// The flow control settings of an HTTP/2 client or server connection.
 pub(super) trait WindowControl {
-    /// Of the connection.
+    /// Sets the connection window.
     fn set_connection_window(&mut self, size: u32);
-    /// Of each stream. An error: the peer has not yet answered to the last change.
+    /// Sets the window of every stream. Fails until the peer has acknowledged the last change.
     fn set_stream_window(&mut self, size: u32) -> Result<(), h2::Error>;
 }
 
@@ -132,17 +133,17 @@ where
     }
 }
 
-/// Makes a connection's windows follow what lies unread on it.
+/// Adjusts a connection's windows to its unconsumed bytes.
 #[derive(Debug)]
 pub(super) struct WindowTuner {
     unread: Arc<UnreadBytes>,
-    /// When it was last looked at, and what lay there.
+    /// The time of the last check, and the unconsumed bytes at that time.
     checked_at: Instant,
     backlog: u32,
-    /// Taken from the process's room.
+    /// The bytes taken from the process-wide budget.
     added: u32,
     reduced: bool,
-    /// The peer has not yet answered to the last change of its streams' windows.
+    /// The peer has not yet acknowledged the last change of the stream window.
     awaiting_ack: bool,
 }
 
@@ -158,9 +159,9 @@ impl WindowTuner {
         }
     }
 
-    /// To be called whenever the connection has been polled.
+    /// Adjusts the windows if a check is due. Call this after every poll of the connection.
     pub(super) fn adjust(&mut self, connection: &mut impl WindowControl, context: &Context<'_>) {
-        // The same again is taken only once the change is in force.
+        // `h2` accepts the same setting again only once the peer has acknowledged the change.
         if self.awaiting_ack && connection.set_stream_window(self.stream_window()).is_ok() {
             self.awaiting_ack = false;
             self.unread.flush_window_updates();
@@ -176,7 +177,7 @@ impl WindowTuner {
         if self.reserve(self.backlog) {
             connection.set_connection_window(CONNECTION_WINDOW + self.added);
         }
-        // Not to and fro where it is about as much as the window.
+        // Hysteresis, to avoid flapping when the backlog is close to the window size.
         let threshold = CONNECTION_WINDOW / if self.reduced { 2 } else { 1 };
         let before = self.reduced;
         self.reduced = self.backlog > threshold;
@@ -187,7 +188,7 @@ impl WindowTuner {
             self.reduced = before;
         } else {
             self.awaiting_ack = true;
-            // It is sent when the connection is polled next.
+            // The SETTINGS frame is sent when the connection is polled next.
             context.waker().wake_by_ref();
         }
     }
@@ -199,7 +200,6 @@ impl WindowTuner {
         connection.set_stream_window(self.stream_window()).ok();
     }
 
-    /// The window of each stream.
     fn stream_window(&self) -> u32 {
         if self.reduced {
             REDUCED_WINDOW
@@ -208,7 +208,7 @@ impl WindowTuner {
         }
     }
 
-    /// Whether that changes anything.
+    /// Moves the reservation towards `wanted` bytes, and returns whether it changed.
     fn reserve(&mut self, wanted: u32) -> bool {
         let before = self.added;
         if wanted > before {

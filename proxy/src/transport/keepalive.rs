@@ -1,7 +1,8 @@
-//! Notices the keepalive pings of an HTTP/2 client.
+//! Detects the keepalive pings of an HTTP/2 client.
 //!
-//! `h2` acknowledges a PING by itself, so the client cannot tell whether its server still responds.
-//! The connections that carry the client's streams therefore probe the server when it pings.
+//! `h2` acknowledges a PING automatically, so the client cannot tell whether its server still
+//! responds. The connections that carry the client's streams therefore probe the server when the
+//! client pings.
 
 use super::server::ClientKind;
 use crate::tls::Revision;
@@ -162,7 +163,7 @@ mod tests {
         for size in 1..=bytes.len() {
             let mut scanner = PingScanner::default();
             let pings: u32 = bytes.chunks(size).map(|part| scanner.scan(part)).sum();
-            assert_eq!(pings, 2, "in parts of {size}");
+            assert_eq!(pings, 2, "in chunks of {size}");
         }
     }
 }

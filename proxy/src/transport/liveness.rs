@@ -1,8 +1,8 @@
-//! Decides when to probe the server of an HTTP/2 connection, and what its silence means. Pure.
+//! Liveness probing for HTTP/2 connections, as a pure state machine.
 //!
-//! Silence alone never closes a connection, because TCP would survive a network pause. It only
-//! sends new streams elsewhere. The connection closes if a client's keepalive ping would have
-//! timed out without the mesh.
+//! An unresponsive server alone never closes a connection, because TCP would survive a network
+//! pause. New streams just go elsewhere. The connection closes if a client's keepalive ping would
+//! have timed out without the mesh.
 
 use std::time::Duration;
 

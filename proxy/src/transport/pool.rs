@@ -1,4 +1,5 @@
-//! One address that speaks HTTP/2: its connections, opened as they are needed and shared by all streams.
+//! The HTTP/2 connection pool for one address. Connections open on demand and are shared by all
+//! streams.
 
 use super::connection::{Connection, ServerKind, StreamLease};
 use super::connector::MtlsConnector;
@@ -13,32 +14,32 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-/// Connections to one address that take streams, each with 256: more WebSockets than a worker can carry.
+/// The pool size limit. At 256 streams each, this is more WebSockets than a worker can carry.
 const MAX_CONNECTIONS: usize = 1_024;
-/// Why a stream cannot be opened.
+/// An error in opening a stream.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum DialError {
-    /// No connection.
+    /// The TCP connection failed.
     #[error(transparent)]
     Connect(#[from] ConnectError),
-    /// No TLS. Never answered by trying without.
+    /// The TLS handshake failed. There is never a fallback to plaintext.
     #[error("TLS handshake with {address} failed")]
     Tls {
-        /// Who was called.
+        /// The peer's address.
         address: SocketAddr,
-        /// What failed.
+        /// The TLS error.
         #[source]
         cause: TlsError,
     },
     /// This workload has no certificate yet.
     #[error("this workload has no certificate yet")]
     NoCertificate,
-    /// No HTTP/2.
+    /// The HTTP/2 handshake failed.
     #[error("HTTP/2 handshake with {address} failed: {reason}")]
     Http2 {
-        /// Who was called.
+        /// The peer's address.
         address: SocketAddr,
-        /// What failed.
+        /// The HTTP/2 error.
         reason: String,
     },
     /// All connections are full.
@@ -46,21 +47,21 @@ pub enum DialError {
     Full,
 }
 
-/// One address.
+/// A pool of HTTP/2 connections to one address.
 #[derive(Debug)]
 pub struct Http2Pool {
     connector: Connector,
     limits: HttpLimits,
     tasks: Tasks,
     connections: Mutex<Vec<PoolEntry>>,
-    /// Whoever holds it opens a connection; the others wait and look again. Inside: when the last attempt ended how.
+    /// Serializes connection attempts, and holds the time and error of the last one if it failed.
     connect_lock: Arc<tokio::sync::Mutex<Option<(Instant, DialError)>>>,
 }
 
 #[derive(Debug)]
 struct PoolEntry {
     connection: Arc<Connection>,
-    /// The certificate it was opened with: a renewed one moves new streams to a new connection.
+    /// The TLS context that opened it. After a renewal, new streams use a new connection.
     context: Option<Arc<TlsContext>>,
 }
 
@@ -71,12 +72,12 @@ enum Connector {
 }
 
 impl Http2Pool {
-    /// A meshed endpoint.
+    /// Creates a pool for a meshed endpoint.
     pub fn mtls(mtls: MtlsConnector, limits: HttpLimits, tasks: Tasks) -> Arc<Self> {
         Self::new(Connector::Mtls(mtls), limits, tasks)
     }
 
-    /// An application, or an endpoint outside the mesh.
+    /// Creates a pool for an application, or for an endpoint outside the mesh.
     pub fn plain(dialer: Dialer, limits: HttpLimits, tasks: Tasks) -> Arc<Self> {
         Self::new(Connector::Plain(dialer), limits, tasks)
     }
@@ -96,11 +97,12 @@ impl Http2Pool {
         self.limits
     }
 
-    /// The right to one stream, on a connection that is there or a new one. `limit` is for TCP and for TLS, each.
+    /// Reserves a stream, and connects if necessary. `timeout` applies to TCP and to TLS
+    /// separately.
     pub async fn lease(self: &Arc<Self>, timeout: Duration) -> Result<StreamLease, DialError> {
         match self.try_lease() {
             Some(lease) => Ok(lease),
-            // Boxed: what waiting needs would be a part of every request's state.
+            // Boxed, so that the slow path does not enlarge every request's future.
             None => Box::pin(self.lease_slow(timeout)).await,
         }
     }
@@ -111,13 +113,15 @@ impl Http2Pool {
         if let Some(lease) = self.try_lease() {
             return Ok(lease);
         }
-        // Whoever waited while an attempt failed gets its error, else a dead address would be dialled once for each.
+        // Share a failed attempt's error with its waiters, or each would dial a dead address in
+        // turn.
         if let Some((_, error)) = last_failure.as_ref().filter(|(at, _)| *at >= started) {
             return Err(error.clone());
         }
         let (sender, receiver) = oneshot::channel();
         let pool = self.clone();
-        // It goes on without its caller: where requests have less time than a handshake takes, none would ever get a connection.
+        // The attempt outlives its caller. Otherwise, requests with a timeout shorter than a
+        // handshake would never get a connection.
         self.tasks.spawn(async move {
             let opened = pool.open(timeout).await;
             let error = opened.as_ref().err();
@@ -128,18 +132,18 @@ impl Http2Pool {
         receiver.await.unwrap_or_else(|_| Err(gone.into()))
     }
 
-    /// The right to one stream on a connection that is there.
+    /// Reserves a stream on an existing connection.
     pub fn try_lease(&self) -> Option<StreamLease> {
         let current = self.connector.tls_context();
         let is_current = |context: &Option<Arc<TlsContext>>| match (context, &current) {
             (Some(context), Some(current)) => Arc::ptr_eq(context, current),
             (None, None) => true,
-            // The certificate cannot be seen now; what was opened with one stays good.
+            // There is no current certificate, so existing connections stay usable.
             (Some(_), None) => true,
             (None, Some(_)) => false,
         };
         let mut connections = self.connections();
-        // Those of an earlier certificate take no further streams. The ones that they have hold them.
+        // Evict connections that use an old certificate. Their open streams keep them alive.
         connections.retain(|entry| !entry.connection.closed() && is_current(&entry.context));
         connections
             .iter()
@@ -268,7 +272,7 @@ mod tests {
         let mtls = MtlsConnector::new(target, &mesh, Alpn::Native, certificate, Metrics::new());
         let pool = Http2Pool::mtls(mtls, HttpLimits::default(), supervise::tasks().0);
         tokio::select! {
-            _ = pool.lease(TEST_TIMEOUT) => panic!("nobody has answered"),
+            _ = pool.lease(TEST_TIMEOUT) => panic!("the server has not responded yet"),
             connected = connecting => connected.unwrap(),
         }
         cancel.send(()).unwrap();

@@ -1,4 +1,4 @@
-//! The receiving half of a stream as an HTTP body: what is taken gives the sender its window back.
+//! The receiving half of a stream as an HTTP body. Consuming data releases flow control capacity.
 
 use super::flow_control::UnreadBytes;
 use bytes::Bytes;
@@ -8,18 +8,18 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-/// Data, then trailers.
+/// The body of an HTTP/2 stream: data, then trailers.
 #[derive(Debug)]
 pub struct RecvBody {
     stream: RecvStream,
     data_ended: bool,
-    /// Where it is counted what lies in it.
+    /// Tracks the unconsumed bytes of the connection.
     unread: Arc<UnreadBytes>,
     is_tracked: bool,
 }
 
 impl RecvBody {
-    /// Of a stream; `unread` is its connection's.
+    /// Wraps a stream of the connection that `unread` belongs to.
     pub fn new(stream: RecvStream, unread: &Arc<UnreadBytes>) -> Self {
         Self {
             stream,
@@ -29,7 +29,7 @@ impl RecvBody {
         }
     }
 
-    /// The next data. None: the sender has ended its half.
+    /// Receives the next data, or `None` after the sender has closed its half.
     pub fn poll_bytes(
         &mut self,
         context: &mut Context<'_>,
@@ -39,7 +39,7 @@ impl RecvBody {
         };
         let data = data?;
         self.stream.flow_control().release_capacity(data.len())?;
-        // Most bodies are one frame, of which nothing can lie anywhere.
+        // Most bodies are a single frame, which leaves nothing unconsumed to track.
         if !self.is_tracked && !self.stream.is_end_stream() {
             self.is_tracked = true;
             self.unread.track(self.stream.flow_control().clone());

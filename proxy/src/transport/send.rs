@@ -33,7 +33,7 @@ pub struct SendBody<B> {
     body: B,
     /// The reason of the reset if the body fails for a reason other than a reset.
     default_reason: Reason,
-    /// Waits for flow control.
+    /// Data that waits for flow control.
     rest: Bytes,
     last: bool,
     is_first: bool,
@@ -60,7 +60,7 @@ where
     B::Error: Error + 'static,
 {
     /// Sends all of `body`. If the body fails, the stream is reset for the same reason as the
-    /// body's own stream, or else for the reason `broken`.
+    /// body's own stream, or else for the reason `default_reason`.
     pub fn new(stream: SendStream<Bytes>, body: B, default_reason: Reason) -> Self {
         Self {
             sender: Sender::new(stream),

@@ -1,5 +1,5 @@
-//! The accepting side of one HTTP/2 connection. Its streams are served inside its own task: what they write in one turn
-//! leaves in one flush, and they end with the connection.
+//! The server side of one HTTP/2 connection. Streams run inside the connection's task, so their
+//! writes share one flush and they stop when the connection closes.
 
 use super::flow_control::{UnreadBytes, WindowTuner};
 use super::keepalive::ClientPings;
@@ -23,15 +23,15 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 
-/// How soon a client's first request comes on a new connection.
+/// The time that a client gets to send its first request before a graceful shutdown.
 const FIRST_REQUEST_GRACE: Duration = Duration::from_secs(1);
 
-/// One stream: what was asked, and where to answer.
+/// An accepted stream.
 #[derive(Debug)]
 pub struct ServerStream {
-    /// What was asked.
+    /// The request.
     pub request: Request<RecvBody>,
-    /// Where to answer.
+    /// The handle for sending the response.
     pub respond: SendResponse<Bytes>,
     /// The keepalive pings on its connection.
     pub pings: ClientPings,
@@ -49,8 +49,8 @@ pub enum ClientKind {
     Unknown,
 }
 
-/// Serves until the peer or a drain ends the connection, or `ending` is ready: then nothing new is taken, and what is under
-/// way is finished.
+/// Serves a connection until the peer closes it. A drain or `closing` starts a graceful shutdown,
+/// which accepts no new streams and finishes those in flight.
 pub async fn serve<I, H, F>(
     io: I,
     client: ClientKind,
@@ -100,7 +100,7 @@ where
             () = work.signalled() => {}
             () = closing => {}
         }
-        // A client that waits for the settings must get to ask.
+        // A client that waits for SETTINGS must still be able to send its request.
         tokio::time::sleep_until(opened + FIRST_REQUEST_GRACE).await;
     });
     let mut closing = false;

@@ -1,4 +1,4 @@
-//! The task that keeps a stream to one of the controllers and publishes what it tells.
+//! The xDS client task. Maintains a stream to one controller and publishes the config it receives.
 
 use super::deferred_ack::DeferredAck;
 use super::disk::ConfigCache;
@@ -25,35 +25,37 @@ use tracing::{debug, info, warn};
 use xds_api::envoy::service::discovery::v3::{DeltaDiscoveryRequest, DeltaDiscoveryResponse};
 use xds_api::type_url::TypeUrl;
 
-/// Between rounds over all controllers. The first is short: after the death of one the others are there. The last is, too: after an
-/// outage of all, changes are to be known within two seconds.
+/// The backoff range between rounds over all controllers. It starts low, because the others are up
+/// when one dies. It stays low, so that changes arrive within two seconds after a full outage.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_millis(1_500));
-/// Requests that wait to be sent: a stream's opening ones and some acknowledgements.
+/// Queued requests: enough for a stream's initial requests and some ACKs.
 const REQUEST_BUFFER: usize = 16;
-/// From a question that somebody waits for to its answer: it is answered in milliseconds, and the next controller is there in as many.
+/// The timeout for a revalidation that a caller waits for. Both a response and a failover normally
+/// take milliseconds.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// For the disk, between two streams.
+/// The longest wait for the disk between two streams.
 const SAVE_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// The server takes back what nothing uses only while no listener is under way. Whoever has names come and go without a
-/// pause, beyond their limit, would hold more and more: past this many nothing more is asked for, until it has.
+/// The number of unused resources above which new subscriptions pause. The server removes unused
+/// resources only while no listener is in flight, so constant churn beyond the subscription limit
+/// would grow memory without bound.
 const MAX_UNUSED: usize = 1_024;
-/// It takes milliseconds. After so long the names matter more.
+/// The longest such pause. Removal takes milliseconds, and after this, subscriptions matter more.
 const REMOVAL_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// What the client needs to know.
+/// The settings of the xDS client.
 #[derive(Debug)]
 pub struct XdsSettings {
-    /// Whom to ask.
+    /// The controllers to connect to.
     pub controllers: Controllers,
-    /// Who asks.
+    /// The workload to request config for.
     pub workload: WorkloadInfo,
-    /// Where the last good configuration is kept; must exist.
+    /// The directory for the last good config. Must exist.
     pub directory: PathBuf,
 }
 
-/// Starts the client. It waits for the first certificate by itself. What an earlier life of the process has stored is in
-/// force when this returns, if a stored certificate is. Snapshots go to `publish`.
+/// Starts the client, which waits for the first certificate and sends snapshots to `publish`. If a
+/// stored certificate is valid, the cached config is in effect when this returns.
 pub fn start(
     settings: XdsSettings,
     identity: Identity,
@@ -156,17 +158,17 @@ struct ClientTask {
     settings: XdsSettings,
     xds: XdsHandle,
     persister: Persister,
-    /// Until when nothing is asked for.
+    /// The time until which subscription changes are paused.
     paused_until: Option<Instant>,
-    /// Until when something must have been heard, as an answer is due.
+    /// The deadline for the response to a pending revalidation.
     response_deadline: Option<Instant>,
     deferred_ack: DeferredAck,
-    /// Controllers that give no stream, and why: each is tried every second or so.
+    /// Throttles the log per controller and error, because each is retried about once a second.
     failure_log: LogThrottle<String>,
 }
 
 impl ClientTask {
-    /// One stream after the other, for as long as the process lives.
+    /// Opens one stream after another, for the lifetime of the process.
     async fn run_forever(&mut self) {
         self.pin_upstreams();
         let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
@@ -175,7 +177,7 @@ impl ClientTask {
             let order = self.settings.controllers.shuffled_after(last.as_ref());
             for controller in order.await {
                 let progressed = self.stream(&controller).await;
-                // What takes longer goes on beside the next stream.
+                // A slower write continues in the background.
                 timeout(SAVE_TIMEOUT, self.save()).await.ok();
                 if progressed {
                     last = Some(controller);
@@ -187,9 +189,10 @@ impl ClientTask {
         }
     }
 
-    /// One stream from its beginning to its end. Answers whether anything was heard.
+    /// Runs one stream until it closes. Returns whether any response was accepted.
     async fn stream(&mut self, controller: &HostPort) -> bool {
-        // What is stored is good for as long as the certificate that it was stored with, and there may be another since the last stream.
+        // The cached config expires with the certificate it was saved with, which may have been
+        // renewed since the last stream.
         if self.credentials.has_changed().unwrap_or_default() {
             self.persister.schedule(SAVE_DELAY);
         }
@@ -229,7 +232,7 @@ impl ClientTask {
             Err(error) => return error.into(),
         };
         let (requests, outgoing) = mpsc::channel(REQUEST_BUFFER);
-        // Names that were asked for meanwhile go with the opening requests.
+        // Send the subscription changes made while disconnected with the initial requests.
         let changes = self.xds.shared.subscriptions.take_changes();
         self.state.unsubscribe(&changes.removed);
         self.state.subscribe(&changes.added);
@@ -249,7 +252,7 @@ impl ClientTask {
         self.xds.shared.subscriptions.set_connected(true);
         self.response_deadline = None;
         self.deferred_ack = DeferredAck::Nothing;
-        // What the last controller owed is asked of this one.
+        // Repeat the revalidations that the last controller did not respond to.
         self.xds.shared.wakeup.notify_one();
         self.xds.shared.status.send_modify(|status| {
             status.controller = Some(controller.to_string());
@@ -273,7 +276,7 @@ impl ClientTask {
                 response = recv(responses.message(), idle_deadline) => {
                     let response = response?;
                     idle_deadline = Instant::now() + IDLE_TIMEOUT;
-                    // Who is cut off from the others cannot know whether this is the newest.
+                    // A partitioned controller cannot know whether its config is the newest.
                     if response.control_plane.is_none() {
                         self.xds.shared.last_response.store(now(), Ordering::Relaxed);
                     }
@@ -297,7 +300,7 @@ impl ClientTask {
                 _ = self.credentials.changed() => {
                     let current = self.credentials.borrow_and_update().clone();
                     self.persister.schedule(SAVE_DELAY);
-                    // New roots alone need no new stream.
+                    // A change of the trust roots alone needs no new stream.
                     if current.is_some_and(|current| current.chain != credentials.chain) {
                         return Err(XdsStreamError::Renewed);
                     }
@@ -306,20 +309,21 @@ impl ClientTask {
         }
     }
 
-    /// The ports of a host come with it, without having been asked for: whoever looks a name up is about to call it. They
-    /// are held from now on like any other name.
+    /// Subscribes to the port listeners that the server pushes along with a host, since a DNS
+    /// lookup usually precedes a connection.
     fn adopt_pushed(&self, response: &DeltaDiscoveryResponse) {
         if response.type_url != TypeUrl::Listener.as_str() {
             return;
         }
         let names = response.resources.iter().map(|entry| entry.name.as_str());
         for name in names.filter(|name| name.starts_with("out/")) {
-            // Where there is no room it is left out, and asked for when it is called.
+            // If the table is full, the listener is skipped and requested on first use.
             self.xds.shared.subscriptions.subscribe(name);
         }
     }
 
-    /// Takes a response in and publishes; the ACK or NACK to send now.
+    /// Applies a response and publishes the snapshot. Returns the ACK or NACK, unless it is
+    /// deferred.
     fn handle_response(
         &mut self,
         mut response: DeltaDiscoveryResponse,
@@ -362,7 +366,7 @@ impl ClientTask {
         Ok(Some(outcome.request))
     }
 
-    /// Says what is owed of the own listener: all that it tells is open, or some is `shut`.
+    /// Sends the inbound listener's deferred ACK, or a NACK if a port could not be bound.
     async fn send_deferred_ack(
         &mut self,
         bind_error: Option<String>,
@@ -376,7 +380,7 @@ impl ClientTask {
                 status.send_modify(|status| record_outcome(status, Some(reason.clone())));
                 Some(self.state.reject_inbound(*ack, reason))
             }
-            // Sent again, it is acknowledged.
+            // Subscribe again, so that the server resends the listener and gets an ACK.
             (DeferredAck::Rejected | DeferredAck::Nothing, _) => self.state.resubscribe_inbound(),
         };
         match request {
@@ -385,7 +389,7 @@ impl ClientTask {
         }
     }
 
-    /// Asks for what has become wanted, and lets go of what is not any more.
+    /// Sends the pending subscribe and unsubscribe requests.
     async fn sync_subscriptions(
         &mut self,
         requests: &mpsc::Sender<DeltaDiscoveryRequest>,
@@ -407,14 +411,14 @@ impl ClientTask {
         Ok(())
     }
 
-    /// Whoever was asked again is heard soon, or is left.
+    /// Sets a deadline if a revalidation is pending. The client fails over when it passes.
     fn arm_response_deadline(&mut self) {
         if self.response_deadline.is_none() && self.xds.shared.subscriptions.any_revalidating() {
             self.response_deadline = Some(Instant::now() + RESPONSE_TIMEOUT);
         }
     }
 
-    /// The explicit upstreams are known before anybody calls them.
+    /// Subscribes to the explicit upstreams before their first use.
     fn pin_upstreams(&self) {
         let snapshot = self.xds.current();
         let inbound = snapshot.inbound.iter();
@@ -424,7 +428,7 @@ impl ClientTask {
         self.xds.shared.wakeup.notify_one();
     }
 
-    /// Stores what is held, if it has changed, and waits for the disk.
+    /// Saves the config if it has changed, and waits for the write.
     async fn save(&mut self) {
         self.persister.finish().await;
         self.begin_save();

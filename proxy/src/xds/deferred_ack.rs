@@ -1,4 +1,5 @@
-//! When the workload's own listener is answered: once the explicit listeners that it tells are open, for whoever told them may call at once.
+//! Defers the inbound listener's ACK until its explicit upstream ports are bound, because clients
+//! may connect as soon as it is acknowledged.
 
 use super::resolver::XdsHandle;
 use crate::snapshot::DestinationResolver;
@@ -7,23 +8,24 @@ use std::time::Duration;
 use tokio::time::Instant;
 use xds_api::envoy::service::discovery::v3::DeltaDiscoveryRequest;
 
-/// For an address that is in use. It is tried again after a second, and may be one that another workload of the host just leaves. Shorter than a
-/// controller may take to answer a question: it tells of no other listener meanwhile.
+/// How long to wait for an address in use. The bind is retried after a second, and another workload
+/// on the host may be releasing it. Shorter than the response timeout, because the controller sends
+/// no other listener meanwhile.
 const BIND_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// What a stream's controller is still to hear of the workload's own listener.
+/// The pending ACK of the workload's inbound listener.
 #[derive(Debug, Default)]
 pub(super) enum DeferredAck {
     #[default]
     Nothing,
-    /// This, once all is open; a refusal where something is shut then.
+    /// Send this ACK once all ports are bound, or a NACK if one is not by the deadline.
     Pending(Box<DeltaDiscoveryRequest>, Instant),
-    /// It was refused; that all is open.
+    /// A NACK was sent. Report when all ports are bound.
     Rejected,
 }
 
 impl DeferredAck {
-    /// Keeps an acknowledgement back. What was shut before is not waited for again.
+    /// Defers an ACK. After a NACK, there is no second grace period.
     pub(super) fn defer(&mut self, ack: DeltaDiscoveryRequest) {
         let timeout = match self {
             Self::Rejected => Duration::ZERO,
@@ -32,7 +34,7 @@ impl DeferredAck {
         *self = Self::Pending(Box::new(ack), Instant::now() + timeout);
     }
 
-    /// Ends when it is due, with what cannot be opened.
+    /// Waits until the ACK or NACK is due, and returns the bind error, if any.
     pub(super) async fn due(&self, xds: &XdsHandle) -> Option<String> {
         let inbound = xds.current().inbound.clone();
         let upstreams = xds.upstreams();

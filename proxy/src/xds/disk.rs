@@ -1,4 +1,5 @@
-//! The last good configuration on disk: the resources as they came, good for as long as the certificate is.
+//! The on-disk cache of the last good config. Holds raw resources, and expires with the
+//! certificate.
 
 use crate::files::{self, FileError, FileFormat};
 use bytes::Bytes;
@@ -41,7 +42,7 @@ struct Resource {
     body: Bytes,
 }
 
-/// What was stored cannot be used.
+/// The reason why the cached config is unusable.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ConfigCacheError {
     #[error(transparent)]
@@ -61,22 +62,22 @@ pub(super) enum ConfigCacheError {
     Expired { path: PathBuf },
 }
 
-/// Whose the configuration is and until when it holds.
+/// The identity that a config belongs to, and its certificate's expiry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct CacheOwner {
     pub(super) identity: Arc<str>,
-    /// Seconds since the epoch.
+    /// Unix seconds.
     pub(super) not_after: i64,
 }
 
-/// What was stored.
+/// The contents of the cache.
 #[derive(Debug)]
 pub(super) struct CachedConfig {
     pub(super) version: MeshVersion,
     pub(super) resources: Vec<(TypeUrl, Arc<str>, String, Bytes)>,
 }
 
-/// The file.
+/// The cache file.
 #[derive(Debug, Clone)]
 pub(super) struct ConfigCache {
     path: PathBuf,
@@ -89,7 +90,8 @@ impl ConfigCache {
         }
     }
 
-    /// What was stored for this identity, if it still holds at `now` (seconds since the epoch).
+    /// Loads the cached config. Fails unless it is for `identity` and valid at `now` (Unix
+    /// seconds).
     pub(super) fn load(
         &self,
         identity: &str,
@@ -117,7 +119,7 @@ impl ConfigCache {
             incarnation: record.incarnation,
             index: record.index,
         };
-        // A type that this version does not know is asked for by nobody.
+        // Skip types that this version does not know, since it never subscribes to them.
         let parse = |resource: Resource| {
             let kind = TypeUrl::parse(&resource.type_url)?;
             Some((
@@ -131,7 +133,7 @@ impl ConfigCache {
         Ok(Some(CachedConfig { version, resources }))
     }
 
-    /// The bytes to store.
+    /// Serializes a config.
     pub(super) fn encode(
         owner: &CacheOwner,
         version: MeshVersion,
@@ -158,7 +160,7 @@ impl ConfigCache {
         record.encode_to_vec()
     }
 
-    /// Stores bytes that `encode` made.
+    /// Writes the output of `encode`.
     pub(super) fn store(&self, body: &[u8]) -> Result<(), FileError> {
         files::write(&self.path, FORMAT, body)
     }

@@ -1,4 +1,4 @@
-//! Load reports: tells a controller what was counted, on a connection of its own, so that no stream of resources waits for it.
+//! The load reporting (LRS) client. Uses a separate connection, so that it never delays xDS.
 
 use super::workload::WorkloadInfo;
 use crate::config::HostPort;
@@ -25,21 +25,21 @@ use xds_api::envoy::service::load_stats::v3::{LoadStatsRequest, LoadStatsRespons
 use xds_api::google::protobuf;
 use xds_api::load_metrics::{ANSWER_SECONDS, SENDS_ALL};
 
-/// Between rounds over all controllers. Nothing is lost meanwhile: what was counted stays until it is reported.
+/// The backoff range between rounds over all controllers. Counts accumulate until reported.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(30));
-/// Reports that wait to be sent: one, and the first.
+/// Queued requests: the initial one and one report.
 const REQUEST_BUFFER: usize = 2;
-/// From the first request to the answer that says what is asked for.
+/// The timeout from the initial request to the first response.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
-/// For a report to be taken by the connection.
+/// The timeout for the connection to accept a report.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
-/// A controller's wish is honoured between these.
+/// The bounds on the reporting interval that a controller requests.
 const INTERVAL_BOUNDS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3600));
-/// An answer says some names at most.
+/// Small, because a response holds at most some cluster names.
 const MAX_RESPONSE_SIZE: usize = 4 << 20;
 
-/// Starts to report. It waits by itself for the first certificate, and until there is something in `told`: nothing is called before, and whoever starts after
-/// the sidecar is not to wait for another connection.
+/// Starts load reporting after the first certificate and the first snapshot. There is no traffic to
+/// report earlier, and another connection would delay an application that waits for the sidecar.
 pub fn start_load_reports(
     controllers: Controllers,
     workload: WorkloadInfo,
@@ -51,7 +51,7 @@ pub fn start_load_reports(
     let stopping = tasks.stopping();
     let reporting = async move {
         identity.wait_for_credentials().await;
-        // An error means that the client is gone, and with it the process.
+        // An error means that the xDS client is gone, so the process is exiting.
         snapshots.wait_for(|snapshot| snapshot.index > 0).await.ok();
         let mut reporter = LoadReporter {
             controllers,
@@ -70,7 +70,7 @@ pub fn start_load_reports(
     });
 }
 
-/// Why a stream ended.
+/// The reason why a stream closed.
 #[derive(Debug, thiserror::Error)]
 enum LrsError {
     #[error(transparent)]
@@ -90,20 +90,20 @@ struct LoadReporter {
     workload: WorkloadInfo,
     credentials: watch::Receiver<Option<Arc<Credentials>>>,
     loads: LoadStats,
-    /// When counts were last taken.
+    /// When the counts were last collected.
     last_report: Instant,
 }
 
-/// What a controller asks for.
+/// The reporting settings that a controller requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct LrsConfig {
     interval: Duration,
-    /// `None`: all.
+    /// The clusters to report, or `None` for all.
     clusters: Option<Vec<String>>,
 }
 
 impl LoadReporter {
-    /// One stream after the other, for as long as the process lives.
+    /// Opens one stream after another, for the lifetime of the process.
     async fn run(&mut self) {
         let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
         let mut last = None;
@@ -119,7 +119,7 @@ impl LoadReporter {
         }
     }
 
-    /// One stream from its beginning to its end. Answers whether it was opened.
+    /// Runs one stream until it closes. Returns whether it was opened.
     async fn stream(&mut self, controller: &HostPort) -> bool {
         let Some(credentials) = self.credentials.borrow_and_update().clone() else {
             return false;
@@ -139,7 +139,7 @@ impl LoadReporter {
                 }
             }
         };
-        // The stream of resources, to the same controllers, says it aloud.
+        // The xDS stream to the same controllers already logs a warning.
         debug!(%controller, error = describe(&error), "load reporting stream failed");
         opened
     }
@@ -200,7 +200,7 @@ impl LoadReporter {
                 }
                 _ = self.credentials.changed() => {
                     let current = self.credentials.borrow_and_update().clone();
-                    // New roots alone need no new stream.
+                    // A change of the trust roots alone needs no new stream.
                     if current.is_some_and(|current| current.chain != credentials.chain) {
                         return Err(LrsError::Renewed);
                     }
@@ -209,7 +209,7 @@ impl LoadReporter {
         }
     }
 
-    /// The next report. An empty one is sent, too: so it is known that nothing was called.
+    /// Builds the next report. An empty one is sent too, to show that there was no traffic.
     fn next_report(&mut self, config: &LrsConfig) -> LoadStatsRequest {
         let now = Instant::now();
         let elapsed = now.saturating_duration_since(self.last_report);

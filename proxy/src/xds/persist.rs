@@ -1,4 +1,4 @@
-//! When the configuration is stored: once for a burst of changes, and beside everything else.
+//! Persists the config in the background, with debouncing.
 
 use super::disk::{CacheOwner, ConfigCache};
 use super::state::XdsState;
@@ -10,17 +10,17 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tracing::warn;
 
-/// From a change until it is on disk, so that a burst is written once.
+/// The delay before a change is written, so that a burst causes one write.
 pub(super) const SAVE_DELAY: Duration = Duration::from_millis(500);
-/// The same where only the index has moved, and until it is tried again where the disk has refused.
+/// The delay if only the index has changed, and before a failed write is retried.
 pub(super) const SAVE_INDEX_DELAY: Duration = Duration::from_secs(30);
 
-/// The way of what is held to the disk.
+/// A debounced writer of the config cache.
 pub(super) struct Persister {
     cache: ConfigCache,
-    /// When what is held is to be stored; none: it has not changed.
+    /// When the next write is due. `None` if nothing has changed.
     at: Option<Instant>,
-    /// What is being stored. A disk may take seconds, and nothing else waits for it.
+    /// The write in progress. It may take seconds, and must not block anything else.
     task: Option<JoinHandle<Result<(), FileError>>>,
 }
 
@@ -33,20 +33,20 @@ impl Persister {
         }
     }
 
-    /// What is held has changed.
+    /// Schedules a write after `delay`, unless an earlier one is scheduled.
     pub(super) fn schedule(&mut self, delay: Duration) {
         let at = Instant::now() + delay;
         self.at = Some(self.at.map_or(at, |current| current.min(at)));
     }
 
-    /// When to begin. One after the other.
+    /// Returns when to start the next write. Writes never overlap.
     pub(super) fn deadline(&self) -> Option<Instant> {
         self.at.filter(|_| self.task.is_none())
     }
 
-    /// Begins to store what is held, if it has changed.
+    /// Starts a write if one is scheduled.
     pub(super) fn begin(&mut self, state: &XdsState, credentials: Option<&Credentials>) {
-        // Where something is missing yet, what comes with it is saved.
+        // If the certificate or the config is still missing, its arrival schedules another write.
         let due = self.at.take();
         let (Some(_), Some(credentials), Some(version)) = (due, credentials, state.version())
         else {
@@ -61,7 +61,7 @@ impl Persister {
         self.task = Some(tokio::task::spawn_blocking(move || cache.store(&body)));
     }
 
-    /// What became of the storing that is under way; never, where there is none.
+    /// Waits for the result of the write in progress. Never completes if there is none.
     pub(super) async fn join(&mut self) -> Result<(), FileError> {
         let Some(task) = &mut self.task else {
             return std::future::pending().await;
@@ -71,7 +71,7 @@ impl Persister {
         result.unwrap_or(Ok(()))
     }
 
-    /// Where the disk has refused it is tried over.
+    /// Logs a failed write and schedules a retry.
     pub(super) fn handle_result(&mut self, result: Result<(), FileError>) {
         if let Err(error) = result {
             let error = &error as &dyn std::error::Error;
@@ -83,7 +83,7 @@ impl Persister {
         }
     }
 
-    /// Waits for the disk.
+    /// Waits for the write in progress, if any.
     pub(super) async fn finish(&mut self) {
         if self.task.is_some() {
             let result = self.join().await;

@@ -1,7 +1,8 @@
-//! Brings a snapshot up to date with what is held. A listener comes into it only when all that it reaches is there.
+//! Incremental snapshot updates. A listener is published only once all its dependencies are
+//! present.
 //!
-//! Only what a change concerns is looked at: with two thousand names a look at all of them at each response would take the
-//! proxy's whole time.
+//! Only the resources affected by a change are visited. With two thousand subscriptions, a full
+//! scan on each response would use all of the proxy's CPU time.
 
 use super::state::ResourceStore;
 use super::translate::ResourceValue;
@@ -11,18 +12,19 @@ use std::sync::Arc;
 use xds_api::mesh_version::MeshVersion;
 use xds_api::type_url::TypeUrl;
 
-/// A resource's type and name. What is said of a cluster holds for its endpoints too.
+/// A resource's type and name. A dependency on a cluster also covers its endpoints.
 pub(super) type Key = (TypeUrl, Arc<str>);
 
-/// What a snapshot is made of.
+/// The inputs of a snapshot.
 pub(super) struct SnapshotBuilder<'a> {
     pub(super) store: &'a ResourceStore,
-    /// Clusters and routes that came and could not be used: what reaches them is not complete.
+    /// Rejected clusters and routes. A listener that depends on one is incomplete.
     pub(super) rejected: &'a HashSet<Key>,
     pub(super) version: MeshVersion,
 }
 
-/// Who uses what: listeners use routes and clusters, routes use clusters. Both ways, to find whom a change concerns.
+/// The dependencies of listeners on routes and clusters, and of routes on clusters. Indexed in both
+/// directions, to find the listeners that a change affects.
 #[derive(Debug, Default)]
 pub(super) struct DependencyGraph {
     dependencies: HashMap<Key, Vec<Key>>,
@@ -49,12 +51,12 @@ impl DependencyGraph {
         }
     }
 
-    /// How many resources are used.
+    /// Returns the number of resources that have dependents.
     pub(super) fn count(&self) -> usize {
         self.dependents.len()
     }
 
-    /// The listeners among these, and those that reach any of them.
+    /// Returns the listeners that are in `changed` or depend on anything in it.
     fn affected_listeners(&self, changed: &[Key]) -> HashSet<Arc<str>> {
         let mut found = HashSet::new();
         let mut stack: Vec<Key> = changed.to_vec();
@@ -80,7 +82,7 @@ impl DependencyGraph {
 }
 
 impl SnapshotBuilder<'_> {
-    /// The snapshot after `changed` came, went or was refused.
+    /// Builds the snapshot after the `changed` resources were updated, removed or rejected.
     pub(super) fn snapshot(
         &self,
         previous: &Snapshot,
@@ -137,14 +139,14 @@ impl SnapshotBuilder<'_> {
             (None, TypeUrl::Route) => drop(next.routes.remove(name)),
             (None, TypeUrl::Cluster) => drop(next.clusters.remove(name)),
             (None, TypeUrl::Endpoints) => drop(next.endpoints.remove(name)),
-            // Listeners follow once everything else is in its place; roots are never let go.
+            // Listeners are updated after everything else. Trust roots are never removed.
             (Some(ResourceValue::Listener(_)), _)
             | (None, TypeUrl::Secret | TypeUrl::Extension) => {}
         }
     }
 
-    /// A listener whose new form is not complete yet keeps the form that it had. So does one that reaches a cluster which comes only now: its endpoints
-    /// may be a while, and the other backends serve.
+    /// Keeps a listener's old version while the new one is incomplete. Also keeps a listener whose
+    /// cluster has only just arrived: its endpoints may take a while, and other backends can serve.
     fn update_listener(&self, next: &mut Snapshot, name: Arc<str>, graph: &mut DependencyGraph) {
         let key = (TypeUrl::Listener, name);
         let Some(ResourceValue::Listener(latest)) = self.value(&key) else {
@@ -177,8 +179,8 @@ impl SnapshotBuilder<'_> {
         routed && opaque.all(|cluster| self.is_resolved(cluster, next))
     }
 
-    /// A cluster that nobody sent does not exist, which the data path answers by itself: whatever exists comes before the
-    /// listeners and routes that name it.
+    /// Counts a cluster that was never sent as resolved. The server sends clusters before the
+    /// listeners and routes that use them, so it does not exist, and the data path handles that.
     fn is_resolved(&self, cluster: &Arc<str>, next: &Snapshot) -> bool {
         let rejected = |kind| self.rejected.contains(&(kind, Arc::clone(cluster)));
         match next.clusters.contains_key(cluster) {

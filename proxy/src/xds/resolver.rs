@@ -1,4 +1,4 @@
-//! How the rest of the proxy asks: what holds now, what a name leads to, and how the control plane is.
+//! The handle to the xDS client: the current snapshot, on-demand name resolution and stream status.
 
 use super::subscriptions::{SubscriptionState, Subscriptions};
 use crate::snapshot::{
@@ -11,55 +11,55 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-/// How long after the last controller was lost another one is waited for with a doubt. Later every request to a service that is
-/// down would wait in vain.
+/// How long after losing its controller a revalidation waits for another. Beyond that, every
+/// request to a service that is down would wait in vain.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How the conversation with the control plane stands.
+/// The status of the xDS stream.
 #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct XdsStatus {
-    /// The controller that serves us. None: there is no stream.
+    /// The connected controller, or `None` without a stream.
     pub controller: Option<String>,
-    /// That it is cut off from the other controllers, in its words: they may know more than we are told.
+    /// The controller's notice that it is partitioned from the others, so its config may be stale.
     pub cut_off: Option<String>,
-    /// Why the last stream ended, or the last attempt failed.
+    /// The error of the last stream or connection attempt.
     pub last_error: Option<String>,
-    /// What we last refused, and why.
+    /// The reason for the last NACK.
     pub last_refusal: Option<String>,
-    /// Responses that were taken.
+    /// The number of accepted responses.
     pub accepted: u64,
-    /// Responses that were refused.
+    /// The number of rejected responses.
     pub refused: u64,
 }
 
-/// What is known of a name.
+/// The result of an on-demand lookup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum XdsLookup<T> {
-    /// It exists.
+    /// The resource exists.
     Found(T),
-    /// The control plane says that it does not.
+    /// The control plane reports that the resource does not exist.
     Missing,
-    /// Nobody could say in time.
+    /// No result was available before the deadline.
     Unavailable,
 }
 
-/// What is shared between those who ask and the task that talks to the control plane.
+/// The state shared between the handles and the client task.
 #[derive(Debug)]
 pub(super) struct XdsShared {
     pub(super) snapshots: watch::Sender<Arc<Snapshot>>,
     pub(super) status: watch::Sender<XdsStatus>,
     pub(super) subscriptions: Subscriptions,
-    /// Wakes the task when names have changed.
+    /// Wakes the client task when the subscriptions change.
     pub(super) wakeup: Notify,
-    /// Counts responses; wakes those who wait for one.
+    /// A response counter, which wakes pending lookups.
     pub(super) responses: watch::Sender<u64>,
-    /// When the last response came from a controller that is not cut off from the others, in seconds since the epoch.
+    /// The time of the last response from a controller that is not partitioned, in Unix seconds.
     pub(super) last_response: AtomicI64,
     upstreams: Upstreams,
 }
 
-/// Everything that the control plane tells. Cheap to clone.
+/// A handle to the config from the control plane. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct XdsHandle {
     pub(super) shared: Arc<XdsShared>,
@@ -70,7 +70,7 @@ impl XdsHandle {
     pub(super) fn new(publish: watch::Sender<Arc<Snapshot>>) -> Self {
         let snapshots = publish.subscribe();
         let subscriptions = Subscriptions::default();
-        // There may never be a stream, as without a certificate.
+        // A stream may never open, for example without a certificate.
         subscriptions.set_connected(false);
         let shared = XdsShared {
             snapshots: publish,
@@ -87,22 +87,23 @@ impl XdsHandle {
         }
     }
 
-    /// How the conversation stands, as it changes.
+    /// Subscribes to the status of the stream.
     pub fn status(&self) -> watch::Receiver<XdsStatus> {
         self.shared.status.subscribe()
     }
 
-    /// When a controller was heard last that is not cut off from the others, in seconds since the epoch: as old is what is known. 0: not in this life of the process.
+    /// Returns the Unix time, in seconds, of the last response from a controller that is not
+    /// partitioned, which dates the config. Returns 0 if this process has received none.
     pub fn last_response_at(&self) -> i64 {
         self.shared.last_response.load(Ordering::Relaxed)
     }
 
-    /// How many on-demand names are held.
+    /// Returns the number of on-demand subscriptions.
     pub fn subscription_count(&self) -> usize {
         self.shared.subscriptions.count()
     }
 
-    /// What DNS answers about `<service>.<namespace>`.
+    /// Looks up the DNS records of `<service>.<namespace>`.
     pub async fn host(&self, name: &str, deadline: Instant) -> XdsLookup<Arc<Host>> {
         let name = format!("host/{name}");
         self.lookup(&name, deadline, |snapshot| {
@@ -111,14 +112,14 @@ impl XdsHandle {
         .await
     }
 
-    /// Looks into the snapshot, asks for the name if it is not there, and waits for the answer.
+    /// Finds a name in the snapshot, or else subscribes to it and waits for the response.
     async fn lookup<T>(
         &self,
         name: &str,
         deadline: Instant,
         find: impl Fn(&Snapshot) -> Option<T>,
     ) -> XdsLookup<T> {
-        // Before the first look, so that no answer can come unseen between look and wait.
+        // Subscribe first, so that no response is missed between the check and the wait.
         let mut responses = self.shared.responses.subscribe();
         loop {
             if let Some(found) = find(&self.snapshots.borrow()) {

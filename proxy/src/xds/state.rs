@@ -1,4 +1,4 @@
-//! What the control plane has told, and the conversation about it. Pure: no clock, no IO.
+//! The xDS client's state machine and resource store. Pure: no clock, no IO.
 
 use super::publish::{DependencyGraph, Key, SnapshotBuilder};
 use super::translate::{ResourceValue, translate};
@@ -12,7 +12,7 @@ use xds_api::mesh_version::MeshVersion;
 use xds_api::node::Claim;
 use xds_api::type_url::TypeUrl;
 
-/// One resource: what came, and what it means.
+/// One resource, in raw and translated form.
 #[derive(Debug, Clone)]
 pub(super) struct StoredResource {
     pub(super) version: String,
@@ -20,7 +20,7 @@ pub(super) struct StoredResource {
     pub(super) value: ResourceValue,
 }
 
-/// Everything that is held, by type and name.
+/// All accepted resources, by type and name.
 #[derive(Debug, Default)]
 pub(super) struct ResourceStore {
     types: [HashMap<Arc<str>, StoredResource>; TypeUrl::ALL.len()],
@@ -36,7 +36,7 @@ impl ResourceStore {
     }
 }
 
-/// The controller shows an older mesh than we have seen: it must not be listened to.
+/// The error for a controller whose mesh version is older than one that this proxy has seen.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the controller is at version {theirs}, behind version {ours} that this proxy has already seen"
@@ -46,41 +46,42 @@ pub(super) struct StaleController {
     ours: MeshVersion,
 }
 
-/// What a response led to.
+/// The result of applying a response.
 #[derive(Debug)]
 pub(super) struct ResponseOutcome {
     /// The ACK or NACK.
     pub(super) request: DeltaDiscoveryRequest,
-    /// What was wrong. The rest of the response was taken.
+    /// The reason for a NACK. The response's valid resources were still applied.
     pub(super) rejection: Option<String>,
-    /// Whether a resource has changed, beside the index.
+    /// Whether a resource changed, and not only the index.
     pub(super) changed: bool,
-    /// Whether the own listener came, and all was taken.
+    /// Whether the response had the inbound listener and was fully accepted.
     pub(super) has_inbound: bool,
-    /// Listeners that came, whether they are of use or not, and those that do not exist.
+    /// The listeners received, valid or not, and those that do not exist.
     pub(super) found: Vec<Arc<str>>,
     pub(super) missing: Vec<Arc<str>>,
 }
 
-/// The client's whole memory.
+/// The complete state of the xDS client.
 #[derive(Debug)]
 pub(super) struct XdsState {
     client: Client,
     store: ResourceStore,
     rejected: HashSet<Key>,
     graph: DependencyGraph,
-    /// The newest that was seen.
+    /// The newest version seen.
     version: Option<MeshVersion>,
-    /// The newest when the stream began: responses of one stream may cross, a stream must not go back.
+    /// The newest version when the stream opened. Responses within a stream may be reordered, but
+    /// must not be older than this.
     min_version: Option<MeshVersion>,
     identity: Arc<str>,
-    /// The name of the workload's own listener.
+    /// The name of the workload's inbound listener.
     inbound: Arc<str>,
     snapshot: Arc<Snapshot>,
 }
 
 impl XdsState {
-    /// Subscribed to what every proxy needs: its own listener, the roots, and whatever they reach.
+    /// Creates a state subscribed to the inbound listener, the trust roots and all dependencies.
     pub(super) fn new(identity: Arc<str>, inbound: Arc<str>, roots: Arc<str>) -> Self {
         let mut client = Client::new();
         client.subscribe(TypeUrl::Listener, &[Arc::clone(&inbound)]);
@@ -101,14 +102,14 @@ impl XdsState {
         }
     }
 
-    /// Takes what an earlier life of the process held. What cannot be read any more is left out and will be sent again.
+    /// Restores the cached resources. Skips undecodable ones, which the server will resend.
     pub(super) fn restore(
         &mut self,
         version: MeshVersion,
         resources: Vec<(TypeUrl, Arc<str>, String, Bytes)>,
     ) {
         for (kind, name, version, body) in resources {
-            // This workload had another name before: that one's policy is not its own.
+            // The workload was renamed, so the old name's policy does not apply.
             if name.starts_with("in/") && name != self.inbound {
                 continue;
             }
@@ -135,7 +136,7 @@ impl XdsState {
         self.publish(&all.collect::<Vec<_>>());
     }
 
-    /// What is published now.
+    /// Returns the current snapshot.
     pub(super) fn snapshot(&self) -> Arc<Snapshot> {
         Arc::clone(&self.snapshot)
     }
@@ -148,7 +149,7 @@ impl XdsState {
         self.version
     }
 
-    /// Begins a stream. The claim's view is filled in here.
+    /// Returns the initial requests of a stream. Fills in the claim's view.
     pub(super) fn connect(&mut self, mut claim: Claim) -> Vec<DeltaDiscoveryRequest> {
         self.min_version = self.version;
         claim.view = self.version;
@@ -159,15 +160,15 @@ impl XdsState {
         self.client.disconnect();
     }
 
-    /// About how many routes and clusters are held that nothing uses any more: those that the server has not taken back yet.
-    /// A cluster's endpoints go last.
+    /// Estimates the unused routes and clusters that the server has not removed yet. A cluster's
+    /// endpoints are removed last.
     pub(super) fn unused_count(&self) -> usize {
         let count = |kind| self.store.by_type(kind).len();
         let clusters = count(TypeUrl::Cluster).max(count(TypeUrl::Endpoints));
         (count(TypeUrl::Route) + clusters).saturating_sub(self.graph.count())
     }
 
-    /// Asks for listeners.
+    /// Subscribes to listeners.
     pub(super) fn subscribe(&mut self, names: &[Arc<str>]) -> Option<DeltaDiscoveryRequest> {
         if names.is_empty() {
             return None;
@@ -175,12 +176,12 @@ impl XdsState {
         self.client.subscribe(TypeUrl::Listener, names)
     }
 
-    /// Asks for the own listener again: what was refused of it would be taken now.
+    /// Requests the inbound listener again, once it can be accepted after a NACK.
     pub(super) fn resubscribe_inbound(&mut self) -> Option<DeltaDiscoveryRequest> {
         self.subscribe(&[Arc::clone(&self.inbound)])
     }
 
-    /// Refuses the own listener after all, though it is in force: this goes in place of the acknowledgement.
+    /// Turns the inbound listener's ACK into a NACK. The listener stays in effect.
     pub(super) fn reject_inbound(
         &mut self,
         ack: DeltaDiscoveryRequest,
@@ -190,7 +191,7 @@ impl XdsState {
         self.client.take_back(kind, &self.inbound, ack, reason)
     }
 
-    /// Lets go of listeners.
+    /// Unsubscribes from listeners and removes them.
     pub(super) fn unsubscribe(&mut self, names: &[Arc<str>]) -> Option<DeltaDiscoveryRequest> {
         if names.is_empty() {
             return None;
@@ -205,7 +206,7 @@ impl XdsState {
         self.client.unsubscribe(TypeUrl::Listener, names)
     }
 
-    /// Takes a response in, as far as it can be used.
+    /// Applies the valid resources of a response.
     pub(super) fn receive(
         &mut self,
         response: DeltaDiscoveryResponse,
@@ -342,14 +343,15 @@ impl XdsState {
 
     fn remove(&mut self, kind: TypeUrl, name: &Arc<str>) {
         self.rejected.remove(&(kind, Arc::clone(name)));
-        // A workload that is withdrawn drains under the policy that it was told last, and nobody stops trusting everybody.
+        // A deregistered workload drains under its last policy. Removing the roots would leave no
+        // peer trusted.
         let retain = kind == TypeUrl::Secret || name.starts_with("in/");
         if !retain {
             self.store.by_type_mut(kind).remove(name);
         }
     }
 
-    /// Brings the snapshot up to date after these came, went or were refused.
+    /// Updates the snapshot after these resources were updated, removed or rejected.
     fn publish(&mut self, touched: &[Key]) {
         let source = SnapshotBuilder {
             store: &self.store,
@@ -361,7 +363,7 @@ impl XdsState {
     }
 }
 
-/// What a response says of listeners: those that came, and those that do not exist.
+/// Returns the listeners that a response contains, and those that it reports as missing.
 fn listeners(received: &Received) -> (Vec<Arc<str>>, Vec<Arc<str>>) {
     if received.kind != TypeUrl::Listener {
         return (Vec::new(), Vec::new());

@@ -1,4 +1,4 @@
-//! A stream to a controller: opened, heard and spoken to within limits.
+//! IO on an ADS stream, with timeouts.
 
 use super::state::StaleController;
 use crate::control_plane::ChannelError;
@@ -11,16 +11,16 @@ use tonic::{Status, Streaming};
 use xds_api::envoy::service::discovery::v3::aggregated_discovery_service_client::AggregatedDiscoveryServiceClient;
 use xds_api::envoy::service::discovery::v3::{DeltaDiscoveryRequest, DeltaDiscoveryResponse};
 
-/// For a request to be taken by the connection; a controller that reads nothing for so long is given up.
+/// The timeout for the connection to accept a request. Detects a controller that stops reading.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
-/// From the opening requests to the first answer.
+/// The timeout from the initial requests to the first response.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
-/// A controller says something every 10 s; three times nothing is silence.
+/// Allows for three missed heartbeats, which a controller sends every 10 s.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(35);
-/// The largest response: a wildcard's first answer holds everything that 2,048 listeners reach.
+/// The first wildcard response contains all the dependencies of up to 2,048 listeners.
 const MAX_RESPONSE_SIZE: usize = 256 * 1024 * 1024;
 
-/// Why a stream ended.
+/// The reason why a stream closed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum XdsStreamError {
     #[error(transparent)]
@@ -52,7 +52,8 @@ pub(super) async fn open(
     }
 }
 
-/// The next response. `silent_by` is when there must have been one: what happens here meanwhile ends the waiting, and moves nothing.
+/// Receives the next response. The deadline is absolute, so that local events that cancel the wait
+/// do not extend it.
 pub(super) async fn recv(
     message: impl Future<Output = Result<Option<DeltaDiscoveryResponse>, Status>>,
     deadline: Instant,

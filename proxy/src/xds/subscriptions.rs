@@ -1,4 +1,4 @@
-//! Which names are asked for on demand: those that are in use, up to a limit, least recently used first to go.
+//! On-demand xDS subscriptions, bounded by LRU eviction.
 
 use crate::snapshot::InUse;
 use std::collections::{HashMap, HashSet};
@@ -6,50 +6,51 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// On-demand names that one proxy holds (the dialect's limit). A workload that calls more destinations than this in turn
-/// asks again for those that it has not called for longest.
+/// The native dialect's limit on on-demand subscriptions per proxy. A workload that cycles through
+/// more destinations resubscribes to the evicted ones.
 pub(super) const MAX_SUBSCRIPTIONS: usize = 2_048;
-/// So many of them may be of what does not exist. Every address outside the mesh is asked for, too, and every pod's own by whoever calls it so: in weeks that would
-/// be thousands, each a subscription that a controller remembers, and they would drive out what the workload calls once a day.
+/// The limit on subscriptions to nonexistent names (negative caching). Every address outside the
+/// mesh and every directly dialled pod IP is looked up too. Over weeks, thousands of them would use
+/// controller memory and evict destinations that are called once a day.
 const MAX_MISSING: usize = 256;
-/// What the control plane has just said again is not doubted: a service whose endpoints are all dead would have it repeat itself
-/// with every request.
+/// The minimum time between revalidations of a name. Without it, every request to a service with
+/// only dead endpoints would trigger one.
 const REVALIDATE_COOLDOWN: Duration = Duration::from_millis(250);
 
-/// What is known of a name.
+/// The result of subscribing to a name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SubscriptionState {
-    /// It was not asked for before; whoever talks to the control plane must be woken.
+    /// The subscription is new, so the caller must wake the client task.
     New,
-    /// It was asked for and there is no answer yet.
+    /// The subscription exists, and awaits a response.
     Pending,
-    /// The control plane said that it does not exist.
+    /// The control plane reported that the name does not exist.
     Missing,
-    /// There is no room, and nothing is let go while nobody could bring it back.
+    /// The table is full. Nothing is evicted while disconnected, as it could not be fetched again.
     Full,
 }
 
-/// Whether what was told of a name fits what its callers see.
+/// Whether a name's config matches what the data path observes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Freshness {
     Fresh,
-    /// It does not, and was asked for again.
+    /// The config looks stale, and has been requested again.
     Revalidating,
-    /// It was said again at that time.
+    /// The server resent the config at this time.
     Revalidated(Instant),
 }
 
 #[derive(Debug)]
 struct Entry {
     last_used: u64,
-    /// Shared with whoever has a connection to it.
+    /// Shared with every open connection to this destination.
     in_use: InUse,
     missing: bool,
     freshness: Freshness,
 }
 
 impl Entry {
-    /// Less is let go sooner.
+    /// Returns a sort key. Lower keys are evicted first.
     fn eviction_order(&self) -> (bool, u64) {
         (Arc::strong_count(&self.in_use) > 1, self.last_used)
     }
@@ -67,25 +68,25 @@ impl Entry {
 #[derive(Debug, Default)]
 struct Inner {
     entries: HashMap<Arc<str>, Entry>,
-    /// Never let go: the explicit upstreams.
+    /// The explicit upstreams, which are never evicted.
     pinned: HashSet<Arc<str>>,
-    /// Counts uses; larger is later.
+    /// A logical clock that advances on each use.
     clock: u64,
     connected: bool,
-    /// When the last stream ended, or the process began. None: there is one.
+    /// When the last stream closed or the process started. `None` while connected.
     disconnected_at: Option<Instant>,
     added: Vec<Arc<str>>,
     removed: Vec<Arc<str>>,
 }
 
-/// What is to be asked and what is not any more.
+/// The names to subscribe to and to unsubscribe from.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct SubscriptionChanges {
     pub(super) added: Vec<Arc<str>>,
     pub(super) removed: Vec<Arc<str>>,
 }
 
-/// The names, shared by whoever asks and the task that talks to the control plane.
+/// The subscription table, shared by lookups and the client task.
 #[derive(Debug, Default)]
 pub(super) struct Subscriptions {
     inner: Mutex<Inner>,
@@ -95,10 +96,10 @@ impl Subscriptions {
     fn locked(&self) -> MutexGuard<'_, Inner> {
         self.inner
             .lock()
-            .expect("no code panics while it holds the names")
+            .expect("no code panics while holding the lock")
     }
 
-    /// Notes a use of a name that is known.
+    /// Marks a name as recently used.
     pub(super) fn touch(&self, name: &str) {
         let mut inner = self.locked();
         inner.clock += 1;
@@ -108,14 +109,14 @@ impl Subscriptions {
         }
     }
 
-    /// While what it gives lives, others are let go first.
+    /// Returns a guard. While it lives, other names are evicted first.
     pub(super) fn hold(&self, name: &str) -> InUse {
         let inner = self.locked();
         let entry = inner.entries.get(name);
         entry.map(|entry| entry.in_use.clone()).unwrap_or_default()
     }
 
-    /// Asks for a name, if it was not asked for yet.
+    /// Subscribes to a name, unless it is already subscribed.
     pub(super) fn subscribe(&self, name: &str) -> SubscriptionState {
         let mut inner = self.locked();
         inner.clock += 1;
@@ -134,7 +135,8 @@ impl Subscriptions {
         SubscriptionState::New
     }
 
-    /// Names that an earlier life of the process held. They are asked for with the first request, not by `changes`.
+    /// Adds names from the config cache. They go in the initial request, not through
+    /// `take_changes`.
     pub(super) fn restore(&self, names: impl IntoIterator<Item = Arc<str>>) {
         let mut inner = self.locked();
         for name in names.into_iter().take(MAX_SUBSCRIPTIONS) {
@@ -142,7 +144,7 @@ impl Subscriptions {
         }
     }
 
-    /// These are held from now on whether they are used or not; those pinned before may go again.
+    /// Subscribes to these names and exempts them from eviction. Replaces the pinned set.
     pub(super) fn pin(&self, names: impl IntoIterator<Item = Arc<str>>) {
         let mut inner = self.locked();
         inner.pinned = names.into_iter().take(MAX_SUBSCRIPTIONS).collect();
@@ -155,7 +157,7 @@ impl Subscriptions {
         }
     }
 
-    /// Notes what the control plane said of names.
+    /// Records that a response reported these names as found or missing.
     pub(super) fn record_response(&self, names: &[Arc<str>], missing: bool, now: Instant) {
         let mut inner = self.locked();
         for name in names {
@@ -171,7 +173,7 @@ impl Subscriptions {
         }
     }
 
-    /// Asks again for a name that is known. Whether whoever talks to the control plane must be woken.
+    /// Requests a subscribed name again. Returns whether the caller must wake the client task.
     pub(super) fn revalidate(&self, name: &str, now: Instant) -> bool {
         let mut inner = self.locked();
         let Some((name, entry)) = inner.entries.get_key_value(name) else {
@@ -193,21 +195,21 @@ impl Subscriptions {
         true
     }
 
-    /// Whether it was asked for again, and nothing was said yet.
+    /// Returns whether a revalidation of the name awaits its response.
     pub(super) fn is_revalidating(&self, name: &str) -> bool {
         let inner = self.locked();
         let entry = inner.entries.get(name);
         entry.is_some_and(|entry| entry.freshness == Freshness::Revalidating)
     }
 
-    /// Whether any is.
+    /// Returns whether any revalidation awaits its response.
     pub(super) fn any_revalidating(&self) -> bool {
         let inner = self.locked();
         let mut entries = inner.entries.values();
         entries.any(|entry| entry.freshness == Freshness::Revalidating)
     }
 
-    /// Notes that there is a stream, which is asked whatever the last one owed, or that there is none.
+    /// Records the connection state. A new stream repeats the pending revalidations.
     pub(super) fn set_connected(&self, connected: bool) {
         let mut inner = self.locked();
         inner.connected = connected;
@@ -223,17 +225,17 @@ impl Subscriptions {
         }
     }
 
-    /// Since when there has been no stream. None: there is one.
+    /// Returns the time since which there has been no stream, or `None` while connected.
     pub(super) fn disconnected_since(&self) -> Option<Instant> {
         self.locked().disconnected_at
     }
 
-    /// What has changed since the last call.
+    /// Returns the changes since the last call.
     pub(super) fn take_changes(&self) -> SubscriptionChanges {
         let mut inner = self.locked();
         let added = std::mem::take(&mut inner.added);
         let removed = std::mem::take(&mut inner.removed);
-        // A name may have gone and come back meanwhile, or come and gone.
+        // A name may have been evicted and added again since the last call, or the reverse.
         let is_subscribed = |name: &Arc<str>| inner.entries.contains_key(name);
         SubscriptionChanges {
             added: added.into_iter().filter(is_subscribed).collect(),
@@ -244,7 +246,7 @@ impl Subscriptions {
         }
     }
 
-    /// How many there are.
+    /// Returns the number of subscriptions.
     pub(super) fn count(&self) -> usize {
         self.locked().entries.len()
     }
@@ -256,8 +258,8 @@ impl Inner {
         self.added.push(name);
     }
 
-    /// Lets go of the least recently used name, of those that nobody has a connection to, if there are any. A walk over all of
-    /// them, and only beyond the limit.
+    /// Evicts the least recently used name, preferring those without connections. This is a linear
+    /// scan, but it runs only at the limit.
     fn evict_one(&mut self) -> bool {
         if !self.connected {
             return false;
@@ -275,7 +277,7 @@ impl Inner {
         true
     }
 
-    /// Lets go of what does not exist and was not used for longest, where that is too much.
+    /// Evicts the least recently used nonexistent names beyond their limit.
     fn evict_missing(&mut self) {
         let missing = self.entries.iter().filter(|(_, entry)| entry.missing);
         let mut missing: Vec<_> = missing
@@ -377,12 +379,12 @@ mod tests {
     #[test]
     fn a_revalidation_stays_pending_until_the_response() {
         let (names, now) = (Subscriptions::default(), Instant::now());
-        assert!(!names.revalidate("out/a", now), "nobody knows it");
+        assert!(!names.revalidate("out/a", now), "not subscribed");
         names.subscribe("out/a");
         names.record_response(&["out/a".into()], false, now);
         names.take_changes();
         assert!(names.revalidate("out/a", now));
-        assert!(!names.revalidate("out/a", now), "it was asked for already");
+        assert!(!names.revalidate("out/a", now), "already pending");
         assert_eq!(names.take_changes().added, ["out/a".into()]);
         names.set_connected(false);
         names.set_connected(true);
@@ -390,7 +392,7 @@ mod tests {
         assert!(names.is_revalidating("out/a") && names.any_revalidating());
         names.record_response(&["out/a".into()], false, now);
         assert!(!names.is_revalidating("out/a") && !names.any_revalidating());
-        assert!(!names.revalidate("out/a", now), "it was said just now");
+        assert!(!names.revalidate("out/a", now), "within the cooldown");
         assert!(names.revalidate("out/a", now + REVALIDATE_COOLDOWN));
     }
 

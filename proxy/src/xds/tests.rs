@@ -1,4 +1,4 @@
-//! The client against a fake control plane: what it asks, what becomes usable when, what a restart keeps.
+//! Tests of the xDS client against a fake control plane: subscriptions, warming and restarts.
 #![allow(clippy::unwrap_used)]
 
 mod messages;
@@ -29,7 +29,7 @@ use xds_api::type_url::TypeUrl;
 const OUT: &str = "out/240.0.0.1:80";
 const PORT: &str = "shop/api:80";
 
-/// A control plane, a certificate and a data directory that outlive proxies.
+/// A control plane, a certificate and a data directory that survive proxy restarts.
 pub(crate) struct Fixture {
     pub(crate) server: FakeServer,
     front: FakeController,
@@ -37,7 +37,7 @@ pub(crate) struct Fixture {
     directory: tempfile::TempDir,
 }
 
-/// One life of a proxy.
+/// One run of a proxy.
 pub(crate) struct ProxyRun {
     pub(crate) xds: XdsHandle,
     pub(crate) identity: Identity,
@@ -65,7 +65,7 @@ impl Fixture {
         fixture
     }
 
-    /// A service whose closure is complete.
+    /// Adds a service with all its dependencies.
     pub(crate) fn add_service(&self) {
         self.server.set(PORT, &cluster(PORT));
         self.server.set(PORT, &endpoints(PORT, &["10.0.0.1:8080"]));
@@ -94,7 +94,7 @@ impl Fixture {
         self.start_as(|snapshots, tasks| self.identity(snapshots, tasks))
     }
 
-    /// The same with an identity that a test makes.
+    /// Like `start`, with a custom identity.
     fn start_as(
         &self,
         identity: impl FnOnce(watch::Receiver<Arc<Snapshot>>, &Tasks) -> Identity,
@@ -119,7 +119,7 @@ impl Fixture {
         }
     }
 
-    /// Waits until what is on disk has this many bytes or more than it had, and is quiet.
+    /// Waits until the config on disk has reached `index`.
     async fn wait_stored(&self, index: u64) {
         let disk = super::disk::ConfigCache::new(self.directory.path());
         let loaded = || {
@@ -140,7 +140,7 @@ impl Fixture {
 }
 
 impl ProxyRun {
-    /// Calls the world's service, so that all of it is known.
+    /// Resolves the fixture's service, and waits for the inbound policy.
     pub(crate) async fn warm_up(&self) {
         assert!(matches!(
             self.resolve(OUT, LONG_TIMEOUT).await,
@@ -150,12 +150,13 @@ impl ProxyRun {
             .await;
     }
 
-    /// Waits for a snapshot that passes.
+    /// Waits for a snapshot that satisfies the predicate.
     async fn until(&self, what: &str, predicate: impl Fn(&Snapshot) -> bool) -> Arc<Snapshot> {
         let mut snapshots = self.xds.snapshots().clone();
         let found = snapshots.wait_for(|snapshot| predicate(snapshot));
         let found = tokio::time::timeout(Duration::from_secs(10), found).await;
-        let found = found.unwrap_or_else(|_| panic!("{what}: not in ten seconds"));
+        let found =
+            found.unwrap_or_else(|_| panic!("timed out after ten seconds waiting for {what}"));
         Arc::clone(&found.unwrap())
     }
 
@@ -275,7 +276,7 @@ async fn an_unreachable_controller_is_logged_once() {
     let proxy = fixture.start();
     proxy.warm_up().await;
     fixture.front.stop().await;
-    let warnings = eventually("five tries", || {
+    let warnings = eventually("five attempts", || {
         let text = log.text();
         let attempts = text
             .lines()
@@ -287,7 +288,7 @@ async fn an_unreachable_controller_is_logged_once() {
     assert_eq!(
         warnings.await,
         2,
-        "the stream's end, and then that there is none"
+        "one for the closed stream, one for the failed connections"
     );
 }
 
@@ -313,7 +314,7 @@ async fn a_listener_keeps_its_old_version_until_the_new_one_is_complete() {
         .set("shop/other:80", &routes("shop/other:80", PORT));
     let moved =
         |snapshot: &Snapshot| snapshot.listeners[OUT].routes.as_deref() == Some("shop/other:80");
-    proxy.until("the new form", moved).await;
+    proxy.until("the new version", moved).await;
 }
 
 #[tokio::test]
@@ -340,7 +341,7 @@ async fn an_invalid_resource_is_rejected_and_the_rest_is_accepted() {
     fixture.add_service();
     let proxy = fixture.start();
     proxy
-        .until("the good one", |snapshot| {
+        .until("the valid cluster", |snapshot| {
             snapshot.clusters.contains_key(PORT)
         })
         .await;
@@ -436,7 +437,7 @@ async fn explicit_listeners_are_acknowledged_once_they_are_open() {
         let (snapshot, update) = (snapshot.inbound.as_ref(), update.as_ref());
         snapshot.map(Arc::as_ptr) != update.map(Arc::as_ptr)
     };
-    let resent = proxy.until("the same again", is_resent).await;
+    let resent = proxy.until("the resent listener", is_resent).await;
     let accepted = || {
         let verdicts = fixture.server.verdicts();
         let accepted = (TypeUrl::Listener, Verdict::Accepted);
@@ -542,13 +543,13 @@ async fn a_renewal_between_two_streams_extends_the_cached_config() {
     eventually("the end of the stream", || is_disconnected().then_some(())).await;
     renew.send_replace(Some(fixture.authority.credentials(&id)));
     let disk = super::disk::ConfigCache::new(fixture.directory.path());
-    eventually("what holds longer", || disk.load(&id, not_after).ok()?).await;
+    eventually("the extended expiry", || disk.load(&id, not_after).ok()?).await;
 }
 
 #[tokio::test]
 async fn a_failed_config_write_is_retried() {
     let fixture = Fixture::new().await;
-    // Where the file is written before it is put in place.
+    // Block the temporary file that is written before the rename.
     let obstacle = fixture.directory.path().join("configuration.new");
     std::fs::create_dir(&obstacle).unwrap();
     let proxy = fixture.start();
@@ -556,10 +557,10 @@ async fn a_failed_config_write_is_retried() {
         .until("the policy", |snapshot| snapshot.inbound.is_some())
         .await;
     fixture.front.stop().await;
-    // At the end of each stream it is stored at the latest, and before the next is tried.
+    // A write is attempted at the latest when a stream closes, before the next one is opened.
     let failure = || proxy.xds.status().borrow().last_error.clone();
     let retried = || failure().filter(|error| error.contains("cannot connect"));
-    eventually("another try", retried).await;
+    eventually("another attempt", retried).await;
     std::fs::remove_dir(&obstacle).unwrap();
     let disk = super::disk::ConfigCache::new(fixture.directory.path());
     let stored = || disk.load(&spiffe("shop", "web"), 0).ok()?;
@@ -569,7 +570,7 @@ async fn a_failed_config_write_is_retried() {
 #[tokio::test]
 async fn a_stalled_disk_does_not_delay_updates() {
     let fixture = Fixture::new().await;
-    // Whoever opens it to write waits for a reader.
+    // Opening a FIFO for writing blocks until there is a reader.
     let obstacle = fixture.directory.path().join("configuration.new");
     let mode = rustix::fs::Mode::RUSR | rustix::fs::Mode::WUSR;
     rustix::fs::mkfifoat(rustix::fs::CWD, obstacle.as_path(), mode).unwrap();
@@ -578,7 +579,7 @@ async fn a_stalled_disk_does_not_delay_updates() {
     proxy.warm_up().await;
     let mut snapshots = proxy.xds.snapshots().clone();
     let changes = async {
-        // The service is at the first one: what is set as it was is not sent.
+        // Start after the service's current address, because an unchanged resource is not sent.
         let (started, mut number) = (Instant::now(), 1_u8);
         while started.elapsed() < 2 * SAVE_DELAY {
             number = number.wrapping_add(1);
@@ -592,11 +593,11 @@ async fn a_stalled_disk_does_not_delay_updates() {
         }
     };
     let update = tokio::time::timeout(LONG_TIMEOUT, changes).await;
-    // Lets go of whoever waits: the test would never end.
+    // Unblock the writer, or the test would never finish.
     let mut reader = std::fs::File::options();
     reader.read(true).write(true).open(&obstacle).unwrap();
     std::fs::remove_file(&obstacle).unwrap();
-    assert!(update.is_ok(), "what was told waited for the disk");
+    assert!(update.is_ok(), "the updates waited for the disk");
 }
 
 #[tokio::test]
@@ -651,7 +652,7 @@ async fn a_lagging_controller_is_rejected() {
         .await;
     let seen = proxy.xds.current().index;
     let address = fixture.front.stop().await;
-    // The same incarnation at index 1, with nothing in it.
+    // An empty server with the same incarnation, at index 1.
     let stale = FakeServer::start().await.unwrap();
     let tls = fixture.authority.controller();
     let _front = tls_front_on(address, tls, stale.address()).await;
@@ -659,7 +660,7 @@ async fn a_lagging_controller_is_rejected() {
         let error = proxy.xds.status().borrow().last_error.clone()?;
         error.contains("behind").then_some(error)
     };
-    let error = eventually("a refusal", stale_error).await;
+    let error = eventually("a rejection", stale_error).await;
     assert!(error.contains("1.1, behind version 1.2"), "{error}");
     assert_eq!(proxy.xds.current().index, seen);
     assert!(proxy.xds.current().inbound.is_some());
@@ -673,13 +674,16 @@ async fn a_partitioned_controller_serves_but_does_not_count_as_fresh() {
     let proxy = fixture.start();
     proxy.warm_up().await;
     let update = || proxy.xds.status().borrow().cut_off.clone();
-    assert_eq!(eventually("its words", update).await, "c3 is cut off");
+    assert_eq!(
+        eventually("the partition notice", update).await,
+        "c3 is cut off"
+    );
     assert_eq!(proxy.xds.last_response_at(), 0);
     fixture.server.cut_off(None);
     fixture
         .server
         .set(PORT, &endpoints(PORT, &["10.0.0.2:8080"]));
-    eventually("a response as ever", || update().is_none().then_some(())).await;
+    eventually("a normal response", || update().is_none().then_some(())).await;
     assert!(proxy.xds.last_response_at() > 0);
 }
 
@@ -703,7 +707,7 @@ async fn an_unanswered_revalidation_causes_a_failover() {
     assert_eq!(address.to_string(), "10.0.0.2:8080");
 }
 
-/// Doubts the world's service, and sees that the answer, whatever it is, keeps the controller.
+/// Revalidates the fixture's service, and checks that any response keeps the stream open.
 async fn assert_stays_connected(proxy: &ProxyRun) {
     proxy.xds.revalidate(OUT);
     proxy
@@ -755,7 +759,7 @@ async fn a_new_incarnation_is_accepted_at_any_index() {
     let tls = fixture.authority.controller();
     let _front = tls_front_on(address, tls, fixture.server.address()).await;
     let version = fixture.server.version();
-    let snapshot = proxy.until("the new life", |snapshot| {
+    let snapshot = proxy.until("the new incarnation", |snapshot| {
         snapshot.incarnation == version.incarnation
     });
     assert!(snapshot.await.inbound.is_some());
@@ -782,7 +786,7 @@ fn a_renamed_workload_drops_its_cached_policy() {
     assert!(snapshot.inbound.is_none() && snapshot.listeners.contains_key(OUT));
 }
 
-/// A file that version 1 wrote. It must be readable for as long as version 1 is.
+/// The golden file was written by format version 1, and must load while that version is supported.
 #[test]
 fn reads_the_cached_config_of_a_released_version() {
     use super::disk::{CacheOwner, ConfigCache};
@@ -810,10 +814,10 @@ fn reads_the_cached_config_of_a_released_version() {
     assert_eq!(written, golden, "the format changed; give it a new version");
     assert!(
         disk.load(&spiffe("shop", "web"), 2_000).is_err(),
-        "it ends with its certificate"
+        "it expires with its certificate"
     );
     assert!(
         disk.load(&spiffe("shop", "api"), 1_000).is_err(),
-        "it is somebody else's"
+        "it belongs to another identity"
     );
 }

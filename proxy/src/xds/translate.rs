@@ -1,5 +1,5 @@
-//! From the native dialect's messages to the proxy's own types. Strict: what is not understood is refused by name, so that
-//! the server hears of it in a NACK.
+//! Translates native dialect xDS resources into snapshot types. Validation is strict: an
+//! unsupported field is rejected by name, so that the NACK identifies it.
 
 mod cluster;
 mod endpoints;
@@ -19,7 +19,7 @@ use bytes::Bytes;
 use std::sync::Arc;
 use xds_api::type_url::TypeUrl;
 
-/// One resource in the proxy's own terms.
+/// A translated resource.
 #[derive(Debug, Clone)]
 pub(super) enum ResourceValue {
     Inbound(Arc<InboundResource>),
@@ -31,7 +31,7 @@ pub(super) enum ResourceValue {
     Roots(Arc<Roots>),
 }
 
-/// Reads one resource.
+/// Decodes and validates one resource.
 pub(super) fn translate(
     kind: TypeUrl,
     name: &Arc<str>,

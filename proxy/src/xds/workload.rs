@@ -1,21 +1,21 @@
-//! Who this proxy says that it is.
+//! The xDS node identity that this proxy presents.
 
 use crate::identity::Credentials;
 use xds_api::node::{Claim, LEVEL, NATIVE_AGENT};
 
-/// The workload that a proxy stands beside.
+/// The workload that a proxy serves.
 #[derive(Debug, Clone)]
 pub struct WorkloadInfo {
     /// The workload's namespace.
     pub namespace: String,
     /// The workload's name.
     pub name: String,
-    /// `<region>/<zone>`, may be empty.
+    /// `<region>/<zone>`, or empty.
     pub locality: String,
 }
 
 impl WorkloadInfo {
-    /// The node that it is, by its certificate.
+    /// Builds the node claim, with the service account from the certificate.
     pub(super) fn claim(&self, credentials: &Credentials) -> Claim {
         let account = credentials.identity.rsplit_once("/sa/");
         Claim {

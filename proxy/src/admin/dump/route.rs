@@ -1,4 +1,4 @@
-//! Routes as JSON.
+//! Config dump of routes.
 
 use super::{backends, headers, seconds};
 use crate::snapshot::{

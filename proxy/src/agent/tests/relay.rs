@@ -1,4 +1,4 @@
-//! What is passed on to a controller, and what is said where there is none.
+//! Tests of the relay: forwarding to a controller, failover, and errors when none is available.
 
 use super::TestAgent;
 use crate::agent::failover::FAILOVER_TIMEOUT;
@@ -41,12 +41,12 @@ const ADS_PATH: &str =
     "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources";
 const LRS_PATH: &str = "/envoy.service.load_stats.v3.LoadReportingService/StreamLoadStats";
 
-/// Answers a call with its own bytes as they come, then with trailers; remembers who called with which headers, and tells of the first
-/// call that is over.
+/// A service that echoes request bytes and then sends trailers. It records each caller and its
+/// headers, and signals when the first RPC ends.
 #[derive(Clone, Default)]
 struct Echo(Arc<Mutex<Vec<RecordedCall>>>, CancellationToken);
 
-/// The caller's identity and the headers of one call.
+/// The caller's identity and the headers of one RPC.
 type RecordedCall = (Option<String>, HeaderMap);
 
 impl NamedService for Echo {
@@ -85,7 +85,7 @@ impl Service<Request<Body>> for Echo {
     }
 }
 
-/// Takes no stream of ADS.
+/// An ADS service that rejects every stream as UNAVAILABLE.
 #[derive(Clone)]
 struct UnavailableAds;
 
@@ -109,7 +109,7 @@ impl Service<Request<Body>> for UnavailableAds {
 
 type Frames = StreamBody<ReceiverStream<Result<Frame<Bytes>, Infallible>>>;
 
-/// One call by HTTP/2 alone: what is sent is what the test says.
+/// One RPC over raw HTTP/2, so that the test controls the exact bytes.
 struct Call {
     frames: mpsc::Sender<Result<Frame<Bytes>, Infallible>>,
     response: Response<Incoming>,
@@ -143,10 +143,13 @@ impl Call {
 
     async fn next(&mut self) -> Option<Frame<Bytes>> {
         let frame = tokio::time::timeout(Duration::from_secs(10), self.response.frame());
-        frame.await.expect("nothing came").map(Result::unwrap)
+        frame
+            .await
+            .expect("timed out waiting for a frame")
+            .map(Result::unwrap)
     }
 
-    /// The status that it ends with, in headers or in trailers.
+    /// Returns the RPC's final status, from the headers or the trailers.
     async fn status(&mut self) -> Status {
         if let Some(status) = Status::from_header_map(self.response.headers()) {
             return status;
@@ -170,7 +173,7 @@ async fn with_echo_controller() -> (TestAgent, Echo, FakeController) {
 async fn bytes_and_trailers_are_relayed_unmodified() {
     let (agent, echo, _controller) = with_echo_controller().await;
     let mut call = Call::open(&agent, LRS_PATH).await;
-    // Neither is a message of gRPC: nobody on the way looks.
+    // Neither is a valid gRPC message: the relay must not parse them.
     for bytes in [&b"\x07not a message"[..], b"\0\0\0"] {
         call.send(bytes).await;
         let frame = call.next().await.unwrap();
@@ -203,14 +206,14 @@ async fn call_ends_with_unavailable_when_its_controller_stops() {
     let status = call.status().await;
     assert_eq!(status.code(), Code::Unavailable);
     assert!(status.message().contains("was closed"), "{status}");
-    // Nobody else is there.
+    // No other controller exists.
     let status = Call::open(&agent, ADS_PATH).await.status().await;
     assert_eq!(status.code(), Code::Unavailable);
     let expected = "no controller is reachable";
     assert!(status.message().contains(expected), "{status}");
 }
 
-/// A mesh with one listener.
+/// Starts an xDS server with one listener.
 async fn server_with_listener() -> FakeServer {
     let server = FakeServer::start().await.unwrap();
     let listener = Listener {
@@ -225,7 +228,7 @@ async fn server_with_listener() -> FakeServer {
 async fn stream_fails_over_if_controller_dies_before_responding() {
     let authority = TestCa::new();
     let server = server_with_listener().await;
-    // Whoever is behind the first takes requests and says nothing.
+    // The first controller accepts requests but never responds.
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let first = tls_front(authority.controller(), silent.local_addr().unwrap()).await;
     let second = tls_front(authority.controller(), server.address()).await;
@@ -297,7 +300,7 @@ async fn other_services_are_not_relayed() {
     for path in ["/maille.v1.Identity/Certify", "/x", "/"] {
         let status = Call::open(&agent, path).await.status().await;
         assert_eq!(status.code(), Code::Unimplemented, "{path}");
-        // In the agent's own words, not in the controller's.
+        // The message comes from the agent, not from the controller.
         assert!(status.message().contains("the agent serves"), "{status}");
     }
     assert!(echo.0.lock().unwrap().is_empty());
@@ -326,7 +329,7 @@ async fn renewal_replays_calls_that_have_no_response_yet() {
     call.send(b"x").await;
     assert!(call.next().await.unwrap().is_data());
     let finished = tokio::time::timeout(Duration::from_secs(10), echo.1.cancelled());
-    finished.await.expect("the first call never ends");
+    finished.await.expect("the first call did not end");
 }
 
 #[tokio::test]
@@ -361,7 +364,7 @@ async fn relaying_waits_for_the_workload_to_register() {
     agent.registration.send_replace(RegistrationState::Unknown);
     let limit = Duration::from_millis(300);
     let early = tokio::time::timeout(limit, Call::open(&agent, LRS_PATH)).await;
-    assert!(early.is_err(), "it was passed on");
+    assert!(early.is_err(), "the call was relayed before registration");
     agent
         .registration
         .send_replace(RegistrationState::Registered);
@@ -410,7 +413,7 @@ async fn ads_client_reconnects_to_another_controller() {
     let addresses = vec![first.host_port(), second.host_port()];
     let agent = TestAgent::new(authority, addresses);
     agent.issue_certificate();
-    // Only the first is there.
+    // Leave only the first controller running.
     second.stop().await;
     let listener = Listener {
         name: "out/a:80".into(),
@@ -464,11 +467,13 @@ async fn established_client_waits_out_a_control_plane_outage() {
     assert_eq!(end.code(), Code::Unavailable);
 
     let mut again = pin!(client.reconnect(channel));
-    // By then one that is new would have been told.
+    // A new client's call would have failed by then.
     let longer = FAILOVER_TIMEOUT + Duration::from_secs(2);
     let early = tokio::time::timeout(longer, again.as_mut()).await;
-    assert!(early.is_err(), "it was sent away: {early:?}");
+    assert!(early.is_err(), "the call failed early: {early:?}");
     let _controller = tls_front_on(address, agent.authority.controller(), server.address()).await;
     let opened = tokio::time::timeout(Duration::from_secs(10), again).await;
-    opened.expect("nobody was asked").unwrap();
+    opened
+        .expect("the call was not relayed after the outage")
+        .unwrap();
 }

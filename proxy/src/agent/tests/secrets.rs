@@ -1,4 +1,4 @@
-//! SDS: what is asked, what comes, and when.
+//! Tests of the agent's SDS server.
 
 use super::TestAgent;
 use crate::agent::certificate;
@@ -18,7 +18,7 @@ use xds_api::envoy::service::secret::v3::secret_discovery_service_client::Secret
 use xds_api::google::protobuf::Any;
 use xds_api::type_url::TypeUrl;
 
-/// Chain and key of a secret, as PEM.
+/// Returns a secret's chain and key, as PEM.
 fn decode_secret(any: &Any) -> (String, String) {
     assert_eq!(any.type_url, TypeUrl::Secret.as_str());
     let secret = Secret::decode(any.value.clone()).unwrap();
@@ -39,13 +39,17 @@ fn decode_secret(any: &Any) -> (String, String) {
     )
 }
 
-/// The next response.
+/// Waits for the next response.
 async fn next_response<T>(responses: &mut Streaming<T>) -> T {
     let message = tokio::time::timeout(Duration::from_secs(10), responses.message());
-    message.await.expect("nothing came").unwrap().unwrap()
+    message
+        .await
+        .expect("timed out waiting for a response")
+        .unwrap()
+        .unwrap()
 }
 
-/// A client of the delta form, which acknowledges what it takes.
+/// A delta SDS client that ACKs each response.
 struct DeltaClient {
     requests: mpsc::Sender<DeltaDiscoveryRequest>,
     responses: Streaming<DeltaDiscoveryResponse>,
@@ -85,7 +89,7 @@ impl DeltaClient {
 #[tokio::test]
 async fn certificate_is_sent_initially_and_after_renewal() {
     let agent = TestAgent::new(TestCa::new(), Vec::new());
-    // The stream is there before the certificate.
+    // Open the stream before a certificate exists.
     let mut client = DeltaClient::open(&agent, &["own"]).await;
     let mut before = None;
     for _ in 0..2 {

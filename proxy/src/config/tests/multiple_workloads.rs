@@ -1,4 +1,4 @@
-//! Several workloads in one file.
+//! Tests of configuration files with several workloads.
 
 use super::{Config, ProxyConfig, WORKLOAD};
 
@@ -79,7 +79,7 @@ fn only_a_sidecar_serves_multiple_workloads() {
     );
 }
 
-/// The text must be refused with exactly these lines.
+/// Checks that `text` is rejected with exactly these errors.
 fn check(text: &str, expected: &[&str]) {
     let error = text.parse::<ProxyConfig>().unwrap_err();
     let lines: Vec<String> = error.errors.iter().map(ToString::to_string).collect();

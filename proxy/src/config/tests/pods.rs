@@ -1,9 +1,9 @@
-//! What an injector writes for a pod.
+//! Tests of the configuration that the injector writes for a pod.
 
 use super::check;
 use crate::config::Config;
 
-/// With everything that Kubernetes puts in.
+/// A pod's configuration after Kubernetes has substituted its values.
 const POD: &str = "
 controllers: ['maille.maille-system.svc.cluster.local:4700']
 serviceAccountTokenFile: /var/run/maille/identity/token

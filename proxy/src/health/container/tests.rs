@@ -1,4 +1,4 @@
-//! Which probes run, where they connect, and what they report.
+//! Tests of which probes run, where they connect and what they report.
 #![allow(clippy::unwrap_used)]
 
 use super::*;

@@ -11,7 +11,7 @@ use std::io;
 use std::pin::pin;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// How much of a body is read, as by the kubelet. A body that breaks off earlier fails the probe.
+/// Bytes of a body to read, as in the kubelet. A body that is interrupted earlier fails the probe.
 const MAX_BODY: usize = 10 * 1_024;
 
 /// Sends `request` over HTTP/1.1 and returns the response's head.
@@ -58,7 +58,7 @@ pub(super) async fn http2(
     let response = async {
         let (response, _) = sender.send_request(request, true)?;
         let (head, mut body) = response.await?.into_parts();
-        // `BODY` is less than the initial flow-control window, so no capacity needs releasing.
+        // `MAX_BODY` is less than the initial flow-control window, so no capacity needs releasing.
         let mut length = 0;
         while length <= MAX_BODY
             && let Some(data) = body.data().await

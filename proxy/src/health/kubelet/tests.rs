@@ -1,4 +1,4 @@
-//! What is asked, and which answers are good.
+//! Tests of the requests that HTTP probes send and the responses that they accept.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -23,7 +23,7 @@ fn http_probe(address: SocketAddr) -> HttpGetAction {
     }
 }
 
-/// An application that answers one request after the other with these, and what it was asked.
+/// Starts a server that sends the responses in order. Its task returns the received requests.
 async fn spawn_server(
     tls: Option<TlsAcceptor>,
     responses: Vec<String>,
@@ -77,7 +77,7 @@ async fn status_code_determines_health() {
     )
     .await;
     check(&["SSH-2.0-x\r\n\r\n"], "the response is not HTTP").await;
-    // Half a body is no answer.
+    // A truncated body fails the probe.
     let truncated = "HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nok";
     let expected = "cannot reach the application: error reading a body from connection";
     check(&[truncated], expected).await;

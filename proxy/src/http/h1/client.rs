@@ -63,7 +63,7 @@ pub(in crate::http) async fn send(
     let upload = sending.map(|sending| continue_upload(connection.clone(), sending));
     let body = match upgrade {
         Some((upgrade, bytes)) if upgrade.is_accepted_by(parts.status) => {
-            // It means nothing here (RFC 9110 §9.3.6), but HTTP/2 would enforce it.
+            // The length is meaningless here (RFC 9110 §9.3.6), but HTTP/2 would enforce it.
             parts.headers.remove(CONTENT_LENGTH);
             if let Some(offered) = upgrade.0 {
                 // Some servers do not name the protocol that they accept.
@@ -97,7 +97,7 @@ async fn continue_upload(connection: Connection, sending: Outgoing) {
     }
 }
 
-/// Reads the head of the final response, and passes on the interim responses before it.
+/// Reads the head of the final response, and forwards the interim responses before it.
 fn poll_response(
     connection: &Connection,
     reader: &mut SectionReader,
@@ -130,7 +130,7 @@ fn classify_read_error(error: ReadError) -> Failure {
     }
 }
 
-/// Adds what HTTP/1 expresses differently from HTTP/2 and from the proxy's own form.
+/// Converts a request head from HTTP/2 or the proxy's internal representation to HTTP/1.
 fn prepare(request: &mut request::Parts, is_empty: bool, upgrade: Option<&Upgrade>) {
     let headers = &mut request.headers;
     if let Some(authority) = request.uri.authority()
@@ -155,7 +155,7 @@ fn prepare(request: &mut request::Parts, is_empty: bool, upgrade: Option<&Upgrad
     let Some(Upgrade(offered)) = upgrade else {
         return;
     };
-    // A server that declines would take the next request for the announced body.
+    // A server that declines the upgrade would read the next request as the announced body.
     if headers.get(CONTENT_LENGTH).is_some_and(|it| it != "0") {
         headers.remove(CONTENT_LENGTH);
     }

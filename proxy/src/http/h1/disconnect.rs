@@ -1,8 +1,8 @@
-//! Detects that an HTTP/1 client is gone, so that its request can be cancelled.
+//! Detects that an HTTP/1 client has disconnected, so that its request can be cancelled.
 //!
-//! A client may close its half after the request and still wait for the response (RFC 9112 §9.6).
-//! That looks like a full close until the proxy sends something, to which the kernel of a closed
-//! socket responds with a reset.
+//! A client may half-close after the request and still wait for the response (RFC 9112 §9.6). That
+//! looks like a full close until the proxy sends data, to which a closed socket responds with a
+//! reset.
 
 use super::connection::Connection;
 use std::future::{pending, poll_fn};
@@ -16,14 +16,14 @@ const RESPONSE_START: &[u8] = b"H";
 const FIRE_AND_FORGET_WINDOW: Duration = Duration::from_millis(100);
 /// The time that such a request gets to reach the server, as it would without the mesh.
 const DELIVERY_GRACE: Duration = Duration::from_secs(1);
-/// How long a response may pause after the client has closed its half in the middle of it. Usually
-/// that client has left a stream of events.
+/// How long a response may be idle after the client half-closes in the middle of it. Such a client
+/// has usually left an event stream.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Completes when the client is gone. Meanwhile it discards a request body that was abandoned,
 /// because some clients read the response only after they have sent everything.
 pub(super) async fn client_gone(connection: &Connection, is_responding: &AtomicBool) {
-    // The reader of a broken body reports that.
+    // The body's reader reports the error.
     if !poll_fn(|context| connection.lock().poll_body_end(context)).await {
         return pending().await;
     }
@@ -64,7 +64,7 @@ async fn probe(connection: &Connection, is_responding: &AtomicBool) -> bool {
     sent.await.is_ok()
 }
 
-/// Completes when there has been nothing to write for [`PAUSE`].
+/// Completes when there has been nothing to write for [`IDLE_TIMEOUT`].
 async fn write_idle(connection: &Connection) {
     loop {
         let before = connection.lock().written;

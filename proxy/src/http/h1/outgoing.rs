@@ -35,7 +35,7 @@ pub(super) struct Outgoing {
     queue: VecDeque<Bytes>,
     body: Body,
     encoder: BodyEncoder,
-    /// How the body ended, once it has.
+    /// The outcome of the body, once it has ended.
     result: Option<Result<(), WriteError>>,
 }
 
@@ -164,7 +164,7 @@ async fn peer_lost(connection: &Connection) {
     }
 }
 
-/// Closes the sending half.
+/// Shuts down the write half.
 pub(super) async fn shut_down(connection: &Connection) {
     let closed = poll_fn(|context| connection.lock().stream.poll_shutdown(context));
     if let Err(error) = closed.await {
@@ -172,7 +172,7 @@ pub(super) async fn shut_down(connection: &Connection) {
     }
 }
 
-/// Resets the connection after the written bytes have left.
+/// Resets the connection after the written bytes have been delivered.
 pub(super) async fn abort(connection: &Connection) {
     let delivered = Box::pin(connection.lock().stream.delivered());
     delivered.await;

@@ -21,7 +21,7 @@ use tokio::sync::oneshot;
 /// and a client that is still sending would then miss the response.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What the response to a request depends on.
+/// The properties of a request that its response depends on.
 pub(super) struct RequestContext {
     pub(super) method: Method,
     pub(super) version: Version,
@@ -110,7 +110,7 @@ pub(super) async fn switch_protocols(
     sending.await;
 }
 
-/// Waits for the rest of the request body, which an early response has overtaken.
+/// Waits for the rest of the request body after an early response.
 pub(super) async fn finish(connection: &Connection, reuse: Reuse) -> Reuse {
     if reuse == Reuse::No {
         outgoing::shut_down(connection).await;

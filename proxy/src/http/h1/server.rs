@@ -1,4 +1,4 @@
-//! Serves the requests of one HTTP/1 client, one after the other.
+//! HTTP/1 server: serves the requests of one connection in order.
 
 use super::connection::{BodyProgress, Connection, ReadError};
 use super::disconnect::client_gone;
@@ -32,7 +32,7 @@ use tokio::time::sleep;
 /// How long an incomplete head may hold a share of the budget for large heads.
 const LARGE_HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Serves a connection until either side closes it. After a drain has begun or `ending` has
+/// Serves a connection until either side closes it. After a drain has begun or `shutdown` has
 /// completed, the current request is the last.
 pub async fn serve_http1(
     stream: Stream,
@@ -109,7 +109,7 @@ impl<H: Handler> Http1Server<H> {
         }
         let is_closing = poll_fn(|context| Poll::Ready(closing.as_mut().poll(context))).await;
         let progress = connection.lock().progress();
-        // A client without its `100 Continue` may or may not send the body.
+        // A client that did not get its `100 Continue` may or may not send the body.
         let is_in_sync = progress == BodyProgress::Complete
             || (progress != BodyProgress::Failed && !exchange.awaits_continue);
         let is_last = has_token(response.headers(), CONNECTION, "close");
@@ -119,7 +119,7 @@ impl<H: Handler> Http1Server<H> {
             biased;
             reuse = respond(connection, response, &exchange) => reuse,
             () = disconnected => {
-                // A client that has only closed its half must not take the response for complete.
+                // A client that has only half-closed must not mistake the response for complete.
                 connection.lock().stream.reset();
                 None
             }
@@ -170,7 +170,7 @@ impl<H: Handler> Http1Server<H> {
             upgrade: None,
         };
         let body = if let Some(upgrade) = Upgrade::requested_by(&parts, has_body) {
-            // If a CONNECT fails, the body that it announced must not pass for a request.
+            // If a CONNECT fails, the body that it announced must not be parsed as a request.
             exchange.keep_alive &= !has_body;
             self.connection.lock().begin_body(Framing::EMPTY);
             let (sender, receiver) = oneshot::channel();

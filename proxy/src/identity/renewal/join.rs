@@ -1,4 +1,4 @@
-//! Where there is no good certificate: the first one, and another in the place of one that nobody renews.
+//! Joining the mesh: obtains the first certificate, or replaces one that cannot be renewed.
 
 use std::time::Duration;
 
@@ -13,11 +13,12 @@ use super::super::requested_id::requested_id;
 use super::{IdentityError, JOIN_BACKOFF, RENEW_BACKOFF, Renewer};
 use crate::control_plane::Backoff;
 
-/// How often one of several workloads that has no way to a certificate looks for another join token: a person waits for it.
+/// How often a workload without a certificate polls for a new join token. An operator is waiting.
 const TOKEN_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Renewer {
-    /// The first certificate. Whoever is alone ends where there is no way to it; one of several says why, and waits.
+    /// Obtains the first certificate. On a permanent error, a single-workload proxy exits, and a
+    /// multi-workload proxy reports the error and waits for a new token.
     pub(super) async fn first_certificate(&self) -> Result<Credentials, IdentityError> {
         let key = PrivateKey::generate()?;
         loop {
@@ -44,7 +45,7 @@ impl Renewer {
         self.error_tx.send_replace(Some(error.to_string()));
     }
 
-    /// Until there is another token than the last, or it is time to try that again.
+    /// Waits until the token differs from `last`, or it is time to retry the same one.
     pub(super) async fn wait_for_new_token(&self, last: Option<Option<JoinToken>>) {
         let timeout = tokio::time::sleep(RENEW_BACKOFF.1);
         let changed = async {
@@ -66,8 +67,9 @@ impl Renewer {
         }
     }
 
-    /// Tries every controller again and again, until one issues or all refuse. `current`: what has ended. The key stays the same, for a token
-    /// whose answer was lost is good for that one alone.
+    /// Retries until a controller issues a certificate or the join is rejected. `current` is the
+    /// expired certificate. The key stays the same, because a token whose response was lost is
+    /// valid only for it.
     async fn join(
         &self,
         current: Option<&Credentials>,
@@ -82,7 +84,7 @@ impl Renewer {
         }
     }
 
-    /// One round of that, by whichever way there is now. `None`: nobody has issued, and nobody has said anything final.
+    /// Runs one round with the current join method. Returns `None` if all failures were transient.
     async fn join_once(
         &self,
         current: Option<&Credentials>,
@@ -102,7 +104,7 @@ impl Renewer {
         Ok(self.join_round(&token, &requested, key).await?)
     }
 
-    /// Asks every controller once. `None`: nobody has issued, and nobody has said anything final.
+    /// Tries each controller once. Returns `None` if all failures were transient.
     async fn join_round(
         &self,
         token: &JoinToken,
@@ -128,7 +130,8 @@ impl Renewer {
                 }
             }
         }
-        // One controller may be behind and not know the token yet; one with other roots may be an impostor.
+        // A lagging controller may not know the token yet, and one with other roots may be an
+        // impostor.
         match (token_rejection, roots_mismatch) {
             (Some(rejection), _) => Err(rejection),
             (None, Some(rejection)) if !any_unreachable => Err(rejection),
@@ -143,9 +146,12 @@ impl Renewer {
         }
     }
 
-    /// What is left where a certificate has ended and no controller has renewed it. `refused`: one has said that it will not. A pod has only its token then.
-    /// All others ask once or twice, and for a renewal again: what joining needs, an API server or a root that the token names, may be away for longer than
-    /// what renewing does, and a refusal may be lifted.
+    /// Joins again after the certificate has expired and was not renewed. If `is_rejected`, a
+    /// controller has rejected the renewal, and a pod has only its token left.
+    ///
+    /// In all other cases this tries once or twice, and the caller resumes renewing. Joining needs
+    /// an API server or a root that the token pins, which may be unavailable for longer, and a
+    /// rejection may clear.
     pub(super) async fn rejoin(
         &self,
         current: &Credentials,
@@ -155,7 +161,7 @@ impl Renewer {
         let joined = match &self.settings.join_method {
             JoinMethod::Pod(_) if is_rejected => self.join(Some(current), key).await.map(Some),
             _ => match self.join_once(Some(current), key).await {
-                // The next attempt is a minute away, and an election is over sooner.
+                // The next attempt is a minute away, and an election finishes sooner.
                 Ok(None) if is_rejected => {
                     tokio::time::sleep(TOKEN_POLL_INTERVAL).await;
                     self.join_once(Some(current), key).await
@@ -165,13 +171,14 @@ impl Renewer {
         };
         match joined {
             Ok(joined) => Ok(joined),
-            // Then only a renewal is left.
+            // Renewal is the only option.
             Err(IdentityError::NoToken { .. }) => Ok(None),
             Err(error) if self.settings.join_method.can_retry() => {
                 self.report_error(&error);
                 Ok(None)
             }
-            // The token that the first certificate was got by, most likely, and controllers that were away: now they can be asked to renew.
+            // The token is most likely the one used for the first certificate. The controllers are
+            // reachable again, so renewal may succeed.
             Err(IdentityError::Join(_)) if !is_rejected => Ok(None),
             Err(error) => Err(error),
         }

@@ -1,12 +1,12 @@
-//! What a statistic is about, by the name that the control plane gave to a filter or a cluster.
+//! Parses the scope of an Envoy stat from the name that the control plane gave a filter or cluster.
 
 use super::Direction;
 
-/// What the name of a cluster ends in that carries opaque connections.
+/// The name suffix of a cluster that carries opaque connections.
 const OPAQUE_SUFFIX: &str = "/tcp";
 const PASSTHROUGH: &str = "passthrough";
 
-/// Whether each connection of this cluster is one that somebody has opened.
+/// Returns whether each connection of this cluster corresponds to one client connection.
 pub(super) fn is_opaque(cluster: &str) -> bool {
     cluster.ends_with(OPAQUE_SUFFIX) || cluster == PASSTHROUGH
 }
@@ -21,16 +21,17 @@ pub(super) enum StatScope {
     },
     /// A port of a service, `<namespace>/<service>:<port>`.
     Service(String),
-    /// What leaves the mesh.
+    /// Traffic that leaves the mesh.
     Passthrough,
-    /// Connections to addresses that exist only in the mesh, and there not.
+    /// Connections to virtual addresses that no service has.
     Blackhole,
-    /// Opaque connections in clear that are denied, for they have no name.
+    /// Opaque plaintext connections that are denied because they have no identity.
     PlaintextDenied,
 }
 
 impl StatScope {
-    /// Envoy writes some colons as underscores, which no name of ours has.
+    /// Parses a scope. Envoy replaces some colons with underscores, which Maille's names never
+    /// contain.
     pub(super) fn parse(name: &str) -> Option<Self> {
         match name {
             PASSTHROUGH => return Some(Self::Passthrough),
@@ -42,7 +43,7 @@ impl StatScope {
         let (rest, port) = name.rsplit_once([':', '_'])?;
         let port: u16 = port.parse().ok()?;
         let (is_inbound, rest) = match rest.strip_prefix("app/") {
-            // A namespace may have that name, too: then there is no third part.
+            // `app` may also be a namespace, in which case there is no third segment.
             Some(workload) if workload.contains('/') => (true, workload),
             _ => (false, rest),
         };
@@ -63,7 +64,7 @@ impl StatScope {
         }
     }
 
-    /// As the label `service` says it.
+    /// Returns the value of the `service` label.
     pub(super) fn service(&self) -> &str {
         match self {
             Self::Inbound { service, .. } | Self::Service(service) => service,

@@ -1,14 +1,13 @@
-//! What real Envoys 1.40 answered to the agent's question, and what becomes of it.
+//! Tests of the translation with stats recorded from Envoy 1.40.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
 
-/// The series that are not zero.
 fn nonzero_series(text: &str) -> String {
     let translated = parse_envoy_stats(text).encode().unwrap();
     let is_nonzero = |line: &&str| !line.starts_with('#') && !line.ends_with(" 0");
     let mut series: Vec<&str> = translated.lines().filter(is_nonzero).collect();
-    // Within a family their order is the hash table's.
+    // The order within a family is that of a hash table.
     series.sort_unstable();
     series.join("\n")
 }

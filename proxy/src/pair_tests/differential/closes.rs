@@ -18,7 +18,7 @@ const SWITCH: &[u8] = b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: x\r\n\r\n";
 
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 enum Close {
-    /// Closes its half, and reads the peer's reply.
+    /// Half-closes, and reads the peer's reply.
     #[default]
     Half,
     Full,
@@ -70,7 +70,7 @@ async fn read_rest(stream: &mut TcpStream) -> Received {
 
 async fn play(mut stream: TcpStream, script: &Script, is_client: bool) -> Received {
     if script.is_upgraded {
-        // Without a buffer to speak of, so that no later byte is read here.
+        // Use a one-byte buffer, so that no later byte is consumed here.
         let mut reader = Reader::with_capacity(1, stream);
         let (before, after) = if is_client {
             (OFFER, &[][..])

@@ -1,4 +1,4 @@
-//! Resources of the native dialect as the server would send them.
+//! Builders for native dialect resources, as the server sends them.
 #![allow(clippy::unwrap_used)]
 
 use prost::{Message, Name};
@@ -40,7 +40,7 @@ pub(crate) fn ads() -> Option<core::ConfigSource> {
     })
 }
 
-/// `in/shop/web-1` of the given identity.
+/// Builds the listener `in/shop/web-1` for an identity.
 pub(crate) fn inbound(identity: &str, upstreams: Vec<v1::Upstream>) -> Listener {
     let inbound = v1::Inbound {
         namespace: "shop".into(),
@@ -95,7 +95,7 @@ fn outbound(name: &str, protocol: v1::Protocol) -> Listener {
     }
 }
 
-/// A listener whose HTTP takes the routes `routes`.
+/// Builds an HTTP listener that uses the route table `routes`.
 pub(crate) fn http_listener(name: &str, routes: &str) -> Listener {
     let manager = http::HttpConnectionManager {
         stat_prefix: name.into(),
@@ -113,7 +113,7 @@ pub(crate) fn http_listener(name: &str, routes: &str) -> Listener {
     }
 }
 
-/// A listener of opaque bytes.
+/// Builds an opaque TCP listener.
 pub(crate) fn tcp_listener(name: &str, cluster: &str) -> Listener {
     let proxy = tcp::TcpProxy {
         stat_prefix: name.into(),
@@ -159,7 +159,7 @@ pub(crate) fn table(name: &str, routes: Vec<rds::Route>) -> RouteConfiguration {
     }
 }
 
-/// Everything to one cluster.
+/// Builds a route table that sends all requests to one cluster.
 pub(crate) fn routes(name: &str, cluster: &str) -> RouteConfiguration {
     let action = rds::route::Action::Route(to_cluster(cluster));
     table(name, vec![route(prefix("/"), action)])
@@ -209,7 +209,7 @@ pub(crate) fn endpoint(address: &str, extra: &v1::EndpointExtra) -> eds::LbEndpo
     }
 }
 
-/// A native endpoint.
+/// Builds the metadata of an endpoint with a native sidecar.
 pub(crate) fn native() -> v1::EndpointExtra {
     v1::EndpointExtra {
         namespace: "shop".into(),

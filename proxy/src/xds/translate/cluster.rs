@@ -1,4 +1,4 @@
-//! How one port of a service is reached.
+//! Translates clusters (CDS): load balancing, outlier detection and circuit breakers.
 
 use super::strict::{
     FieldContext, ValidationError, check_ads, check_name, decode, duration, invalid, metadata,
@@ -14,7 +14,7 @@ use xds_api::envoy::config::cluster::v3::circuit_breakers::Thresholds;
 use xds_api::google::protobuf::UInt32Value;
 use xds_api::maille::v1;
 
-/// Where an outlier detection leaves something out: Envoy's own defaults.
+/// Envoy's defaults for outlier detection.
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(10);
 const DEFAULT_BASE_EJECTION: Duration = Duration::from_secs(30);
 const DEFAULT_MAX_EJECTION: Duration = Duration::from_secs(300);

@@ -1,4 +1,4 @@
-//! Who serves one port of a service.
+//! Translates endpoints (EDS).
 
 use super::strict::{
     FieldContext, ValidationError, check_name, decode, invalid, metadata, not_empty, port, required,
@@ -91,7 +91,7 @@ fn socket_address(address: Option<core::Address>) -> Result<SocketAddr, Validati
     ))
 }
 
-/// `own`: the endpoint's own port, which a gRPC program keeps.
+/// Returns the endpoint's mTLS address. A proxyless gRPC app serves mTLS on `app_port`.
 fn mesh(extra: &v1::EndpointExtra, app_port: u16) -> Result<Option<MeshAddress>, ValidationError> {
     let mesh_port = || port("mesh_port", extra.mesh_port);
     let (form, port) = match v1::Mesh::try_from(extra.mesh) {

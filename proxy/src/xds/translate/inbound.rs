@@ -1,4 +1,5 @@
-//! The listener `in/<namespace>/<workload>`: who may call, and the explicit upstreams.
+//! Translates the inbound listener `in/<namespace>/<workload>`: mTLS mode, authorization rules and
+//! explicit upstreams.
 
 use super::listener::{check_no_chains, protocol};
 use super::strict::{

@@ -1,4 +1,4 @@
-//! Listeners `out/…` and `host/…`.
+//! Translates the outbound (`out/…`) and DNS (`host/…`) listeners.
 
 use super::strict::{
     FieldContext, ValidationError, check_ads, check_name, decode, invalid, metadata, not_empty,
@@ -14,7 +14,7 @@ use xds_api::envoy::extensions::filters::network::http_connection_manager::v3 as
 use xds_api::envoy::extensions::filters::network::tcp_proxy::v3 as tcp;
 use xds_api::maille::v1;
 
-/// The protocol of a port.
+/// Translates the protocol of a port.
 pub(super) fn protocol(field: &str, number: i32) -> Result<Protocol, ValidationError> {
     Ok(match v1::Protocol::try_from(number) {
         Ok(v1::Protocol::Detect) => Protocol::Detect,
@@ -28,7 +28,7 @@ pub(super) fn protocol(field: &str, number: i32) -> Result<Protocol, ValidationE
     })
 }
 
-/// What DNS answers.
+/// Translates a `host/…` listener into DNS records.
 pub(super) fn host(name: &Arc<str>, body: Bytes) -> Result<Host, ValidationError> {
     let listener: envoy::Listener = decode(body)?;
     unsupported::check(&listener)?;
@@ -51,7 +51,7 @@ pub(super) fn host(name: &Arc<str>, body: Bytes) -> Result<Host, ValidationError
     })
 }
 
-/// A listener whose metadata says everything.
+/// Checks that a metadata-only listener has no filter chains.
 pub(super) fn check_no_chains(listener: &envoy::Listener) -> Result<(), ValidationError> {
     if !listener.filter_chains.is_empty() {
         return invalid("filter_chains", "must be empty");
@@ -62,7 +62,7 @@ pub(super) fn check_no_chains(listener: &envoy::Listener) -> Result<(), Validati
     Ok(())
 }
 
-/// One port of a service, as a client calls it.
+/// Translates the outbound listener for one port of a service.
 pub(super) fn outbound(name: &Arc<str>, body: Bytes) -> Result<Listener, ValidationError> {
     let listener: envoy::Listener = decode(body)?;
     unsupported::check(&listener)?;
@@ -109,7 +109,7 @@ pub(super) fn outbound(name: &Arc<str>, body: Bytes) -> Result<Listener, Validat
     })
 }
 
-/// Servers by their names.
+/// Translates a filter chain that matches on SNI.
 fn sni_route(mut chain: envoy::FilterChain) -> Result<SniRoute, ValidationError> {
     let condition = chain.filter_chain_match.take().unwrap_or_default();
     unsupported::check(&condition).within("filter_chain_match")?;
@@ -189,7 +189,7 @@ fn tcp_backends(chain: envoy::FilterChain) -> Result<Backends, ValidationError> 
     check_weights(Backends::new(backends.collect())).within("weighted_clusters")
 }
 
-/// There must be something to choose from.
+/// Checks that every backend names a cluster, and that the total weight is positive.
 pub(super) fn check_weights(backends: Backends) -> Result<Backends, ValidationError> {
     for (index, backend) in backends.backends.iter().enumerate() {
         not_empty("name", &backend.cluster).within_item("clusters", index)?;

@@ -1,4 +1,4 @@
-//! How HTTP is led: the table of routes of one port of a service.
+//! Translates the HTTP route table (RDS) for one port of a service.
 
 mod action;
 mod cors;
@@ -70,7 +70,7 @@ fn route(proto: envoy::Route) -> Result<Route, ValidationError> {
     })
 }
 
-/// `field` is what the names of both lists begin with.
+/// Translates header modifications. `field` is the common prefix of the two lists' field names.
 fn header_changes(
     field: &str,
     add: &[HeaderValueOption],

@@ -1,4 +1,4 @@
-//! Trust roots, and whom to refuse all the same.
+//! Translates secrets (SDS): trust roots and revocations.
 
 use super::strict::{
     FieldContext, METADATA, ValidationError, check_name, decode, invalid, required, unpack,

@@ -1,4 +1,4 @@
-//! What every message has in common: nothing unknown in it, a name, metadata, durations, ports.
+//! Validation helpers for all resource types: unknown fields, names, metadata, durations and ports.
 
 use bytes::Bytes;
 use prost::{Message, Name};
@@ -9,15 +9,16 @@ use xds_api::envoy::config::core::v3::{ConfigSource, Metadata, config_source};
 use xds_api::google::protobuf;
 use xds_api::re2;
 
-/// Where the dialect puts what Envoy has no field for.
+/// The metadata key for settings that Envoy has no field for.
 pub(super) const METADATA: &str = "maille.v1";
-/// Bytes of a compiled pattern. Controllers accept a quarter of this, and join two patterns for a
-/// gRPC method match.
+/// The size limit of a compiled regex, in bytes. Controllers accept a quarter of this, and join two
+/// patterns for a gRPC method match.
 const MAX_REGEX_SIZE: usize = 2 << 20;
-/// The longest duration that protobuf knows, in seconds: 10,000 years. Clocks can add it, and ten times as much.
+/// Protobuf's maximum duration, 10,000 years. Adding even ten times this to a clock cannot
+/// overflow.
 const MAX_DURATION_SECS: u64 = 315_576_000_000;
 
-/// Why a resource is refused: the field, and what is wrong with it.
+/// The reason to reject a resource: a field path and a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ValidationError {
     path: String,
@@ -32,7 +33,7 @@ impl ValidationError {
         }
     }
 
-    /// Puts a field's name before the path.
+    /// Prepends a field name to the path.
     pub(super) fn within(mut self, field: &str) -> Self {
         self.path = match self.path.as_str() {
             "" => field.to_owned(),
@@ -52,7 +53,7 @@ impl fmt::Display for ValidationError {
     }
 }
 
-/// Names the field in which a step fails.
+/// Adds a field name to the path of an error.
 pub(super) trait FieldContext<T> {
     fn within(self, field: &str) -> Result<T, ValidationError>;
     fn within_item(self, field: &str, index: usize) -> Result<T, ValidationError>;
@@ -72,8 +73,8 @@ pub(super) fn invalid<T>(field: &str, message: impl Into<String>) -> Result<T, V
     Err(ValidationError::new(message).within(field))
 }
 
-/// Decodes a message that holds nothing which this version does not know. An encoder that leaves defaults out, as all do,
-/// writes exactly as many bytes as we would.
+/// Decodes a message and rejects unknown fields. They are detected by length: all encoders omit
+/// defaults, so a fully known message re-encodes to the same size.
 pub(super) fn decode<M: Message + Name + Default>(body: Bytes) -> Result<M, ValidationError> {
     let length = body.len();
     let kind = M::NAME;
@@ -103,7 +104,7 @@ pub(super) fn unpack<M: Message + Name + Default>(
     )))
 }
 
-/// The dialect's own message in a resource's metadata; nothing else may stand there.
+/// Extracts the dialect's message from a resource's metadata, and rejects any other entry.
 pub(super) fn metadata<M: Message + Name + Default>(
     metadata: Option<Metadata>,
 ) -> Result<M, ValidationError> {
@@ -121,7 +122,7 @@ pub(super) fn metadata<M: Message + Name + Default>(
     result.within("metadata.typed_filter_metadata")
 }
 
-/// The message must carry the name that the resource has.
+/// Checks that the name in the message equals the resource's name.
 pub(super) fn check_name(field: &str, found: &str, name: &str) -> Result<(), ValidationError> {
     if found == name {
         return Ok(());
@@ -143,7 +144,7 @@ pub(super) fn not_empty(field: &str, text: &str) -> Result<(), ValidationError> 
     Ok(())
 }
 
-/// The same stream is the only source there is.
+/// Checks that a config source is ADS, the only supported one.
 pub(super) fn check_ads(field: &str, source: Option<&ConfigSource>) -> Result<(), ValidationError> {
     let specifier = source.and_then(|source| source.config_source_specifier.as_ref());
     match specifier {
@@ -159,7 +160,7 @@ pub(super) fn port(field: &str, port: u32) -> Result<u16, ValidationError> {
     }
 }
 
-/// A duration that is there and not negative.
+/// Converts a duration, which must be in range and not negative.
 pub(super) fn duration(
     field: &str,
     value: &protobuf::Duration,

@@ -1,4 +1,4 @@
-//! Every field of the dialect: what it becomes, and what is said about a value that is not understood.
+//! Tests of the translation of every dialect field, and of the errors for invalid values.
 #![allow(clippy::unwrap_used)]
 
 mod clusters;
@@ -37,7 +37,7 @@ fn read<M: Served>(name: &str, message: &M) -> Result<ResourceValue, String> {
     translate(M::TYPE, &Arc::from(name), &body).map_err(|invalid| invalid.to_string())
 }
 
-/// The message must be refused with this text.
+/// Asserts that the message is rejected with this error.
 fn assert_rejected<M: Served>(name: &str, message: &M, expected: &str) {
     assert_eq!(read(name, message).unwrap_err(), expected);
 }
@@ -45,7 +45,7 @@ fn assert_rejected<M: Served>(name: &str, message: &M, expected: &str) {
 #[test]
 fn unknown_fields_are_rejected() {
     let mut body = cluster(PORT).encode_to_vec();
-    // Field 500, the number 1.
+    // Field 500, with the varint 1.
     body.extend_from_slice(&[0xa0, 0x1f, 0x01]);
     let name: Arc<str> = PORT.into();
     let kind = xds_api::type_url::TypeUrl::Cluster;

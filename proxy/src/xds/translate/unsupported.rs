@@ -1,5 +1,6 @@
-//! Fields of Envoy's messages that our crate knows, since the control plane writes them for Envoys and gRPC programs, and that have no place in the native dialect: a
-//! resource that holds one is not for this proxy.
+//! Rejects Envoy fields outside the native dialect. The shared API crate defines them because the
+//! control plane sets them for Envoy and proxyless gRPC, so a resource that has one is not meant
+//! for this proxy.
 
 use super::strict::{ValidationError, invalid};
 use xds_api::envoy::config::cluster::v3::{Cluster, OutlierDetection};
@@ -11,15 +12,15 @@ use xds_api::envoy::extensions::filters::network::http_connection_manager::v3::H
 use xds_api::envoy::extensions::transport_sockets::tls::v3::CertificateValidationContext;
 use xds_api::envoy::r#type::matcher::v3::StringMatcher;
 
-/// A message, stripped of the fields of the native dialect.
+/// A message whose supported fields can be cleared, leaving only unsupported ones.
 trait StripSupported: Clone + Default + PartialEq {
     fn strip(&mut self);
 }
 
-/// Refuses what is only for others.
+/// Fails if the message sets a field that only Envoy or gRPC supports.
 #[expect(
     private_bounds,
-    reason = "the messages are listed here and nowhere else"
+    reason = "the trait is implemented only in this module"
 )]
 pub(super) fn check<M: StripSupported>(message: &M) -> Result<(), ValidationError> {
     let mut rest = message.clone();
@@ -125,7 +126,7 @@ impl StripSupported for RetryPolicy {
     }
 }
 
-/// All texts are compared with case.
+/// All string matching is case-sensitive.
 impl StripSupported for StringMatcher {
     fn strip(&mut self) {
         self.match_pattern = None;

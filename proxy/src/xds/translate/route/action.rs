@@ -1,4 +1,5 @@
-//! What a route does.
+//! Translates route actions: forwarding, retries, rewrites, mirrors, redirects and direct
+//! responses.
 
 use super::super::listener::check_weights;
 use super::super::strict::{
@@ -24,7 +25,7 @@ use xds_api::envoy::config::route::v3::weighted_cluster::ClusterWeight;
 use xds_api::envoy::r#type::matcher::v3::RegexMatchAndSubstitute;
 use xds_api::envoy::r#type::v3::fractional_percent::DenominatorType;
 
-/// Where a retry policy names no pauses: Envoy's own default, and ten times that as the limit.
+/// Envoy's default base interval for retry backoff. The default maximum is ten times the base.
 const DEFAULT_BACKOFF: Duration = Duration::from_millis(25);
 
 pub(super) fn forward(proto: envoy::RouteAction) -> Result<Forward, ValidationError> {
@@ -125,7 +126,7 @@ fn path_rewrite(proto: RegexMatchAndSubstitute) -> Result<PathRewrite, Validatio
     Ok(PathRewrite::Regex(pattern, substitution.into()))
 }
 
-/// From `\N` and `\\` to the regex crate's `${N}` and `$$`.
+/// Converts RE2's `\N` and `\\` to the `regex` crate's syntax, `${N}` and `$$`.
 fn substitution(proto: &str) -> Result<String, ValidationError> {
     let mut output = String::with_capacity(proto.len());
     let mut rest = proto.chars();

@@ -1,4 +1,4 @@
-//! Which other sites' scripts may call.
+//! Translates a route's CORS policy.
 
 use super::super::strict::{FieldContext, ValidationError, invalid, unpack};
 use super::header_value;
@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use xds_api::envoy::extensions::filters::http::cors::v3::CorsPolicy;
 use xds_api::google::protobuf::{Any, BoolValue};
 
-/// The one filter that routes have something for.
+/// The only filter with supported per-route config.
 const FILTER: &str = "envoy.filters.http.cors";
 
 pub(super) fn cors(

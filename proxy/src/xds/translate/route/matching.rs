@@ -1,4 +1,4 @@
-//! What a route looks at.
+//! Translates route matchers: path, method, headers and query parameters.
 
 use super::super::strict::{
     FieldContext, ValidationError, anchored_regex, invalid, not_empty, required,
@@ -15,7 +15,7 @@ use xds_api::envoy::config::route::v3::route_match::PathSpecifier;
 use xds_api::envoy::r#type::matcher::v3::StringMatcher;
 use xds_api::envoy::r#type::matcher::v3::string_matcher::MatchPattern;
 
-/// The pseudo header by which methods are matched.
+/// The pseudo-header used to match the method.
 const METHOD: &str = ":method";
 
 pub(super) fn matches(proto: envoy::RouteMatch) -> Result<RouteMatch, ValidationError> {

@@ -1,4 +1,4 @@
-//! Clusters.
+//! Tests of cluster translation.
 
 use super::*;
 

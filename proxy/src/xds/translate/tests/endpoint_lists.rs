@@ -1,4 +1,4 @@
-//! Endpoints.
+//! Tests of endpoint translation.
 
 use super::*;
 use crate::snapshot::MeshProtocol;

@@ -1,4 +1,4 @@
-//! `in/…` aside: ports and hosts.
+//! Tests of outbound and DNS listener translation.
 
 use super::*;
 use xds_api::envoy::config::listener::v3::{FilterChain, FilterChainMatch};

@@ -1,4 +1,4 @@
-//! `in/…`: mutual TLS, authorization and what the application's ports are.
+//! Tests of inbound listener translation: mTLS, authorization and port protocols.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Regular expressions match what they match in RE2.
+//! Tests that regular expressions have RE2 semantics.
 
 use super::super::strict::anchored_regex;
 

@@ -1,4 +1,4 @@
-//! Routes.
+//! Tests of route table translation.
 
 use super::*;
 use rds::route::Action as ProtoAction;
@@ -308,7 +308,7 @@ fn translates_mirrors() {
     };
     let assert_mirror = |proto, per_million| {
         let RouteAction::Forward(forward) = translate_route(with(proto)).unwrap().action else {
-            panic!("it is sent on");
+            panic!("not a forward action");
         };
         let cluster = "shop/copy:80".into();
         assert_eq!(
