@@ -1,4 +1,4 @@
-//! Puts every file of `charts/` into the binary: `maille install` renders what Helm would.
+//! Embeds every file of `charts/` in the binary, so that `maille install` renders what Helm would.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
@@ -6,7 +6,7 @@ use std::{env, fs, io};
 fn main() -> io::Result<()> {
     let crate_dir = PathBuf::from(env::var_os("CARGO_MANIFEST_DIR").unwrap_or_default());
     let charts = crate_dir.join("../charts").canonicalize()?;
-    // Cargo looks at everything below: a new file is not forgotten.
+    // Cargo scans the directory recursively, so new files trigger a rebuild too.
     println!("cargo::rerun-if-changed={}", charts.display());
     let mut files = Vec::new();
     walk(&charts, &mut files)?;

@@ -1,4 +1,4 @@
-//! What is known of a `maille-proxy agent` by its configuration and by asking it: both what stands beside an Envoy and what stands beside a gRPC program.
+//! The config and status of a `maille-proxy agent`, which serves an Envoy or a proxyless gRPC app.
 
 pub mod account;
 pub mod settings;

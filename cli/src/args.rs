@@ -1,4 +1,4 @@
-//! The command line. Every flag's help is its manual.
+//! The command-line definition. Each flag's help text is also its reference documentation.
 
 pub mod dev;
 mod duration;
@@ -22,7 +22,7 @@ use clap::{Args, Parser, Subcommand};
 use crate::failure::EXIT_CODES;
 use crate::printer::{Format, FormatParser};
 
-/// The position in the help of the flags that all commands share.
+/// The display order of the global flags, which follow a command's own in the help.
 const GLOBAL_FLAGS_ORDER: usize = 100;
 
 /// A service mesh: mutual TLS, load balancing, policy and metrics, without changes to your
@@ -85,7 +85,7 @@ pub struct ControllerArgs {
 }
 
 impl ControllerArgs {
-    /// Fills in what the flags leave open from the environment. It is read here and nowhere else.
+    /// Falls back to the environment if no flag is set. Only this function reads these variables.
     #[must_use]
     pub fn with_environment(mut self) -> ControllerArgs {
         let has_flags = self.admin.is_some() || !self.socket.is_empty();
@@ -105,7 +105,8 @@ impl ControllerArgs {
     }
 }
 
-/// How to reach a Kubernetes cluster, and the control plane in it. The kubeconfig is used where there is no other way to the controllers, or where one of these names it.
+/// How to reach a Kubernetes cluster, and the control plane in it. The kubeconfig is used where
+/// there is no other way to the controllers, or where one of these names it.
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Kubernetes connection")]
 pub struct KubernetesArgs {
@@ -125,13 +126,14 @@ pub struct KubernetesArgs {
         value_name = "NAME"
     )]
     pub control_plane_namespace: String,
-    /// Whether the cluster is meant without being named: kubectl has started this program, or its pods are asked about.
+    /// Whether the cluster is meant without being named: kubectl has started this program, or its
+    /// pods are asked about.
     #[arg(skip)]
     pub is_meant: bool,
 }
 
 impl KubernetesArgs {
-    /// Whether the user has named a cluster.
+    /// Returns whether the user has selected a Kubernetes cluster.
     #[must_use]
     pub fn is_explicit(&self) -> bool {
         self.is_meant || self.context.is_some() || self.kubeconfig.is_some()
@@ -240,7 +242,7 @@ pub enum Command {
 }
 
 impl Command {
-    /// Whether it asks about the pods of a Kubernetes cluster, whatever other mesh the user administers.
+    /// Returns whether the command inspects pods, and so always targets a Kubernetes cluster.
     pub fn needs_kubernetes(&self) -> bool {
         matches!(self, Command::Check(args) if args.proxy)
     }

@@ -1,13 +1,10 @@
-//! Finds the other binaries of Maille: they are installed beside this one.
+//! Finds Maille's other binaries, which are installed in the same directory as this one.
 
 use std::path::PathBuf;
 
 use crate::failure::{Exit, Failure, Outcome};
 
-/// The path of another binary of the same installation.
-///
-/// # Errors
-/// It is not there: the installation is incomplete.
+/// Returns the path of another binary of the same installation. Fails if it is missing.
 pub fn locate(name: &str) -> Outcome<PathBuf> {
     let exe = std::env::current_exe()
         .map_err(|error| Failure::failed("cannot find the path of this binary").caused_by(error))?;

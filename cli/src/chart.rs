@@ -1,4 +1,4 @@
-//! The charts of `charts/`, which are in this binary, and what comes of them with somebody's values: the same manifests as by Helm.
+//! The Helm charts embedded from `charts/`. Renders the same manifests as Helm does.
 
 mod manifest;
 mod schema;
@@ -16,10 +16,10 @@ use crate::template::Templates;
 pub use manifest::{Manifest, plural};
 pub use values::{ValueOverrides, overlay};
 
-/// Every file below `charts/`, by its path.
+/// Every file under `charts/`, with its path.
 static FILES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/charts.rs"));
 
-/// One chart: its files by their paths in its folder.
+/// One chart. File paths are relative to its directory.
 #[derive(Debug)]
 pub struct Chart {
     name: &'static str,
@@ -27,17 +27,17 @@ pub struct Chart {
 }
 
 impl Chart {
-    /// The kinds that Maille adds to a cluster.
+    /// Returns the chart with Maille's CRDs.
     pub fn crds() -> Chart {
         Chart::named("maille-crds")
     }
 
-    /// The control plane and the injector.
+    /// Returns the chart of the control plane and the injector.
     pub fn control_plane() -> Chart {
         Chart::named("maille")
     }
 
-    /// What has nodes redirect the traffic of their pods.
+    /// Returns the chart of the CNI plugin.
     pub fn cni() -> Chart {
         Chart::named("maille-cni")
     }
@@ -51,17 +51,17 @@ impl Chart {
         Chart { name, files }
     }
 
-    /// The values of one of the chart's files: `values.yaml`, or those for a purpose. A file that is not there has none.
+    /// Parses one of the chart's YAML files, such as `values.yaml`. A missing file is an empty map.
     ///
     /// # Errors
-    /// The file is no YAML: the binary is damaged.
+    /// The file is not valid YAML, which means that the binary is corrupt.
     pub fn values(&self, file: &str) -> Outcome<Value> {
         let found = self.files.iter().find(|(path, _)| *path == file);
         let text = found.map_or("{}", |(_, text)| text);
         values::read(text, &format!("{}/{file}", self.name))
     }
 
-    /// `apiVersion` and `kind` of everything that it installs with any values, as its templates have them.
+    /// Returns the `apiVersion` and `kind` of every object that the templates can install.
     pub fn installable_kinds(&self) -> BTreeSet<(&'static str, &'static str)> {
         let templates = self
             .files
@@ -79,10 +79,10 @@ impl Chart {
         kinds.collect()
     }
 
-    /// The chart's manifests with these values over its own, in the order in which they are to be applied. What belongs to `helm test` is left out.
+    /// Renders the manifests with these overrides, in apply order. Omits the `helm test` hooks.
     ///
     /// # Errors
-    /// The values are not what the chart's schema asks for, or the chart itself is wrong.
+    /// The values violate the chart's schema, or a template is invalid.
     pub fn render(&self, overrides: &Value, namespace: &str) -> Outcome<Vec<Manifest>> {
         let data = self.data(&self.merge_values(overrides)?, namespace)?;
         let is_template = |path: &str| path.starts_with("templates/") && !path.ends_with(".txt");
@@ -116,7 +116,7 @@ impl Chart {
         }))
     }
 
-    /// The given values over the chart's own, as far as the schema allows them.
+    /// Merges the overrides into the chart's defaults, and validates the result against the schema.
     fn merge_values(&self, overrides: &Value) -> Outcome<Value> {
         let values = values::strip_nulls(overlay(self.values("values.yaml")?, overrides.clone()));
         let schema = self.values("values.schema.json")?;
@@ -165,7 +165,7 @@ pub fn render_template(bytes: &[u8]) -> Outcome<String> {
     templates.render(NAME, &data).map_err(render_error)
 }
 
-/// What no value can cause: a test renders the charts.
+/// Wraps a template error. No value can cause one, and a test renders the charts.
 fn render_error(error: crate::template::TemplateError) -> Failure {
     Failure::failed("cannot render the chart").caused_by(error)
 }

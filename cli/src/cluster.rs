@@ -1,4 +1,5 @@
-//! How to reach the control plane: any controller answers, so each is tried until one does or the time is up.
+//! The admin API client, with failover. Any controller can serve a request, so each is tried until
+//! one responds or the timeout expires.
 
 mod connect;
 mod credentials;
@@ -39,27 +40,27 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(15);
 const ONE_ATTEMPT: Duration = Duration::from_secs(1);
 /// The longest wait of one `AwaitChange` request; controllers allow 30 s.
 const LONG_POLL: Duration = Duration::from_secs(10);
-/// Longer than an election; after that a follower's view is better than none.
+/// Longer than an election. After that, a follower's view is better than none.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
-/// The first pause after every controller has been tried in vain; it doubles up to `PAUSE_MAX`.
+/// The first backoff after all controllers have failed. It doubles up to `BACKOFF_MAX`.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
-/// An election takes under a second: more patience between rounds would only be felt.
+/// An election takes under a second, so a longer backoff would only add latency.
 const BACKOFF_MAX: Duration = Duration::from_millis(800);
-/// The largest answer: a whole mesh as JSON. Bounds what a wrong endpoint can make us hold.
+/// Enough for an entire mesh as JSON. Bounds the memory that a wrong endpoint can make the CLI use.
 const MAX_RESPONSE_SIZE: usize = 256 << 20;
 
-/// Where a controller's admin API is.
+/// The location of a controller's admin API.
 #[derive(Clone, Debug)]
 pub enum Endpoint {
     /// A Unix socket on this machine.
     Socket(PathBuf),
-    /// `host:port`, spoken to over mutual TLS.
+    /// A `host:port`, reached over mutual TLS.
     Address(String, Credentials),
-    /// A pod's port, which the API server forwards; mutual TLS with the controller behind it.
+    /// A pod's port, forwarded by the API server, with mutual TLS to the controller.
     Pod(PodPort, Credentials),
 }
 
-/// The controllers that a command may ask.
+/// The controllers that a command can use.
 #[derive(Clone, Debug)]
 pub struct Cluster {
     endpoints: Vec<Endpoint>,
@@ -67,15 +68,16 @@ pub struct Cluster {
     preferred: Arc<AtomicUsize>,
     timeout: Duration,
     client_id: String,
-    /// Whether the user knows that there is no answer yet, or nobody is to be told.
+    /// Whether the "still trying" notice has been printed or is suppressed.
     wait_reported: Arc<AtomicBool>,
 }
 
 impl Cluster {
-    /// Finds out how to reach the controllers: from the flags, the admin directory, or, where the user names a cluster or has no such directory, the kubeconfig.
+    /// Finds the controllers from the flags or the admin directory. Uses the kubeconfig if the user
+    /// selects a cluster or has no admin directory.
     ///
     /// # Errors
-    /// The admin directory is missing or damaged, or the Kubernetes cluster does not let the user in.
+    /// The admin directory is missing or corrupt, or Kubernetes denies access.
     pub async fn open(options: &ControllerArgs, kubernetes: &KubernetesArgs) -> Outcome<Cluster> {
         let timeout = match options.timeout {
             None => DEFAULT_TIMEOUT,
@@ -125,7 +127,7 @@ impl Cluster {
         Ok(Cluster::interactive(endpoints, timeout))
     }
 
-    /// One whose user is told what a call waits for.
+    /// Creates a client that tells the user when a call is slow.
     fn interactive(endpoints: Vec<Endpoint>, timeout: Duration) -> Cluster {
         Cluster {
             wait_reported: Arc::default(),
@@ -133,7 +135,7 @@ impl Cluster {
         }
     }
 
-    /// A cluster at known endpoints. `patience` bounds every call.
+    /// Creates a client for known endpoints. `timeout` bounds every call.
     pub fn new(endpoints: Vec<Endpoint>, timeout: Duration) -> Cluster {
         let mut id = [0u8; 16];
         rand::rng().fill_bytes(&mut id);
@@ -146,7 +148,7 @@ impl Cluster {
         }
     }
 
-    /// The same cluster, seen through one of its controllers only.
+    /// Returns one client per controller.
     pub fn per_endpoint(&self) -> Vec<Cluster> {
         self.endpoints
             .iter()
@@ -158,7 +160,7 @@ impl Cluster {
             .collect()
     }
 
-    /// What the user is known by, where that is the user's own to renew: in Kubernetes the controllers do so.
+    /// Returns the credentials if the user must renew them. On Kubernetes, controllers issue them.
     pub fn credentials(&self) -> Option<&Credentials> {
         self.endpoints.iter().find_map(|endpoint| match endpoint {
             Endpoint::Address(_, credentials) => Some(credentials),
@@ -166,12 +168,12 @@ impl Cluster {
         })
     }
 
-    /// How long a call is retried.
+    /// Returns how long a call is retried.
     pub fn timeout(&self) -> Duration {
         self.timeout
     }
 
-    /// The name under which this process numbers its writes: a write that is sent twice is applied once.
+    /// Returns this process's ID for deduplicating writes, so that a retried write is applied once.
     pub fn client_id(&self) -> &str {
         &self.client_id
     }
@@ -244,17 +246,17 @@ impl Cluster {
         Ok(response.await?.into_inner().index)
     }
 
-    /// What the user is told, once, of a command that goes on trying.
+    /// Returns the one-time notice for a command that keeps retrying.
     fn wait_notice(&self, waited: Duration, last_error: &Status) -> Option<String> {
         let should_report =
             waited >= PROGRESS_DELAY && !self.wait_reported.swap(true, Ordering::Relaxed);
         should_report.then(|| format!("still trying: {}", last_error.message()))
     }
 
-    /// The members, as the leader sees them where it answers soon: only it knows who is reachable and how far behind.
+    /// Lists the members. Prefers the leader's view, as only it knows their reachability and lag.
     ///
     /// # Errors
-    /// What the last controller said, as a status.
+    /// The status of the last attempt.
     pub async fn members(&self) -> Result<api::MembersResponse, Status> {
         let quick = Cluster {
             timeout: LEADER_TIMEOUT.min(self.timeout),
@@ -276,10 +278,10 @@ impl Cluster {
             .await
     }
 
-    /// The mesh's roots, and who issues by them.
+    /// Returns the mesh's root certificates and issuers.
     ///
     /// # Errors
-    /// What the last controller said, as a status.
+    /// The status of the last attempt.
     pub async fn authority(&self) -> Result<api::AuthorityResponse, Status> {
         self.call(async |mut client| {
             let response = client.authority(api::AuthorityRequest {}).await?;
@@ -318,7 +320,7 @@ impl Cluster {
         Err(last_error)
     }
 
-    /// What every controller tells of its clients, asked at the same time.
+    /// Queries the client status (CSDS) of all controllers in parallel.
     pub async fn client_status(
         &self,
         request: &ClientStatusRequest,
@@ -365,14 +367,14 @@ async fn with_deadline<T>(
     }
 }
 
-/// Whether the controllers are reached through a Kubernetes cluster: the user names one, or there is no other way.
+/// Returns whether to go through Kubernetes, because the user selected it or has no other way.
 pub fn is_in_kubernetes(options: &ControllerArgs, kubernetes: &KubernetesArgs) -> bool {
     let is_direct = options.admin.is_some() || !options.socket.is_empty();
     let has_default = default_directory().is_ok_and(|directory| directory.exists());
     !is_direct && (kubernetes.is_explicit() || (!has_default && Kubernetes::is_configured()))
 }
 
-/// Which mesh is asked, for a user who has one of hosts and a Kubernetes cluster.
+/// Returns the notice for a user who has both an admin directory and a Kubernetes context.
 fn mesh_notice(directory: &Path, context: &str) -> String {
     format!(
         "using the mesh configured in {}; pass `--context {context}` to use the mesh in the Kubernetes cluster",

@@ -1,4 +1,4 @@
-//! One file per command, and the one place that picks among them.
+//! Command dispatch. Each command has its own module.
 
 mod apply;
 mod ca;
@@ -44,7 +44,7 @@ use crate::printer::Printer;
 /// Runs the command.
 ///
 /// # Errors
-/// Whatever the user should know, see [`crate::failure::Failure`].
+/// The [`crate::failure::Failure`] to show to the user.
 pub async fn run(mut arguments: Arguments) -> Outcome {
     let printer = Printer::new(arguments.global.output).with_headers(!arguments.global.no_headers);
     let kubernetes = &arguments.global.cluster;

@@ -1,6 +1,7 @@
-//! `maille dev`: the whole mesh on one machine, to look at or to prove.
+//! `maille dev`: runs a complete mesh on one machine, as a demo or as a conformance check.
 //!
-//! The demo's applications (`app`) know nothing of the mesh. Absent: anything that the product's own binaries do; they are started as users start them.
+//! The demo applications (`app`) are unaware of the mesh. This module reimplements nothing: it
+//! starts the product's binaries as a user would.
 
 pub mod app;
 mod check;
@@ -32,10 +33,10 @@ use process::Launcher;
 use run_directory::RunDirectory;
 use sidecars::DemoContext;
 
-/// Runs the demo until Ctrl-C, or the checks to their end. Whatever happens, everything it made is taken away.
+/// Runs the demo until Ctrl-C, or the checks to completion. Always cleans up what it created.
 ///
 /// # Errors
-/// Something could not be started, a check failed, or something could not be taken away.
+/// Fails if a component cannot start, a check fails, or cleanup fails.
 pub async fn run(args: &Dev, printer: Printer) -> Outcome {
     let namespaces = !args.no_netns && geteuid().is_root();
     if !args.no_netns && !namespaces {
@@ -64,7 +65,7 @@ pub async fn run(args: &Dev, printer: Printer) -> Outcome {
     let envoy = envoy
         .map(|path| sidecars::envoy::find_binary(path.as_deref()))
         .transpose()?;
-    // Whoever has Envoys has gRPC programs too, so that every pair of kinds is there.
+    // Envoy implies proxyless gRPC apps too, so that every pair of client kinds is covered.
     let python = envoy
         .as_ref()
         .map(|_| sidecars::proxyless::find_python(args.grpc.as_deref()))
@@ -88,7 +89,7 @@ pub async fn run(args: &Dev, printer: Printer) -> Outcome {
             run.path().display()
         ));
     }
-    // Its input ends, it finds nothing left, and ends too.
+    // When its stdin closes, the janitor finds nothing to clean up and exits.
     drop(janitor.stdin.take());
     let exited = janitor
         .wait()
@@ -114,7 +115,7 @@ async fn drive(
     tui::show(&mut mesh, limit).await
 }
 
-/// Waits for Ctrl-C or SIGTERM. They end the demo, which is what it is ended by; they interrupt the checks.
+/// Waits for SIGINT, SIGTERM or SIGHUP: a normal exit for the demo, but an error for the checks.
 async fn wait_for_signal(checking: bool) -> Outcome {
     let listen = |kind| {
         signal(kind)

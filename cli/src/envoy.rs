@@ -1,4 +1,4 @@
-//! An Envoy in the mesh: its bootstrap, and the processes of `maille envoy run`.
+//! Envoy as a sidecar: its bootstrap config, and the process supervision of `maille envoy run`.
 
 pub mod arguments;
 pub mod bootstrap;

@@ -1,4 +1,4 @@
-//! What can go wrong, as the user sees it: one message, what to do next, and one documented exit code.
+//! User-facing errors: a message, a hint on what to do, and a documented exit code.
 
 use std::fmt;
 
@@ -7,22 +7,22 @@ use tonic::{Code, Status};
 use xds_api::generated::google::rpc;
 use xds_api::generated::maille::v1 as api;
 
-/// The exit codes of `maille`, all of them. They are part of the interface: scripts rely on them.
+/// The exit codes of `maille`. They are a stable interface: scripts rely on them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
-    /// The command could not do what it was asked, or a check failed.
+    /// The command or a check failed.
     Failed = 1,
-    /// The command line itself is wrong.
+    /// The command line is invalid.
     Usage = 2,
     /// The named object, member, token or file does not exist.
     NotFound = 3,
-    /// The input was read and refused: the message says where and why.
+    /// The input was rejected. The message gives the position and the reason.
     Refused = 4,
     /// No controller could be reached, or those reached have no quorum.
     Unreachable = 5,
-    /// The caller is not known or not allowed.
+    /// The caller is not authenticated or not authorized.
     Denied = 6,
-    /// Ended by a signal.
+    /// Interrupted by a signal.
     Interrupted = 130,
 }
 
@@ -30,7 +30,7 @@ pub enum Exit {
 pub const EXIT_CODES: &str = "Exit codes: 0 success; 1 the command or a check failed; 2 invalid command line; 3 not found; 4 input rejected; \
                               5 no controller reachable, or no quorum; 6 permission denied; 130 interrupted. `maille envoy run` exits with Envoy's exit code.";
 
-/// Bytes. A longer line, as of JSON without line breaks, shows nobody where in it something is.
+/// The longest line that is quoted. A longer one, such as minified JSON, would not help the reader.
 const MAX_QUOTED_BYTES: usize = 1_000;
 
 /// A failed command: what was attempted, why it failed, what to do next.
@@ -44,24 +44,24 @@ pub struct Failure {
     code: Option<u8>,
 }
 
-/// One mistake in an input file.
+/// One validation error in an input file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Diagnostic {
     /// `file:line:column`, as far as known.
     pub position: String,
-    /// The line it stands on, where the input is at hand, and the column from 1.
+    /// The source line and the 1-based column, if the input is available.
     pub line: Option<(String, usize)>,
-    /// The field's path, may be empty.
+    /// The field's path, which may be empty.
     pub path: String,
-    /// What is wrong and what to do.
+    /// The error and its remedy.
     pub message: String,
 }
 
-/// What commands return.
+/// The result of a command.
 pub type Outcome<T = ()> = Result<T, Failure>;
 
 impl Failure {
-    /// A failure with a message that starts with what was attempted.
+    /// Creates a failure. The message should start with what was attempted.
     pub fn new(exit: Exit, message: impl Into<String>) -> Failure {
         Failure {
             exit,
@@ -73,19 +73,19 @@ impl Failure {
         }
     }
 
-    /// The usual failure: exit code 1.
+    /// Creates a failure with exit code 1.
     pub fn failed(message: impl Into<String>) -> Failure {
         Failure::new(Exit::Failed, message)
     }
 
-    /// Adds what the user can do about it; printed last.
+    /// Adds a hint on what the user can do. It is printed last.
     #[must_use]
     pub fn hint(mut self, hint: impl Into<String>) -> Failure {
         self.hint = Some(hint.into());
         self
     }
 
-    /// The same for a failure of one kind only.
+    /// Adds a hint only if the failure is of kind `exit`.
     #[must_use]
     pub fn hint_if(self, exit: Exit, hint: impl Into<String>) -> Failure {
         match self.exit == exit {
@@ -101,31 +101,32 @@ impl Failure {
         self
     }
 
-    /// Adds mistakes found in input files.
+    /// Adds validation errors in input files.
     #[must_use]
     pub fn with_diagnostics(mut self, diagnostics: Vec<Diagnostic>) -> Failure {
         self.diagnostics = diagnostics;
         self
     }
 
-    /// Ends the process with a code that is not ours: that of a program which was run.
+    /// Overrides the exit code with that of a child process.
     #[must_use]
     pub fn with_code(mut self, code: u8) -> Failure {
         self.code = Some(code);
         self
     }
 
-    /// What kind of failure it is.
+    /// Returns the kind of failure.
     pub fn exit(&self) -> Exit {
         self.exit
     }
 
-    /// The code the process ends with.
+    /// Returns the process exit code.
     pub fn code(&self) -> u8 {
         self.code.unwrap_or(self.exit as u8)
     }
 
-    /// Turns a controller's refusal into words. `doing` says what was attempted; `documents` are the inputs, for quoting lines.
+    /// Converts a gRPC error. `context` names the operation, and `documents` supply the quoted
+    /// lines.
     pub fn from_status(context: &str, status: &Status, documents: &[api::Document]) -> Failure {
         let (exit, hint) = classify(status.code());
         let diagnostics = problems(status)
@@ -141,10 +142,10 @@ impl Failure {
     }
 }
 
-/// The one place that maps a controller's status to an exit code and a remedy.
+/// Maps a gRPC status code to an exit code and a hint. This is the only such mapping.
 fn classify(code: Code) -> (Exit, Option<&'static str>) {
     match code {
-        // These say themselves what to do: where to look for what there is, which limit was reached.
+        // The messages of these codes already include a remedy, or the limit that was reached.
         Code::NotFound => (Exit::NotFound, None),
         Code::InvalidArgument
         | Code::ResourceExhausted
@@ -193,10 +194,10 @@ impl Diagnostic {
             .find(|document| document.file == problem.file)
             .filter(|_| problem.line > 0)
             .and_then(|document| document.text.lines().nth(problem.line as usize - 1))
-            // A sidecar's configuration may have been applied by mistake.
+            // Do not print a join token: a sidecar's config may have been applied by mistake.
             .filter(|text| text.len() <= MAX_QUOTED_BYTES && !text.contains("joinToken"))
             .map(|text| {
-                // Behind the end at most: a formatter panics at a width above 65,535.
+                // Clamp to the end of the line: a formatter panics at a width above 65,535.
                 let column = (problem.column as usize).min(text.len() + 1);
                 (text.to_string(), column)
             });

@@ -1,3 +1,3 @@
-//! A gRPC program in the mesh: its bootstrap.
+//! The xDS bootstrap config of proxyless gRPC apps.
 
 pub mod bootstrap;

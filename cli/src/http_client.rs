@@ -1,4 +1,4 @@
-//! One HTTP/1 request and its answer: for the sidecar's admin port, which is not worth a client of its own.
+//! A minimal one-request HTTP/1 client, for the sidecar's admin port.
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -11,38 +11,31 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// A sidecar's configuration is its own workload's, and its metric series are bounded: more than this is not a sidecar.
+/// More than any sidecar sends: its config covers one workload, and its metric series are bounded.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
-/// To connect, and then for the whole answer. It takes milliseconds, and some more through an API server; whoever is silent for longer hangs.
+/// Applies to connecting, and again to the whole response. Both normally take milliseconds, or a
+/// little more through an API server.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Why there was no answer.
+/// The reason why a request got no response.
 #[derive(Debug, thiserror::Error)]
 pub enum FetchError {
-    /// Nobody listens there.
+    /// The connection could not be established.
     #[error("cannot connect to {address}")]
     Connect {
-        /// The address.
         address: String,
-        /// Why not.
         source: std::io::Error,
     },
-    /// The exchange broke off.
+    /// The request failed or timed out after connecting.
     #[error("request to {address} for {path} failed: {reason}")]
     Exchange {
-        /// The address.
         address: String,
-        /// The path.
         path: String,
-        /// What happened.
         reason: String,
     },
 }
 
-/// Makes one request on a connection of its own.
-///
-/// # Errors
-/// Nobody listens, the exchange broke off, or it takes too long.
+/// Sends one request on a new connection. Fails on a connection error or a timeout.
 pub async fn exchange(
     address: &str,
     method: Method,
@@ -58,10 +51,7 @@ pub async fn exchange(
     exchange_over(stream, address, method, path, body).await
 }
 
-/// Makes one request on a connection that is open.
-///
-/// # Errors
-/// The exchange broke off, or it takes too long.
+/// Sends one request on an open connection. Fails on a connection error or a timeout.
 pub async fn exchange_over(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin,
     address: &str,
@@ -113,7 +103,7 @@ async fn exchange_within(
     let response_future = async {
         tokio::select! {
             result = &mut request_future => result,
-            // The connection may end before the answer's last part is taken over.
+            // The connection may close before the last part of the body is consumed.
             _closed = connection => request_future.await,
         }
     };
@@ -132,7 +122,7 @@ mod tests {
         let (client, _server) = tokio::io::duplex(1024);
         let limit = Duration::from_millis(10);
         let request = exchange_within(limit, client, "a:1", Method::GET, "/status", String::new());
-        let error = request.await.expect_err("nobody has answered");
+        let error = request.await.expect_err("no response was sent");
         let expected = "request to a:1 for /status failed: no response within 10ms";
         assert_eq!(error.to_string(), expected);
     }

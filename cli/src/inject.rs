@@ -13,28 +13,28 @@ use xds_api::yaml::{self, Budget, Document};
 
 use edit::TextEdits;
 
-/// The annotation, or label, that the injector asks for.
+/// The annotation or label that enables injection.
 pub(crate) const INJECT_KEY: &str = "maille.dev/inject";
-/// Its value where a sidecar is wanted.
+/// The value that requests a sidecar.
 const ENABLED: &str = "enabled";
 /// Each pass expands one level of aliases around a pod template. Real files have one or two.
 const MAX_PASSES: usize = 16;
 
-/// What is done with every workload.
+/// The edit to apply to every workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InjectAction {
-    /// It shall have a sidecar.
+    /// Add the annotation.
     Inject,
-    /// It shall be as it was.
+    /// Remove the annotation.
     Uninject,
 }
 
-/// What became of one object.
+/// The result for one object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EditResult {
-    /// `deployment/web`.
+    /// The object, such as `deployment/web`.
     pub object: String,
-    /// Why it stays as it is; nothing where it was changed.
+    /// The reason for skipping the object, or `None` if it was changed.
     pub skipped: Option<&'static str>,
 }
 
@@ -51,10 +51,10 @@ pub enum InjectError {
     Unsafe,
 }
 
-/// Changes every workload in a text of YAML or JSON documents.
+/// Edits every workload in a stream of YAML or JSON documents.
 ///
 /// # Errors
-/// The text is neither, or cannot be edited safely.
+/// Fails if the text cannot be parsed, or cannot be edited safely.
 pub fn rewrite(text: &str, action: InjectAction) -> Result<(String, Vec<EditResult>), InjectError> {
     let mut current = text.to_owned();
     for _ in 0..MAX_PASSES {

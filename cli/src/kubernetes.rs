@@ -1,4 +1,5 @@
-//! The API server of a cluster, by the user's kubeconfig. What it holds is read as JSON: what is asked of it is decided elsewhere.
+//! Kubernetes API client, configured by the user's kubeconfig. Objects are untyped JSON, which the
+//! callers interpret.
 
 mod exec_plugin;
 mod x509_v1;
@@ -23,20 +24,20 @@ use crate::failure::{Exit, Failure, Outcome};
 
 pub use forward::{Duplex, PodPort};
 
-/// Beyond it a server that took the connection and says nothing is given up.
+/// Limits the wait for a server that accepts the connection but does not respond.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// A whole answer: a page of the largest objects comes within seconds.
+/// Covers the whole response. A page of the largest objects arrives within seconds.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// Objects a page: a big cluster's pods do not have to fit one answer.
+/// Objects per page, so that a large cluster's pods need not fit in one response.
 const PAGE_SIZE: usize = 500;
-/// What the API server says where the user may not make such a thing. Whoever refuses the thing itself, such as Pod Security, answers with the same status.
+/// Identifies an RBAC denial. Admission errors, such as Pod Security's, have the same status code.
 const RBAC_DENIAL: &str = "cannot create resource";
 
-/// A cluster, and who asks.
+/// A client for one cluster, with the user's credentials.
 #[derive(Clone)]
 pub struct Kubernetes {
     client: kube::Client,
-    /// What each answer may take.
+    /// The timeout of each request.
     timeout: Duration,
 }
 
@@ -50,7 +51,7 @@ impl Kubernetes {
     /// Reads the kubeconfig and runs its credential plugin. Does not contact the API server.
     ///
     /// # Errors
-    /// There is none, or it cannot be used.
+    /// Fails if the kubeconfig is missing or unusable.
     pub async fn open(target: &KubernetesArgs) -> Outcome<Kubernetes> {
         let mut config = load_config(target).await?;
         config.connect_timeout = Some(CONNECT_TIMEOUT);
@@ -60,31 +61,26 @@ impl Kubernetes {
         })
     }
 
-    /// The namespace that the kubeconfig's context is for.
-    ///
-    /// # Errors
-    /// There is no kubeconfig, or it cannot be used.
+    /// Returns the namespace of the kubeconfig's context. Fails if the kubeconfig is missing or
+    /// unusable.
     pub async fn namespace(target: &KubernetesArgs) -> Outcome<String> {
         Ok(load_config(target).await?.default_namespace)
     }
 
-    /// Whether the user has a kubeconfig where kubectl looks for one.
+    /// Returns whether there is a kubeconfig where kubectl searches for one.
     pub fn is_configured() -> bool {
         let has_env = std::env::var_os("KUBECONFIG").is_some_and(|paths| !paths.is_empty());
         let default_path = std::env::home_dir().map(|home: PathBuf| home.join(".kube/config"));
         has_env || default_path.is_some_and(|path| path.is_file())
     }
 
-    /// The context that kubectl would take, where there is one.
+    /// Returns the context that kubectl would use, if any.
     pub fn current_context() -> Option<String> {
         let context = default_kubeconfig().ok()?.current_context;
         context.filter(|name| !name.is_empty())
     }
 
-    /// The server's version, and its clock.
-    ///
-    /// # Errors
-    /// It does not answer.
+    /// Returns the server's version and clock. Fails if the server does not respond.
     pub async fn version(&self) -> Outcome<(Value, Option<Timestamp>)> {
         let call = async {
             let request = Request::get("/version").body(Body::empty());
@@ -100,10 +96,10 @@ impl Kubernetes {
             .map_err(|error| api_failure("cannot read the Kubernetes version", error))
     }
 
-    /// What stands at a path of the API, such as `/api/v1/namespaces/a/pods/b`; nothing where there is nothing.
+    /// Gets the object at a path such as `/api/v1/namespaces/a/pods/b`, or `None` on 404.
     ///
     /// # Errors
-    /// The server does not answer, or does not allow it.
+    /// Fails if the server does not respond, or denies the request.
     pub async fn get(&self, path: &str) -> Outcome<Option<Value>> {
         match self.request(Method::GET, path, Vec::new()).await {
             Ok(value) => Ok(Some(value)),
@@ -112,10 +108,10 @@ impl Kubernetes {
         }
     }
 
-    /// All objects of a list such as `/api/v1/pods?labelSelector=…`, however many; none where the kind does not exist.
+    /// Lists all pages of a path such as `/api/v1/pods?labelSelector=…`. Empty for an unknown kind.
     ///
     /// # Errors
-    /// The server does not answer, or does not allow it.
+    /// Fails if the server does not respond, or denies the request.
     pub async fn list(&self, path: &str) -> Outcome<Vec<Value>> {
         let mut items = Vec::new();
         let mut token = String::new();
@@ -125,7 +121,7 @@ impl Kubernetes {
             let Some(mut response) = self.get(&page).await? else {
                 return Ok(items);
             };
-            // Whatever else answers there may send any JSON.
+            // The server may not be an API server, so tolerate any JSON.
             if let Some(Value::Array(found)) = response.get_mut("items").map(Value::take) {
                 items.extend(found.into_iter().filter(Value::is_object));
             }
@@ -136,20 +132,19 @@ impl Kubernetes {
         }
     }
 
-    /// Sends an object to a path, for questions that are asked in this way.
-    ///
-    /// # Errors
-    /// The server does not answer, or refuses it.
+    /// Posts an object, as review APIs require. Fails if the server does not respond, or rejects
+    /// it.
     pub async fn post(&self, path: &str, object: &Value) -> Outcome<Value> {
         let body = object.to_string().into_bytes();
         let call = self.request(Method::POST, path, body).await;
         call.map_err(|error| api_failure(&format!("cannot post to {path}"), error))
     }
 
-    /// Why the cluster would refuse an object at a path such as `/api/v1/namespaces`; nothing where it would take it. It is not made.
+    /// Creates an object at a path such as `/api/v1/namespaces` as a dry run. Returns the reason
+    /// for its rejection, or `None` if it would be admitted.
     ///
     /// # Errors
-    /// The server does not answer, does not know the kind, or does not let the user make one.
+    /// Fails if the server does not respond, does not know the kind, or the user may not create it.
     pub async fn dry_run_rejection(&self, path: &str, object: &Value) -> Outcome<Option<String>> {
         let dry_run_path = format!("{path}?dryRun=All");
         let body = object.to_string().into_bytes();
@@ -165,7 +160,7 @@ impl Kubernetes {
         }
     }
 
-    /// A port of a pod, which the API server forwards.
+    /// Returns a pod's port, reached by port forwarding through the API server.
     pub fn port(&self, namespace: &str, pod: &str, port: u16) -> PodPort {
         PodPort::new(self.client.clone(), self.timeout, namespace, pod, port)
     }
@@ -192,12 +187,12 @@ impl Kubernetes {
     }
 }
 
-/// What kubectl reads where no kubeconfig is named.
+/// Reads the kubeconfig that kubectl uses by default.
 fn default_kubeconfig() -> Result<Kubeconfig, KubeconfigError> {
     proxy::read_kubeconfigs(&std::env::var_os("KUBECONFIG").unwrap_or_default())
 }
 
-/// Whether a trial was refused for what was tried, and not for who tried it, or where.
+/// Returns whether a dry run was rejected because of the object, not the user or the path.
 fn is_admission_error(status: &Status) -> bool {
     match status.code {
         401 | 404 => false,
@@ -206,7 +201,7 @@ fn is_admission_error(status: &Status) -> bool {
     }
 }
 
-/// What the kubeconfig says of the context that is meant.
+/// Loads the client config of the selected context.
 async fn load_config(target: &KubernetesArgs) -> Outcome<kube::Config> {
     let options = KubeConfigOptions {
         context: target.context.clone(),
@@ -229,7 +224,7 @@ async fn load_config(target: &KubernetesArgs) -> Outcome<kube::Config> {
     config.map_err(load_failure)
 }
 
-/// The one place that tells a user what the API server's answers mean.
+/// Maps an API error to an exit code and a hint. This is the only such mapping.
 fn api_failure(context: &str, error: kube::Error) -> Failure {
     match error {
         kube::Error::Api(status) => {
@@ -256,7 +251,7 @@ fn api_failure(context: &str, error: kube::Error) -> Failure {
             }
         }
         error => {
-            // Each cause repeats what is below it.
+            // Use only the root cause, because each level repeats its source.
             let mut cause: &dyn std::error::Error = &error;
             while let Some(source) = cause.source() {
                 cause = source;
@@ -276,7 +271,7 @@ mod tests {
 
     use super::*;
 
-    /// An API server that takes every request and never answers.
+    /// An API server that accepts every request and never responds.
     struct HangingServer;
 
     impl tower_service::Service<Request<Body>> for HangingServer {
@@ -308,7 +303,7 @@ mod tests {
         assert_eq!(port, Some(std::io::ErrorKind::TimedOut));
     }
 
-    /// Something that answers every request with the same text.
+    /// A server that responds to every request with the same text.
     struct FixedResponse(&'static str);
 
     impl tower_service::Service<Request<Body>> for FixedResponse {

@@ -1,7 +1,8 @@
-//! `maille`: what a person types, and `maille dev`, the whole mesh on one machine.
+//! The `maille` CLI, including `maille dev`, which runs a complete mesh on one machine.
 //!
-//! Leaves first; a module uses only modules above it. Deliberately absent: the controller's, the proxy's and the init's code. The CLI speaks
-//! the admin API and starts the other binaries, which it finds beside itself.
+//! Modules are listed leaves first, and each uses only those above it. The CLI contains no
+//! controller, proxy or init code: it uses the admin API, and starts the other binaries from its
+//! own directory.
 
 pub mod failure;
 pub mod printer;

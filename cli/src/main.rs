@@ -1,4 +1,5 @@
-//! The process `maille`: reads the command line, runs one command, maps its outcome to an exit code. kubectl starts it under other names.
+//! Entry point of `maille`: parses the command line, runs one command and maps its result to an
+//! exit code. kubectl runs this binary under other names.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -39,7 +40,8 @@ fn run(is_plugin: bool) -> Outcome {
     let parsed = line::parse(&command, std::env::args_os());
     let mut arguments = parsed.unwrap_or_else(|error| error.exit());
     arguments.global.cluster.is_meant = is_plugin || arguments.command.needs_kubernetes();
-    // One thread: the work of the CLI is waiting. Applications of the demo that need more make their own.
+    // One thread suffices, because the CLI mostly waits. Demo applications start any others they
+    // need.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

@@ -1,4 +1,5 @@
-//! `kubectl maille`: kubectl runs the program `kubectl-maille` for it, and asks `kubectl_complete-maille` how a word goes on. Both are links to this one.
+//! kubectl plugin support. `kubectl maille` runs `kubectl-maille`, and gets shell completions from
+//! `kubectl_complete-maille`. Both are links to this binary.
 
 use clap::{Arg, Command, CommandFactory};
 
@@ -6,15 +7,15 @@ use crate::args::Arguments;
 
 /// The name under which kubectl starts its plugin.
 pub const PLUGIN_NAME: &str = "kubectl-maille";
-/// The name under which kubectl asks for completions.
+/// The name under which kubectl requests completions.
 pub const COMPLETION_NAME: &str = "kubectl_complete-maille";
 
-/// What kubectl is to do beside offering these words: nothing, files included.
+/// The completion directive that disables file completion.
 const NO_FILE_COMPLETION: &str = ":4";
-/// The shell offers files.
+/// The default completion directive, with which the shell offers files.
 const FILE_COMPLETION: &str = ":0";
 
-/// The answer to kubectl for a line whose last word is to go on: a word a line, and a number that says what else to do.
+/// Completes the last of `words` for kubectl: one candidate per line, then a directive.
 pub fn completions(words: &[String]) -> String {
     let mut root = Arguments::command();
     root.build();
@@ -52,7 +53,7 @@ pub fn completions(words: &[String]) -> String {
     lines.collect::<String>() + directive + "\n"
 }
 
-/// The option that a word such as `--output`, `--output=json` or `-o` names.
+/// Finds the option that a word such as `--output`, `--output=json` or `-o` names.
 fn find_option<'a>(command: &'a Command, word: &str) -> Option<&'a Arg> {
     let name = word.split('=').next().unwrap_or_default();
     command.get_arguments().find(|argument| {
@@ -94,7 +95,7 @@ fn values(argument: &Arg) -> Vec<(String, String)> {
         .collect()
 }
 
-/// The first sentence: a completion has one line.
+/// Returns the first sentence of a help text, because a completion has only one line.
 fn summary(help: Option<&clap::builder::StyledStr>) -> String {
     let help = help.map(ToString::to_string).unwrap_or_default();
     let first = help.lines().next().unwrap_or_default();

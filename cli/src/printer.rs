@@ -1,4 +1,4 @@
-//! How results reach people and programs: tables, JSON or YAML on standard output; everything else is talk and goes to standard error.
+//! Output formatting. Results go to stdout as tables, JSON or YAML, and messages go to stderr.
 
 mod format;
 mod jsonpath;
@@ -16,13 +16,13 @@ use crate::failure::{Failure, Outcome};
 pub use format::{Format, FormatParser};
 pub use jsonpath::JsonPathTemplate;
 
-/// Whoever has waited for so long without a word wonders what for.
+/// How long an operation may take before a progress message is printed.
 pub const PROGRESS_DELAY: Duration = Duration::from_secs(1);
 
 /// Whether the reader of standard output has closed it.
 static OUTPUT_CLOSED: AtomicBool = AtomicBool::new(false);
 
-/// Where a command puts its results.
+/// Prints a command's results in the selected format.
 #[derive(Clone, Copy, Debug)]
 pub struct Printer {
     format: Format,
@@ -43,7 +43,7 @@ struct Column {
 }
 
 impl Rows {
-    /// A table with these columns.
+    /// Creates a table with these columns.
     pub fn new<T: Into<String>>(columns: impl IntoIterator<Item = T>) -> Rows {
         let columns = columns
             .into_iter()
@@ -68,7 +68,8 @@ impl Rows {
         self
     }
 
-    /// Adds a row: one cell a column, the wide ones too. What a client has said may have lines of its own, or worse; a cell has one.
+    /// Adds a row with one cell per column, including wide ones. Cells may hold untrusted client
+    /// text, so each is reduced to one line without control characters.
     pub fn push<T: Into<String>>(&mut self, cells: impl IntoIterator<Item = T>) {
         let one_line = |cell: T| escape_controls(&cell.into().replace(['\n', '\t'], " "));
         self.rows.push(cells.into_iter().map(one_line).collect());
@@ -86,7 +87,7 @@ impl Rows {
             .collect()
     }
 
-    /// The table as text.
+    /// Renders the table as text.
     pub fn render(&self, wide: bool) -> String {
         let is_shown = |index: usize| {
             self.columns
@@ -122,7 +123,6 @@ impl Rows {
 }
 
 impl Printer {
-    /// A printer of this format.
     pub fn new(format: Format) -> Printer {
         Printer {
             format,
@@ -146,12 +146,12 @@ impl Printer {
         lines.skip(usize::from(!self.headers)).collect()
     }
 
-    /// The form asked for.
+    /// Returns the selected format.
     pub fn format(self) -> Format {
         self.format
     }
 
-    /// Whether a program reads the output.
+    /// Returns whether the format is machine-readable.
     pub fn is_structured(self) -> bool {
         matches!(
             self.format,
@@ -159,7 +159,7 @@ impl Printer {
         )
     }
 
-    /// Prints a result: `value` for programs, `rows` for people.
+    /// Prints `value` in a machine-readable format, and otherwise `rows`.
     pub fn result<T: Serialize>(self, value: &T, rows: impl FnOnce() -> Rows) -> Outcome {
         if self.is_structured() {
             self.value(value)
@@ -168,7 +168,7 @@ impl Printer {
         }
     }
 
-    /// Prints a result: `value` for programs, free text for people.
+    /// Prints `value` in a machine-readable format, and otherwise `text`.
     pub fn text<T: Serialize>(self, value: &T, text: impl FnOnce() -> String) -> Outcome {
         if self.is_structured() {
             self.value(value)
@@ -198,7 +198,7 @@ impl Printer {
     }
 }
 
-/// Writes data to standard output. A reader that has gone away (`| head`) is no error.
+/// Writes to stdout. A broken pipe (`| head`) is not an error.
 pub fn print_data(text: &str) -> Outcome {
     let mut out = stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
@@ -211,17 +211,17 @@ pub fn print_data(text: &str) -> Outcome {
     }
 }
 
-/// Returns whether [`data`] has found standard output closed, so that a watch can exit.
+/// Returns whether [`print_data`] has found standard output closed, so that a watch can exit.
 pub fn is_output_closed() -> bool {
     OUTPUT_CLOSED.load(Ordering::Relaxed)
 }
 
-/// Says something to the person at the terminal. If standard error is gone there is nobody to tell.
+/// Prints a line to stderr, ignoring write errors.
 pub fn eprint(text: &str) {
     let _ignored = writeln!(stderr().lock(), "{}", escape_controls(text));
 }
 
-/// Does something, and says what it waits for where that takes long.
+/// Awaits `work`, and prints "waiting for `subject`" if it is slow.
 pub async fn with_progress<T>(subject: &str, work: impl Future<Output = T>) -> T {
     let mut work = std::pin::pin!(work);
     let early = tokio::time::timeout(PROGRESS_DELAY, work.as_mut()).await;
@@ -232,15 +232,15 @@ pub async fn with_progress<T>(subject: &str, work: impl Future<Output = T>) -> T
     work.await
 }
 
-/// Says that the command failed: the word first, so that nothing hangs on colour.
+/// Prints a failure with the prefix `error:`, so that colour is not the only signal.
 pub fn eprint_failure(failure: &Failure) {
     let mut err = AutoStream::auto(std::io::stderr());
     let failure = escape_controls(&failure.to_string());
     let _ignored = writeln!(err, "\x1b[31;1merror:\x1b[0m {failure}");
 }
 
-/// A text as a terminal may have it: that obeys control characters, and workloads choose some of what is shown, like their names and why they refuse a
-/// change.
+/// Escapes control characters to prevent terminal injection. Workloads control some of the text,
+/// such as their names and NACK messages.
 fn escape_controls(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for c in text.chars() {
@@ -253,7 +253,7 @@ fn escape_controls(text: &str) -> String {
     escaped
 }
 
-/// A time on the wire (Unix seconds) as RFC 3339, `-` for none.
+/// Formats Unix seconds as RFC 3339, or 0 as `-`.
 pub fn format_time(unix_seconds: i64) -> String {
     match jiff::Timestamp::from_second(unix_seconds) {
         Ok(time) if unix_seconds != 0 => time.to_string(),
@@ -261,7 +261,7 @@ pub fn format_time(unix_seconds: i64) -> String {
     }
 }
 
-/// A text, or `-` where it is empty: an empty cell would shift what the eye, and awk, take for columns.
+/// Returns `-` for an empty text, because an empty cell shifts the columns for readers and for awk.
 pub fn or_dash(text: &str) -> String {
     if text.is_empty() {
         "-".to_string()
@@ -270,14 +270,13 @@ pub fn or_dash(text: &str) -> String {
     }
 }
 
-/// A number with its noun: `1 proxy`, `2 proxies`.
+/// Formats a number with its noun: `1 proxy`, `2 proxies`.
 pub fn pluralize(number: impl std::fmt::Display, singular: &str, plural: &str) -> String {
     let number = number.to_string();
     let noun = if number == "1" { singular } else { plural };
     format!("{number} {noun}")
 }
 
-/// `yes` or `no`.
 pub fn yes_no(value: bool) -> &'static str {
     if value { "yes" } else { "no" }
 }

@@ -1,4 +1,4 @@
-//! Messages as people read them: by their descriptors, as YAML with the names of the protos.
+//! Converts protobuf messages to JSON or YAML by reflection, with the field names of the protos.
 
 use std::sync::OnceLock;
 
@@ -6,7 +6,7 @@ use prost_reflect::{DescriptorPool, DynamicMessage};
 use serde_json::Value;
 use xds_api::generated::DESCRIPTORS;
 
-/// A message of this type as a value; where it cannot be read, why.
+/// Decodes a message of type `type_url` into a JSON value.
 pub fn to_value(type_url: &str, bytes: &[u8]) -> Result<Value, String> {
     let name = type_url.rsplit_once('/').map_or(type_url, |(_, name)| name);
     let message = pool()?.get_message_by_name(name);
@@ -15,7 +15,7 @@ pub fn to_value(type_url: &str, bytes: &[u8]) -> Result<Value, String> {
     serde_json::to_value(decoded).map_err(|error| error.to_string())
 }
 
-/// The same as YAML.
+/// Decodes a message into YAML. If that fails, returns a YAML comment with the error.
 pub fn to_yaml(type_url: &str, bytes: &[u8]) -> String {
     let text = to_value(type_url, bytes)
         .and_then(|value| serde_saphyr::to_string(&value).map_err(|error| error.to_string()));

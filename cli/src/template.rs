@@ -1,7 +1,9 @@
-//! A small part of Go's templates, as much as Maille's charts use, so that `maille install` renders them without Helm.
+//! The subset of Go templates that Maille's charts use, so that `maille install` needs no Helm.
 //!
-//! Known: actions with trimming, comments, `if`/`else if`, `with`, `range`, `define`, `template`, variables, pipelines, and the functions listed in `functions`.
-//! Everything else is refused with its position: a chart that Helm would render otherwise must not pass. Values are JSON; a map is walked in the order of its keys, as Go does.
+//! Supported: actions with trimming, comments, `if`/`else if`, `with`, `range`, `define`,
+//! `template`, variables, pipelines, and the functions in `functions`. Anything else is rejected
+//! with its position, so that a chart never renders differently than with Helm. Values are JSON,
+//! and maps are iterated in key order, as in Go.
 
 mod evaluate;
 mod functions;
@@ -13,21 +15,20 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-/// What is wrong in a template, and where.
+/// A template error with its position.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{file}:{line}:{column}: {message}")]
 pub struct TemplateError {
     /// The template's file.
     pub file: String,
-    /// From 1.
+    /// 1-based.
     pub line: usize,
-    /// From 1, in characters.
+    /// 1-based, in characters.
     pub column: usize,
-    /// What is wrong.
     pub message: String,
 }
 
-/// Something wrong at a byte of a text whose name is not known there.
+/// An error at a byte offset, before it is resolved to a file, line and column.
 #[derive(Debug)]
 struct OffsetError {
     at: usize,
@@ -50,7 +51,7 @@ pub struct Templates {
     definitions: BTreeMap<String, Definition>,
 }
 
-/// A file's own text, or what stands between `define` and `end`.
+/// The body of a file, or of a `define` block.
 #[derive(Debug)]
 struct Definition {
     file: String,
@@ -58,10 +59,11 @@ struct Definition {
 }
 
 impl Templates {
-    /// Reads a file. What it defines can be included from every other; the file itself is a template by its name.
+    /// Parses a file and registers it as a template by its name. Its definitions are visible to all
+    /// files.
     ///
     /// # Errors
-    /// The text is no template of the part that is known here.
+    /// Fails if the text is not a template in the supported subset.
     pub fn add(&mut self, file: &str, text: &str) -> Result<(), TemplateError> {
         self.files.insert(file.to_owned(), text.to_owned());
         let parsed = lex::tokenize(text).and_then(|tokens| parse::parse_file(tokens, text.len()));
@@ -74,10 +76,7 @@ impl Templates {
         Ok(())
     }
 
-    /// Renders a template by its name, with `data` as its dot.
-    ///
-    /// # Errors
-    /// A value is not what the template takes it for.
+    /// Renders a template by name, with `data` as its dot. Fails if a value has an unexpected type.
     pub fn render(&self, name: &str, data: &Value) -> Result<String, TemplateError> {
         evaluate::render(self, name, data)
     }

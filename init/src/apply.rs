@@ -1,6 +1,8 @@
-//! Does what the command line says: sets, prints, checks, tries or removes. Nothing is committed for one family before the other is tested.
+//! Runs the requested action: install, simulate, check, verify or remove. Neither address family is
+//! committed before the other is tested.
 //!
-//! Each look is a program that is started, and pods wait for that: nothing is looked at twice, and both families at once.
+//! Each query spawns a program, which delays pod startup. State is therefore read only once, and
+//! for both families in parallel.
 
 use std::{fmt::Write, thread};
 
@@ -19,14 +21,14 @@ use crate::{
     verify,
 };
 
-/// What a run leaves for the terminal.
+/// The exit code and output of a run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Outcome {
     /// The exit code.
     pub code: u8,
-    /// For stdout.
+    /// The text for stdout.
     pub stdout: String,
-    /// For stderr, a line each.
+    /// The messages for stderr, one per line.
     pub notes: Vec<String>,
 }
 
@@ -38,18 +40,18 @@ struct FamilyState {
     policy: PolicyRouting,
 }
 
-/// One family's routes as they are.
+/// The current routes of one family.
 #[derive(Debug)]
 struct RouteState {
-    /// The networks that need one, each with what is there for exactly that.
+    /// The networks that need a route, each with its existing exact routes.
     wanted: Vec<(String, Vec<Route>)>,
-    /// All that are ours.
+    /// All of Maille's routes.
     installed: Vec<Route>,
 }
 
 impl RouteState {
     fn read(plan: &Plan) -> Result<Self, InitError> {
-        // As it is in every new pod.
+        // The fast path, which every new pod takes.
         if system::has_no_routes(plan.family, &plan.routes) {
             let unrouted = |network: &IpNet| (network.to_string(), Vec::new());
             return Ok(Self {
@@ -68,16 +70,17 @@ impl RouteState {
         })
     }
 
-    /// Ours that nothing needs.
+    /// Returns Maille's routes that the plan does not need.
     fn stale(&self) -> impl Iterator<Item = &str> {
         let destinations = self.installed.iter().map(|route| route.dst.as_str());
         destinations.filter(move |dst| self.wanted.iter().all(|(network, _)| network != dst))
     }
 
-    /// Takes away what was set since the look: by these routes a sidecar knows that its traffic is redirected.
+    /// Deletes the routes added since they were read. A sidecar takes them as a sign of
+    /// redirection.
     fn roll_back(&self, family: Family) {
         for (network, _) in self.wanted.iter().filter(|(_, found)| found.is_empty()) {
-            // It may not have come to this one.
+            // This route may not have been added yet.
             system::delete_route(family, network).ok();
         }
     }
@@ -133,7 +136,7 @@ fn simulate(settings: &RedirectSettings, args: &Args) -> Outcome {
     }
 }
 
-/// Needs no rights: it only connects.
+/// Checks the redirection with a test connection, which needs no privileges.
 fn verify(settings: &RedirectSettings, args: &Args) -> Result<Outcome, InitError> {
     let has_v6 = match args.ipv6 {
         Ipv6::Off => false,
@@ -150,7 +153,8 @@ fn verify(settings: &RedirectSettings, args: &Args) -> Result<Outcome, InitError
     })
 }
 
-/// The families that are to be handled here. Rights are looked at first: without them every program gives a worse error.
+/// Reads the state of each family to handle. Checks privileges first, because the tools' own
+/// permission errors are less clear.
 fn read_families(args: &Args, notes: &mut Vec<String>) -> Result<Vec<FamilyState>, InitError> {
     if !system::has_net_admin()? {
         return Err(InitError::NotPermitted);
@@ -220,7 +224,8 @@ fn differences(plan: &Plan, state: &FamilyState, routes: &RouteState) -> Vec<Dif
     differences
 }
 
-/// Routes first: with a route and no rule a connect waits, with a rule and no route it fails at once for good.
+/// Installs routes before rules. With a route and no rule, a connect waits. With a rule and no
+/// route, it fails immediately and permanently.
 fn install(
     settings: &RedirectSettings,
     states: &[FamilyState],
@@ -294,7 +299,7 @@ fn reject_foreign_routes(routes: &RouteState) -> Result<(), InitError> {
     Ok(())
 }
 
-/// The routes that are ours, of this run's ranges or another's. A machine without `ip` has none.
+/// Returns all of Maille's routes, including those of earlier runs. Returns none without `ip`.
 fn installed_routes(family: Family) -> Result<Vec<Route>, InitError> {
     match system::routes(family, None) {
         Err(InitError::ToolMissing { .. }) => Ok(Vec::new()),

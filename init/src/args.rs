@@ -1,4 +1,4 @@
-//! The command line, and the settings that it means. Contradictions are reported all at once.
+//! Command-line parsing and validation. All conflicts are reported at once.
 
 use std::{net::IpAddr, path::PathBuf};
 
@@ -10,13 +10,13 @@ use crate::{
     plan::{DNS_PORT, Dns, Mode, PortRange, ProxyOwner, ProxyPorts, RedirectSettings},
 };
 
-/// The user that the proxy runs as when nothing else is said.
+/// The proxy's default user ID.
 const DEFAULT_PROXY_UID: u32 = 2740;
-/// Virtual IPv4 addresses when nothing else is said.
+/// The default virtual IPv4 range.
 const DEFAULT_VIRTUAL_V4: &str = "240.0.0.0/4";
-/// Virtual IPv6 addresses when nothing else is said.
+/// The default virtual IPv6 range.
 const DEFAULT_VIRTUAL_V6: &str = "fd4d:6169:6c6c:65::/64";
-/// How programs of this host find names.
+/// The host's name resolution config.
 const NSSWITCH_CONF: &str = "/etc/nsswitch.conf";
 
 /// Whether to redirect IPv6 traffic.
@@ -239,7 +239,7 @@ pub struct Args {
 }
 
 impl Args {
-    /// The settings, or every mistake.
+    /// Validates the arguments, and returns the settings or all errors.
     pub fn settings(&self) -> Result<RedirectSettings, InitError> {
         let mut errors = Vec::new();
         self.check_ports(&mut errors);
@@ -283,7 +283,7 @@ impl Args {
         })
     }
 
-    /// What is legal and probably not meant.
+    /// Returns warnings about settings that are valid but probably unintended.
     pub fn warnings(&self) -> Vec<String> {
         let owner = self.owner();
         let mut warnings = Vec::new();
@@ -380,7 +380,8 @@ impl Args {
     }
 }
 
-/// The addresses after `nameserver` in a resolv.conf(5), each once. A zone behind `%` does not matter to a rule.
+/// Returns the distinct `nameserver` addresses of a resolv.conf(5), without `%` zones, which rules
+/// do not need.
 fn name_servers(text: &str) -> Vec<IpAddr> {
     let mut servers = Vec::new();
     for line in text.lines() {
@@ -398,7 +399,7 @@ fn name_servers(text: &str) -> Vec<IpAddr> {
     servers
 }
 
-/// Whether an nsswitch.conf(5) has programs ask systemd-resolved before they ask a name server.
+/// Returns whether an nsswitch.conf(5) queries systemd-resolved before DNS.
 fn prefers_resolved(text: &str) -> bool {
     let hosts = text
         .lines()
@@ -514,7 +515,7 @@ mod tests {
                 Args::try_parse_from(std::iter::once("maille-init").chain(line.split_whitespace()))
                     .unwrap_err()
                     .to_string();
-            assert!(error.contains(expected), "`{line}` said: {error}");
+            assert!(error.contains(expected), "`{line}` gave: {error}");
         }
     }
 

@@ -1,4 +1,4 @@
-//! What is there beside what shall be: every difference, named.
+//! Drift detection: lists the differences between the plan and the installed state.
 
 pub mod nftables;
 
@@ -10,12 +10,12 @@ use crate::{
     system::{Route, loopback},
 };
 
-/// One difference between the plan and what is there.
+/// One difference between the plan and the installed state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Difference {
     /// A chain is missing.
     MissingChain(String),
-    /// A chain is there and should not be.
+    /// A chain is installed, but not planned.
     ExtraChain(String),
     /// An nftables chain has the wrong type, hook, priority or policy.
     Hook {
@@ -26,34 +26,34 @@ pub enum Difference {
         /// The installed declaration.
         found: Option<String>,
     },
-    /// No jump leads to the chain, or a changed one.
+    /// The jump to a chain is missing or modified.
     Jump {
         /// The chain.
         chain: &'static str,
-        /// As it shall be.
+        /// The planned jump.
         expected: String,
-        /// As it is: one line a jump.
+        /// The installed jumps.
         found: Vec<String>,
     },
-    /// A rule differs, is missing (`found` unset) or is too much (`expected` unset).
+    /// A rule differs, is missing (`found` is `None`) or is unexpected (`expected` is `None`).
     Rule {
         /// The chain.
         chain: String,
-        /// Counted from 1.
+        /// The 1-based position in the chain.
         position: usize,
-        /// As it shall be.
+        /// The planned rule.
         expected: Option<String>,
-        /// As it is.
+        /// The installed rule.
         found: Option<String>,
     },
-    /// The route of a virtual range is missing or another.
+    /// The route of a virtual range is missing or different.
     Route {
         /// The range.
         network: String,
-        /// What is there instead.
+        /// The installed route, if any.
         found: Option<Route>,
     },
-    /// A route of ours is there and should not be.
+    /// One of Maille's routes is installed, but not planned.
     ExtraRoute(String),
     /// The described object is planned, but not installed.
     Missing(String),
@@ -198,7 +198,7 @@ fn rule_differences(chain: &str, expected: &[String], found: &[String]) -> Vec<D
     differing.map(difference).collect()
 }
 
-/// Compares the route of one virtual range with what the main table holds for it.
+/// Compares the planned route of one virtual range with its routes in the main table.
 pub fn route(family: Family, network: &str, found: &[Route]) -> Option<Difference> {
     let is_valid = |route: &Route| route.dev == "lo" && route.prefsrc == loopback(family);
     match found {

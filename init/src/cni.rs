@@ -1,6 +1,8 @@
-//! The same redirection, set by a pod's node: `maille-init` as a chained plugin of the container runtime's (CNI specification, up to 1.1.0).
+//! The chained CNI plugin (specification up to 1.1.0), which installs a pod's redirection from its
+//! node.
 //!
-//! Nobody is asked what a pod wants: it stands in an annotation that the injector writes and the runtime passes on.
+//! The plugin calls no API. It reads the pod's settings from an annotation, which the injector
+//! writes and the container runtime passes on.
 
 mod conflist;
 mod namespace;
@@ -18,10 +20,10 @@ use crate::{
 };
 use request::{CniError, CniRequest, Pod};
 
-/// The variable by which a container runtime says what it wants.
+/// The environment variable that holds the CNI operation.
 pub const COMMAND: &str = "CNI_COMMAND";
 
-/// Does what the runtime wants. `variable` is of its environment, `input` the network's configuration.
+/// Handles one CNI call. `env_var` reads the environment, and `input` is the network configuration.
 pub fn handle(
     command: &str,
     env_var: impl Fn(&str) -> Option<String>,
@@ -49,7 +51,7 @@ pub fn handle(
     }
 }
 
-/// Redirects or checks one pod. The node's programs run in the pod's network namespace.
+/// Installs or checks one pod's redirection, by running the node's tools in its network namespace.
 fn configure_pod(pod: &Pod) -> Result<(), CniError> {
     namespace::enter(&pod.network).map_err(|source| InitError::Io {
         context: format!(
@@ -66,7 +68,7 @@ fn configure_pod(pod: &Pod) -> Result<(), CniError> {
             .then_some(())
             .ok_or_else(CniError::not_redirected);
     }
-    // Its own plugin may still be at it: some runtimes call both at once.
+    // The loopback plugin may not have finished, because some runtimes call both in parallel.
     system::set_loopback_up()?;
     apply::run(&pod.args)?;
     Ok(())

@@ -1,28 +1,28 @@
-//! What can go wrong, what a person can do about it, and the exit code that says which it was.
+//! Errors, with their hints and exit codes.
 
 use std::net::SocketAddr;
 
 use crate::plan::Family;
 
-/// Everything was done, or `--check` found what it should.
+/// Success. With `--check`, there are no differences.
 pub const EXIT_SUCCESS: u8 = 0;
-/// `--check` found differences, or `--verify` no redirection.
+/// `--check` found differences, or `--verify` found no redirection.
 pub const EXIT_DIFFERS: u8 = 1;
-/// The command line is wrong (clap uses the same code).
+/// Invalid arguments. clap uses the same code.
 pub const EXIT_USAGE: u8 = 2;
-/// The process may not change the network.
+/// The process lacks the capabilities to change the network.
 pub const EXIT_NOT_PERMITTED: u8 = 3;
-/// A program that is needed is not installed.
+/// A required program is not installed.
 pub const EXIT_TOOL_MISSING: u8 = 4;
 /// The kernel lacks a table, a match or a target.
 pub const EXIT_KERNEL: u8 = 5;
-/// The kernel or a program refused for another reason.
+/// The kernel or a program failed for another reason.
 pub const EXIT_FAILURE: u8 = 6;
 
-/// Why nothing, or not everything, was done.
+/// An error of `maille-init`.
 #[derive(Debug, thiserror::Error)]
 pub enum InitError {
-    /// The command line contradicts itself; every contradiction at once.
+    /// All the conflicts in the arguments.
     #[error("invalid arguments:\n  {}", .0.join("\n  "))]
     Usage(Vec<String>),
     /// CAP_NET_ADMIN is missing.
@@ -34,24 +34,24 @@ pub enum InitError {
         /// The program's name.
         tool: String,
     },
-    /// The kernel lacks something.
+    /// The kernel lacks a required feature.
     #[error("the kernel lacks a feature that `{tool}` needs: {stderr}")]
     Kernel {
-        /// The program that complained.
+        /// The program that reported it.
         tool: String,
-        /// What it said.
+        /// Its error output.
         stderr: String,
     },
     /// IPv6 is in use here, but cannot be redirected.
     #[error("IPv6 is in use but cannot be redirected")]
     Ipv6 {
-        /// What stands in the way.
+        /// The underlying error.
         source: Box<InitError>,
     },
-    /// The loopback interface is down: nothing can be redirected to it.
+    /// The loopback interface is down, so nothing can be redirected to it.
     #[error("cannot redirect traffic to the proxy: the loopback interface `lo` is down")]
     LoopbackDown,
-    /// Somebody else's route covers exactly a virtual range.
+    /// A route that Maille did not create has the same prefix as a virtual range.
     #[error(
         "the virtual IP range {range} already has a route that maille-init did not create: {found}"
     )]
@@ -61,44 +61,44 @@ pub enum InitError {
         /// The route as `ip` shows it.
         found: String,
     },
-    /// What should come out at the proxy's port does not.
+    /// A test connection did not reach the proxy's port.
     #[error("traffic is not redirected to the sidecar: a test connection to {to} failed: {source}")]
     NotRedirected {
-        /// A virtual address.
+        /// The virtual address that was tested.
         to: SocketAddr,
-        /// What became of it.
+        /// The connection error.
         source: std::io::Error,
     },
-    /// A program refused.
+    /// A program failed.
     #[error("`{tool}` failed: {stderr}")]
     ToolFailed {
         /// The program.
         tool: String,
-        /// What it said.
+        /// Its error output.
         stderr: String,
     },
-    /// One family is done and the other is not.
+    /// Only one of the two families was installed.
     #[error("the {done} rules were installed, but the {failed} rules were not")]
     PartiallyInstalled {
-        /// The family whose transaction went through.
+        /// The family whose transaction was committed.
         done: Family,
-        /// The family whose transaction did not.
+        /// The family whose transaction failed.
         failed: Family,
-        /// Why it did not.
+        /// The underlying error.
         source: Box<InitError>,
     },
     /// A file or a program could not be read.
     #[error("{context}: {source}")]
     Io {
-        /// What was attempted, on what.
+        /// The failed operation and its object.
         context: String,
-        /// The system's answer.
+        /// The OS error.
         source: std::io::Error,
     },
 }
 
 impl InitError {
-    /// The exit code that stands for it.
+    /// Returns the exit code for this error.
     pub fn exit_code(&self) -> u8 {
         match self {
             InitError::Usage(_) => EXIT_USAGE,
@@ -116,7 +116,7 @@ impl InitError {
         }
     }
 
-    /// What to do about it, as a person would be told.
+    /// Returns advice on how to fix this error.
     pub fn hint(&self) -> String {
         match self {
             InitError::Usage(_) => "see `maille-init --help`".to_owned(),

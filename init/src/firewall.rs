@@ -87,7 +87,7 @@ impl Firewalls {
         })
     }
 
-    /// Returns whether any backend holds rules of Maille's.
+    /// Returns whether any backend holds Maille's rules.
     pub fn has_rules(&self) -> bool {
         self.all().any(Firewall::has_rules)
     }

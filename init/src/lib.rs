@@ -1,8 +1,9 @@
 //! Redirects a host's or a pod's traffic to the sidecar. The rules are planned as values, rendered
 //! for iptables or nftables, and installed in one transaction per table. Then the process exits.
 //!
-//! Modules, leaves first; each uses only those above it. Absent: the mesh, xDS, the API server. Nothing stays running but what watches
-//! over a node's plugin (`cni::node`), and what waits for a proxy until that is ready (`ready`).
+//! Modules are listed leaves first, and each uses only those above it. The crate does not talk to
+//! the mesh, xDS or the API server. Only the CNI installer (`cni::installer`) and the wait for the
+//! proxy's readiness (`ready`) keep running.
 
 pub mod error;
 

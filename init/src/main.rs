@@ -1,4 +1,4 @@
-//! `maille-init`: reads the command line, does one thing, and ends with a documented exit code. A container runtime calls it as a plugin.
+//! The `maille-init` binary. Runs one action or CNI call, and exits with a documented code.
 
 use std::{
     env,
@@ -19,12 +19,12 @@ use maille_init::{
     ready,
 };
 
-/// How often it is said why the proxy is not ready.
+/// How often to log why the proxy is not ready.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 fn main() -> ExitCode {
     let env_var = |name: &str| env::var(name).ok();
-    // Plugins have no arguments.
+    // A CNI plugin gets no arguments.
     if let Some(command) = env_var(cni::COMMAND) {
         let outcome = cni::handle(&command, env_var, io::stdin());
         write_output(io::stdout(), outcome.stdout);
@@ -66,7 +66,7 @@ fn write_man_pages(directory: &Path) -> Result<apply::Outcome, InitError> {
     Ok(apply::Outcome::default())
 }
 
-/// The exit code holds where nobody reads: `print!` and `eprintln!` would panic.
+/// Ignores write errors, so that a closed pipe keeps the exit code. `print!` would panic.
 fn write_output(mut out: impl Write, text: impl Display) {
     let _ignored = write!(out, "{text}");
 }

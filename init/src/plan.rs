@@ -1,4 +1,5 @@
-//! What shall be redirected, as values: from settings to chains of rules and routes. Pure; knows no iptables syntax.
+//! The redirection plan: turns settings into rule chains and routes. Pure, and independent of
+//! firewall syntax.
 
 mod source;
 
@@ -16,9 +17,9 @@ pub use source::{PolicyRule, SOURCE_CHAIN, ZONE_CHAIN};
 pub const OUTBOUND_CHAIN: &str = "MAILLE_OUTBOUND";
 /// The chain that PREROUTING jumps to.
 pub const INBOUND_CHAIN: &str = "MAILLE_INBOUND";
-/// The chain that INPUT jumps to, where the table is `filter`.
+/// The chain that INPUT jumps to, in the `filter` table.
 pub const GUARD_CHAIN: &str = "MAILLE_GUARD";
-/// Where DNS is asked.
+/// The standard DNS port.
 pub const DNS_PORT: u16 = 53;
 /// A multiport match takes fifteen ports; a range counts twice (iptables-extensions(8)).
 const MULTIPORT_SLOTS: usize = 15;
@@ -42,7 +43,7 @@ impl fmt::Display for Family {
 }
 
 impl Family {
-    /// Whether a network is of this family.
+    /// Returns whether a network belongs to this family.
     pub fn contains(self, net: &IpNet) -> bool {
         matches!(
             (self, net),
@@ -61,7 +62,7 @@ pub enum Mode {
     Host,
 }
 
-/// A port, or a range with both ends in it.
+/// An inclusive port range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PortRange {
     /// The first port; never 0.
@@ -71,7 +72,7 @@ pub struct PortRange {
 }
 
 impl PortRange {
-    /// One port.
+    /// Creates a range of one port.
     pub fn single(port: u16) -> Self {
         PortRange {
             first: port,
@@ -79,7 +80,7 @@ impl PortRange {
         }
     }
 
-    /// Whether a port is in it.
+    /// Returns whether the range contains a port.
     pub fn contains(&self, port: u16) -> bool {
         (self.first..=self.last).contains(&port)
     }
@@ -127,18 +128,19 @@ impl FromStr for PortRange {
     }
 }
 
-/// Which questions to DNS servers go to the proxy.
+/// Which DNS queries are redirected to the proxy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Dns {
     /// None.
     Off,
-    /// Those to these servers. What a local resolver asks elsewhere stays as it is: else it would be asked by the proxy, and ask the proxy.
+    /// Queries to these servers. A local resolver's upstream queries stay direct, because they
+    /// would otherwise loop through the proxy.
     Servers(Vec<IpAddr>),
     /// All.
     All,
 }
 
-/// By whom the proxy's own traffic is known; at least one is set.
+/// The IDs that identify the proxy's own traffic. At least one is set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProxyOwner {
     /// The user that the proxy runs as.
@@ -147,12 +149,12 @@ pub struct ProxyOwner {
     pub gid: Option<u32>,
 }
 
-/// Where the proxy listens.
+/// The proxy's listening ports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProxyPorts {
     /// Outbound connections of the application.
     pub outbound: u16,
-    /// The mesh port, which takes redirected inbound connections too.
+    /// The mesh port, which also accepts redirected inbound connections.
     pub mesh: u16,
     /// Probes and metrics.
     pub metrics: u16,
@@ -160,30 +162,30 @@ pub struct ProxyPorts {
     pub dns: u16,
 }
 
-/// What the plan is made from; checked by `args`.
+/// The input of a plan, validated by `args`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RedirectSettings {
-    /// How much is redirected.
+    /// Pod or host mode.
     pub mode: Mode,
     /// The proxy's user or group.
     pub owner: ProxyOwner,
     /// The proxy's listeners.
     pub ports: ProxyPorts,
-    /// DNS.
+    /// Which DNS queries are redirected.
     pub dns: Dns,
-    /// Where virtual addresses come from, both families.
+    /// The virtual IP ranges of both families.
     pub virtual_ranges: Vec<IpNet>,
     /// Registered ports, host mode only.
     pub inbound: Vec<PortRange>,
-    /// Ports of the application that are reached directly.
+    /// Application ports that bypass the proxy.
     pub skip_inbound: Vec<PortRange>,
-    /// Ports of others that are called directly; the virtual ranges are not touched by it.
+    /// Destination ports that bypass the proxy. Does not apply to the virtual ranges.
     pub skip_outbound: Vec<PortRange>,
-    /// Networks that are called directly.
+    /// Destination networks that bypass the proxy.
     pub skip_destinations: Vec<IpNet>,
-    /// Networks whose calls come in directly.
+    /// Source networks that bypass the proxy.
     pub skip_sources: Vec<IpNet>,
-    /// Whether routes of the virtual ranges are wanted.
+    /// Whether to add routes for the virtual ranges.
     pub routes: bool,
     /// Whether the proxy may connect to the application from the caller's address.
     pub preserve_source: bool,
@@ -198,16 +200,16 @@ pub enum Transport {
     Udp,
 }
 
-/// Where a packet goes that matches.
+/// The action for a matching packet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Target {
-    /// Leaves our chain: not redirected.
+    /// Leaves the chain without redirecting.
     Return,
-    /// To this port of the local host.
+    /// Redirects to this local port.
     Redirect(u16),
-    /// On to one of our chains.
+    /// Jumps to one of Maille's chains.
     Jump(&'static str),
-    /// Lost without a word.
+    /// Drops the packet silently.
     Drop,
     /// Sets the connection's mark, and continues with the next rule.
     MarkConnection(u32),
@@ -217,36 +219,36 @@ pub enum Target {
     Zone(u16),
 }
 
-/// One rule; what is unset matches everything.
+/// A firewall rule. Unset conditions match every packet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rule {
-    /// Why it is there, for a person who reads the firewall.
+    /// The rule's comment, for operators who inspect the firewall.
     pub purpose: &'static str,
     /// The packet's source.
     pub source: Option<IpNet>,
     /// The packet's destination.
     pub destination: Option<IpNet>,
-    /// Leaves by the loopback interface.
+    /// Matches packets that leave through the loopback interface.
     pub loopback: bool,
-    /// Has come in by another interface than the loopback one.
+    /// Matches packets that arrived on a non-loopback interface.
     pub from_outside: bool,
     /// TCP or UDP.
     pub transport: Option<Transport>,
-    /// Destination ports; empty: any. With a transport only.
+    /// Destination ports, or empty for any. Requires a transport.
     pub ports: Vec<PortRange>,
     /// The sender's user.
     pub uid: Option<u32>,
     /// The sender's group.
     pub gid: Option<u32>,
-    /// Opens a TCP connection.
+    /// Matches the SYN that opens a TCP connection.
     pub syn: bool,
-    /// The destination is an address of this host: what is only passing through is not ours.
+    /// Matches local destinations, which excludes forwarded traffic.
     pub local_destination: bool,
     /// The source is not an address of this host.
     pub foreign_source: bool,
     /// The mark of the packet's connection.
     pub connection_mark: Option<u32>,
-    /// Where it goes.
+    /// The action for matching packets.
     pub target: Target,
 }
 
@@ -278,27 +280,28 @@ impl Rule {
     }
 }
 
-/// A chain of ours and the jump that leads to it.
+/// One of Maille's chains, with the jump to it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Chain {
-    /// Its name.
+    /// The chain's name.
     pub name: &'static str,
     /// The built-in chain that jumps to it.
     pub hook: &'static str,
-    /// The jump.
+    /// The rule in the built-in chain.
     pub jump: Rule,
-    /// Tried in order.
+    /// The rules, in evaluation order.
     pub rules: Vec<Rule>,
 }
 
-/// All that shall be there for one family.
+/// The desired state of one address family.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Plan {
-    /// Which one.
+    /// The address family.
     pub family: Family,
     /// The chains. A direction that redirects nothing has none.
     pub chains: Vec<Chain>,
-    /// Networks that need a route to the loopback interface: without any route a connect fails before it could be redirected.
+    /// Networks that need a route via loopback. Without any route, a connect fails before it can be
+    /// redirected.
     pub routes: Vec<IpNet>,
     /// The routing policy rules that return the application's replies to the proxy.
     pub policy_rules: Vec<PolicyRule>,
@@ -335,8 +338,9 @@ fn of_family(nets: &[IpNet], family: Family) -> impl Iterator<Item = IpNet> + '_
         .map(IpNet::trunc)
 }
 
-/// What needs a route of a virtual range: all of it, or its first half where the last address is 255.255.255.255, by which programs find others on their
-/// own network. Virtual addresses are given out from the beginning; one in the other half is redirected, too, wherever there is a default route.
+/// Returns the prefix to route for a virtual range. That is only the first half if the range
+/// includes 255.255.255.255, which applications use for local discovery. Virtual IPs are allocated
+/// from the start, and those in the second half are still redirected if there is a default route.
 fn route_prefix(range: IpNet) -> IpNet {
     match range {
         IpNet::V4(net) if net.broadcast() == Ipv4Addr::BROADCAST => {
@@ -347,8 +351,9 @@ fn route_prefix(range: IpNet) -> IpNet {
     }
 }
 
-/// The order is the meaning: the proxy first (else it would call itself), DNS and the virtual ranges before the loopback rule (the resolver
-/// may be on loopback, and the virtual ranges are routed there).
+/// Plans the outbound chain. Order matters: the proxy is exempted first, to prevent a loop. DNS and
+/// the virtual ranges precede the loopback rule, because the resolver may be on loopback and the
+/// virtual ranges are routed there.
 fn outbound(settings: &RedirectSettings, family: Family) -> Option<Chain> {
     let to_proxy = Target::Redirect(settings.ports.outbound);
     let mut rules = Vec::new();
@@ -445,8 +450,8 @@ fn inbound(settings: &RedirectSettings, family: Family) -> Option<Chain> {
         Mode::Host => rules.extend(ports("registered-ports", &settings.inbound, to_proxy)),
     }
     let jump = Rule {
-        // The proxy of a pod may have connections already. The kernel has kept no account of them without rules, and takes whatever comes next for the first
-        // packet: it would be redirected, and the connection lost.
+        // A pod's proxy may already have connections. Without rules, conntrack has not tracked
+        // them, and would redirect their next packet as a new connection, which would break them.
         syn: settings.mode == Mode::Pod,
         local_destination: true,
         ..Rule::tcp("inbound", Target::Jump(INBOUND_CHAIN))
@@ -459,8 +464,9 @@ fn inbound(settings: &RedirectSettings, family: Family) -> Option<Chain> {
     })
 }
 
-/// Keeps out what should have been redirected and was not. The kernel asks where a connection goes at the first packet that it sees of it. That may be one that
-/// opens none, about which the inbound chain is not asked; and the one that opens the connection after it would go past the proxy.
+/// Plans a chain that drops connections that escaped redirection. NAT decides on the first packet
+/// of a flow. If that is not a SYN, it skips the inbound chain, and a later SYN would bypass the
+/// proxy.
 fn guard(inbound: &Chain) -> Chain {
     let rules = inbound.rules.iter().map(|rule| Rule {
         target: match rule.target {
@@ -481,7 +487,7 @@ fn guard(inbound: &Chain) -> Chain {
     }
 }
 
-/// As few rules as a multiport match allows.
+/// Packs port ranges into as few rules as the multiport match allows.
 fn ports(purpose: &'static str, ranges: &[PortRange], target: Target) -> Vec<Rule> {
     let mut groups: Vec<Vec<PortRange>> = Vec::new();
     let mut free = 0;

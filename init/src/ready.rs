@@ -1,4 +1,4 @@
-//! Waits for the proxy that takes the traffic. Whoever starts after this process finds it ready.
+//! Waits for the proxy to become ready, so that containers that start later can use it.
 
 use std::{
     io::{self, Read, Write},
@@ -7,15 +7,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// From one question to the next, at first and later: a fiftieth of what was waited already is not felt.
+/// The bounds of the poll interval, which is a fiftieth of the time waited so far.
 const POLL_BOUNDS: (Duration, Duration) = (Duration::from_millis(2), Duration::from_secs(1));
-/// For one question. A proxy that is there answers at once, unless others hold the processors.
+/// The timeout of one probe. A running proxy responds immediately unless the CPUs are saturated.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Bytes. More than it ever waits for.
+/// More than any readiness response needs.
 const MAX_RESPONSE_BYTES: u64 = 16 * 1_024;
 
-/// Returns once the proxy whose readiness is served at `address` is ready, however long that takes: one that ends meanwhile is started again by others.
-/// Whenever `interval` has passed, `tell` gets to know why it is not.
+/// Blocks until the readiness endpoint at `address` reports ready, and logs the reason every
+/// `interval`. There is no timeout, because a proxy that exits is restarted.
 pub fn wait_until_ready(address: SocketAddr, interval: Duration, mut log: impl FnMut(&str)) {
     let started = Instant::now();
     let mut last_log = started;
@@ -37,11 +37,11 @@ pub fn wait_until_ready(address: SocketAddr, interval: Duration, mut log: impl F
     }
 }
 
-/// What it still waits for. None: it is ready.
+/// Returns why the proxy is not ready, or `None` if it is.
 fn probe(address: SocketAddr) -> io::Result<Option<String>> {
     let mut stream = TcpStream::connect_timeout(&address, PROBE_TIMEOUT)?;
     stream.set_read_timeout(Some(PROBE_TIMEOUT))?;
-    // At once: a proxy that has read enough may answer and close.
+    // Use a single write, because the proxy may respond and close before it has read everything.
     let request = format!("GET /ready HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n");
     stream.write_all(request.as_bytes())?;
     let mut response = String::new();
@@ -63,7 +63,7 @@ mod tests {
     const WAITING: &str = "HTTP/1.1 503 No\r\n\r\nwaiting for: a certificate\n";
     const READY: &str = "HTTP/1.1 200 OK\r\n\r\nready\n";
 
-    /// A port that is taken, and where nobody listens yet.
+    /// Binds a port without listening on it.
     fn reserve_port() -> (Socket, SocketAddr) {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
@@ -72,7 +72,7 @@ mod tests {
         (socket, address)
     }
 
-    /// Answers each question with the next of these, and all later ones with the last.
+    /// Serves these responses in order, and then repeats the last.
     fn serve(socket: Socket, responses: &'static [&'static str]) {
         socket.listen(8).unwrap();
         let listener = TcpListener::from(socket);
@@ -88,12 +88,12 @@ mod tests {
         });
     }
 
-    /// All that is said until the proxy is ready; `then` follows each.
+    /// Returns the messages logged until the proxy is ready, and calls `on_log` after each.
     fn collect_logs(address: SocketAddr, mut on_log: impl FnMut()) -> Vec<String> {
         let mut logs = Vec::new();
         wait_until_ready(address, Duration::ZERO, |text| {
             logs.push(text.to_owned());
-            assert!(logs.len() < 20, "it is never ready: {logs:?}");
+            assert!(logs.len() < 20, "the proxy never became ready: {logs:?}");
             on_log();
         });
         logs

@@ -1,4 +1,5 @@
-//! A plan as `iptables-restore` text. Rules are written as `iptables-save` writes them, so that what is there can be compared with what shall be.
+//! Renders a plan for `iptables-restore`. Rules are written as `iptables-save` prints them, so that
+//! the installed rules can be compared with the plan.
 
 use std::{collections::BTreeMap, fmt::Write};
 
@@ -7,9 +8,9 @@ use crate::plan::{
     ZONE_CHAIN,
 };
 
-/// The built-in chains that we hang our own on.
+/// The built-in chains that jump to Maille's chains.
 const HOOKS: [&str; 3] = ["OUTPUT", "PREROUTING", "INPUT"];
-/// The chains that are ours, by the table that they stand in.
+/// Maille's chains, by table.
 const TABLES: [(&str, &[&str]); 4] = [
     ("nat", &[OUTBOUND_CHAIN, INBOUND_CHAIN]),
     ("filter", &[GUARD_CHAIN]),
@@ -17,22 +18,23 @@ const TABLES: [(&str, &[&str]); 4] = [
     ("mangle", &[SOURCE_CHAIN]),
 ];
 
-/// The chains that are ours.
+/// Returns the names of Maille's chains.
 pub fn managed_chains() -> impl Iterator<Item = &'static str> {
     TABLES
         .into_iter()
         .flat_map(|(_, managed)| managed.iter().copied())
 }
 
-/// Tables as `iptables-save` shows them: rules by chain, in order, without `-A <chain>`. Chains without rules are there too. What stands in chains of one name
-/// comes together: ours have names of their own, and of others only the jumps to ours are looked at.
+/// Parsed `iptables-save` output: the rules of each chain, even an empty one, without `-A <chain>`.
+/// Chains with the same name in different tables are merged. That is safe because Maille's names
+/// are unique, and other chains are only searched for jumps.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SavedTables {
     chains: BTreeMap<String, Vec<String>>,
 }
 
 impl SavedTables {
-    /// Reads the output of `iptables-save`. Lines that are no chain and no rule are passed over.
+    /// Parses the output of `iptables-save`. Ignores lines that are not chains or rules.
     pub fn parse(saved: &str) -> Self {
         let mut chains: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for line in saved.lines() {
@@ -53,12 +55,12 @@ impl SavedTables {
         SavedTables { chains }
     }
 
-    /// The rules of a chain, `None` where there is no such chain.
+    /// Returns the rules of a chain, or `None` if it does not exist.
     pub fn rules(&self, chain: &str) -> Option<&[String]> {
         self.chains.get(chain).map(Vec::as_slice)
     }
 
-    /// The jumps to a chain, with the built-in chain that each stands in.
+    /// Returns the jumps to a chain, each with its built-in chain.
     pub fn jumps(&self, to: &str) -> Vec<(&'static str, &str)> {
         let suffix = format!("-j {to}");
         HOOKS
@@ -74,18 +76,18 @@ impl SavedTables {
             .collect()
     }
 
-    /// Whether anything of ours is there.
+    /// Returns whether any of Maille's chains exists.
     pub fn has_managed_chains(&self) -> bool {
         managed_chains().any(|chain| self.chains.contains_key(chain))
     }
 }
 
-/// Quotes around comments differ between versions of iptables.
+/// Strips the quotes around comments, which differ between iptables versions.
 fn normalize(rule: &str) -> String {
     rule.replace('"', "")
 }
 
-/// One rule without `-A <chain>`.
+/// Renders one rule, without `-A <chain>`.
 pub fn rule(rule: &Rule) -> String {
     let mut words: Vec<String> = Vec::new();
     // A network of length 0 matches everything, and `iptables-save` leaves it out.
@@ -143,7 +145,8 @@ fn transport_name(transport: Transport) -> &'static str {
     }
 }
 
-/// The transactions that make `current` what the plan says, whatever of ours is in it: one a table. For `iptables-restore --noflush`.
+/// Returns the `iptables-restore --noflush` input that turns `current` into the plan, with one
+/// transaction per table.
 pub fn transaction(plan: &Plan, current: &SavedTables) -> String {
     let tables = TABLES.iter();
     let changes = tables
@@ -151,8 +154,8 @@ pub fn transaction(plan: &Plan, current: &SavedTables) -> String {
     changes.collect()
 }
 
-/// Those that take everything of ours out of `current`; `None` where there is nothing. What guards the redirection goes before it: if it alone were left,
-/// nobody would get in.
+/// Returns the transactions that remove Maille's rules, or `None` if there are none. The guard is
+/// removed before the redirection, because on its own it would block inbound connections.
 pub fn removal(current: &SavedTables) -> Option<String> {
     let tables = TABLES.iter().rev();
     let changes =
@@ -160,7 +163,8 @@ pub fn removal(current: &SavedTables) -> Option<String> {
     current.has_managed_chains().then(|| changes.collect())
 }
 
-/// Makes our `own` chains of one table what is planned; `None` where there are none, and shall be none.
+/// Returns the transaction for one table, or `None` if it has no installed or planned `managed`
+/// chain.
 fn table_transaction(
     table: &str,
     managed: &[&str],
@@ -177,7 +181,7 @@ fn table_transaction(
         return None;
     }
     let mut text = format!("*{table}\n");
-    // A declaration makes a chain, or empties it where it exists. Then the old jumps go, however many there are.
+    // A declaration creates or flushes a chain. All old jumps to it are then deleted.
     for name in &affected {
         line(&mut text, format_args!(":{name} - [0:0]"));
     }
@@ -196,7 +200,7 @@ fn table_transaction(
     Some(text)
 }
 
-/// The jump stands first: a container runtime's own DNS rules, for one, would otherwise take what is ours.
+/// Inserts the jump first, so that it precedes other rules, such as a container runtime's for DNS.
 fn append(text: &mut String, chain: &Chain) {
     line(
         text,

@@ -18,7 +18,7 @@ pub(crate) const ROUTE_PROTOCOL: &str = "74";
 /// CAP_NET_ADMIN's bit, capabilities(7).
 const CAP_NET_ADMIN: u32 = 12;
 
-/// One route as `ip -j route` prints it; what we do not look at is left out.
+/// The relevant fields of a route, as `ip -j route` prints it.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct Route {
     /// The network.
@@ -26,16 +26,16 @@ pub struct Route {
     /// The interface.
     #[serde(default)]
     pub dev: String,
-    /// Who set it: a name or a number.
+    /// The routing protocol that added it, as a name or a number.
     #[serde(default)]
     pub protocol: String,
-    /// The source address that it gives.
+    /// The preferred source address.
     #[serde(default)]
     pub prefsrc: String,
 }
 
 impl Route {
-    /// Whether `maille-init` set it.
+    /// Returns whether `maille-init` added the route.
     pub fn is_ours(&self) -> bool {
         self.protocol == ROUTE_PROTOCOL
     }
@@ -62,7 +62,7 @@ pub(crate) fn list<T: DeserializeOwned>(
     })
 }
 
-/// The routes of the main table for exactly this network, or, without one, all that are ours.
+/// Lists the main table's routes for exactly `network`, or all of Maille's routes for `None`.
 pub fn routes(family: Family, network: Option<&str>) -> Result<Vec<Route>, InitError> {
     let mut arguments = vec!["route", "show", "table", "main"];
     match network {
@@ -71,7 +71,7 @@ pub fn routes(family: Family, network: Option<&str>) -> Result<Vec<Route>, InitE
     }
     let mut routes: Vec<Route> = list(family, &arguments)?;
     if network.is_none() {
-        // When the listing is narrowed by protocol, `ip` leaves the protocol out.
+        // `ip` omits the protocol when the listing is filtered by it.
         routes
             .iter_mut()
             .for_each(|route| route.protocol = ROUTE_PROTOCOL.to_owned());
@@ -79,8 +79,8 @@ pub fn routes(family: Family, network: Option<&str>) -> Result<Vec<Route>, InitE
     Ok(routes)
 }
 
-/// Whether the kernel's own list shows that no route is ours or for exactly one of these networks. That starts no program; of a route that is there the
-/// list says too little.
+/// Returns whether `/proc` shows no route of Maille's and none for exactly these networks. This
+/// avoids spawning `ip`, but gives too little detail about routes that do exist.
 pub fn has_no_routes(family: Family, networks: &[IpNet]) -> bool {
     let list = match family {
         Family::V4 => "/proc/net/route",
@@ -93,7 +93,7 @@ pub fn has_no_routes(family: Family, networks: &[IpNet]) -> bool {
         Family::V4 => parse_route_v4(line),
         Family::V6 => parse_route_v6(line),
     };
-    // All of ours lead to the loopback interface.
+    // All of Maille's routes use the loopback interface.
     let is_other = |line: String| match parse(&line) {
         Some((network, to_loopback)) => {
             !to_loopback && networks.iter().all(|wanted| wanted.trunc() != network)
@@ -104,10 +104,10 @@ pub fn has_no_routes(family: Family, networks: &[IpNet]) -> bool {
     lines.all(|line| line.is_ok_and(is_other))
 }
 
-/// A line of `/proc/net/route`: the network, and whether it is reached by the loopback interface.
+/// Parses a line of `/proc/net/route` into the network and whether it uses loopback.
 fn parse_route_v4(line: &str) -> Option<(IpNet, bool)> {
     let words: Vec<&str> = line.split_whitespace().collect();
-    // The bytes of a packet, printed as a number of this machine's.
+    // The address is in network byte order, printed as a native-endian number.
     let address = |index: usize| {
         let number = u32::from_str_radix(words.get(index)?, 16).ok()?;
         Some(Ipv4Addr::from(number.to_ne_bytes()))
@@ -116,7 +116,8 @@ fn parse_route_v4(line: &str) -> Option<(IpNet, bool)> {
     Some((network.into(), words[0] == "lo"))
 }
 
-/// The same of `/proc/net/ipv6_route`, where the kernel has two of its own that lead there: the loopback address, and what is unreachable.
+/// Parses a line of `/proc/net/ipv6_route`. The kernel's own two routes via `lo`, for the loopback
+/// address and for unreachable destinations, do not count as using loopback.
 fn parse_route_v6(line: &str) -> Option<(IpNet, bool)> {
     let words: Vec<&str> = line.split_whitespace().collect();
     let address = Ipv6Addr::from(u128::from_str_radix(words.first()?, 16).ok()?);
@@ -126,7 +127,8 @@ fn parse_route_v6(line: &str) -> Option<(IpNet, bool)> {
     Some((network.into(), words.last() == Some(&"lo") && !is_builtin))
 }
 
-/// The arguments of `ip` that set a route. The source is given because a namespace without any other address would take 0.0.0.0.
+/// Returns the `ip` arguments that add a route. The source is explicit, because a namespace with no
+/// other address would use 0.0.0.0.
 pub fn route_arguments(family: Family, network: &str) -> Vec<&str> {
     let mut arguments = vec![ip_family(family), "route", "replace"];
     arguments.extend([
@@ -141,7 +143,7 @@ pub fn route_arguments(family: Family, network: &str) -> Vec<&str> {
     arguments
 }
 
-/// The loopback address.
+/// Returns the loopback address.
 pub fn loopback(family: Family) -> &'static str {
     match family {
         Family::V4 => "127.0.0.1",
@@ -149,7 +151,7 @@ pub fn loopback(family: Family) -> &'static str {
     }
 }
 
-/// Sets a route. Where the loopback interface is down there can be none.
+/// Adds or replaces a route. Fails if the loopback interface is down.
 pub fn set_route(family: Family, network: &str) -> Result<(), InitError> {
     match run("ip", &route_arguments(family, network), None) {
         Err(_) if !loopback_is_up()? => Err(InitError::LoopbackDown),
@@ -157,7 +159,7 @@ pub fn set_route(family: Family, network: &str) -> Result<(), InitError> {
     }
 }
 
-/// Takes a route of ours away.
+/// Deletes one of Maille's routes.
 pub fn delete_route(family: Family, network: &str) -> Result<(), InitError> {
     run(
         "ip",
@@ -176,9 +178,9 @@ pub fn delete_route(family: Family, network: &str) -> Result<(), InitError> {
     .map(drop)
 }
 
-/// Whether the loopback interface carries traffic here.
+/// Returns whether the loopback interface is up.
 fn loopback_is_up() -> Result<bool, InitError> {
-    // `ifi_flags` of `lo`, IFF_UP is the lowest bit. Read through `ip`: /sys may belong to another network namespace.
+    // Read the flags through `ip`, because /sys may belong to another network namespace.
     #[derive(Deserialize)]
     struct Link {
         flags: Vec<String>,
@@ -193,12 +195,12 @@ fn loopback_is_up() -> Result<bool, InitError> {
         .any(|link| link.flags.iter().any(|flag| flag == "UP")))
 }
 
-/// Has the loopback interface carry traffic.
+/// Brings the loopback interface up.
 pub fn set_loopback_up() -> Result<(), InitError> {
     run("ip", &["link", "set", "lo", "up"], None).map(drop)
 }
 
-/// Whether this process has CAP_NET_ADMIN.
+/// Returns whether this process has CAP_NET_ADMIN.
 pub fn has_net_admin() -> Result<bool, InitError> {
     let status = read("/proc/self/status")?;
     let mask = status
@@ -208,10 +210,10 @@ pub fn has_net_admin() -> Result<bool, InitError> {
     Ok(mask.is_some_and(|mask| mask >> CAP_NET_ADMIN & 1 == 1))
 }
 
-/// IPv6 in this network namespace.
+/// The state of IPv6 in this network namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ipv6State {
-    /// The kernel has none, or it is switched off.
+    /// IPv6 is unsupported or disabled.
     Absent,
     /// Only the loopback interface has an address.
     LoopbackOnly,
@@ -219,7 +221,7 @@ pub enum Ipv6State {
     InUse,
 }
 
-/// Looks at the addresses that the kernel lists for this process's network namespace.
+/// Determines the IPv6 state from the addresses of this process's network namespace.
 pub fn ipv6_state() -> Result<Ipv6State, InitError> {
     let text = match std::fs::read_to_string("/proc/net/if_inet6") {
         Ok(text) => text,
@@ -280,7 +282,7 @@ pub(crate) fn run(
         .spawn()
         .map_err(io)?;
     if let (Some(text), Some(mut stdin)) = (input, child.stdin.take()) {
-        // A program that ends early closes the pipe; what it says on stderr is the better error.
+        // A program that exits early closes the pipe, and its stderr is the more useful error.
         match stdin.write_all(text.as_bytes()) {
             Err(e) if e.kind() != std::io::ErrorKind::BrokenPipe => return Err(io(e)),
             _ => {}

@@ -1,4 +1,5 @@
-//! Whether traffic is redirected, found out without any rights: a connection to a virtual address has to come out at the proxy's port.
+//! Verifies the redirection without privileges: a connection to a virtual IP must reach the proxy's
+//! port.
 
 use std::{
     io::{self, Read, Write},
@@ -12,14 +13,14 @@ use crate::{
     plan::{Family, RedirectSettings},
 };
 
-/// What is redirected arrives within a millisecond; what is not may be lost without a word.
+/// A redirected connection arrives within a millisecond. Any other may be dropped silently.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Nobody answers at virtual addresses: any port will do.
+/// Any port works, because nothing listens on virtual IPs.
 const PORT: u16 = 1;
-/// Whoever says this at the other end is this process.
+/// Identifies this process as the server.
 const GREETING: &[u8] = b"maille-init";
 
-/// Tries one family. Where everything virtual is to be called directly there is nothing to be seen, and nothing is wrong.
+/// Verifies one family. Succeeds without a test if all virtual ranges are skipped.
 pub fn check_family(settings: &RedirectSettings, family: Family) -> Result<(), InitError> {
     let Some(address) = virtual_address(settings, family) else {
         return Ok(());
@@ -40,14 +41,14 @@ fn virtual_address(settings: &RedirectSettings, family: Family) -> Option<IpAddr
         .find(|address| !is_skipped(address))
 }
 
-/// Stands in the proxy's place and calls.
+/// Listens on the proxy's port, and connects to `to`.
 fn probe(to: SocketAddr, port: u16) -> io::Result<()> {
     let loopback: IpAddr = match to {
         SocketAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
         SocketAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
     };
     let listener = TcpListener::bind((loopback, port))?;
-    // It waits for as long as the process lives where nobody comes.
+    // If no connection arrives, the thread blocks until the process exits.
     thread::spawn(move || listener.accept()?.0.write_all(GREETING));
     let mut stream = TcpStream::connect_timeout(&to, TIMEOUT)?;
     stream.set_read_timeout(Some(TIMEOUT))?;

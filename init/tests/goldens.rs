@@ -1,4 +1,4 @@
-//! The texts that `--simulate` prints, as a person reviews them.
+//! Snapshot tests of the output of `--simulate`.
 
 #![allow(clippy::unwrap_used)]
 

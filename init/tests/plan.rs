@@ -1,4 +1,4 @@
-//! Properties of plans, whatever the settings: found by walking packets through the planned rules as a kernel would.
+//! Property tests of plans, which evaluate packets against the rules as the kernel would.
 
 #![allow(clippy::unwrap_used)]
 
@@ -37,7 +37,7 @@ fn matches(rule: &Rule, packet: &Packet) -> bool {
         && rule.gid.is_none_or(|gid| gid == packet.gid)
 }
 
-/// What becomes of a packet on this hook.
+/// Returns the target of the first rule that matches a packet on this hook.
 fn target<'a>(plan: &'a Plan, hook: &str, packet: &Packet) -> Option<&'a Target> {
     let chain = plan
         .chains
@@ -47,7 +47,7 @@ fn target<'a>(plan: &'a Plan, hook: &str, packet: &Packet) -> Option<&'a Target>
     Some(&rule.target)
 }
 
-/// The port that it is redirected to.
+/// Returns the port to which a packet is redirected, if any.
 fn redirect_port(plan: &Plan, hook: &str, packet: &Packet) -> Option<u16> {
     match target(plan, hook, packet)? {
         Target::Redirect(port) => Some(*port),
@@ -113,7 +113,7 @@ fn has(ranges: &[PortRange], port: u16) -> bool {
     ranges.iter().any(|range| range.contains(port))
 }
 
-/// What the documentation promises for a packet that the application sends, said once more in other words.
+/// An independent model of the documented behaviour for outbound packets.
 fn expected_outbound(settings: &RedirectSettings, packet: &Packet) -> Option<u16> {
     if settings.owner.uid == Some(packet.uid) || settings.owner.gid == Some(packet.gid) {
         return None;
@@ -150,7 +150,7 @@ proptest! {
         prop_assert_eq!(redirect_port(&plan, "PREROUTING", &packet), expected_inbound(&settings, &packet));
     }
 
-    /// To a pod nobody comes past the proxy who should be redirected.
+    /// Inbound traffic to a pod cannot bypass the proxy.
     #[test]
     fn packets_that_escape_redirection_are_dropped(settings in settings(), packet in packets()) {
         let plan = plan(&settings, Family::V4);
@@ -167,7 +167,7 @@ proptest! {
         }
     }
 
-    /// It is for the network that the host stands in.
+    /// The limited broadcast address must still reach the host's own network.
     #[test]
     fn no_route_covers_the_limited_broadcast_address(settings in settings()) {
         let routes = plan(&settings, Family::V4).routes;

@@ -1,4 +1,4 @@
-//! The service account that a node must name: that of its certificate.
+//! Finds the service account for an xDS node, which must match the node's certificate.
 
 use std::time::Duration;
 
@@ -10,19 +10,19 @@ use super::settings::AgentSettings;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::http_client::exchange;
 
-/// Between two questions to an agent that has no certificate yet.
+/// The interval for polling an agent that has no certificate yet.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What is needed of the agent's `/status`.
+/// The relevant part of the agent's `/status`.
 #[derive(Deserialize)]
 struct AgentStatus {
     identity: Option<String>,
 }
 
-/// What the running agent says, or the join token.
+/// Returns the service account from the running agent, or else from the join token.
 ///
 /// # Errors
-/// There is neither.
+/// Neither is available.
 pub async fn resolve(settings: &AgentSettings) -> Outcome<String> {
     if let Some(account) = query_agent(settings).await {
         return Ok(account);
@@ -40,7 +40,7 @@ pub async fn resolve(settings: &AgentSettings) -> Outcome<String> {
     })
 }
 
-/// What the agent says, once it has a certificate.
+/// Waits until the agent has a certificate, and returns its service account.
 pub async fn wait_for_certificate(settings: &AgentSettings) -> String {
     loop {
         if let Some(account) = query_agent(settings).await {
@@ -62,7 +62,7 @@ async fn query_agent(settings: &AgentSettings) -> Option<String> {
     parse_account(&status.identity?)
 }
 
-/// The last part of `spiffe://<trust domain>/ns/<namespace>/sa/<service account>`.
+/// Returns the last segment of `spiffe://<trust domain>/ns/<namespace>/sa/<service account>`.
 fn parse_account(identity: &str) -> Option<String> {
     let (_, account) = identity.rsplit_once("/sa/")?;
     (!account.is_empty()).then(|| account.to_owned())

@@ -1,4 +1,4 @@
-//! What is needed of the proxy's configuration, as `maille-proxy check-config` resolves it.
+//! Reads an agent's configuration, as `maille-proxy check-config` resolves it.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -10,55 +10,55 @@ use tokio::process::Command;
 use crate::binaries;
 use crate::failure::{Exit, Failure, Outcome};
 
-/// The resolved configuration, as far as it concerns what stands beside an agent.
+/// The parts of the resolved configuration that an Envoy or a proxyless gRPC app needs.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct AgentSettings {
-    /// What stands behind it.
+    /// The workload that the agent serves.
     pub workload: WorkloadSection,
-    /// How the agent is reached.
+    /// How to reach the agent.
     pub agent: AgentSection,
-    /// Where the agent listens.
+    /// The agent's listen addresses.
     pub listen: ListenSection,
-    /// Where a join token may stand.
+    /// The path of the join token, if any.
     pub join_token_file: Option<PathBuf>,
 }
 
-/// What tells that a file is not an agent's.
+/// Detects a multi-workload configuration, which an agent cannot use.
 #[derive(Deserialize)]
 struct MultiWorkloadProbe {
     workloads: Option<serde::de::IgnoredAny>,
 }
 
-/// Who it is.
+/// The `workload` section.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
 pub struct WorkloadSection {
     pub namespace: String,
     pub name: String,
-    /// `<region>/<zone>`, may be empty.
+    /// `<region>/<zone>`, or empty.
     pub locality: String,
 }
 
-/// The agent's part.
+/// The `agent` section.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
 pub struct AgentSection {
     /// A path, or `@` and the name of an abstract socket.
     pub socket: PathBuf,
     pub kind: AgentKind,
-    /// Where a gRPC program finds its certificate.
+    /// The directory with a proxyless gRPC app's certificate files.
     pub files: Option<PathBuf>,
-    /// The port of 127.0.0.1 at which it is reached, too.
+    /// An additional port on 127.0.0.1 on which the agent listens.
     pub port: Option<u16>,
 }
 
 impl AgentSection {
-    /// The name of the socket, where it is an abstract one.
+    /// Returns the socket's name if it is an abstract socket.
     pub fn abstract_socket(&self) -> Option<&str> {
         self.socket.to_str()?.strip_prefix('@')
     }
 }
 
-/// What stands beside an agent.
+/// The kind of xDS client that an agent serves.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "lowercase")]
 pub enum AgentKind {
@@ -67,7 +67,7 @@ pub enum AgentKind {
 }
 
 impl AgentKind {
-    /// As the configuration names it.
+    /// Returns the name used in the configuration.
     fn name(self) -> &'static str {
         match self {
             AgentKind::Envoy => "envoy",
@@ -76,17 +76,17 @@ impl AgentKind {
     }
 }
 
-/// Addresses.
+/// The `listen` section.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
 pub struct ListenSection {
     pub admin: String,
 }
 
 impl AgentSettings {
-    /// Has the configuration read and resolved.
+    /// Loads and resolves a configuration file.
     ///
     /// # Errors
-    /// It cannot be used, or is for another kind.
+    /// The configuration is invalid, or is for another kind of agent.
     pub async fn load(config: &Path, kind: AgentKind) -> Outcome<AgentSettings> {
         let context = || format!("cannot load {}", config.display());
         let output = Command::new(binaries::locate("maille-proxy")?)
@@ -104,7 +104,7 @@ impl AgentSettings {
         AgentSettings::read(&String::from_utf8_lossy(&output.stdout), config, kind)
     }
 
-    /// Reads what `check-config` prints.
+    /// Parses the output of `check-config`.
     fn read(text: &str, config: &Path, expected: AgentKind) -> Outcome<AgentSettings> {
         let probe: MultiWorkloadProbe = parse_yaml(text)?;
         if probe.workloads.is_some() {
@@ -120,7 +120,7 @@ impl AgentSettings {
             let message = format!("{}: agent.kind is {kind}, not {expected}", config.display());
             return Err(Failure::new(Exit::Refused, message));
         }
-        // What reads them may run in another directory than the agent.
+        // The client may have another working directory than the agent.
         if settings.agent.abstract_socket().is_none() {
             settings.agent.socket = absolute("agent.socket", &settings.agent.socket)?;
         }
@@ -130,7 +130,7 @@ impl AgentSettings {
         Ok(settings)
     }
 
-    /// The node that a client of xDS says it is: as the sidecar says it.
+    /// Builds the xDS node, in the same format as the sidecar.
     pub fn node(&self, service_account: &str) -> Value {
         let workload = &self.workload;
         let mut node = json!({

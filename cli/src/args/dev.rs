@@ -1,4 +1,4 @@
-//! Command lines of `maille dev` and of the hidden commands that it starts.
+//! The arguments of `maille dev` and of the hidden commands that it starts.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! Command lines of `maille envoy`.
+//! The arguments of `maille envoy`.
 
 use std::ffi::OsString;
 use std::path::PathBuf;

@@ -1,8 +1,9 @@
-//! Commands that people know from `linkerd`, `istioctl`, `consul` or `kubectl`, and what does the same here.
+//! Hints that map `linkerd`, `istioctl`, `consul` and `kubectl` commands to their Maille
+//! equivalents.
 
 use clap::error::{ContextKind, ContextValue};
 
-/// What others call it, and what to type instead.
+/// Other tools' command names, each with the hint to print.
 const HINTS: &[(&[&str], &str)] = &[
     (
         &["analyze", "validate"],
@@ -58,14 +59,14 @@ const HINTS: &[(&[&str], &str)] = &[
     ),
 ];
 
-/// Adds to the error about a command that there is not what to type instead, where somebody else's program has it.
+/// Adds a hint to an unknown-command error if another tool has that command.
 pub fn add_hint(mut error: clap::Error) -> clap::Error {
     let tip = match error.get(ContextKind::InvalidSubcommand) {
         Some(ContextValue::String(typed)) => tip(typed),
         _ => None,
     };
     if let Some(tip) = tip {
-        // A name that only looks alike would lead astray.
+        // A suggestion based on spelling would be misleading.
         error.remove(ContextKind::SuggestedSubcommand);
         let tips = ContextValue::StyledStrs(vec![tip.into()]);
         error.insert(ContextKind::Suggested, tips);

@@ -1,4 +1,4 @@
-//! Command lines of `maille grpc`.
+//! The arguments of `maille grpc`.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! Command lines that mark workloads for the injector.
+//! The arguments of `maille inject` and `maille uninject`.
 
 use std::path::PathBuf;
 

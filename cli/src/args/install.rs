@@ -1,4 +1,4 @@
-//! Command lines that bring Maille to a Kubernetes cluster and take it away again.
+//! The arguments for installing, upgrading and uninstalling Maille on Kubernetes.
 
 use std::path::PathBuf;
 

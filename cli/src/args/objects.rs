@@ -1,4 +1,4 @@
-//! Command lines about the mesh's objects: `apply`, `get`, `delete`, `routes`.
+//! The arguments of the commands for mesh objects, such as `apply`, `get`, `delete` and `routes`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub struct NamespaceArgs {
 }
 
 impl NamespaceArgs {
-    /// Where was looked, in a sentence.
+    /// Describes the searched namespaces, for use in a message.
     pub fn describe(&self) -> &str {
         match self.all_namespaces {
             true => "any namespace",
@@ -37,7 +37,7 @@ impl NamespaceArgs {
         }
     }
 
-    /// What is said of a list that is empty.
+    /// Returns the message for an empty list.
     pub fn empty_message(&self) -> String {
         let hint = match self.all_namespaces {
             true => "",
@@ -64,7 +64,7 @@ pub enum ReadConsistency {
 }
 
 impl ReadConsistency {
-    /// The same on the wire.
+    /// Converts to the API's enum.
     pub fn to_proto(self) -> api::Consistency {
         match self {
             ReadConsistency::Default => api::Consistency::Default,
@@ -168,7 +168,7 @@ pub struct Wait {
     pub wait: Option<Duration>,
 }
 
-/// Reads `10%`.
+/// Parses a percentage such as `10%`.
 fn parse_percent(text: &str) -> Result<u32, String> {
     let number = text
         .strip_suffix('%')

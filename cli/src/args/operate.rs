@@ -1,4 +1,5 @@
-//! Command lines for those who run the mesh: `status`, `check`, `members`, `token`, `ca`, `proxies`, `proxy`, `snapshot`, and the small ones.
+//! The arguments of the operator commands: `status`, `check`, `members`, `token`, `ca`, `proxies`,
+//! `proxy`, `snapshot`, `completions` and `version`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -124,7 +125,7 @@ pub struct TokenCreate {
     pub lifetime: u32,
 }
 
-/// Reads `host:port`.
+/// Validates a `host:port`.
 fn parse_address(text: &str) -> Result<String, String> {
     let authority = text.parse::<Authority>().ok();
     let is_complete =
@@ -362,7 +363,7 @@ mod tests {
             "fd00::1:4700",
             ":4700",
         ] {
-            assert!(parse_address(invalid).is_err(), "{invalid} is taken");
+            assert!(parse_address(invalid).is_err(), "{invalid} was accepted");
         }
     }
 }

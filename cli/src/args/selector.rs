@@ -1,4 +1,4 @@
-//! Kubernetes label selectors, as `-l` takes them.
+//! Kubernetes label selectors, for `-l`.
 
 use std::str::FromStr;
 
@@ -6,7 +6,7 @@ use serde_json::Value;
 
 const SYNTAX: &str = "use key=value, key!=value, 'key in (a,b)', 'key notin (a,b)', key or '!key'";
 
-/// Requirements that must all hold.
+/// A set of requirements that must all be met.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Selector(Vec<Requirement>);
 
@@ -15,7 +15,7 @@ struct Requirement {
     key: String,
     /// The values that the label may have; `None` accepts any.
     values: Option<Vec<String>>,
-    /// A negated requirement also holds if the label is absent.
+    /// A negated requirement is also met if the label is absent.
     is_negated: bool,
 }
 

@@ -1,11 +1,11 @@
-//! The command line of `stat`.
+//! The arguments of `maille stat`.
 
 use clap::Args;
 
 use super::duration;
 use super::objects::NamespaceArgs;
 
-/// The narrowest and the widest window that controllers answer for, in seconds.
+/// The range of time windows that controllers support, in seconds.
 const WINDOW: std::ops::RangeInclusive<u32> = 10..=300;
 
 /// `maille stat`
@@ -30,16 +30,16 @@ pub struct Stat {
     pub time_window: u32,
 }
 
-/// Which end of the calls a line is about.
+/// The side of the traffic by which rows are grouped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StatKind {
-    /// The service that is called.
+    /// The destination service.
     Service,
-    /// The workload that calls.
+    /// The client workload.
     Workload,
 }
 
-/// One kind, and perhaps one name.
+/// A kind with an optional name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StatTarget {
     pub kind: StatKind,

@@ -1,4 +1,4 @@
-//! One document of a rendered template: its text, and the object that it is.
+//! Kubernetes manifests: the documents of a rendered template.
 
 use serde_json::Value;
 
@@ -6,7 +6,7 @@ use crate::failure::Outcome;
 
 use super::values;
 
-/// What is there first is needed by what comes after it; webhooks come last, when there is somebody to answer them.
+/// The apply order, dependencies first. Webhooks come last, after the pods that serve them.
 const ORDER: [&str; 14] = [
     "Namespace",
     "ResourceQuota",
@@ -27,46 +27,46 @@ const ORDER: [&str; 14] = [
 /// An object for the API server.
 #[derive(Clone, Debug)]
 pub struct Manifest {
-    /// As the template has it, comments too.
+    /// The rendered YAML, including comments.
     pub text: String,
-    /// What it says.
+    /// The parsed object.
     pub object: Value,
 }
 
 impl Manifest {
-    /// A manifest of an object that no template has written.
+    /// Creates a manifest for an object that does not come from a template.
     ///
     /// # Errors
-    /// It cannot be written as YAML.
+    /// The object cannot be serialized as YAML.
     pub fn new(object: Value) -> Outcome<Manifest> {
         let text = values::write(&object)?;
         Ok(Manifest { text, object })
     }
 
-    /// The object's kind.
+    /// Returns the object's kind.
     pub fn kind(&self) -> &str {
         self.object["kind"].as_str().unwrap_or_default()
     }
 
-    /// The API group of its kind, which is empty for the first ones, and its name there.
+    /// Returns the API group, which is empty for the core group, and the resource name.
     pub fn resource(&self) -> (&str, String) {
         let version = self.object["apiVersion"].as_str().unwrap_or_default();
         let group = version.split_once('/').map_or("", |(group, _)| group);
         (group, plural(self.kind()))
     }
 
-    /// Whether only Helm runs it, at a certain time.
+    /// Returns whether the object is a Helm hook.
     pub(super) fn is_hook(&self) -> bool {
         let annotations = &self.object["metadata"]["annotations"];
         annotations.get("helm.sh/hook").is_some()
     }
 
-    /// Its place among others: by kind.
+    /// Returns the object's position in the apply order.
     pub(super) fn rank(&self) -> usize {
         let kind = self.kind();
         let found = ORDER.iter().position(|entry| *entry == kind);
         found.unwrap_or_else(|| {
-            // With what runs, which is the last thing before the webhooks.
+            // Other kinds are applied with the workloads, just before the webhooks.
             ORDER
                 .iter()
                 .position(|entry| *entry == "StatefulSet")
@@ -75,7 +75,7 @@ impl Manifest {
     }
 }
 
-/// What a kind is called in the API's paths, and where rights are granted.
+/// Returns a kind's resource name, as used in API paths and RBAC rules.
 pub fn plural(kind: &str) -> String {
     let kind = kind.to_lowercase();
     match kind.strip_suffix('y') {
@@ -84,7 +84,7 @@ pub fn plural(kind: &str) -> String {
     }
 }
 
-/// The documents of a rendered file, without those that are empty.
+/// Splits a rendered file into its non-empty documents.
 pub(super) fn split(text: &str, file: &str) -> Outcome<Vec<Manifest>> {
     let mut documents = vec![String::new()];
     for line in text.lines() {

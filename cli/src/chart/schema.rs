@@ -1,16 +1,17 @@
-//! Checks values against a JSON schema: as much of it as the charts' schemas use, which a test makes sure of.
+//! JSON Schema validation of chart values. Supports only the keywords that the charts use, which a
+//! test enforces.
 
 use regex::Regex;
 use serde_json::{Map, Value};
 
-/// A value that is not what the schema asks for.
+/// A schema violation.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct SchemaError {
     pub(super) path: String,
     pub(super) message: String,
 }
 
-/// Everything that is wrong with a value.
+/// Returns all violations of the schema.
 pub(super) fn validate(schema: &Value, value: &Value) -> Vec<SchemaError> {
     let mut errors = Vec::new();
     walk(schema, value, "", &mut errors);
@@ -43,7 +44,7 @@ fn walk(schema: &Value, value: &Value, path: &str, errors: &mut Vec<SchemaError>
     }
 }
 
-/// What a schema says of itself, to follow a complaint.
+/// Returns the schema's description, formatted to follow an error message.
 fn description_suffix(rules: &Map<String, Value>) -> String {
     let description = rules.get("description").and_then(Value::as_str);
     description
@@ -87,7 +88,7 @@ fn walk_fields(
     }
 }
 
-/// What is wrong with a value by one rule. Rules about what is inside are `walk`'s.
+/// Checks a value against one keyword. `walk` handles the keywords for nested values.
 fn violation(rule: &str, argument: &Value, value: &Value) -> Option<String> {
     let fails = match rule {
         "type" => !types(argument).any(|name| has_type(name, value)),
@@ -169,7 +170,7 @@ fn has_type(name: &str, value: &Value) -> bool {
     }
 }
 
-/// 3 and 3.0 are one number.
+/// Compares numbers by value, so that 3 equals 3.0.
 fn json_eq(a: &Value, b: &Value) -> bool {
     a == b || (a.is_number() && a.as_f64() == b.as_f64())
 }

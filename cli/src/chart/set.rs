@@ -4,9 +4,9 @@ use serde_json::{Map, Value};
 
 use super::overlay;
 
-/// The length of a list. It bounds the memory that `a[4000000000]=x` takes.
+/// The maximum list length. It bounds the memory that `a[4000000000]=x` takes.
 const INDEX_LIMIT: usize = 1000;
-/// The keys and indices in one path, as in Helm. It bounds recursion over the values.
+/// The maximum number of keys and indices in a path, as in Helm. It bounds recursion.
 const DEPTH_LIMIT: usize = 30;
 
 /// The notation of the values in an argument.
@@ -89,7 +89,7 @@ impl Scanner<'_> {
         }
     }
 
-    /// Consumes a value and the comma behind it. A brace is special only as the first character.
+    /// Consumes a value and the following comma. A brace is special only as the first character.
     fn value(&mut self, notation: Notation) -> Result<Value, String> {
         let value = if notation == Notation::Json {
             self.json()?
@@ -164,7 +164,7 @@ fn scalar(text: String, notation: Notation) -> Value {
     }
 }
 
-/// Returns the place of a step below a value, which becomes a map or a list if it is none.
+/// Returns the child at `step`, after converting the value to a map or a list if necessary.
 fn enter(value: &mut Value, step: Step) -> &mut Value {
     match step {
         Step::Key(key) => {

@@ -6,7 +6,7 @@ fn render(overrides: &Value) -> Outcome<Vec<Manifest>> {
     Chart::control_plane().render(overrides, "maille-system")
 }
 
-/// `<kind> "<name>"` of all that these values install.
+/// Returns `<kind> "<name>"` for every object that these values install.
 fn installed(overrides: &Value) -> Vec<String> {
     let manifests = render(overrides).unwrap();
     let named = |manifest: &Manifest| {
@@ -46,7 +46,7 @@ fn the_cni_installer_can_access_only_its_two_directories() {
     }
 }
 
-/// Whoever waits for the DaemonSet would wait for ever.
+/// Otherwise, the DaemonSet would never become ready.
 #[test]
 fn the_cni_installer_skips_virtual_nodes() {
     let manifests = Chart::cni().render(&json!({}), "maille-cni").unwrap();
@@ -59,7 +59,7 @@ fn the_cni_installer_skips_virtual_nodes() {
     }
 }
 
-/// `helm test` has one that is not installed.
+/// Includes the `helm test` pod, which is not installed.
 #[test]
 fn every_pod_uses_the_image_pull_secrets() {
     let mut pods = 0;
@@ -74,7 +74,7 @@ fn every_pod_uses_the_image_pull_secrets() {
     assert_eq!(pods, 3);
 }
 
-/// Quotas and policies refuse pods with a container that does not, and `helm test` has one, too.
+/// Quotas and policies reject a container without resources, including that of `helm test`.
 #[test]
 fn every_controller_container_declares_resources() {
     let items = Chart::control_plane().files;
@@ -130,7 +130,7 @@ fn optional_objects_are_enabled_by_their_values() {
     );
 }
 
-/// Whether controllers that are installed so may do more to this than look at it, in all namespaces.
+/// Returns whether the controllers' ClusterRole allows more than reading this resource.
 fn may_write(overrides: &Value, resource: &str) -> bool {
     let items = render(overrides).unwrap();
     let role = items
@@ -146,7 +146,7 @@ fn may_write(overrides: &Value, resource: &str) -> bool {
     })
 }
 
-/// With these it could have every new pod changed, and take a namespace's security level away.
+/// These permissions would allow mutating every new pod and lowering a Pod Security level.
 #[test]
 fn disabling_the_injector_removes_its_permissions() {
     let permissions = |enabled: bool| {
@@ -164,7 +164,7 @@ fn controllers_may_evict_pods_only_with_the_cni_plugin() {
     assert_eq!([true, false].map(may_evict), [true, false]);
 }
 
-/// A key that stands there twice would keep the controllers from starting.
+/// A duplicate key would prevent the controllers from starting.
 #[test]
 fn config_keys_set_by_the_chart_cannot_be_overridden() {
     let items = render(&json!({})).unwrap();
@@ -181,7 +181,7 @@ fn config_keys_set_by_the_chart_cannot_be_overridden() {
     render(&json!({"configuration": {"leafLifetime": "12h"}})).unwrap();
 }
 
-/// Controllers whose configuration names files that are not there found no mesh.
+/// Controllers cannot bootstrap a mesh if their configuration names missing files.
 #[test]
 fn a_custom_root_is_mounted_at_the_configured_path() {
     let items = render(&json!({"rootSecret": "own"})).unwrap();
@@ -215,11 +215,11 @@ fn user_annotations_override_the_charts() {
     let annotations = &set.object["spec"]["template"]["metadata"]["annotations"];
     assert_eq!(annotations["prometheus.io/scrape"], "false");
     assert_eq!(annotations["prometheus.io/port"], "4704");
-    // Flux takes no text in which a key stands twice.
+    // Flux rejects YAML with a duplicate key.
     assert_eq!(set.text.matches("prometheus.io/scrape").count(), 1);
 }
 
-/// Argo CD compares with what Kubernetes has made of it.
+/// Argo CD compares the manifest with the object after Kubernetes has applied its defaults.
 #[test]
 fn volume_claim_templates_include_the_kubernetes_defaults() {
     let items = render(&json!({})).unwrap();
@@ -232,7 +232,7 @@ fn volume_claim_templates_include_the_kubernetes_defaults() {
     assert_eq!(claim["kind"], "PersistentVolumeClaim");
 }
 
-/// There the host's name is the node's, and the node's name servers know no services.
+/// With `hostNetwork`, the hostname is the node's, and the node's DNS does not resolve Services.
 #[test]
 fn host_network_sets_the_pod_name_and_the_dns_policy() {
     for host_network in [false, true] {
@@ -246,7 +246,8 @@ fn host_network_sets_the_pod_name_and_the_dns_policy() {
     }
 }
 
-/// Where no controller answers, only pods wait that are to have a sidecar. All others that ask for one are still told why they get none.
+/// Without a controller, only pods that need a sidecar are blocked. Other pods that request one
+/// still get an explanation from a fail-open webhook.
 #[test]
 fn pods_that_cannot_have_a_sidecar_never_wait_for_a_controller() {
     let manifests = render(&json!({})).unwrap();
@@ -330,7 +331,7 @@ fn an_invalid_value_is_rejected_with_its_path_and_the_constraint() {
     );
 }
 
-/// A rule that is not known would be broken without a word.
+/// An unsupported keyword would be ignored silently.
 #[test]
 fn every_schema_keyword_is_supported() {
     fn walk(schema: &Value, path: &str) {

@@ -1,4 +1,4 @@
-//! A chart's values: files, `--set`, and one over the other, as Helm does it.
+//! Chart values: merges values files and `--set` flags as Helm does.
 
 use std::path::{Path, PathBuf};
 
@@ -8,24 +8,25 @@ use xds_api::yaml::{self, Budget, Node};
 use super::set::{self, Notation};
 use crate::failure::{Exit, Failure, Outcome};
 
-/// Values as they are given on a command line.
+/// The values passed on the command line.
 #[derive(Clone, Debug, Default)]
 pub struct ValueOverrides {
-    /// Files, later ones over earlier ones. `-` is standard input.
+    /// Values files. Later ones override earlier ones, and `-` is standard input.
     pub files: Vec<PathBuf>,
-    /// `a.b=c`, over the files.
+    /// `a.b=c` assignments, which override the files.
     pub set: Vec<String>,
-    /// The same, but every value is a text.
+    /// Like `set`, but every value is a string.
     pub set_string: Vec<String>,
     /// Like `set`, with JSON values. As in Helm, `set` overrides these.
     pub set_json: Vec<String>,
 }
 
 impl ValueOverrides {
-    /// All of them as one value, over `base`. What is null stays so: it takes a default of the chart away.
+    /// Merges all overrides into `base`. Nulls are retained, so that they can remove chart
+    /// defaults.
     ///
     /// # Errors
-    /// A file cannot be read, or a `--set` is not written as it should be.
+    /// A file cannot be read, or a `--set` is malformed.
     pub fn apply_to(&self, base: Value) -> Outcome<Value> {
         let mut values = base;
         for file in &self.files {
@@ -48,7 +49,7 @@ impl ValueOverrides {
     }
 }
 
-/// One value over another: maps are joined, everything else is replaced; null is kept, and takes a key away in the end.
+/// Merges maps recursively, and replaces other values. A null is retained, to remove its key later.
 pub fn overlay(base: Value, patch: Value) -> Value {
     match (base, patch) {
         (base, Value::Null) if base.is_object() => base,
@@ -68,7 +69,7 @@ pub fn overlay(base: Value, patch: Value) -> Value {
     }
 }
 
-/// Without keys that are null.
+/// Removes the keys whose value is null, recursively.
 pub(super) fn strip_nulls(value: Value) -> Value {
     match value {
         Value::Object(map) => {

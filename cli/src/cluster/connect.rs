@@ -1,4 +1,4 @@
-//! One connection to one controller: a Unix socket, or mutual TLS over TCP or a forwarded port.
+//! Connects to one controller over a Unix socket, or with mutual TLS over TCP or a forwarded port.
 
 use std::io::ErrorKind;
 use std::pin::Pin;
@@ -17,15 +17,15 @@ use tonic::transport::Channel;
 use super::{Credentials, Endpoint};
 use crate::kubernetes::Duplex;
 
-/// A controller in the same building answers in milliseconds; one across an ocean within this. Then the next is tried.
+/// Enough for a controller on another continent. After this, the next one is tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The name in every controller's certificate, whatever address it is reached by.
+/// The name in every controller's certificate, regardless of its address.
 const SERVER_NAME: &str = "maille-controller";
 
-/// Connects, handshake included.
+/// Connects, including the TLS handshake.
 pub(super) async fn channel(endpoint: &Endpoint) -> Result<Channel, Status> {
-    // The URI only fills `:authority`; the connector below knows where to go.
+    // The URI only sets `:authority`. The connector chooses the destination.
     let uri = Uri::from_static("http://maille-controller");
     let connector = Connector {
         endpoint: endpoint.clone(),
@@ -37,7 +37,8 @@ pub(super) async fn channel(endpoint: &Endpoint) -> Result<Channel, Status> {
         .map_err(|error| connect_error(endpoint, &error))
 }
 
-/// Why there is no connection. A socket or a pod that the user may not call is not tried again; a network that refuses one address may take another.
+/// Converts a connection error. A permission error on a socket or a pod is final. On the network it
+/// is retried, because another address may be allowed.
 fn connect_error(endpoint: &Endpoint, error: &(dyn std::error::Error + 'static)) -> Status {
     let mut cause = error;
     while let Some(source) = cause.source() {

@@ -1,4 +1,4 @@
-//! The admin directory: the certificate by which an admin is known, and the CA that controllers must prove.
+//! Admin credentials: the client certificate, and the CA for verifying controllers.
 
 use std::io;
 use std::path::Path;
@@ -13,12 +13,12 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::failure::{Exit, Failure, Outcome};
 
-/// How an administrator of controllers on hosts gets another certificate.
+/// The hint for renewing the admin certificate of a mesh on hosts.
 pub const RENEWAL: &str = "to issue a new one, run `maille-controller admin-certificate --secrets DIR --admin-dir NEW --admin-name NAME --endpoint HOST:PORT` on a host that has the secrets";
-/// Whoever has the secrets may be away for some weeks.
+/// Long, because the person who has the secrets may be away for weeks.
 const EXPIRY_WARNING: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// What an admin proves itself with.
+/// An administrator's TLS credentials.
 #[derive(Clone, Debug)]
 pub struct Credentials {
     tls: Arc<ClientConfig>,
@@ -26,10 +26,11 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// Reads `client.crt`, `client.key`, `ca.crt` and `endpoints` (one `host:port` a line, `#` starts a comment).
+    /// Reads `client.crt`, `client.key`, `ca.crt` and `endpoints` (one `host:port` per line, `#`
+    /// starts a comment).
     ///
     /// # Errors
-    /// A file is missing or is not what its name says.
+    /// A file is missing or invalid.
     pub fn load(directory: &Path) -> Outcome<(Credentials, Vec<String>)> {
         let credentials = Credentials::read(&directory.display().to_string(), |name| {
             read(&directory.join(name))
@@ -48,10 +49,10 @@ impl Credentials {
         Ok((credentials, endpoints))
     }
 
-    /// Takes `client.crt`, `client.key` and `ca.crt` from wherever `read` finds them; `place` is what that is called.
+    /// Loads `client.crt`, `client.key` and `ca.crt` through `read`. Errors name them by `source`.
     ///
     /// # Errors
-    /// One of them is missing or is not what its name says.
+    /// A file is missing or invalid.
     pub(super) fn read(
         source: &str,
         read: impl Fn(&str) -> Outcome<Vec<u8>>,
@@ -81,20 +82,20 @@ impl Credentials {
         })
     }
 
-    /// When the certificate ends.
+    /// Returns when the certificate expires.
     pub fn expires_at(&self) -> Timestamp {
         self.expires_at
     }
 
-    /// Whether it is time to get another one.
+    /// Returns whether the certificate is due for renewal.
     pub fn expires_soon(&self, now: Timestamp) -> bool {
         self.expires_at < now + EXPIRY_WARNING
     }
 
-    /// What the user is to be warned of.
+    /// Returns a warning if the certificate expires soon.
     ///
     /// # Errors
-    /// The certificate has ended: no controller would let the user in.
+    /// The certificate has expired, so every controller would reject it.
     pub(super) fn expiry_warning(&self, now: Timestamp) -> Outcome<Option<String>> {
         if self.expires_at <= now {
             let message = format!("your admin certificate expired on {}", self.expires_at);

@@ -33,7 +33,7 @@ pub(super) enum Attempt<T> {
 }
 
 impl Cluster {
-    /// Sends a repeatable request to the endpoint with the index `at`.
+    /// Sends a repeatable request to the endpoint with the index `index`.
     pub(super) async fn attempt<T>(
         &self,
         index: usize,
@@ -85,7 +85,7 @@ impl Cluster {
         }
     }
 
-    /// Waits for `head_start`, then until any endpoint but `at` is healthy.
+    /// Waits for `head_start`, then until any endpoint but `index` is healthy.
     async fn healthy_other(&self, index: usize, head_start: Duration, deadline: Instant) -> usize {
         sleep(head_start).await;
         let count = self.endpoints.len();

@@ -1,4 +1,4 @@
-//! Controllers that are pods of a Kubernetes cluster: they know the user as the API server does, and that forwards the connections.
+//! Reaches controllers on Kubernetes. The API server authenticates the user and forwards the ports.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -10,17 +10,18 @@ use crate::failure::{Exit, Failure, Outcome};
 use crate::kubernetes::Kubernetes;
 use crate::printer::eprint;
 
-/// An administrator's certificate, which `maille-controller init` writes on Kubernetes: for when no controller can say who the user is.
+/// The Secret with the fallback admin certificate from `maille-controller init`, for when no
+/// controller can sign a user's request.
 const SECRET: &str = "maille-admin";
-/// The label of every controller's pod.
+/// The label selector for controller pods.
 const CONTROLLER_SELECTOR: &str = "labelSelector=app.kubernetes.io%2Fname%3Dmaille-controller";
-/// Where controllers serve the admin API.
+/// The port of the admin API.
 const ADMIN_PORT: u16 = 4702;
 
-/// The controllers' pods that the user names, or all, those that are ready first.
+/// Returns the endpoints of the requested controller pods, or else of all, ready ones first.
 ///
 /// # Errors
-/// The cluster does not answer, has no Maille or no such pod, or does not allow it.
+/// The cluster is unreachable, denies access, or has no such controller pod.
 pub(super) async fn endpoints(
     options: &KubernetesArgs,
     requested: &[String],
@@ -44,7 +45,7 @@ pub(super) async fn endpoints(
     Ok(names.iter().map(endpoint).collect())
 }
 
-/// The user's own. Where there are none, whoever may read the Secret goes on with what is there.
+/// Obtains a user certificate. Falls back to the admin Secret if the user can read it.
 async fn credentials(kubernetes: &Kubernetes, secret: &str) -> Outcome<Credentials> {
     let failure = match user_certificate::request_certificate(kubernetes).await {
         Ok(credentials) => return Ok(credentials),
@@ -83,7 +84,7 @@ fn select_pods(running: Vec<String>, requested: &[String]) -> Outcome<Vec<String
     }
 }
 
-/// The names of pods that run. One that is not ready may still tell what it misses.
+/// Returns the running pods, ready ones first. An unready one can still report what it waits for.
 fn by_readiness(pods: &[Value]) -> Vec<String> {
     let ready = |pod: &Value| {
         let conditions = pod["status"]["conditions"].as_array().into_iter().flatten();

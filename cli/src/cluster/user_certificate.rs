@@ -1,5 +1,6 @@
-//! Who the user is, by the API server's word. It writes the name that it knows him by into the certificate request that he sends, whatever
-//! his kubeconfig proves that with: a certificate, a token, a program of the cloud's. The controller that leads signs what it finds there.
+//! Authenticates a Kubernetes user through a CertificateSigningRequest. The API server writes the
+//! user's name into the request, whether the kubeconfig uses a certificate, a token or an exec
+//! plugin. The leader then signs a certificate for that name.
 
 use std::time::Duration;
 
@@ -14,21 +15,21 @@ use crate::failure::{Exit, Failure, Outcome};
 use crate::kubernetes::Kubernetes;
 
 const CSR_PATH: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
-/// By this name the controllers know which requests are for them.
+/// The signer name that the controllers watch for.
 const SIGNER: &str = "maille.dev/person";
-/// An election included. After that there is nobody who could sign.
+/// Allows for an election. After that, no controller is able to sign.
 const SIGNING_TIMEOUT: Duration = Duration::from_secs(3);
-/// Calls to the API server until a certificate is there: a controller hears of the request, approves it and signs it, and it is read.
+/// The API calls that issuance takes: a controller's watch, approval and signing, and the read.
 const API_CALLS: u32 = 4;
-/// Signing takes some hundredths of a second.
+/// Signing takes tens of milliseconds.
 const POLL_INTERVAL: Duration = Duration::from_millis(30);
-/// What ends each certificate in a PEM text.
+/// The line that closes a PEM certificate.
 const PEM_END: &str = "-----END CERTIFICATE-----\n";
 
-/// Has a new key certified for the user.
+/// Generates a key, and obtains a certificate for the user.
 ///
 /// # Errors
-/// The cluster does not let the user ask, or no controller answers.
+/// The user may not create the request, or no controller signs it.
 pub(super) async fn request_certificate(kubernetes: &Kubernetes) -> Outcome<Credentials> {
     let failed =
         |error: rcgen::Error| Failure::failed("cannot generate a private key").caused_by(error);
@@ -63,12 +64,12 @@ pub(super) async fn request_certificate(kubernetes: &Kubernetes) -> Outcome<Cred
     }
 }
 
-/// How long is waited where the API server takes so long for a call. A slow one is no controller that is away.
+/// Scales the timeout with the API server's latency, so that it is not blamed on the controllers.
 fn signing_timeout(latency: Duration) -> Duration {
     SIGNING_TIMEOUT + API_CALLS * latency
 }
 
-/// The certificates, once they are there.
+/// Returns the certificate chain once it has been issued.
 fn issued_chain(status: &Value) -> Outcome<Option<String>> {
     let mut conditions = status["conditions"].as_array().into_iter().flatten();
     if let Some(denied) = conditions.find(|condition| condition["type"] == "Denied") {
@@ -83,7 +84,7 @@ fn issued_chain(status: &Value) -> Outcome<Option<String>> {
     Ok(status["certificate"].as_str().and_then(decode))
 }
 
-/// The first certificate is the user's, those behind it are the authorities that sign for controllers.
+/// The first certificate is the user's. The rest are the CAs of the controllers' certificates.
 fn credentials(name: &str, chain: &str, key: &KeyPair) -> Outcome<Credentials> {
     let end = chain
         .find(PEM_END)
@@ -112,7 +113,7 @@ mod tests {
         let full_chain = generated.pem().repeat(2);
         let chain = issued_chain(&status(&full_chain)).unwrap().unwrap();
         credentials("a", &chain, &key).unwrap();
-        // Without authorities anybody could be a controller.
+        // Without a CA, controllers could not be verified.
         let leaf_only = &full_chain[..full_chain.len() / 2];
         credentials("a", leaf_only, &key).unwrap_err();
     }

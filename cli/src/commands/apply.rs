@@ -1,4 +1,4 @@
-//! `maille apply`: writes objects from files, all or none.
+//! `maille apply`: applies the objects in files atomically.
 
 use xds_api::generated::maille::v1 as api;
 

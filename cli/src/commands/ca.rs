@@ -1,4 +1,4 @@
-//! `maille ca`: the trust roots and their change, the issuance log with the proof that nothing was taken out of it, and what is revoked.
+//! `maille ca`: trust roots, root rotation, issuance log verification and revocation.
 
 mod revocation;
 mod rotation;
@@ -31,7 +31,7 @@ struct AuthorityView {
 #[serde(rename_all = "camelCase")]
 struct CertificateView {
     subject: String,
-    /// Of a root: `active`, `prepared` or `retiring`.
+    /// For a root: `active`, `prepared` or `retiring`.
     phase: &'static str,
     controller: String,
     serial: String,
@@ -227,7 +227,7 @@ fn record(record: api::IssuanceRecord) -> IssuanceView {
 }
 
 async fn verify(cluster: &Cluster, printer: Printer) -> Outcome {
-    // The head first: the log may grow while it is read, and then the head is a record in it.
+    // Read the head first. If the log grows meanwhile, the head is still one of its records.
     let committed = authority(cluster).await?;
     let head = hex::decode(&committed.chain_head).unwrap_or_default();
     let response = cluster.call(async |mut client| {
@@ -267,15 +267,15 @@ fn log_read_error(status: &tonic::Status) -> Failure {
     Failure::from_status("cannot read the issuance log", status, &[])
 }
 
-/// The controllers' feature level; 0 where none says it.
+/// Returns the controllers' feature level, or 0 if it is unavailable.
 async fn feature_level(cluster: &Cluster) -> u32 {
     let status = cluster.call(super::status::fetch_brief).await;
     status.map_or(0, |status| status.feature_level)
 }
 
-/// Why the log of controllers at this feature level does not hold.
+/// Converts a hash chain error, given the controllers' feature level.
 fn verification_error(error: &ChainError, level: u32) -> Failure {
-    // A hash is over all that a record says, what only later versions read included.
+    // A hash covers all fields of a record, including those that only later versions know.
     if matches!(error, ChainError::Changed { .. }) && level > LEVEL {
         return Failure::failed("this version of maille cannot verify the issuance log: the controllers are newer, and their records may contain fields that it cannot read")
             .hint("use the `maille` version that matches the controllers; `maille version` shows it");

@@ -125,7 +125,8 @@ pub(super) async fn preflight(args: &Check, options: &KubernetesArgs, printer: P
     report::print(with_progress("the API server", findings).await?, printer)
 }
 
-/// Waits for controllers that somebody has just installed, changed or started anew. What is wrong with others is told at once.
+/// Waits for controllers that were recently installed, changed or restarted. Reports the problems
+/// of other controllers immediately.
 async fn wait_for_controllers(
     kubernetes: &Kubernetes,
     namespace: &str,
@@ -161,7 +162,7 @@ async fn wait_for_controllers(
     }
 }
 
-/// What a look has shown. While the API server does not answer, controllers are as new as they were at the looks before.
+/// Merges a poll's result. The last change time is retained while the API server is unreachable.
 fn merge_poll(result: Outcome<Installation>, last_change: Timestamp) -> Installation {
     match result {
         Ok(found) => Installation {
@@ -215,7 +216,7 @@ mod tests {
         let found = merge_poll(Err(unreachable()), now);
         assert_eq!(found.changed_at, now);
         assert!(found.checks.iter().any(|check| !check.passed()));
-        // Where the pods could not be read, the StatefulSet alone seems old.
+        // If the pods cannot be read, the StatefulSet alone looks old.
         let partial = Installation {
             checks: vec![Finding::from_result(
                 CheckId::ControllersRun,

@@ -1,4 +1,4 @@
-//! `maille describe`: objects in detail, for people.
+//! `maille describe`: prints objects in detail, in a human-readable form.
 
 use serde_json::Value;
 use xds_api::generated::maille::v1 as api;
@@ -98,7 +98,7 @@ fn entry(title: &str, value: &str) -> String {
         .collect()
 }
 
-/// Formats a part of the object as indented YAML, so that fields have their names in manifests.
+/// Formats part of the object as indented YAML, so that field names match the manifests.
 fn section(title: &str, part: &Value) -> Outcome<String> {
     if part.as_object().is_none_or(|fields| fields.is_empty()) {
         return Ok(entry(title, ""));

@@ -1,4 +1,4 @@
-//! `maille diff`: which clients an apply would send what.
+//! `maille diff`: previews the xDS updates that an apply would send to each client.
 
 use std::fmt::Write;
 
@@ -16,9 +16,9 @@ use crate::proto_yaml;
 use super::manifests;
 use super::proxies::{merge_previews, warn_unreachable};
 
-/// Lines around a difference.
+/// Context lines in a unified diff.
 const CONTEXT_LINES: usize = 3;
-/// Clients that are named with a resource; `-o json` names all.
+/// Maximum number of clients listed per resource. `-o json` lists all.
 const MAX_LISTED: usize = 3;
 
 #[derive(Serialize)]
@@ -30,7 +30,7 @@ struct DiffReport {
     warnings: Vec<String>,
     silent_controllers: Vec<String>,
     silent_streams: u32,
-    /// Clients that it concerns, too, of namespaces that the caller may not see.
+    /// Number of affected clients in namespaces that the caller cannot view.
     hidden_clients: u32,
 }
 
@@ -40,7 +40,7 @@ struct AffectedClient {
     node: String,
     kind: String,
     controller: String,
-    /// Places in the report's resources.
+    /// Indexes into the report's resources.
     resources: Vec<u32>,
 }
 
@@ -51,7 +51,7 @@ struct ResourceDiff {
     type_url: String,
     name: String,
     change: ResourceChange,
-    /// Nodes, ascending.
+    /// Node IDs, in ascending order.
     clients: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     before: Option<Value>,
@@ -67,7 +67,7 @@ enum ResourceChange {
     Added,
     Changed,
     Removed,
-    /// By the rules of xDS, though it is what the client has.
+    /// Unchanged, but the xDS protocol requires sending it again.
     SentAgain,
 }
 
@@ -163,7 +163,7 @@ fn resource(resource: &api::PreviewedResource) -> ResourceDiff {
     }
 }
 
-/// A unified difference of the two texts.
+/// Returns a unified diff of the resource's YAML before and after the change.
 fn unified_diff(resource: &api::PreviewedResource) -> String {
     let text = |version: &str, bytes: &[u8]| match version {
         "" => String::new(),
@@ -213,7 +213,7 @@ fn text(report: &DiffReport) -> String {
     text
 }
 
-/// `Cluster` of `type.googleapis.com/envoy.config.cluster.v3.Cluster`.
+/// Returns `Cluster` for `type.googleapis.com/envoy.config.cluster.v3.Cluster`.
 fn type_name(type_url: &str) -> &str {
     type_url.rsplit_once('.').map_or(type_url, |(_, name)| name)
 }

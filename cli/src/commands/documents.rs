@@ -1,4 +1,4 @@
-//! Reads what `-f` names: files, folders, standard input.
+//! Reads the inputs of `-f`: files, directories and standard input.
 
 use std::path::{Path, PathBuf};
 
@@ -7,10 +7,10 @@ use xds_api::yaml::{self, MAX_INPUT_BYTES};
 
 use crate::failure::{Exit, Failure, Outcome};
 
-/// Reads every named input, in the order given; a folder's files in the order of their names.
+/// Reads the inputs in the order given, and the files of a directory in name order.
 ///
 /// # Errors
-/// An input is missing, empty as a whole, too large, or not text.
+/// Fails if an input is missing, empty, too large, or not text.
 pub(super) fn read(names: &[PathBuf]) -> Outcome<Vec<api::Document>> {
     let mut documents = Vec::new();
     for name in names {

@@ -1,4 +1,4 @@
-//! `maille envoy`: the bootstrap, and an Envoy with its agent.
+//! `maille envoy`: prints an Envoy bootstrap config, or runs Envoy with its agent.
 
 use crate::agent::account;
 use crate::agent::settings::{AgentKind, AgentSettings};

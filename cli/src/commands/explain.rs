@@ -1,4 +1,4 @@
-//! `maille explain`: the documentation of a kind or a field, as the controllers have it.
+//! `maille explain`: prints the controllers' documentation of a kind or a field.
 
 use serde_json::{Value, json};
 use xds_api::generated::maille::v1::{self as api, FieldSchema};

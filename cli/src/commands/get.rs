@@ -82,7 +82,7 @@ pub(super) fn parse(object: &api::Object) -> Outcome<Value> {
     })
 }
 
-/// Prints each object as a value of its own, in a format for programs.
+/// Prints each object as a separate value, in a machine-readable format.
 fn print_each(objects: &[api::Object], printer: Printer) -> Outcome {
     for object in objects {
         if printer.format() == Format::Yaml {

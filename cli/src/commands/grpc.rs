@@ -1,4 +1,4 @@
-//! `maille grpc`: the bootstrap of a gRPC program.
+//! `maille grpc`: prints the xDS bootstrap config of a proxyless gRPC app.
 
 use crate::agent::account;
 use crate::agent::settings::{AgentKind, AgentSettings};
@@ -13,7 +13,7 @@ pub(super) async fn run(args: &Grpc) -> Outcome {
     }
 }
 
-/// JSON whatever form is asked for: gRPC reads nothing else.
+/// Prints JSON regardless of the output format, because gRPC reads nothing else.
 async fn print(args: &GrpcBootstrap) -> Outcome {
     let settings = AgentSettings::load(&args.config, AgentKind::Grpc).await?;
     let account = match &args.service_account {

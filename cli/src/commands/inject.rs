@@ -1,4 +1,5 @@
-//! `maille inject` and `uninject`: marks for the injector in files that people keep; with `--manual` the sidecar itself, which the controller's binary adds.
+//! `maille inject` and `uninject`: add or remove the injection annotation in manifests. With
+//! `--manual`, the controller binary adds the sidecar itself.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -38,7 +39,7 @@ pub(super) async fn uninject(args: &Uninject) -> Outcome {
     print_data(&text)
 }
 
-/// All documents with their marks changed; what was done is told.
+/// Edits the injection annotations in all documents, and reports each edit.
 fn annotate(documents: &[Document], action: InjectAction) -> Outcome<String> {
     let mut texts = Vec::new();
     for document in documents {
@@ -65,7 +66,7 @@ fn describe_edit(edit: &EditResult, action: InjectAction) -> String {
     }
 }
 
-/// Several files as one text: each begins a document of its own.
+/// Joins files into one YAML stream, in which each file starts a new document.
 fn join_documents(texts: impl IntoIterator<Item = String>) -> String {
     let mut stream = String::new();
     for text in texts {
@@ -84,7 +85,7 @@ fn join_documents(texts: impl IntoIterator<Item = String>) -> String {
     stream
 }
 
-/// The configuration of the cluster's controllers, which says what a sidecar there is like.
+/// Writes the controllers' config, which defines the cluster's sidecar, to a temporary file.
 async fn fetch_config(target: &KubernetesArgs) -> Outcome<tempfile::NamedTempFile> {
     let namespace = &target.control_plane_namespace;
     let path = format!("/api/v1/namespaces/{namespace}/configmaps/maille-config");
@@ -103,7 +104,7 @@ async fn fetch_config(target: &KubernetesArgs) -> Outcome<tempfile::NamedTempFil
     file.map_err(|error| Failure::failed("cannot write a temporary file").caused_by(error))
 }
 
-/// Runs the controller's binary over a text. What it reports goes to the terminal.
+/// Pipes `text` through the controller binary. Its stderr goes to the terminal.
 async fn run_controller(arguments: &[&Path], text: &str) -> Outcome<String> {
     let binary = binaries::locate("maille-controller")?;
     let failed =
@@ -117,7 +118,7 @@ async fn run_controller(arguments: &[&Path], text: &str) -> Outcome<String> {
     let mut input = child.stdin.take();
     let write = async {
         if let Some(mut input) = input.take() {
-            // One that ends early says why itself.
+            // If the child exits early, it reports the reason itself.
             let _ignored = input.write_all(text.as_bytes()).await;
         }
     };

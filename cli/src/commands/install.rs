@@ -1,4 +1,4 @@
-//! `maille install`, `upgrade` and `uninstall`: what `kubectl` takes, from the charts in this binary.
+//! `maille install`, `upgrade` and `uninstall`: render the embedded charts for `kubectl`.
 
 mod prune;
 mod rollback;
@@ -19,19 +19,19 @@ use crate::printer::{Format, Printer, eprint, print_data};
 
 use super::pod;
 
-/// The Secret that keeps what somebody has chosen, for the next upgrade.
+/// The Secret that stores the user's values for the next upgrade.
 const VALUES_SECRET: &str = "maille-values";
-/// The controllers of the cluster, wherever they are.
+/// API path of the controllers' StatefulSets, in all namespaces.
 pub(super) const CONTROLLER_SETS: &str =
     "/apis/apps/v1/statefulsets?fieldSelector=metadata.name%3Dmaille-controller";
-/// Pods named in a refusal.
+/// Maximum number of pods listed in an error.
 const MAX_LISTED: usize = 10;
 
-/// What somebody has chosen.
+/// The installation settings that the user chose.
 #[derive(Clone, Debug, Default)]
 struct UserValues {
     ha: bool,
-    /// Over the chart's values.
+    /// Overrides of the chart's values.
     values: Value,
 }
 
@@ -48,7 +48,7 @@ pub(super) fn install_cni(args: &InstallCni, printer: Printer) -> Outcome {
     let (chart, namespace) = (Chart::cni(), &args.namespace);
     require_dedicated(namespace)?;
     let overrides = apply_overrides(Value::Null, &args.given)?;
-    // It writes into directories of the nodes.
+    // The plugin writes to host directories on the nodes.
     let mut manifests = vec![namespace_manifest(namespace, "privileged")?];
     manifests.extend(chart.render(&overrides, namespace)?);
     warn(&overlay(chart.values("values.yaml")?, overrides));
@@ -65,7 +65,7 @@ pub(super) async fn upgrade(args: &Upgrade, target: &KubernetesArgs, printer: Pr
     })?;
     let path = format!("/apis/apps/v1/namespaces/{namespace}/statefulsets/maille-controller");
     let deployed = kubernetes.get(&path).await?;
-    // Before the values are checked: an older chart may not know those of a newer one.
+    // Check this before the values: an older chart may not know those of a newer one.
     if let Some(deployed) = &deployed
         && !args.force
     {
@@ -87,7 +87,7 @@ pub(super) async fn upgrade(args: &Upgrade, target: &KubernetesArgs, printer: Pr
             "warning: the new values no longer include some installed resources; delete them with:\n    {}",
             prune::delete_command(&orphans, target)
         )),
-        // What is printed is whole all the same.
+        // The printed manifests are still complete.
         Err(failure) => eprint(&format!(
             "warning: cannot check for leftover resources: {failure}"
         )),
@@ -114,7 +114,8 @@ pub(super) async fn uninstall(
         crds: false,
         no_crds: !args.crds,
     };
-    // Written by the controllers, one in every namespace: they go when nobody writes them anew.
+    // The controllers write one to every namespace. Delete these last, so that they are not
+    // recreated.
     let roots = "/api/v1/configmaps?fieldSelector=metadata.name%3Dmaille-roots";
     let mut remaining = Vec::new();
     for mut roots in kubernetes.list(roots).await? {
@@ -125,7 +126,7 @@ pub(super) async fn uninstall(
     remaining.extend(manifests(&user_values, namespace, part)?);
     remaining.extend(prune::find(&kubernetes, namespace, &remaining).await?);
     remaining.retain(|manifest| args.purge || manifest.kind() != "Namespace");
-    // Webhooks go first: without the controllers they would refuse pods.
+    // Delete the webhooks first: without the controllers they would reject pods.
     let refs = remaining
         .iter()
         .rev()
@@ -134,7 +135,7 @@ pub(super) async fn uninstall(
 }
 
 impl UserValues {
-    /// With what an invocation says over it.
+    /// Applies the command-line values on top of these.
     fn merge(self, values: &ControlPlaneValues) -> Outcome<UserValues> {
         Ok(UserValues {
             ha: values.ha.unwrap_or(self.ha),
@@ -142,7 +143,7 @@ impl UserValues {
         })
     }
 
-    /// The same over the values for its purpose.
+    /// Returns the values layered over the HA profile, if that is selected.
     fn with_profile(&self, chart: &Chart) -> Outcome<Value> {
         let profile = match self.ha {
             true => chart.values("values-ha.yaml")?,
@@ -151,7 +152,7 @@ impl UserValues {
         Ok(overlay(profile, self.values.clone()))
     }
 
-    /// The Secret by which an upgrade knows it.
+    /// Builds the Secret from which the next upgrade reads these values.
     fn secret(&self, namespace: &str) -> Value {
         let metadata = json!({"name": VALUES_SECRET, "namespace": namespace, "labels": {"app.kubernetes.io/part-of": "maille"}});
         let values = json!({"ha": self.ha, "values": self.values}).to_string();
@@ -169,7 +170,7 @@ impl UserValues {
     }
 }
 
-/// What an invocation says, over other values.
+/// Applies `--values` and the `--set` flags on top of `values`.
 fn apply_overrides(values: Value, overrides: &ValueArgs) -> Outcome<Value> {
     let settings = ValueOverrides {
         files: overrides.values.clone(),
@@ -180,7 +181,7 @@ fn apply_overrides(values: Value, overrides: &ValueArgs) -> Outcome<Value> {
     settings.apply_to(values)
 }
 
-/// What the last installation or upgrade was given.
+/// Loads the values of the last installation or upgrade.
 async fn load_values(kubernetes: &Kubernetes, namespace: &str) -> Outcome<Option<UserValues>> {
     let path = format!("/api/v1/namespaces/{namespace}/secrets/{VALUES_SECRET}");
     let Some(secret) = kubernetes.get(&path).await? else {
@@ -198,7 +199,7 @@ async fn load_values(kubernetes: &Kubernetes, namespace: &str) -> Outcome<Option
         .map(Some)
 }
 
-/// What an installation with the chart's own values consists of.
+/// Renders an installation with the chart's default values.
 pub(super) fn default_manifests(namespace: &str) -> Outcome<Vec<Manifest>> {
     let part = CrdArgs {
         crds: false,
@@ -216,7 +217,7 @@ fn manifests(user_values: &UserValues, namespace: &str, part: CrdArgs) -> Outcom
     if !part.crds {
         let chart = Chart::control_plane();
         let values = user_values.with_profile(&chart)?;
-        // No other level lets pods into their nodes' network.
+        // No other Pod Security level allows `hostNetwork`.
         let level = match values["hostNetwork"] == true {
             true => "privileged",
             false => "restricted",
@@ -228,7 +229,7 @@ fn manifests(user_values: &UserValues, namespace: &str, part: CrdArgs) -> Outcom
     Ok(manifests)
 }
 
-/// Whoever takes Maille away may delete its namespace, too.
+/// Rejects shared namespaces, because uninstalling may delete the namespace.
 fn require_dedicated(namespace: &str) -> Outcome {
     if namespace == "default" || namespace.starts_with("kube-") {
         let message = format!(
@@ -239,7 +240,7 @@ fn require_dedicated(namespace: &str) -> Outcome {
     Ok(())
 }
 
-/// What is in no namespace would go, and controllers in another one stay without it.
+/// Fails if the controllers run in another namespace: they would lose the cluster-scoped resources.
 fn require_installed_in(controllers: &[Value], namespace: &str) -> Outcome {
     let namespaces = controllers.iter();
     let namespaces = namespaces.filter_map(|one| one["metadata"]["namespace"].as_str());
@@ -254,7 +255,7 @@ fn require_installed_in(controllers: &[Value], namespace: &str) -> Outcome {
     }
 }
 
-/// A namespace of Maille's, and the pods that it takes.
+/// Builds a namespace for Maille with the given Pod Security level.
 fn namespace_manifest(name: &str, level: &str) -> Outcome<Manifest> {
     let labels =
         json!({"app.kubernetes.io/part-of": "maille", "pod-security.kubernetes.io/enforce": level});
@@ -262,7 +263,7 @@ fn namespace_manifest(name: &str, level: &str) -> Outcome<Manifest> {
     Manifest::new(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata}))
 }
 
-/// Says what would come of what was chosen that nobody wants.
+/// Prints warnings about values that have unwanted effects.
 fn warn_about(user_values: &UserValues, part: CrdArgs) -> Outcome {
     if !part.crds {
         let chart = Chart::control_plane();
@@ -286,7 +287,7 @@ fn warnings(values: &Value) -> Vec<String> {
     let image = &values["image"];
     let registry = image["registry"].as_str().unwrap_or_default();
     let is_no_registry = registry == "localhost" || registry.starts_with("localhost/");
-    // Who says `Never` has brought them.
+    // With `Never`, the user has already loaded the images onto the nodes.
     if is_no_registry && image["pullPolicy"] != "Never" {
         warnings.push(format!(
             "the images {registry}/maille-… are not in a registry: load them onto every node (`make images`, see docs/guides/install-kubernetes.md), or pass --set image.registry=REGISTRY"
@@ -312,7 +313,7 @@ fn print(manifests: &[Manifest], printer: Printer) -> Outcome {
     print_data(&documents.collect::<String>())
 }
 
-/// Only what `kubectl delete` has to know.
+/// Reduces an object to the fields that `kubectl delete` needs.
 fn object_ref(object: &Value) -> Value {
     let mut metadata = json!({"name": object["metadata"]["name"]});
     if let Some(namespace) = object["metadata"].get("namespace") {
@@ -321,7 +322,7 @@ fn object_ref(object: &Value) -> Value {
     json!({"apiVersion": object["apiVersion"], "kind": object["kind"], "metadata": metadata})
 }
 
-/// Pods that would lose their control plane. Those that have done their work need none.
+/// Returns the active pods with sidecars, which would lose their control plane.
 fn meshed_pods(pods: &[Value]) -> Vec<String> {
     let active = pods
         .iter()
@@ -373,7 +374,7 @@ mod tests {
         let next = "--control-plane-namespace mesh";
         assert!(error.to_string().contains(next), "{error}");
         require_installed_in(&[set("mesh")], "mesh").unwrap();
-        // What another uninstallation has left can be taken away.
+        // The remains of an earlier uninstall can be deleted.
         require_installed_in(&[], "maille-system").unwrap();
     }
 

@@ -1,4 +1,4 @@
-//! What the commands that take `-f` share: `-R`, and parsing by a controller.
+//! Shared handling of `-f`: recursion with `-R`, and validation by a controller.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! `maille members`: the controllers of the cluster.
+//! `maille members`: lists and removes Raft members, and transfers leadership.
 
 use serde::Serialize;
 use tonic::{Code, Status};
@@ -98,7 +98,7 @@ fn to_view(member: api::Member) -> MemberView {
     }
 }
 
-/// Converts the status of a change, and says so if the change may have taken effect regardless.
+/// Converts the error of a change, adding a hint if the change may have taken effect anyway.
 fn change_failure(context: &str, status: &Status) -> Failure {
     let failure = Failure::from_status(context, status, &[]);
     if is_connection_lost(status) || status.code() == Code::DeadlineExceeded {

@@ -1,4 +1,4 @@
-//! What a write did, object by object.
+//! Prints the per-object results of a write.
 
 use serde::Serialize;
 use xds_api::generated::maille::v1::{self as api, object_result};
@@ -24,7 +24,7 @@ struct ObjectOutcome {
     outcome: &'static str,
 }
 
-/// Prints the answer of a write.
+/// Prints the response to a write.
 pub(super) fn print(
     printer: Printer,
     index: u64,

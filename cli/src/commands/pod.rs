@@ -1,24 +1,23 @@
-//! What a pod is to the mesh, by what Kubernetes holds of it.
+//! Helpers that read a pod's mesh status from its Kubernetes object.
 
 use serde_json::Value;
 
-/// What the injector writes on a pod.
+/// The annotation that the injector adds to a pod.
 pub(super) const INJECTED_ANNOTATION: &str = "maille.dev/injected";
 
-/// `<namespace>/<name>`.
+/// Returns `<namespace>/<name>`.
 pub(super) fn name(pod: &Value) -> String {
     let text = |key: &str| pod["metadata"][key].as_str().unwrap_or_default();
     format!("{}/{}", text("namespace"), text("name"))
 }
 
-/// Whether it has a sidecar.
 pub(super) fn is_injected(pod: &Value) -> bool {
     pod["metadata"]["annotations"]
         .get(INJECTED_ANNOTATION)
         .is_some()
 }
 
-/// Whether there is a sidecar for such a pod.
+/// Returns whether injection is supported: not on the host network, Windows or Fargate.
 pub(super) fn can_have_sidecar(pod: &Value) -> bool {
     let spec = &pod["spec"];
     let is_windows =
@@ -26,7 +25,7 @@ pub(super) fn can_have_sidecar(pod: &Value) -> bool {
     spec["hostNetwork"] != true && !is_windows && spec["schedulerName"] != "fargate-scheduler"
 }
 
-/// Whether it has neither done its work nor been told to go.
+/// Returns whether the pod has not completed and is not terminating.
 pub(super) fn is_active(pod: &Value) -> bool {
     let phase = pod["status"]["phase"].as_str();
     !matches!(phase, Some("Succeeded" | "Failed"))

@@ -1,4 +1,4 @@
-//! `maille proxies`: every sidecar that any controller knows, who is behind, and what was refused.
+//! `maille proxies`: lists the proxies of all controllers, with their lag and last NACK.
 
 mod agents;
 
@@ -12,7 +12,7 @@ use crate::printer::{Printer, Rows, eprint, format_time, or_dash};
 
 pub(super) use agents::{merge_previews, merge_streams};
 
-/// A controller that has heard nothing of the others for so long says itself that it is cut off.
+/// A controller considers itself partitioned after this long without contact with its peers.
 const PARTITION_MILLIS: u64 = 30_000;
 
 #[derive(Serialize)]
@@ -56,7 +56,7 @@ pub(super) async fn run(args: &Proxies, cluster: &Cluster, printer: Printer) -> 
     printer.result(&proxies, || table(&proxies))
 }
 
-/// Names the controllers that did not answer, whose clients nobody knows.
+/// Warns about controllers that did not respond, whose clients are unknown.
 pub(super) fn warn_unreachable(controllers: &[String]) {
     for controller in controllers {
         eprint(&format!(
@@ -65,7 +65,7 @@ pub(super) fn warn_unreachable(controllers: &[String]) {
     }
 }
 
-/// Why an answer may be wrong that nobody is behind: whoever gave it may be behind itself.
+/// Returns a warning if the responding controller may be stale itself, which would hide lag.
 fn partition_warning(state: &api::ReadState) -> Option<String> {
     (state.age_millis >= PARTITION_MILLIS).then(|| {
         format!(

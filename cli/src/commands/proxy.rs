@@ -1,4 +1,4 @@
-//! `maille proxy`: asks one sidecar, on this machine or in a pod, over its admin port.
+//! `maille proxy`: queries the admin port of one sidecar, on this machine or in a pod.
 
 mod target;
 
@@ -12,10 +12,10 @@ use crate::http_client::{exchange, exchange_over};
 use crate::kubernetes::{Kubernetes, PodPort};
 use crate::printer::{Printer, eprint, print_data};
 
-/// Where a sidecar serves its admin port in its pod.
+/// The sidecar's admin port in a pod.
 const ADMIN_PORT: u16 = 4790;
 
-/// The sidecar that is asked.
+/// The sidecar to query.
 enum AdminTarget<'a> {
     Address(&'a str),
     Pod(PodPort),
@@ -94,7 +94,7 @@ async fn request(
     Err(status_failure(&context, status, &text))
 }
 
-/// An answer that is none. Where the sidecar knows what is asked it says itself what is wrong with it.
+/// Converts an error response. If the sidecar knows the endpoint, the body explains the error.
 fn status_failure(context: &str, status: StatusCode, text: &str) -> Failure {
     let message = format!("{context}: {status}: {}", text.trim());
     let other_version = "check that the sidecar has the same version as maille";

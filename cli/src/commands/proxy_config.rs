@@ -1,4 +1,4 @@
-//! `maille proxies --config NODE`: what a client was sent, and what it said to it, by the controllers' client status (CSDS).
+//! `maille proxies --config NODE`: a client's xDS resources and their ACK status, from CSDS.
 
 use serde::Serialize;
 use serde_json::Value;
@@ -14,13 +14,13 @@ use crate::failure::{Exit, Failure, Outcome};
 use crate::printer::{Printer, Rows, eprint, or_dash};
 use crate::proto_yaml;
 
-/// By which a controller says how many of its streams did not answer.
+/// The response header in which a controller counts its xDS streams that did not respond.
 const SILENT_STREAMS_HEADER: &str = "maille-silent-streams";
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct ResourceView {
-    /// Of several streams of the client, the one that this is of; from 1.
+    /// The client's stream that this resource belongs to, numbered from 1.
     stream: usize,
     type_url: String,
     name: String,
@@ -56,7 +56,7 @@ pub(super) async fn run(node: &str, cluster: &Cluster, printer: Printer) -> Outc
     printer.result(&resources, || table(&resources))
 }
 
-/// The answers that came; somebody must know the client.
+/// Returns the successful responses. Fails unless one of them knows the client.
 fn collect_responses(
     results: &[Result<Response<ClientStatusResponse>, Status>],
     node: &str,

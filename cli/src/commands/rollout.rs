@@ -1,4 +1,4 @@
-//! `maille rollout`: the change that a part of the clients sees.
+//! `maille rollout`: shows, finishes or aborts a change staged to a percentage of the clients.
 
 mod status;
 
@@ -48,7 +48,7 @@ pub(super) async fn run(
     }
 }
 
-/// Moves a rollout on; 0: whichever is under way.
+/// Advances a rollout. An `id` of 0 selects the one in progress.
 pub(super) async fn advance(
     cluster: &Cluster,
     id: u64,
@@ -68,7 +68,7 @@ pub(super) async fn advance(
     response.map_err(|status| Failure::from_status("cannot update the rollout", &status, &[]))
 }
 
-/// A run's writes grow with the share, after the beginning, which is 1; the end comes last.
+/// Returns a write's sequence number: 1 is the start, stages grow with `share`, the end is last.
 fn sequence(step: Step, share: u32) -> u64 {
     match step {
         Step::Widen => 1 + u64::from(share),

@@ -1,4 +1,4 @@
-//! `maille routes`: the rules of routes of every kind, one a line.
+//! `maille routes`: lists the rules of all route kinds, one per line.
 
 use serde::Serialize;
 use serde_json::Value;
@@ -11,7 +11,7 @@ use crate::printer::{Printer, Rows, eprint};
 
 use super::get;
 
-/// The kinds that are routes.
+/// The route kinds.
 const KINDS: [&str; 4] = ["HTTPRoute", "GRPCRoute", "TLSRoute", "TCPRoute"];
 
 #[derive(Serialize)]
@@ -65,7 +65,8 @@ fn without_kind(service: &str) -> &str {
     }
 }
 
-/// Whether a rule is about a service, by its name alone or with its namespace. What a route names without one is in its own.
+/// Returns whether a rule is attached to `service`, given as `name` or `namespace/name`. A parent
+/// without a namespace is in the route's namespace.
 fn has_parent(rule: &RuleView, service: &str) -> bool {
     rule.services.iter().any(|parent| {
         let parent = parent.split(':').next().unwrap_or_default();
@@ -190,7 +191,7 @@ fn describe_match(value: &Value) -> String {
     }
 }
 
-/// `shop.Cart/Add`, with `*` for what is not asked about.
+/// Formats a gRPC method match as `shop.Cart/Add`, with `*` for an unspecified part.
 fn describe_grpc_method(method: &Value) -> String {
     let prefix = match method["type"] == "RegularExpression" {
         true => "~",

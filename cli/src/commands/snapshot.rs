@@ -1,4 +1,5 @@
-//! `maille snapshot`: saves the whole mesh to a file; the controller's binary, whose format it is, inspects and restores it.
+//! `maille snapshot`: saves the mesh state to a file. The controller binary, which owns the format,
+//! inspects and restores snapshots.
 
 use std::io::Write;
 use std::path::Path;
@@ -58,7 +59,7 @@ pub(super) async fn run(
     }
 }
 
-/// Writes beside the file and renames at the end, so that a snapshot that exists is whole.
+/// Saves a snapshot atomically, so that an existing file is always complete.
 async fn save(file: &Path, cluster: &Cluster, printer: Printer) -> Outcome {
     if file.exists() {
         let message = format!("{} already exists", file.display());
@@ -96,9 +97,9 @@ async fn save(file: &Path, cluster: &Cluster, printer: Printer) -> Outcome {
     })
 }
 
-/// Until it is whole it has a name that no other takes: what a killed process leaves is in nobody's way.
+/// Writes under a unique temporary name, so that a killed process does not block a later save.
 fn write_atomic(file: &Path, bytes: &[u8]) -> std::io::Result<()> {
-    // Its owner alone can read it: hashes of tokens and sealed keys are in it.
+    // The file is readable only by its owner: it contains token hashes and sealed keys.
     let mut partial = NamedTempFile::new_in(file.parent().unwrap_or(file))?;
     partial.write_all(bytes)?;
     partial.as_file().sync_all()?;
@@ -135,22 +136,22 @@ mod tests {
 
     #[test]
     fn only_its_owner_can_read_a_saved_snapshot() {
-        let dir = tempfile::tempdir().expect("a directory");
+        let dir = tempfile::tempdir().expect("temp dir");
         let file = dir.path().join("mesh.snapshot");
-        write_atomic(&file, b"sealed").expect("it is written");
-        let mode = std::fs::metadata(&file).expect("it is there").permissions();
+        write_atomic(&file, b"sealed").expect("write succeeds");
+        let mode = std::fs::metadata(&file).expect("file exists").permissions();
         assert_eq!(mode.mode() & 0o777, 0o600);
     }
 
     #[test]
     fn concurrently_created_snapshot_is_not_overwritten() {
-        let dir = tempfile::tempdir().expect("a directory");
+        let dir = tempfile::tempdir().expect("temp dir");
         let file = dir.path().join("mesh.snapshot");
-        write_atomic(&file, b"first").expect("it is written");
-        let error = write_atomic(&file, b"second").expect_err("there is one");
+        write_atomic(&file, b"first").expect("write succeeds");
+        let error = write_atomic(&file, b"second").expect_err("file already exists");
         assert_eq!(error.kind(), std::io::ErrorKind::AlreadyExists);
-        assert_eq!(std::fs::read(&file).expect("it is there"), b"first");
-        let entries = std::fs::read_dir(dir.path()).expect("it can be read");
-        assert_eq!(entries.count(), 1, "what was not finished is left");
+        assert_eq!(std::fs::read(&file).expect("file exists"), b"first");
+        let entries = std::fs::read_dir(dir.path()).expect("directory is readable");
+        assert_eq!(entries.count(), 1, "the temporary file was left behind");
     }
 }

@@ -1,4 +1,4 @@
-//! `maille apply --staged`: a share of the clients after the other, and back where one refuses.
+//! `maille apply --staged`: rolls a change out in stages, and rolls it back if a client NACKs.
 
 use std::time::Duration;
 
@@ -70,7 +70,7 @@ pub(super) async fn run(
     }
 }
 
-/// Ascending, and to the end: the stages before the last.
+/// Checks that the percentages increase and end with 100, and returns all but the last.
 fn parse_stages(percentages: &[u32]) -> Outcome<Vec<u32>> {
     let ascending = percentages.is_sorted_by(|one, next| one < next);
     match percentages.split_last() {
@@ -83,7 +83,7 @@ fn parse_stages(percentages: &[u32]) -> Outcome<Vec<u32>> {
 }
 
 fn print_stage(share: u32, stage: Option<api::Stage>) {
-    // A controller that was asked again does not count again.
+    // The response to a retried request has no counts.
     let Some(stage) = stage else { return };
     eprint(&format!(
         "stage {share}%: {} of {}",
@@ -92,14 +92,15 @@ fn print_stage(share: u32, stage: Option<api::Stage>) {
     ));
 }
 
-/// Nobody refused it: it was a controller that did not move it on, and whom the rollout had reached keeps it.
+/// Adds a hint for when a controller failed to advance the rollout. No proxy rejected the change,
+/// so those that received it keep it.
 fn stalled_hint(failure: Failure) -> Failure {
     failure.hint(
         "the change was not rolled back: check with `maille rollout` whether the rollout is still in progress, then run `maille rollout finish` or `maille rollout abort`",
     )
 }
 
-/// Waits until those who see it have acknowledged it, and takes it back where they do not.
+/// Waits until the clients in this stage ACK the change, and rolls it back if they do not.
 async fn await_or_abort(cluster: &Cluster, id: u64, index: u64, limit: Duration) -> Outcome {
     let Err(failure) = wait::until_converged(cluster, index, limit).await else {
         return Ok(());

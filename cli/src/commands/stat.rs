@@ -1,4 +1,4 @@
-//! `maille stat`: what clients counted of their calls, by service or by client.
+//! `maille stat`: traffic statistics from client load reports (LRS), by service or by client.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -12,23 +12,23 @@ use crate::cluster::Cluster;
 use crate::failure::{Failure, Outcome};
 use crate::printer::{Format, Printer, Rows, eprint};
 
-/// So many of those that report nothing are named.
+/// Maximum number of non-reporting proxies listed.
 const MAX_LISTED: usize = 5;
 /// The default reporting interval, with a margin. A proxy that takes longer is not waited for.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(12);
 /// The interval between queries while a report is due.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// For programs: what was counted, of each client apart.
+/// Machine-readable output, with the counts of each client.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct StatOutput {
     window_seconds: u32,
     loads: Vec<LoadView>,
     reporters: Vec<ReporterView>,
-    /// Controllers that did not answer.
+    /// Controllers that did not respond.
     silent_controllers: Vec<String>,
-    /// Controllers that had no room for some of what was reported.
+    /// Controllers that dropped reports because they reached their limit.
     full_controllers: Vec<String>,
 }
 
@@ -37,9 +37,9 @@ struct StatOutput {
 struct LoadView {
     service: String,
     port: u32,
-    /// Called by its own address; empty: whichever the service led to.
+    /// The pod that was addressed directly. Empty if the request went through the service.
     pod: String,
-    /// Empty: several, which one may not see.
+    /// Empty for the aggregate of the clients that the caller cannot view.
     client: String,
     kind: String,
     issued: u64,
@@ -55,7 +55,7 @@ struct LoadView {
     rates: Rates,
 }
 
-/// What follows from the counts; `null` where nothing was told that it could follow from.
+/// Rates derived from the counts. Each is `null` if its inputs were not reported.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Rates {
@@ -70,18 +70,18 @@ struct ReporterView {
     client: String,
     kind: String,
     reports: bool,
-    /// Since the last report.
+    /// Time since the last report.
     age_seconds: Option<f64>,
 }
 
-/// What one line of the table is about: some calls together.
+/// The aggregated counts of one table row.
 #[derive(Default)]
 struct LoadTotals {
     issued: u64,
     succeeded: u64,
     failed: u64,
     dropped: u64,
-    /// Those dropped that are not among the failed.
+    /// Dropped requests that are not counted in `failed`.
     unsent: u64,
     in_progress: u64,
     timed: u64,
@@ -89,7 +89,7 @@ struct LoadTotals {
     opened: u64,
     open_failed: u64,
     open: u64,
-    /// The sum of what each client had a second. `None`: of none is known how long it was measured.
+    /// Sum of the clients' request rates. `None` if no client reported a measurement interval.
     per_second: Option<f64>,
 }
 
@@ -99,7 +99,7 @@ impl LoadTotals {
         self.succeeded += load.succeeded;
         self.failed += load.failed;
         self.dropped += load.dropped;
-        // An Envoy has most of them among its failures.
+        // Envoy already counts most dropped requests as failures.
         if load.kind != ENVOY_AGENT {
             self.unsent += load.dropped;
         }
@@ -123,12 +123,12 @@ impl LoadTotals {
         self.opened + self.open_failed + self.open > 0
     }
 
-    /// Whoever made a request that was not even sent has heard of a failure, too.
+    /// Counts completed requests. One that was never sent is also a failure to its caller.
     fn completed(&self) -> u64 {
         self.succeeded + self.failed + self.unsent
     }
 
-    /// Rounded down: it is 100.00% only where nothing has failed.
+    /// Formats the success rate, rounded down so that 100.00% means no failures.
     fn success(&self) -> Option<String> {
         let basis_points = u128::from(self.succeeded) * 10_000;
         let basis_points = basis_points.checked_div(self.completed().into())?;
@@ -184,7 +184,7 @@ fn is_report_due(response: &api::LoadsResponse, waited: Duration) -> bool {
     response.loads.is_empty() && response.reporters.iter().any(is_due)
 }
 
-/// `<namespace>/<name>`, or a name of the namespace that is meant.
+/// Builds the request. A name is `<namespace>/<name>`, or is in the selected namespace.
 fn request(args: &Stat) -> api::LoadsRequest {
     let default_namespace = match args.scope.all_namespaces {
         true => String::new(),
@@ -219,7 +219,7 @@ fn request(args: &Stat) -> api::LoadsRequest {
     }
 }
 
-/// What the lines are about, unless `--from` or `--to` names the same end.
+/// Returns the namespace and name of the rows' subject, which `--from` or `--to` may supply.
 fn subject(
     default_namespace: &str,
     name: Option<String>,
@@ -273,7 +273,7 @@ fn seconds(millis: u64) -> f64 {
     millis as f64 / 1_000.0
 }
 
-/// Whose word the table is, and what is missing in it.
+/// Returns notes on which proxies reported, and on what is missing from the table.
 fn notes(response: &api::LoadsResponse) -> Vec<String> {
     let mut kinds: BTreeMap<&str, usize> = BTreeMap::new();
     let mut not_reporting = Vec::new();
@@ -314,12 +314,12 @@ fn notes(response: &api::LoadsResponse) -> Vec<String> {
     notes
 }
 
-/// A line a service's port (or that of a pod of it), or a client; each pair of them apart where that is asked for.
+/// Builds one row per service port (or pod port) or client. With `by_peer`, one row per pair.
 fn table(end: StatKind, by_peer: bool, loads: &[api::Load]) -> Rows {
     let mut lines: BTreeMap<(String, String), LoadTotals> = BTreeMap::new();
     for load in loads {
         let mut service = format!("{}:{}", load.service, load.port);
-        // One that no service leads to stands there itself.
+        // A pod without a service is already named in `service`.
         if load.pod != load.service
             && let Some((_, pod)) = load.pod.split_once('/')
         {

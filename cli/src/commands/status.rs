@@ -1,4 +1,4 @@
-//! `maille status`: what each controller says of itself and of the cluster.
+//! `maille status`: each controller's view of itself and of the cluster.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::cluster::{Client, Cluster};
 use crate::failure::{Exit, Failure, Outcome};
 use crate::printer::{Format, Printer, Rows, eprint, or_dash};
 
-/// A controller that has heard from no leader or quorum for this long has missed an election.
+/// A controller without leader or quorum contact for this long has missed an election.
 const MAX_CONTACT_AGE_MILLIS: u64 = 3_000;
 
 #[derive(Serialize)]

@@ -1,4 +1,4 @@
-//! `maille token`: one-time tokens by which workloads and controllers join.
+//! `maille token`: one-time join tokens for workloads and controllers.
 
 use serde::Serialize;
 use xds_api::generated::maille::v1 as api;
@@ -98,7 +98,7 @@ async fn create_token(args: &TokenCreate, cluster: &Cluster, printer: Printer) -
     printer.text(&created, || format!("{}\n", created.token))
 }
 
-/// The same token with other addresses of the controllers, if there are any. They are no part of what it proves.
+/// Replaces the token's controller addresses, if any are given. They are not authenticated.
 fn with_controllers(token: String, controllers: &[String]) -> Result<String, JoinTokenError> {
     if controllers.is_empty() {
         return Ok(token);
@@ -108,7 +108,7 @@ fn with_controllers(token: String, controllers: &[String]) -> Result<String, Joi
     Ok(token.to_string())
 }
 
-/// Whether the controllers that a token names are a Kubernetes cluster's own affair.
+/// Returns whether the token has controller addresses that resolve only inside Kubernetes.
 fn is_cluster_internal(token: &str) -> bool {
     let token = token.parse::<JoinToken>();
     token.is_ok_and(|token| {

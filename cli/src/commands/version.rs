@@ -1,4 +1,4 @@
-//! `maille version`: this program's version, and the controllers'.
+//! `maille version`: prints the versions of the CLI and the controllers.
 
 use serde::Serialize;
 
@@ -34,7 +34,7 @@ pub(super) async fn run(
         controllers: Vec::new(),
     };
     if !args.client {
-        // Without a cluster the own version is still an answer.
+        // The CLI's version is still useful without a cluster.
         match open().await {
             Ok(cluster) => versions.controllers = controllers(&cluster).await,
             Err(failure) => eprint(&format!("cannot query the controllers: {failure}")),

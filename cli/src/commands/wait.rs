@@ -1,4 +1,4 @@
-//! `--wait`: whether a change is live, and if not, at whom it hangs.
+//! `--wait`: waits until all proxies ACK a change, and reports those that lag.
 
 use std::time::Duration;
 
@@ -11,15 +11,15 @@ use crate::printer::{eprint, format_time, pluralize};
 
 use super::proxies::warn_unreachable;
 
-/// One call waits no longer, so that what hangs can be told in between.
+/// The longest single long poll, so that progress can be printed in between.
 const MAX_POLL: Duration = Duration::from_secs(2);
-/// Names in a line of progress.
+/// Maximum number of proxies listed in a progress line.
 const MAX_LISTED: usize = 3;
 
-/// How long is waited where the user says nothing of it.
+/// The timeout if the user specifies none.
 pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Waits until every live client has acknowledged all up to an index.
+/// Waits until every live client has acknowledged all changes up to `index`.
 pub(super) async fn until_converged(cluster: &Cluster, index: u64, limit: Duration) -> Outcome {
     let deadline = Instant::now() + limit;
     // A request must return well within `--timeout`.
@@ -93,7 +93,7 @@ fn rejected_hidden(count: u32) -> Failure {
     )
 }
 
-/// Those behind whom the caller may see, and how many others there are.
+/// Lists the lagging proxies that the caller can view, and counts the others.
 fn describe_laggards(response: &api::AwaitLiveResponse, max: usize) -> String {
     let mut parts: Vec<String> = response
         .laggards
@@ -116,7 +116,7 @@ fn describe_laggards(response: &api::AwaitLiveResponse, max: usize) -> String {
     parts.join(", ")
 }
 
-/// Who is behind, and where it hangs.
+/// Describes a lagging proxy and its connection state.
 pub(super) fn describe_laggard(proxy: &api::Proxy) -> String {
     let absent = "not connected to any reachable controller";
     match (proxy.controller.as_str(), proxy.certificate_not_after) {

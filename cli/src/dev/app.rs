@@ -1,4 +1,5 @@
-//! The applications of the demo. They know nothing of the mesh: they listen, resolve names as the system says, connect, and count.
+//! The demo applications. They are unaware of the mesh: they listen, resolve names through the
+//! system resolver, connect, and count results.
 
 mod banner;
 pub mod capture;
@@ -22,11 +23,11 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::args::dev::{App, RunAs};
 use crate::failure::{Failure, Outcome};
 
-/// Runs one application until its work is done or its standard input ends: whoever started it holds the other end,
-/// so that no application outlives the demo.
+/// Runs one application until it finishes or its stdin closes. The parent holds the other end of
+/// the pipe, so that no application outlives the demo.
 ///
 /// # Errors
-/// It could not listen, or the runtime failed.
+/// Fails if the application cannot listen, or the runtime fails.
 pub async fn run(app: &App) -> Outcome {
     match app {
         App::Web(args) => web::run(args).await,
@@ -40,7 +41,7 @@ pub async fn run(app: &App) -> Outcome {
     }
 }
 
-/// Replaces this process by another program under another user. Returns only if that failed.
+/// Executes another program as another user. Returns only on failure.
 fn become_user(args: &RunAs) -> Failure {
     let mut command = std::process::Command::new(&args.command[0]);
     let error = command
@@ -55,13 +56,12 @@ fn become_user(args: &RunAs) -> Failure {
     .caused_by(error)
 }
 
-/// Waits until whoever started this application is gone or has said that it is enough: by the end of standard input, or by SIGTERM, which as the first
-/// process of a container it has to ask for.
+/// Waits for stdin to close or for SIGTERM, which PID 1 of a container must handle explicitly.
 async fn shutdown_requested() {
     let terminated = signal(SignalKind::terminate());
     let mut terminated = match terminated {
         Ok(terminated) => terminated,
-        // The default stays: the process ends.
+        // SIGTERM keeps its default action, which terminates the process.
         Err(_) => return stdin_closed().await,
     };
     tokio::select! {
@@ -72,21 +72,21 @@ async fn shutdown_requested() {
 
 async fn stdin_closed() {
     let (closed_tx, closed_rx) = tokio::sync::oneshot::channel();
-    // A thread, because a blocking read cannot be given up: it must not hold up the end of the runtime.
+    // Use a thread: a blocking read cannot be cancelled, and must not delay runtime shutdown.
     let reader = std::thread::Builder::new()
         .name("stdin".into())
         .spawn(move || {
-            // An error is an end too, and a receiver that is gone has ended before.
+            // A read error counts as EOF, and a dropped receiver is no longer waiting.
             let _ignored = std::io::copy(&mut std::io::stdin().lock(), &mut std::io::sink());
             let _ignored = closed_tx.send(());
         });
-    // Without the thread nobody could stop this application: then it stops at once.
+    // Without the thread nothing could stop this application, so it stops immediately.
     if reader.is_ok() {
         let _ignored = closed_rx.await;
     }
 }
 
-/// Serves until released. Says `ready` on standard output once it listens, which is what the demo waits for.
+/// Serves until shutdown. Prints `ready`, which the demo waits for, once it is listening.
 async fn serve(
     args: &crate::args::dev::Server,
     handler: impl AsyncFn(tokio::net::TcpStream),
@@ -106,7 +106,7 @@ async fn serve(
     }
 }
 
-/// Accepts for ever; every connection is a future of this task, so that all end with it.
+/// Accepts forever. Connections are futures of this task, so they all close with it.
 async fn accept(listener: tokio::net::TcpListener, handler: &impl AsyncFn(tokio::net::TcpStream)) {
     use futures_util::StreamExt;
     use futures_util::stream::FuturesUnordered;
@@ -115,7 +115,7 @@ async fn accept(listener: tokio::net::TcpListener, handler: &impl AsyncFn(tokio:
     loop {
         tokio::select! {
             accepted = listener.accept(), if connections.len() < CONNECTION_LIMIT => {
-                // Out of descriptors: the connection stays in the backlog and is tried again when one has ended.
+                // Out of descriptors: the connection stays in the backlog until another one closes.
                 if let Ok((stream, _)) = accepted {
                     connections.push(handler(stream));
                 }
@@ -125,5 +125,5 @@ async fn accept(listener: tokio::net::TcpListener, handler: &impl AsyncFn(tokio:
     }
 }
 
-/// More than any check opens; bounds what a mistake can take of the machine.
+/// More than any check opens. It bounds the resources that a bug can consume.
 const CONNECTION_LIMIT: usize = 16_384;

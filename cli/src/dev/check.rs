@@ -1,4 +1,5 @@
-//! `maille dev --check`: proves what the demo shows. Success is counted at the applications, never inferred from the mesh's own counters.
+//! `maille dev --check`: end-to-end checks of the demo mesh. Success is counted at the
+//! applications, never inferred from the mesh's own counters.
 
 mod controllers;
 mod denied;
@@ -31,28 +32,28 @@ use crate::printer::{Printer, Rows, eprint};
 use super::app::tally::Tally;
 use super::mesh::DemoMesh;
 
-/// What all checks found: the one object that `-o json` prints.
+/// The results of all checks, as printed by `-o json`.
 #[derive(Debug, Serialize)]
 pub(super) struct SuiteReport {
     pub(super) passed: bool,
     pub(super) checks: Vec<DemoCheck>,
 }
 
-/// One thing proved, or not.
+/// The result of one check.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct DemoCheck {
     pub(super) name: String,
     pub(super) passed: bool,
     pub(super) sent: u64,
-    /// What should have succeeded and did not.
+    /// Calls with an unexpected result.
     pub(super) failed: u64,
-    /// What rightly did not succeed.
+    /// Calls that were denied as expected.
     pub(super) refused: u64,
     pub(super) detail: Value,
 }
 
 impl DemoCheck {
-    /// A check without requests.
+    /// Creates a result without request counts.
     fn new(name: &str, passed: bool, detail: Value) -> DemoCheck {
         DemoCheck {
             name: name.to_string(),
@@ -64,7 +65,7 @@ impl DemoCheck {
         }
     }
 
-    /// A check of calls that should all succeed, and of something more.
+    /// Creates a result that passes if all calls succeeded and `extra_ok` is true.
     fn from_tally(name: &str, tally: &Tally, extra_ok: bool, detail: Value) -> DemoCheck {
         let passed = extra_ok && tally.sent > 0 && tally.failed == 0 && tally.refused == 0;
         let mut detail = detail;
@@ -81,13 +82,13 @@ impl DemoCheck {
         }
     }
 
-    /// A check that could not be made here. It passes: what cannot be made says nothing against the mesh; and it says why.
+    /// Creates the result of a check that cannot run here. It passes, and records the reason.
     fn skipped(name: &str, reason: &str) -> DemoCheck {
         DemoCheck::new(name, true, json!({"skipped": reason}))
     }
 }
 
-/// Runs all checks, or those asked for, and prints the report.
+/// Runs all checks, or those selected by `--only`, and prints the report.
 pub(super) async fn run(args: &Dev, mesh: &mut DemoMesh, printer: Printer) -> Outcome {
     let mut checks = Vec::new();
     for group in GROUPS {
@@ -141,7 +142,7 @@ fn is_selected(args: &Dev, names: &[&str]) -> bool {
             .any(|name| args.only.iter().any(|only| name_matches(name, only)))
 }
 
-/// A name that ends in a dash stands for all that begin so.
+/// Matches a check name against a filter. A name that ends in a dash is a prefix.
 fn name_matches(name: &str, only: &str) -> bool {
     name.contains(only) || (name.ends_with('-') && only.starts_with(name))
 }
@@ -164,7 +165,7 @@ fn table(report: &SuiteReport) -> Rows {
     rows
 }
 
-/// Checks that are made together.
+/// Checks that run together.
 struct CheckGroup {
     title: &'static str,
     names: &'static [&'static str],
@@ -186,7 +187,8 @@ enum GroupKind {
     Outage,
 }
 
-/// In this order: the outage's idle destination is called first of all and last of all, and strict mode stays on from its check.
+/// The order matters: the outage check's idle destination is called early and then not until the
+/// end, and strict mTLS stays on after its check.
 const GROUPS: [CheckGroup; 11] = [
     CheckGroup {
         title: "controllers and leader election",
@@ -271,12 +273,11 @@ impl CheckGroup {
     }
 }
 
-/// Looks again and again until something has come about; gives the last look when the time is up.
+/// Polls until the condition holds or `limit` elapses, and returns the last result.
 async fn poll_until<T>(
     limit: Duration,
     mut probe: impl AsyncFnMut() -> Outcome<(bool, T)>,
 ) -> Outcome<(bool, T)> {
-    /// Between two looks.
     const POLL_INTERVAL: Duration = Duration::from_millis(100);
     let deadline = Instant::now() + limit;
     loop {

@@ -1,4 +1,4 @@
-//! The demo's three controllers: their secrets and configuration, and starting, killing and finding the leader among them.
+//! The demo's three controllers: their secrets, config, lifecycle and leader discovery.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -18,22 +18,21 @@ use super::namespaces::HUB;
 use super::process::{LaunchSpec, Launcher, Process};
 use super::run_directory::RunDirectory;
 
-/// Founding a cluster takes a second; a busy machine may need longer.
+/// Bootstrapping a cluster takes a second, but a busy machine may need longer.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(60);
-/// Handing leadership over, ending streams, flushing.
+/// Time to transfer leadership, close streams and flush.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long a call may try in the ordinary course of the demo.
+/// The default timeout of an admin call, including retries.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long one controller is given to answer when all are asked for their view. Each hashes all that it serves: seconds in a debug build on a busy
-/// machine, and whoever asks again before it has answered only makes it slower.
+/// The timeout for each controller when all are queried. A status hashes all served resources,
+/// which takes seconds in a debug build on a busy machine, and an early retry only slows it down.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(8);
-/// Between two looks at whether something has come about.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Entries by which views differ under steady writes, because they are of different moments.
+/// Log entries by which statuses may differ under steady writes, as they are read at different
+/// times.
 const MAX_LAG: u64 = 500;
 
-/// One controller.
 #[derive(Debug)]
 pub(crate) struct DemoController {
     pub(crate) name: &'static str,
@@ -42,7 +41,7 @@ pub(crate) struct DemoController {
     process: Option<Process>,
 }
 
-/// All of them.
+/// The demo's control plane.
 #[derive(Debug)]
 pub(crate) struct DemoCluster {
     pub(crate) members: Vec<DemoController>,
@@ -50,7 +49,8 @@ pub(crate) struct DemoCluster {
 }
 
 impl DemoCluster {
-    /// Makes secrets and configuration, starts all three and waits until they have founded a cluster.
+    /// Generates secrets and config, starts all three controllers, and waits until they form a
+    /// cluster.
     pub(crate) async fn bootstrap(
         run: &RunDirectory,
         layout: &Layout,
@@ -99,14 +99,13 @@ impl DemoCluster {
         Ok(controllers)
     }
 
-    /// Starts one.
     pub(crate) fn start(&mut self, index: usize) -> Outcome {
         let member = &mut self.members[index];
         member.process = Some(self.launcher.spawn_daemon(&member.launch)?);
         Ok(())
     }
 
-    /// Kills one as `kill -9` does.
+    /// Kills a controller with SIGKILL.
     pub(crate) async fn kill(&mut self, index: usize) -> Outcome {
         match self.members[index].process.take() {
             Some(mut process) => process.kill().await,
@@ -114,7 +113,8 @@ impl DemoCluster {
         }
     }
 
-    /// Restarts one as an operator does: it hands leadership over and ends, and is started again. Returns once all are ready.
+    /// Restarts a controller gracefully, so it transfers leadership first. Waits until all are
+    /// ready.
     pub(crate) async fn restart(&mut self, index: usize) -> Outcome {
         if let Some(mut process) = self.members[index].process.take() {
             process.stop(STOP_TIMEOUT).await?;
@@ -123,12 +123,11 @@ impl DemoCluster {
         self.ready().await
     }
 
-    /// The cluster, by the sockets of all its controllers.
+    /// Returns a client that uses the admin sockets of all controllers.
     pub(crate) fn cluster(&self) -> Cluster {
         self.cluster_with_timeout(CALL_TIMEOUT)
     }
 
-    /// The same with another patience.
     fn cluster_with_timeout(&self, timeout: Duration) -> Cluster {
         Cluster::new(
             self.members
@@ -139,7 +138,7 @@ impl DemoCluster {
         )
     }
 
-    /// One controller alone.
+    /// Returns a client for one controller.
     pub(crate) fn single(&self, index: usize, timeout: Duration) -> Cluster {
         Cluster::new(
             vec![Endpoint::Socket(self.members[index].socket.clone())],
@@ -147,7 +146,7 @@ impl DemoCluster {
         )
     }
 
-    /// The sockets of all.
+    /// Returns the admin socket paths.
     pub(crate) fn sockets(&self) -> Vec<PathBuf> {
         self.members
             .iter()
@@ -155,7 +154,7 @@ impl DemoCluster {
             .collect()
     }
 
-    /// Asks every controller that runs, all at the same time.
+    /// Queries all running controllers concurrently.
     async fn query_all<T>(
         &self,
         query: impl AsyncFn(Client) -> Result<T, Status>,
@@ -169,7 +168,7 @@ impl DemoCluster {
         futures_util::future::join_all(calls).await
     }
 
-    /// What every controller that runs says of itself. The more the mesh holds, the longer that takes.
+    /// Reads the status of every running controller. The cost grows with the size of the mesh.
     pub(crate) async fn statuses(&self) -> Vec<Result<api::StatusResponse, Status>> {
         self.query_all(async |mut client| {
             Ok(client.status(api::StatusRequest {}).await?.into_inner())
@@ -177,7 +176,8 @@ impl DemoCluster {
         .await
     }
 
-    /// Whom each of them follows; nobody where it says nothing.
+    /// Returns the leader according to each running controller, or an empty name if there is no
+    /// response.
     async fn leaders(&self) -> Vec<String> {
         let responses = self.query_all(async |mut client| {
             let response = client.members(api::MembersRequest {}).await?.into_inner();
@@ -188,7 +188,7 @@ impl DemoCluster {
         responses.map(Result::unwrap_or_default).collect()
     }
 
-    /// The one whom all of these name.
+    /// Returns the index of the leader, if all of `leaders` name the same one.
     fn common_leader(&self, leaders: &[String]) -> Option<usize> {
         let first = leaders.first()?;
         let is_unanimous = leaders.iter().all(|leader| leader == first);
@@ -196,7 +196,7 @@ impl DemoCluster {
         members.position(|member| is_unanimous && member.name == *first)
     }
 
-    /// The leader that all running controllers name, once they agree.
+    /// Waits until all running controllers agree on a leader, and returns its index.
     pub(crate) async fn leader(&self) -> Outcome<usize> {
         let deadline = Instant::now() + BOOTSTRAP_TIMEOUT;
         loop {
@@ -213,7 +213,8 @@ impl DemoCluster {
         }
     }
 
-    /// Waits until every controller runs, follows the same leader and has applied what the leader has committed.
+    /// Waits until every controller runs, follows the same leader and has applied what the leader
+    /// has committed.
     pub(crate) async fn ready(&mut self) -> Outcome {
         let deadline = Instant::now() + BOOTSTRAP_TIMEOUT;
         loop {
@@ -231,7 +232,7 @@ impl DemoCluster {
                 }
             }
             let timed_out = Instant::now() > deadline;
-            // What they say of themselves is worth its time only once they follow one leader.
+            // Statuses are expensive, so read them only once there is a common leader.
             if timed_out || self.common_leader(&self.leaders().await).is_some() {
                 let views = self.statuses().await;
                 if is_converged(&views) {
@@ -260,7 +261,7 @@ impl DemoCluster {
     }
 }
 
-/// Whether all answer, name one leader and stand at one index.
+/// Returns whether all controllers responded, agree on a leader, and have caught up.
 fn is_converged(views: &[Result<api::StatusResponse, Status>]) -> bool {
     let Ok(views) = views
         .iter()

@@ -1,4 +1,4 @@
-//! What the demo consists of: workloads and services, the same for each kind of sidecar.
+//! The demo's workloads and services, repeated for each kind of data plane.
 
 mod objects;
 mod proxyless;
@@ -10,7 +10,7 @@ pub(crate) use objects::{
 };
 pub(crate) use proxyless::{FRESH_PROXYLESS, ProxylessApps, SPLIT, proxyless_apps};
 
-/// The namespace of everything.
+/// The namespace of all demo objects.
 pub(crate) const NAMESPACE: &str = "demo";
 /// The mesh's trust domain.
 pub(crate) const TRUST_DOMAIN: &str = "demo.maille.dev";
@@ -20,23 +20,23 @@ pub(crate) const TRUST_DOMAIN: &str = "demo.maille.dev";
 pub(crate) struct WorkloadPort {
     pub(crate) name: &'static str,
     pub(crate) number: u16,
-    /// As the sidecar's configuration names it.
+    /// The protocol's name in the sidecar's config.
     pub(crate) protocol: &'static str,
 }
 
-/// What a sidecar is.
+/// The kind of data plane that a workload uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DataPlane {
     /// `maille-proxy run`.
     Native,
     /// Envoy, with `maille-proxy agent` beside it.
     Envoy,
-    /// A program with gRPC's xDS in it, with `maille-proxy agent` beside it.
+    /// A proxyless gRPC app, with `maille-proxy agent` beside it.
     Grpc,
 }
 
 impl DataPlane {
-    /// As the names of checks say it.
+    /// Returns the name used in check names.
     pub(crate) fn name(self) -> &'static str {
         match self {
             DataPlane::Native => "native",
@@ -52,12 +52,12 @@ pub(crate) struct Workload {
     pub(crate) name: &'static str,
     pub(crate) account: &'static str,
     pub(crate) kind: DataPlane,
-    /// The application that it serves with, of those of `maille dev-app`.
+    /// The `maille dev-app` subcommand that it serves with, if any.
     pub(crate) app: Option<&'static str>,
     pub(crate) labels: &'static [(&'static str, &'static str)],
     pub(crate) ports: &'static [WorkloadPort],
     pub(crate) host: Host,
-    /// Only the checks need it.
+    /// Whether only the checks need this workload.
     pub(crate) check_only: bool,
 }
 
@@ -71,20 +71,20 @@ const fn port(name: &'static str, number: u16, protocol: &'static str) -> Worklo
 
 const HTTP: WorkloadPort = port("http", 8080, "http1");
 const HTTP2: WorkloadPort = port("http2", 8081, "http2");
-/// The application's own TLS.
+/// Application-level TLS.
 pub(crate) const SECURE: WorkloadPort = port("secure", 8443, "tls");
 const GRPC: WorkloadPort = port("grpc", 9000, "grpc");
-/// Its protocol is found out: nobody tells the mesh that this server speaks first.
+/// Uses protocol detection: the mesh is not configured to know that this server speaks first.
 const BANNER: WorkloadPort = port("banner", 7100, "detect");
-/// A second port of the banner's application, which the mesh does not know: for a direct connection beside one through the mesh.
+/// A second port of the banner app, unknown to the mesh, as a baseline for direct connections.
 pub(crate) const BANNER_DIRECT: u16 = 7101;
 const API_PORTS: &[WorkloadPort] = &[HTTP, HTTP2, SECURE];
 
-/// What is there once for each kind of sidecar.
+/// The workloads that exist once for each kind of sidecar.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WorkloadSet {
     pub(crate) kind: DataPlane,
-    /// The web front.
+    /// The web frontend.
     pub(crate) web: Workload,
     /// The API's two versions.
     pub(crate) api: [Workload; 2],
@@ -92,11 +92,11 @@ pub(crate) struct WorkloadSet {
     pub(crate) greeter: Workload,
     /// The server-first TCP service.
     pub(crate) banner: Workload,
-    /// Calls, and may call nothing. Serves nothing.
+    /// A client that is denied everywhere. It serves nothing.
     pub(crate) denied_client: Workload,
 }
 
-/// The sets of a demo: the first is always there.
+/// The workload sets. The first is always present.
 static SETS: [WorkloadSet; 2] = [
     NATIVE,
     WorkloadSet {
@@ -151,7 +151,7 @@ const NATIVE: WorkloadSet = WorkloadSet {
     denied_client: STRANGER,
 };
 
-/// The web front.
+/// The web frontend.
 pub(crate) const WEB: Workload =
     server_workload("web", "web", "web", &[("app", "web")], &[HTTP], 21);
 /// The API's first version.
@@ -175,10 +175,10 @@ pub(crate) const BANNER_HOST: Workload = server_workload(
     &[BANNER],
     25,
 );
-/// Calls, and may not call the API's private part. Serves nothing.
+/// A client that is denied the API's private path. It serves nothing.
 pub(crate) const GUEST: Workload = client_workload("guest", &[("app", "guest")], 26);
 const STRANGER: Workload = client_workload("stranger", &[("app", "stranger")], 28);
-/// Takes the place of `api-v1` while the checks replace an endpoint.
+/// Replaces `api-v1` when the checks replace an endpoint.
 const API_V1_SPARE: Workload = Workload {
     check_only: true,
     ..api("api-v1b", &[("app", "api"), ("version", "v1")], 27)
@@ -218,7 +218,7 @@ const fn client_workload(name: &'static str, labels: Labels, host: u8) -> Worklo
     }
 }
 
-/// The same behind Envoy.
+/// Derives a workload that uses Envoy from a native one.
 const fn envoy(
     template: Workload,
     name: &'static str,
@@ -236,12 +236,12 @@ const fn envoy(
     }
 }
 
-/// The native set, and with `envoy` the same again behind Envoy.
+/// Returns the native set and, with `envoy`, the Envoy set.
 pub(crate) fn sets(envoy: bool) -> &'static [WorkloadSet] {
     if envoy { &SETS } else { &SETS[..1] }
 }
 
-/// All workloads of a demo.
+/// Returns all workloads of the demo.
 pub(crate) fn workloads(sets: &[WorkloadSet]) -> Vec<Workload> {
     let mut all = sets
         .iter()
@@ -252,7 +252,7 @@ pub(crate) fn workloads(sets: &[WorkloadSet]) -> Vec<Workload> {
     all
 }
 
-/// Workloads of which one runs at a time, and takes the other's place while the checks replace endpoints. The first of each begins.
+/// Returns pairs of workloads that replace each other in the checks. The first of each starts.
 pub(crate) fn replaceable_pairs(sets: &[WorkloadSet]) -> Vec<[Workload; 2]> {
     let proxyless = proxyless_apps(sets).map(|all| [all.greeter, all.greeter_spare]);
     [[API_V1, API_V1_SPARE]]
@@ -262,12 +262,12 @@ pub(crate) fn replaceable_pairs(sets: &[WorkloadSet]) -> Vec<[Workload; 2]> {
 }
 
 impl Workload {
-    /// The identity that its certificate carries.
+    /// Returns the workload's SPIFFE ID.
     pub(crate) fn identity(&self) -> String {
         format!("spiffe://{TRUST_DOMAIN}/ns/{NAMESPACE}/sa/{}", self.account)
     }
 
-    /// The set that it belongs to, or is like.
+    /// Returns the workload's set. Proxyless apps map to the native set.
     pub(crate) fn set(&self) -> &'static WorkloadSet {
         match self.kind {
             DataPlane::Native | DataPlane::Grpc => &SETS[0],
@@ -333,7 +333,7 @@ pub(crate) struct ServicePort {
 }
 
 impl ServicePort {
-    /// Services are called as the accounts of those who serve them.
+    /// A service has the name of its workload's service account.
     const fn new(workload: &Workload, port: WorkloadPort) -> ServicePort {
         ServicePort {
             service: workload.account,
@@ -357,10 +357,10 @@ pub(crate) const API_H2: ServicePort = NATIVE.api_http2();
 pub(crate) const GREETER_GRPC: ServicePort = NATIVE.greeter_grpc();
 /// The server-first service.
 pub(crate) const BANNER_TCP: ServicePort = NATIVE.banner_tcp();
-/// A destination that the outage check calls once and then leaves alone until no controller is there.
+/// A destination that the outage check calls once, and then not until all controllers are down.
 pub(crate) const IDLE: ServicePort = ServicePort::api_alias("idle");
 
-/// Destinations that the failover check has never called before: one for each disturbance.
+/// Destinations that the failover check calls for the first time, one for each disruption.
 pub(crate) const FRESH: [ServicePort; 4] = [
     ServicePort::api_alias("fresh-0"),
     ServicePort::api_alias("fresh-1"),
@@ -368,7 +368,7 @@ pub(crate) const FRESH: [ServicePort; 4] = [
     ServicePort::api_alias("fresh-3"),
 ];
 
-/// Every destination that a client of the demo calls.
+/// Returns every destination that a client of the demo calls.
 pub(crate) fn targets(sets: &[WorkloadSet]) -> Vec<ServicePort> {
     let programs = proxyless_apps(sets).map(ProxylessApps::greeter_grpc);
     let all = sets.iter().flat_map(WorkloadSet::targets).chain(programs);

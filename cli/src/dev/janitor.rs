@@ -1,5 +1,6 @@
-//! Takes a run away: processes, namespaces (and with them interfaces, routes, rules), files. Done at the end of every run, again by a process of its own
-//! that outlives a killed run, and once more at the next start for what even that could not do.
+//! Cleanup of a run: processes, network namespaces (with their interfaces, routes and rules) and
+//! files. It runs at the end of every run, again in a separate process that outlives a killed run,
+//! and at the next start for anything that remains.
 
 use std::io::Read;
 use std::path::Path;
@@ -15,12 +16,12 @@ use crate::failure::{Failure, Outcome};
 use super::namespaces::Namespaces;
 use super::run_directory::RunDirectory;
 
-/// How long a killed process may take to vanish before we say so.
+/// How long a killed process may take to exit before it is reported.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Between two looks.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Starts the process that cleans up after a run that was killed. It waits for the end of its standard input, whose other end this process holds.
+/// Starts the process that cleans up after a killed run. It waits for EOF on its stdin, whose other
+/// end this process holds.
 pub(crate) fn start(run: &RunDirectory) -> Outcome<tokio::process::Child> {
     let exe = std::env::current_exe()
         .map_err(|error| Failure::failed("cannot find the path of this binary").caused_by(error))?;
@@ -30,19 +31,16 @@ pub(crate) fn start(run: &RunDirectory) -> Outcome<tokio::process::Child> {
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
         .stderr(Stdio::null())
-        // A group of its own: Ctrl-C at the terminal is not meant for it.
+        // Use a separate process group, so that Ctrl-C at the terminal does not reach it.
         .process_group(0)
         .spawn()
         .map_err(|error| Failure::failed("cannot start the cleanup process").caused_by(error))
 }
 
-/// `maille dev-janitor`.
-///
-/// # Errors
-/// Something could not be removed.
+/// Runs `maille dev-janitor`. Fails if something cannot be removed.
 pub async fn wait_and_clean(args: &DevJanitor) -> Outcome {
     let mut rest = Vec::new();
-    // An error means that the other end is gone as well.
+    // An error also means that the parent has exited.
     let _ignored = std::io::stdin().lock().read_to_end(&mut rest);
     match RunDirectory::open(&args.run) {
         Some(run) => clean(&run, false).await,
@@ -50,7 +48,7 @@ pub async fn wait_and_clean(args: &DevJanitor) -> Outcome {
     }
 }
 
-/// Takes away every run below `root`, and every namespace, whose owner is gone.
+/// Removes every run below `root`, and every network namespace, whose owner has exited.
 pub(crate) async fn clean_abandoned(root: &Path) -> Outcome {
     let mut result = Ok(());
     for run in RunDirectory::abandoned(root) {
@@ -66,7 +64,7 @@ pub(crate) async fn clean_abandoned(root: &Path) -> Outcome {
     result
 }
 
-/// Takes one run away. Everything is tried, whatever fails; the first failure is told.
+/// Removes one run. Attempts every step, and returns the first failure.
 pub(crate) async fn clean(run: &RunDirectory, keep: bool) -> Outcome {
     let namespaces = Namespaces::new(run.id());
     let killed = kill_and_wait(run, &namespaces).await;
@@ -100,7 +98,7 @@ async fn kill_and_wait(run: &RunDirectory, namespaces: &Namespaces) -> Outcome {
 
 fn kill_all(pids: &[u32]) {
     for pid in pids.iter().filter_map(|pid| Pid::from_raw(*pid as i32)) {
-        // It may have ended meanwhile; the caller looks again.
+        // The process may have exited already. The caller checks again.
         let _ignored = kill_process(pid, Signal::KILL);
     }
 }

@@ -1,4 +1,5 @@
-//! Where everything of the demo is: in namespaces each host has addresses of its own and the default ports; on loopback each listener has a port of its own.
+//! The demo's network layout. With namespaces, each host has its own addresses and the default
+//! ports. On loopback, each listener has its own port.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
@@ -13,7 +14,7 @@ use super::namespaces::Host;
 pub(crate) const CONTROLLERS: [(&str, Host); 3] =
     [("c1", Host(11)), ("c2", Host(12)), ("c3", Host(13))];
 
-/// What a port is for.
+/// The purpose of a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum PortRole {
     Xds,
@@ -23,24 +24,24 @@ pub(crate) enum PortRole {
     Mesh,
     Admin,
     Metrics,
-    /// The administration of an Envoy, which listens on the loopback of its host.
+    /// Envoy's admin interface, which listens on its host's loopback.
     EnvoyAdmin,
-    /// The application itself, by its port in the mesh.
+    /// The application itself, identified by its port in the mesh.
     Application(u16),
     /// An explicit listener.
     Upstream(Family, ServicePort),
 }
 
-/// Where everything is.
+/// The assignment of addresses and ports.
 #[derive(Clone, Debug)]
 pub(crate) enum Layout {
     Namespaces,
-    /// Ports by host and use.
+    /// Ports by host and role.
     Loopback(BTreeMap<(String, PortRole), u16>),
 }
 
 impl Layout {
-    /// A layout on loopback, of ports that are free now.
+    /// Creates a loopback layout from ports that are currently free.
     pub(crate) fn loopback(sets: &[WorkloadSet]) -> Outcome<Layout> {
         let mut keys = Vec::new();
         for (name, _) in CONTROLLERS {
@@ -74,7 +75,7 @@ impl Layout {
             .chain(upstreams);
             keys.extend(roles.map(|role| (workload.name.to_string(), role)));
         }
-        // All are held until all are found, so that none is given twice.
+        // Keep all listeners open until the end, so that no port is assigned twice.
         let listeners = keys
             .iter()
             .map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))
@@ -113,12 +114,12 @@ impl Layout {
         }
     }
 
-    /// Whether every host is a namespace.
+    /// Returns whether each host is a network namespace.
     pub(crate) fn has_namespaces(&self) -> bool {
         matches!(self, Layout::Namespaces)
     }
 
-    /// A controller's address for one use.
+    /// Returns a controller's address for a port role.
     pub(crate) fn controller(&self, (name, host): (&str, Host), role: PortRole) -> SocketAddr {
         let ip = if self.has_namespaces() {
             IpAddr::V4(host.v4())
@@ -128,7 +129,7 @@ impl Layout {
         SocketAddr::new(ip, self.port(name, role))
     }
 
-    /// The addresses by which others reach a workload.
+    /// Returns the addresses at which others reach a workload.
     pub(crate) fn addresses(&self, workload: &Workload) -> Vec<IpAddr> {
         match self {
             Layout::Namespaces => vec![workload.host.v4().into(), workload.host.v6().into()],
@@ -136,7 +137,7 @@ impl Layout {
         }
     }
 
-    /// A port of a sidecar, at an address where the hub reaches it.
+    /// Returns the address at which the hub reaches a port of a sidecar.
     pub(crate) fn sidecar(&self, workload: &Workload, role: PortRole) -> SocketAddr {
         let ip = if self.has_namespaces() {
             IpAddr::V4(workload.host.v4())
@@ -146,7 +147,7 @@ impl Layout {
         SocketAddr::new(ip, self.port(workload.name, role))
     }
 
-    /// An Envoy's administration, for who is on its host.
+    /// Returns Envoy's admin address, which is reachable only from its host.
     pub(crate) fn envoy_admin(&self, workload: &Workload) -> SocketAddr {
         (
             Ipv4Addr::LOCALHOST,
@@ -155,7 +156,7 @@ impl Layout {
             .into()
     }
 
-    /// Where a workload's application listens.
+    /// Returns the address on which a workload's application listens.
     pub(crate) fn application(&self, workload: &Workload, port: u16) -> SocketAddr {
         let ip = if self.has_namespaces() {
             IpAddr::V6(Ipv6Addr::UNSPECIFIED)
@@ -165,16 +166,16 @@ impl Layout {
         SocketAddr::new(ip, self.port(workload.name, PortRole::Application(port)))
     }
 
-    /// Where somebody outside the mesh calls a workload's port: past no sidecar of its own.
+    /// Returns the address at which a client without a sidecar calls a workload's port.
     pub(crate) fn external_address(&self, workload: &Workload, port: u16) -> String {
         match self {
             Layout::Namespaces => format!("{}:{port}", workload.host.v4()),
-            // Without redirection the way past the client's side leads to the sidecar's mesh port.
+            // Without redirection, such a client reaches the sidecar only at its mesh port.
             Layout::Loopback(_) => self.sidecar(workload, PortRole::Mesh).to_string(),
         }
     }
 
-    /// The banner's port that the mesh does not know.
+    /// Returns the banner app's address that bypasses the mesh.
     pub(crate) fn direct_address(&self) -> String {
         let banner = demo::BANNER_HOST;
         match self {
@@ -183,7 +184,8 @@ impl Layout {
         }
     }
 
-    /// What a workload's application calls to reach a service: a name, or an explicit listener.
+    /// Returns the address that an application dials for a service: a DNS name or an explicit
+    /// listener.
     pub(crate) fn target(&self, client: &Workload, target: ServicePort, family: Family) -> String {
         match self {
             Layout::Namespaces => format!("{}.{NAMESPACE}.mesh:{}", target.service, target.port),
@@ -203,7 +205,7 @@ impl Layout {
         .to_string()
     }
 
-    /// All explicit listeners of a workload; none where there is redirection.
+    /// Returns a workload's explicit listeners. There are none with redirection.
     pub(crate) fn listeners(&self, client: &Workload) -> Vec<(String, ServicePort)> {
         let Layout::Loopback(ports) = self else {
             return Vec::new();

@@ -1,4 +1,4 @@
-//! The running demo: controllers, sidecars, applications, and the trickle of traffic.
+//! The running demo: controllers, sidecars, applications and background traffic.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,15 +21,15 @@ use super::namespaces::{HUB, Namespaces};
 use super::process::AppProcess;
 use super::sidecars::{DemoContext, Sidecar};
 
-/// From the last sidecar's readiness until all its callers know: a few exchanges with the controllers.
+/// Time from the last sidecar's readiness until all its clients know of it: a few xDS round trips.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(45);
-/// The trickle that keeps the picture alive, in pages a second: each is three calls behind the front.
+/// Background load for the UI, in pages a second. Each page makes three backend calls.
 const BACKGROUND_RATE: u32 = 10;
 
-/// For a limited number of calls: ten seconds for each that hangs, and a machine that is busy.
+/// The timeout of a batch of calls. It allows ten seconds for each that hangs, on a busy machine.
 pub(crate) const BATCH_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// Everything that runs.
+/// All running components of the demo.
 #[derive(Debug)]
 pub(crate) struct DemoMesh {
     pub(crate) sets: &'static [WorkloadSet],
@@ -38,21 +38,22 @@ pub(crate) struct DemoMesh {
     pub(crate) sidecars: BTreeMap<&'static str, Sidecar>,
     pub(crate) apps: BTreeMap<&'static str, AppProcess>,
     clients: u32,
-    /// One writer for as long as the demo runs: a controller that stood still may pass an old write on, and a later one stays.
+    /// One writer ID for the whole run, so that an old write forwarded by a stalled controller
+    /// cannot overwrite a later one.
     writer: String,
     sequence: u64,
 }
 
-/// Who makes load.
+/// The source of a load.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Caller {
     /// A workload, through its sidecar.
     Workload(Workload),
-    /// Somebody on the same network without a sidecar.
+    /// A client on the same network without a sidecar.
     External,
 }
 
-/// The load that a client is to make.
+/// The load that a client generates.
 #[derive(Clone, Debug)]
 pub(crate) struct LoadSpec {
     pub(crate) protocol: Protocol,
@@ -68,7 +69,7 @@ pub(crate) struct LoadSpec {
 }
 
 impl LoadSpec {
-    /// `count` calls as fast as answers come.
+    /// Describes `count` calls without a rate limit.
     pub(crate) fn batch(protocol: Protocol, target: impl Into<String>, count: u64) -> LoadSpec {
         LoadSpec {
             count: Some(count),
@@ -76,7 +77,7 @@ impl LoadSpec {
         }
     }
 
-    /// Calls at a rate until stopped.
+    /// Describes calls at a fixed rate until stopped.
     pub(crate) fn steady(protocol: Protocol, target: impl Into<String>, rate: u32) -> LoadSpec {
         LoadSpec {
             protocol,
@@ -124,7 +125,7 @@ impl LoadSpec {
 }
 
 impl DemoMesh {
-    /// Builds everything. `spares`: also what only the checks need.
+    /// Starts the whole mesh. With `for_checks`, includes the workloads that only the checks need.
     pub(crate) async fn start(
         context: DemoContext,
         sets: &'static [WorkloadSet],
@@ -204,7 +205,7 @@ impl DemoMesh {
     /// Starts a workload's application and sidecar.
     pub(crate) async fn run_workload(&mut self, workload: &Workload) -> Outcome {
         if workload.kind == DataPlane::Grpc {
-            // A program is told by the agent's configuration.
+            // A proxyless app is configured by its agent, so the agent starts first.
             self.run_sidecar(workload).await?;
             return self.run_application(workload).await;
         }
@@ -237,7 +238,8 @@ impl DemoMesh {
         }
     }
 
-    /// Has workloads drain and end, all at the same time: first the sidecars, which say so to all callers, then the applications.
+    /// Drains and stops workloads concurrently: first the sidecars, which notify all clients, then
+    /// the applications.
     pub(crate) async fn stop_workloads(&mut self, workloads: &[Workload]) -> Outcome {
         let sidecars = self.sidecars.values_mut().filter(|sidecar| {
             let name = sidecar.workload.name;
@@ -254,7 +256,7 @@ impl DemoMesh {
         Ok(())
     }
 
-    /// Waits until the front's pages are whole: every part of the mesh has done its work then.
+    /// Waits until the frontend's pages succeed, which shows that every part of the mesh works.
     async fn settle(&mut self, frontend: &Workload) -> Outcome {
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         loop {
@@ -276,7 +278,7 @@ impl DemoMesh {
         }
     }
 
-    /// Where a front is visited: in namespaces through its sidecar's redirection, on loopback at the application itself.
+    /// Returns a frontend's address: redirected to its sidecar with namespaces, direct on loopback.
     fn frontend_address(&self, web: &Workload) -> String {
         match self.context.layout {
             Layout::Namespaces => self.context.layout.external_address(web, 8080),
@@ -284,7 +286,7 @@ impl DemoMesh {
         }
     }
 
-    /// Starts the trickle of visits to a front.
+    /// Starts the background traffic to a frontend.
     pub(crate) fn start_visitor(&mut self, web: &Workload) -> Outcome<AppProcess> {
         let load = LoadSpec {
             connections: 2,
@@ -293,12 +295,11 @@ impl DemoMesh {
         self.start_client(Caller::External, &load)
     }
 
-    /// What a workload's application calls to reach a destination.
+    /// Returns the address that a workload's application dials to reach a destination.
     pub(crate) fn target(&self, client: &Workload, target: ServicePort, family: Family) -> String {
         self.context.layout.target(client, target, family)
     }
 
-    /// Starts a client.
     pub(crate) fn start_client(&mut self, caller: Caller, load: &LoadSpec) -> Outcome<AppProcess> {
         self.clients += 1;
         let host = match caller {
@@ -315,12 +316,12 @@ impl DemoMesh {
             .app(host, &format!("client-{}", self.clients), &arguments)
     }
 
-    /// Makes a limited number of calls and gives their count.
+    /// Makes a batch of calls and returns their tally.
     pub(crate) async fn run_load(&mut self, caller: Caller, load: LoadSpec) -> Outcome<Tally> {
         self.start_client(caller, &load)?.wait(BATCH_TIMEOUT).await
     }
 
-    /// The same by a program with gRPC's xDS in it.
+    /// Makes a batch of calls from a proxyless gRPC app.
     pub(crate) async fn run_grpc_load(
         &mut self,
         caller: &Workload,
@@ -332,7 +333,7 @@ impl DemoMesh {
             .await
     }
 
-    /// Starts such a program.
+    /// Starts a proxyless gRPC client.
     pub(crate) fn start_grpc_client(
         &mut self,
         caller: &Workload,
@@ -354,7 +355,7 @@ impl DemoMesh {
     }
 }
 
-/// Applies objects and gives the mesh index.
+/// Applies objects and returns the mesh index.
 async fn apply(
     cluster: &Cluster,
     (writer, sequence): (&str, u64),

@@ -1,4 +1,5 @@
-//! Network namespaces: one a host of the demo, joined by a bridge in one of their own, so that nothing of the machine's network is touched.
+//! Network namespaces, one per demo host. A bridge in a separate namespace joins them, so that the
+//! machine's own network is untouched.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
@@ -11,20 +12,20 @@ use crate::failure::{Exit, Failure, Outcome};
 
 use super::run_directory::ProcessId;
 
-/// What every name of ours starts with.
+/// The prefix of all namespace names.
 const PREFIX: &str = "maille";
 /// Where `ip netns` keeps namespaces by name.
 const NETNS_DIR: &str = "/run/netns";
-/// Where `ip netns exec` finds files that stand over those in /etc.
+/// Where `ip netns exec` finds files that override those in /etc.
 const NETNS_ETC_DIR: &str = "/etc/netns";
-/// In a namespace's resolv.conf: whose the namespace is.
+/// Starts the comment in a namespace's resolv.conf that names its owner process.
 const OWNER_PREFIX: &str = "# maille dev ";
-/// The bridge, in the namespace that is its own.
+/// The name of the bridge, which is in the hub namespace.
 const BRIDGE: &str = "br0";
-/// The namespace of the bridge, of the controllers, and of whoever is outside the mesh.
+/// The namespace of the bridge, the controllers, and clients outside the mesh.
 pub(crate) const HUB: &str = "hub";
 
-/// A host of the demo: its last byte in both networks.
+/// A demo host, identified by the last byte of its IPv4 and IPv6 addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Host(pub(crate) u8);
 
@@ -32,12 +33,12 @@ impl Host {
     /// The bridge itself.
     pub(crate) const BRIDGE: Host = Host(1);
 
-    /// 10.47.0.x: nothing outside the namespaces ever sees it.
+    /// Returns 10.47.0.x, which is not visible outside the namespaces.
     pub(crate) fn v4(self) -> Ipv4Addr {
         Ipv4Addr::new(10, 47, 0, self.0)
     }
 
-    /// fd47::x.
+    /// Returns fd47::x.
     pub(crate) fn v6(self) -> Ipv6Addr {
         Ipv6Addr::new(0xfd47, 0, 0, 0, 0, 0, 0, u16::from(self.0))
     }
@@ -50,19 +51,18 @@ pub(crate) struct Namespaces {
 }
 
 impl Namespaces {
-    /// Those of the run with this id.
     pub(crate) fn new(run: &str) -> Namespaces {
         Namespaces {
             run: run.to_string(),
         }
     }
 
-    /// The full name of one.
+    /// Returns the full name of a host's namespace.
     pub(crate) fn name(&self, host: &str) -> String {
         format!("{PREFIX}-{}-{host}", self.run)
     }
 
-    /// Makes the hub: the bridge, with an address for each of `residents` (the controllers).
+    /// Creates the hub: the bridge, with an address for each of `hosts` (the controllers).
     pub(crate) async fn create_hub(&self, hosts: &[Host]) -> Outcome {
         self.add(HUB).await?;
         let mut script =
@@ -73,7 +73,7 @@ impl Namespaces {
         self.batch(HUB, &script).await
     }
 
-    /// Makes a host and joins it to the hub.
+    /// Creates a host's namespace and connects it to the hub.
     pub(crate) async fn create_host(&self, name: &str, host: Host) -> Outcome {
         self.add(name).await?;
         let peer = self.name(name);
@@ -88,7 +88,7 @@ impl Namespaces {
         self.batch(name, &script).await
     }
 
-    /// The command that runs `program` inside.
+    /// Builds a command that runs `program` in a host's namespace.
     pub(crate) fn enter(&self, host: &str, program: &Path) -> Command {
         let mut command = Command::new("ip");
         command
@@ -99,7 +99,7 @@ impl Namespaces {
 
     async fn add(&self, host: &str) -> Outcome {
         let name = self.name(host);
-        // First the file: it says whose the namespace is, should this process be killed in between.
+        // Write the file first: it records the owner in case this process is killed in between.
         let owner = ProcessId::current()
             .map(ProcessId::encode)
             .unwrap_or_default();
@@ -126,7 +126,7 @@ impl Namespaces {
             .stderr(Stdio::piped());
         let mut child = command.spawn().map_err(|error| spawn_failure(&error))?;
         if let Some(mut input) = child.stdin.take() {
-            // If it has ended early its exit says why.
+            // If `ip` exits early, its exit status reports the reason.
             let _ignored = input.write_all(script.as_bytes()).await;
         }
         let output = child
@@ -136,7 +136,7 @@ impl Namespaces {
         check_status(&format!("cannot set up network namespace {name}"), &output)
     }
 
-    /// The pids of all processes inside.
+    /// Returns the PIDs of all processes in the namespaces.
     pub(crate) async fn processes(&self) -> Vec<u32> {
         let mut pids = Vec::new();
         for name in self.existing() {
@@ -155,7 +155,7 @@ impl Namespaces {
         pids
     }
 
-    /// Takes all of them away; with a namespace go its interfaces, routes and rules.
+    /// Deletes all namespaces, which also removes their interfaces, routes and rules.
     pub(crate) async fn remove(&self) -> Outcome {
         let mut result = Ok(());
         for name in self.existing() {
@@ -169,7 +169,7 @@ impl Namespaces {
                 Failure::failed(format!("cannot remove {}", dir.display())).caused_by(error)
             }));
         }
-        // If it was made for us alone it is empty now, and goes too.
+        // The directory is empty if only this run used it, so remove it too.
         if std::fs::read_dir(NETNS_ETC_DIR).is_ok_and(|mut rest| rest.next().is_none()) {
             let _ignored = std::fs::remove_dir(NETNS_ETC_DIR);
         }
@@ -188,7 +188,7 @@ impl Namespaces {
         names
     }
 
-    /// The runs that have namespaces and no owner any more.
+    /// Returns the runs that still have namespaces, but whose owner has exited.
     pub(crate) fn abandoned() -> Vec<Namespaces> {
         let mut runs = list(Path::new(NETNS_ETC_DIR))
             .into_iter()
@@ -202,7 +202,7 @@ impl Namespaces {
 }
 
 fn addresses(host: Host, interface: &str) -> String {
-    // Without `nodad` a v6 address cannot be used for its first seconds.
+    // Without `nodad`, an IPv6 address is unusable for its first seconds.
     format!(
         "addr add {}/24 dev {interface}\naddr add {}/64 dev {interface} nodad\n",
         host.v4(),
@@ -217,7 +217,7 @@ fn list(dir: &Path) -> Vec<String> {
         .collect()
 }
 
-/// `maille-<run>-<host>` → `<run>`.
+/// Extracts `<run>` from `maille-<run>-<host>`.
 fn parse_run_id(name: &str) -> Option<String> {
     let (run, host) = name
         .strip_prefix(PREFIX)?
@@ -233,7 +233,7 @@ fn has_owner(name: &str) -> bool {
     else {
         return false;
     };
-    // Without our mark it is somebody else's, and so not ours to remove.
+    // Without the owner comment, the namespace belongs to another program and must stay.
     let Some(owner) = text
         .lines()
         .next()
@@ -266,7 +266,7 @@ fn spawn_failure(error: &std::io::Error) -> Failure {
         .hint("install iproute2, or pass --no-netns")
 }
 
-/// The programs that the namespaces need, and are not installed.
+/// Returns the packages that network namespaces need and that are not installed.
 pub(crate) fn missing_packages() -> Vec<&'static str> {
     let is_installed = |program: &str| {
         let path = std::env::var_os("PATH").unwrap_or_default();

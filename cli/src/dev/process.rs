@@ -1,4 +1,4 @@
-//! Starts the processes of the demo, each in its host's namespace and under its user, and ends them.
+//! Starts and stops the demo's processes, each in its host's namespace and as its own user.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -19,12 +19,12 @@ use super::app::tally::{Tally, TallyReport};
 use super::namespaces::Namespaces;
 use super::run_directory::RunDirectory;
 
-/// An application needs no longer than this to listen, or to end once it may.
+/// How long an application may take to start listening, or to exit when stopped.
 const APP_TIMEOUT: Duration = Duration::from_secs(30);
-/// How much of a log is quoted in an error.
+/// Number of log lines quoted in an error.
 const QUOTED_LINES: usize = 12;
 
-/// How processes of this run are started.
+/// Starts the processes of one run.
 #[derive(Clone, Debug)]
 pub(crate) struct Launcher {
     run: RunDirectory,
@@ -32,14 +32,14 @@ pub(crate) struct Launcher {
     exe: PathBuf,
 }
 
-/// What to start.
+/// The description of a process to start.
 #[derive(Clone, Debug)]
 pub(crate) struct LaunchSpec {
-    /// Names the log file.
+    /// The name of the process and of its log file.
     pub(crate) name: String,
     /// The host (namespace) to run in.
     pub(crate) host: String,
-    /// The user to run as; the own where none is named.
+    /// The user to run as, or `None` for the current one.
     pub(crate) uid: Option<u32>,
     pub(crate) program: PathBuf,
     pub(crate) arguments: Vec<OsString>,
@@ -54,7 +54,7 @@ pub(crate) struct Process {
 }
 
 impl Launcher {
-    /// Without namespaces every host is this machine.
+    /// Creates a launcher. Without namespaces, every host is this machine.
     pub(crate) fn new(run: &RunDirectory, namespaces: Option<Namespaces>) -> Outcome<Launcher> {
         let exe = std::env::current_exe().map_err(|error| {
             Failure::failed("cannot find the path of this binary").caused_by(error)
@@ -66,11 +66,11 @@ impl Launcher {
         })
     }
 
-    /// Starts a program that writes nothing but a log.
+    /// Starts a program whose output goes only to its log.
     pub(crate) fn spawn_daemon(&self, launch: &LaunchSpec) -> Outcome<Process> {
         let (mut command, log) = self.command(launch)?;
         let output = log_file(&log)?;
-        // An Envoy opens its standard output anew, and so must be allowed to.
+        // Envoy reopens its stdout, so its user must own the file.
         fchown(&output, launch.uid, launch.uid).map_err(|error| {
             Failure::failed(format!(
                 "cannot change the owner of {} to the user of {}",
@@ -99,7 +99,7 @@ impl Launcher {
         self.spawn_app(&launch)
     }
 
-    /// Starts a program that talks as applications of the demo do.
+    /// Starts a program that uses the demo applications' stdin and stdout protocol.
     pub(crate) fn spawn_app(&self, launch: &LaunchSpec) -> Outcome<AppProcess> {
         let (mut command, log) = self.command(launch)?;
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
@@ -114,7 +114,7 @@ impl Launcher {
         Ok(AppProcess::new(process, input, output))
     }
 
-    /// Runs a program to its end and gives back what it said.
+    /// Runs a program to completion and returns its stdout.
     pub(crate) async fn run(&self, launch: &LaunchSpec) -> Outcome<String> {
         let (mut command, log) = self.command(launch)?;
         let output = command
@@ -171,7 +171,8 @@ impl Launcher {
             .args(&launch.arguments)
             .stderr(log_file(&log)?)
             .kill_on_drop(true);
-        // A group of its own: Ctrl-C is for the demo, which ends its processes in order.
+        // Use a separate process group: only the demo gets Ctrl-C, and stops its processes in
+        // order.
         command.process_group(0);
         Ok((command, log))
     }
@@ -199,7 +200,7 @@ fn log_file(path: &Path) -> Outcome<File> {
 }
 
 impl Process {
-    /// Whether it has ended by itself.
+    /// Returns the exit status, if the process has exited.
     pub(crate) fn exit_status(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().ok().flatten()
     }
@@ -207,12 +208,12 @@ impl Process {
     /// Sends a signal.
     pub(crate) fn signal(&self, signal: Signal) {
         if let Some(pid) = self.child.id().and_then(|pid| Pid::from_raw(pid as i32)) {
-            // It may have ended meanwhile; whoever waits for it learns that.
+            // The process may have exited already, which the next wait reports.
             let _ignored = kill_process(pid, signal);
         }
     }
 
-    /// Kills it, as `kill -9` does, and waits until it is gone.
+    /// Sends SIGKILL and waits for the exit.
     pub(crate) async fn kill(&mut self) -> Outcome {
         self.child
             .kill()
@@ -220,7 +221,7 @@ impl Process {
             .map_err(|error| Failure::failed(format!("cannot kill {}", self.name)).caused_by(error))
     }
 
-    /// Asks it to end (SIGTERM) and waits; kills it when the time is up and says so.
+    /// Sends SIGTERM and waits. After `limit`, kills the process and fails.
     pub(crate) async fn stop(&mut self, limit: Duration) -> Outcome {
         self.signal(Signal::TERM);
         match tokio::time::timeout(limit, self.child.wait()).await {
@@ -238,12 +239,12 @@ impl Process {
         }
     }
 
-    /// What it has written, and those before it that had its name.
+    /// Reads the log, which includes the output of earlier processes with the same name.
     pub(crate) fn log(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
 
-    /// A failure of this process, with the end of its log.
+    /// Builds an error that quotes the end of the log.
     pub(crate) fn failure(&self, problem: &str) -> Failure {
         let tail = log_tail(&self.log());
         Failure::failed(format!("{} {problem}{tail}", self.name)).hint(format!(
@@ -253,7 +254,7 @@ impl Process {
     }
 }
 
-/// The end of a log, without the lines of an access log: no others are JSON in the demo.
+/// Returns the end of a log without access log lines, which are the only JSON lines in the demo.
 fn log_tail(log: &str) -> String {
     let relevant = log.lines().filter(|line| !line.starts_with("{\""));
     let lines = relevant.rev().take(QUOTED_LINES).collect::<Vec<_>>();
@@ -272,19 +273,19 @@ pub(crate) struct AppProcess {
     output: watch::Receiver<AppOutput>,
 }
 
-/// What an application has printed.
+/// The parsed output of an application.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AppOutput {
-    /// It listens.
+    /// Whether it is listening.
     pub(crate) ready: bool,
-    /// The last counts, by whom it called.
+    /// The latest counts, by destination.
     pub(crate) lines: BTreeMap<String, TallyReport>,
 }
 
 impl AppProcess {
     fn new(process: Process, input: ChildStdin, output: ChildStdout) -> AppProcess {
         let (sender, receiver) = watch::channel(AppOutput::default());
-        // Ends with the application's output.
+        // The task exits when the application's stdout closes.
         tokio::spawn(read_output(output, sender));
         AppProcess {
             process,
@@ -293,7 +294,7 @@ impl AppProcess {
         }
     }
 
-    /// Waits until it listens.
+    /// Waits until the application is listening.
     pub(crate) async fn ready(&mut self) -> Outcome {
         let result =
             tokio::time::timeout(APP_TIMEOUT, self.output.wait_for(|state| state.ready)).await;
@@ -303,12 +304,11 @@ impl AppProcess {
         }
     }
 
-    /// What it has printed so far.
     pub(crate) fn last_output(&self) -> AppOutput {
         self.output.borrow().clone()
     }
 
-    /// Waits for the next line of counts and gives the calls so far.
+    /// Waits for the next report and returns the totals so far.
     pub(crate) async fn next_tally(&mut self) -> Outcome<Tally> {
         match tokio::time::timeout(APP_TIMEOUT, self.output.changed()).await {
             Ok(Ok(())) => Ok(self.tally()),
@@ -326,7 +326,7 @@ impl AppProcess {
             .unwrap_or_default()
     }
 
-    /// Waits until a client with a limited number of calls has made them.
+    /// Waits until a client has finished its batch of calls.
     pub(crate) async fn wait(mut self, limit: Duration) -> Outcome<Tally> {
         match tokio::time::timeout(limit, self.process.child.wait()).await {
             Ok(Ok(status)) if status.success() => {}
@@ -353,18 +353,18 @@ impl AppProcess {
         Ok(self.tally())
     }
 
-    /// Tells it to stop, waits until the calls under way are answered, and gives its last counts.
+    /// Closes stdin, waits for calls in flight, and returns the final counts.
     pub(crate) async fn stop(mut self) -> Outcome<Tally> {
         self.input = None;
         self.wait(APP_TIMEOUT).await
     }
 
-    /// Ends a server that does not heed its input. Nobody may call it any more.
+    /// Stops a server that ignores its stdin. It must have no clients left.
     pub(crate) async fn terminate(mut self) -> Outcome {
         self.process.stop(APP_TIMEOUT).await
     }
 
-    /// Waits until all of its output is read: the channel closes with it.
+    /// Waits until all output has been read, which closes the channel.
     async fn drain_output(&mut self) {
         while self.output.changed().await.is_ok() {}
     }
@@ -372,7 +372,7 @@ impl AppProcess {
 
 async fn read_output(output: ChildStdout, state: watch::Sender<AppOutput>) {
     let mut lines = BufReader::new(output).lines();
-    // An error is the end of the output too.
+    // A read error counts as EOF.
     while let Ok(Some(text)) = lines.next_line().await {
         state.send_modify(|state| match serde_json::from_str::<TallyReport>(&text) {
             Ok(line) => drop(state.lines.insert(line.to.clone(), line)),

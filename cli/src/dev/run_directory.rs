@@ -1,4 +1,4 @@
-//! The one directory of a run: everything that the demo makes is in it, and what is needed to take the rest away.
+//! A run's directory: holds all files that the demo creates, and the records needed for cleanup.
 
 use std::fs::{DirBuilder, File};
 use std::io::Write;
@@ -9,14 +9,14 @@ use rand::Rng;
 
 use crate::failure::{Exit, Failure, Outcome};
 
-/// A Unix socket's path holds 107 bytes (unix(7)); this is the longest below a run's directory.
+/// A Unix socket path holds 107 bytes (unix(7)), and this is the longest below a run's directory.
 const MAX_PATH_LEN: usize = 107 - "/stranger-envoy/data/agent.sock".len();
-/// In the run's directory: whose it is.
+/// The file that identifies the process that owns the run.
 const OWNER_FILE: &str = "owner";
-/// In the run's directory: one file a process, named by its pid.
+/// The subdirectory with one file per process, named by PID.
 const PROCESSES_DIR: &str = "processes";
 
-/// A process, told apart from a later one with the same pid by when it started.
+/// A PID with its start time, which guards against PID reuse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ProcessId {
     pub(crate) pid: u32,
@@ -24,9 +24,10 @@ pub(crate) struct ProcessId {
 }
 
 impl ProcessId {
-    /// The process that has this pid now.
+    /// Returns the live process with this PID, if any.
     pub(crate) fn from_pid(pid: u32) -> Option<ProcessId> {
-        // Field 22 of proc_pid_stat(5); the second, the name, may hold spaces and ends with the last parenthesis.
+        // Field 22 of proc_pid_stat(5). Field 2, the name, may contain spaces and ends at the last
+        // `)`.
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         let fields = stat
             .rsplit_once(')')?
@@ -38,22 +39,20 @@ impl ProcessId {
         alive.then_some(ProcessId { pid, started })
     }
 
-    /// This process.
     pub(crate) fn current() -> Option<ProcessId> {
         ProcessId::from_pid(std::process::id())
     }
 
-    /// Whether it still runs.
     pub(crate) fn is_alive(self) -> bool {
         ProcessId::from_pid(self.pid) == Some(self)
     }
 
-    /// As it is written down.
+    /// Formats the ID for storage.
     pub(crate) fn encode(self) -> String {
         format!("{} {}", self.pid, self.started)
     }
 
-    /// Reads what `text` wrote.
+    /// Parses the stored form.
     pub(crate) fn parse(text: &str) -> Option<ProcessId> {
         let (pid, started) = text.trim().split_once(' ')?;
         Some(ProcessId {
@@ -63,7 +62,6 @@ impl ProcessId {
     }
 }
 
-/// A run's directory.
 #[derive(Clone, Debug)]
 pub(crate) struct RunDirectory {
     path: PathBuf,
@@ -71,7 +69,7 @@ pub(crate) struct RunDirectory {
 }
 
 impl RunDirectory {
-    /// Makes the directory of a new run below `root`.
+    /// Creates the directory of a new run below `root`.
     pub(crate) fn create(root: &Path) -> Outcome<RunDirectory> {
         let id = format!("{:04x}", rand::rng().next_u32() & 0xffff);
         let path = root.join(&id);
@@ -91,7 +89,7 @@ impl RunDirectory {
         Ok(run)
     }
 
-    /// An existing run.
+    /// Opens an existing run.
     pub(crate) fn open(path: &Path) -> Option<RunDirectory> {
         let id = path.file_name()?.to_str()?.to_string();
         path.join(OWNER_FILE).exists().then(|| RunDirectory {
@@ -100,7 +98,8 @@ impl RunDirectory {
         })
     }
 
-    /// Below `root`, this user's runs whose owner is gone. What another user writes down there must not decide which processes end.
+    /// Returns this user's runs below `root` whose owner has exited. Files of other users must not
+    /// decide which processes are killed.
     pub(crate) fn abandoned(root: &Path) -> Vec<RunDirectory> {
         let entries = std::fs::read_dir(root).into_iter().flatten().flatten();
         entries
@@ -115,12 +114,11 @@ impl RunDirectory {
         ProcessId::parse(&std::fs::read_to_string(self.path.join(OWNER_FILE)).ok()?)
     }
 
-    /// Its path.
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// The run's id, which stands in the name of everything it makes elsewhere.
+    /// Returns the run's ID, which appears in the names of the resources that it creates elsewhere.
     pub(crate) fn id(&self) -> &str {
         &self.id
     }
@@ -130,7 +128,7 @@ impl RunDirectory {
         self.write_as(name, text, 0o666)
     }
 
-    /// The same for what only its owner may read, from the first moment on.
+    /// Writes a file that only its owner can read, from its creation on.
     pub(crate) fn write_secret(&self, name: &str, text: &str) -> Outcome<PathBuf> {
         self.write_as(name, text, 0o400)
     }
@@ -149,18 +147,18 @@ impl RunDirectory {
         Ok(path)
     }
 
-    /// Writes down a process, so that it can be ended by whoever cleans up.
+    /// Records a process, so that cleanup can kill it.
     pub(crate) fn record(&self, pid: u32) -> Outcome {
         match ProcessId::from_pid(pid) {
             Some(id) => self
                 .write(&format!("{PROCESSES_DIR}/{pid}"), &id.encode())
                 .map(drop),
-            // It has ended already.
+            // The process has already exited.
             None => Ok(()),
         }
     }
 
-    /// The processes of the run that still live.
+    /// Returns the run's processes that are still alive.
     pub(crate) fn processes(&self) -> Vec<ProcessId> {
         let entries = std::fs::read_dir(self.path.join(PROCESSES_DIR))
             .into_iter()
@@ -171,7 +169,7 @@ impl RunDirectory {
         recorded.filter(|process| process.is_alive()).collect()
     }
 
-    /// Takes the directory away; `keep` leaves the rest of it but forgets whose it is.
+    /// Removes the directory. With `keep`, removes only the owner and process records.
     pub(crate) fn remove(&self, keep: bool) -> std::io::Result<()> {
         if !keep {
             return std::fs::remove_dir_all(&self.path);
@@ -181,8 +179,9 @@ impl RunDirectory {
     }
 }
 
-/// Where runs are kept: `wanted`, else `target/dev` of the checkout that this binary was built in, else the temporary directory. The sidecars run as a user of
-/// their own, so that every folder above must let others pass; a home directory often does not.
+/// Returns the parent directory of runs: `requested`, else `target/dev` of the checkout that built
+/// this binary, else a temporary directory. Sidecars run as a separate user, so every ancestor must
+/// be traversable by others, which a home directory often is not.
 pub(crate) fn root(requested: Option<&Path>) -> Outcome<PathBuf> {
     if let Some(requested) = requested {
         return is_usable(requested).then(|| requested.to_path_buf()).ok_or_else(|| {
@@ -208,14 +207,15 @@ pub(crate) fn root(requested: Option<&Path>) -> Outcome<PathBuf> {
         })
 }
 
-/// Makes a directory where everybody may, or takes the one that is there if it is this user's. It stays after a run: whoever had it next could
-/// exchange what root runs and removes below it.
+/// Creates a directory in a world-writable location, or reuses it if it is this user's. It is never
+/// removed: its next owner could replace the files that root runs and deletes below it.
 fn claim_dir(path: &Path) -> bool {
     let _may_exist = create_dir(path);
     is_private(path)
 }
 
-/// Whether this user alone can write to a directory. Where a link leads does not count: the link may be another's.
+/// Returns whether only this user can write to a directory. Symlinks are not followed, because
+/// another user may own the link.
 fn is_private(dir: &Path) -> bool {
     let user = rustix::process::geteuid().as_raw();
     dir.symlink_metadata()
@@ -230,7 +230,7 @@ fn is_usable(path: &Path) -> bool {
         && (is_unprivileged || path.ancestors().all(is_traversable))
 }
 
-/// Makes a directory that was not there. Others may pass, whatever the umask says.
+/// Creates a new directory that other users can traverse, regardless of the umask.
 fn create_dir(dir: &Path) -> std::io::Result<()> {
     DirBuilder::new().mode(0o755).create(dir)?;
     std::fs::set_permissions(dir, std::fs::Permissions::from_mode(0o755))

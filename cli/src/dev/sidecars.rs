@@ -1,4 +1,4 @@
-//! A workload of the demo: its namespace's rules, its sidecar, its application.
+//! Sets up a demo workload: its redirection rules, its sidecar and its application.
 
 pub(super) mod envoy;
 pub(super) mod proxyless;
@@ -27,20 +27,20 @@ use super::run_directory::RunDirectory;
 use envoy::EnvoyProcess;
 use proxyless::GrpcPeer;
 
-/// The user that sidecars run as: their traffic is the one that is not redirected.
+/// The user that sidecars run as. Its traffic is exempt from redirection.
 const PROXY_UID: u32 = 2740;
 /// A sidecar is ready once it has a certificate and its inbound resource.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// A drain lasts as long as the longest request; the demo's are short.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What sidecars need of the run.
+/// The paths and services of a run that workloads need.
 #[derive(Clone, Debug)]
 pub(crate) struct DemoContext {
     pub(crate) run: RunDirectory,
     pub(crate) layout: Layout,
     pub(crate) launcher: Launcher,
-    /// What the applications' own TLS is made with.
+    /// The certificate for application-level TLS.
     pub(crate) certificate: PathBuf,
     proxy: PathBuf,
     init: PathBuf,
@@ -53,13 +53,13 @@ pub(crate) struct DemoContext {
 pub(crate) struct Sidecar {
     pub(crate) workload: Workload,
     launch: LaunchSpec,
-    /// Of an Envoy, the agent beside it.
+    /// The `maille-proxy` process. With Envoy, this is the agent.
     process: Option<Process>,
     envoy: Option<EnvoyProcess>,
 }
 
 impl DemoContext {
-    /// Finds the binaries and puts the sidecars' where their user may run them.
+    /// Finds the binaries, and copies the sidecars' to where their user can run them.
     pub(crate) fn new(
         run: &RunDirectory,
         layout: &Layout,
@@ -84,9 +84,9 @@ impl DemoContext {
         })
     }
 
-    /// Sets the redirection of a workload's namespace.
+    /// Installs the redirection rules in a workload's namespace.
     pub(crate) async fn redirect(&self, workload: &Workload) -> Outcome {
-        // A program with gRPC's xDS connects and listens by itself.
+        // A proxyless gRPC app needs no redirection.
         if !self.layout.has_namespaces() || workload.kind == DataPlane::Grpc {
             return Ok(());
         }
@@ -114,7 +114,7 @@ impl DemoContext {
         self.launcher.run(&launch).await.map(drop)
     }
 
-    /// Writes a sidecar's configuration, with a token of its own, and starts it.
+    /// Writes a sidecar's config and join token, and starts it.
     pub(crate) async fn start_sidecar(
         &self,
         workload: &Workload,
@@ -231,7 +231,8 @@ impl DemoContext {
         config
     }
 
-    /// Waits until a sidecar is ready: of an Envoy, first the agent, and then what is started once that is.
+    /// Waits until a sidecar is ready. With Envoy, waits for the agent, then starts and awaits
+    /// Envoy.
     pub(crate) async fn ready(&self, sidecar: &mut Sidecar) -> Outcome {
         let workload = sidecar.workload;
         let address = self.layout.sidecar(&workload, PortRole::Metrics);
@@ -247,7 +248,7 @@ impl DemoContext {
         result.map_err(|failure| envoy.failure(&format!("is not ready: {failure}")))
     }
 
-    /// A sidecar's metrics; of an Envoy, its agent's.
+    /// Fetches the metrics of a sidecar, or of an Envoy's agent.
     pub(crate) async fn metrics(&self, workload: &Workload) -> Outcome<String> {
         let address = self.layout.sidecar(workload, PortRole::Metrics);
         self.fetch(HUB, address, "/metrics", Duration::ZERO).await
@@ -287,7 +288,7 @@ impl DemoContext {
         self.launcher.run(&launch).await
     }
 
-    /// Starts a workload's application and waits until it listens. `None` for one that has none.
+    /// Starts a workload's application, if it has one, and waits until it listens.
     pub(crate) async fn start_application(
         &self,
         workload: &Workload,
@@ -334,13 +335,13 @@ impl DemoContext {
 }
 
 impl Sidecar {
-    /// Starts it (again); of an Envoy, the agent.
+    /// Starts or restarts `maille-proxy`, as sidecar or as agent.
     pub(crate) fn start(&mut self, launcher: &Launcher) -> Outcome {
         self.process = Some(launcher.spawn_daemon(&self.launch)?);
         Ok(())
     }
 
-    /// Kills it as `kill -9` does.
+    /// Kills the sidecar and its agent with SIGKILL.
     pub(crate) async fn kill(&mut self) -> Outcome {
         if let Some(envoy) = &mut self.envoy {
             envoy.kill().await?;
@@ -348,7 +349,7 @@ impl Sidecar {
         self.kill_proxy().await
     }
 
-    /// Kills what is `maille-proxy` alone: of an Envoy, the agent.
+    /// Kills only `maille-proxy`. With Envoy, this is the agent.
     pub(crate) async fn kill_proxy(&mut self) -> Outcome {
         match self.process.take() {
             Some(mut process) => process.kill().await,
@@ -356,7 +357,7 @@ impl Sidecar {
         }
     }
 
-    /// Has it drain and end.
+    /// Drains and stops the sidecar.
     pub(crate) async fn drain(&mut self) -> Outcome {
         if let Some(mut process) = self.process.take() {
             process.stop(DRAIN_TIMEOUT).await?;
@@ -375,7 +376,7 @@ impl Sidecar {
     }
 }
 
-/// A binary at a place where any user may run it: a checkout in a closed home directory is not one.
+/// Links or copies a binary to where any user can run it, unlike a private home directory.
 fn install_binary(run: &RunDirectory, binary: &Path) -> Outcome<PathBuf> {
     let dest = run
         .path()

@@ -1,4 +1,4 @@
-//! The live picture: who calls whom, how well, as whom, and how the controllers stand.
+//! The demo's terminal UI: traffic between services, client identities and controller status.
 
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
@@ -20,14 +20,14 @@ use super::demo::Workload;
 use super::mesh::DemoMesh;
 use super::process::AppProcess;
 
-/// Between two pictures: fast enough for keys, slow enough to cost nothing.
+/// Short enough to respond to keys, and long enough to use little CPU.
 const FRAME_INTERVAL: Duration = Duration::from_millis(200);
-/// Pictures between two looks at the controllers.
+/// Frames between two polls of the controllers.
 const POLL_FRAMES: u32 = 5;
-/// Pictures between two lines where there is no terminal.
+/// Frames between two summary lines, if stdout is not a terminal.
 const SUMMARY_FRAMES: u32 = 25;
 
-/// One arrow of the picture.
+/// The traffic from one client to one service.
 #[derive(Clone, Debug)]
 struct Edge {
     from: &'static str,
@@ -35,14 +35,13 @@ struct Edge {
     line: TallyReport,
 }
 
-/// One controller's row.
 #[derive(Clone, Debug)]
 struct ControllerRow {
     name: String,
     text: [String; 4],
 }
 
-/// Shows the demo until `q`, Ctrl-C or the time is up.
+/// Shows the demo until `q`, Ctrl-C or the time limit.
 pub(super) async fn show(mesh: &mut DemoMesh, limit: Option<Duration>) -> Outcome {
     let mut visitors = Vec::new();
     for set in mesh.sets {
@@ -62,7 +61,7 @@ pub(super) async fn show(mesh: &mut DemoMesh, limit: Option<Duration>) -> Outcom
     .await
 }
 
-/// The terminal in raw mode; given back when this is dropped, be it by a signal that ends the demo.
+/// The terminal in raw mode. Dropping this restores it, even if a signal stops the demo.
 struct TerminalGuard(DefaultTerminal);
 
 impl TerminalGuard {
@@ -126,7 +125,7 @@ async fn event_loop(
     Ok(())
 }
 
-/// In raw mode Ctrl-C is a key like any other.
+/// Checks for a quit key. In raw mode, Ctrl-C arrives as a key event.
 fn quit_requested() -> Outcome<bool> {
     let failed = |error| Failure::failed("cannot read from the terminal").caused_by(error);
     while event::poll(Duration::ZERO).map_err(failed)? {
@@ -184,7 +183,7 @@ fn edges(mesh: &DemoMesh, visitors: &[AppProcess]) -> Vec<Edge> {
         .collect()
 }
 
-/// Who visits a front, and what it calls.
+/// Returns the edges into and out of a frontend.
 fn edges_of(mesh: &DemoMesh, web: &Workload, visitors: &AppProcess) -> Vec<Edge> {
     let names = mesh
         .context
@@ -293,7 +292,7 @@ fn draw(frame: &mut Frame<'_>, edges: &[Edge], statuses: &[ControllerRow]) {
     );
 }
 
-/// The picture in one line, where there is no terminal.
+/// Formats a one-line summary, for when stdout is not a terminal.
 fn summary(edges: &[Edge], statuses: &[ControllerRow]) -> String {
     let calls = edges.iter().map(|edge| {
         let [label, rate, success, p50, p99, ..] = cells(edge);

@@ -1,12 +1,12 @@
-//! The command line of Envoy. Pure.
+//! Builds Envoy's command line. No IO.
 
 use std::ffi::OsString;
 use std::time::Duration;
 
-/// Milliseconds that lines of the access log wait to be written. Envoy's own ten seconds are longer than whoever looks at a log waits.
+/// The access log's flush interval. Envoy's default of 10 seconds is too slow for following a log.
 const FLUSH_MILLIS: &str = "1000";
 
-/// Ours first; what the user gives replaces what of ours means the same.
+/// Returns the default arguments that the user has not overridden, followed by the user's.
 pub fn arguments(
     bootstrap: &str,
     drain_time: Duration,
@@ -38,7 +38,7 @@ pub fn arguments(
     if is_unset(&["--file-flush-interval-msec"]) {
         args.extend(["--file-flush-interval-msec".into(), FLUSH_MILLIS.into()]);
     }
-    // Two on one host would take each other for an old and a new process.
+    // Two Envoys on one host would otherwise attempt a hot restart with each other.
     if is_unset(&[
         "--base-id",
         "--use-dynamic-base-id",

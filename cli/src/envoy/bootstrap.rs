@@ -1,19 +1,21 @@
-//! The bootstrap of an Envoy: everything comes through the agent's socket. Pure.
+//! Builds Envoy's bootstrap config, which gets all resources through the agent's socket. No IO.
 
 use serde_json::{Value, json};
 
 use crate::agent::settings::AgentSettings;
 
-/// The cluster that is the agent. It is the `:authority` of its calls too, so it must be a host's name.
+/// The agent's cluster name. It is also the `:authority` of xDS calls, so it must be a hostname.
 const AGENT_CLUSTER: &str = "agent";
-/// Between attempts at a stream. Envoy's own pauses grow to 30 s: an agent that is a moment late would keep it waiting for long.
+/// Base and maximum stream backoff. Envoy's default grows to 30 s, too long if the agent is just
+/// late.
 const RETRY_BACKOFF: (&str, &str) = ("0.1s", "1s");
-/// For its first configuration: as long as it takes. After 15 s Envoy would call itself ready, without a listener.
+/// No timeout. By default, Envoy would report ready after 15 s, even without a listener.
 const INITIAL_FETCH_TIMEOUT: &str = "0s";
-/// The largest program of an expression. Expressions tell who is kept out of an opaque port, and Envoy's own limit of 100 is less than a long name needs.
+/// Regexes match the identities denied on an opaque port. Envoy's default program size limit of 100
+/// is too small for a long name.
 const MAX_RE2_PROGRAM_SIZE: u32 = 512;
 
-/// What `envoy --config-path` reads.
+/// Returns the config that `envoy --config-path` reads.
 pub fn bootstrap(settings: &AgentSettings, service_account: &str, admin_port: u16) -> Value {
     let ads_source = json!({"ads": {}, "resource_api_version": "V3", "initial_fetch_timeout": INITIAL_FETCH_TIMEOUT});
     json!({
@@ -46,7 +48,7 @@ pub fn bootstrap(settings: &AgentSettings, service_account: &str, admin_port: u1
     })
 }
 
-/// That this is Envoy's dialect stands in it, too.
+/// Builds the node, with metadata that selects the Envoy dialect.
 fn node(settings: &AgentSettings, service_account: &str) -> Value {
     let mut node = settings.node(service_account);
     node["metadata"] = json!({"maille": "envoy"});

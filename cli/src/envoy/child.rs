@@ -1,4 +1,4 @@
-//! One process that `maille envoy run` has started.
+//! A child process of `maille envoy run`.
 
 use std::ffi::OsString;
 use std::os::unix::process::ExitStatusExt;
@@ -11,7 +11,7 @@ use tokio::process::Command;
 
 use crate::failure::{Exit, Failure, Outcome};
 
-/// A running program. It is killed when this is dropped.
+/// A running process. It is killed when this is dropped.
 #[derive(Debug)]
 pub struct ChildProcess {
     name: &'static str,
@@ -20,10 +20,7 @@ pub struct ChildProcess {
 }
 
 impl ChildProcess {
-    /// Starts a program that says what it says where we do.
-    ///
-    /// # Errors
-    /// It is not there, or cannot be started.
+    /// Starts a program that inherits stdout and stderr. Fails if it is missing or cannot start.
     pub fn start(
         name: &'static str,
         program: &Path,
@@ -32,7 +29,8 @@ impl ChildProcess {
         let process = Command::new(program)
             .args(arguments)
             .stdin(Stdio::null())
-            // A group of its own: Ctrl-C at the terminal is meant for us, and we end them in order.
+            // Use a separate process group: only this process gets Ctrl-C, and stops its children
+            // in order.
             .process_group(0)
             .kill_on_drop(true)
             .spawn()
@@ -53,12 +51,12 @@ impl ChildProcess {
         })
     }
 
-    /// Its name, for people.
+    /// Returns the name used in messages.
     pub fn name(&self) -> &'static str {
         self.name
     }
 
-    /// Waits for its end; again and again the same.
+    /// Waits for the exit. Repeated calls return the same status.
     pub async fn wait(&mut self) -> Outcome<ExitStatus> {
         if let Some(status) = self.status {
             return Ok(status);
@@ -70,19 +68,16 @@ impl ChildProcess {
         Ok(status)
     }
 
-    /// Tells it to end.
+    /// Sends a signal.
     pub fn signal(&self, signal: Signal) {
         let pid = self.process.id().and_then(|id| i32::try_from(id).ok());
         if let Some(pid) = pid.and_then(Pid::from_raw) {
-            // It may have ended at this moment; then it needs no signal.
+            // The process may have just exited, and then needs no signal.
             let _ignored = kill_process(pid, signal);
         }
     }
 
-    /// Tells it to end, and kills it where it does not within the limit.
-    ///
-    /// # Errors
-    /// Its end cannot be waited for.
+    /// Sends SIGTERM, then SIGKILL after `limit`. Fails if waiting for the process fails.
     pub async fn stop(&mut self, limit: Duration) -> Outcome<ExitStatus> {
         self.signal(Signal::TERM);
         if let Ok(status) = tokio::time::timeout(limit, self.wait()).await {
@@ -94,7 +89,7 @@ impl ChildProcess {
     }
 }
 
-/// The exit code that stands for how a process ended, as a shell says it.
+/// Converts an exit status to an exit code as a shell does: 128 + N for signal N.
 pub fn exit_code(status: ExitStatus) -> u8 {
     let code = status.code().or(status.signal().map(|signal| 128 + signal));
     code.and_then(|code| u8::try_from(code).ok())
@@ -134,7 +129,7 @@ mod tests {
         while !started_file.exists() {
             assert!(
                 started.elapsed() < Duration::from_secs(10),
-                "it never began"
+                "the shell did not start"
             );
             tokio::task::yield_now().await;
         }

@@ -1,4 +1,5 @@
-//! `maille envoy run`: the agent first, Envoy once that answers, and both of them ended in order.
+//! `maille envoy run`: starts the agent, then Envoy once the agent responds, and stops both in
+//! order.
 
 use std::convert::Infallible;
 use std::ffi::OsString;
@@ -21,21 +22,22 @@ use crate::failure::{Exit, Failure, Outcome};
 use crate::http_client::exchange;
 use crate::printer::eprint;
 
-/// Between two looks whether something is there, or gone.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Until an agent that has ended is started again: the first time, and at most. Envoy serves from what it has meanwhile.
+/// Initial and maximum delay before restarting the agent. Envoy keeps serving its config meanwhile.
 const RESTART_BACKOFF: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(30));
-/// An agent that lived for so long had started well.
+/// The uptime after which the agent's restart backoff is reset.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
-/// For the agent to withdraw the workload: five seconds, then `drainDelay`, which is a minute at most.
+/// Time for the agent to deregister the workload: 5 s, then `drainDelay`, which is at most a
+/// minute.
 const AGENT_STOP_TIMEOUT: Duration = Duration::from_secs(70);
-/// Envoy ends in milliseconds once it is told to.
+/// Envoy exits within milliseconds of SIGTERM.
 const ENVOY_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs both until Envoy or a signal ends it.
+/// Runs the agent and Envoy until Envoy exits or a signal arrives.
 ///
 /// # Errors
-/// One of them cannot be started, the agent ends before Envoy has begun, or Envoy ends with another code than 0.
+/// Fails if either cannot start, the agent exits before Envoy starts, or Envoy's exit code is not
+/// 0.
 pub async fn run(args: &Run) -> Outcome {
     let settings = AgentSettings::load(&args.bootstrap.config, AgentKind::Envoy).await?;
     let mut signals = ShutdownSignals::new()?;
@@ -64,7 +66,8 @@ pub async fn run(args: &Run) -> Outcome {
     let envoy = match ChildProcess::start("Envoy", &program, &arguments) {
         Ok(envoy) => envoy,
         Err(failure) => {
-            // It has registered the workload, which others would call until its lease ends.
+            // The agent has registered the workload, which would get traffic until its lease
+            // expires.
             agent.child.stop(AGENT_STOP_TIMEOUT).await?;
             return Err(failure);
         }
@@ -79,7 +82,7 @@ pub async fn run(args: &Run) -> Outcome {
     supervisor.run(signals).await
 }
 
-/// Until the socket answers and the service account is known.
+/// Waits until the agent's socket accepts connections, and returns the service account.
 async fn await_agent(settings: &AgentSettings, args: &Run) -> String {
     while UnixStream::connect(&settings.agent.socket).await.is_err() {
         sleep(POLL_INTERVAL).await;
@@ -90,7 +93,7 @@ async fn await_agent(settings: &AgentSettings, args: &Run) -> String {
     }
 }
 
-/// SIGTERM and SIGINT, which mean the same here.
+/// SIGTERM and SIGINT, which are handled alike.
 struct ShutdownSignals {
     terminate: Signal,
     interrupt: Signal,
@@ -116,7 +119,7 @@ impl ShutdownSignals {
     }
 }
 
-/// The agent, which is started again when it ends.
+/// The agent process, which is restarted when it exits.
 struct SupervisedAgent {
     program: PathBuf,
     arguments: [OsString; 5],
@@ -146,7 +149,7 @@ impl SupervisedAgent {
         })
     }
 
-    /// Keeps it alive. Nothing is lost where this is dropped and called again.
+    /// Restarts the agent whenever it exits. Cancel safe.
     async fn supervise(&mut self) -> Infallible {
         loop {
             match self.restart_at {
@@ -190,10 +193,10 @@ impl SupervisedAgent {
 
 struct Supervisor {
     agent: SupervisedAgent,
-    /// The agent's administration.
+    /// The agent's admin address.
     agent_admin: String,
     envoy: ChildProcess,
-    /// Envoy's administration.
+    /// Envoy's admin address.
     admin: String,
     drain_time: Duration,
 }
@@ -223,7 +226,8 @@ impl Supervisor {
         }
     }
 
-    /// Others are told first, then Envoy finishes what is under way. The agent stays until then: applications look up names by it.
+    /// Deregisters the workload, then lets Envoy finish requests in flight. The agent keeps running
+    /// until then, because applications use it for DNS.
     async fn drain(&self) {
         if timeout(AGENT_STOP_TIMEOUT, deregister(&self.agent_admin))
             .await
@@ -250,7 +254,8 @@ impl Supervisor {
     }
 }
 
-/// Has the agent withdraw the workload, and returns once others know. An agent that is gone has nobody to tell.
+/// Deregisters the workload through the agent, and waits until clients know. Gives up if the agent
+/// is unreachable.
 async fn deregister(agent_admin: &str) {
     loop {
         match exchange(agent_admin, Method::POST, "/withdraw", String::new()).await {
@@ -262,14 +267,15 @@ async fn deregister(agent_admin: &str) {
     }
 }
 
-/// Whether Envoy has connections, where it says so. Its listeners' gauges are always right, its `server.total_connections` is up to five seconds old.
+/// Returns whether Envoy reports open connections. Uses the listeners' gauges, which are current,
+/// because `server.total_connections` is up to five seconds old.
 async fn has_connections(admin: &str) -> bool {
     const PATH: &str = "/stats?filter=^listener.*downstream_cx_active$";
     let response = exchange(admin, Method::GET, PATH, String::new()).await;
     response.is_ok_and(|(_, gauges)| any_open(&gauges))
 }
 
-/// The connection on which this is asked does not count.
+/// Ignores the admin listener, which carries this request.
 fn any_open(gauges: &str) -> bool {
     let gauges = gauges.lines().filter_map(|line| line.rsplit_once(": "));
     let mut others = gauges.filter(|(name, _)| !name.starts_with("listener.admin."));
@@ -283,7 +289,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
-    /// Answers one request after the other with these statuses, and says what was asked.
+    /// Responds to successive requests with these statuses, and returns their request lines.
     async fn mock_admin(listener: TcpListener, statuses: &[&str]) -> Vec<String> {
         let mut requests = Vec::new();
         for status in statuses {
@@ -330,7 +336,7 @@ mod tests {
         assert_eq!(requests, expected);
         tokio::select! {
             biased;
-            status = supervisor.agent.child.wait() => panic!("the agent has ended: {status:?}"),
+            status = supervisor.agent.child.wait() => panic!("the agent exited: {status:?}"),
             () = std::future::ready(()) => {}
         }
     }

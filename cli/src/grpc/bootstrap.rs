@@ -1,4 +1,5 @@
-//! The bootstrap of a gRPC program: its configuration comes through the agent's socket or port, its certificate from the agent's files. Pure.
+//! Builds the xDS bootstrap of a proxyless gRPC app, which gets its config through the agent's
+//! socket or port, and its certificate from the agent's files. No IO.
 
 use std::path::Path;
 
@@ -6,12 +7,13 @@ use serde_json::{Value, json};
 
 use crate::agent::settings::AgentSettings;
 
-/// What the control plane calls the agent's files.
+/// The certificate provider name by which the control plane refers to the agent's files.
 const CERT_PROVIDER: &str = "maille";
-/// How often the program looks whether they have changed. A leaf is renewed hours before it ends.
+/// How often the app checks the files for changes. A leaf is renewed hours before it expires.
 const REFRESH_INTERVAL: &str = "10s";
 
-/// What `GRPC_XDS_BOOTSTRAP` names; `files`: the directory with certificate, key and roots.
+/// Returns the content of the `GRPC_XDS_BOOTSTRAP` file. `files` has the certificate, key and
+/// roots.
 pub fn bootstrap(settings: &AgentSettings, files: &Path, service_account: &str) -> Value {
     let workload = &settings.workload;
     let agent = &settings.agent;

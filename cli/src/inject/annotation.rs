@@ -1,7 +1,7 @@
 //! Edits the annotation of one pod template.
 //!
-//! `template` is the meaning of the template, and `node` is its notation, with merge keys in place.
-//! An edit returns the span of the innermost value that it changes, or the reason for skipping.
+//! `template` is the resolved value of the template, and `node` is its syntax tree, with merge keys
+//! in place. An edit returns the span of the innermost changed value, or the reason for skipping.
 
 use serde_json::Value;
 use xds_api::yaml::{self, Node, Span, Style};

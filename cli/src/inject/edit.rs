@@ -1,10 +1,10 @@
-//! Small changes to a text, in the manner in which it is written.
+//! Minimal edits to a YAML or JSON text that preserve its formatting.
 
 use std::ops::Range;
 
 use xds_api::yaml::{Node, Style};
 
-/// Changes that do not overlap.
+/// A set of non-overlapping text replacements.
 pub(super) struct TextEdits<'a> {
     text: &'a str,
     changes: Vec<(Range<usize>, String)>,
@@ -34,7 +34,7 @@ impl<'a> TextEdits<'a> {
         result + &self.text[copied..]
     }
 
-    /// Puts a value into a map, before what is there, below the names of `path`.
+    /// Inserts `value`, nested under the keys of `path`, as the first entry of a map.
     pub(super) fn add(&mut self, map: &Node, path: &[&str], value: &str) {
         let Some((first, _)) = map.entries().first() else {
             let inside = map.span.range().start + 1;
@@ -51,7 +51,7 @@ impl<'a> TextEdits<'a> {
         self.push(at..at, new);
     }
 
-    /// Replaces the value of an entry with `value` below the names of `path`.
+    /// Replaces the value of an entry with `value`, nested under the keys of `path`.
     pub(super) fn replace(&mut self, old: &Node, path: &[&str], value: &str) {
         let new = if path.is_empty() {
             value.to_owned()
@@ -70,7 +70,7 @@ impl<'a> TextEdits<'a> {
         self.push(colon..colon, format!(" {new}"));
     }
 
-    /// Takes an entry out of a map.
+    /// Removes an entry from a map.
     pub(super) fn remove(&mut self, map: &Node, index: usize) {
         let entries = map.entries();
         let entry = entries[index].0.entry.range();
@@ -79,7 +79,7 @@ impl<'a> TextEdits<'a> {
             .get(index + 1)
             .map(|(next, _)| next.entry.range().start);
         let range = if starts_line && map.style != Style::Flow {
-            // Its lines, with what is said after it.
+            // Remove the entry's whole lines, including a trailing comment.
             let rest = &self.text[entry.end..];
             let line = rest.find('\n').map_or(rest.len(), |length| length + 1);
             entry.start - before.len()..entry.end + line
@@ -93,7 +93,7 @@ impl<'a> TextEdits<'a> {
         self.push(range, String::new());
     }
 
-    /// Returns the line end of the first line.
+    /// Returns the line ending of the first line.
     fn newline(&self) -> &'static str {
         let first = self.text.split_inclusive('\n').next();
         if first.is_some_and(|line| line.ends_with("\r\n")) {
@@ -108,14 +108,14 @@ impl<'a> TextEdits<'a> {
         self.changes.push((range, new));
     }
 
-    /// What stands before a place on its line, and whether that is only white space.
+    /// Returns the text before an offset on its line, and whether that is only whitespace.
     fn line_prefix(&self, at: usize) -> (&'a str, bool) {
         let start = self.text[..at].rfind('\n').map_or(0, |newline| newline + 1);
         let before = &self.text[start..at];
         (before, before.trim().is_empty())
     }
 
-    /// Lines for a map whose entries begin at a column, and the white space of what follows.
+    /// Formats a block-style entry at `column`, followed by the indentation of the next entry.
     fn block(&self, path: &[&str], value: &str, column: usize) -> String {
         let mut lines = String::new();
         for (depth, name) in path.iter().enumerate() {
@@ -135,7 +135,7 @@ impl<'a> TextEdits<'a> {
     }
 }
 
-/// As JSON has it, which YAML reads, too.
+/// Formats an entry in JSON syntax, which is also valid YAML flow style.
 fn flow(path: &[&str], value: &str) -> String {
     match path {
         [] => format!("\"{value}\""),

@@ -51,7 +51,7 @@ fn collect(object: &Value, at: &[String], targets: &mut Vec<InjectTarget>) {
     targets.extend(paths.iter().map(|path| target(Ok([at, path].concat()))));
 }
 
-/// Returns the path in a built-in kind. It also holds in a patch, which may list no containers.
+/// Returns the template path of a built-in kind. It also applies to a patch without containers.
 fn builtin_path(kind: &str) -> Option<Path> {
     let path: &[&str] = match kind {
         "Namespace" => &[],

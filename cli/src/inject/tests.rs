@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::*;
 
-/// Injects, and takes it back: the text is again what it was.
+/// Checks that injection is idempotent, and that uninjecting restores the original text.
 fn check(before: &str, after: &str) {
     let (injected, results) = rewrite(before, InjectAction::Inject).unwrap();
     assert_eq!(injected, after);

@@ -5,7 +5,7 @@ use xds_api::yaml::{self, Budget};
 
 use super::{ENABLED, INJECT_KEY, InjectAction, InjectError};
 
-/// Compares the meaning of two texts. `templates` has the JSON pointers of the edited templates.
+/// Compares two texts as parsed values. `templates` has the JSON pointers of the edited templates.
 pub(super) fn only_annotations_differ(
     before: &str,
     after: &str,

@@ -1,4 +1,4 @@
-//! A connection to a port of a pod, through the API server, without a port on this machine.
+//! Port forwarding to a pod through the API server, without a local listener.
 
 use std::io::{Error, ErrorKind};
 use std::time::Duration;
@@ -9,16 +9,16 @@ use kube::client::UpgradeConnectionError;
 use kube::{Api, Client};
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// Bytes both ways.
+/// A bidirectional byte stream.
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 
-/// A port of a pod. It need not be one that the pod names, and may listen on the pod's loopback only.
+/// A pod's port. The pod need not declare it, and it may be bound to the pod's loopback only.
 #[derive(Clone)]
 pub struct PodPort {
     pods: Api<Pod>,
-    /// What it may take until the port is forwarded.
+    /// The timeout for setting up the forwarding.
     timeout: Duration,
     name: String,
     port: u16,
@@ -40,10 +40,11 @@ impl PodPort {
         }
     }
 
-    /// Opens a connection.
+    /// Opens a connection. If nothing listens in the pod, the connection opens and closes
+    /// immediately.
     ///
     /// # Errors
-    /// The API server does not forward it, or is silent. Where nobody listens in the pod, the connection is opened and ends at once.
+    /// Fails if the API server rejects the forwarding, or times out.
     pub async fn connect(&self) -> std::io::Result<Box<dyn Duplex>> {
         let ports = [self.port];
         let forwarding = self.pods.portforward(&self.name, &ports);

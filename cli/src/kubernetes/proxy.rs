@@ -1,4 +1,5 @@
-//! Kubeconfigs, and the environment's proxy where it is for their servers. kube takes it for all; this is what kubectl does.
+//! Kubeconfig loading and `NO_PROXY` handling as in kubectl. kube alone would use the environment's
+//! HTTP proxy for every server.
 
 use std::ffi::OsStr;
 
@@ -6,14 +7,14 @@ use kube::Config;
 use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
 use xds_api::no_proxy::is_excepted;
 
-/// The kubeconfigs that `KUBECONFIG` lists, as one. Those that are not there are passed over.
+/// Merges the kubeconfigs that `KUBECONFIG` lists, skipping those that do not exist.
 ///
 /// # Errors
-/// None is there, nor the usual one, or one cannot be read.
+/// Fails if neither they nor the default one exist, or if one cannot be read.
 pub(super) fn read_kubeconfigs(listed: &OsStr) -> Result<Kubeconfig, KubeconfigError> {
     let mut files = std::env::split_paths(listed).filter(|file| file.exists());
     let Some(first) = files.next() else {
-        // It says what is missing.
+        // This falls back to the default, and its error names the missing file.
         return Kubeconfig::read();
     };
     files.try_fold(Kubeconfig::read_from(first)?, |merged, file| {
@@ -21,10 +22,7 @@ pub(super) fn read_kubeconfigs(listed: &OsStr) -> Result<Kubeconfig, KubeconfigE
     })
 }
 
-/// What a kubeconfig says of a context.
-///
-/// # Errors
-/// There is no such context, or it cannot be used.
+/// Builds the client config of a context. Fails if the context is missing or unusable.
 pub(super) async fn client_config(
     file: Kubeconfig,
     options: &KubeConfigOptions,
@@ -39,7 +37,7 @@ pub(super) async fn client_config(
     Ok(config)
 }
 
-/// The `proxy-url` of the context's cluster. It is taken whatever the environment says.
+/// Returns the `proxy-url` of the context's cluster, which overrides the environment.
 fn explicit_proxy<'a>(file: &'a Kubeconfig, context: Option<&String>) -> Option<&'a String> {
     let name = context.or(file.current_context.as_ref())?;
     let context = file.contexts.iter().find(|one| one.name == *name)?;
@@ -70,7 +68,7 @@ mod tests {
         assert_eq!(read.current_context.as_deref(), Some("a"));
     }
 
-    /// This machine is called without the environment's proxy, and a tunnel to elsewhere may begin there.
+    /// Loopback bypasses the environment's proxy, but may be the start of a tunnel to another host.
     #[tokio::test]
     async fn kubeconfig_proxy_url_applies_to_every_server() {
         let text = "

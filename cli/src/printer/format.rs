@@ -10,7 +10,7 @@ use super::jsonpath::JsonPathTemplate;
 /// An output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub enum Format {
-    /// A table for people.
+    /// A human-readable table.
     #[default]
     Table,
     /// A table with additional columns.

@@ -1,4 +1,4 @@
-//! Renders a tree with values.
+//! Evaluates a parsed template against values.
 
 use serde_json::Value;
 
@@ -26,7 +26,7 @@ pub(super) fn render(
     })
 }
 
-/// A mistake in the definition at hand, or one in a template that it includes.
+/// An error in the current definition, or in a template that it includes.
 enum RenderError {
     Local(OffsetError),
     Included(TemplateError),
@@ -50,7 +50,7 @@ fn render_definition(
         depth,
         work,
         output: String::new(),
-        // `$` is what the template was given.
+        // `$` is the data passed to the template.
         variables: vec![(String::new(), data.clone())],
     };
     renderer.nodes(&definition.body, data)?;
@@ -67,7 +67,7 @@ struct Renderer<'a> {
 }
 
 impl Renderer<'_> {
-    /// Variables that are made in a body end with it.
+    /// Renders a body. Variables declared in it go out of scope at its end.
     fn nodes(&mut self, nodes: &[Node], dot: &Value) -> Result<(), RenderError> {
         let scope_len = self.variables.len();
         self.depth += 1;
@@ -229,7 +229,7 @@ impl Renderer<'_> {
         let mut arguments = Vec::new();
         for term in rest {
             let value = self.term(term, dot)?;
-            // The others are not even looked at.
+            // Short-circuit: the remaining arguments are not evaluated.
             if short_circuit == Some(functions::is_truthy(&value)) {
                 return Ok(value);
             }
@@ -307,7 +307,7 @@ fn unknown_variable(name: &str, at: usize) -> OffsetError {
     OffsetError::new(at, format!("undefined variable `${name}`"))
 }
 
-/// A key that a map does not have is nothing; a key of nothing is a mistake, as in Go.
+/// Follows a field path. As in Go, a missing key is null, but a field of null is an error.
 fn field<'a>(mut value: &'a Value, fields: &[String]) -> Result<&'a Value, String> {
     for (index, name) in fields.iter().enumerate() {
         value = match value {

@@ -1,4 +1,4 @@
-//! The functions that templates may call, beside `include`, `and` and `or`: those of Go, Sprig and Helm that the charts use.
+//! The Go, Sprig and Helm functions that the charts use, other than `include`, `and` and `or`.
 
 use std::cmp::Ordering;
 
@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::limits::MAX_WORK;
 
-/// What a value is where a condition is asked: nothing, zero and what is empty are false.
+/// Evaluates a value as a condition: null, zero and empty values are false.
 pub(super) fn is_truthy(value: &Value) -> bool {
     match value {
         Value::Null => false,
@@ -18,7 +18,8 @@ pub(super) fn is_truthy(value: &Value) -> bool {
     }
 }
 
-/// What a value looks like where it is printed. Go prints lists and maps in a form that is no YAML: nobody means that.
+/// Formats a value for printing. Rejects lists and maps, which Go prints in a form that is not
+/// YAML.
 pub(super) fn to_text(value: &Value) -> Result<String, String> {
     match value {
         Value::Null => Ok(String::new()),
@@ -65,7 +66,7 @@ pub(super) fn call(name: &str, arguments: &[Value]) -> Result<Value, String> {
     })
 }
 
-/// Every line, empty ones too: so does Sprig.
+/// Indents every line, including empty ones, as Sprig does.
 fn indent(text: &str, width: i64) -> Result<String, String> {
     let width = usize::try_from(width).unwrap_or_default();
     if width.saturating_mul(text.split('\n').count()) > MAX_WORK {
@@ -90,7 +91,7 @@ fn compare(left: &Value, right: &Value) -> Result<Ordering, String> {
     order.ok_or_else(|| format!("{left} and {right} cannot be compared"))
 }
 
-/// What is no number is 0, as Sprig has it.
+/// Converts a value to an integer. As in Sprig, a non-numeric value is 0.
 fn as_integer(value: &Value) -> i64 {
     match value {
         Value::Number(number) => number.as_i64().unwrap_or_default(),
@@ -133,7 +134,7 @@ fn to_yaml(value: &Value) -> Result<String, String> {
     Ok(text.trim_end_matches('\n').to_owned())
 }
 
-/// Go writes maps by their keys; ours may keep the order in which they were read.
+/// Sorts map keys recursively, as Go does on output. JSON maps may preserve insertion order.
 fn sorted(value: &Value) -> Value {
     match value {
         Value::Array(items) => items.iter().map(sorted).collect(),

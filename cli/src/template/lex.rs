@@ -1,4 +1,5 @@
-//! A template's text as tokens: what stands outside of `{{ }}` as it is, trimmed where an action says so, and the words inside.
+//! Template lexer: literal text, trimmed where an action specifies it, and the tokens inside `{{
+//! }}`.
 
 use serde_json::Value;
 
@@ -6,7 +7,7 @@ use super::OffsetError;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Lexeme {
-    /// Outside of any action.
+    /// Text outside of any action.
     Text(String),
     Open,
     Close,
@@ -16,7 +17,7 @@ pub(super) enum Lexeme {
     Field(String),
     /// A `.` alone.
     Dot,
-    /// `$` or `$name`, without the sign.
+    /// `$` or `$name`, without the `$`.
     Variable(String),
     Literal(Value),
     Pipe,
@@ -33,7 +34,7 @@ pub(super) enum Lexeme {
 pub(super) struct SpannedToken {
     pub(super) token: Lexeme,
     pub(super) at: usize,
-    /// Nothing stands between this and the token before: `(x).name` is a field, `(x) .name` an argument.
+    /// Whether no whitespace precedes this token: `(x).name` is a field, `(x) .name` an argument.
     pub(super) adjacent: bool,
 }
 
@@ -59,7 +60,7 @@ pub(super) fn tokenize(text: &str) -> Result<Vec<SpannedToken>, OffsetError> {
     Ok(tokens)
 }
 
-/// Where an action ends, and whether it takes the white space after it away.
+/// The end of an action, and whether it trims the whitespace after it.
 struct Close {
     end: usize,
     trims_after: bool,
@@ -85,7 +86,7 @@ fn comment_end(text: &str, start: usize) -> Result<Close, OffsetError> {
     closing(text, end).ok_or_else(unclosed)
 }
 
-/// Whether an action ends here.
+/// Matches the closing delimiter of an action at `at`.
 fn closing(text: &str, at: usize) -> Option<Close> {
     let rest = &text[at..];
     let trimmed = rest.trim_start();
@@ -130,7 +131,7 @@ fn action(
     }
 }
 
-/// The first token of a text that begins with one, and its length.
+/// Lexes the token at the start of `rest`, and returns it with its length.
 fn token(rest: &str) -> Result<(Lexeme, usize), String> {
     let name = |from: usize| {
         let is_part = |character: char| character.is_alphanumeric() || character == '_';
@@ -174,7 +175,7 @@ fn raw(rest: &str) -> Result<(Lexeme, usize), String> {
 }
 
 fn quoted(rest: &str) -> Result<(Lexeme, usize), String> {
-    // What JSON and Go write alike; the rest is refused.
+    // Accept only the escapes that JSON and Go share.
     let mut values = serde_json::Deserializer::from_str(rest).into_iter::<String>();
     match values.next() {
         Some(Ok(text)) => Ok((Lexeme::Literal(Value::from(text)), values.byte_offset())),

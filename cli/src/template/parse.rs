@@ -1,4 +1,4 @@
-//! Tokens as a tree: what is printed, and what decides whether and how often.
+//! Template parser: builds a tree of output and control-flow nodes from tokens.
 
 use std::vec::IntoIter;
 
@@ -14,7 +14,7 @@ pub(super) enum Node {
     Print(Pipeline),
     Set {
         name: String,
-        /// `:=` makes the variable, `=` gives one that is there another value.
+        /// Whether this is `:=`, which declares a variable, rather than `=`, which assigns to one.
         declare: bool,
         value: Pipeline,
         at: usize,
@@ -38,7 +38,7 @@ pub(super) enum Node {
     },
 }
 
-/// Calls, each of which gets the result of the one before as its last argument.
+/// A chain of calls. Each gets the previous result as its last argument.
 #[derive(Debug)]
 pub(super) struct Pipeline {
     pub(super) calls: Vec<Call>,
@@ -67,7 +67,7 @@ pub(super) enum Base {
     Group(Pipeline),
 }
 
-/// A file's own text, and what it defines.
+/// A file's body and its definitions.
 pub(super) struct ParsedFile {
     pub(super) body: Vec<Node>,
     pub(super) defined: Vec<(String, Vec<Node>)>,
@@ -102,7 +102,7 @@ struct Parser {
     defined: Vec<(String, Vec<Node>)>,
 }
 
-/// What a body ended with.
+/// The token that ended a body, and its position.
 struct BodyEnd {
     terminator: Terminator,
     at: usize,
@@ -141,7 +141,7 @@ impl Parser {
         Err(OffsetError::new(at, format!("expected {expected}")))
     }
 
-    /// Parses one level further down.
+    /// Parses one nesting level deeper.
     fn nested<T>(
         &mut self,
         parse: impl FnOnce(&mut Self) -> Result<T, OffsetError>,
@@ -160,7 +160,8 @@ impl Parser {
         self.expect(&Lexeme::Close, "`}}`")
     }
 
-    /// Everything up to an `end` or `else` that belongs to what was opened before. After `else`, the rest of its action is still to come.
+    /// Parses up to the matching `end` or `else`. After `else`, the rest of its action is
+    /// unconsumed.
     fn body(&mut self, top: bool) -> Result<(Vec<Node>, BodyEnd), OffsetError> {
         let mut nodes = Vec::new();
         loop {
@@ -245,7 +246,7 @@ impl Parser {
                 })
             }
             "template" => {
-                // The same as a call of `include`, for the result is printed in both cases.
+                // Equivalent to calling `include` and printing the result.
                 self.tokens.next();
                 let mut call = self.call()?;
                 let base = Base::Function("include".to_owned());
@@ -284,7 +285,7 @@ impl Parser {
         })
     }
 
-    /// After `if` or `with`, or `else if`, which is an `if` in the `else`.
+    /// Parses the rest of an `if` or `with`. An `else if` is an `if` nested in the `else` branch.
     fn branch(&mut self, word: &str, at: usize) -> Result<Node, OffsetError> {
         let value = self.pipeline()?;
         self.close()?;
@@ -325,7 +326,7 @@ impl Parser {
         }
     }
 
-    /// The variables that `range` makes.
+    /// Parses the variables that `range` declares.
     fn names(&mut self) -> Result<Vec<String>, OffsetError> {
         let ahead = self.tokens.as_slice().get(1).map(|spanned| &spanned.token);
         let mut names = Vec::new();

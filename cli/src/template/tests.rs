@@ -22,7 +22,7 @@ fn templates_render_as_in_go() {
     let check = |text: &str, expected: &str| {
         assert_eq!(render(text, &data).unwrap(), expected, "{text}");
     };
-    // White space.
+    // Whitespace.
     check("a  {{- 1 -}}  b", "a1b");
     check("a {{/* nothing */}} b", "a  b");
     check("a\n{{- /* a\n }} b */ -}}\n b", "ab");
@@ -35,7 +35,7 @@ fn templates_render_as_in_go() {
     check("{{ .Values.none }}{{ .Values.missing }}|", "|");
     check("{{ (.Values.map).z }}{{ $.Values.map.a.c }}", "1yes");
     check("{{ \"a\\nb\" }}{{ `\\n` }}", "a\nb\\n");
-    // Decisions.
+    // Conditionals.
     check(
         "{{ if .Values.off }}1{{ else if .Values.empty }}2{{ else }}3{{ end }}",
         "3",

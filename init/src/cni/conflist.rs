@@ -1,4 +1,4 @@
-//! The configuration of a node's network with the plugin in it, and without. Pure. Everything else in the text stays as it is, to the byte.
+//! Adds the plugin to a CNI configuration list, or removes it. Pure. Preserves all other bytes.
 
 use std::ops::Range;
 
@@ -7,11 +7,12 @@ use serde_json::{Deserializer, Value};
 
 use super::request::ANNOTATIONS;
 
-/// What the plugin is called, in configurations and as a file.
+/// The plugin's type and file name.
 pub(super) const PLUGIN: &str = "maille-cni";
 
-/// The list with the plugin, which comes in at the end: by then the pod has its addresses. Others who want to be last may stand behind it, or both would write
-/// for ever. None where the text is no list of plugins.
+/// Appends the plugin, so that it runs after the pod has its addresses. Does not move an existing
+/// entry, or it would compete forever with another plugin that wants to be last. Returns `None` if
+/// the text is not a plugin list.
 pub(super) fn add_plugin(list: &str) -> Option<String> {
     let entry = format!(r#"{{"type": "{PLUGIN}", "capabilities": {{"{ANNOTATIONS}": true}}}}"#);
     let parse = |plugin: &str| serde_json::from_str::<Value>(plugin).ok();
@@ -24,14 +25,14 @@ pub(super) fn add_plugin(list: &str) -> Option<String> {
     Some(format!("{}, {entry}{}", &list[..end], &list[end..]))
 }
 
-/// What the runtime calls first.
+/// Returns the type of the first plugin.
 pub(super) fn first_plugin_type(list: &str) -> Option<String> {
     let list: Value = serde_json::from_str(list).ok()?;
     let first = list["plugins"][0]["type"].as_str()?;
     Some(first.to_owned())
 }
 
-/// The list without it.
+/// Removes the plugin from a list.
 pub(super) fn remove_plugin(list: &str) -> Option<String> {
     let plugins = plugin_spans(list)?;
     let is_maille = |span: &Range<usize>| {
@@ -45,7 +46,7 @@ pub(super) fn remove_plugin(list: &str) -> Option<String> {
     })
 }
 
-/// The list that runtimes make of a plugin that is configured alone. None where it is none.
+/// Wraps a single-plugin configuration in a list, as runtimes do. Returns `None` if it is invalid.
 pub(super) fn wrap_in_list(plugin: &str) -> Option<String> {
     let config: Value = serde_json::from_str(plugin).ok()?;
     let fields = ["type", "cniVersion", "name"].map(|field| &config[field]);
@@ -55,7 +56,7 @@ pub(super) fn wrap_in_list(plugin: &str) -> Option<String> {
     fields.iter().all(|field| field.is_string()).then_some(list)
 }
 
-/// Where each plugin stands in a list's text.
+/// Returns the byte range of each plugin in a list.
 fn plugin_spans(list: &str) -> Option<Vec<Range<usize>>> {
     serde_json::from_str::<IgnoredAny>(list).ok()?;
     let fields = item_spans(list, list.find('{')?);
@@ -64,7 +65,7 @@ fn plugin_spans(list: &str) -> Option<Vec<Range<usize>>> {
     Some(item_spans(list, found[1].start))
 }
 
-/// Where the items stand of a list or a map that begins at `at`; a map's keys are items, too.
+/// Returns the byte ranges of the items of the array or object at `offset`. Keys count as items.
 fn item_spans(text: &str, offset: usize) -> Vec<Range<usize>> {
     let is_separator = |c: char| c.is_whitespace() || c == ',' || c == ':';
     let (mut found, mut offset) = (Vec::new(), offset + 1);
@@ -72,7 +73,7 @@ fn item_spans(text: &str, offset: usize) -> Vec<Range<usize>> {
         let rest = text[offset..].trim_start_matches(is_separator);
         let start = text.len() - rest.len();
         let mut values = Deserializer::from_str(rest).into_iter::<IgnoredAny>();
-        // The end of the list is no value.
+        // The closing bracket does not parse as a value.
         let Some(Ok(_)) = values.next() else {
             return found;
         };
@@ -86,7 +87,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    /// As people and other tools write it; `ours` stands at the end of the plugins.
+    /// Returns an irregularly formatted list, with `suffix` after the last plugin.
     fn network(suffix: &str) -> String {
         format!(
             "{{\n\t\"name\" : \"a \\\"plugins\\\" ]\",\"cniVersion\":\"1.0.0\",\n  \"plugins\": [\n    {{\"type\": \"calico\", \"mtu\": 18446744073709551616, \"ipam\": {{\"plugins\": [1]}}}},\n    {{\"type\": \"portmap\", \"snat\": true}}{suffix}\n  ],\n  \"disableCheck\": false\n}}\n"
@@ -106,7 +107,7 @@ mod tests {
         assert_eq!(add_plugin(&after).unwrap(), after);
         assert_eq!(remove_plugin(&after).unwrap(), before);
         assert_eq!(remove_plugin(&before).unwrap(), before);
-        // One of another version, which somebody has set in lines of its own.
+        // Another version's entry, reformatted over several lines.
         let old = network(",\n    {\n      \"type\": \"maille-cni\"\n    }");
         assert_eq!(add_plugin(&old).unwrap(), after);
         assert_eq!(remove_plugin(&old).unwrap(), before);

@@ -1,4 +1,5 @@
-//! Brings the plugin to a node, or takes it away, and watches that it stays so: whoever writes the network's configuration anew does so without it.
+//! Installs or removes the CNI plugin on a node, and keeps reconciling it, because other tools drop
+//! the plugin when they rewrite the network configuration.
 
 use std::{
     env,
@@ -21,37 +22,38 @@ use rustix::{
 use super::conflist::{self, PLUGIN};
 use crate::{apply::Outcome, args::Cni, error::InitError};
 
-/// What runtimes take for a network's configuration: a list of plugins, or one plugin alone.
+/// The extensions of network configurations: a plugin list, or a single plugin.
 const LIST_EXTENSION: &str = "conflist";
 const SINGLE_EXTENSIONS: [&str; 2] = ["conf", "json"];
-/// Behind the name of a lone plugin's configuration while a list stands in its place.
+/// The extension of a single-plugin configuration's backup, while a list replaces it.
 const BACKUP_EXTENSION: &str = "maille";
-/// Behind the name of a file that is not whole yet. It lies beside the other: containerd overlooks what is moved in from elsewhere.
+/// The extension of a temporary file. It is in the same directory as its target, because containerd
+/// misses files that are moved in from elsewhere.
 const TEMP_EXTENSION: &str = "maille-new";
-/// Between two changes of ours. Somebody who always undoes them must not keep the node busy.
+/// The delay after a change, so that a tool that keeps reverting it cannot cause a busy loop.
 const CHANGE_INTERVAL: Duration = Duration::from_millis(200);
-/// Bytes. Many events at once are read as one.
+/// The inotify buffer size in bytes. A batch of events causes one reconciliation.
 const EVENT_BUFFER: usize = 4_096;
 
-/// How a node is, for a person.
+/// The result of one reconciliation, with a message for the log.
 #[derive(Debug, PartialEq, Eq)]
 enum InstallStatus {
-    /// As it shall be.
+    /// The node is in the desired state.
     Settled(String),
-    /// Something was changed just now, and is looked at again.
+    /// A change was made, and must be checked again.
     Changed(String),
-    /// Others have to do something first.
+    /// Another component has to act first.
     Waiting(String),
 }
 
-/// Has the node be as these arguments say, and tells how it is. Without `once` only an error ends it.
+/// Reconciles the node and logs its status. Without `once`, returns only on an error.
 pub fn run(node: &Cni, log: impl Fn(&str)) -> Result<Outcome, InitError> {
     let (bin, conf) = (node.bin_dir.display(), node.conf_dir.display());
     let failed = |source| InitError::Io {
         context: format!("cannot manage {PLUGIN} in {bin} and {conf}"),
         source,
     };
-    // Before the first look, so that nothing is missed.
+    // Watch before the first check, so that no change is missed.
     let changes = watch(node).map_err(failed)?;
     let mut last = None;
     loop {
@@ -81,7 +83,7 @@ pub fn run(node: &Cni, log: impl Fn(&str)) -> Result<Outcome, InitError> {
 fn watch(node: &Cni) -> io::Result<OwnedFd> {
     let changes = inotify::init(CreateFlags::CLOEXEC)?;
     for directory in [&node.bin_dir, &node.conf_dir] {
-        // A link is made and never written.
+        // A link is created without being written.
         let written = WatchFlags::CREATE | WatchFlags::CLOSE_WRITE;
         let kinds = written | WatchFlags::MOVE | WatchFlags::DELETE;
         inotify::add_watch(&changes, directory, kinds)?;
@@ -89,7 +91,7 @@ fn watch(node: &Cni) -> io::Result<OwnedFd> {
     Ok(changes)
 }
 
-/// The program first: a runtime that does not find it starts no pod at all.
+/// Installs the binary before the configuration: a runtime that cannot find it starts no pods.
 fn install(node: &Cni) -> io::Result<InstallStatus> {
     let networks = files(&node.conf_dir, |kind| {
         kind == LIST_EXTENSION || SINGLE_EXTENSIONS.contains(&kind)
@@ -120,7 +122,7 @@ fn install(node: &Cni) -> io::Result<InstallStatus> {
         return Ok(InstallStatus::Waiting(text));
     };
     let bin = &node.bin_dir;
-    // Where a link leads cannot be seen from within a container.
+    // A symlink's target may not be visible inside this container.
     if bin.join(&first).symlink_metadata().is_err() {
         let text = format!(
             "the first plugin in {name} is {first}, which is not in {}: set --bin-dir (chart value binDir) to the directory that contains it",
@@ -143,15 +145,16 @@ fn install(node: &Cni) -> io::Result<InstallStatus> {
     Ok(InstallStatus::Changed(format!("added {PLUGIN} to {name}")))
 }
 
-/// The program stays: CRI-O calls it at the end of every pod that was made with it, and ends none without.
+/// Removes the plugin from the configuration. Keeps the binary, which CRI-O needs in order to
+/// delete the pods that were created with it.
 fn uninstall(node: &Cni) -> io::Result<InstallStatus> {
     for backup in files(&node.conf_dir, |kind| kind == BACKUP_EXTENSION)? {
         let network = backup.with_extension("");
         let list = network.with_extension(LIST_EXTENSION);
         let is_replaced = list.exists();
-        // Its owner may have written it anew since, or taken it away with the list.
+        // The owner may have rewritten the original since, or deleted the list.
         match is_replaced && !network.exists() {
-            // By its name it comes before the list, and counts from here on.
+            // The original sorts before the list, so it takes effect immediately.
             true => fs::rename(&backup, &network)?,
             false => fs::remove_file(&backup)?,
         }
@@ -174,7 +177,7 @@ fn uninstall(node: &Cni) -> io::Result<InstallStatus> {
     Ok(InstallStatus::Settled(text))
 }
 
-/// The files of a directory with such an extension, in the order in which runtimes take them.
+/// Lists the files with a matching extension, in the order in which runtimes consider them.
 fn files(directory: &Path, is_wanted: impl Fn(&str) -> bool) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(directory)? {
@@ -188,7 +191,8 @@ fn files(directory: &Path, is_wanted: impl Fn(&str) -> bool) -> io::Result<Vec<P
     Ok(found)
 }
 
-/// What a network's configuration says. Nothing, where somebody has taken it away since it was found: that is a change, and is waited for.
+/// Reads a network configuration. A file deleted since the listing reads as empty, and its deletion
+/// triggers another check.
 fn read_config(network: &Path) -> io::Result<String> {
     match fs::read_to_string(network) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
@@ -196,7 +200,8 @@ fn read_config(network: &Path) -> io::Result<String> {
     }
 }
 
-/// Puts a list in a network's place, unless that is not what it was any more: then somebody else was faster. Answers whether it did.
+/// Replaces a configuration with a list, unless it was modified concurrently. Returns whether it
+/// was replaced.
 fn replace(network: &Path, expected: &str, list: &str) -> io::Result<bool> {
     let path = network.with_extension(LIST_EXTENSION);
     let permissions = match fs::metadata(network) {
@@ -212,7 +217,7 @@ fn replace(network: &Path, expected: &str, list: &str) -> io::Result<bool> {
     Ok(is_unchanged)
 }
 
-/// Writes what is to stand at a path beside it, and to the disk: a network without configuration would be no network.
+/// Writes and syncs a temporary file next to `path`. A lost configuration would break the network.
 fn write_temp(path: &Path, content: &[u8], permissions: Permissions) -> io::Result<PathBuf> {
     let temp = path.with_added_extension(TEMP_EXTENSION);
     let mut file = create_private(&temp)?;
@@ -222,9 +227,9 @@ fn write_temp(path: &Path, content: &[u8], permissions: Permissions) -> io::Resu
     Ok(temp)
 }
 
-/// Makes a file anew that only its owner may read until it has its permissions: some networks have a token in their configuration.
+/// Creates a file that only its owner can read, because some configurations contain a token.
 fn create_private(path: &Path) -> io::Result<File> {
-    // One that was left may be open to others, or be open at others'.
+    // A leftover file may have wider permissions, or be open in another process.
     if let Err(error) = fs::remove_file(path)
         && error.kind() != io::ErrorKind::NotFound
     {
@@ -246,7 +251,7 @@ mod tests {
 
     use super::*;
 
-    /// All files of a directory, and what is in them.
+    /// Returns the contents of all files in a directory.
     fn content(directory: &Path) -> BTreeMap<PathBuf, String> {
         let paths = files(directory, |_| true).unwrap().into_iter();
         paths
@@ -254,7 +259,7 @@ mod tests {
             .collect()
     }
 
-    /// What brings the plugin to a node with these directories.
+    /// Returns the arguments to install the plugin in these directories.
     fn cni(bin: &TempDir, conf: &TempDir) -> Cni {
         Cni {
             bin_dir: bin.path().to_owned(),
@@ -264,7 +269,8 @@ mod tests {
         }
     }
 
-    /// Brings the plugin to a node with these files, and takes it away again. `expected`: the network that has it.
+    /// Installs and removes the plugin among these files. `expected` is the file that should get
+    /// it.
     fn check(networks: &[(&str, &str)], expected: &str) {
         let (bin, conf) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         for (name, text) in networks {
@@ -289,7 +295,11 @@ mod tests {
             kind == LIST_EXTENSION || SINGLE_EXTENSIONS.contains(&kind)
         })
         .unwrap();
-        assert_eq!(networks[0], conf.path().join(expected), "it does not count");
+        assert_eq!(
+            networks[0],
+            conf.path().join(expected),
+            "the file is not the active configuration"
+        );
         run(true);
         assert_eq!(content(conf.path()), before);
     }
@@ -324,7 +334,7 @@ mod tests {
     fn a_leftover_temporary_file_does_not_leak_the_configuration() {
         let conf = tempfile::tempdir().unwrap();
         let network = conf.path().join("10-a.conflist");
-        // As a process that was killed leaves it behind.
+        // A file left behind by a killed process.
         let left = network.with_added_extension(TEMP_EXTENSION);
         fs::write(&left, "").unwrap();
         let reader = File::open(&left).unwrap();
@@ -346,7 +356,7 @@ mod tests {
     #[test]
     fn a_configuration_deleted_after_listing_is_waited_for() {
         let (bin, conf) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        // It is listed, and cannot be found.
+        // A dangling symlink is listed, but cannot be opened.
         std::os::unix::fs::symlink("nowhere", conf.path().join("10-a.conflist")).unwrap();
         let node = cni(&bin, &conf);
         let status = install(&node).unwrap();

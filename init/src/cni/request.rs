@@ -1,4 +1,4 @@
-//! What a container runtime asks of a plugin, and why it is refused. Pure.
+//! CNI request parsing and error responses. Pure.
 
 use std::{io, iter, path::PathBuf};
 
@@ -10,46 +10,47 @@ use crate::{
     error::InitError,
 };
 
-/// The versions of the specification that know chained plugins.
+/// The specification versions that support chained plugins.
 const VERSIONS: [&str; 5] = ["0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0"];
-/// Where the pod's network is.
+/// The environment variable with the path of the pod's network namespace.
 const NETNS_VAR: &str = "CNI_NETNS";
-/// Under this name runtimes pass a pod's annotations on: containerd from 1.5 on, CRI-O from 1.29 on.
+/// The capability through which containerd 1.5+ and CRI-O 1.29+ pass a pod's annotations.
 pub(super) const ANNOTATIONS: &str = "io.kubernetes.cri.pod-annotations";
 /// The annotation with the arguments of `maille-init`. The injector writes it.
 const REDIRECTION: &str = "maille.dev/redirection";
 
-/// Bytes of it: thousands of ports and networks. Each becomes a rule, which takes memory of the node's and not of the pod's.
+/// The annotation's size limit, enough for thousands of ports and networks. Each becomes a rule,
+/// whose memory is charged to the node and not to the pod.
 const MAX_ANNOTATION_BYTES: usize = 64 * 1_024;
-/// Virtual ranges. The mesh has one in each family, and each starts a program on the node.
+/// The limit on virtual ranges. The mesh has one per family, and each spawns a program on the node.
 const MAX_RANGES: usize = 8;
 
-/// The specification's numbers for what is wrong. From 100 on they are a plugin's own.
+/// The specification's error codes. Codes from 100 up are plugin-specific.
 const ERR_INVALID_ENV: u32 = 4;
 const ERR_IO: u32 = 5;
 const ERR_DECODE: u32 = 6;
 const ERR_INVALID_CONFIG: u32 = 7;
 const ERR_PLUGIN: u32 = 100;
 
-/// What is to be done, and then to be said.
+/// A parsed CNI call.
 #[derive(Debug, Default)]
 pub(super) struct CniRequest {
-    /// None: nothing is done.
+    /// The pod to redirect or check, if any.
     pub(super) pod: Option<Pod>,
-    /// None: nothing is said.
+    /// The result to print, if any.
     pub(super) response: Option<Value>,
 }
 
-/// One whose traffic is to be redirected.
+/// A pod whose traffic must be redirected.
 #[derive(Debug)]
 pub(super) struct Pod {
-    /// It was redirected before, and shall still be.
+    /// Whether to check an existing redirection (CHECK) instead of installing one.
     pub(super) is_check: bool,
     pub(super) network: PathBuf,
     pub(super) args: Args,
 }
 
-/// Why it is not done.
+/// A CNI error result.
 #[derive(Debug)]
 pub(super) struct CniError {
     code: u32,
@@ -58,15 +59,16 @@ pub(super) struct CniError {
 }
 
 impl CniRequest {
-    /// Reads what the runtime says in its environment and in the network's configuration.
+    /// Parses a call from the environment and the network configuration.
     ///
-    /// The configuration's version does not matter: what others have found is passed on as it came. So a plugin that was left behind stands in nobody's way.
+    /// Accepts any configuration version, and passes the previous result through unchanged. A
+    /// leftover plugin therefore never blocks pods.
     pub(super) fn parse(
         command: &str,
         env_var: impl Fn(&str) -> Option<String>,
         network: &str,
     ) -> Result<CniRequest, CniError> {
-        // The rules are gone with the pod's network, and nothing is kept elsewhere.
+        // The rules disappear with the pod's network namespace, and there is no other state.
         if matches!(command, "DEL" | "GC" | "STATUS") {
             return Ok(CniRequest::default());
         }
@@ -108,7 +110,7 @@ impl CniRequest {
 }
 
 impl Pod {
-    /// None where the pod is not in the mesh.
+    /// Returns `None` if the pod is not in the mesh.
     fn from_config(
         network: &Value,
         command: &str,
@@ -141,12 +143,12 @@ impl Pod {
             is_check: command == "CHECK",
             network: network.into(),
             args: Args {
-                // Whoever makes a pod says how it is redirected, and nothing else.
+                // A pod's author may configure the redirection, but not select another action.
                 simulate: false,
                 verify: false,
                 check: false,
                 remove: false,
-                // The files here are the node's: none of them has the pod's name servers.
+                // The plugin sees the node's files, which do not list the pod's name servers.
                 dns: match args.dns {
                     DnsMode::Servers => DnsMode::All,
                     other => other,
@@ -166,7 +168,7 @@ impl CniError {
         }
     }
 
-    /// The configuration does not come.
+    /// Returns the error for an unreadable configuration.
     pub(super) fn read_failed(error: io::Error) -> CniError {
         CniError::new(
             ERR_IO,
@@ -174,12 +176,12 @@ impl CniError {
         )
     }
 
-    /// Somebody has taken the rules away.
+    /// Returns the error for a pod whose rules have been removed.
     pub(super) fn not_redirected() -> CniError {
         CniError::new(ERR_PLUGIN, "the pod's traffic is no longer redirected")
     }
 
-    /// As the runtime wants to read it, in the version of its configuration.
+    /// Formats the error for the runtime, in the version of its configuration.
     pub(super) fn to_json(&self, network: &str) -> Value {
         let network = serde_json::from_str(network).unwrap_or_default();
         let text = format!("maille-cni: {}", self.message);
@@ -197,7 +199,7 @@ impl From<InitError> for CniError {
     }
 }
 
-/// The version that is spoken.
+/// Returns the configuration's CNI version, or else the latest.
 fn version(network: &Value) -> &str {
     let latest = VERSIONS[VERSIONS.len() - 1];
     network["cniVersion"].as_str().unwrap_or(latest)
@@ -210,7 +212,7 @@ mod tests {
 
     const RESULT: &str = r#"{"cniVersion": "1.0.0", "ips": [{"address": "10.1.2.3/24"}]}"#;
 
-    /// The request of a pod with these annotations.
+    /// Parses a call for a pod with these annotations.
     fn parse_request(command: &str, annotations: Value) -> Result<CniRequest, CniError> {
         let result: Value = serde_json::from_str(RESULT).unwrap();
         let network = json!({
@@ -261,7 +263,7 @@ mod tests {
         let request = parse_request("CHECK", meshed("--mode=pod")).unwrap();
         assert!(request.pod.unwrap().is_check && request.response.is_none());
 
-        // Whoever makes pods must not keep their node busy.
+        // A pod's author must not be able to overload the node.
         let networks = format!("--skip-sources={}", ["10.0.0.0/8"; 6_000].join(","));
         let ranges = format!("--virtual-range={}", ["240.0.0.0/4"; 9].join(","));
         for annotation in ["cni --bin-dir=/usr/bin", "--uid=7", &networks, &ranges] {
@@ -274,7 +276,7 @@ mod tests {
     #[test]
     fn every_command_follows_the_specification() {
         for command in ["DEL", "GC", "STATUS"] {
-            // Whatever there is.
+            // These succeed with any input.
             let request = CniRequest::parse(command, |_| None, "").unwrap();
             assert!(request.pod.is_none() && request.response.is_none());
         }

@@ -69,7 +69,7 @@ impl Iptables {
     }
 }
 
-/// Returns whether the legacy variant can have rules in this network namespace. Asking its program
+/// Returns whether the legacy variant can have rules in this network namespace. Running its program
 /// would create the table, in every pod.
 pub(super) fn has_legacy_table(family: Family) -> bool {
     let list = match family {

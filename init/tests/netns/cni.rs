@@ -1,4 +1,4 @@
-//! A container runtime calls the plugin from outside, and it redirects inside.
+//! Tests of the CNI plugin, called from outside the pod's network namespace as a runtime does.
 
 use std::{fs::File, process::Command};
 
@@ -14,7 +14,7 @@ on_each_backend!(
     a_pod_with_its_own_user_namespace_is_redirected,
 );
 
-/// Calls the plugin as a runtime does for a pod with these annotations; answers the exit code and what it said.
+/// Calls the plugin for a pod with these annotations, and returns the exit code and the output.
 fn call(net: &TestNetwork, command: &str, annotations: Value) -> (i32, Value) {
     let network = json!({
         "cniVersion": "0.4.0", "name": "pods", "type": "maille-cni", "prevResult": prev_result(),
@@ -34,7 +34,7 @@ fn call(net: &TestNetwork, command: &str, annotations: Value) -> (i32, Value) {
     (output.status.code().unwrap(), said)
 }
 
-/// What the plugin before it has said.
+/// Returns the result of the previous plugin.
 fn prev_result() -> Value {
     json!({"cniVersion": "0.4.0", "ips": [{"version": "4", "address": "10.27.0.1/24"}]})
 }
@@ -56,7 +56,7 @@ fn the_annotation_is_applied_and_verifiable_without_privileges(backend: Backend)
         "{output}"
     );
 
-    // As it is where the loopback interface's own plugin comes later.
+    // Simulate a loopback plugin that runs later.
     net.exec("ip link set lo down");
     let options = format!("--mode=pod --skip-inbound-ports=22 {}", backend.option());
     let meshed = json!({"maille.dev/redirection": options});
@@ -73,7 +73,7 @@ fn the_annotation_is_applied_and_verifiable_without_privileges(backend: Backend)
         Backend::Nftables => "nft flush chain ip6 maille MAILLE_OUTBOUND",
     });
     let (code, output) = verify();
-    assert_eq!(code, 1, "IPv6 is not looked at: {output}");
+    assert_eq!(code, 1, "IPv6 was not verified: {output}");
     net.install("--remove");
     let (code, output) = call(&net, "CHECK", meshed);
     assert_eq!((code, &output["code"]), (6, &json!(100)));

@@ -1,4 +1,5 @@
-//! A world for one test: a namespace with the rules (`here`), one beside it (`there`), and what was started in them. Gone when dropped.
+//! Test fixture: a local network namespace with the rules, a remote one, and their processes.
+//! Cleaned up on drop.
 
 use std::{
     io::{BufRead, BufReader, Write},
@@ -9,9 +10,9 @@ use std::{
 
 use super::{backend::Backend, helper::ROLE};
 
-/// The user that the tests take for the proxy's.
+/// The proxy's user ID in tests.
 pub(crate) const PROXY: u32 = 2740;
-/// The user that the tests take for an application's.
+/// The application's user ID in tests.
 pub(crate) const APP: u32 = 1740;
 
 /// Maps a pod's user and group IDs to the node's, as `hostUsers: false` does.
@@ -23,20 +24,21 @@ pub(crate) struct TestNetwork {
     local: String,
     remote: String,
     children: Vec<Child>,
-    /// A process in the user namespace that owns `here`, if that is not the test's own.
+    /// A process in the user namespace that owns `here`, unless that is the test's own.
     user_namespace: Option<u32>,
-    // The binaries may lie in a directory that only root may enter, and the programs run as other users.
+    // Copied because the build directory may be root-only, and the programs run as other users.
     binaries: tempfile::TempDir,
 }
 
 impl TestNetwork {
-    /// Two namespaces joined by a veth pair: 10.27.0.1 and fd27::1 here, 10.27.0.2, 10.27.0.3 and fd27::2 there. No default routes.
-    /// `None` where namespaces cannot be made; that is a failure where CI=true.
+    /// Creates two namespaces joined by a veth pair, without default routes. The local one has
+    /// 10.27.0.1 and fd27::1, the remote one 10.27.0.2, 10.27.0.3 and fd27::2. Returns `None` if
+    /// namespaces cannot be created, or panics if CI=true.
     pub(crate) fn new() -> Option<TestNetwork> {
         TestNetwork::create(false)
     }
 
-    /// Creates a world in which `here` belongs to a new user namespace, and its helpers run there.
+    /// Like `new`, but a new user namespace owns the local namespace and runs its helpers.
     pub(crate) fn with_user_namespace() -> Option<TestNetwork> {
         TestNetwork::create(true)
     }
@@ -93,7 +95,7 @@ impl TestNetwork {
         ] {
             run_checked("ip", &["-n", netns, "link", "set", "wire", "up"]);
             for address in addresses {
-                // v6 addresses would otherwise not be usable for two seconds (duplicate address detection).
+                // Duplicate address detection would make IPv6 addresses unusable for two seconds.
                 let extra: &[&str] = if address.contains(':') {
                     &["nodad"]
                 } else {
@@ -135,7 +137,7 @@ impl TestNetwork {
         pid
     }
 
-    /// Returns the wrapper that runs a program here with this user and group ID of the pod.
+    /// Returns the wrapper that runs a local program with this user and group ID of the pod.
     pub(crate) fn as_user(&self, id: u32) -> String {
         let enter = self
             .user_namespace
@@ -143,7 +145,7 @@ impl TestNetwork {
         format!("{} {}", enter.unwrap_or_default(), setpriv(id))
     }
 
-    /// Runs a program here and answers what it printed; it must succeed.
+    /// Runs a command in the local namespace and returns its stdout. Panics if it fails.
     pub(crate) fn exec(&self, line: &str) -> String {
         let output = self.try_exec(line);
         assert!(
@@ -154,7 +156,7 @@ impl TestNetwork {
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// Runs a program here.
+    /// Runs a command in the local namespace.
     pub(crate) fn try_exec(&self, line: &str) -> Output {
         Command::new("ip")
             .args(["netns", "exec", &self.local])
@@ -163,12 +165,12 @@ impl TestNetwork {
             .unwrap()
     }
 
-    /// Runs `maille-init` here; answers the exit code, stdout and stderr.
+    /// Runs `maille-init` in the local namespace, and returns the exit code, stdout and stderr.
     pub(crate) fn init(&self, arguments: &str) -> (i32, String, String) {
         self.init_with("", arguments)
     }
 
-    /// The same behind a program such as `setpriv` or `env`.
+    /// Like `init`, under a wrapper such as `setpriv` or `env`.
     pub(crate) fn init_with(&self, wrapper: &str, arguments: &str) -> (i32, String, String) {
         let output = self.try_exec(&format!(
             "{wrapper} {} {arguments}",
@@ -182,7 +184,7 @@ impl TestNetwork {
         )
     }
 
-    /// Runs `maille-init` here; it must succeed.
+    /// Runs `maille-init` in the local namespace. Panics if it fails.
     pub(crate) fn install(&self, arguments: &str) {
         let (code, _, output) = self.init(arguments);
         assert_eq!(code, 0, "maille-init {arguments}: {output}");
@@ -199,7 +201,7 @@ impl TestNetwork {
         listings.split_inclusive('\n').filter(is_rule).collect()
     }
 
-    /// Returns the backends that hold anything of Maille's.
+    /// Returns the backends that hold any of Maille's rules.
     pub(crate) fn backends_in_use(&self) -> Vec<Backend> {
         let is_used = |backend: &Backend| self.rules(*backend).to_lowercase().contains("maille");
         Backend::ALL.into_iter().filter(is_used).collect()
@@ -213,13 +215,13 @@ impl TestNetwork {
             .concat()
     }
 
-    /// Starts listeners here.
+    /// Starts listeners in the local namespace.
     pub(crate) fn listen_local(&mut self, addresses: &str) {
         let netns = self.local.clone();
         self.listen(&netns, addresses);
     }
 
-    /// Starts listeners there.
+    /// Starts listeners in the remote namespace.
     pub(crate) fn listen_remote(&mut self, addresses: &str) {
         let netns = self.remote.clone();
         self.listen(&netns, addresses);
@@ -237,29 +239,31 @@ impl TestNetwork {
         assert_eq!(reply.as_deref(), Some("listening"), "on {addresses}");
     }
 
-    /// Connects from here as a user; `what` is `<tcp|udp> <address> [<source ip>]`. Answers what the listener said, or the error.
+    /// Connects from the local namespace as a user, and returns the reply or the error. `target` is
+    /// `<tcp|udp> <address> [<source ip>]`.
     pub(crate) fn probe_local(&self, uid: u32, target: &str) -> String {
         self.probe(&self.local, uid, target)
     }
 
-    /// Connects from there.
+    /// Connects from the remote namespace.
     pub(crate) fn probe_remote(&self, target: &str) -> String {
         self.probe(&self.remote, APP, target)
     }
 
-    /// Connects from there after a segment that opens nothing.
+    /// Connects from the remote namespace after sending a non-SYN segment.
     pub(crate) fn probe_after_stray(&self, to: &str) -> String {
         self.probe(&self.remote, 0, &format!("stray {to} 10.27.0.2"))
     }
 
-    /// Has the proxy connect from here to a server there, runs `maille-init` here, and answers what the proxy hears from that server afterwards.
+    /// Connects as the proxy to a remote server, runs `maille-init`, and returns the data received
+    /// afterwards.
     pub(crate) fn probe_across_install(&self, to: &str, arguments: &str) -> String {
         let proxy = self.helper(&self.local, PROXY, &format!("connect tcp {to}"));
         self.while_connected(&self.remote, to, proxy, || self.install(arguments))
     }
 
-    /// Connects from there to a server here on `address`, and runs `action` while the connection is
-    /// open. Returns what the client receives afterwards.
+    /// Connects from the remote namespace to a local server on `address`, and runs `action` while
+    /// the connection is open. Returns the data that the client receives afterwards.
     pub(crate) fn probe_remote_during(
         &self,
         address: &str,
@@ -305,7 +309,7 @@ impl TestNetwork {
             .output()
             .unwrap();
         read_reply(output.stdout.as_slice())
-            .unwrap_or_else(|| panic!("no answer: {}", String::from_utf8_lossy(&output.stderr)))
+            .unwrap_or_else(|| panic!("no reply: {}", String::from_utf8_lossy(&output.stderr)))
     }
 
     fn helper(&self, netns: &str, uid: u32, role: &str) -> Command {
@@ -328,12 +332,12 @@ impl TestNetwork {
         command
     }
 
-    /// Where the namespace is, for whoever enters it by himself.
+    /// Returns the path of the local network namespace.
     pub(crate) fn netns_path(&self) -> PathBuf {
         PathBuf::from("/run/netns").join(&self.local)
     }
 
-    /// A program that every user may run: `maille-init`, or the helper.
+    /// Returns the path of a world-executable copy of `maille-init` or the helper.
     pub(crate) fn binary(&self, name: &str) -> PathBuf {
         self.binaries.path().join(name)
     }
@@ -344,22 +348,22 @@ impl Drop for TestNetwork {
         for child in &mut self.children {
             child
                 .kill()
-                .unwrap_or_else(|e| eprintln!("a listener could not be ended: {e}"));
+                .unwrap_or_else(|e| eprintln!("cannot kill a listener: {e}"));
             child
                 .wait()
                 .map(drop)
-                .unwrap_or_else(|e| eprintln!("a listener could not be awaited: {e}"));
+                .unwrap_or_else(|e| eprintln!("cannot wait for a listener: {e}"));
         }
         for netns in [&self.local, &self.remote] {
             let result = Command::new("ip").args(["netns", "del", netns]).status();
             if !result.as_ref().is_ok_and(|status| status.success()) {
-                eprintln!("namespace {netns} could not be deleted: {result:?}");
+                eprintln!("cannot delete namespace {netns}: {result:?}");
             }
         }
     }
 }
 
-/// Checks a table of cases: each is (what is asked, what the answer must be).
+/// Checks a table of cases, each a target and the expected prefix of its reply.
 pub(crate) fn check(cases: &[(&str, &str)], probe: impl Fn(&str) -> String) {
     let failures: Vec<String> = cases
         .iter()

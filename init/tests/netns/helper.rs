@@ -1,4 +1,5 @@
-//! The programs that stand inside a namespace: this test binary again, told by an environment variable what to be.
+//! The helper processes that run inside a namespace: this test binary, with a role selected by an
+//! environment variable.
 
 use std::{
     io::{self, BufRead, BufReader, Read, Write},
@@ -11,12 +12,12 @@ use socket2::{Domain, Protocol, SockRef, Socket, Type};
 /// Selects the helper's role: `listen <address>…`, `listen-late <address>`,
 /// `connect <tcp|udp|transparent> <address> [<source>]` or `connect stray <address> <source ip>`.
 pub(crate) const ROLE: &str = "MAILLE_INIT_TEST_ROLE";
-/// How long a connect may take, and the answer: milliseconds, unless other tests hold both cores.
+/// The connect and read timeout. Both take milliseconds unless other tests saturate the CPUs.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// How long one waits who should get no answer.
+/// The timeout when no response is expected.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Run by the namespaces' programs only; without a role it has nothing to do.
+/// The entry point of the helper processes. Does nothing without a role.
 #[test]
 fn helper_program() {
     let Ok(role) = std::env::var(ROLE) else {
@@ -48,7 +49,8 @@ fn print_result(result: io::Result<String>) {
     println!("\nANSWER {result}");
 }
 
-/// Listens with TCP and UDP on every address and tells whoever comes where it came out and where it was meant to go. Ends with stdin.
+/// Listens on TCP and UDP, and replies with the local port and the original destination. Exits when
+/// stdin closes.
 fn listen(addresses: &[&str]) {
     for address in addresses {
         let address: SocketAddr = address.parse().unwrap();
@@ -62,7 +64,7 @@ fn listen(addresses: &[&str]) {
                     "at {port} meant for {} from {peer}\n",
                     original_destination(&stream)
                 );
-                // The other side may have gone already.
+                // The client may already be gone.
                 stream.write_all(text.as_bytes()).unwrap_or_default();
             }
         });
@@ -78,7 +80,7 @@ fn listen(addresses: &[&str]) {
     std::io::stdin().read_to_end(&mut Vec::new()).unwrap();
 }
 
-/// Takes one connection, and says nothing on it before the end of stdin.
+/// Accepts one connection, and writes to it only after stdin closes.
 fn listen_late(address: SocketAddr) {
     let listener: TcpListener = bind(address, Type::STREAM).into();
     println!("\nANSWER listening");
@@ -88,7 +90,7 @@ fn listen_late(address: SocketAddr) {
     stream.write_all(b"late\n").unwrap();
 }
 
-/// v6 sockets take v6 only, so that both families can have the same port.
+/// Binds a socket. IPv6 sockets are IPv6-only, so that both families can use the same port.
 fn bind(address: SocketAddr, kind: Type) -> Socket {
     let socket = Socket::new(Domain::for_address(address), kind, None).unwrap();
     if address.is_ipv6() {
@@ -110,7 +112,7 @@ fn original_destination(stream: &std::net::TcpStream) -> SocketAddr {
     } else {
         socket.original_dst_v6()
     };
-    // Without redirection v4 has none; then it was meant for where it is.
+    // Without redirection, IPv4 has no original destination, so use the local address.
     address
         .ok()
         .and_then(|address| address.as_socket())
@@ -136,7 +138,7 @@ fn connect(transport: &str, to: SocketAddr, source: Option<SocketAddr>) -> std::
         assert_eq!(
             source.is_ipv4(),
             is_ipv4,
-            "source and destination are of one family"
+            "source and destination must be in the same family"
         );
         socket.bind(&source.into())?;
     }
@@ -154,7 +156,7 @@ fn read_reply(socket: Socket) -> io::Result<String> {
     Ok(line.trim().to_owned())
 }
 
-/// Connects from a port from which a segment has come before that opens nothing.
+/// Sends a non-SYN segment, and then connects from the same port.
 fn connect_after_stray(to: SocketAddrV4, source: Ipv4Addr) -> io::Result<String> {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
     socket.bind(&SocketAddrV4::new(source, 0).into()).unwrap();
@@ -166,10 +168,11 @@ fn connect_after_stray(to: SocketAddrV4, source: Ipv4Addr) -> io::Result<String>
     read_reply(socket)
 }
 
-/// A segment of a connection that there never was. It is signed (RFC 2385), which nobody expects: so it is dropped, and answered by no reset.
+/// Builds a segment of a nonexistent connection. Its unexpected MD5 signature (RFC 2385) makes the
+/// receiver drop it without a reset.
 fn stray_segment(from: SocketAddrV4, to: SocketAddrV4) -> Vec<u8> {
     let mut segment = [from.port().to_be_bytes(), to.port().to_be_bytes()].concat();
-    // What it says of sequences, its length in words of four bytes, ACK, a window, and room for the checksum.
+    // Sequence numbers, data offset, the ACK flag, a window and a checksum placeholder.
     segment.extend([0, 0, 0, 1, 0, 0, 0, 1, 10 << 4, 0x10, 32, 0, 0, 0, 0, 0]);
     segment.extend(b"\x13\x12no key makes it\n\x01\x01");
     let (from, to) = (from.ip().octets(), to.ip().octets());

@@ -1,4 +1,4 @@
-//! What becomes of connections that come in.
+//! Tests of inbound redirection.
 
 use super::{
     backend::{Backend, on_each_backend},
@@ -30,7 +30,7 @@ fn a_pod_redirects_all_but_skipped_traffic_and_proxy_ports(backend: Backend) {
         &[
             ("tcp 10.27.0.1:8080", "at 4743 meant for 10.27.0.1:8080"),
             ("tcp [fd27::1]:8080", "at 4743 meant for [fd27::1]:8080"),
-            // A port on which nobody listens is the proxy's too: it is the one who refuses.
+            // A port without a listener is redirected too, so the proxy refuses the connection.
             ("tcp 10.27.0.1:8081", "at 4743 meant for 10.27.0.1:8081"),
             ("tcp 10.27.0.1:4743", "at 4743 meant for 10.27.0.1:4743"),
             ("tcp [fd27::1]:4743", "at 4743 meant for [fd27::1]:4743"),

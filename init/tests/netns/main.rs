@@ -1,4 +1,4 @@
-//! Real rules in real network namespaces: what a connection meets, and what is left afterwards.
+//! Integration tests with real firewall rules in real network namespaces.
 
 #![allow(clippy::unwrap_used)]
 

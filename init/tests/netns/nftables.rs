@@ -1,4 +1,4 @@
-//! `--check` against a native nftables table that was changed by hand.
+//! Tests of `--check` against a manually modified nftables table.
 
 use super::{backend::Backend, fixture::TestNetwork, rules::FULL};
 

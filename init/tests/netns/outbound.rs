@@ -1,4 +1,4 @@
-//! What becomes of connections that leave.
+//! Tests of outbound redirection.
 
 use super::{
     backend::{Backend, on_each_backend},
@@ -17,7 +17,7 @@ on_each_backend!(
 
 /// The proxy's listeners, and the application's own.
 const LISTENERS: &str = "127.0.0.1:4740 [::1]:4740 127.0.0.1:4753 [::1]:4753 127.0.0.1:8080 [::1]:8080 10.27.0.1:8080 [fd27::1]:8080";
-/// Two servers elsewhere.
+/// Two remote servers.
 const SERVERS: &str =
     "10.27.0.2:80 10.27.0.2:22 10.27.0.3:80 10.27.0.2:53 [fd27::2]:80 [fd27::2]:22 [fd27::2]:53";
 
@@ -42,7 +42,7 @@ fn a_pod_redirects_all_but_skipped_and_local_traffic(backend: Backend) {
             ("tcp 10.27.0.2:22", "at 22"),
             ("tcp [fd27::2]:22", "at 22"),
             ("tcp 10.27.0.3:80", "at 80"),
-            // Virtual addresses are redirected on every port, although no route leads anywhere but to lo.
+            // Virtual IPs are redirected on every port, although their only route is via lo.
             ("tcp 240.0.0.5:80", "at 4740 meant for 240.0.0.5:80"),
             ("tcp 247.1.2.3:22", "at 4740 meant for 247.1.2.3:22"),
             (
@@ -62,7 +62,7 @@ fn a_pod_redirects_all_but_skipped_and_local_traffic(backend: Backend) {
             ("tcp [::1]:8080", "at 8080"),
             ("tcp 10.27.0.1:8080", "at 8080"),
             ("tcp [fd27::1]:8080", "at 8080"),
-            // UDP is nobody's business.
+            // UDP is not redirected.
             ("udp 10.27.0.2:80", "at 80"),
             ("udp 10.27.0.2:53", "at 53"),
         ],
@@ -168,7 +168,7 @@ fn only_queries_to_the_listed_servers_go_to_the_proxy(backend: Backend) {
             ("udp 127.0.0.53:53", "at 4753"),
             ("tcp 127.0.0.53:53", "at 4753"),
             ("udp [fd27::2]:53", "at 4753"),
-            // A local resolver's own questions.
+            // A local resolver's upstream queries.
             ("udp 10.27.0.2:53", "at 53"),
         ],
         |target| net.probe_local(APP, target),

@@ -1,4 +1,4 @@
-//! Setting, setting again, checking, taking away, and what is said when it cannot be done.
+//! Tests of installing, reinstalling, checking and removing rules, and of the error messages.
 
 use std::{fs::Permissions, os::unix::fs::PermissionsExt};
 
@@ -14,7 +14,7 @@ on_each_backend!(
     check_reports_a_namespace_without_rules,
 );
 
-/// Every kind of rule.
+/// Options that produce every kind of rule.
 pub(crate) const FULL: &str = "--dns all --skip-inbound-ports 22,4567-4568 --skip-outbound-ports 25 --skip-destinations 10.1.0.0/16,fd00:1::/32,10.2.0.1/32 \
                     --skip-sources 10.9.0.0/16,0.0.0.0/0 --proxy-uid 2740 --proxy-gid 2741 --preserve-source";
 
@@ -61,7 +61,7 @@ fn the_unused_iptables_variant_gets_no_table() {
     };
     net.install("");
     let is_legacy = !net.exec("iptables --version").contains("nf_tables");
-    // Where the kernel knows none there is no such list.
+    // The file does not exist if the kernel has no legacy tables.
     let tables = net.try_exec("cat /proc/net/ip_tables_names").stdout;
     let tables = String::from_utf8(tables).unwrap();
     assert_eq!(tables.contains("nat"), is_legacy, "{tables}");
@@ -225,7 +225,7 @@ fn routes_are_rolled_back_if_the_kernel_rejects_the_rules() {
     let Some(net) = TestNetwork::new() else {
         return;
     };
-    // The nft variant tests without the kernel.
+    // The nft variant's `--test` does not involve the kernel.
     let script = "#!/bin/sh\ncat > /dev/null\ncase \"$*\" in *--test*) ;; *) exit 4 ;; esac\n";
     let tools = tempfile::tempdir().unwrap();
     let program = tools.path().join("ip6tables-restore");
@@ -260,7 +260,10 @@ fn missing_ipv6_tools_are_an_error_only_if_ipv6_is_in_use() {
             && log.contains("config.maille.dev/ipv6"),
         "{log}"
     );
-    assert!(net.backends_in_use().is_empty(), "nothing is half done");
+    assert!(
+        net.backends_in_use().is_empty(),
+        "nothing may be partially installed"
+    );
 
     let (code, _, log) = net.init_with(&without, "--ipv6 off");
     assert_eq!(code, 0, "{log}");

@@ -1,4 +1,4 @@
-//! The deny list: what is refused, by whose word, until when.
+//! Certificate revocation: `maille ca revoke`, `unrevoke` and `revoked`.
 
 use serde::Serialize;
 use xds_api::generated::maille::v1 as api;
@@ -18,7 +18,7 @@ struct RevocationView {
     reason: String,
     author: String,
     revoked_at: String,
-    /// Empty: it does not end.
+    /// Empty if the revocation never expires.
     until: String,
 }
 

@@ -1,4 +1,4 @@
-//! The change of the mesh's root: begun, taken back, and how far it is.
+//! Root CA rotation: starts it, aborts it and shows its progress.
 
 use serde::Serialize;
 use xds_api::generated::maille::v1 as api;
@@ -15,7 +15,7 @@ struct RotateOutput {
     index: u64,
 }
 
-/// How far a change is; without `other` there is none.
+/// The progress of a rotation. `other` is `None` if none is in progress.
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct RotationView {
@@ -23,11 +23,11 @@ struct RotationView {
     #[serde(skip_serializing_if = "Option::is_none")]
     other: Option<CertificateView>,
     since: String,
-    /// Those who may call or be called.
+    /// The number of proxies that can send or receive traffic.
     proxies: u32,
-    /// How many of them do not trust the new root yet.
+    /// The number of proxies that do not trust the new root yet.
     behind: u32,
-    /// Each with why, as far as whoever asks may see them.
+    /// The lagging proxies that the caller may see, each with the reason.
     waiting_for: Vec<String>,
     remaining_certificates: u64,
     remaining_until: String,

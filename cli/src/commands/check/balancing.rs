@@ -1,4 +1,5 @@
-//! Networks that may balance within pods, before a sidecar sees which service is called.
+//! Detects socket-level load balancing by Cilium or Calico, which hides the Service address from
+//! the sidecar.
 
 use serde_json::Value;
 
@@ -6,9 +7,9 @@ use super::{CheckId, Finding};
 use crate::failure::Outcome;
 use crate::kubernetes::Kubernetes;
 
-/// What Cilium's agents are told.
+/// Cilium's agent configuration.
 const CILIUM: &str = "/api/v1/namespaces/kube-system/configmaps/cilium-config";
-/// What Calico's are told.
+/// Calico's Felix configuration.
 const CALICO: &str = "/apis/crd.projectcalico.org/v1/felixconfigurations/default";
 
 /// Returns `None` if the cluster has neither Cilium nor Calico.
@@ -25,7 +26,8 @@ fn check_cilium(settings: &Value) -> Finding {
         let value = settings[name].as_str();
         value.is_some_and(|value| values.contains(&value))
     };
-    // Older versions write `strict` or `probe`. In place of kube-proxy it balances at sockets whatever `bpf-lb-sock` says.
+    // Older versions use `strict` or `probe`. Replacing kube-proxy enables socket-level load
+    // balancing regardless of `bpf-lb-sock`.
     let balances =
         is("kube-proxy-replacement", &["true", "strict", "probe"]) || is("bpf-lb-sock", &["true"]);
     let exempts_pods = is("bpf-lb-sock-hostns-only", &["true"]);
@@ -36,7 +38,8 @@ fn check_cilium(settings: &Value) -> Finding {
     )
 }
 
-/// In eBPF mode it balances at sockets unless it is told not to. Versions before 3.27 have another word for that.
+/// Checks Calico, whose eBPF mode balances at connect time by default. Versions before 3.27 use
+/// another setting.
 fn check_calico(settings: &Value) -> Finding {
     let exempts_pods = match settings["bpfConnectTimeLoadBalancing"].as_str() {
         Some(mode) => mode == "Disabled",

@@ -1,4 +1,4 @@
-//! The controllers as Kubernetes sees them, and what they keep there.
+//! Checks of the control plane's Kubernetes objects: controller pods, webhooks and published roots.
 
 use std::collections::BTreeSet;
 
@@ -15,20 +15,21 @@ use crate::cluster::Cluster;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::kubernetes::Kubernetes;
 
-/// Where the webhooks are.
+/// The paths of the webhook configurations.
 const INJECTOR: &str = "mutatingwebhookconfigurations/maille-injector";
 const VALIDATOR: &str = "validatingwebhookconfigurations/maille-validator";
-/// What the chart writes on the controllers' configuration: `true` or `false`.
+/// The annotation that the chart sets on the controllers' ConfigMap: `true` or `false`.
 const HAS_INJECTOR: &str = "maille.dev/injector";
 
-/// What there is of an installation.
+/// The state of an installation.
 pub(super) struct Installation {
     pub(super) checks: Vec<Finding>,
-    /// When somebody last wrote a part of it, or a controller's pod was made: what is wrong soon after that may still come.
+    /// When an object was last written or a controller pod was created. Failures soon after that
+    /// may be transient.
     pub(super) changed_at: Timestamp,
 }
 
-/// Looks at an installation; nothing where there is none.
+/// Checks the installation. Returns `None` if there is none.
 pub(super) async fn findings(
     kubernetes: &Kubernetes,
     namespace: &str,
@@ -67,7 +68,7 @@ pub(super) async fn findings(
     Ok(Some(Installation { checks, changed_at }))
 }
 
-/// When the last of these was made or written, but for what Kubernetes notes on them by itself.
+/// Returns when any of the objects was last created or written, ignoring status updates.
 fn last_change<'a>(objects: impl Iterator<Item = &'a Value>) -> Timestamp {
     let times = objects.flat_map(|object| {
         let metadata = &object["metadata"];
@@ -80,7 +81,7 @@ fn last_change<'a>(objects: impl Iterator<Item = &'a Value>) -> Timestamp {
     times.max().unwrap_or_default()
 }
 
-/// The nodes of pods that are not ready, as far as they do not answer. Who may not look at nodes is told without them.
+/// Returns the unready nodes of unready pods. Skips nodes that the user may not read.
 async fn unready_nodes(kubernetes: &Kubernetes, pods: &[Value]) -> BTreeSet<String> {
     let mut lost = BTreeSet::new();
     for pod in pods.iter().filter(|pod| !is_ready(pod)) {
@@ -98,7 +99,7 @@ async fn unready_nodes(kubernetes: &Kubernetes, pods: &[Value]) -> BTreeSet<Stri
     lost
 }
 
-/// The configuration of the controllers.
+/// Reads the controllers' configuration.
 pub(super) async fn configuration(kubernetes: &Kubernetes, namespace: &str) -> Outcome<Value> {
     let found = config_map(kubernetes, namespace).await?;
     let text = found["data"]["controller.yaml"].as_str();
@@ -114,7 +115,7 @@ async fn config_map(kubernetes: &Kubernetes, namespace: &str) -> Outcome<Value> 
     Ok(kubernetes.get(&path).await?.unwrap_or_default())
 }
 
-/// The webhooks that there are to be, and what there is of each.
+/// Returns the expected webhook configurations, each with the installed object, if any.
 async fn webhooks(
     kubernetes: &Kubernetes,
     namespace: &str,
@@ -127,7 +128,7 @@ async fn webhooks(
     Ok(found)
 }
 
-/// Objects are looked at before Kubernetes takes them wherever Maille is; an injector is there if somebody wants one.
+/// Returns the expected webhooks. The validator is always installed, and the injector is optional.
 fn expected_webhooks(config_map: &Value) -> Vec<&'static str> {
     match config_map["metadata"]["annotations"][HAS_INJECTOR].as_str() {
         Some("false") => vec![VALIDATOR],
@@ -164,14 +165,14 @@ fn running(set: &Value, pods: &[Value], unready_nodes: &BTreeSet<String>) -> Fin
     )
 }
 
-/// Whether every pod is as the set is written now. During an upgrade one of them is always away.
+/// Returns whether all pods run the current revision. One is always down during a rolling update.
 fn is_rolled_out(set: &Value) -> bool {
     let status = &set["status"];
     let observed = status["observedGeneration"].as_u64() >= set["metadata"]["generation"].as_u64();
     observed && status["currentRevision"] == status["updateRevision"]
 }
 
-/// Of a pod or a node.
+/// Returns whether a pod or a node is ready.
 pub(super) fn is_ready(object: &Value) -> bool {
     condition(object, "Ready").is_some_and(|ready| ready["status"] == "True")
 }
@@ -181,7 +182,7 @@ fn condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> {
     conditions.iter().find(|item| item["type"] == kind)
 }
 
-/// What a pod waits for; nothing where it is ready.
+/// Returns why a pod is not ready, or `None` if it is.
 fn why_not_ready(pod: &Value, unready_nodes: &BTreeSet<String>) -> Option<String> {
     if is_ready(pod) {
         return None;
@@ -211,7 +212,7 @@ fn why_not_ready(pod: &Value, unready_nodes: &BTreeSet<String>) -> Option<String
     Some(format!("{name}: {}", reason.trim_end()))
 }
 
-/// Webhooks that the API server could call: it needs to know whom to trust.
+/// Checks that the webhooks exist and have the CA bundle that the API server needs to call them.
 fn registered(webhooks: &[(&'static str, Option<Value>)]) -> Finding {
     let is_complete = |webhook: &Option<Value>| {
         let items = webhook
@@ -233,7 +234,8 @@ fn registered(webhooks: &[(&'static str, Option<Value>)]) -> Finding {
     )
 }
 
-/// Has the API server ask a controller: about a policy, which it takes after a controller's word alone and which is not made. Pods are asked about on the same way.
+/// Checks that the API server can call a controller, with a dry run of a policy that needs the
+/// webhook's approval. Pod admission uses the same path.
 async fn probe_webhook(kubernetes: &Kubernetes) -> Finding {
     let policy = json!({
         "apiVersion": "maille.dev/v1alpha1", "kind": "TrafficPolicy",
@@ -268,7 +270,7 @@ fn evaluate_probe(rejection: Option<String>) -> Finding {
     )
 }
 
-/// Whether what Kubernetes holds is what the mesh trusts now: in the webhooks, and in every namespace for pods that start.
+/// Checks that the webhooks, and each namespace's ConfigMap for new pods, have the current roots.
 pub(super) async fn check_roots(
     kubernetes: &Kubernetes,
     namespace: &str,
@@ -375,7 +377,7 @@ mod tests {
         );
         let unscheduled = json!({"conditions": [{"type": "PodScheduled", "status": "False", "message": "no volume"}]});
         check(1, &[pod("c-1", unscheduled)], false, "c-1: no volume");
-        // The kubelet there has said last that its container runs.
+        // The node's kubelet last reported the container as running.
         let mut lost = pod("c-1", json!({}));
         lost["spec"]["nodeName"] = json!("gone");
         check(1, &[lost], false, "c-1: its node gone is not ready");
@@ -417,12 +419,12 @@ mod tests {
         for (enabled, webhooks) in [(true, vec![INJECTOR, VALIDATOR]), (false, vec![VALIDATOR])] {
             let values = json!({"injector": {"enabled": enabled}});
             let installed = Chart::control_plane().render(&values, "x");
-            let installed = installed.expect("these are values of the chart");
+            let installed = installed.expect("the values are valid");
             let named = |name: &str| {
                 let mut items = installed.iter().map(|manifest| &manifest.object);
                 items.find(|item| item["metadata"]["name"] == name)
             };
-            let config_map = named("maille-config").expect("controllers are configured");
+            let config_map = named("maille-config").expect("the chart has a ConfigMap");
             assert_eq!(expected_webhooks(config_map), webhooks);
             assert_eq!(named("maille-injector").is_some(), enabled);
         }

@@ -1,4 +1,4 @@
-//! Maille's own kinds, as the cluster has them: what a definition does not know, Kubernetes drops from objects without a word.
+//! Checks that Maille's CRDs are up to date. Kubernetes silently drops fields that a CRD lacks.
 
 use serde_json::Value;
 
@@ -7,12 +7,12 @@ use crate::chart::Chart;
 use crate::failure::Outcome;
 use crate::kubernetes::Kubernetes;
 
-/// One kind: its name, how this program defines it, and what the cluster has.
+/// A CRD's name, its expected definition, and the installed one.
 type CrdState = (String, Value, Option<Value>);
 
 pub(super) async fn finding(kubernetes: &Kubernetes) -> Outcome<Finding> {
     let mut kinds = Vec::new();
-    // They are in no namespace.
+    // CRDs are cluster-scoped.
     for kind in Chart::crds().render(&Value::Null, "")? {
         let name = kind.object["metadata"]["name"].as_str().unwrap_or_default();
         let path = format!("/apis/apiextensions.k8s.io/v1/customresourcedefinitions/{name}");
@@ -22,7 +22,7 @@ pub(super) async fn finding(kubernetes: &Kubernetes) -> Outcome<Finding> {
     Ok(evaluate(&kinds))
 }
 
-/// Fails where a kind is missing. One that is only old serves what it knows.
+/// Fails if a CRD is missing. An outdated one is a warning, because its known fields still work.
 fn evaluate(kinds: &[CrdState]) -> Finding {
     let mut offenders = Vec::new();
     for (name, expected, found) in kinds {
@@ -46,7 +46,7 @@ fn evaluate(kinds: &[CrdState]) -> Finding {
     }
 }
 
-/// Whether all that is wanted is there. The API server fills in more, and a newer definition has more.
+/// Returns whether `found` includes `expected`. API server defaults and newer CRDs add more fields.
 fn contains(found: &Value, expected: &Value) -> bool {
     match (found, expected) {
         (Value::Object(found), Value::Object(expected)) => {

@@ -5,7 +5,7 @@ use tonic::{Code, Status};
 use super::{CheckId, Scope};
 use crate::failure::{Exit, Failure, Outcome};
 
-/// Objects named in one finding. The rest are counted.
+/// The number of objects named in one finding. The rest are only counted.
 const MAX_NAMES: usize = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +51,7 @@ impl Finding {
         }
     }
 
-    /// Fails if any object is `wrong`, and names the first few.
+    /// Fails unless `offenders` is empty, and names the first few objects.
     pub(super) fn from_offenders(
         id: CheckId,
         offenders: &[String],
@@ -90,7 +90,7 @@ impl Finding {
         self
     }
 
-    /// Withdraws an `ok` that rests on incomplete data. `gap` says what is missing, if anything.
+    /// Downgrades an `ok` that rests on incomplete data. `gap` describes the missing data, if any.
     pub(super) fn unknown_if(self, gap: Option<&str>) -> Finding {
         match gap {
             Some(reason) if self.verdict == Verdict::Ok => Finding::unknown(self.id, reason),

@@ -1,4 +1,4 @@
-//! Gateway API's kinds: whether the cluster has them, in a version that the controllers read.
+//! Checks that the Gateway API CRDs are installed in a version that the controllers support.
 
 use serde_json::Value;
 
@@ -8,14 +8,14 @@ use crate::failure::Outcome;
 use crate::kubernetes::Kubernetes;
 
 const GROUP: &str = "gateway.networking.k8s.io";
-/// What any of its releases has.
+/// The resource that every Gateway API release has.
 const HTTP_ROUTES: &str = "httproutes";
-/// It says who may name what, and no webhook asks about it.
+/// Listed separately, because the validating webhook does not cover ReferenceGrants.
 const GRANTS: &str = "referencegrants";
-/// `linkerd uninstall` deletes what has this label.
+/// `linkerd uninstall` deletes objects with this label.
 const LINKERD_LABEL: &str = "linkerd.io/control-plane-ns";
 
-/// The plural name of a kind, and how the cluster defines it.
+/// A resource name, with its installed CRD, if any.
 type InstalledCrd = (String, Option<Value>);
 
 pub(super) async fn finding(kubernetes: &Kubernetes, namespace: &str) -> Outcome<Finding> {
@@ -31,7 +31,7 @@ pub(super) async fn finding(kubernetes: &Kubernetes, namespace: &str) -> Outcome
     Ok(evaluate(&kinds, &versions))
 }
 
-/// The kinds and the versions, newest first, that the validating webhook has the API server ask about: those that controllers read.
+/// Returns the supported resources and versions, newest first, from the validating webhook's rules.
 fn supported(namespace: &str) -> Outcome<(Vec<String>, Vec<String>)> {
     let strings = |list: &Value| {
         let items = list.as_array().into_iter().flatten();
@@ -51,7 +51,7 @@ fn supported(namespace: &str) -> Outcome<(Vec<String>, Vec<String>)> {
     Ok((strings(&rule["resources"]), strings(&rule["apiVersions"])))
 }
 
-/// Without routes everything else works, so nothing of this fails.
+/// Only warns, because everything except routes works without the Gateway API.
 fn evaluate(kinds: &[InstalledCrd], versions: &[String]) -> Finding {
     const ID: CheckId = CheckId::GatewayApi;
     let http_routes = kinds.iter().find(|(name, _)| name == HTTP_ROUTES);
@@ -84,7 +84,7 @@ fn evaluate(kinds: &[InstalledCrd], versions: &[String]) -> Finding {
     Finding::from_offenders(ID, &unsupported, &good, &remedy).or_warning()
 }
 
-/// Whether Linkerd has brought some of these kinds, and what keeps them when it goes.
+/// Returns a warning if Linkerd installed any of the CRDs, with the command that preserves them.
 fn linkerd_warning(kinds: &[InstalledCrd]) -> Option<String> {
     let is_linkerd = |found: &Value| found["metadata"]["labels"].get(LINKERD_LABEL).is_some();
     let owned = kinds

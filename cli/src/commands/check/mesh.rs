@@ -130,7 +130,7 @@ async fn services(cluster: &Cluster, namespace: Option<&str>) -> Finding {
     .or_warning()
 }
 
-/// Whether the mesh has a root for the time to come. One that has been replaced may end.
+/// Checks that the active root does not expire soon. A retiring root may expire.
 fn roots(authority: &api::AuthorityResponse, now: i64) -> Finding {
     let soon = now + ROOT_WARNING_SECONDS;
     let in_phase = |phase: api::RootPhase| {

@@ -1,16 +1,16 @@
-//! NetworkPolicies that keep sidecars from each other: they see the mesh's port, not the application's.
+//! Finds NetworkPolicies that block sidecars. Policies see the mesh port, not the application's.
 
 use serde_json::Value;
 
 use super::{CheckId, Finding};
 use crate::commands::pod;
 
-/// Where sidecars meet.
+/// The port for traffic between sidecars.
 const MESH_PORT: u64 = 4743;
-/// Where the controllers serve sidecars.
+/// The controllers' xDS port.
 const XDS_PORT: u64 = 4700;
 
-/// One way through a pod's policies.
+/// Ingress or egress, with the ports that a sidecar needs.
 struct PolicyDirection {
     kind: &'static str,
     rules: &'static str,
@@ -30,15 +30,15 @@ const DIRECTIONS: [PolicyDirection; 2] = [
     },
 ];
 
-/// What no policy lets through to or from a pod, though some policy governs it.
+/// A port that none of the policies that select a pod allows.
 struct BlockedPort<'a> {
     pod: &'a Value,
-    /// The first that governs it.
+    /// The first policy that selects the pod.
     policy: &'a Value,
     traffic: String,
 }
 
-/// Meshed pods that cannot use the mesh's port.
+/// Checks for meshed pods whose mesh ports are blocked.
 pub(super) fn check_meshed(policies: &[Value], meshed: &[&Value]) -> Finding {
     let describe = |BlockedPort {
                         pod,
@@ -57,7 +57,7 @@ pub(super) fn check_meshed(policies: &[Value], meshed: &[&Value]) -> Finding {
     )
 }
 
-/// Policies that would part these pods, had they sidecars.
+/// Checks for policies that would block these pods if they had sidecars.
 pub(super) fn check_unmeshed(policies: &[Value], pods: &[&Value]) -> Finding {
     let mut offenders = Vec::new();
     for BlockedPort {
@@ -109,7 +109,7 @@ fn applies_to(policy: &Value, pod: &Value, direction: &PolicyDirection) -> bool 
     let spec = &policy["spec"];
     let applies = match spec["policyTypes"].as_array() {
         Some(kinds) => kinds.iter().any(|kind| kind == direction.kind),
-        // Without the list, a policy is about what comes in, and about what goes out where it has rules for it.
+        // Without `policyTypes`, a policy covers ingress, and also egress if it has egress rules.
         None => direction.kind == "Ingress" || spec.get(direction.rules).is_some(),
     };
     let metadata = &pod["metadata"];
@@ -118,7 +118,7 @@ fn applies_to(policy: &Value, pod: &Value, direction: &PolicyDirection) -> bool 
         && selects(&spec["podSelector"], &metadata["labels"])
 }
 
-/// Whether a label selector takes these labels. An empty one takes all.
+/// Returns whether a label selector matches. An empty selector matches everything.
 pub(super) fn selects(selector: &Value, labels: &Value) -> bool {
     let pairs = selector["matchLabels"].as_object().into_iter().flatten();
     let expressions = selector["matchExpressions"]
@@ -171,7 +171,7 @@ fn covers_port(allowed: &Value, pod: &Value, port: u64) -> bool {
     is_tcp && matches
 }
 
-/// The number of a port that a container names.
+/// Resolves a named container port.
 pub(super) fn named_port(pod: &Value, name: &str) -> Option<u64> {
     let lists = ["initContainers", "containers"];
     let containers = lists.iter().filter_map(|list| pod["spec"][list].as_array());
@@ -221,7 +221,7 @@ mod tests {
         check(&[ingress(json!([{"port": 4000, "endPort": 5000}]))], "");
         check(&[ingress(json!([{"port": "mesh"}]))], "");
         check(&[ingress(json!([]))], "");
-        // Policies add up.
+        // Policies are additive.
         check(
             &[json!({"podSelector": {}}), ingress(json!([{"port": 4743}]))],
             "",
@@ -232,7 +232,7 @@ mod tests {
             "shop/web-1 (egress to 4700, by p)",
         );
         check(&[egress(json!([{"port": 4743}, {"port": 4700}]))], "");
-        // Other pods.
+        // Policies that select other pods.
         check(
             &[json!({"podSelector": {"matchLabels": {"app": "db"}}})],
             "",

@@ -1,4 +1,4 @@
-//! Where nodes redirect the traffic of pods with sidecars: whether each of them does.
+//! Checks that the CNI plugin runs on every node that needs it.
 
 use std::collections::BTreeSet;
 
@@ -11,12 +11,12 @@ use crate::chart::Chart;
 use crate::failure::Outcome;
 use crate::kubernetes::Kubernetes;
 
-/// The pods that bring the plugin to their nodes, in whichever namespace it was installed.
+/// API path of the CNI plugin's pods, in all namespaces.
 const PLUGIN_PODS: &str = "/api/v1/pods?labelSelector=app.kubernetes.io%2Fname%3Dmaille-cni";
-/// By which such a pod takes the plugin away instead.
+/// The argument that makes a plugin pod uninstall the plugin.
 const REMOVE_FLAG: &str = "--remove";
 
-/// Nothing where pods redirect their traffic themselves.
+/// Runs the check. Returns `None` if injection does not use the CNI plugin.
 pub(super) async fn finding(kubernetes: &Kubernetes, namespace: &str) -> Outcome<Option<Finding>> {
     let configuration = configuration(kubernetes, namespace).await?;
     if configuration["injection"]["cni"] != true {
@@ -27,23 +27,24 @@ pub(super) async fn finding(kubernetes: &Kubernetes, namespace: &str) -> Outcome
     Ok(Some(evaluate(&nodes, &plugins, &plugin_pod_spec()?)))
 }
 
-/// A pod of the DaemonSet, as the chart has it: it says for which nodes it is.
+/// Returns the pod spec of the chart's DaemonSet, which selects the eligible nodes.
 fn plugin_pod_spec() -> Outcome<Value> {
-    // Wherever it is installed, it is for the same.
+    // Node selection does not depend on the namespace.
     let manifests = Chart::cni().render(&Value::Null, "")?;
     let set = manifests.into_iter().find(|one| one.kind() == "DaemonSet");
     let spec = set.map(|mut set| set.object["spec"]["template"]["spec"].take());
     Ok(spec.unwrap_or_default())
 }
 
-/// Fails where no node redirects. On one alone the plugin may be about to come, or work on while its pod is replaced.
+/// Fails only if no node runs the plugin, and otherwise warns: on a single node, the plugin may be
+/// about to start, or may keep working while its pod is replaced.
 fn evaluate(nodes: &[Value], plugins: &[Value], pod_spec: &Value) -> Finding {
     let covered = plugins
         .iter()
         .filter(|pod| is_ready(pod) && !is_uninstaller(pod))
         .filter_map(|pod| pod["spec"]["nodeName"].as_str());
     let covered: BTreeSet<&str> = covered.collect();
-    // Nothing starts on a node that does not answer.
+    // No pods start on an unreachable node.
     let eligible = nodes
         .iter()
         .filter(|node| is_ready(node) && is_schedulable(pod_spec, &node["metadata"]["labels"]))
@@ -69,7 +70,7 @@ fn is_uninstaller(pod: &Value) -> bool {
     arguments.any(|one| one == REMOVE_FLAG)
 }
 
-/// Whether a pod may be on a node with these labels. Terms are alternatives.
+/// Returns whether a pod may run on a node with these labels. Affinity terms are ORed.
 fn is_schedulable(pod: &Value, labels: &Value) -> bool {
     let affinity = &pod["affinity"]["nodeAffinity"];
     let terms = &affinity["requiredDuringSchedulingIgnoredDuringExecution"]["nodeSelectorTerms"];

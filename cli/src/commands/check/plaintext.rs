@@ -1,4 +1,5 @@
-//! Services that need plain text taken, for who calls them never has a sidecar: the API server, and whoever comes from outside of the cluster.
+//! Checks that strict mTLS does not block the API server or clients outside the cluster, which
+//! never have a sidecar.
 
 use std::collections::BTreeSet;
 
@@ -11,23 +12,23 @@ use crate::cluster::Cluster;
 use crate::failure::Outcome;
 use crate::kubernetes::Kubernetes;
 
-/// Where a cluster says which Services its API server calls: webhooks, conversions of kinds, aggregated APIs.
+/// Resources that make the API server call a Service: webhooks, CRD conversions, APIServices.
 const API_SERVER_CALLOUTS: [&str; 4] = [
     "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations",
     "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations",
     "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
     "/apis/apiregistration.k8s.io/v1/apiservices",
 ];
-/// The port of a Service that the API server calls unless it is told another.
+/// The Service port that the API server calls by default.
 const DEFAULT_PORT: u64 = 443;
-/// The annotation by which a pod tells its node how to redirect.
+/// The pod annotation that holds the redirect arguments for the CNI plugin.
 const REDIRECT_ANNOTATION: &str = "maille.dev/redirection";
-/// Before the ports of a pod that are reached without its sidecar.
+/// The flag that lists the inbound ports that bypass the sidecar.
 const SKIP_INBOUND_FLAG: &str = "--skip-inbound-ports=";
 /// Ports of each kind in one `StrictPorts` call, which accepts 1,000 in total.
 const PORTS_PER_CALL: usize = 500;
 
-/// A port of a Service, and who calls it.
+/// A Service port and its caller.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct CalledPort {
     namespace: String,
@@ -37,7 +38,7 @@ struct CalledPort {
 }
 
 impl CalledPort {
-    /// `named` has the name of a Service and its namespace.
+    /// Creates a port of `service`, an object with `name` and `namespace` fields.
     fn new(service: &Value, port: u64, caller: &'static str) -> Option<CalledPort> {
         Some(CalledPort {
             namespace: service["namespace"].as_str()?.to_owned(),
@@ -57,7 +58,7 @@ impl CalledPort {
 }
 
 pub(super) async fn finding(kubernetes: &Kubernetes, cluster: &Cluster) -> Outcome<Finding> {
-    // Asked first, because the list of a cluster's CRDs can be many megabytes.
+    // Query this first, because the list of a cluster's CRDs can be many megabytes.
     match strict_ports(cluster, &[], &[]).await {
         Ok(strict) if strict.any_strict => {}
         Ok(_) => return Ok(evaluate(&[])),
@@ -136,7 +137,7 @@ fn evaluate(rejected: &[String]) -> Finding {
     .or_warning()
 }
 
-/// What the API server calls for this object: a configuration of webhooks, a kind, or an aggregated API.
+/// Returns the ports that the API server calls for a webhook configuration, CRD or APIService.
 fn api_server_ports(object: &Value) -> Vec<CalledPort> {
     let spec = &object["spec"];
     let webhooks = object["webhooks"].as_array().into_iter().flatten();
@@ -150,7 +151,7 @@ fn api_server_ports(object: &Value) -> Vec<CalledPort> {
     calls.collect()
 }
 
-/// The ports of a Service that load balancers and nodes lead to.
+/// Returns the ports of a LoadBalancer or NodePort Service.
 fn external_ports(service: &Value) -> Vec<CalledPort> {
     let spec = &service["spec"];
     let is_exposed = matches!(spec["type"].as_str(), Some("LoadBalancer" | "NodePort"));
@@ -162,7 +163,8 @@ fn external_ports(service: &Value) -> Vec<CalledPort> {
     calls.collect()
 }
 
-/// Whether a port of a pod is reached without its sidecar. The injector has read all the places where that may be said.
+/// Returns whether a port bypasses the sidecar. The injector has already merged all the sources of
+/// this setting into the redirect arguments.
 pub(super) fn is_skipped(pod: &Value, port: u64) -> bool {
     let cni_annotation = pod["metadata"]["annotations"][REDIRECT_ANNOTATION].as_str();
     let inits = pod["spec"]["initContainers"].as_array();

@@ -1,4 +1,5 @@
-//! Whether pods with sidecars are let in. One is tried, so that whoever has a say is asked: Pod Security, a vendor's own rules, Gatekeeper, Kyverno, quotas.
+//! Pod admission check. Submits a dry-run pod with a sidecar, so that every admission rule applies:
+//! Pod Security, vendor rules, Gatekeeper, Kyverno and quotas.
 
 use serde_json::{Value, json};
 
@@ -7,12 +8,12 @@ use crate::failure::Outcome;
 use crate::inject::INJECT_KEY;
 use crate::kubernetes::Kubernetes;
 
-/// What the injector adds to a pod, as far as anybody could mind: the sidecar, and what redirects traffic to it.
+/// Containers that the injector adds: the sidecar and the init container that redirects traffic.
 const INJECTED_CONTAINERS: usize = 2;
-/// None of these containers ever starts.
+/// A placeholder, since these containers never start.
 const IMAGE: &str = "localhost/maille-proxy";
 
-/// Tries a pod in this namespace, then with less and less of what is added, until it is let in. None is made.
+/// Submits dry-run pods with fewer and fewer injected containers, until one is admitted.
 pub(super) async fn finding(kubernetes: &Kubernetes, namespace: &str) -> Outcome<Finding> {
     let path = format!("/api/v1/namespaces/{namespace}/pods");
     let mut rejections = Vec::new();
@@ -51,7 +52,7 @@ fn evaluate(namespace: &str, rejections: &[String]) -> Finding {
     .or_warning()
 }
 
-/// A pod to which nobody objects for its own sake, with so many of the containers that the injector adds.
+/// Builds an otherwise compliant pod with `injected` of the injected containers.
 fn pod(injected: usize) -> Value {
     let restricted = json!({
         "allowPrivilegeEscalation": false,
@@ -69,7 +70,7 @@ fn pod(injected: usize) -> Value {
     privileged["capabilities"]["add"] = json!(["NET_ADMIN", "NET_RAW"]);
     privileged["runAsNonRoot"] = json!(false);
     privileged["runAsUser"] = json!(0);
-    // An API server that does not know such sidecars takes no probe of an init container.
+    // An API server without native sidecar support rejects a probe on an init container.
     let sidecar = json!({
         "name": "maille-proxy", "image": IMAGE, "securityContext": restricted, "resources": resources,
         "restartPolicy": "Always", "readinessProbe": {"httpGet": {"path": "/ready", "port": 4791}},
@@ -82,7 +83,7 @@ fn pod(injected: usize) -> Value {
     let injected: Vec<Value> = [sidecar, init].into_iter().take(injected).collect();
     json!({
         "apiVersion": "v1", "kind": "Pod",
-        // Where there are controllers already, they are not asked.
+        // Bypass the injector if controllers are already installed.
         "metadata": {"generateName": "maille-check-", "annotations": {INJECT_KEY: "disabled"}},
         "spec": {"initContainers": injected, "containers": [app]},
     })

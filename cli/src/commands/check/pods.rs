@@ -1,4 +1,4 @@
-//! Pods and their sidecars, as Kubernetes shows them.
+//! Checks of pods and their sidecars, through the Kubernetes API.
 
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use serde_json::{Map, Value, json};
@@ -13,15 +13,15 @@ use crate::inject::INJECT_KEY;
 use crate::kubernetes::Kubernetes;
 use crate::printer::pluralize;
 
-/// Linkerd's mark, which counts after ours where the injector understands it.
+/// Linkerd's injection key. It applies with `linkerdCompat`, and Maille's key takes precedence.
 const LINKERD_INJECT_KEY: &str = "linkerd.io/inject";
-/// What the names of marks and settings have in common. The controllers know whether Linkerd's count.
+/// Domains of injection labels and annotations. The controllers decide whether Linkerd's apply.
 const KEY_DOMAINS: [&str; 2] = ["maille.dev/", "linkerd.io/"];
-/// The annotation by which a pod or its namespace chooses its sidecar's image.
+/// The pod or namespace annotation that overrides the sidecar image.
 const IMAGE_ANNOTATION: &str = "config.maille.dev/proxy-image";
-/// How a controller's word on an object begins in the API server's.
+/// The text that precedes a controller's message in the API server's admission error.
 pub(super) const DENIAL_PREFIX: &str = "denied the request: maille: ";
-/// Questions to the API server at a time.
+/// Maximum number of concurrent requests to the API server.
 const CONCURRENCY: usize = 8;
 
 /// What `--proxy` checks.
@@ -174,7 +174,7 @@ fn names<'a>(pods: impl Iterator<Item = &'a Value>) -> Vec<String> {
     pods.map(name).collect()
 }
 
-/// What the first of these marks says that an object has.
+/// Returns the value of the first of `keys` that the object has as an annotation or label.
 fn inject_mode<'a>(object: &'a Value, keys: &[&str]) -> Option<&'a str> {
     let metadata = &object["metadata"];
     keys.iter().find_map(|key| {
@@ -183,7 +183,8 @@ fn inject_mode<'a>(object: &'a Value, keys: &[&str]) -> Option<&'a str> {
     })
 }
 
-/// Namespaces whose pods would be refused, or left alone, for what is written on them: the controllers are asked about one more that says the same.
+/// Finds namespaces whose labels or annotations would get their pods rejected or skipped, by
+/// submitting a copy of each to the webhook.
 async fn validate_namespaces<'a>(
     kubernetes: &Kubernetes,
     namespaces: impl Iterator<Item = &'a Value>,
@@ -202,7 +203,7 @@ async fn validate_namespaces<'a>(
     for (name, text) in rejections.iter().flatten() {
         match text.split_once(DENIAL_PREFIX) {
             Some((_, problem)) => failing.push(format!("{name} ({problem})")),
-            // Something else rejected the trial, perhaps before a controller saw it.
+            // Another admission plugin rejected the probe, perhaps before a controller saw it.
             None => gap = Some(text.as_str()),
         }
     }
@@ -214,7 +215,7 @@ async fn validate_namespaces<'a>(
     ).unknown_if(gap))
 }
 
-/// A namespace that says of its pods what this one does; nothing where that is nothing.
+/// Builds a namespace with the same injection labels and annotations, if there are any.
 fn probe_namespace(namespace: &Value) -> Option<Value> {
     let entries = |field: &str| -> Map<String, Value> {
         let all = namespace["metadata"][field]
@@ -269,7 +270,7 @@ fn unready_sidecars(meshed: &[&Value]) -> Finding {
     )
 }
 
-/// Sidecars of another version than the injector would add now.
+/// Finds sidecars whose image differs from the one that the injector would add.
 fn outdated_sidecars(meshed: &[&Value], namespaces: &[Value], image: &str) -> Finding {
     let lists = ["initContainers", "containers"];
     let image_override = |object: &Value| {
@@ -306,7 +307,7 @@ fn outdated_sidecars(meshed: &[&Value], namespaces: &[Value], image: &str) -> Fi
     .or_warning()
 }
 
-/// Whether a container's image is this one. Policies that verify images write its digest behind the tag.
+/// Compares a container's image, ignoring a digest that image verification policies append.
 fn has_image(container: &Value, expected: &str) -> bool {
     let image = container["image"].as_str().unwrap_or_default();
     let digest = image.strip_prefix(expected);

@@ -1,4 +1,4 @@
-//! What a Kubernetes cluster must have before Maille comes to it.
+//! `maille check --pre`: preflight checks of a Kubernetes cluster before the installation.
 
 use std::collections::BTreeSet;
 
@@ -15,15 +15,15 @@ use crate::commands::{install, pod};
 use crate::failure::{Exit, Failure, Outcome};
 use crate::kubernetes::Kubernetes;
 
-/// The first minor version in which a container can be had to wait before it stops (`preStop.sleep`).
+/// The first minor version that supports `preStop.sleep`.
 const MIN_MINOR: u64 = 30;
-/// Where services have their names unless an installation is told otherwise: `clusterDomain` of the chart.
+/// The chart's default `clusterDomain`.
 const DEFAULT_DOMAIN: &str = "cluster.local";
-/// Only OpenShift has it.
+/// An API group that only OpenShift has.
 const OPENSHIFT: &str = "/apis/security.openshift.io";
-/// Certificates are good from five minutes before they are issued; a clock that is this far off is mended before it comes to that.
+/// Certificates are backdated by five minutes. This warns well before skew makes them invalid.
 const MAX_SKEW_SECONDS: i64 = 30;
-/// What a sidecar injector of another mesh is called.
+/// Substrings of the injector webhook names of other meshes.
 const OTHER_MESHES: [(&str, &str); 4] = [
     ("linkerd", "Linkerd"),
     ("istio", "Istio"),
@@ -42,7 +42,7 @@ const PATHS: [&str; 6] = [
 const NAMESPACES: usize = 1;
 const NODES: usize = 5;
 
-/// What a list of objects says about a cluster.
+/// A check of a list of objects.
 type Evaluator<'a> = &'a dyn Fn(&[Value]) -> Finding;
 
 /// Runs the checks. `only` limits those about namespaces and pods to one namespace.
@@ -93,7 +93,7 @@ fn or_unknown(id: CheckId, result: Outcome<Finding>) -> Finding {
     result.unwrap_or_else(|failure| Finding::unknown(id, &one_line(&failure)))
 }
 
-/// What the lists at `PATHS` say, one after the other.
+/// Runs the checks of the lists at `PATHS`, in order.
 fn evaluate_lists(lists: &[Outcome<Vec<Value>>], time: Option<Timestamp>) -> Vec<Finding> {
     let evaluators: [&[(CheckId, Evaluator<'_>)]; PATHS.len()] = [
         &[(CheckId::Storage, &storage)],
@@ -157,7 +157,7 @@ async fn policies(kubernetes: &Kubernetes, only: Option<&str>) -> Outcome<Findin
     Ok(network::check_unmeshed(&policies, &pods))
 }
 
-/// Whether the injector would look at it, if its namespace was marked.
+/// Returns whether the pod could get a sidecar if its namespace enabled injection.
 fn may_get_sidecar(pod: &Value) -> bool {
     let is_maille = pod["metadata"]["labels"]["app.kubernetes.io/part-of"] == "maille";
     let is_system = pod["metadata"]["namespace"] == "kube-system";
@@ -180,7 +180,8 @@ fn server_version(version: &Value) -> Finding {
     )
 }
 
-/// Nodes may be three minor versions behind the API server, which takes everything for them that it knows itself.
+/// Checks the kubelets. They may lag three minor versions behind the API server, which accepts
+/// fields that they do not support.
 fn node_versions(nodes: &[Value]) -> Finding {
     let is_old = |node: &&Value| {
         let version = node["status"]["nodeInfo"]["kubeletVersion"].as_str();
@@ -200,13 +201,14 @@ fn node_versions(nodes: &[Value]) -> Finding {
     .unknown_if(nodes.is_empty().then_some("the cluster has no nodes"))
 }
 
-/// There a pod's rights come from whoever makes it, so a trial by an administrator says nothing of others' pods.
+/// On OpenShift, a pod's permissions depend on its creator, so an administrator's test pod proves
+/// nothing about other pods.
 fn on_openshift() -> Finding {
     let detail = "this cluster runs OpenShift, where pods cannot choose their user ID or redirect traffic; install the CNI plugin (see docs/guides/cni.md for the values and security context constraints), then install with --set openshift=true,cni.enabled=true";
     Finding::failed(CheckId::OpenShift, detail.to_owned()).or_warning()
 }
 
-/// Whether the user may make everything that an installation consists of.
+/// Checks that the user may create every resource type of an installation.
 async fn permissions(kubernetes: &Kubernetes, namespace: &str) -> Outcome<Finding> {
     let needed: BTreeSet<(String, String, String)> = install::default_manifests(namespace)?
         .iter()
@@ -232,7 +234,7 @@ async fn permissions(kubernetes: &Kubernetes, namespace: &str) -> Outcome<Findin
     ))
 }
 
-/// Group, resource and namespace of an object, as rights name them.
+/// Returns an object's API group, resource and namespace, as RBAC names them.
 fn resource(manifest: &Manifest) -> (String, String, String) {
     let (group, resource) = manifest.resource();
     let namespace = &manifest.object["metadata"]["namespace"];
@@ -300,7 +302,8 @@ fn other_meshes(webhooks: &[Value]) -> Finding {
     .or_warning()
 }
 
-/// Compares this machine's clock with the API server's, and the nodes' with that: each renews its lease every ten seconds.
+/// Compares the clocks of this machine and the nodes with the API server's. Each node renews its
+/// lease every ten seconds.
 fn clocks(leases: &[Value], server: Option<Timestamp>, local: Timestamp) -> Finding {
     let Some(server) = server else {
         return Finding::unknown(CheckId::ClusterClocks, "the API server reported no time");
@@ -312,7 +315,7 @@ fn clocks(leases: &[Value], server: Option<Timestamp>, local: Timestamp) -> Find
     }
     for lease in leases {
         let renewed = lease["spec"]["renewTime"].as_str().unwrap_or_default();
-        // One that is long past is of a node that has gone.
+        // A lease far in the past belongs to a node that is gone, so only check for clocks ahead.
         let ahead = renewed
             .parse::<Timestamp>()
             .map_or(0, |time| time.as_second() - server.as_second());
@@ -345,7 +348,7 @@ fn not_installed(sets: &[Value]) -> Finding {
     .or_warning()
 }
 
-/// Names several. Whether the images are for all of them is not known here.
+/// Warns about mixed architectures. Whether the images support them all is unknown here.
 fn architectures(nodes: &[Value]) -> Finding {
     let architecture_of = |node: &Value| {
         let architecture = node["status"]["nodeInfo"]["architecture"].as_str();

@@ -1,4 +1,4 @@
-//! Collects the health of every controller, and tells which part of the cluster that covers.
+//! Collects the health of every controller, and reports which members are not covered.
 
 use std::time::Duration;
 
@@ -18,9 +18,9 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) struct ControllerHealth {
     pub(super) name: String,
     pub(super) status: api::StatusResponse,
-    /// Without its `status`.
+    /// The health response, with its `status` moved out.
     pub(super) health: api::HealthResponse,
-    /// By how many milliseconds its clock is ahead of this machine's, at least.
+    /// Lower bound on how far the controller's clock is ahead of this machine's.
     pub(super) skew_millis: Option<i64>,
 }
 
@@ -64,12 +64,12 @@ impl Survey {
         self.controllers.iter().any(|one| one.health.has_quorum)
     }
 
-    /// Says why the replicated state may be out of date, if it may.
+    /// Returns the reason why the replicated state may be stale, if any.
     pub(super) fn staleness(&self) -> Option<&'static str> {
         (!self.has_quorum()).then_some("there is no quorum, so the state may be out of date")
     }
 
-    /// Says which controllers the survey does not cover, if any.
+    /// Describes the controllers that the survey does not cover, if any.
     pub(super) fn gap(&self, members: &[api::Member]) -> Option<String> {
         let is_covered = |name: &&str| self.controllers.iter().any(|one| one.name == *name);
         let names = members.iter().map(|member| match member.name.as_str() {
@@ -86,7 +86,7 @@ impl Survey {
     }
 }
 
-/// Reads the second in which a controller responded, by its own clock.
+/// Parses the `date` header: the controller's clock, to the second.
 fn date(metadata: &MetadataMap) -> Option<Timestamp> {
     let date = metadata.get("date")?.to_str().ok()?;
     rfc2822::parse(date).ok().map(|date| date.timestamp())

@@ -6,7 +6,7 @@ use crate::cluster::Cluster;
 use crate::failure::{Failure, Outcome};
 use crate::printer::{Format, Printer, Rows, or_dash, print_data};
 
-/// The most lagging proxies that a cell names.
+/// Maximum number of lagging proxies listed in a cell.
 const MAX_LISTED: usize = 3;
 
 pub(super) async fn print(objects: &[api::Object], cluster: &Cluster, printer: Printer) -> Outcome {
@@ -74,7 +74,7 @@ fn split<'a>(cells: &'a [String], object: &api::Object) -> (&'a [String], &'a [S
     }
 }
 
-/// Says whether all proxies have acknowledged the change at a mesh index.
+/// Describes whether all proxies have acknowledged the change at a mesh index.
 pub(in crate::commands) fn sync_status(changed_at: u64, proxies: &[api::Proxy]) -> String {
     let lagging = proxies.iter().filter(|proxy| !proxy.has_taken(changed_at));
     let mut names: Vec<&str> = lagging.map(|proxy| proxy.node.as_str()).collect();

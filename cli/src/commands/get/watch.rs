@@ -14,7 +14,7 @@ use crate::commands::query::{ObjectQuery, QueryResult, key};
 use crate::failure::{Failure, Outcome};
 use crate::printer::{Printer, eprint, is_output_closed, print_data};
 
-/// The pause after each query. It limits the load that a watch causes in a busy mesh.
+/// The delay after each query. It limits the load that a watch causes in a busy mesh.
 const MIN_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) async fn run(

@@ -1,5 +1,5 @@
-//! What an earlier installation has brought and the present values do not. `kubectl apply` leaves it where it is: a load balancer stays open, a webhook goes
-//! on refusing pods.
+//! Finds resources to prune: those of an earlier installation that the current values omit.
+//! `kubectl apply` keeps them, so a load balancer stays open, or a webhook keeps rejecting pods.
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};
@@ -11,10 +11,10 @@ use crate::kubernetes::Kubernetes;
 
 use super::object_ref;
 
-/// What `maille install` has brought. Helm takes its own away itself.
+/// Selects the resources of `maille install`. Helm prunes its own.
 const OWNED_SELECTOR: &str = "labelSelector=app.kubernetes.io%2Fpart-of%3Dmaille%2Capp.kubernetes.io%2Finstance%3Dmaille%2Capp.kubernetes.io%2Fmanaged-by%21%3DHelm";
 
-/// Everything of ours that the cluster has and that is not among `installed`.
+/// Returns Maille's resources in the cluster that are not in `installed`.
 pub(super) async fn find(
     kubernetes: &Kubernetes,
     namespace: &str,
@@ -36,7 +36,7 @@ pub(super) async fn find(
     orphans.into_iter().map(Manifest::new).collect()
 }
 
-/// Those that nobody wants. What stands in another namespace is another installation's.
+/// Selects the objects to prune. Those in other namespaces belong to another installation.
 fn unwanted(found: Vec<Value>, namespace: &str, installed: &[Manifest]) -> Vec<Value> {
     let installed = installed.iter().map(|one| object_ref(&one.object));
     let installed: Vec<Value> = installed.collect();
@@ -49,7 +49,7 @@ fn unwanted(found: Vec<Value>, namespace: &str, installed: &[Manifest]) -> Vec<V
     orphans
 }
 
-/// The command that takes them away, from the cluster that was asked: kubectl's own context may be another.
+/// Builds the delete command. It names the queried cluster, since kubectl's context may differ.
 pub(super) fn delete_command(orphans: &[Manifest], target: &KubernetesArgs) -> String {
     let mut command = match &target.kubeconfig {
         Some(file) => format!("KUBECONFIG={} kubectl", file.display()),
@@ -120,6 +120,9 @@ mod tests {
             let version = manifest.object["apiVersion"].as_str().unwrap();
             assert!(kinds.contains(&(version, manifest.kind())), "{manifest:?}");
         }
-        assert!(!kinds.contains(&("v1", "Pod")), "that is Helm's test");
+        assert!(
+            !kinds.contains(&("v1", "Pod")),
+            "the only Pod is Helm's test hook"
+        );
     }
 }

@@ -1,15 +1,16 @@
-//! An older program takes a newer cluster back: it brings older images, and older kinds, with which Kubernetes drops fields from objects.
+//! Downgrade guard. An older CLI installs older images and older CRDs, which make Kubernetes drop
+//! fields from objects.
 
 use serde_json::Value;
 
 use crate::failure::{Exit, Failure, Outcome};
 
-/// This program's version, which its charts have, too.
+/// The version of this CLI and of its charts.
 const CLI_VERSION: &str = env!("CARGO_PKG_VERSION");
-/// What the charts write on everything that they install.
+/// The label that the charts put on every resource.
 const VERSION_LABEL: &str = "app.kubernetes.io/version";
 
-/// Refuses to bring this version where the controllers' StatefulSet is of a newer one.
+/// Fails if the controllers' StatefulSet has a newer version than this CLI.
 pub(super) fn check(deployed: &Value) -> Outcome {
     let installed = deployed["metadata"]["labels"][VERSION_LABEL].as_str();
     compare(installed.unwrap_or_default(), CLI_VERSION)
@@ -29,7 +30,8 @@ fn compare(installed: &str, cli_version: &str) -> Outcome {
     }
 }
 
-/// What puts versions in order: their numbers, and that a release comes after its candidates (`1.2.0-rc.1`). Nothing for what is no version.
+/// Returns a key that sorts a release after its pre-releases (`1.2.0-rc.1`), or `None` for an
+/// invalid version.
 fn sort_key(version: &str) -> Option<(Vec<u64>, bool)> {
     let (numbers, is_release) = match version.split_once('-') {
         Some((numbers, _)) => (numbers, false),

@@ -1,11 +1,12 @@
-//! The controllers' volumes. Kubernetes refuses a StatefulSet that asks for others than it was made with, and has taken the chosen values by then.
+//! Guards against changes to the controllers' volumes. Kubernetes rejects a change to a
+//! StatefulSet's claim templates, but only after it has stored the new values.
 
 use serde_json::Value;
 
 use crate::chart::Manifest;
 use crate::failure::{Exit, Failure, Outcome};
 
-/// Refuses an upgrade that asks for other volumes than the StatefulSet that is there.
+/// Fails if the upgrade specifies other volumes than the deployed StatefulSet.
 pub(super) fn check(deployed: &Value, manifests: &[Manifest]) -> Outcome {
     let desired = manifests.iter().find(|one| one.kind() == "StatefulSet");
     desired.map_or(Ok(()), |desired| compare(deployed, &desired.object))
@@ -40,14 +41,14 @@ fn compare(deployed: &Value, desired: &Value) -> Outcome {
         .hint("use --set to restore the previous `storage` values; to expand the volumes, see docs/guides/install-kubernetes.md"))
 }
 
-/// What each controller gets.
+/// The volume of each controller.
 struct VolumeClaim<'a> {
     size: &'a str,
     class: Option<&'a str>,
 }
 
 impl VolumeClaim<'_> {
-    /// What a StatefulSet makes; nothing where the controllers keep their things elsewhere.
+    /// Reads the claim template. Returns `None` if the controllers use other storage.
     fn from_stateful_set(set: &Value) -> Option<VolumeClaim<'_>> {
         let claim = &set["spec"]["volumeClaimTemplates"][0]["spec"];
         Some(VolumeClaim {
@@ -57,7 +58,7 @@ impl VolumeClaim<'_> {
     }
 }
 
-/// A size, which Kubernetes may write otherwise than it was given: `2048Mi` is `2Gi`.
+/// Parses a size into bytes, because Kubernetes may normalize it: `2048Mi` becomes `2Gi`.
 fn parse_quantity(size: &str) -> u64 {
     let number = size.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let factor: f64 = match &size[number.len()..] {

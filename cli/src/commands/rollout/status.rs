@@ -10,7 +10,7 @@ use crate::commands::get;
 use crate::failure::{Failure, Outcome};
 use crate::printer::{Printer, eprint};
 
-/// The pause between two reads of the status. It limits the load in a busy mesh.
+/// The delay between two reads of the status. It limits the load in a busy mesh.
 const MIN_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Serialize)]

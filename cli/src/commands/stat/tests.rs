@@ -1,4 +1,4 @@
-//! What is asked for, and what becomes of the answer.
+//! Tests of request building and response formatting.
 
 use clap::Parser;
 
@@ -10,7 +10,7 @@ fn request_names(words: &str) -> [String; 4] {
         .into_iter()
         .chain(words.split_whitespace());
     let Ok(Command::Stat(args)) = Arguments::try_parse_from(words).map(|one| one.command) else {
-        panic!("it is a command line of stat");
+        panic!("not a valid stat command line");
     };
     let request = request(&args);
     [

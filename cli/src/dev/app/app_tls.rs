@@ -1,4 +1,4 @@
-//! TLS of the applications' own: the mesh carries it and has no part in it.
+//! Application-level TLS, which the mesh carries as opaque traffic.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,10 +12,11 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, client};
 
 use crate::failure::{Failure, Outcome};
 
-/// The name in the applications' certificate. The mesh knows no such name.
+/// The name in the applications' certificate. It is unknown to the mesh.
 const SERVER_NAME: &str = "application.example";
 
-/// A certificate that every application of a run serves with, and its key: written into one file, by which clients know it too.
+/// Generates a self-signed certificate and its key as one PEM file. All applications of a run serve
+/// with it, and clients trust it.
 pub fn certificate() -> Outcome<String> {
     let generated = rcgen::generate_simple_self_signed([SERVER_NAME.to_string()]);
     let generated = generated.map_err(|error| {
@@ -24,7 +25,7 @@ pub fn certificate() -> Outcome<String> {
     Ok(generated.cert.pem() + &generated.signing_key.serialize_pem())
 }
 
-/// The serving side.
+/// Builds the server's TLS acceptor.
 pub(super) fn acceptor(file: &Path) -> Outcome<TlsAcceptor> {
     let (chain, key) = (read_chain(file)?, read_key(file)?);
     let config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
@@ -34,7 +35,7 @@ pub(super) fn acceptor(file: &Path) -> Outcome<TlsAcceptor> {
     Ok(TlsAcceptor::from(Arc::new(config)))
 }
 
-/// What a client trusts: the one certificate.
+/// Builds a client config that trusts only this certificate.
 pub(super) fn client_config(file: &Path) -> Outcome<Arc<ClientConfig>> {
     let mut roots = RootCertStore::empty();
     for certificate in read_chain(file)? {
@@ -50,7 +51,7 @@ pub(super) fn client_config(file: &Path) -> Outcome<Arc<ClientConfig>> {
     ))
 }
 
-/// The calling side.
+/// Performs the client's TLS handshake.
 pub(super) async fn connect(
     config: Arc<ClientConfig>,
     stream: TcpStream,

@@ -1,4 +1,4 @@
-//! The server-first TCP service: greets as soon as it is called, then gives back every line.
+//! A server-speaks-first TCP service: sends a greeting on connect, then echoes each line.
 
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
@@ -8,17 +8,17 @@ use crate::failure::Outcome;
 
 use super::serve;
 
-/// What stands before a server's name in its greeting.
+/// The prefix of the server's name in the greeting.
 pub(super) const GREETING: &str = "220 ";
-/// What a client says that was greeted and then turned away.
+/// The client's error if the connection closes after the greeting.
 pub const CLOSED_AFTER_GREETING: &str = "closed after the greeting";
-/// The longest line taken.
+/// Maximum line length in bytes.
 const LINE_LIMIT: u64 = 64 << 10;
 
 pub(super) async fn run(args: &Server) -> Outcome {
     let name = args.name.clone();
     serve(args, async move |stream: TcpStream| {
-        // A client that went away is its own business.
+        // Client disconnects are not errors of the server.
         let _ignored = handle(stream, &name).await;
     })
     .await

@@ -1,4 +1,4 @@
-//! Copies every packet of a network namespace into a file, in pcap form, so that any tool can read what the check has read.
+//! Packet capture of a network namespace. It writes pcap, so that any tool can read the evidence.
 
 use std::io::{BufWriter, Read, Write};
 use std::os::fd::AsFd;
@@ -15,16 +15,17 @@ use crate::printer::print_data;
 
 use super::shutdown_requested;
 
-/// Every protocol (`ETH_P_ALL`, linux/if_ether.h).
+/// All protocols (linux/if_ether.h).
 const ETH_P_ALL: u16 = 0x0003;
-/// Segments that the network card would cut later arrive whole: up to 64 KiB and headers.
+/// With segmentation offload, packets arrive unsplit: up to 64 KiB plus headers.
 const SNAP_LEN: usize = 128 << 10;
-/// What the kernel holds while the file is written: on a busy machine this process may not run for a while, and a lost packet is a lost proof.
+/// Socket buffer size. On a busy machine this process may stall, and a lost packet is lost
+/// evidence.
 const RECV_BUFFER: usize = 32 << 20;
-/// How long the loop may be deaf to its end.
+/// How often the loop checks the stop flag when idle.
 const READ_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// pcap's file header: microseconds, version 2.4, Ethernet.
+/// The pcap file header: microsecond timestamps, version 2.4, Ethernet.
 const PCAP_HEADER: [u32; 6] = [0xa1b2_c3d4, 0x0004_0002, 0, 0, SNAP_LEN as u32, 1];
 
 static STOP: AtomicBool = AtomicBool::new(false);
@@ -72,7 +73,7 @@ fn copy(mut socket: Socket, file: &Path) -> std::io::Result<()> {
             Err(error)
                 if error.kind() == std::io::ErrorKind::WouldBlock
                     || error.kind() == std::io::ErrorKind::Interrupted => {}
-            // An interface of the namespace went down: the others go on.
+            // One interface of the namespace went down. Keep capturing on the others.
             Err(error) if Errno::from_io_error(&error) == Some(Errno::NETDOWN) => {}
             Err(error) => return Err(error),
         }

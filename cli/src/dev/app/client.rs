@@ -1,4 +1,4 @@
-//! The load: connections that call at a common rate, and the count of what came of it.
+//! Load generator: connections that send requests at a shared rate and count the results.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -14,11 +14,10 @@ use super::connection::{CallError, CallSpec, DemoConnection};
 use super::tally::{CallCounter, CallResult};
 use super::{app_tls, shutdown_requested};
 
-/// A call without an answer after this long has failed.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// After a connection that could not be made: without a pause a dead service would be called a hundred thousand times a second.
+/// Delay after a failed connection. Without it, a dead service would get 100,000 attempts a second.
 const RECONNECT_BACKOFF: Duration = Duration::from_millis(20);
-/// How often a line of counts is printed.
+/// How often the counts are printed.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(args: &Client) -> Outcome {
@@ -119,7 +118,7 @@ impl LoadGenerator {
         }
     }
 
-    /// The next call's number, and when it is due; `None` when there are no more.
+    /// Returns the next call's number and due time, or `None` if there are no more.
     fn next_call(&self) -> Option<(u64, Instant)> {
         let number = self.issued.get();
         if number >= self.count || self.stopping.get() {
@@ -134,7 +133,8 @@ impl LoadGenerator {
         Some((number, self.start + due))
     }
 
-    /// One call. A connection that its server had closed meanwhile is replaced, once, as any client does; a call that was sent is never sent again.
+    /// Makes one call. Like any client, it reconnects once if the server has closed a reused
+    /// connection. A request that was sent is never retried.
     async fn send(&self, call: &CallSpec, slot: &mut Option<DemoConnection>) -> CallResult {
         let reused = slot.is_some();
         match self.attempt(call, slot).await {

@@ -1,4 +1,4 @@
-//! One client connection of any of the demo's protocols, and one call on it.
+//! A client connection in any of the demo's protocols, and calls on it.
 
 use std::borrow::Cow;
 use std::net::SocketAddr;
@@ -22,20 +22,19 @@ use super::reply::{self, EchoReply, HelloRequest};
 use super::tally::CallResult;
 use super::{app_tls, banner, greeter, websocket};
 
-/// What is called and how.
+/// The target, protocol and content of a call.
 #[derive(Clone, Debug)]
 pub(super) struct CallSpec {
     pub(super) protocol: Protocol,
     pub(super) target: String,
     pub(super) family: Option<Family>,
-    /// Whom a server's own TLS must be by.
+    /// The TLS config that verifies the application's own certificate.
     pub(super) trust: Option<Arc<rustls::ClientConfig>>,
     pub(super) path: String,
     pub(super) headers: Vec<(HeaderName, HeaderValue)>,
     pub(super) body: String,
 }
 
-/// An open connection.
 #[derive(Debug)]
 pub(super) enum DemoConnection {
     Http1(hyper::client::conn::http1::SendRequest<Full<Bytes>>),
@@ -45,10 +44,10 @@ pub(super) enum DemoConnection {
     Banner(BufReader<TcpStream>),
 }
 
-/// Why a call got nowhere.
+/// A call that produced no response.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CallError {
-    /// The connection had been closed before the request went out: any client opens another and sends again.
+    /// The connection closed before the request was sent, so a retry on a new one is safe.
     #[error("the connection closed before the request was sent")]
     Unsent,
     #[error("{0}")]
@@ -56,7 +55,7 @@ pub(super) enum CallError {
 }
 
 impl CallSpec {
-    /// The same with the call's number in its target, where that has a place for it.
+    /// Substitutes the call's number for `{}` in the target, if present.
     pub(super) fn numbered(&self, number: u64) -> Cow<'_, Self> {
         if !self.target.contains("{}") {
             return Cow::Borrowed(self);
@@ -67,7 +66,7 @@ impl CallSpec {
         })
     }
 
-    /// Connects, as far as the protocol has something to say before the first request.
+    /// Connects and performs the protocol's handshake.
     pub(super) async fn connect(&self) -> Result<DemoConnection, CallError> {
         let address = self.resolve().await?;
         if matches!(self.protocol, Protocol::Grpc | Protocol::GrpcStream) {
@@ -176,7 +175,7 @@ impl CallSpec {
         Ok(request)
     }
 
-    /// One call.
+    /// Makes one call.
     pub(super) async fn call(
         &self,
         connection: &mut DemoConnection,
@@ -272,7 +271,7 @@ impl CallSpec {
         })
     }
 
-    /// Reads the greeting that the server sends unasked, then has one line given back.
+    /// Reads the server's greeting, then sends one line and reads its echo.
     async fn banner(&self, stream: &mut BufReader<TcpStream>) -> Result<CallResult, CallError> {
         let mut line = String::new();
         stream.read_line(&mut line).await.map_err(failed)?;
@@ -301,7 +300,7 @@ impl CallSpec {
         }))
     }
 
-    /// An answer is right only if the body came back unharmed.
+    /// Accepts a reply only if it echoes the request body intact.
     fn verify_echo(&self, reply: EchoReply) -> CallResult {
         if reply.echo != self.body {
             return CallResult::Failed(format!(
@@ -324,7 +323,7 @@ where
     let (sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
         .await
         .map_err(failed)?;
-    // Its error reaches the caller through the request that it breaks.
+    // Connection errors reach the caller through the request that they break.
     tokio::spawn(connection);
     Ok(DemoConnection::Http1(sender))
 }
@@ -359,7 +358,7 @@ fn unsent(error: hyper::Error) -> CallError {
     }
 }
 
-/// Connects a gRPC channel to the one address that was resolved, so that the family asked for is the family used.
+/// Connects a gRPC channel to the resolved address, so that it uses the requested IP family.
 struct FixedConnector {
     address: SocketAddr,
 }

@@ -1,4 +1,4 @@
-//! Fetches one page from inside a namespace, trying until it is there.
+//! Fetches one page from inside a network namespace, retrying until it is available.
 
 use std::time::Duration;
 
@@ -10,7 +10,6 @@ use crate::failure::{Failure, Outcome};
 use crate::http_client::exchange;
 use crate::printer::print_data;
 
-/// Between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) async fn run(args: &Fetch) -> Outcome {

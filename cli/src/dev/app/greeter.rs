@@ -1,4 +1,5 @@
-//! The gRPC service: one unary and one server-streaming method, by hand on tonic, so that the demo needs no protoc.
+//! The demo gRPC service, with a unary and a server-streaming method. It is written directly on
+//! tonic, so that the demo needs no protoc.
 
 use std::convert::Infallible;
 use std::future::{Ready, ready};
@@ -26,9 +27,9 @@ use super::server::xfcc_header;
 pub(super) const HELLO_PATH: &str = "/demo.Greeter/Hello";
 /// The streaming method.
 pub(super) const STREAM_PATH: &str = "/demo.Greeter/Stream";
-/// gRPC's own question whether a server is well: <https://github.com/grpc/grpc/blob/master/doc/health-checking.md>.
+/// gRPC health checking: <https://github.com/grpc/grpc/blob/master/doc/health-checking.md>.
 const HEALTH_PATH: &str = "/grpc.health.v1.Health/Check";
-/// How many messages a stream has.
+/// Number of messages in a stream.
 pub(super) const STREAM_LENGTH: usize = 3;
 
 pub(super) async fn run(args: &Server) -> Outcome {
@@ -36,7 +37,7 @@ pub(super) async fn run(args: &Server) -> Outcome {
     serve(args, async move |stream: TcpStream| {
         let service = service_fn(|request| handle(Greeter { name: name.clone() }, request));
         if stream.set_nodelay(true).is_ok() {
-            // A client that went away is its own business.
+            // Client disconnects are not errors of the server.
             let _ignored = hyper::server::conn::http2::Builder::new(TokioExecutor::new())
                 .serve_connection(TokioIo::new(stream), service)
                 .await;
@@ -62,14 +63,13 @@ async fn handle(
     })
 }
 
-/// The answer to `HEALTH`.
 #[derive(Clone, PartialEq, prost::Message)]
 struct HealthResponse {
     #[prost(int32, tag = "1")]
     status: i32,
 }
 
-/// Whoever answers is well.
+/// A health service that always reports `SERVING`.
 struct AlwaysServing;
 
 impl UnaryService<()> for AlwaysServing {

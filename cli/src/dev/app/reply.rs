@@ -1,16 +1,16 @@
-//! What the demo's servers answer, in JSON and in protobuf: who they are, whom they saw, and what they were sent.
+//! The reply of the demo servers, in JSON and protobuf: server name, client identity and echo.
 
 use serde::{Deserialize, Serialize};
 
-/// The header by which a verified client is named to the application.
+/// The header that passes the verified client identity to the application.
 pub(super) const XFCC: &str = "x-forwarded-client-cert";
 
-/// A server's answer.
+/// A server's reply.
 #[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
 pub(super) struct EchoReply {
     #[prost(string, tag = "1")]
     pub(super) server: String,
-    /// The XFCC header as it arrived; empty where there was none.
+    /// The XFCC header as received, or empty if it was absent.
     #[prost(string, tag = "2")]
     pub(super) xfcc: String,
     /// The request's body.
@@ -25,7 +25,7 @@ pub(super) struct HelloRequest {
     pub(super) body: String,
 }
 
-/// The identity that an XFCC header names last: the nearest client's `URI`. `-` where there is none.
+/// Returns the `URI` of the last XFCC element, which is the nearest client, or `-`.
 pub(super) fn client_identity(xfcc: &str) -> String {
     let nearest = xfcc.rsplit(',').next().unwrap_or_default();
     let uri = nearest

@@ -1,4 +1,4 @@
-//! The API: HTTP/1, HTTP/2 and WebSocket on one port. Every answer says who gave it and what it saw.
+//! The demo API: HTTP/1, HTTP/2 and WebSocket on one port. Replies name the server and the client.
 
 use std::convert::Infallible;
 
@@ -18,7 +18,7 @@ use crate::failure::Outcome;
 use super::reply::{EchoReply, XFCC};
 use super::{app_tls, serve, websocket};
 
-/// The largest body taken.
+/// Maximum request body size.
 const BODY_LIMIT: usize = 1 << 20;
 
 pub(super) async fn run(args: &Api) -> Outcome {
@@ -32,7 +32,7 @@ pub(super) async fn run(args: &Api) -> Outcome {
         let is_secure = args
             .secure
             .is_some_and(|address| Some(address.port()) == port);
-        // A client that went away, or cannot do TLS, is its own business.
+        // Client disconnects and failed TLS handshakes are not errors of the server.
         match (&acceptor, stream.set_nodelay(true)) {
             (Some(acceptor), Ok(())) if is_secure => {
                 if let Ok(stream) = acceptor.accept(stream).await {
@@ -74,7 +74,7 @@ async fn handle(
         let accept = websocket::accept_key(key);
         let upgrade = hyper::upgrade::on(&mut request);
         let name = name.to_string();
-        // The connection's task carries the upgraded bytes; the conversation on them needs one of its own.
+        // The connection's task only carries the upgraded bytes, so the echo loop needs its own.
         tokio::spawn(async move {
             if let Ok(upgraded) = upgrade.await {
                 let _ignored = echo(TokioIo::new(upgraded), &name, &xfcc).await;
@@ -96,7 +96,7 @@ async fn handle(
     Ok(response)
 }
 
-/// The client that the headers name.
+/// Returns the XFCC header, or an empty string.
 pub(super) fn xfcc_header(headers: &HeaderMap) -> String {
     headers
         .get(XFCC)
@@ -134,7 +134,7 @@ fn switching_protocols(accept: &str) -> Response<Full<Bytes>> {
     response
 }
 
-/// An answer in JSON.
+/// Builds a JSON response.
 pub(super) fn json(reply: &impl serde::Serialize) -> Response<Full<Bytes>> {
     match serde_json::to_vec(reply) {
         Ok(body) => {
@@ -149,7 +149,7 @@ pub(super) fn json(reply: &impl serde::Serialize) -> Response<Full<Bytes>> {
     }
 }
 
-/// An answer in plain text.
+/// Builds a plain text response.
 pub(super) fn text(status: StatusCode, text: String) -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::from(text));
     *response.status_mut() = status;

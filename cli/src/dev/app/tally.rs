@@ -1,48 +1,48 @@
-//! What a client has seen: sent, failed, refused, by whom answered, as whom it was seen, and how long it took.
+//! Client-side statistics: calls sent, failed and denied, by server and identity, with latencies.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// How many texts of errors are kept: the first are the telling ones.
+/// Maximum number of error messages retained. The first ones are the most informative.
 const MAX_ERRORS: usize = 8;
-/// How many servers and identities are told apart.
+/// Maximum number of distinct servers or identities counted.
 const MAX_NAMES: usize = 64;
 
-/// One line that an application prints about its calls to one destination.
+/// One line of an application's output, about its calls to one destination.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct TallyReport {
-    /// `host:port` called.
+    /// The destination, as `host:port`.
     pub to: String,
-    /// Everything since the start.
+    /// Totals since the start.
     pub tally: Tally,
-    /// The latencies since the line before.
+    /// Latencies since the previous report.
     pub recent: Latency,
 }
 
 /// Counts since the start.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Tally {
-    /// Calls made, whatever came of them.
+    /// Calls made, regardless of the result.
     pub sent: u64,
     pub ok: u64,
-    /// Calls that got no answer, or a wrong one.
+    /// Calls that got no response, or a wrong one.
     pub failed: u64,
-    /// Calls answered with a refusal (403, PERMISSION_DENIED).
+    /// Calls that were denied (403, PERMISSION_DENIED).
     pub refused: u64,
-    /// Connections made.
+    /// Connections opened.
     pub connections: u64,
-    /// Answers by the server that gave them.
+    /// Responses by server.
     pub servers: BTreeMap<String, u64>,
-    /// Answers by what the server saw as the client's certificate (XFCC), `-` for none.
+    /// Responses by the client identity that the server saw (XFCC), `-` for none.
     pub identities: BTreeMap<String, u64>,
     /// The first errors, each with the milliseconds since the start.
     pub errors: Vec<String>,
     pub latency: Latency,
 }
 
-/// Quantiles, microseconds.
+/// Latency quantiles in microseconds.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Latency {
     pub count: u64,
@@ -51,7 +51,7 @@ pub struct Latency {
     pub max: u64,
 }
 
-/// What became of one call.
+/// The result of one call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CallResult {
     Ok { server: String, identity: String },
@@ -59,7 +59,7 @@ pub enum CallResult {
     Failed(String),
 }
 
-/// A tally that is still being made.
+/// Accumulates a [`Tally`].
 #[derive(Debug, Default)]
 pub struct CallCounter {
     tally: Tally,
@@ -68,7 +68,7 @@ pub struct CallCounter {
 }
 
 impl CallCounter {
-    /// Counts one call: its answer, when it ended, how long it took.
+    /// Counts one call, with its result, end time and latency.
     pub fn count(&mut self, result: CallResult, since_start: Duration, latency: Duration) {
         self.tally.sent += 1;
         match result {
@@ -95,7 +95,7 @@ impl CallCounter {
         self.tally.connections += 1;
     }
 
-    /// The counts so far; the recent latencies start anew.
+    /// Returns the counts so far, and resets the recent latencies.
     pub fn report(&mut self, to: &str) -> TallyReport {
         let recent = std::mem::take(&mut self.recent).quantiles();
         TallyReport {
@@ -125,10 +125,10 @@ fn increment(names: &mut BTreeMap<String, u64>, name: String) {
     }
 }
 
-/// Steps per doubling: a quantile is told within 6 %.
+/// Histogram resolution: quantiles are accurate to 6%.
 const BUCKETS_PER_DOUBLING: u32 = 16;
 
-/// Latencies in logarithmic steps.
+/// A latency histogram with logarithmic buckets.
 #[derive(Debug, Default)]
 struct LatencyHistogram {
     counts: BTreeMap<u32, u64>,

@@ -1,4 +1,4 @@
-//! The web front: a page is one call to each of the services behind it, and is good only if all of them are.
+//! The demo web frontend. A page makes one call to each backend, and fails if any of them does.
 
 use std::cell::RefCell;
 use std::convert::Infallible;
@@ -24,13 +24,12 @@ use super::serve;
 use super::server::{json, text, xfcc_header};
 use super::tally::{CallCounter, CallResult};
 
-/// A page waits this long for each of its parts.
 const BACKEND_TIMEOUT: Duration = Duration::from_secs(5);
-/// The largest body taken.
+/// Maximum request body size.
 const BODY_LIMIT: usize = 1 << 20;
-/// How often the counts of the calls behind the pages are printed.
+/// How often the counts of backend calls are printed.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// How many idle connections a part keeps.
+/// Maximum number of idle connections per backend.
 const MAX_IDLE: usize = 8;
 
 pub(super) async fn run(args: &Web) -> Outcome {
@@ -44,7 +43,7 @@ pub(super) async fn run(args: &Web) -> Outcome {
     let serving = serve(&args.server, async |stream: TcpStream| {
         let service = service_fn(|request| page(&name, &backends, request));
         if stream.set_nodelay(true).is_ok() {
-            // A visitor that went away is its own business.
+            // Client disconnects are not errors of the server.
             let _ignored = hyper::server::conn::http1::Builder::new()
                 .serve_connection(TokioIo::new(stream), service)
                 .await;
@@ -119,7 +118,7 @@ async fn page(
     }))
 }
 
-/// One service behind the page.
+/// One service that a page calls.
 struct PageBackend {
     call: CallSpec,
     idle: RefCell<Vec<DemoConnection>>,
@@ -162,7 +161,7 @@ impl PageBackend {
         result
     }
 
-    /// Idle connections may have been closed by now: those that were are passed over, and the last attempt opens a new one.
+    /// Skips idle connections that have been closed. The last attempt opens a new one.
     async fn call_with_retry(&self) -> Result<CallResult, CallError> {
         loop {
             let idle = self.idle.borrow_mut().pop();

@@ -1,4 +1,5 @@
-//! Just enough WebSocket (RFC 6455) for the demo: the handshake's key, and text frames in both directions.
+//! Minimal WebSocket (RFC 6455) for the demo: the handshake key, and text frames in both
+//! directions.
 
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use base64::Engine;
@@ -7,14 +8,14 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// RFC 6455 §1.3.
 const GUID: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
-/// A whole text message in one frame.
+/// FIN and the text opcode: a complete message in one frame.
 const TEXT: u8 = 0x81;
 const CLOSE: u8 = 0x88;
 const MASKED: u8 = 0x80;
-/// The demo's messages are short; a longer one is a broken stream.
+/// The demo's messages are short, so a longer frame indicates a corrupt stream.
 const FRAME_LIMIT: usize = 64 << 10;
 
-/// `Sec-WebSocket-Accept` for a `Sec-WebSocket-Key`.
+/// Computes `Sec-WebSocket-Accept` for a `Sec-WebSocket-Key`.
 pub(super) fn accept_key(key: &str) -> String {
     STANDARD.encode(digest(
         &SHA1_FOR_LEGACY_USE_ONLY,
@@ -53,7 +54,7 @@ pub(super) async fn write(
     stream.flush().await
 }
 
-/// Reads one text frame; `None` at a close frame or the end.
+/// Reads one text frame. Returns `None` on a close frame or EOF.
 pub(super) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> std::io::Result<Option<String>> {
     let mut head = [0u8; 2];
     if stream.read(&mut head[..1]).await? == 0 || head[0] == CLOSE {

@@ -1,4 +1,4 @@
-//! Three controllers, all reachable, one leader on whom all agree, and the same mesh everywhere.
+//! Checks that three reachable controllers agree on the leader and on the mesh state.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! One denied identity: 403 at the application, and counted with the identity in the sidecar's metrics.
+//! Checks authorization: a denied identity gets 403, and the sidecar's metrics count it by
+//! identity.
 
 use serde_json::json;
 
@@ -9,14 +10,14 @@ use crate::failure::Outcome;
 
 use super::DemoCheck;
 
-/// Requests of each kind.
+/// Number of requests per case.
 const REQUESTS: u64 = 100;
 /// The sidecar's counter of accepted connections, opaque streams included.
 pub(super) const TCP_OPENED: &str = "maille_connections_total";
-/// The sidecar's counter of decisions.
+/// The sidecar's counter of authorization decisions.
 const AUTHZ_DECISIONS: &str = "maille_authorizations_total";
-/// An Envoy's counters of the same, as expressions that its names end in: of requests, of handshakes with those whom an opaque port's rules keep out, and
-/// of connections in clear to such a port.
+/// Regexes for the name suffixes of Envoy's denial counters: denied requests, handshakes rejected
+/// by an opaque port's rules, and plaintext connections to such a port.
 const ENVOY_DENIED: [&str; 3] = [
     "rbac.denied",
     "^listener.*ssl.fail_verify_san",
@@ -72,7 +73,8 @@ pub(super) async fn run(mesh: &mut DemoMesh) -> Outcome<Vec<DemoCheck>> {
     }])
 }
 
-/// How many requests and connections of a client the servers' sidecars say they have denied by a policy. An Envoy counts whatever it denies.
+/// Counts a client's requests and connections that the servers' sidecars denied by `policy`.
+/// Envoy's counters include all denials.
 pub(super) async fn count_denials(
     mesh: &DemoMesh,
     servers: &[Workload],
@@ -92,7 +94,7 @@ pub(super) async fn count_denials(
     Ok(count)
 }
 
-/// The sum of a counter's series whose labels hold all of `labels`.
+/// Sums the series of a counter that have all of `labels`.
 pub(super) fn sum_series(metrics: &str, name: &str, labels: &[&str]) -> u64 {
     let series = metrics
         .lines()

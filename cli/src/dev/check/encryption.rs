@@ -1,4 +1,5 @@
-//! What goes between the hosts: handshakes that select TLS 1.3, and none of the bytes that applications say.
+//! Checks encryption on the wire: handshakes between hosts select TLS 1.3, and no application bytes
+//! appear in plaintext.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -22,9 +23,9 @@ use super::server_hello::{TLS13, selected_version};
 use super::{DemoCheck, poll_until};
 
 const NAME: &str = "tls13-on-the-wire";
-/// Requests of each protocol.
+/// Number of requests per protocol.
 const REQUESTS: u64 = 40;
-/// Until a restarted sidecar serves again.
+/// How long a restarted sidecar may take to serve again.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) async fn run(mesh: &mut DemoMesh) -> Outcome<Vec<DemoCheck>> {
@@ -77,14 +78,13 @@ pub(super) async fn run(mesh: &mut DemoMesh) -> Outcome<Vec<DemoCheck>> {
     }])
 }
 
-/// A capture of all packets between the hosts, while it runs.
+/// A running capture of all packets between the hosts.
 pub(super) struct PacketCapture {
     capture: AppProcess,
     file: PathBuf,
 }
 
 impl PacketCapture {
-    /// Begins.
     pub(super) async fn start(mesh: &DemoMesh, name: &str) -> Outcome<PacketCapture> {
         let file = mesh.context.run.path().join(format!("{name}.pcap"));
         let arguments = [
@@ -98,7 +98,7 @@ impl PacketCapture {
         Ok(PacketCapture { capture, file })
     }
 
-    /// Ends, and tells what went by.
+    /// Stops the capture and returns its flows.
     pub(super) async fn stop(self) -> Outcome<Flows> {
         self.capture.stop().await?;
         let pcap = std::fs::read(&self.file);
@@ -109,17 +109,19 @@ impl PacketCapture {
     }
 }
 
-/// What went by, by direction.
+/// Captured TCP flows, one per direction.
 pub(super) type Flows = BTreeMap<FlowKey, Flow>;
 
-/// Random, so that no earlier run's bytes are taken for it, and of letters, so that no protocol writes it differently.
+/// Returns a marker that is random, so that it differs between runs, and plain text, so that no
+/// protocol escapes it.
 pub(super) fn random_marker() -> String {
     let mut bytes = [0u8; 16];
     rand::rng().fill_bytes(&mut bytes);
     format!("marker-{}", hex::encode(bytes))
 }
 
-/// Calls by every protocol through a sidecar that has just been restarted, so that every connection begins within the capture.
+/// Sends the marker in every protocol. Restarts the sidecar first, so that every connection opens
+/// within the capture.
 async fn send_marker(mesh: &mut DemoMesh, marker: &str) -> Outcome<(u64, u64, Vec<String>)> {
     restart_sidecar(mesh, &GUEST, demo::API).await?;
     let calls = [
@@ -170,15 +172,15 @@ pub(super) async fn restart_sidecar(
     .map(drop)
 }
 
-/// What was found in the flows to and from some servers.
+/// Statistics of the flows to and from a group of servers.
 #[derive(Debug, Default)]
 pub(super) struct WireStats {
-    /// Handshakes at their mesh ports, and those of them that selected TLS 1.3.
+    /// Handshakes on their mTLS ports. `tls13` counts those that selected TLS 1.3.
     pub(super) hellos: u64,
     pub(super) tls13: u64,
-    /// Flows between any hosts that hold the marker.
+    /// Flows between any hosts that contain the marker.
     pub(super) markers: u64,
-    /// Flows to and from the servers' own ports.
+    /// Flows on the servers' application ports, which bypassed the mesh.
     pub(super) direct: u64,
 }
 
@@ -222,7 +224,8 @@ impl WireStats {
                 stats.hellos += u64::from(version.is_some());
                 stats.tls13 += u64::from(version == Some(TLS13));
             }
-            // On loopback the capture also holds what applications say to their own sidecars, which never leaves a host.
+            // On loopback, the capture also has the traffic between applications and their own
+            // sidecars, which never leaves a host.
             let between_hosts = layout.has_namespaces()
                 || [direction.from.port(), direction.to.port()]
                     .iter()
@@ -234,7 +237,7 @@ impl WireStats {
     }
 }
 
-/// Where a workload takes mutual TLS: at its sidecar's mesh port, or by itself.
+/// Returns a workload's mTLS ports: its sidecar's mesh port, or a proxyless app's own ports.
 fn mtls_ports(workload: &Workload) -> Vec<PortRole> {
     match workload.kind {
         DataPlane::Native | DataPlane::Envoy => vec![PortRole::Mesh],
@@ -249,7 +252,7 @@ fn app_ports(workload: &Workload) -> Vec<PortRole> {
         .collect()
 }
 
-/// How many flows to or from an address hold a marker.
+/// Counts the flows to or from an address that contain the marker.
 fn flows_with(flows: &Flows, address: &str, marker: &[u8]) -> u64 {
     let touching = flows.iter().filter(|(direction, flow)| {
         let ends = [direction.from, direction.to].map(|end| end.to_string());

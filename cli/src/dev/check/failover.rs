@@ -1,5 +1,6 @@
-//! Deaths of controllers under steady load: the leader killed, a follower killed, leadership handed over, every controller restarted in turn. During each endpoints are replaced, destinations
-//! are called for the first time, new connections are made and clients are restarted. Nothing may fail and no write may be lost.
+//! Controller failover under steady load: leader killed, follower killed, leadership transfer and
+//! rolling restart. During each, endpoints are replaced, destinations are called for the first
+//! time, new connections are opened and clients restart. No call may fail and no write may be lost.
 
 use std::time::Duration;
 
@@ -19,7 +20,6 @@ use super::streams;
 use super::writers::{WriteStats, Writers};
 use super::{DemoCheck, poll_until};
 
-/// The checks' names.
 pub(super) const NAMES: [&str; 7] = [
     "leader-killed",
     "follower-killed",
@@ -30,11 +30,11 @@ pub(super) const NAMES: [&str; 7] = [
     "switch-without-resending",
 ];
 
-/// The time within which writes are to be accepted again, in the median.
+/// The maximum median time until writes are accepted again.
 const MAX_MEDIAN: Duration = Duration::from_millis(800);
-/// When it is given up.
+/// How long to wait for writes, or a new endpoint's traffic, before giving up.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Calls to the new destination, and new connections.
+/// Number of calls to a new destination, and of new connections.
 const CALLS: u64 = 60;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,7 +70,7 @@ async fn run_local(args: &Dev, mesh: &mut DemoMesh) -> Outcome<Vec<DemoCheck>> {
     }
     streams::await_converged(mesh).await?;
     let before = streams::connected_nodes(mesh).await?;
-    // Streams tell the second in which they began: those of this one may be older.
+    // Stream start times are whole seconds, so a stream from the current second may be older.
     let since = jiff::Timestamp::now().as_second() + 1;
     while times.len() < args.kills as usize {
         times.push(kill_leader(mesh, &writers).await?);
@@ -99,7 +99,7 @@ async fn run_local(args: &Dev, mesh: &mut DemoMesh) -> Outcome<Vec<DemoCheck>> {
     Ok(checks)
 }
 
-/// One disturbance, with everything that has to go well meanwhile.
+/// Runs one disruption, with all the operations that must succeed during it.
 async fn check_disruption(
     args: &Dev,
     mesh: &mut DemoMesh,
@@ -109,7 +109,7 @@ async fn check_disruption(
 ) -> Outcome<(DemoCheck, SteadyLoad, Option<Duration>)> {
     let since = Instant::now();
     let victim = disrupt(mesh, disruption).await?;
-    // Only what is sent from here on was certainly not accepted before.
+    // Only a write sent from here on was certainly not accepted before the disruption.
     let done = Instant::now();
     let (replaced, probes) = replace_endpoints(mesh, &mut before).await?;
     let (fresh_calls, fresh_by_kind) = call_fresh(mesh, number).await?;
@@ -154,9 +154,9 @@ async fn check_disruption(
     ))
 }
 
-/// Calls destinations that are new to every kind of client, those of one disturbance: all calls, and those of each kind in short.
+/// Calls a new destination from every kind of client. Returns the total and a summary per kind.
 async fn call_fresh(mesh: &mut DemoMesh, number: usize) -> Outcome<(Tally, Value)> {
-    // A program takes a second to start: meanwhile the others call.
+    // A proxyless gRPC app takes a second to start, so the other clients run meanwhile.
     let proxyless = demo::proxyless_apps(mesh.sets).map(|programs| {
         let load = LoadSpec::batch(Protocol::Grpc, "", CALLS);
         mesh.start_grpc_client(&programs.caller, FRESH_PROXYLESS[number], &load)
@@ -180,7 +180,8 @@ async fn call_fresh(mesh: &mut DemoMesh, number: usize) -> Outcome<(Tally, Value
     Ok((sum_tallies(&all_tallies), by_kind))
 }
 
-/// How long after `since` a write was acknowledged that was sent after `done`, when the disturbance was complete.
+/// Returns the time from `since` to the first acknowledgement of a write sent after `done`, when
+/// the disruption was complete.
 async fn time_to_accept(
     writers: &Writers,
     since: Instant,
@@ -196,7 +197,7 @@ async fn time_to_accept(
     Ok(at.map(|at| at - since))
 }
 
-/// Does it, and says which controller has to be started again.
+/// Applies the disruption, and returns the controller that must be started again, if any.
 async fn disrupt(mesh: &mut DemoMesh, disruption: Disruption) -> Outcome<Option<usize>> {
     let leader = mesh.controllers.leader().await?;
     match disruption {
@@ -240,8 +241,8 @@ async fn disrupt(mesh: &mut DemoMesh, disruption: Disruption) -> Outcome<Option<
     }
 }
 
-/// Starts the other instance of whatever has two, and has the one that runs drain and end. Says who took whose place, and what came of the calls that were
-/// made to see it.
+/// Starts the spare of each workload pair, then drains and stops the running instance. Returns the
+/// replacements and the tally of the probe calls.
 async fn replace_endpoints(
     mesh: &mut DemoMesh,
     steady: &mut SteadyLoad,
@@ -258,7 +259,7 @@ async fn replace_endpoints(
     let mut probes = Tally::default();
     for [_, new] in &pairs {
         mesh.await_ready(new).await?;
-        // It takes traffic only once its callers have heard of it.
+        // An endpoint gets traffic only once its clients have received the update.
         let (has_traffic, ()) = poll_until(RECOVERY_TIMEOUT, async || {
             Ok((has_served(mesh, steady, new, &mut probes).await?, ()))
         })
@@ -279,7 +280,7 @@ async fn replace_endpoints(
     Ok((replaced.collect(), probes))
 }
 
-/// Whether a new endpoint has answered a client of its kind. What is called to see it may not fail either.
+/// Returns whether a new endpoint has served a client of its kind. Probes must not fail either.
 async fn has_served(
     mesh: &mut DemoMesh,
     steady: &mut SteadyLoad,
@@ -287,7 +288,7 @@ async fn has_served(
     probes: &mut Tally,
 ) -> Outcome<bool> {
     if new.kind == DataPlane::Grpc {
-        // A program that starts asks for everything: the one that has called all the while has to hear of it.
+        // A new app fetches all config at startup, so test the update on the long-running one.
         let tally = steady.next_tally(DataPlane::Grpc).await?;
         return Ok(tally.servers.contains_key(new.name));
     }
@@ -298,7 +299,7 @@ async fn has_served(
     Ok(tally.servers.contains_key(new.name))
 }
 
-/// Kills the leader, waits until writes are accepted again, starts it again.
+/// Kills the leader, waits until writes are accepted again, and restarts it.
 async fn kill_leader(mesh: &mut DemoMesh, writers: &Writers) -> Outcome<Duration> {
     let leader = mesh.controllers.leader().await?;
     let since = Instant::now();
@@ -345,12 +346,11 @@ fn no_write_lost(summary: &WriteStats) -> DemoCheck {
     }
 }
 
-/// A tally in short.
+/// Summarizes a tally for the report.
 pub(super) fn summarize(tally: &Tally) -> Value {
     json!({"sent": tally.sent, "failed": tally.failed + tally.refused, "p50Micros": tally.latency.p50, "p99Micros": tally.latency.p99})
 }
 
-/// The sum of several.
 pub(super) fn sum_tallies(tallies: &[&Tally]) -> Tally {
     let mut sum = Tally::default();
     for tally in tallies {

@@ -1,4 +1,4 @@
-//! A server that speaks first: the time to its first byte through the mesh, beside a direct connection.
+//! Checks time to first byte of a server-speaks-first protocol, compared with a direct connection.
 
 use std::time::Duration;
 
@@ -11,11 +11,12 @@ use crate::failure::Outcome;
 
 use super::DemoCheck;
 
-/// Connections of each kind.
+/// Number of connections per case.
 const CONNECTIONS: u64 = 300;
-/// What the mesh may add in the median: a few handovers between processes, and never a wait for a client that stays silent.
+/// The median latency that the mesh may add: a few process hops, but no wait for client bytes.
 const MAX_ADDED_MEDIAN: Duration = Duration::from_millis(20);
-/// What no connection may take, even on a busy machine. A proxy that waits for the client's first bytes waits a second or ten.
+/// The limit for any connection, even on a busy machine. A proxy that waits for the client's first
+/// bytes takes 1 to 10 seconds.
 const MAX_LATENCY: Duration = Duration::from_millis(900);
 
 pub(super) async fn run(mesh: &mut DemoMesh) -> Outcome<Vec<DemoCheck>> {

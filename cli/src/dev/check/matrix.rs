@@ -1,5 +1,6 @@
-//! Every kind of client with every kind of server, in every protocol: calls that succeed, the client seen as who it is, TLS 1.3 on the wire, and
-//! another identity refused. With an Envoy on either side, the weights of the route too.
+//! Interop matrix: every client kind with every server kind, in every protocol. Checks that calls
+//! succeed, the server sees the client's identity, the wire carries TLS 1.3, and another identity
+//! is denied. With Envoy on either side, it also checks the route's weights.
 
 use rustix::process::geteuid;
 use serde_json::{Value, json};
@@ -18,13 +19,14 @@ use super::traffic::{self, CallSummary, FAMILIES, PROTOCOLS, ProtocolCase};
 use super::xfcc::forged_header;
 use super::{DemoCheck, is_selected, proxyless, split};
 
-/// What the names of all checks here begin with.
+/// The name prefix of all matrix checks.
 pub(super) const PREFIX: &str = "matrix-";
-/// Calls of each protocol over each family.
+/// Number of calls per protocol and IP family.
 pub(super) const CALLS: u64 = 40;
-/// Connections for them: an Envoy waits half a second for the client's first bytes where nobody has declared the protocol.
+/// Concurrent connections. On a port without a declared protocol, Envoy waits half a second for the
+/// client's first bytes.
 pub(super) const CONNECTIONS: u32 = 8;
-/// Calls of somebody who is denied everything.
+/// Number of calls by the identity that is always denied.
 pub(super) const DENIED_CALLS: u64 = 10;
 
 pub(super) async fn run(args: &Dev, mesh: &mut DemoMesh) -> Outcome<Vec<DemoCheck>> {
@@ -33,7 +35,7 @@ pub(super) async fn run(args: &Dev, mesh: &mut DemoMesh) -> Outcome<Vec<DemoChec
         for server in mesh.sets {
             checks.extend(check_pair(args, mesh, (client, server)).await?);
             let name = check_name((client, server), "split-90-10");
-            // Between native sidecars it is a check of its own.
+            // The split between native sidecars is a separate check.
             let is_mixed = [client, server]
                 .iter()
                 .any(|one| one.kind == DataPlane::Envoy);
@@ -54,7 +56,7 @@ fn check_name((client, server): (&WorkloadSet, &WorkloadSet), suffix: &str) -> S
     )
 }
 
-/// All protocols between two kinds, every connection of which begins within one capture.
+/// Checks all protocols between two kinds. Every connection opens within one packet capture.
 async fn check_pair(
     args: &Dev,
     mesh: &mut DemoMesh,
@@ -86,15 +88,15 @@ async fn check_pair(
     Ok(checks.collect())
 }
 
-/// One protocol between two kinds.
+/// The results of one protocol between two kinds.
 struct MatrixCell<'a> {
     case: &'a ProtocolCase,
     marker: String,
-    /// By family.
+    /// One result per IP family.
     calls: Vec<CallSummary>,
-    /// The calls of somebody who is denied.
+    /// The calls of the denied identity.
     denied: Tally,
-    /// How many the server's side says it has denied meanwhile.
+    /// Denials that the server side counted during those calls.
     denials: u64,
 }
 

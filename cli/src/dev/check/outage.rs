@@ -1,5 +1,6 @@
-//! No controller at all, for half a minute, under load: existing, idle and new connections go on, and a sidecar that is killed serves again from what it
-//! has on disk, and so does an Envoy's agent. Afterwards all reconnect, are sent nothing that they have, and need no new certificate.
+//! Control plane outage of half a minute, under load. Existing, idle and new connections keep
+//! working, and a killed sidecar or Envoy agent restarts from its on-disk cache. Afterwards all
+//! proxies reconnect without resent resources or new certificates.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,24 +19,23 @@ use super::failover::{sum_tallies, summarize};
 use super::steady::SteadyLoad;
 use super::streams::{await_converged, await_reconnected, connected_nodes, resent_bytes};
 
-/// The checks' names.
 pub(super) const NAMES: [&str; 2] = ["all-controllers-dead", "reconnect-without-resending"];
 
-/// Calls to the idle destination, and new connections.
+/// Number of calls to the idle destination, and of new connections.
 const CALLS: u64 = 60;
 /// Requests a second through the sidecar that is killed.
 const GUEST_RATE: u32 = 50;
 
-/// What was so before and must be so afterwards.
+/// The state before the outage, which must be unchanged afterwards.
 struct Baseline {
     issued: IssuedCounts,
-    /// Who had a stream.
+    /// The clients that had an xDS stream.
     clients: BTreeSet<String>,
 }
 
 pub(super) async fn run(args: &Dev, mesh: &mut DemoMesh) -> Outcome<Vec<DemoCheck>> {
     mesh.controllers.ready().await?;
-    // With `--only` nobody has called it yet.
+    // With `--only`, no earlier check has called this destination.
     let idle = mesh.target(&WEB, IDLE, Family::V4);
     mesh.run_load(
         Caller::Workload(WEB),
@@ -111,8 +111,8 @@ async fn outage(args: &Dev, mesh: &mut DemoMesh) -> Outcome<DemoCheck> {
     ))
 }
 
-/// Kills the agents beside the fronts' Envoys, which go on with what they have, and starts them again: they have their certificates on disk. An Envoy
-/// itself keeps nothing of its configuration: it cannot be restarted without a controller.
+/// Kills and restarts the frontends' Envoy agents, which have their certificates on disk. Envoy
+/// keeps running: it persists no config, so it cannot restart without a controller.
 async fn restart_agents(mesh: &mut DemoMesh) -> Outcome<Vec<u64>> {
     let mut times = Vec::new();
     for set in mesh.sets.iter().filter(|set| set.kind == DataPlane::Envoy) {
@@ -128,7 +128,7 @@ async fn restart_agents(mesh: &mut DemoMesh) -> Outcome<Vec<u64>> {
     Ok(times)
 }
 
-/// Kills the guest's sidecar under load and starts it again. What fails until it is ready is counted apart.
+/// Kills and restarts the guest's sidecar under load. Calls until it is ready are counted apart.
 async fn restart_sidecar(
     mesh: &mut DemoMesh,
     load: &LoadSpec,
@@ -187,11 +187,11 @@ async fn check_reconnect(mesh: &mut DemoMesh, baseline: &Baseline) -> Outcome<De
     })
 }
 
-/// Certificates on the record, by whose they are.
+/// Number of certificates in the issuance log, by subject.
 #[derive(Clone, Copy, Debug, Default)]
 struct IssuedCounts {
     workloads: u64,
-    /// A controller makes itself a new server certificate at each start: its key is in memory only.
+    /// A controller issues itself a server certificate at each start: its key is in memory only.
     controllers: u64,
 }
 

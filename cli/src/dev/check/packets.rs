@@ -1,4 +1,4 @@
-//! Reads a packet capture: Ethernet, IPv4 and IPv6, TCP; puts each direction of each connection together again.
+//! A pcap parser for Ethernet, IPv4, IPv6 and TCP, with TCP stream reassembly.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -18,7 +18,7 @@ pub(super) struct FlowKey {
     pub(super) to: SocketAddr,
 }
 
-/// What went in one direction.
+/// The data sent in one direction.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Flow {
     /// Sequence number of the first byte, once a SYN was seen.
@@ -27,12 +27,12 @@ pub(super) struct Flow {
 }
 
 impl Flow {
-    /// The bytes from the start of the connection to the first that was not captured; empty where its start was not captured.
+    /// Reassembles the stream up to the first gap. Empty if the SYN was not captured.
     pub(super) fn bytes(&self) -> Vec<u8> {
         let Some(start) = self.start else {
             return Vec::new();
         };
-        // Sequence numbers wrap: they are ordered by their distance from the start.
+        // Sequence numbers wrap, so order by the offset from the start.
         let mut ordered = self
             .segments
             .iter()
@@ -44,20 +44,21 @@ impl Flow {
             if offset > stream.len() {
                 break;
             }
-            // A segment that was sent again, or captured on several interfaces, adds only what is new.
+            // Skip the overlap of a segment that was retransmitted or captured on several
+            // interfaces.
             stream.extend(bytes.iter().skip(stream.len() - offset));
         }
         stream
     }
 
-    /// Whether any captured segment, or what they are put together, holds these bytes.
+    /// Returns whether any segment, or the reassembled stream, contains these bytes.
     pub(super) fn contains(&self, needle: &[u8]) -> bool {
         let within = |bytes: &[u8]| bytes.windows(needle.len()).any(|window| window == needle);
         self.segments.values().any(|segment| within(segment)) || within(&self.bytes())
     }
 }
 
-/// All flows of a capture file.
+/// Parses a capture file into flows.
 pub(super) fn parse_flows(pcap: &[u8]) -> BTreeMap<FlowKey, Flow> {
     let mut flows = BTreeMap::<FlowKey, Flow>::new();
     let mut rest = pcap.get(PCAP_HEADER..).unwrap_or_default();
@@ -119,7 +120,7 @@ fn parse_tcp(packet: &[u8]) -> Option<TcpSegment<'_>> {
 
 fn parse_ipv4(packet: &[u8]) -> Option<(IpAddr, IpAddr, &[u8])> {
     let header = usize::from(packet.first()? & 0x0f) * 4;
-    // What the frame was padded with is not the packet's.
+    // Use the IP total length, to exclude Ethernet padding.
     let total = usize::from(u16::from_be_bytes([*packet.get(2)?, *packet.get(3)?]));
     let total = if total == 0 { packet.len() } else { total };
     let address = |offset: usize| {
@@ -196,7 +197,7 @@ mod tests {
             ],
             b"abcdef",
         );
-        // A gap ends what is known.
+        // Reassembly stops at a gap.
         check(&[syn.clone(), parts[0].clone(), parts[2].clone()], b"ab");
         // Padding of short frames is not data.
         let padded = [parts[0].clone(), vec![0; 6]].concat();

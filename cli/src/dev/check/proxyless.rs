@@ -1,4 +1,4 @@
-//! The matrix's part of gRPC programs without sidecars, as clients and as servers.
+//! The proxyless gRPC part of the interop matrix, as client and as server.
 
 use std::time::Duration;
 
@@ -20,10 +20,10 @@ use super::matrix::{CALLS, CONNECTIONS, DENIED_CALLS, PREFIX};
 use super::xfcc::forged_header;
 use super::{DemoCheck, is_selected, poll_until, split};
 
-/// Until a program has its configuration, or a sidecar knows of a program.
+/// How long a proxyless app may take to get its config, or a sidecar to discover the app.
 const REACHABLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Who calls and who is called, of one kind.
+/// The clients and the server of one kind.
 #[derive(Clone, Copy)]
 struct MatrixSide {
     kind: DataPlane,
@@ -85,7 +85,7 @@ pub(super) async fn run(args: &Dev, mesh: &mut DemoMesh) -> Outcome<Vec<DemoChec
     Ok(checks)
 }
 
-/// Calls as any application calls, or as a program does.
+/// Makes calls through a sidecar, or from a proxyless gRPC app.
 async fn call(
     mesh: &mut DemoMesh,
     client: &Workload,
@@ -109,7 +109,7 @@ async fn await_reachable(mesh: &mut DemoMesh, client: &Workload, target: Service
     .map(drop)
 }
 
-/// One client with one server, every connection of which begins within the capture.
+/// Checks one client with one server. Every connection opens within the packet capture.
 async fn check_pair(
     mesh: &mut DemoMesh,
     name: &str,
@@ -156,7 +156,7 @@ async fn check_pair(
         let encrypted = stats.markers == 0 && stats.direct == 0;
         wire_ok = encrypted && stats.hellos > 0 && stats.hellos == stats.tls13;
     }
-    // A program counts nothing; that PERMISSION_DENIED came is its word.
+    // A proxyless server has no counters, so the client's PERMISSION_DENIED is the evidence.
     let by_server = server.kind == DataPlane::Grpc || counted >= DENIED_CALLS;
     let denied_ok = denied.refused == DENIED_CALLS && denied.ok == 0 && by_server;
     let check = DemoCheck::from_tally(name, &tally, identity_ok && denied_ok && wire_ok, detail);
@@ -168,7 +168,7 @@ async fn check_pair(
     })
 }
 
-/// The share of the program's answers where it is to have a tenth.
+/// Checks that the proxyless server gets its 10% of a weighted route.
 async fn check_weights(
     args: &Dev,
     mesh: &mut DemoMesh,

@@ -1,4 +1,4 @@
-//! Which version of TLS a server chose: read from its ServerHello (RFC 8446 §4.1.3 and §4.2.1).
+//! Reads the negotiated TLS version from a ServerHello (RFC 8446 §4.1.3 and §4.2.1).
 
 /// TLS 1.3 in `supported_versions`.
 pub(super) const TLS13: u16 = 0x0304;
@@ -7,7 +7,7 @@ const HANDSHAKE: u8 = 22;
 const SERVER_HELLO: u8 = 2;
 const SUPPORTED_VERSIONS: u16 = 43;
 
-/// The version that the ServerHello at the start of these bytes selects; `None` where there is no ServerHello.
+/// Returns the version that a ServerHello at the start of `bytes` selects, if there is one.
 pub(super) fn selected_version(bytes: &[u8]) -> Option<u16> {
     let mut reader = ByteReader(&handshake_bytes(bytes)?[..]);
     (reader.byte()? == SERVER_HELLO).then_some(())?;
@@ -32,7 +32,8 @@ pub(super) fn selected_version(bytes: &[u8]) -> Option<u16> {
     Some(legacy_version)
 }
 
-/// The handshake bytes of the first records: a ServerHello with a post-quantum key share may fill more than one.
+/// Joins the leading handshake records. A ServerHello with a post-quantum key share may span
+/// several.
 fn handshake_bytes(bytes: &[u8]) -> Option<Vec<u8>> {
     let mut reader = ByteReader(bytes);
     let mut messages = Vec::new();

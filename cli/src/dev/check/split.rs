@@ -1,4 +1,4 @@
-//! The 90/10 route, measured with ten thousand requests or more.
+//! Checks the 90/10 weighted route, with 10,000 requests or more.
 
 use serde_json::json;
 
@@ -10,7 +10,7 @@ use crate::failure::Outcome;
 
 use super::DemoCheck;
 
-/// How far the share may be from 10 %: one hundredth of all requests. At 10,000 requests that is 3.3 standard deviations.
+/// Allowed deviation from 10%: one percentage point, or 3.3 standard deviations at 10,000 requests.
 const TOLERANCE: f64 = 0.01;
 
 pub(super) async fn run(args: &Dev, mesh: &mut DemoMesh) -> Outcome<Vec<DemoCheck>> {
@@ -18,7 +18,7 @@ pub(super) async fn run(args: &Dev, mesh: &mut DemoMesh) -> Outcome<Vec<DemoChec
     Ok(vec![check.await?])
 }
 
-/// The share of the second version's answers to one set's front.
+/// Measures the share of a frontend's requests that the API's second version serves.
 pub(super) async fn measure(
     args: &Dev,
     mesh: &mut DemoMesh,
@@ -34,7 +34,7 @@ pub(super) async fn measure(
     Ok(evaluate(name, &tally, server.api[1].name))
 }
 
-/// Whether this server gave a tenth of the answers.
+/// Checks that the server named `minority` gave a tenth of the responses.
 pub(super) fn evaluate(name: &str, tally: &Tally, minority: &str) -> DemoCheck {
     let minority = tally.servers.get(minority).copied().unwrap_or_default();
     let share = minority as f64 / tally.ok.max(1) as f64;

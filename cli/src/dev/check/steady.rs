@@ -1,4 +1,5 @@
-//! The steady load of the checks that disturb the control plane: through every kind of sidecar that there is, and by a gRPC program without one.
+//! Background load for the checks that disrupt the control plane, through every kind of sidecar and
+//! from a proxyless gRPC app.
 
 use serde_json::{Map, Value};
 
@@ -11,14 +12,14 @@ use crate::failure::{Failure, Outcome};
 
 use super::failover::{sum_tallies, summarize};
 
-/// Enough that the rate is kept while single calls are slow.
+/// Enough to sustain the rate while individual calls are slow.
 const CONNECTIONS: u32 = 16;
 
 /// Clients that call the API until they are stopped.
 pub(super) struct SteadyLoad(Vec<(DataPlane, AppProcess)>);
 
 impl SteadyLoad {
-    /// One through each kind, each at the whole rate.
+    /// Starts one client of each kind, each at the full rate.
     pub(super) fn start(args: &Dev, mesh: &mut DemoMesh) -> Outcome<SteadyLoad> {
         let sets = mesh.sets;
         let start_client = |set: &WorkloadSet| {
@@ -38,23 +39,23 @@ impl SteadyLoad {
                 connections: CONNECTIONS,
                 ..LoadSpec::steady(Protocol::Grpc, "", args.rate)
             };
-            // Its servers are a sidecar's and a program's.
+            // This service has one backend with a sidecar and one proxyless backend.
             let client = mesh.start_grpc_client(&apps.caller, SPLIT, &load)?;
             clients.push((DataPlane::Grpc, client));
         }
         Ok(SteadyLoad(clients))
     }
 
-    /// Waits until each has counted a call: a program that starts asks a controller first.
+    /// Waits until each client has counted a call. A proxyless app first queries a controller.
     pub(super) async fn await_first_call(&mut self) -> Outcome {
         for (_, app) in &mut self.0 {
-            // A call without an answer is counted, too, when its time is up.
+            // A call without a response is also counted, when it times out.
             while app.next_tally().await?.sent == 0 {}
         }
         Ok(())
     }
 
-    /// The next counts of the calls through one kind.
+    /// Waits for the next tally of the client of one kind.
     pub(super) async fn next_tally(&mut self, kind: DataPlane) -> Outcome<Tally> {
         match self
             .0
@@ -69,7 +70,7 @@ impl SteadyLoad {
         }
     }
 
-    /// All calls, and those of each kind in short.
+    /// Stops the clients. Returns the total and a summary per kind.
     pub(super) async fn stop(self) -> Outcome<(Tally, Value)> {
         let (mut tallies, mut detail) = (Vec::new(), Map::new());
         for (kind, app) in self.0 {

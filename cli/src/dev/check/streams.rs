@@ -1,4 +1,4 @@
-//! Who has a stream at which controller, and what it was sent on it: nobody is to be sent what it has because it comes to another one.
+//! Tracks xDS streams, to check that a client that switches controllers is not resent resources.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,10 +11,10 @@ use crate::failure::{Failure, Outcome};
 
 use super::poll_until;
 
-/// Sidecars back off before they try again; then all must be back.
+/// Long enough for all sidecars to finish their backoff and reconnect.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The clients that have a stream now.
+/// Returns the clients that have an xDS stream.
 pub(super) async fn connected_nodes(mesh: &DemoMesh) -> Outcome<BTreeSet<String>> {
     let connected = proxies(mesh)
         .await?
@@ -23,7 +23,8 @@ pub(super) async fn connected_nodes(mesh: &DemoMesh) -> Outcome<BTreeSet<String>
     Ok(connected.map(|proxy| proxy.node).collect())
 }
 
-/// Waits until every sidecar has acknowledged everything: what was on its way when the controllers died would rightly be sent again.
+/// Waits until every sidecar has ACKed everything. Updates in flight when the controllers are
+/// killed would legitimately be resent.
 pub(super) async fn await_converged(mesh: &DemoMesh) -> Outcome {
     let (converged, last) = poll_until(RECONNECT_TIMEOUT, async || {
         let proxies = proxies(mesh).await?;
@@ -42,7 +43,8 @@ pub(super) async fn await_converged(mesh: &DemoMesh) -> Outcome {
     }
 }
 
-/// Waits until each of these clients has a stream that began at `since` or later, and is not behind; tells of all clients.
+/// Waits until each of `clients` has converged on a stream opened at `since` or later. Also returns
+/// all proxies.
 pub(super) async fn await_reconnected(
     mesh: &DemoMesh,
     clients: &BTreeSet<String>,
@@ -60,8 +62,9 @@ pub(super) async fn await_reconnected(
     .await
 }
 
-/// Bytes of resources on the streams that began at `since` or later, by client: of those that say what they hold, and of gRPC programs. These speak the state
-/// of the world, in which a new stream begins with everything.
+/// Returns the resource bytes per client on streams opened at `since` or later: first for delta
+/// clients, then for proxyless gRPC apps, whose state-of-the-world streams always start with
+/// everything.
 pub(super) fn resent_bytes(proxies: &[api::Proxy], since: i64) -> [BTreeMap<String, u64>; 2] {
     let bytes = |is_grpc: bool| {
         let new = proxies.iter().filter(|proxy| proxy.connected_at >= since);

@@ -1,4 +1,5 @@
-//! A request without a certificate: answered in permissive mode, refused in strict mode, while the mesh's own requests go on.
+//! Checks strict mTLS: plaintext is served in permissive mode and rejected in strict mode, while
+//! mesh traffic continues.
 
 use std::time::Duration;
 
@@ -11,9 +12,9 @@ use crate::failure::Outcome;
 
 use super::{DemoCheck, poll_until};
 
-/// Requests of each kind.
+/// Number of requests per case.
 const REQUESTS: u64 = 50;
-/// From a change of settings until every sidecar acts on it.
+/// How long a settings change may take to reach every sidecar.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) async fn run(mesh: &mut DemoMesh) -> Outcome<Vec<DemoCheck>> {
@@ -30,7 +31,8 @@ pub(super) async fn run(mesh: &mut DemoMesh) -> Outcome<Vec<DemoCheck>> {
             mesh.run_load(Caller::External, plain(mesh, REQUESTS))
                 .await?
         }
-        // Without redirection only the mesh port leads in, and it takes plain text from nobody who did not go through a redirection.
+        // Without redirection the only way in is the mesh port, which accepts plaintext only if it
+        // was redirected.
         false => Default::default(),
     };
     mesh.apply(&[demo::settings(true, true)]).await?;

@@ -1,4 +1,5 @@
-//! Every protocol, over v4 and v6: sent, failed, and as whom the client was seen at the server's side.
+//! Checks every protocol over IPv4 and IPv6: that calls succeed, and the client identity that the
+//! server sees.
 
 use std::time::Duration;
 
@@ -13,10 +14,10 @@ use crate::failure::Outcome;
 use super::denied::{TCP_OPENED, sum_series};
 use super::{DemoCheck, poll_until};
 
-/// From the end of an opaque connection until its server's side has told of it. An Envoy writes a line, ten times a second.
+/// How long the server side may take to report a closed opaque connection. Envoy flushes its access
+/// log ten times a second.
 const LOG_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The checks' names.
 pub(super) const NAMES: [&str; 14] = [
     "http1-v4",
     "http1-v6",
@@ -34,10 +35,10 @@ pub(super) const NAMES: [&str; 14] = [
     "application-tls-v6",
 ];
 
-/// The families and how names of checks say them.
+/// The IP families, with their suffixes in check names.
 pub(super) const FAMILIES: [(&str, Family); 2] = [("v4", Family::V4), ("v6", Family::V6)];
 
-/// A protocol, and who speaks it.
+/// A protocol, with its destination and servers.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ProtocolCase {
     pub(super) name: &'static str,
@@ -47,13 +48,13 @@ pub(super) struct ProtocolCase {
 }
 
 impl ProtocolCase {
-    /// Whether the mesh carries bytes and sees no requests.
+    /// Returns whether the mesh proxies the protocol as bytes, without parsing requests.
     pub(super) fn is_opaque(&self) -> bool {
         matches!(self.protocol, Protocol::Banner | Protocol::Tls)
     }
 }
 
-/// All that the demo's applications speak.
+/// All protocols of the demo applications.
 pub(super) const PROTOCOLS: [ProtocolCase; 7] = [
     protocol_case("http1", Protocol::Http1, WorkloadSet::api_http, api),
     protocol_case("http2", Protocol::Http2, WorkloadSet::api_http2, api),
@@ -118,7 +119,7 @@ pub(super) async fn run(args: &Dev, mesh: &mut DemoMesh) -> Outcome<Vec<DemoChec
             checks.push(DemoCheck::from_tally(&name, &tally, identity_ok, detail));
         }
     }
-    // From here on nobody calls it until the outage.
+    // This destination then stays idle until the outage check.
     let target = mesh.target(&WEB, demo::IDLE, Family::V4);
     mesh.run_load(
         Caller::Workload(WEB),
@@ -128,15 +129,15 @@ pub(super) async fn run(args: &Dev, mesh: &mut DemoMesh) -> Outcome<Vec<DemoChec
     Ok(checks)
 }
 
-/// What became of calls.
+/// The result of a batch of calls.
 pub(super) struct CallSummary {
     pub(super) tally: Tally,
-    /// Whether the server's side saw the client as who it is.
+    /// Whether the server side saw the client's true identity.
     pub(super) identity_ok: bool,
     pub(super) detail: Value,
 }
 
-/// Calls a set's server; `load` says how, but for its target.
+/// Calls a server of a set with `load`, whose target is replaced.
 pub(super) async fn call(
     mesh: &mut DemoMesh,
     client: &Workload,
@@ -157,13 +158,13 @@ pub(super) async fn call(
     let mut detail = json!({"servers": tally.servers, "p50Micros": tally.latency.p50, "p99Micros": tally.latency.p99});
     let identity = client.identity();
     let verified = if case.is_opaque() {
-        // Raw TCP has no header: the server's sidecar tells whom it has verified.
+        // Raw TCP has no XFCC header, so use the identity that the server's sidecar verified.
         let all_counted = |counted: u64| tally.connections > 0 && counted >= tally.connections;
         let (_, counted) = poll_until(LOG_TIMEOUT, async || {
             let counted = count_connections(mesh, &servers, client)
                 .await?
                 .saturating_sub(before);
-            // Whoever is denied is not let in, and so not told of.
+            // Denied connections are not accepted, so they are not reported.
             Ok((tally.ok == 0 || all_counted(counted), counted))
         })
         .await?;
@@ -189,7 +190,7 @@ pub(super) async fn call(
     })
 }
 
-/// How many connections from a client the servers' sidecars have counted, or written down.
+/// Counts a client's connections in the metrics or access logs of the servers' sidecars.
 async fn count_connections(
     mesh: &DemoMesh,
     servers: &[Workload],

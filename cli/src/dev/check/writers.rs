@@ -1,4 +1,5 @@
-//! Writers that never pause: each writes small objects under names of its own, at one controller, and remembers what was acknowledged and when.
+//! Continuous writers. Each writes small, uniquely named objects to one controller, and records
+//! which were acknowledged and when.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -16,14 +17,13 @@ use crate::dev::controllers::DemoCluster;
 use crate::dev::demo::{self, NAMESPACE};
 use crate::failure::{Failure, Outcome};
 
-/// How long one attempt may take; the write is tried again under the same number.
+/// The timeout of one attempt. The retry uses the same sequence number.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Between two attempts of one write: what is measured is the time until writes are accepted, so it must not be rounded up much.
+/// Short, because it limits the resolution of the measured failover time.
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);
-/// After a write: a few dozen a second are enough to notice any loss.
+/// The delay after a write. A few dozen writes a second are enough to detect a loss.
 const WRITE_INTERVAL: Duration = Duration::from_millis(15);
 
-/// One acknowledged write.
 #[derive(Clone, Debug)]
 struct AckedWrite {
     name: String,
@@ -32,7 +32,7 @@ struct AckedWrite {
     acked_at: Instant,
 }
 
-/// What the writers have done.
+/// State shared by the writers.
 #[derive(Debug, Default)]
 struct WriterState {
     acknowledged: RefCell<Vec<AckedWrite>>,
@@ -41,24 +41,24 @@ struct WriterState {
     fatal_error: RefCell<Option<Status>>,
 }
 
-/// The running writers: one at each controller.
+/// The running writers, one per controller.
 #[derive(Debug)]
 pub(super) struct Writers {
     state: Rc<WriterState>,
     tasks: Vec<JoinHandle<()>>,
 }
 
-/// What became of the writes.
+/// The final counts of the writes.
 #[derive(Debug)]
 pub(super) struct WriteStats {
     pub(super) acknowledged: u64,
     pub(super) attempts: u64,
-    /// Acknowledged and not there afterwards, at some controller.
+    /// Acknowledged writes that are missing on some controller.
     pub(super) lost: Vec<String>,
 }
 
 impl Writers {
-    /// Starts them. Must run within a `LocalSet`.
+    /// Starts the writers. Must run within a `LocalSet`.
     pub(super) fn start(controllers: &DemoCluster, label: &str) -> Writers {
         let state = Rc::new(WriterState::default());
         let tasks = (0..controllers.members.len())
@@ -71,14 +71,14 @@ impl Writers {
         Writers { state, tasks }
     }
 
-    /// When the first write was acknowledged that was sent after `since`; `None` while none was.
+    /// Returns the earliest acknowledgement of a write sent after `since`, if any.
     pub(super) fn first_ack_after(&self, since: Instant) -> Option<Instant> {
         let acknowledged = self.state.acknowledged.borrow();
         let later = acknowledged.iter().filter(|write| write.started >= since);
         later.map(|write| write.acked_at).min()
     }
 
-    /// Stops them and looks for every acknowledged write at every controller.
+    /// Stops the writers, and verifies every acknowledged write on every controller.
     pub(super) async fn stop(self, controllers: &DemoCluster) -> Outcome<WriteStats> {
         self.state.stopping.set(true);
         for task in self.tasks {
@@ -147,7 +147,7 @@ async fn write(cluster: Cluster, prefix: String, state: Rc<WriterState>) {
                     state.fatal_error.borrow_mut().get_or_insert(status);
                     return;
                 }
-                // Not acknowledged: whether it is there or not, nothing was promised.
+                // An unacknowledged write may or may not be stored.
                 Err(_) if state.stopping.get() => return,
                 Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
             }
@@ -156,7 +156,7 @@ async fn write(cluster: Cluster, prefix: String, state: Rc<WriterState>) {
     }
 }
 
-/// Whether a refusal comes from the state of the cluster and not from the write.
+/// Returns whether an error is caused by the cluster's state rather than by the write.
 fn is_transient(status: &Status) -> bool {
     matches!(
         status.code(),
@@ -168,7 +168,7 @@ fn is_transient(status: &Status) -> bool {
     )
 }
 
-/// The names of all written objects that one controller has.
+/// Returns the names of the written objects that one controller stores.
 async fn stored_names(cluster: &Cluster) -> Outcome<BTreeSet<String>> {
     let request = api::GetRequest {
         kind: "Workload".into(),

@@ -1,4 +1,4 @@
-//! A client that claims to be somebody else: the header that it forges never reaches the application.
+//! Checks that a forged `x-forwarded-client-cert` (XFCC) header never reaches the application.
 
 use serde_json::json;
 
@@ -9,14 +9,14 @@ use crate::failure::Outcome;
 
 use super::DemoCheck;
 
-/// Requests of each kind.
+/// Number of requests per case.
 const REQUESTS: u64 = 100;
 
 fn forged_identity() -> String {
     format!("spiffe://{TRUST_DOMAIN}/ns/demo/sa/forged")
 }
 
-/// The header by which a client claims to be somebody else.
+/// Returns an XFCC header that claims another identity.
 pub(super) fn forged_header() -> String {
     let forged = forged_identity();
     format!("x-forwarded-client-cert: By=spiffe://x/y;Hash=00;URI={forged}")
@@ -41,7 +41,8 @@ pub(super) async fn run(mesh: &mut DemoMesh) -> Outcome<Vec<DemoCheck>> {
     let mut detail = json!({"forged": forged, "seenFromMesh": meshed.identities});
     let mut sum = meshed.clone();
     let mut stripped = is_genuine;
-    // Without redirection nobody outside the mesh gets past its own side to an application.
+    // Without redirection, a client outside the mesh cannot reach an application through its
+    // sidecar.
     if mesh.context.layout.has_namespaces() {
         let plain = mesh
             .run_load(

@@ -1,4 +1,4 @@
-//! The objects that are applied for the demo.
+//! The mesh objects that the demo applies.
 
 use serde_json::{Value, json};
 
@@ -7,7 +7,7 @@ use super::{
     SECURE, SETS, SPLIT, Workload, WorkloadSet, proxyless_apps,
 };
 
-/// The objects that the demo applies, without what depends on where it runs.
+/// Returns the objects that do not depend on the network layout.
 pub(crate) fn objects(sets: &[WorkloadSet]) -> Vec<Value> {
     let http = [("http", HTTP.number, Some("http"))];
     let idle = IDLE.service;
@@ -41,12 +41,12 @@ fn set_objects(set: &WorkloadSet) -> Vec<Value> {
     ]
 }
 
-/// The program's own service, more of its kind, and one of which it has a tenth.
+/// Returns the proxyless app's service, its aliases, and a split that gives it 10% of the calls.
 fn proxyless_objects(programs: &ProxylessApps) -> Vec<Value> {
     let (native, proxyless, port) = (GREETER, programs.greeter, SPLIT.port);
     let grpc_service = |name: &str| {
         let mut grpc_service = service(name, proxyless.labels, &[("grpc", port, Some("grpc"))]);
-        // On loopback the program has a port of its own, and nothing before it that would translate.
+        // On loopback the app listens on another port, and no sidecar translates it.
         grpc_service["spec"]["ports"][0]["targetPort"] = json!("grpc");
         grpc_service
     };
@@ -110,7 +110,7 @@ fn route(set: &WorkloadSet) -> Value {
 
 /// The path that guests are denied.
 pub(crate) const PRIVATE_PATH: &str = "/private";
-/// The policy that denies it to them.
+/// The name of the policy that denies guests that path.
 pub(crate) const NO_GUESTS: &str = "no-guests";
 
 fn guest_policy() -> Value {
@@ -126,10 +126,10 @@ fn guest_policy() -> Value {
     )
 }
 
-/// The policy that bars strangers.
+/// The name of the policy that denies the always-denied clients.
 pub(crate) const NO_STRANGERS: &str = "no-strangers";
 
-/// Whose connections and requests are refused wherever they go: a denied identity for every protocol.
+/// Builds the policy that denies these clients everywhere, to test a denial in every protocol.
 fn deny_all_policy(sets: &[WorkloadSet]) -> Value {
     let denied = sets.iter().map(|set| set.denied_client);
     let denied = denied.chain(proxyless_apps(sets).map(|programs| programs.denied_client));
@@ -143,8 +143,8 @@ fn deny_all_policy(sets: &[WorkloadSet]) -> Value {
     )
 }
 
-/// The mesh's settings: whether plain text is accepted by the API, and whether Envoys write down what comes in. Nothing else of theirs says who has opened
-/// an opaque connection, which only the checks ask.
+/// Builds the MeshSettings: the API's mTLS mode, and whether Envoys write access logs. Only the
+/// checks need the logs, which are Envoy's only record of an opaque connection's client identity.
 pub(crate) fn settings(strict: bool, logged: bool) -> Value {
     let mode = if strict { "Strict" } else { "Permissive" };
     let overrides = json!([{"namespace": NAMESPACE, "matchLabels": {"app": "api"}, "mode": mode}]);
@@ -163,7 +163,7 @@ pub(crate) fn settings(strict: bool, logged: bool) -> Value {
     })
 }
 
-/// Explicit listeners for a client without redirection: `(listen, target)` each.
+/// Builds the explicit listeners, each `(listen, target)`, of a client without redirection.
 pub(crate) fn upstreams(workload: &Workload, listeners: &[(String, super::ServicePort)]) -> Value {
     let upstreams =
         listeners.iter().map(|(listen, target)| json!({"listen": listen, "service": {"name": target.service, "port": target.port}})).collect::<Vec<_>>();
@@ -175,7 +175,7 @@ pub(crate) fn upstreams(workload: &Workload, listeners: &[(String, super::Servic
     )
 }
 
-/// A small object that the checks write again and again, each under a name of its own.
+/// Builds a small object that the checks write repeatedly, under unique names.
 pub(crate) fn test_object(name: &str) -> Value {
     object(
         "maille.dev/v1alpha1",
@@ -185,7 +185,7 @@ pub(crate) fn test_object(name: &str) -> Value {
     )
 }
 
-/// Objects as a document for `apply`.
+/// Formats objects as a YAML stream for `apply`.
 pub(crate) fn to_yaml(objects: &[Value]) -> String {
     objects
         .iter()

@@ -1,18 +1,17 @@
-//! Programs with gRPC's xDS in them, which are in the mesh without a sidecar.
+//! The demo's proxyless gRPC apps, which use xDS directly and have no sidecar.
 
 use super::{DataPlane, GREETER, GRPC, STRANGER, ServicePort, Workload, WorkloadSet};
 use crate::dev::namespaces::Host;
 
-/// What there is of them.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ProxylessApps {
-    /// Calls. Serves nothing.
+    /// A client that serves nothing.
     pub(crate) caller: Workload,
     /// The gRPC service.
     pub(crate) greeter: Workload,
-    /// Takes its place while the checks replace an endpoint.
+    /// Replaces `greeter` when the checks replace an endpoint.
     pub(crate) greeter_spare: Workload,
-    /// Calls, and may call nothing.
+    /// A client that is denied everywhere.
     pub(crate) denied_client: Workload,
 }
 
@@ -26,10 +25,10 @@ static PROXYLESS_APPS: ProxylessApps = ProxylessApps {
     denied_client: proxyless_app(STRANGER, "stranger-grpc", &[("app", "stranger-grpc")], 43),
 };
 
-/// The service whose calls are split between the native greeter and the program, 90 to 10.
+/// The service that splits calls 90/10 between the native and the proxyless greeter.
 pub(crate) const SPLIT: ServicePort = greeter_alias("greeting");
 
-/// Destinations that no program calls before the failover check does: one for each disturbance.
+/// Destinations that a proxyless app first calls in the failover check, one for each disruption.
 pub(crate) const FRESH_PROXYLESS: [ServicePort; 4] = [
     greeter_alias("fresh-grpc-0"),
     greeter_alias("fresh-grpc-1"),
@@ -61,13 +60,12 @@ const fn proxyless_app(
     }
 }
 
-/// They are there where more than native sidecars are.
+/// Returns the proxyless apps, which run only if the demo has more than native sidecars.
 pub(crate) fn proxyless_apps(sets: &[WorkloadSet]) -> Option<&'static ProxylessApps> {
     (sets.len() > 1).then_some(&PROXYLESS_APPS)
 }
 
 impl ProxylessApps {
-    /// All of them.
     pub(crate) fn workloads(&self) -> [Workload; 4] {
         [
             self.caller,

@@ -1,4 +1,4 @@
-//! The Envoy of a workload, which is started once the agent beside it has a certificate.
+//! A workload's Envoy, which starts once its agent has a certificate.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -13,13 +13,13 @@ use crate::failure::{Exit, Failure, Outcome};
 
 use super::{DemoContext, PROXY_UID, Sidecar};
 
-/// How long a connection lives on after what it rests on has changed.
+/// How long a connection may drain after its config has changed.
 const DRAIN_TIME: Duration = Duration::from_secs(5);
 /// Worker threads: a machine's few cores are shared by a dozen sidecars.
 const CONCURRENCY: u32 = 1;
-/// Milliseconds that lines of the access log wait to be written: the checks wait for them.
+/// The access log's flush interval. It is short because the checks wait for log lines.
 const FLUSH_MILLIS: &str = "100";
-/// It ends in milliseconds once it is told to.
+/// Envoy exits within milliseconds of SIGTERM.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An Envoy, running or not.
@@ -29,10 +29,8 @@ pub(super) struct EnvoyProcess {
     process: Option<Process>,
 }
 
-/// The program: `given`, else the one that the tests fetch for a checkout, else the one on the search path.
-///
-/// # Errors
-/// It is not there.
+/// Finds Envoy: at `explicit`, else where the tests download it, else in `PATH`. Fails if it is
+/// missing.
 pub(crate) fn find_binary(explicit: Option<&Path>) -> Outcome<PathBuf> {
     let candidates = match explicit {
         Some(explicit) => vec![explicit.to_path_buf()],
@@ -67,7 +65,7 @@ fn on_search_path() -> Vec<PathBuf> {
 }
 
 impl DemoContext {
-    /// The Envoy that stands beside a workload's agent.
+    /// Prepares the Envoy that runs beside a workload's agent.
     pub(super) async fn prepare_envoy(
         &self,
         workload: &Workload,
@@ -96,7 +94,7 @@ impl DemoContext {
         })
     }
 
-    /// The sum of those counters of an Envoy whose names end so, an expression. Zero where the sidecar is none.
+    /// Sums Envoy's counters whose names end with the regex `suffix`. Zero for other sidecars.
     pub(crate) async fn envoy_counter(&self, workload: &Workload, suffix: &str) -> Outcome<u64> {
         if workload.kind != DataPlane::Envoy {
             return Ok(0);
@@ -109,7 +107,8 @@ impl DemoContext {
 }
 
 impl Sidecar {
-    /// How many opaque connections of an identity an Envoy has written down, each at its end. Zero where the sidecar is none.
+    /// Counts an identity's closed opaque connections in Envoy's access log. Zero for other
+    /// sidecars.
     pub(crate) fn envoy_logged(&self, identity: &str) -> u64 {
         let envoy = self.envoy.as_ref();
         let process = envoy.and_then(|envoy| envoy.process.as_ref());
@@ -117,7 +116,7 @@ impl Sidecar {
     }
 }
 
-/// The lines of an access log that tell of opaque connections of an identity.
+/// Counts the access log lines for opaque connections of an identity.
 fn count_opaque(log: &str, identity: &str) -> u64 {
     let peer = format!("\"peer\":\"{identity}\"");
     let lines = log
@@ -126,7 +125,7 @@ fn count_opaque(log: &str, identity: &str) -> u64 {
     lines.filter(|line| line.contains(&peer)).count() as u64
 }
 
-/// The sum of `name: number` lines.
+/// Sums the values of `name: number` lines.
 fn sum(stats: &str) -> u64 {
     let numbers = stats.lines().filter_map(|line| line.rsplit_once(": "));
     numbers
@@ -135,7 +134,7 @@ fn sum(stats: &str) -> u64 {
 }
 
 impl EnvoyProcess {
-    /// Starts it where it does not run.
+    /// Starts Envoy unless it is running.
     pub(super) fn start(&mut self, launcher: &Launcher) -> Outcome {
         if self.process.is_none() {
             self.process = Some(launcher.spawn_daemon(&self.launch)?);
@@ -143,7 +142,7 @@ impl EnvoyProcess {
         Ok(())
     }
 
-    /// Kills it as `kill -9` does.
+    /// Kills Envoy with SIGKILL.
     pub(super) async fn kill(&mut self) -> Outcome {
         match self.process.take() {
             Some(mut process) => process.kill().await,
@@ -151,7 +150,7 @@ impl EnvoyProcess {
         }
     }
 
-    /// Has it end.
+    /// Stops Envoy with SIGTERM.
     pub(super) async fn stop(&mut self) -> Outcome {
         match self.process.take() {
             Some(mut process) => process.stop(STOP_TIMEOUT).await,

@@ -1,4 +1,5 @@
-//! A program with gRPC's xDS in it: Python's, which is the C core. It is told by its agent's configuration, and serves or calls by itself.
+//! The demo's proxyless gRPC app, in Python (gRPC C-core). Its bootstrap is derived from its
+//! agent's config, and it serves or calls without a sidecar.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -13,10 +14,9 @@ use crate::grpc::bootstrap::bootstrap;
 
 use super::{DemoContext, NAMESPACE, envoy};
 
-/// What it does.
 const SOURCE: &str = include_str!("../../../../tests/peers/grpc/peer.py");
 
-/// A Python with gRPC, and what it is to run.
+/// A Python interpreter with gRPC, and the script to run.
 #[derive(Clone, Debug)]
 pub(crate) struct GrpcPeer {
     python: PathBuf,
@@ -24,7 +24,7 @@ pub(crate) struct GrpcPeer {
 }
 
 impl GrpcPeer {
-    /// Puts the source into the run's directory.
+    /// Writes the script into the run's directory.
     pub(super) fn install(python: &Path, run: &RunDirectory) -> Outcome<GrpcPeer> {
         Ok(GrpcPeer {
             python: python.to_owned(),
@@ -33,10 +33,7 @@ impl GrpcPeer {
     }
 }
 
-/// The Python: `given`, else the one that the tests fetch for a checkout.
-///
-/// # Errors
-/// It is not there.
+/// Finds Python: at `explicit`, else where the tests download it. Fails if it is missing.
 pub(crate) fn find_python(explicit: Option<&Path>) -> Outcome<PathBuf> {
     let downloaded = || Some(envoy::downloaded()?.with_file_name("grpc-venv/bin/python"));
     let path = explicit.map(Path::to_owned).or_else(downloaded);
@@ -59,7 +56,7 @@ impl DemoContext {
         format!("{}/grpc.json", workload.name)
     }
 
-    /// Writes what the programs of a workload are told.
+    /// Writes the xDS bootstrap file of a workload's apps.
     pub(super) async fn write_bootstrap(&self, workload: &Workload, config: &Path) -> Outcome {
         let settings = AgentSettings::load(config, settings::AgentKind::Grpc).await?;
         let files = settings.agent.files.clone();
@@ -71,7 +68,7 @@ impl DemoContext {
             .map(drop)
     }
 
-    /// The program that serves a workload's port.
+    /// Starts the app that serves a workload's port.
     pub(super) async fn serve_grpc(&self, workload: &Workload) -> Outcome<Option<AppProcess>> {
         let Some(port) = workload.ports.first() else {
             return Ok(None);
@@ -84,7 +81,7 @@ impl DemoContext {
         Ok(Some(app))
     }
 
-    /// A program that calls as a load says, but for its own target.
+    /// Starts a client app with `load`, whose target is replaced by `target`.
     pub(crate) fn call_grpc(
         &self,
         workload: &Workload,

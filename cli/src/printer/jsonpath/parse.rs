@@ -71,7 +71,7 @@ impl PathParser<'_> {
         if depth > MAX_DEPTH {
             return Err(format!("the template nests more than {MAX_DEPTH} levels"));
         }
-        // As in kubectl, both stand for the current value, and are optional.
+        // As in kubectl, both denote the current value, and are optional.
         if !self.eat("$") {
             self.eat("@");
         }
