@@ -1,5 +1,6 @@
-//! `make conformance`: Gateway API's own conformance suite for meshes, against Maille in a whole Kubernetes on this machine. It fails where a test does.
-#![allow(clippy::print_stdout, reason = "it says how each test has ended")]
+//! `make conformance`: runs the Gateway API mesh conformance suite against Maille, in a local
+//! Kubernetes cluster. Fails if any test fails.
+#![allow(clippy::print_stdout, reason = "prints the result of each test")]
 
 use std::fs::File;
 use std::io::{ErrorKind, Write};
@@ -13,16 +14,16 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 
 const VALUES: &str = "--set=image.tag=dev,image.pullPolicy=Never,storage.memory=true";
-/// What `tests/peers/fetch conformance` has built.
+/// The output of `tests/peers/fetch conformance`.
 const SUITE_DIR: &str = "target/peers/conformance";
 /// The image that the suite's manifests name.
 const ECHO_IMAGE: &str = "registry.k8s.io/gateway-api/echo-advanced:v1.5.1";
-/// Where the suite awaits pods that only its manifests for gateways bring.
+/// Namespaces in which the suite waits for pods that only its gateway manifests create.
 const GATEWAY_NAMESPACES: [&str; 2] = [
     "gateway-conformance-app-backend",
     "gateway-conformance-web-backend",
 ];
-/// What is claimed beyond the core of the profiles.
+/// The supported features beyond the core of the profiles.
 const FEATURES: [&str; 14] = [
     "MeshClusterIPMatching",
     "MeshConsumerRoute",
@@ -33,7 +34,7 @@ const FEATURES: [&str; 14] = [
     "MeshHTTPRouteRedirectPort",
     "MeshHTTPRouteRewritePath",
     "MeshHTTPRouteSchemeRedirect",
-    // These are no features of meshes to the suite, but some of its tests of meshes ask for them.
+    // The suite does not class these as mesh features, but some of its mesh tests require them.
     "HTTPRoute303RedirectStatusCode",
     "HTTPRoute307RedirectStatusCode",
     "HTTPRoute308RedirectStatusCode",
@@ -42,7 +43,7 @@ const FEATURES: [&str; 14] = [
 ];
 const ARGUMENTS: [&str; 9] = [
     "-test.run=^TestConformance$",
-    // Each test is told of when it has ended, and not all of them at the end.
+    // Report each test as it finishes, rather than all at the end.
     "-test.v=test2json",
     "--conformance-profiles=MESH-HTTP,MESH-GRPC",
     "--namespace-labels=maille.dev/inject=enabled",
@@ -55,14 +56,14 @@ const ARGUMENTS: [&str; 9] = [
 ];
 
 fn main() -> anyhow::Result<()> {
-    println!("Brings up a Kubernetes of one node; nothing of it is seen outside its namespaces.");
+    println!("Starting a single-node Kubernetes cluster, isolated in its own namespaces.");
     Kubernetes::run_until(interrupted(), async |cluster| {
         prepare(cluster).await?;
         run_suite(cluster).await
     })
 }
 
-/// Ctrl-C leaves no judgement: that is no success.
+/// Turns Ctrl-C into an error, because an interrupted run has not passed.
 async fn interrupted() -> std::io::Result<()> {
     tokio::signal::ctrl_c().await?;
     Err(ErrorKind::Interrupted.into())
@@ -85,7 +86,7 @@ async fn prepare(cluster: &Kubernetes) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The archive of the suite's application, which is Istio's.
+/// Builds the image archive of the suite's echo application, which comes from Istio.
 fn echo_archive(directory: &Path) -> anyhow::Result<PathBuf> {
     let peer = repository(SUITE_DIR);
     Image::new(ECHO_IMAGE, &["/usr/bin/server"])
@@ -96,14 +97,14 @@ fn echo_archive(directory: &Path) -> anyhow::Result<PathBuf> {
         .archive(&directory.join("images"))
 }
 
-/// Runs the suite. It is on the node, as whatever is started here.
+/// Runs the suite. Like every process started from here, it runs in the node's network.
 async fn run_suite(cluster: &Kubernetes) -> anyhow::Result<()> {
     let (report, log) = (
         repository("target/conformance.yaml"),
         repository("target/conformance.log"),
     );
     let mut log_file = File::create(&log)?;
-    // A suite that breaks off writes none, and an earlier one would be taken for it.
+    // An aborted suite writes no report, and a stale one would be mistaken for it.
     if report.exists() {
         std::fs::remove_file(&report)?;
     }
@@ -118,7 +119,7 @@ async fn run_suite(cluster: &Kubernetes) -> anyhow::Result<()> {
         .kill_on_drop(true)
         .spawn()
         .context("starting the suite")?;
-    let stdout = suite.stdout.take().context("its output is piped")?;
+    let stdout = suite.stdout.take().context("stdout is piped")?;
     let mut lines = BufReader::new(stdout).split(b'\n');
     while let Some(line) = lines.next_segment().await? {
         log_file.write_all(&line)?;
@@ -131,15 +132,11 @@ async fn run_suite(cluster: &Kubernetes) -> anyhow::Result<()> {
     if report.exists() {
         println!("The report is {}.", report.display());
     }
-    ensure!(
-        status.success(),
-        "not all of it passes; {} says why",
-        log.display()
-    );
+    ensure!(status.success(), "some tests failed; see {}", log.display());
     Ok(())
 }
 
-/// How a test of meshes has ended, or one of its cases that has failed.
+/// Parses the result of a mesh test, or of a failed subtest, from a line of output.
 fn parse_result(line: &str) -> Option<(&str, &str)> {
     let (_, rest) = line.split_once("\u{16}--- ")?;
     let (result, test) = rest.split_once(": TestConformance/")?;

@@ -1,6 +1,6 @@
-//! `make demo-kubernetes`: a whole Kubernetes on this machine, Maille in it as a newcomer installs it, and a shop whose calls can be watched. Ctrl-C takes
-//! all of it away.
-#![allow(clippy::print_stdout, reason = "a demo shows what it does")]
+//! `make demo-kubernetes`: a local Kubernetes cluster with Maille, installed as a new user would,
+//! and a shop application whose traffic can be watched. Ctrl-C removes everything.
+#![allow(clippy::print_stdout, reason = "a demo prints its steps")]
 
 use std::time::Duration;
 
@@ -8,14 +8,13 @@ use maille_tests::kubernetes::{Kubernetes, caller, server};
 use maille_tests::wait;
 
 const SHOP: &str = "shop";
-/// A trial: nothing is pulled, and nothing kept.
+/// Evaluation settings: no image pulls and no persistent storage.
 const VALUES: &str = "--set=image.tag=dev,image.pullPolicy=Never,storage.memory=true";
-/// Between two pictures.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 const TALLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn main() -> anyhow::Result<()> {
-    println!("Brings up a Kubernetes of one node; nothing of it is seen outside its namespaces.");
+    println!("Starting a single-node Kubernetes cluster, isolated in its own namespaces.");
     let interrupted = tokio::signal::ctrl_c();
     Kubernetes::run_until(interrupted, async |cluster| show(cluster).await)?;
     println!("All of it is gone.");
@@ -57,7 +56,7 @@ async fn show(cluster: &Kubernetes) -> anyhow::Result<()> {
             cluster.maille(&["stat", "-n", SHOP]).await?
         );
         for name in ["web", "batch"] {
-            // A caller that has just started may have said nothing yet.
+            // A client that has just started may not have printed its counts yet.
             let tally = wait::until_slow("a caller's counts", TALLY_TIMEOUT, async || {
                 cluster.client_tally(SHOP, name).await
             });

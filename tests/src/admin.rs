@@ -1,4 +1,4 @@
-//! A client of the admin API over mutual TLS, by the certificate that `maille-controller init` made.
+//! An mTLS client of the admin API, with the certificate that `maille-controller init` issued.
 
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
@@ -21,14 +21,14 @@ use xds_api::generated::maille::v1::admin_client::AdminClient;
 
 /// The name in every controller's certificate.
 const SERVER_NAME: &str = "maille-controller";
-/// On one machine a connect takes milliseconds; under load of other tests it may take a second.
+/// A local connect takes milliseconds, but up to a second under the load of other tests.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// A call that takes longer hangs.
+/// A call that takes longer is considered hung.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
-/// A whole snapshot part or mesh.
+/// Enough for a snapshot chunk or the whole mesh.
 const MAX_RESPONSE_BYTES: usize = 256 << 20;
 
-/// What the tests call.
+/// The admin API client.
 pub type Client = AdminClient<Channel>;
 
 /// An administrator's certificate and the CA of the controllers.
@@ -39,10 +39,8 @@ pub struct AdminCredentials {
 }
 
 impl AdminCredentials {
-    /// Reads the directory that `maille-controller init` wrote.
-    ///
-    /// # Errors
-    /// A file is missing or damaged.
+    /// Reads the directory that `maille-controller init` wrote. Fails if a file is missing or
+    /// corrupt.
     pub fn load(directory: &Path) -> anyhow::Result<AdminCredentials> {
         let read = |name: &str| {
             std::fs::read(directory.join(name)).with_context(|| format!("reading {name}"))
@@ -63,24 +61,19 @@ impl AdminCredentials {
         })
     }
 
-    /// The directory, for the CLI's `--admin`.
+    /// Returns the directory, for the CLI's `--admin`.
     pub fn directory(&self) -> &Path {
         &self.directory
     }
 
-    /// Connects to one controller.
-    ///
-    /// # Errors
-    /// It cannot be reached, or the handshake fails.
+    /// Connects to one controller. Fails if it is unreachable, or the handshake fails.
     pub async fn connect(&self, address: std::net::SocketAddr) -> anyhow::Result<Client> {
         let channel = self.channel(address).await?;
         Ok(AdminClient::new(channel).max_decoding_message_size(MAX_RESPONSE_BYTES))
     }
 
-    /// A connection to one controller's admin port, for whatever it serves.
-    ///
-    /// # Errors
-    /// As [`Credentials::connect`].
+    /// Opens a channel to a controller's admin port, for any service. Fails as
+    /// [`AdminCredentials::connect`].
     pub async fn channel(&self, address: std::net::SocketAddr) -> anyhow::Result<Channel> {
         let connector = AdminConnector {
             tls: Arc::clone(&self.tls),
@@ -95,10 +88,7 @@ impl AdminCredentials {
     }
 }
 
-/// Whether a node's client of this kind has acknowledged all up to `index`: a look for `wait::until`.
-///
-/// # Errors
-/// It has not, or has no stream.
+/// A probe for `wait::until`. Fails unless the node's client of this kind has ACKed up to `index`.
 pub async fn acknowledged(
     client: &mut Client,
     (node, kind): (&str, &str),
@@ -112,7 +102,7 @@ pub async fn acknowledged(
     let (acked, nack) = (proxy.clean_through, &proxy.last_nack);
     ensure!(
         acked >= index,
-        "it is at {acked}; its last refusal: `{nack}`"
+        "acknowledged up to {acked}; last NACK: `{nack}`"
     );
     Ok(())
 }

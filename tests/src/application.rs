@@ -1,8 +1,13 @@
-//! An application that does what a request's headers tell it, counts what reaches it, and answers with what it saw.
+//! A fault-injecting test server. It follows request headers, counts requests, and echoes what it
+//! received.
 //!
-//! `x-reply-status: 503` answers with that status; `x-reply-delay: 200` waits that many milliseconds first; `x-reply-close: 1` closes the connection
-//! without an answer; `x-reply-refuse: 1` refuses the stream, which only HTTP/2 can; `x-reply-header: name=value` adds a header; `x-reply-grpc-status: 14` ends a gRPC call so. `x-fail-first: 2` limits the
-//! trouble to the first two attempts with the same `x-key`.
+//! - `x-reply-status: 503` sets the status.
+//! - `x-reply-delay: 200` first waits that many milliseconds.
+//! - `x-reply-close: 1` closes the connection without a response.
+//! - `x-reply-refuse: 1` refuses the stream (HTTP/2 only).
+//! - `x-reply-header: name=value` adds a response header.
+//! - `x-reply-grpc-status: 14` sets the status of a gRPC call.
+//! - `x-fail-first: 2` limits the fault to the first two attempts with the same `x-key`.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -22,7 +27,7 @@ use tokio::task::JoinSet;
 
 type Body = BoxBody<Bytes, AbortReason>;
 
-/// Why an answer breaks off.
+/// The reason for aborting a request without a response.
 #[derive(Debug, thiserror::Error)]
 enum AbortReason {
     #[error("the request told the application to close the connection")]
@@ -41,7 +46,7 @@ struct AppState {
     attempts: Mutex<BTreeMap<String, u64>>,
 }
 
-/// A running application; it ends when this is dropped.
+/// A running test server. Dropping it stops the server.
 #[derive(Debug)]
 pub struct Application {
     address: SocketAddr,
@@ -50,18 +55,12 @@ pub struct Application {
 }
 
 impl Application {
-    /// Listens on a free port of 127.0.0.1. `name` is in every answer.
-    ///
-    /// # Errors
-    /// It cannot listen.
+    /// Listens on a free port of 127.0.0.1, or fails. Every response includes `name`.
     pub async fn start(name: &str) -> std::io::Result<Application> {
         Application::start_at(name, crate::ports::free()).await
     }
 
-    /// Listens at a given address.
-    ///
-    /// # Errors
-    /// It cannot listen.
+    /// Listens on `address`, or fails.
     pub async fn start_at(name: &str, address: SocketAddr) -> std::io::Result<Application> {
         let listener = TcpListener::bind(address).await?;
         let state = Arc::new(AppState::default());
@@ -73,33 +72,33 @@ impl Application {
         })
     }
 
-    /// Where it listens.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// How many requests have reached it.
+    /// Returns the number of requests received.
     pub fn requests(&self) -> u64 {
         self.state.requests.load(Ordering::Relaxed)
     }
 
-    /// How many requests with this `x-key` have reached it.
-    ///
-    /// # Panics
-    /// Never: no holder of the lock panics.
+    /// Returns the number of requests received with this `x-key`.
     pub fn attempts(&self, key: &str) -> u64 {
-        let attempts = self.state.attempts.lock().expect("no holder panics");
+        let attempts = self
+            .state
+            .attempts
+            .lock()
+            .expect("the lock is not poisoned");
         attempts.get(key).copied().unwrap_or_default()
     }
 }
 
 impl Application {
-    /// Whether it answers everything with 500 from now on.
+    /// Sets whether every request gets a 500 response.
     pub fn fail(&self, fails: bool) {
         self.state.fails.store(fails, Ordering::Relaxed);
     }
 
-    /// Whether it keeps its answers back from now on. Those that it has kept go out when it does not any more.
+    /// Sets whether responses are held back. Clearing it releases the held ones.
     pub fn hold(&self, holding: bool) {
         self.state.holding.send_replace(holding);
     }
@@ -120,7 +119,7 @@ async fn accept(listener: TcpListener, name: Arc<str>, state: Arc<AppState>) {
             let service = hyper::service::service_fn(move |request| {
                 handle(request, Arc::clone(&name), Arc::clone(&state))
             });
-            // A client that goes away, or that was told to be cut off, is no error of the application's.
+            // A client disconnect or a requested abort is not an error of the server.
             auto::Builder::new(TokioExecutor::new())
                 .serve_connection(TokioIo::new(socket), service)
                 .await
@@ -129,7 +128,7 @@ async fn accept(listener: TcpListener, name: Arc<str>, state: Arc<AppState>) {
     }
 }
 
-/// What the headers ask for.
+/// The behaviour that a request's headers specify.
 struct Directives {
     status: u16,
     delay: Duration,
@@ -184,7 +183,7 @@ async fn handle(
         .and_then(|key| key.to_str().ok())
         .unwrap_or_default();
     let attempt = {
-        let mut attempts = state.attempts.lock().expect("no holder panics");
+        let mut attempts = state.attempts.lock().expect("the lock is not poisoned");
         let entry = attempts.entry(key.to_owned()).or_default();
         *entry += 1;
         *entry
@@ -200,7 +199,7 @@ async fn handle(
         return Err(AbortReason::Closed);
     }
     if directives.refuse {
-        // The server resets the stream with the reason of the error below it.
+        // hyper resets the stream with the reason in the error's source.
         return Err(AbortReason::Refused(h2::Reason::REFUSED_STREAM.into()));
     }
     let grpc = head
@@ -244,7 +243,7 @@ async fn handle(
     Ok(response)
 }
 
-/// The message back, and the status as a trailer; a call that fails has no message.
+/// Echoes the message with the status in the trailers. A failed call gets a trailers-only response.
 fn grpc_response(body: Bytes, directives: &Directives) -> Response<Body> {
     let status =
         HeaderValue::from_str(&directives.grpc_status).unwrap_or(HeaderValue::from_static("2"));

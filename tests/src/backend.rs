@@ -1,4 +1,4 @@
-//! An application that knows nothing: HTTP/1, HTTP/2 and gRPC on one port. It answers with what it was sent.
+//! A plain echo server: HTTP/1, HTTP/2 and gRPC on one port.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -14,7 +14,7 @@ use tokio::net::TcpListener;
 
 type Body = http_body_util::combinators::BoxBody<Bytes, Infallible>;
 
-/// A running application; it stops when this is dropped.
+/// A running echo server. Dropping it stops the server.
 #[derive(Debug)]
 pub struct Backend {
     address: SocketAddr,
@@ -23,10 +23,7 @@ pub struct Backend {
 }
 
 impl Backend {
-    /// Listens on `address` (port 0: any) and answers until dropped. `name` is in every answer.
-    ///
-    /// # Errors
-    /// When the address cannot be bound.
+    /// Listens on `address` (port 0 for any), or fails. Every response includes `name`.
     pub async fn start(name: &str, address: SocketAddr) -> std::io::Result<Self> {
         let listener = TcpListener::bind(address).await?;
         let address = listener.local_addr()?;
@@ -39,13 +36,12 @@ impl Backend {
         })
     }
 
-    /// Where it listens.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// How many requests it has answered.
+    /// Returns the number of requests served.
     #[must_use]
     pub fn requests(&self) -> u64 {
         self.requests.load(Ordering::Relaxed)
@@ -71,7 +67,7 @@ async fn accept(listener: TcpListener, name: Arc<str>, requests: Arc<AtomicU64>)
                 handle(request, Arc::clone(&name))
             });
             let server = auto::Builder::new(TokioExecutor::new());
-            // A client that goes away in the middle is no error of the application's.
+            // A client disconnect is not an error of the server.
             server
                 .serve_connection(TokioIo::new(socket), service)
                 .await
@@ -80,7 +76,7 @@ async fn accept(listener: TcpListener, name: Arc<str>, requests: Arc<AtomicU64>)
     }
 }
 
-/// gRPC requests get their message back with a status trailer; others a JSON description of the request.
+/// Echoes a gRPC message with a status trailer, and describes any other request in JSON.
 async fn handle(
     request: Request<Incoming>,
     name: Arc<str>,

@@ -1,4 +1,5 @@
-//! The product's binaries. `cargo test` does not build those of sibling packages, so they are built here, once a process.
+//! The product's binaries. `cargo test` does not build sibling packages' binaries, so this module
+//! does, once per process.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -34,12 +35,11 @@ impl Binaries {
         }
     }
 
-    /// The directory that holds the binaries.
     pub fn directory(&self) -> &Path {
         &self.directory
     }
 
-    /// The paths of all four.
+    /// Returns the paths of all four binaries.
     pub fn all(&self) -> [PathBuf; 4] {
         [self.cli(), self.controller(), self.proxy(), self.init()]
     }
@@ -64,23 +64,17 @@ impl Binaries {
         self.directory.join("maille")
     }
 
-    /// What `make demo-kubernetes` runs. There is none beside a release.
+    /// The program that `make demo-kubernetes` runs. Releases do not include it.
     pub fn demo_kubernetes(&self) -> PathBuf {
         self.directory.join("examples/demo-kubernetes")
     }
 
-    /// Envoy 1.40, as `tests/peers/fetch envoy` brings it.
-    ///
-    /// # Panics
-    /// Where it is not there: no test of it can go on.
+    /// Returns Envoy 1.40, as downloaded by `tests/peers/fetch envoy`. Panics if it is missing.
     pub fn envoy(&self) -> PathBuf {
         std::env::var_os("ENVOY").map_or_else(|| peer("envoy", "envoy"), PathBuf::from)
     }
 
-    /// A program with gRPC's xDS in it: what is started, and the first arguments.
-    ///
-    /// # Panics
-    /// Where it is not there: no test of it can go on.
+    /// Returns the program and first arguments of a proxyless gRPC app. Panics if it is missing.
     pub fn grpc(&self, library: GrpcLibrary) -> (PathBuf, Vec<OsString>) {
         match library {
             GrpcLibrary::C => {
@@ -92,10 +86,10 @@ impl Binaries {
     }
 }
 
-/// A library of gRPC's.
+/// A gRPC implementation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GrpcLibrary {
-    /// The C core, from Python.
+    /// gRPC C-core, through Python.
     C,
     /// grpc-go.
     Go,

@@ -18,7 +18,7 @@ use crate::{process, wait};
 /// The slowest faults show when a one-minute certificate expires, or when a pod has started on a
 /// busy machine.
 const RESULT_TIMEOUT: Duration = Duration::from_secs(240);
-/// One run, in which several calls may time out.
+/// The timeout of one run, in which several calls may time out.
 const RUN_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A `maille check` command line.
@@ -48,7 +48,7 @@ pub struct Finding {
 }
 
 impl Checker {
-    /// Reaches the mesh by one flag, such as `--socket`.
+    /// Creates a command that reaches the mesh through one flag, such as `--socket`.
     pub fn new(flag: &str, path: &Path) -> Checker {
         Checker {
             arguments: vec!["check".into(), "-ojson".into(), flag.into(), path.into()],
@@ -73,10 +73,8 @@ impl Checker {
         Checker { arguments }
     }
 
-    /// Runs the command once.
-    ///
-    /// # Errors
-    /// It prints no report, or its exit code contradicts the report.
+    /// Runs the command once. Fails if it prints no report, or its exit code contradicts the
+    /// report.
     pub async fn run(&self) -> anyhow::Result<CheckReport> {
         let output = process::run(&Binaries::get().cli(), &self.arguments, RUN_TIMEOUT).await?;
         let report: CheckReport =
@@ -87,26 +85,17 @@ impl Checker {
         Ok(report)
     }
 
-    /// Waits until a check is ok.
-    ///
-    /// # Errors
-    /// The time limit passes.
+    /// Waits until a check is ok. Fails on timeout.
     pub async fn passes(&self, name: &str) -> anyhow::Result<CheckReport> {
         self.until(name, "ok", &[]).await
     }
 
-    /// Waits until a check fails with all of `words` in its detail.
-    ///
-    /// # Errors
-    /// The time limit passes.
+    /// Waits until a check fails with all of `words` in its detail. Fails on timeout.
     pub async fn fails(&self, name: &str, words: &[&str]) -> anyhow::Result<CheckReport> {
         self.until(name, "failed", words).await
     }
 
-    /// Waits until a check warns with all of `words` in its detail.
-    ///
-    /// # Errors
-    /// The time limit passes.
+    /// Waits until a check warns with all of `words` in its detail. Fails on timeout.
     pub async fn warns(&self, name: &str, words: &[&str]) -> anyhow::Result<CheckReport> {
         self.until(name, "warning", words).await
     }
@@ -123,10 +112,7 @@ impl Checker {
 }
 
 impl CheckReport {
-    /// Asserts the result of one check, and that its detail has all of `words`.
-    ///
-    /// # Errors
-    /// The check is missing or says something else.
+    /// Fails unless the check exists, has this result, and has all of `words` in its detail.
     pub fn expect(&self, name: &str, result: &str, words: &[&str]) -> anyhow::Result<()> {
         let found = self.checks.iter().find(|one| one.name == name);
         let found = found.with_context(|| format!("no check {name} in {self:#?}"))?;

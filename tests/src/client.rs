@@ -1,4 +1,4 @@
-//! An HTTP client that hides nothing: one request on a connection of its own, and the whole answer.
+//! A minimal HTTP client without pooling or retries: one request per connection, fully read.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,21 +15,17 @@ use tokio::net::TcpStream;
 /// Far above every timeout that a test sets.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// An answer, read to its end.
+/// A fully read response.
 #[derive(Debug, Clone)]
 pub struct HttpResponse {
-    /// The status code.
     pub status: u16,
-    /// The headers.
     pub headers: HeaderMap,
-    /// The body as text.
     pub body: String,
-    /// The trailers.
     pub trailers: HeaderMap,
 }
 
 impl HttpResponse {
-    /// A header's value, empty where there is none. Several values are joined by commas.
+    /// Returns a header's values joined by commas, or an empty string.
     pub fn header(&self, name: &str) -> String {
         let values = self.headers.get_all(name).iter();
         values
@@ -38,7 +34,7 @@ impl HttpResponse {
             .join(",")
     }
 
-    /// How a gRPC call ended: in the trailers, or in the headers of an answer without a body. Empty where neither says it.
+    /// Returns `grpc-status` from the trailers or a trailers-only response, or an empty string.
     pub fn grpc_status(&self) -> String {
         let name = "grpc-status";
         let found = self.trailers.get(name).or_else(|| self.headers.get(name));
@@ -46,10 +42,7 @@ impl HttpResponse {
         text.unwrap_or_default().to_owned()
     }
 
-    /// What the application says that it saw.
-    ///
-    /// # Errors
-    /// The answer is not the application's.
+    /// Parses the request that the test server echoed. Fails if the response has another source.
     pub fn echoed(&self) -> anyhow::Result<EchoedRequest> {
         let json = serde_json::from_str(&self.body);
         json.map(EchoedRequest).with_context(|| {
@@ -61,12 +54,12 @@ impl HttpResponse {
     }
 }
 
-/// A request as the application saw it.
+/// A request as the test server received it.
 #[derive(Debug, Clone)]
 pub struct EchoedRequest(pub Value);
 
 impl EchoedRequest {
-    /// A field of the application's answer as text: `server`, `method`, `path`, `version`, `attempt`, `body`.
+    /// Returns a field as text: `server`, `method`, `path`, `version`, `attempt` or `body`.
     pub fn field(&self, name: &str) -> String {
         match &self.0[name] {
             Value::String(text) => text.clone(),
@@ -74,7 +67,7 @@ impl EchoedRequest {
         }
     }
 
-    /// A header as the application saw it, empty where there was none. Several values are joined by commas.
+    /// Returns a received header's values joined by commas, or an empty string.
     pub fn header(&self, name: &str) -> String {
         let pairs = self.0["headers"]
             .as_array()
@@ -88,19 +81,13 @@ impl EchoedRequest {
     }
 }
 
-/// `GET` over HTTP/1.
-///
-/// # Errors
-/// There is no answer.
+/// Sends a `GET` over HTTP/1. Fails if there is no response.
 pub async fn get(address: SocketAddr, path: &str) -> anyhow::Result<HttpResponse> {
     let request = Request::get(path).header("host", address.to_string());
     send(address, request.body(Full::default())?).await
 }
 
-/// Sends over HTTP/1.
-///
-/// # Errors
-/// There is no answer.
+/// Sends a request over HTTP/1. Fails if there is no response.
 pub async fn send(
     address: SocketAddr,
     request: Request<Full<Bytes>>,
@@ -116,10 +103,7 @@ pub async fn send(
     .await
 }
 
-/// Sends over HTTP/2 with prior knowledge.
-///
-/// # Errors
-/// There is no answer.
+/// Sends a request over HTTP/2 with prior knowledge. Fails if there is no response.
 pub async fn send_h2(
     address: SocketAddr,
     request: Request<Full<Bytes>>,
@@ -136,10 +120,7 @@ pub async fn send_h2(
     .await
 }
 
-/// A gRPC call as a line: `/shop.Cart/Add name=value`.
-///
-/// # Errors
-/// There is no answer.
+/// Makes a gRPC call written as `/shop.Cart/Add name=value`. Fails if there is no response.
 pub async fn call_grpc(address: SocketAddr, line: &str) -> anyhow::Result<HttpResponse> {
     let mut words = line.split_whitespace();
     let path = words.next().unwrap_or_default();
@@ -155,7 +136,10 @@ pub async fn call_grpc(address: SocketAddr, line: &str) -> anyhow::Result<HttpRe
 
 async fn read(response: Response<Incoming>) -> anyhow::Result<HttpResponse> {
     let (head, body) = response.into_parts();
-    let body = body.collect().await.context("the answer broke off")?;
+    let body = body
+        .collect()
+        .await
+        .context("the response body was cut short")?;
     let trailers = body.trailers().cloned().unwrap_or_default();
     let body = String::from_utf8_lossy(&body.to_bytes()).into_owned();
     Ok(HttpResponse {
@@ -171,5 +155,5 @@ async fn with_timeout(
 ) -> anyhow::Result<HttpResponse> {
     tokio::time::timeout(TIMEOUT, work)
         .await
-        .with_context(|| format!("no answer within {TIMEOUT:?}"))?
+        .with_context(|| format!("no response within {TIMEOUT:?}"))?
 }

@@ -1,4 +1,4 @@
-//! Clusters of real controllers: each a process with its configuration file, its directory and its ports.
+//! Test clusters of real controller processes, each with its own config file, directory and ports.
 
 mod writes;
 
@@ -23,71 +23,60 @@ pub use writes::{apply, apply_as, delete, new_writer_id};
 
 /// The trust domain of every test's mesh.
 pub const TRUST_DOMAIN: &str = "mesh.test";
-/// Founding takes about a second; other tests may hold both cores.
+/// Bootstrapping takes about a second, but other tests may occupy both cores.
 pub const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(30);
-/// Ending by SIGTERM hands leadership over and flushes.
+/// A graceful shutdown transfers leadership and flushes.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
-/// `init` makes three keys.
+/// `init` generates three keys.
 const INIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// One controller.
 #[derive(Debug)]
 pub struct Controller {
-    /// Its name.
     pub name: String,
-    /// Its configuration as written to its file.
+    /// The content of its config file.
     pub config: Value,
-    /// Its process, while it runs.
+    /// The process, while it is running.
     pub process: Option<Process>,
 }
 
 impl Controller {
-    /// An address that it listens at: `xds`, `peers`, `admin` or `health`.
-    ///
-    /// # Panics
-    /// Where the configuration has none of that name.
+    /// Returns a listen address: `xds`, `peers`, `admin` or `health`. Panics for any other name.
     pub fn address(&self, port: &str) -> SocketAddr {
         let text = self.config["listen"][port]
             .as_str()
-            .expect("every listener is written out");
+            .expect("every listener is in the config");
         text.parse().expect("listeners are written as ip:port")
     }
 
-    /// Its data directory.
-    ///
-    /// # Panics
-    /// Where the configuration has none.
+    /// Returns the data directory. Panics if the config has none.
     pub fn data_dir(&self) -> PathBuf {
         self.config["dataDir"]
             .as_str()
-            .expect("the data directory is written out")
+            .expect("the data directory is in the config")
             .into()
     }
 }
 
-/// A cluster and its directory; all of it goes when this is dropped.
+/// A cluster and its directory. Dropping it removes both.
 #[derive(Debug)]
 pub struct Cluster {
     /// The controllers, running or not.
     pub controllers: Vec<Controller>,
-    /// The administrator.
+    /// The administrator's credentials.
     pub credentials: AdminCredentials,
     directory: Arc<TempDir>,
 }
 
 impl Cluster {
-    /// Makes secrets and configurations for `size` controllers; `change` may alter each one's configuration. Starts nothing.
-    ///
-    /// # Errors
-    /// `maille-controller init` fails.
+    /// Generates secrets and configs for `size` controllers, but starts none. `customize` edits
+    /// each config. Fails if `maille-controller init` does.
     pub async fn prepare(size: usize, customize: impl Fn(&mut Value)) -> anyhow::Result<Cluster> {
         Cluster::prepare_with(size, customize, &[]).await
     }
 
-    /// The same for a cluster that a snapshot is restored into: with the key-encryption key of the old secrets.
-    ///
-    /// # Errors
-    /// `maille-controller init` fails.
+    /// Prepares a cluster for restoring a snapshot, with the key-encryption key of the old
+    /// `secrets`. Fails if `maille-controller init` does.
     pub async fn prepare_for_restore(size: usize, secrets: &Path) -> anyhow::Result<Cluster> {
         let extra_args = [
             "--keep-kek-of".to_owned(),
@@ -122,18 +111,12 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Founds a cluster of `size` with the defaults.
-    ///
-    /// # Errors
-    /// It does not come about.
+    /// Bootstraps a cluster of `size` with the default config. Fails if it does not become ready.
     pub async fn bootstrap(size: usize) -> anyhow::Result<Cluster> {
         Cluster::bootstrap_with(size, |_| ()).await
     }
 
-    /// Founds a cluster of `size`.
-    ///
-    /// # Errors
-    /// It does not come about.
+    /// Bootstraps a cluster of `size` with edited configs. Fails if it does not become ready.
     pub async fn bootstrap_with(
         size: usize,
         customize: impl Fn(&mut Value),
@@ -146,7 +129,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// A configuration of this cluster without anything about founding or joining.
+    /// Builds a controller's config, without bootstrap or join settings.
     fn config(&self, name: &str, ports: &[SocketAddr; 4]) -> Value {
         json!({
             "name": name,
@@ -172,10 +155,8 @@ impl Cluster {
         Ok(self.controllers.len() - 1)
     }
 
-    /// Adds one that joins by a token, not started yet. Answers its index.
-    ///
-    /// # Errors
-    /// The token is refused, or a file cannot be written.
+    /// Adds a controller that joins with a token, without starting it, and returns its index. Fails
+    /// if the token cannot be created or a file cannot be written.
     pub async fn join(&mut self, name: &str) -> anyhow::Result<usize> {
         let request = api::CreateTokenRequest {
             purpose: api::create_token_request::Purpose::Controller.into(),
@@ -199,38 +180,32 @@ impl Cluster {
             .map(|other| other.address("peers").to_string());
         config["peers"] = json!(peers.collect::<Vec<_>>());
         config["joinTokenFile"] = json!(file);
-        // A host of its own: it has the token and nothing else.
+        // Simulate a separate host, which has only the token.
         config["secrets"] = json!(self.path().join(format!("{name}.secrets")));
         self.add(config)
     }
 
-    /// The directory of everything that belongs to the cluster.
+    /// Returns the directory that holds all of the cluster's files.
     pub fn path(&self) -> &Path {
         self.directory.path()
     }
 
-    /// Keeps that directory for one who writes there, and may outlive the cluster.
+    /// Keeps the directory alive for a process that writes to it and may outlive the cluster.
     pub(crate) fn share_directory(&self) -> Arc<TempDir> {
         Arc::clone(&self.directory)
     }
 
-    /// Where a controller's configuration is.
+    /// Returns the path of a controller's config file.
     pub fn config_file(&self, name: &str) -> PathBuf {
         self.path().join(format!("{name}.yaml"))
     }
 
-    /// Starts one.
-    ///
-    /// # Errors
-    /// The binary cannot be started.
+    /// Starts a controller. Fails if the binary cannot be run.
     pub fn start(&mut self, index: usize) -> anyhow::Result<()> {
         self.start_binary(index, &Binaries::get().controller())
     }
 
-    /// Starts one with another binary.
-    ///
-    /// # Errors
-    /// The binary cannot be started.
+    /// Starts a controller from another binary. Fails if it cannot be run.
     pub fn start_binary(&mut self, index: usize, binary: &Path) -> anyhow::Result<()> {
         let name = self.controllers[index].name.clone();
         let arguments = ["run".into(), "--config".into(), self.config_file(&name)];
@@ -239,10 +214,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts one so that a crash leaves its core file in the cluster's directory, as far as the kernel's `core_pattern` is plain.
-    ///
-    /// # Errors
-    /// It cannot be started.
+    /// Starts a controller so that a crash dumps core in the cluster's directory, provided that the
+    /// kernel's `core_pattern` is a plain file name. Fails if it cannot be run.
     pub fn start_with_core_dump(&mut self, index: usize) -> anyhow::Result<()> {
         let name = self.controllers[index].name.clone();
         let script = "cd \"$1\" && ulimit -c unlimited && exec \"$2\" run --config \"$3\"";
@@ -261,53 +234,44 @@ impl Cluster {
         Ok(())
     }
 
-    /// Kills one as `kill -9` does.
-    ///
-    /// # Errors
-    /// It does not run.
+    /// Kills a controller with SIGKILL. Fails if it is not running.
     pub async fn kill(&mut self, index: usize) -> anyhow::Result<()> {
         let process = self.controllers[index].process.take();
-        process.context("the controller does not run")?.kill().await
+        process
+            .context("the controller is not running")?
+            .kill()
+            .await
     }
 
-    /// Ends one in good order.
-    ///
-    /// # Errors
-    /// It does not run, or does not end with success.
+    /// Stops a controller gracefully. Fails if it is not running, or exits with an error.
     pub async fn stop(&mut self, index: usize) -> anyhow::Result<()> {
         let process = self.controllers[index].process.take();
         let status = process
-            .context("the controller does not run")?
+            .context("the controller is not running")?
             .stop(STOP_TIMEOUT)
             .await?;
         ensure!(
             status.success(),
-            "{} ended with {status}",
+            "{} exited with {status}",
             self.controllers[index].name
         );
         Ok(())
     }
 
-    /// A client of one controller.
-    ///
-    /// # Errors
-    /// It cannot be reached.
+    /// Connects to one controller's admin API. Fails if it is unreachable.
     pub async fn admin(&self, index: usize) -> anyhow::Result<Client> {
         self.credentials
             .connect(self.controllers[index].address("admin"))
             .await
     }
 
-    /// The indices of those that run.
+    /// Returns the indexes of the running controllers.
     pub fn running(&self) -> Vec<usize> {
         let is_running = |index: &usize| self.controllers[*index].process.is_some();
         (0..self.controllers.len()).filter(is_running).collect()
     }
 
-    /// A client of the first that runs and answers.
-    ///
-    /// # Errors
-    /// None can be reached.
+    /// Connects to the first reachable controller. Fails if there is none.
     pub async fn any_admin(&self) -> anyhow::Result<Client> {
         for index in self.running() {
             if let Ok(client) = self.admin(index).await {
@@ -317,19 +281,13 @@ impl Cluster {
         bail!("no controller can be reached")
     }
 
-    /// What one says of itself.
-    ///
-    /// # Errors
-    /// It cannot be reached.
+    /// Reads one controller's status. Fails if it is unreachable.
     pub async fn status(&self, index: usize) -> anyhow::Result<api::StatusResponse> {
         let mut client = self.admin(index).await?;
         Ok(client.status(api::StatusRequest {}).await?.into_inner())
     }
 
-    /// What each that runs says of itself, once all answer.
-    ///
-    /// # Errors
-    /// One cannot be reached, or has ended.
+    /// Reads the status of every running controller. Fails if one is unreachable or has exited.
     pub async fn statuses(&mut self) -> anyhow::Result<Vec<api::StatusResponse>> {
         let mut statuses = Vec::new();
         for index in self.running() {
@@ -341,10 +299,8 @@ impl Cluster {
         Ok(statuses)
     }
 
-    /// Waits until all that run follow one leader, are unsealed and have applied everything. Answers the leader's index.
-    ///
-    /// # Errors
-    /// It does not come about, or one ends.
+    /// Waits until all running controllers follow one leader, are unsealed and have applied
+    /// everything. Returns the leader's index. Fails on timeout, or if one exits.
     pub async fn ready(&mut self) -> anyhow::Result<usize> {
         let what = "every controller follows one leader and has applied all";
         let limit = BOOTSTRAP_TIMEOUT;
@@ -367,7 +323,7 @@ impl Cluster {
             for index in self.running() {
                 let health = self.controllers[index].address("health");
                 let response = client::get(health, "/ready").await?;
-                ensure!(response.status == 200, "/ready answers: {}", response.body);
+                ensure!(response.status == 200, "/ready returned: {}", response.body);
             }
             // A founding leader is reported by its node ID until its name has been applied.
             let index = self.controllers.iter().position(|one| one.name == leader);
@@ -376,10 +332,8 @@ impl Cluster {
         .await
     }
 
-    /// Waits until all that run have the same mesh at the same index; answers the hash.
-    ///
-    /// # Errors
-    /// It does not come about.
+    /// Waits until all running controllers have the same mesh at the same index, and returns its
+    /// hash. Fails on timeout.
     pub async fn converged(&mut self) -> anyhow::Result<String> {
         let what = "every controller has the same mesh";
         wait::until(what, BOOTSTRAP_TIMEOUT, async || {
@@ -395,7 +349,10 @@ impl Cluster {
                     status.resource_hashes.clone(),
                 )
             };
-            let first = statuses.first().map(view).context("none runs")?;
+            let first = statuses
+                .first()
+                .map(view)
+                .context("no controller is running")?;
             ensure!(
                 statuses.iter().all(|status| view(status) == first),
                 "{}",
@@ -406,10 +363,7 @@ impl Cluster {
         .await
     }
 
-    /// Runs the CLI against the cluster.
-    ///
-    /// # Errors
-    /// It cannot be started, or hangs.
+    /// Runs the CLI against the cluster. Fails if it cannot start, or hangs.
     pub async fn cli(&self, arguments: &[&str]) -> anyhow::Result<process::ProcessOutput> {
         let directory = self.credentials.directory().to_string_lossy().into_owned();
         let args: Vec<&str> = ["--admin", &directory]
@@ -421,10 +375,8 @@ impl Cluster {
     }
 }
 
-/// Makes a cluster's secrets and its first administrator's directory under `directory`.
-///
-/// # Errors
-/// `maille-controller init` refuses.
+/// Runs `maille-controller init`, which writes the cluster's secrets and the first administrator's
+/// credentials under `directory`. Fails if the command does.
 pub async fn init(
     directory: &Path,
     endpoints: &[String],

@@ -1,4 +1,4 @@
-//! A resolver that asks a sidecar's DNS listener and tells addresses with the time that they may be kept.
+//! A DNS client that queries a sidecar's DNS listener, and returns addresses with their TTL.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -6,40 +6,31 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use tokio::net::UdpSocket;
 
-/// An answer takes as long as the sidecar asks its controller.
+/// A response may have to wait for the sidecar's request to its controller.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// `A` and `AAAA` (RFC 1035 §3.2.2, RFC 3596 §2.1).
 const TYPES: [u16; 2] = [1, 28];
 
-/// A socket of its own.
+/// A client with its own UDP socket.
 #[derive(Debug)]
 pub struct DnsClient {
     socket: UdpSocket,
 }
 
 impl DnsClient {
-    /// Asks the listener at `server`.
-    ///
-    /// # Errors
-    /// There is no socket.
+    /// Creates a client of the listener at `server`. Fails if no socket can be opened.
     pub async fn new(server: SocketAddr) -> std::io::Result<DnsClient> {
         let socket = UdpSocket::bind("127.0.0.1:0").await?;
         socket.connect(server).await?;
         Ok(DnsClient { socket })
     }
 
-    /// The first IPv4 address of a name, and its time to live in seconds.
-    ///
-    /// # Errors
-    /// No answer, or no address in it.
+    /// Returns a name's first IPv4 address and its TTL in seconds. Fails if there is none.
     pub async fn v4(&self, name: &str) -> anyhow::Result<(IpAddr, u32)> {
         self.query(name, TYPES[0]).await
     }
 
-    /// The first IPv6 address of a name, and its time to live in seconds.
-    ///
-    /// # Errors
-    /// No answer, or no address in it.
+    /// Returns a name's first IPv6 address and its TTL in seconds. Fails if there is none.
     pub async fn v6(&self, name: &str) -> anyhow::Result<(IpAddr, u32)> {
         self.query(name, TYPES[1]).await
     }
@@ -53,8 +44,8 @@ impl DnsClient {
             let receive = self.socket.recv(&mut response);
             let length = tokio::time::timeout(TIMEOUT, receive)
                 .await
-                .with_context(|| format!("no answer about {name}"))??;
-            // An answer to an earlier question, which was given up, is passed over.
+                .with_context(|| format!("no response for {name}"))??;
+            // Skip late responses to earlier, abandoned queries.
             if response[..2] == id.to_be_bytes() {
                 break length;
             }
@@ -65,7 +56,7 @@ impl DnsClient {
             "{name}: no address, code {code}"
         );
         parse_record(&response[packet.len()..length])
-            .with_context(|| format!("{name}: cannot be read"))
+            .with_context(|| format!("{name}: malformed response"))
     }
 }
 
@@ -73,7 +64,7 @@ fn encode_query(id: u16, name: &str, kind: u16) -> anyhow::Result<Vec<u8>> {
     let mut packet = id.to_be_bytes().to_vec();
     packet.extend([1, 0, 0, 1, 0, 0, 0, 0, 0, 0]);
     for label in name.split('.') {
-        packet.push(u8::try_from(label.len()).context("a label is short")?);
+        packet.push(u8::try_from(label.len()).context("a label is too long")?);
         packet.extend(label.as_bytes());
     }
     packet.push(0);
@@ -82,9 +73,9 @@ fn encode_query(id: u16, name: &str, kind: u16) -> anyhow::Result<Vec<u8>> {
     Ok(packet)
 }
 
-/// The first record behind the question.
+/// Parses the first record after the question section.
 fn parse_record(mut bytes: &[u8]) -> Option<(IpAddr, u32)> {
-    // The name: labels up to an empty one, or a pointer back to the question.
+    // Skip the name: labels up to an empty one, or a compression pointer.
     loop {
         match *bytes.first()? {
             0 => break bytes = &bytes[1..],

@@ -1,4 +1,5 @@
-//! xDS clients of the test's own, of the native dialect: they note all that they are sent, and refuse what the test tells them to.
+//! Fake xDS clients of the native dialect. They record every update, and NACK what the test
+//! specifies.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -15,27 +16,24 @@ use xds_api::type_url::TypeUrl;
 use crate::cluster::Cluster;
 use crate::identity;
 
-/// Between two tries to reach a controller, as any client backs off.
 const RECONNECT_BACKOFF: Duration = Duration::from_millis(50);
 /// How long a stream may take to open before another controller is tried.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
-/// The service account of all of them.
+/// The service account of all clients.
 const ACCOUNT: &str = "fleet";
 
-/// One resource that came, or a name that went.
+/// One received or removed resource.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ResourceUpdate {
-    /// Its type.
     pub kind: TypeUrl,
-    /// Its name.
     pub name: String,
-    /// Its bytes; `None`: it is not there any more.
+    /// The encoded resource, or `None` if it was removed.
     pub body: Option<Vec<u8>>,
 }
 
 type UpdateLog = Arc<Mutex<Vec<ResourceUpdate>>>;
 
-/// Clients `<namespace>/fleet-<number>`. Their streams end when it is dropped.
+/// Clients named `<namespace>/fleet-<number>`. Dropping this closes their streams.
 #[derive(Debug)]
 pub struct Fleet {
     namespace: String,
@@ -45,11 +43,11 @@ pub struct Fleet {
 }
 
 impl Fleet {
-    /// So many clients, each at the next controller, each of one listener and all that it leads to. They refuse every resource in whose bytes this
-    /// text stands.
+    /// Starts `count` clients, round-robin over the controllers, each subscribed to one listener
+    /// and its dependencies. They NACK every resource whose bytes contain `reject_text`.
     ///
     /// # Errors
-    /// A stream cannot be opened, or does not bring the listener.
+    /// Fails if a stream cannot be opened, or does not deliver the listener.
     pub async fn start(
         cluster: &Cluster,
         namespace: &str,
@@ -61,10 +59,7 @@ impl Fleet {
         Fleet::start_at(cluster, namespace, indexes, listener, reject_text).await
     }
 
-    /// The same with a client at each of these controllers, by their places.
-    ///
-    /// # Errors
-    /// As [`Fleet::start`].
+    /// Starts one client at each of these controller indexes. Fails as [`Fleet::start`].
     pub async fn start_at(
         cluster: &Cluster,
         namespace: &str,
@@ -75,10 +70,7 @@ impl Fleet {
         Fleet::start_with_level(u32::MAX, cluster, namespace, indexes, listener, reject_text).await
     }
 
-    /// The same of clients that read the messages of a feature level and of those before it, and no later ones.
-    ///
-    /// # Errors
-    /// As [`Fleet::start`].
+    /// Starts clients that support feature levels up to `level`. Fails as [`Fleet::start`].
     pub async fn start_with_level(
         level: u32,
         cluster: &Cluster,
@@ -129,12 +121,12 @@ impl Fleet {
         Ok(fleet)
     }
 
-    /// A client's node id.
+    /// Returns a client's node ID.
     pub fn node(&self, number: usize) -> String {
         format!("{}/{ACCOUNT}-{number}", self.namespace)
     }
 
-    /// All that a client was sent since the last look, refused or not.
+    /// Returns the updates that a client received since the last call, including NACKed ones.
     pub fn take_updates(&self, number: usize) -> Vec<ResourceUpdate> {
         let mut updates = self.updates[number]
             .lock()
@@ -142,18 +134,18 @@ impl Fleet {
         std::mem::take(&mut updates)
     }
 
-    /// Lets a client go to the next controller, whatever it is in the middle of.
+    /// Makes a client switch to the next controller immediately.
     pub fn switch(&self, number: usize) {
         self.switches[number].notify_one();
     }
 
-    /// How many there are.
+    /// Returns the number of clients.
     pub fn count(&self) -> usize {
         self.updates.len()
     }
 }
 
-/// How a client comes to a controller.
+/// A client's connection settings and controller rotation.
 #[derive(Debug)]
 struct Dialer {
     tls: Arc<ClientConfig>,
@@ -162,7 +154,7 @@ struct Dialer {
 }
 
 impl Dialer {
-    /// Opens a stream at the next controller that answers, with all that the client holds.
+    /// Opens a stream at the next responsive controller, declaring the client's current versions.
     async fn reconnect(&mut self, client: &mut FakeClient) {
         loop {
             self.controllers.rotate_left(1);
@@ -170,7 +162,7 @@ impl Dialer {
                 let channel = identity::channel(Arc::clone(&self.tls), self.controllers[0]).await?;
                 Ok::<_, anyhow::Error>(client.reconnect(channel).await?)
             };
-            // A controller that is stopped takes connections and answers nothing.
+            // A paused controller accepts connections but never responds.
             if let Ok(Ok(())) = tokio::time::timeout(OPEN_TIMEOUT, opened).await {
                 return;
             }
@@ -179,7 +171,7 @@ impl Dialer {
     }
 }
 
-/// Answers until it is stopped; when a stream ends, at the next controller.
+/// ACKs or NACKs responses forever, and moves to the next controller when a stream closes.
 async fn serve(
     mut client: FakeClient,
     mut dialer: Dialer,
@@ -229,7 +221,7 @@ async fn serve(
 }
 
 impl ResourceUpdate {
-    /// Whether a text stands in it.
+    /// Returns whether the resource's bytes contain `text`.
     pub fn contains(&self, text: &str) -> bool {
         let body = self.body.as_deref().unwrap_or_default();
         !text.is_empty() && body.windows(text.len()).any(|one| one == text.as_bytes())

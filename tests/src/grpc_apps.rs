@@ -1,4 +1,4 @@
-//! Programs as clients and servers: their processes, and what came of their calls.
+//! gRPC client and server apps for tests: their processes, and the results of their calls.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -18,28 +18,28 @@ use rustix::process::Signal;
 use serde::Deserialize;
 use serde_json::json;
 
-/// A program's start and its calls' own limits.
+/// Covers the app's startup and the timeouts of its calls.
 const RUN_TIMEOUT: Duration = Duration::from_secs(60);
-/// Registration, a health check, two pushes, and a program's start for every look.
+/// Covers registration, a health check, two xDS pushes, and an app's startup for each attempt.
 const REACHABLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What came of a program's calls.
+/// The results of an app's calls.
 #[derive(Debug, Deserialize)]
 pub struct Tally {
     pub sent: u64,
     pub ok: u64,
     pub failed: u64,
     pub refused: u64,
-    /// Answers by who gave them.
+    /// Responses by server.
     pub servers: BTreeMap<String, u64>,
-    /// Answers by whom the server saw.
+    /// Responses by the client identity that the server saw.
     pub identities: BTreeMap<String, u64>,
     /// The first errors: `at <milliseconds> ms: <code>: <details>`.
     pub errors: Vec<String>,
 }
 
 impl Tally {
-    /// Whether no call succeeded, and the first error says this.
+    /// Returns whether no call succeeded, and the first error contains `text`.
     pub fn failed_with(&self, text: &str) -> bool {
         self.ok == 0
             && self
@@ -48,13 +48,13 @@ impl Tally {
                 .is_some_and(|first| first.contains(text))
     }
 
-    /// What share of the answers one server gave.
+    /// Returns the fraction of responses that came from one server.
     pub fn share(&self, server: &str) -> f64 {
         let served = self.servers.get(server).copied().unwrap_or_default();
         served as f64 / self.ok.max(1) as f64
     }
 
-    /// When the first error came.
+    /// Returns the time of the first error, since the start.
     pub fn first_error_after(&self) -> Option<Duration> {
         let text = self.errors.first()?.strip_prefix("at ")?;
         let (milliseconds, _) = text.split_once(" ms")?;
@@ -62,7 +62,7 @@ impl Tally {
     }
 }
 
-/// A program that makes calls.
+/// An invocation of a gRPC client app.
 #[derive(Debug, Clone)]
 pub struct GrpcCall {
     library: GrpcLibrary,
@@ -72,7 +72,7 @@ pub struct GrpcCall {
 }
 
 impl GrpcCall {
-    /// By xDS, beside an agent.
+    /// Creates a proxyless client that uses xDS through an agent.
     pub fn xds(library: GrpcLibrary, agent: &Sidecar, target: &str) -> GrpcCall {
         GrpcCall {
             library,
@@ -82,7 +82,7 @@ impl GrpcCall {
         }
     }
 
-    /// Without xDS, of an address.
+    /// Creates a client that dials an address without xDS.
     pub fn plain(library: GrpcLibrary, listen: SocketAddr) -> GrpcCall {
         GrpcCall {
             library,
@@ -92,14 +92,14 @@ impl GrpcCall {
         }
     }
 
-    /// With more arguments, as a line.
+    /// Adds whitespace-separated arguments.
     pub fn with_args(mut self, line: &str) -> GrpcCall {
         self.extra_args
             .extend(line.split_whitespace().map(str::to_owned));
         self
     }
 
-    /// Runs the program once.
+    /// Runs the app once.
     pub async fn execute(&self) -> anyhow::Result<Tally> {
         #[derive(Deserialize)]
         struct OutputLine {
@@ -115,7 +115,7 @@ impl GrpcCall {
     }
 }
 
-/// Makes calls until what came of them is as it should be.
+/// Repeats a call until its results satisfy `condition`.
 pub async fn call_until(
     call: &GrpcCall,
     what: &str,
@@ -130,23 +130,23 @@ pub async fn call_until(
     .await
 }
 
-/// What a program calls to reach port 80 of a service.
+/// Returns the xDS target URI of a service's port 80.
 pub fn target(service: &str) -> String {
     format!("xds:///{service}.{NAMESPACE}.mesh:80")
 }
 
-/// A workload that serves gRPC.
+/// Returns the plan of a workload that serves gRPC.
 pub fn plan(name: &str, kind: SidecarKind) -> SidecarSpec {
     let address = ports::free();
     let mut plan = SidecarSpec::server(NAMESPACE, name, "grpc", address).with_kind(kind);
     if kind == SidecarKind::Grpc {
-        // Nothing stands before it: the mesh knows it by its own port.
+        // A proxyless server has no sidecar, so it is registered with its own port.
         plan.ports[0].1 = address.port();
     }
     plan
 }
 
-/// A service of those with a label.
+/// Builds a service that selects workloads by one label.
 pub fn service(name: &str, (key, value): (&str, &str)) -> String {
     let port = json!({"name": "main", "port": 80, "targetPort": "main", "appProtocol": "grpc"});
     object(
@@ -156,7 +156,7 @@ pub fn service(name: &str, (key, value): (&str, &str)) -> String {
     )
 }
 
-/// A server, what stands before it, and itself.
+/// A gRPC server app with its sidecar or agent.
 #[derive(Debug)]
 pub struct GrpcServer {
     sidecar: Sidecar,
@@ -164,7 +164,7 @@ pub struct GrpcServer {
 }
 
 impl GrpcServer {
-    /// One with a service of the same name, whose port 80 it serves.
+    /// Starts a server, and creates a service of the same name with port 80.
     pub async fn start(
         cluster: &Cluster,
         plan: SidecarSpec,
@@ -188,7 +188,7 @@ impl GrpcServer {
         })
     }
 
-    /// Lets nobody of this identity in any more.
+    /// Applies a policy that denies this identity.
     pub async fn deny(&self, cluster: &Cluster, identity: &str) -> anyhow::Result<()> {
         let name = &self.sidecar.plan.name;
         let spec = json!({
@@ -203,17 +203,17 @@ impl GrpcServer {
     }
 }
 
-/// A program that notes every change of the digits behind a mark in what it was told by xDS.
+/// An app that prints every change of the number that follows a marker in its xDS config.
 #[derive(Debug)]
 pub struct XdsWatcher {
     pub agent: Sidecar,
     process: Process,
-    /// How much of what it printed has been taken.
+    /// Bytes of its output that have been read.
     consumed: usize,
 }
 
 impl XdsWatcher {
-    /// One beside an agent of its own.
+    /// Starts a watcher with its own agent.
     pub async fn start(
         cluster: &Cluster,
         name: &str,
@@ -232,12 +232,12 @@ impl XdsWatcher {
         })
     }
 
-    /// Sends the program a signal; its agent goes on.
+    /// Signals the app, but not its agent.
     pub fn signal(&self, signal: Signal) -> anyhow::Result<()> {
         self.process.signal(signal)
     }
 
-    /// What it has noted since the last look.
+    /// Returns the numbers printed since the last call.
     pub fn take_marks(&mut self) -> anyhow::Result<Vec<u64>> {
         self.process.ensure_alive()?;
         let log = self.process.log();

@@ -15,10 +15,7 @@ pub struct Help {
 }
 
 impl Help {
-    /// Reads the help of `binary` and of every subcommand, depth first.
-    ///
-    /// # Errors
-    /// A `--help` fails.
+    /// Reads the help of `binary` and of every subcommand, depth first. Fails if a `--help` does.
     pub fn tree(binary: &Path) -> anyhow::Result<Vec<Help>> {
         let mut helps = Vec::new();
         let mut pending = vec![Vec::new()];
@@ -31,10 +28,7 @@ impl Help {
         Ok(helps)
     }
 
-    /// Reads the help of one subcommand of `binary`.
-    ///
-    /// # Errors
-    /// There is no such subcommand.
+    /// Reads the help of one subcommand of `binary`. Fails if there is no such subcommand.
     pub fn read(binary: &Path, path: &[String]) -> anyhow::Result<Help> {
         let name = binary.file_name().context("a binary has a name")?;
         let command = [&[name.to_string_lossy().into_owned()], path]

@@ -1,4 +1,4 @@
-//! Certificates of a test's own: by a join token from the identity service, as every sidecar gets its own.
+//! Certificates for tests, obtained from the identity service with a join token, as a sidecar does.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -28,16 +28,16 @@ use xds_api::pem;
 
 use crate::cluster::Cluster;
 
-/// Somebody with a certificate and without a sidecar.
+/// A workload certificate and key, used without a sidecar.
 #[derive(Debug)]
 pub struct TestIdentity {
-    /// Its service account.
+    /// The service account.
     pub account: String,
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
 }
 
-/// A caller's file.
+/// The file format of a saved identity.
 #[derive(Deserialize)]
 struct StoredIdentity {
     account: String,
@@ -46,10 +46,8 @@ struct StoredIdentity {
 }
 
 impl TestIdentity {
-    /// A TLS connection with its certificate. The server's is not looked at: the test started it.
-    ///
-    /// # Errors
-    /// The server refuses it.
+    /// Opens an mTLS connection, without verifying the server, which the test started. Fails if the
+    /// server rejects it.
     pub async fn connect(
         &self,
         server: SocketAddr,
@@ -61,22 +59,16 @@ impl TestIdentity {
             .with_context(|| format!("{} calls {server}", self.account))
     }
 
-    /// Keeps certificate and key in a file, for a process of its own.
-    ///
-    /// # Errors
-    /// It cannot be written.
+    /// Saves the certificate and key to a file for another process. Fails if it cannot be written.
     pub fn save(&self, file: &Path) -> anyhow::Result<()> {
         let der = |one: &CertificateDer<'static>| BASE64_STANDARD.encode(one);
         let chain: Vec<String> = self.chain.iter().map(der).collect();
         let key = BASE64_STANDARD.encode(self.key.secret_der());
         let stored = json!({"account": self.account, "chain": chain, "key": key});
-        std::fs::write(file, stored.to_string()).context("keeping a certificate")
+        std::fs::write(file, stored.to_string()).context("cannot save the certificate")
     }
 
-    /// Takes them from there.
-    ///
-    /// # Errors
-    /// It is no such file.
+    /// Loads a saved certificate and key. Fails if the file is missing or malformed.
     pub fn load(file: &Path) -> anyhow::Result<TestIdentity> {
         let stored: StoredIdentity = serde_json::from_slice(&std::fs::read(file)?)?;
         let chain = stored.chain.iter().map(|one| {
@@ -91,19 +83,14 @@ impl TestIdentity {
         })
     }
 
-    /// TLS with its certificate, for several connections. Each costs the server a whole handshake, as one that has never been there does.
-    ///
-    /// # Errors
-    /// Key and certificate do not fit together.
+    /// Builds a reusable TLS config. Resumption is off, so each connection costs a full handshake.
+    /// Fails if the key does not match the certificate.
     pub fn tls(&self, alpn: &[u8]) -> anyhow::Result<Arc<ClientConfig>> {
         config(Some((self.chain.clone(), self.key.clone_key())), alpn)
     }
 }
 
-/// A certificate of a service account, for a workload of its name.
-///
-/// # Errors
-/// The cluster refuses it.
+/// Obtains a certificate for a service account and the workload of that name. Fails if denied.
 pub async fn obtain(
     cluster: &Cluster,
     namespace: &str,
@@ -130,10 +117,8 @@ pub async fn obtain(
     })
 }
 
-/// A certificate signing request for a new key that names an identity and a host, DER.
-///
-/// # Errors
-/// A name is not ASCII.
+/// Builds a DER CSR for a new key, with an identity and a host as SANs. Fails if a name is not
+/// ASCII.
 pub fn csr_with_sans(identity: &str, host: &str) -> anyhow::Result<Vec<u8>> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let mut params = CertificateParams::new(vec![host.to_owned()])?;
@@ -142,10 +127,7 @@ pub fn csr_with_sans(identity: &str, host: &str) -> anyhow::Result<Vec<u8>> {
     Ok(params.serialize_request(&key)?.der().to_vec())
 }
 
-/// What a controller answers to a request for a certificate, or why it refuses.
-///
-/// # Errors
-/// It cannot be reached.
+/// Requests a certificate, and returns the response or rejection. Fails if `server` is unreachable.
 pub async fn certify(
     server: SocketAddr,
     request: CertifyRequest,
@@ -155,10 +137,7 @@ pub async fn certify(
     Ok(response.map(tonic::Response::into_inner))
 }
 
-/// The mesh's trust roots as PEM, as a controller serves them.
-///
-/// # Errors
-/// It cannot be reached, or has none.
+/// Fetches the mesh's trust roots as PEM. Fails if the controller is unreachable or has none.
 pub async fn roots(server: SocketAddr) -> anyhow::Result<String> {
     let channel = channel(config(None, b"h2")?, server).await?;
     let bundle = IdentityClient::new(channel)
@@ -168,10 +147,7 @@ pub async fn roots(server: SocketAddr) -> anyhow::Result<String> {
     Ok(roots.iter().map(|root| pem::certificate(root)).collect())
 }
 
-/// A channel over one TLS connection to a controller.
-///
-/// # Errors
-/// It cannot be reached, or refuses.
+/// Opens a channel over one TLS connection to a controller. Fails if the connection does.
 pub async fn channel(tls: Arc<ClientConfig>, server: SocketAddr) -> anyhow::Result<Channel> {
     Endpoint::from_static("http://maille-controller")
         .connect_with_connector(ControllerConnector { tls, server })
@@ -194,10 +170,7 @@ fn config(client_cert: Option<ClientCert>, alpn: &[u8]) -> anyhow::Result<Arc<Cl
     Ok(Arc::new(config))
 }
 
-/// A TLS connection to a controller, with nothing said on it.
-///
-/// # Errors
-/// It cannot be reached, or refuses.
+/// Opens a TLS connection and sends nothing. Fails if the connection or the handshake does.
 pub async fn connect_tls(
     server: SocketAddr,
     tls: Arc<ClientConfig>,
@@ -233,7 +206,7 @@ impl tower_service::Service<Uri> for ControllerConnector {
     }
 }
 
-/// Who the server is, is not what these tests ask; and a bench's thousand verifications would only take CPU from it.
+/// Skips server verification. These tests do not check it, and it would cost benchmarks CPU.
 #[derive(Debug)]
 struct NoServerVerification;
 

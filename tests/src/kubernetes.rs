@@ -1,4 +1,5 @@
-//! A whole Kubernetes of one node, with a real kubelet and real pods, in namespaces of its own: nothing of it is seen outside, and nothing is left of it.
+//! A single-node Kubernetes cluster with a real kubelet and real pods. It is isolated in its own
+//! Linux namespaces, and leaves nothing behind.
 
 mod binaries;
 
@@ -48,18 +49,20 @@ use binaries::KubeBinaries as Programs;
 use pki::Pki;
 use sandbox::Sandbox;
 
-/// One call of a program. None waits longer by itself: `maille check` does for five minutes where controllers are starting.
+/// The timeout of one command. The slowest is `maille check`, which waits five minutes for starting
+/// controllers.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(330);
-/// From the start of one part to its being ready.
+/// How long a component may take to become ready.
 const COMPONENT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Whoever reads it runs beside others that do, as many as there are threads for tests; whoever writes it runs alone.
+/// Tests that can run beside other clusters take the read lock. Exclusive tests take the write
+/// lock.
 static CLUSTER_LOCK: RwLock<()> = RwLock::new(());
 
-/// The cluster. Everything ends when it is dropped.
+/// A running cluster. Dropping it stops everything.
 #[derive(Debug)]
 pub struct Kubernetes {
-    /// By name, so that a test can stop one of them.
+    /// The component processes, named so that a test can stop one.
     components: Vec<Process>,
     sandbox: Sandbox,
     programs: Programs,
@@ -67,11 +70,12 @@ pub struct Kubernetes {
 }
 
 impl Kubernetes {
-    /// Brings a cluster up and runs a test on its node: what the test opens and starts is in the cluster's network. The images of the tests' own pods
-    /// are there. No other cluster is at work meanwhile: for tests that count lost requests, or look for processes on the whole machine.
+    /// Starts a cluster and runs a test in its node's network, with the test pods' images loaded.
+    /// No other cluster runs meanwhile, for tests that count lost requests or search the machine's
+    /// processes.
     ///
     /// # Errors
-    /// A part of the cluster does not become ready, or the test fails.
+    /// Fails if a component does not become ready, or the test fails.
     pub fn exclusive<F>(test: F) -> anyhow::Result<()>
     where
         F: AsyncFnOnce(&mut Kubernetes) -> anyhow::Result<()> + Send,
@@ -80,10 +84,7 @@ impl Kubernetes {
         Kubernetes::run_until(pending(), test)
     }
 
-    /// The same beside other clusters.
-    ///
-    /// # Errors
-    /// As [`Kubernetes::with`].
+    /// Like [`Kubernetes::exclusive`], but other clusters may run concurrently.
     pub fn shared<F>(test: F) -> anyhow::Result<()>
     where
         F: AsyncFnOnce(&mut Kubernetes) -> anyhow::Result<()> + Send,
@@ -92,10 +93,7 @@ impl Kubernetes {
         Kubernetes::run_until(pending(), test)
     }
 
-    /// The same without a kubelet and all that pods need: for tests that have no pod run.
-    ///
-    /// # Errors
-    /// As [`Kubernetes::with`].
+    /// Like [`Kubernetes::shared`], but without a kubelet or container runtime, so no pods run.
     pub fn control_plane_only<F>(test: F) -> anyhow::Result<()>
     where
         F: AsyncFnOnce(&mut Kubernetes) -> anyhow::Result<()> + Send,
@@ -104,16 +102,13 @@ impl Kubernetes {
         Kubernetes::run(false, pending(), test)
     }
 
-    /// Room for a cluster that another process brings up, beside those of this one, for as long as it is held.
+    /// Reserves a shared slot for a cluster that another process starts, while the guard is held.
     pub fn lock_shared() -> RwLockReadGuard<'static, ()> {
         CLUSTER_LOCK.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Brings a cluster up, whoever else has one, and runs a test on its node until `end` comes. That may be while it is still brought up, and is no
-    /// error.
-    ///
-    /// # Errors
-    /// As [`Kubernetes::with`], or `end` fails.
+    /// Starts a cluster without taking the lock, and runs a test until `stop` completes. That is
+    /// not an error, even during startup. Fails as [`Kubernetes::exclusive`], or if `stop` fails.
     pub fn run_until<F>(
         stop: impl Future<Output = std::io::Result<()>> + Send,
         test: F,
@@ -148,19 +143,19 @@ impl Kubernetes {
             };
             runtime.block_on(async {
                 tokio::select! {
-                    // Ctrl-C ends the cluster's processes, too: it is to be noticed before their end.
+                    // Ctrl-C also kills the cluster's processes, so check for it before their exit.
                     biased;
                     result = stop => result.map_err(anyhow::Error::from),
                     result = session => result,
                 }
             })
         };
-        // A thread's network is its own: whoever called stays where it was.
+        // A network namespace is per thread, so the calling thread stays in its own.
         std::thread::scope(|scope| scope.spawn(run).join())
             .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 
-    /// Brings it up: control plane and, where it has pods, node, service addresses, names.
+    /// Starts the control plane and, with `has_pods`, the node, kube-proxy and DNS.
     async fn start(
         programs: Programs,
         sandbox: Sandbox,
@@ -173,7 +168,7 @@ impl Kubernetes {
             programs,
             pki,
         };
-        // The API server takes longest: the images are made and unpacked meanwhile.
+        // The API server starts slowest, so build and unpack the images meanwhile.
         cluster.start_etcd()?;
         cluster.start_api_server()?;
         if has_pods {
@@ -187,7 +182,7 @@ impl Kubernetes {
         Ok(cluster)
     }
 
-    /// Starts a part of it inside its namespaces.
+    /// Starts a component inside the cluster's namespaces.
     fn spawn_component(
         &mut self,
         name: &str,
@@ -195,7 +190,8 @@ impl Kubernetes {
         arguments: &[String],
     ) -> anyhow::Result<()> {
         let (nsenter, mut args) = self.sandbox.nsenter_command(Path::new("env"));
-        // All of them are Go's. Memory is there, and processors are what tests wait for: it is collected half as often.
+        // All components are Go programs. CPU is scarcer than memory here, so collect half as
+        // often.
         args.push("GOGC=200".into());
         args.push(program.into());
         args.extend(arguments.iter().map(Into::into));
@@ -205,7 +201,7 @@ impl Kubernetes {
         Ok(())
     }
 
-    /// Waits until a look succeeds; an error where a part has ended meanwhile.
+    /// Waits until a probe succeeds. Fails if a component has exited meanwhile.
     async fn ready(
         &mut self,
         what: &str,
@@ -224,37 +220,32 @@ impl Kubernetes {
         result.with_context(|| tails().join("\n"))
     }
 
-    /// A part of the cluster, by its program's name: `etcd`, `kube-apiserver`, `kubelet` …
-    ///
-    /// # Errors
-    /// There is none of the name.
+    /// Returns a component by name, such as `etcd` or `kubelet`. Fails if there is none.
     pub fn process(&self, name: &str) -> anyhow::Result<&Process> {
         let found = self
             .components
             .iter()
             .find(|component| component.name() == name);
-        found.with_context(|| format!("no part of the cluster is called {name}"))
+        found.with_context(|| format!("the cluster has no component {name}"))
     }
 
-    /// The process in whose namespaces it is: `nsenter` leads there.
+    /// Returns the PID of the process that holds the cluster's namespaces, for `nsenter`.
     pub fn holder_pid(&self) -> u32 {
         self.sandbox.holder_pid()
     }
 
-    /// Where it keeps all that it keeps; gone with the cluster.
+    /// Returns the directory of all the cluster's state, which is removed with the cluster.
     pub fn directory(&self) -> &Path {
         self.sandbox.directory()
     }
 
-    /// The administrator's kubeconfig.
+    /// Returns the path of the administrator's kubeconfig.
     pub fn kubeconfig(&self) -> PathBuf {
         self.pki.kubeconfig("admin")
     }
 
-    /// Runs a program on the node: in its network and with its file systems.
-    ///
-    /// # Errors
-    /// It cannot be started, or hangs.
+    /// Runs a program in the node's network and mount namespaces. Fails if it cannot start, or
+    /// hangs.
     pub async fn on_node(
         &self,
         program: &Path,
@@ -265,13 +256,10 @@ impl Kubernetes {
         process::run(&nsenter, &args, COMMAND_TIMEOUT).await
     }
 
-    /// Runs kubectl as the administrator; answers what it printed.
-    ///
-    /// # Errors
-    /// It fails; the error is its own.
+    /// Runs kubectl as the administrator and returns its stdout. Fails with its stderr.
     pub async fn kubectl(&self, arguments: &[&str]) -> anyhow::Result<String> {
         let kubeconfig = format!("--kubeconfig={}", self.kubeconfig().display());
-        // It remembers by address which kinds a cluster has, and all of these have the same one.
+        // kubectl caches API discovery by address, and all test clusters have the same address.
         let cache = self.directory().join("kubectl");
         let cache = format!("--cache-dir={}", cache.display());
         let mut args = vec![kubeconfig.as_str(), &cache];
@@ -286,20 +274,14 @@ impl Kubernetes {
         Ok(output.stdout)
     }
 
-    /// A client of its API, as the administrator.
-    ///
-    /// # Errors
-    /// The kubeconfig cannot be used.
+    /// Returns an API client for the administrator. Fails if the kubeconfig is unusable.
     pub async fn client(&self) -> anyhow::Result<kube::Client> {
         let file = kube::config::Kubeconfig::read_from(self.kubeconfig())?;
         let config = kube::Config::from_custom_kubeconfig(file, &Default::default()).await?;
         Ok(kube::Client::try_from(config)?)
     }
 
-    /// Applies manifests.
-    ///
-    /// # Errors
-    /// They are refused.
+    /// Applies manifests. Fails if they are rejected.
     pub async fn apply(&self, manifests: &str) -> anyhow::Result<()> {
         let file = tempfile::NamedTempFile::new_in(self.directory())?;
         std::fs::write(file.path(), manifests)?;
@@ -307,10 +289,7 @@ impl Kubernetes {
         self.kubectl(&["apply", "-f", &path]).await.map(drop)
     }
 
-    /// Brings an image to the node.
-    ///
-    /// # Errors
-    /// The container runtime refuses it.
+    /// Imports an image archive into the node. Fails if the container runtime rejects it.
     pub async fn load_image(&self, archive: &Path) -> anyhow::Result<()> {
         let archive = archive.to_string_lossy();
         let arguments = [

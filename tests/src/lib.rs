@@ -1,5 +1,5 @@
-//! What the tests and benches of the mesh as a whole share: real processes, applications that know nothing of the mesh, and load that is
-//! counted at them. Modules, leaves first.
+//! The harness of the end-to-end tests and benchmarks: real processes, mesh-unaware applications,
+//! and load that is counted at those applications. Modules are listed leaves first.
 
 pub mod wait;
 

@@ -1,4 +1,4 @@
-//! Load that is bounded in count and time, counted by the client that sends it.
+//! A closed-loop load generator that counts results at the client.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -11,45 +11,42 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-/// What is sent.
+/// The protocol of a load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LoadProtocol {
-    /// One connection a worker, one request at a time on each.
+    /// One connection per worker, with one request at a time.
     Http1,
-    /// All workers are streams of one HTTP/2 connection; unary calls that end with trailers.
+    /// Unary calls with trailers. Each worker is a stream of one shared HTTP/2 connection.
     Grpc,
 }
 
-/// A closed loop: `workers` send as fast as they are answered, for `time`.
+/// A closed-loop load: for `time`, each of `workers` sends a request as soon as its last completes.
 #[derive(Debug, Clone)]
 pub struct Load {
-    /// What is sent.
     pub kind: LoadProtocol,
     /// Connections (HTTP/1) or streams (gRPC).
     pub workers: usize,
-    /// How long.
     pub duration: Duration,
-    /// Where to connect.
     pub address: SocketAddr,
     /// The `Host` or `:authority`.
     pub authority: String,
 }
 
-/// What became of the load.
+/// The results of a load.
 #[derive(Debug, Clone, Default)]
 pub struct LoadReport {
-    /// Requests answered as they should be.
+    /// Requests with the expected response.
     pub succeeded: u64,
-    /// Requests that got another status, or none.
+    /// Requests with another status, or no response.
     pub failed: u64,
-    /// From the first request to the last answer.
+    /// Time from the first request to the last response.
     pub elapsed: Duration,
     /// Microseconds, sorted.
     pub latencies: Vec<u32>,
 }
 
 impl LoadReport {
-    /// The latency below which `share` (0 to 1) of the requests stayed, in microseconds.
+    /// Returns the `q` quantile (0 to 1) of the latencies, in microseconds.
     #[must_use]
     pub fn quantile(&self, q: f64) -> u32 {
         let last = self.latencies.len().saturating_sub(1);
@@ -57,7 +54,7 @@ impl LoadReport {
         self.latencies.get(index).copied().unwrap_or(0)
     }
 
-    /// Answers a second.
+    /// Returns the successful requests a second.
     #[must_use]
     pub fn rate(&self) -> f64 {
         self.succeeded as f64 / self.elapsed.as_secs_f64()
@@ -65,10 +62,7 @@ impl LoadReport {
 }
 
 impl Load {
-    /// Sends the load and counts.
-    ///
-    /// # Errors
-    /// When no connection can be made at all; failures after that are counted.
+    /// Sends the load. Fails if the initial connections do. Later failures are counted.
     pub async fn run(&self) -> anyhow::Result<LoadReport> {
         let started = Instant::now();
         let deadline = started + self.duration;
@@ -127,7 +121,6 @@ impl Load {
     }
 }
 
-/// What one worker counted.
 #[derive(Default)]
 struct WorkerCounts {
     succeeded: u64,
@@ -136,7 +129,7 @@ struct WorkerCounts {
 }
 
 impl WorkerCounts {
-    /// Counts one outcome; returns whether the worker may go on.
+    /// Counts the result of one request.
     fn add(&mut self, started: Instant, result: anyhow::Result<()>) {
         match result {
             Ok(()) => {
@@ -179,7 +172,7 @@ async fn grpc_worker(
     authority: String,
     deadline: Instant,
 ) -> WorkerCounts {
-    // A gRPC frame: not compressed, five bytes long.
+    // An uncompressed gRPC frame with a five-byte message.
     const MESSAGE: &[u8] = b"\0\0\0\0\x05hello";
     let mut counts = WorkerCounts::default();
     while Instant::now() < deadline && sender.ready().await.is_ok() {

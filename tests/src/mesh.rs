@@ -1,5 +1,5 @@
-//! A small mesh for tests of what traffic meets: one controller, a caller whose sidecar has explicit listeners, and servers that answer with what
-//! they saw.
+//! A small mesh for data path tests: one controller, a client whose sidecar has explicit listeners,
+//! and servers that echo their requests.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -19,46 +19,39 @@ use crate::ports;
 use crate::sidecar::{Sidecar, SidecarKind, SidecarSpec};
 use crate::wait;
 
-/// The namespace of everything in it.
+/// The namespace of all its objects.
 pub const NAMESPACE: &str = "shop";
-/// Between registration and the first answer lie a health check and two pushes.
+/// Registration is followed by a health check and two xDS pushes before the first response.
 const REACHABLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// An application and its sidecar.
 #[derive(Debug)]
 pub struct MeshServer {
-    /// What answers.
     pub application: Application,
-    /// What stands before it.
     pub sidecar: Sidecar,
 }
 
-/// The mesh. Everything ends when it is dropped.
+/// A running mesh. Dropping it stops everything.
 #[derive(Debug)]
 pub struct Mesh {
     /// The control plane.
     pub cluster: Cluster,
-    /// Who calls.
+    /// The client's sidecar.
     pub caller: Sidecar,
-    /// Who answers, by name.
+    /// The servers, by name.
     pub servers: BTreeMap<String, MeshServer>,
     server_kind: SidecarKind,
     upstreams: Vec<(SocketAddr, String)>,
 }
 
 impl Mesh {
-    /// Starts one with these servers; each has the label `app: <name>` and speaks what `protocol` says on port 80.
-    ///
-    /// # Errors
-    /// A part of it does not become ready.
+    /// Starts a mesh whose servers each have the label `app: <name>` and speak `protocol` on
+    /// port 80. Fails if a component does not become ready.
     pub async fn start(protocol: &str, servers: &[&str]) -> anyhow::Result<Mesh> {
         Mesh::start_with_kinds([SidecarKind::Native; 2], protocol, servers).await
     }
 
-    /// The same, where the caller's sidecar and the servers' are of given kinds.
-    ///
-    /// # Errors
-    /// A part of it does not become ready.
+    /// Like [`Mesh::start`], with the given sidecar kinds for the client and the servers.
     pub async fn start_with_kinds(
         [client_kind, server_kind]: [SidecarKind; 2],
         protocol: &str,
@@ -82,18 +75,13 @@ impl Mesh {
         })
     }
 
-    /// Adds a server with a sidecar of the mesh's kind; its application listens where the plan says.
-    ///
-    /// # Errors
-    /// It does not become ready.
+    /// Adds a server with the mesh's sidecar kind, listening where `plan` specifies. Fails if it
+    /// does not become ready.
     pub async fn add_server(&mut self, plan: SidecarSpec) -> anyhow::Result<()> {
         self.add_servers([plan]).await
     }
 
-    /// Adds several at once.
-    ///
-    /// # Errors
-    /// One does not become ready.
+    /// Adds several servers concurrently. Fails if one does not become ready.
     pub async fn add_servers<const N: usize>(
         &mut self,
         plans: [SidecarSpec; N],
@@ -104,31 +92,22 @@ impl Mesh {
         Ok(())
     }
 
-    /// A server by its name.
-    ///
-    /// # Panics
-    /// Where there is none.
+    /// Returns a server's application by name. Panics if there is none.
     pub fn application(&self, name: &str) -> &Application {
         &self
             .servers
             .get(name)
-            .expect("the test named the server itself")
+            .expect("the test started a server of this name")
             .application
     }
 
-    /// Writes objects and waits until every sidecar has acknowledged them.
-    ///
-    /// # Errors
-    /// They are refused, or a sidecar lags.
+    /// Applies objects and waits until every sidecar has ACKed them. Fails on rejection or timeout.
     pub async fn apply(&self, yaml: &str) -> anyhow::Result<()> {
         let index = self.cluster.apply(yaml).await?;
         self.await_acked(index).await
     }
 
-    /// Waits until every sidecar has acknowledged all up to `index`.
-    ///
-    /// # Errors
-    /// A sidecar lags.
+    /// Waits until every sidecar has ACKed everything up to `index`. Fails on timeout.
     pub async fn await_acked(&self, index: u64) -> anyhow::Result<()> {
         self.caller.wait_for_ack(&self.cluster, index).await?;
         for server in self.servers.values() {
@@ -137,11 +116,12 @@ impl Mesh {
         Ok(())
     }
 
-    /// Makes services that select workloads by `app`, each with one port 80 of `protocol`, and a listener at the caller for each; answers the listeners
-    /// in the same order, once they are open. Does not wait for endpoints.
+    /// Creates services that select workloads by `app`, each with port 80 of `protocol` and a
+    /// listener at the client. Returns the listeners in order, once they are open. Does not wait
+    /// for endpoints.
     ///
     /// # Errors
-    /// They are refused, or a listener is not opened.
+    /// Fails if the objects are rejected, or a listener does not open.
     pub async fn add_services(
         &mut self,
         protocol: &str,
@@ -161,14 +141,14 @@ impl Mesh {
             .map(|document| format!("{document:#}"))
             .collect();
         self.apply(&yaml.join("\n---\n")).await?;
-        // An Envoy says that it has taken its listeners before it has opened them.
+        // Envoy ACKs its listeners before it has bound them.
         let acks_early = self.caller.plan.kind == SidecarKind::Envoy;
         for listen in listeners.iter().filter(|_| acks_early) {
             wait::until(
                 &format!("{listen} is open"),
                 REACHABLE_TIMEOUT,
                 async || {
-                    ensure!(ports::is_open(*listen)?, "nobody listens");
+                    ensure!(ports::is_open(*listen)?, "the port is not open");
                     Ok::<_, anyhow::Error>(())
                 },
             )
@@ -177,7 +157,7 @@ impl Mesh {
         Ok(listeners)
     }
 
-    /// The caller's `Workload`: its explicit listeners.
+    /// Builds the client's `Workload`, with its explicit listeners.
     fn workload(&self) -> Value {
         let upstreams: Vec<_> = self
             .upstreams
@@ -191,20 +171,15 @@ impl Mesh {
         })
     }
 
-    /// One service with its listener, once it answers with 200.
-    ///
-    /// # Errors
-    /// It is refused, or does not answer.
+    /// Creates one service and returns its listener once it responds with 200. Fails on timeout.
     pub async fn add_service(&mut self, name: &str, app: &str) -> anyhow::Result<SocketAddr> {
         let listen = self.add_services("http", &[(name, app)]).await?[0];
         await_ok(listen).await?;
         Ok(listen)
     }
 
-    /// Deletes an object and waits until every sidecar has acknowledged it.
-    ///
-    /// # Errors
-    /// It is refused, or a sidecar lags.
+    /// Deletes an object and waits until every sidecar has ACKed that. Fails on rejection or
+    /// timeout.
     pub async fn delete(&self, kind: &str, name: &str) -> anyhow::Result<()> {
         let mut admin = self.cluster.any_admin().await?;
         let index = cluster::delete(&mut admin, kind, NAMESPACE, name).await?;
@@ -212,7 +187,7 @@ impl Mesh {
     }
 }
 
-/// Starts servers all at once, for each waits more than it works; answers them by name.
+/// Starts servers concurrently, since startup is mostly waiting, and returns them by name.
 async fn start_servers(
     cluster: &Cluster,
     plans: impl IntoIterator<Item = SidecarSpec>,
@@ -220,7 +195,7 @@ async fn start_servers(
     try_join_all(plans.into_iter().map(|plan| start(cluster, plan))).await
 }
 
-/// An application where the plan says, and what stands before it.
+/// Starts an application and its sidecar.
 async fn start(cluster: &Cluster, plan: SidecarSpec) -> anyhow::Result<(String, MeshServer)> {
     let name = plan.name.clone();
     let address = plan.ports.first().context("a server has a port")?.3;
@@ -233,7 +208,7 @@ async fn start(cluster: &Cluster, plan: SidecarSpec) -> anyhow::Result<(String, 
     Ok((name, server))
 }
 
-/// A `Service` with one port 80 that selects workloads by `app`.
+/// Builds a `Service` with port 80 that selects workloads by `app`.
 pub fn service(name: &str, app: &str, protocol: &str) -> Value {
     json!({
         "apiVersion": "v1", "kind": "Service",
@@ -242,12 +217,12 @@ pub fn service(name: &str, app: &str, protocol: &str) -> Value {
     })
 }
 
-/// An object of the test's namespace: its kind's `apiVersion` is found by the kind.
+/// Builds an object in the test namespace, with the `apiVersion` of its kind.
 pub fn object(kind: &str, name: &str, spec: &Value) -> String {
     object_in(NAMESPACE, kind, name, spec)
 }
 
-/// The same of any namespace.
+/// Builds an object in any namespace.
 pub fn object_in(namespace: &str, kind: &str, name: &str, spec: &Value) -> String {
     let version = match kind {
         "Service" => "v1",
@@ -258,7 +233,7 @@ pub fn object_in(namespace: &str, kind: &str, name: &str, spec: &Value) -> Strin
     format!("{object:#}")
 }
 
-/// An `HTTPRoute` of a service.
+/// Builds an `HTTPRoute` for a service.
 pub fn route(service: &str, rules: &Value) -> String {
     object(
         "HTTPRoute",
@@ -267,27 +242,24 @@ pub fn route(service: &str, rules: &Value) -> String {
     )
 }
 
-/// A `TrafficPolicy` of a service; `spec` has no `targetRef`.
+/// Builds a `TrafficPolicy` for a service, adding the `targetRef` to `spec`.
 pub fn policy(service: &str, spec: &Value) -> String {
     let mut spec = spec.clone();
     spec["targetRef"] = json!({"name": service});
     object("TrafficPolicy", service, &spec)
 }
 
-/// A request as a line: `GET /path?query name=value name=value`. A value may not hold blanks.
-///
-/// # Errors
-/// The line is no request.
+/// Parses a request from `GET /path?query name=value ...`, or fails. Values cannot contain spaces.
 pub fn request(line: &str) -> anyhow::Result<Request<Full<Bytes>>> {
     let mut words = line.split_whitespace();
     let (method, path) = (
-        words.next().context("a method")?,
-        words.next().context("a path")?,
+        words.next().context("expected a method")?,
+        words.next().context("expected a path")?,
     );
     let mut request = Request::builder().method(method).uri(path);
     let mut host = "service.test";
     for word in words {
-        let (name, value) = word.split_once('=').context("a header")?;
+        let (name, value) = word.split_once('=').context("expected a header")?;
         if name == "host" {
             host = value;
         } else {
@@ -297,23 +269,17 @@ pub fn request(line: &str) -> anyhow::Result<Request<Full<Bytes>>> {
     Ok(request.header("host", host).body(Full::default())?)
 }
 
-/// Sends a line as `request` reads it.
-///
-/// # Errors
-/// There is no answer.
+/// Sends a request written in the syntax of `request`. Fails if there is no response.
 pub async fn send_line(listen: SocketAddr, line: &str) -> anyhow::Result<HttpResponse> {
     client::send(listen, request(line)?)
         .await
         .with_context(|| line.to_owned())
 }
 
-/// Waits until a listener answers with 200.
-///
-/// # Errors
-/// It does not.
+/// Waits until a listener responds with 200. Fails on timeout.
 pub async fn await_ok(listen: SocketAddr) -> anyhow::Result<()> {
     wait::until(
-        &format!("{listen} answers"),
+        &format!("{listen} responds with 200"),
         REACHABLE_TIMEOUT,
         async || {
             let response = send_line(listen, "GET /").await?;

@@ -1,4 +1,4 @@
-//! Applications that speak no HTTP. What one does with a connection is the test's.
+//! Raw TCP servers whose connection handler the test provides.
 
 use std::io;
 use std::net::SocketAddr;
@@ -6,10 +6,8 @@ use std::net::SocketAddr;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-/// Serves at a free port of 127.0.0.1, until the test's runtime ends. Answers where.
-///
-/// # Errors
-/// It cannot listen.
+/// Serves on a free port of 127.0.0.1 until the runtime stops, and returns the address. Fails if it
+/// cannot listen.
 pub async fn serve<F>(handler: impl Fn(TcpStream) -> F + Send + 'static) -> io::Result<SocketAddr>
 where
     F: Future<Output: Send + 'static> + Send + 'static,

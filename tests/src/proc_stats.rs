@@ -1,20 +1,17 @@
-//! What the kernel accounts to a process, and to all.
+//! CPU, memory and pressure statistics from `/proc`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Context;
 
-/// CPU time, user and system, of all its threads that live.
-///
-/// # Errors
-/// The process has ended.
+/// Returns the user and system CPU time of a process's live threads. Fails if it has exited.
 pub fn cpu(pid: u32) -> anyhow::Result<Duration> {
     let mut total = 0;
     let tasks = std::fs::read_dir(format!("/proc/{pid}/task"))
-        .with_context(|| format!("process {pid} has ended"))?;
+        .with_context(|| format!("process {pid} has exited"))?;
     for task in tasks {
-        // Threads come and go.
+        // The thread may have exited since the listing.
         let Ok(text) = std::fs::read_to_string(task?.path().join("schedstat")) else {
             continue;
         };
@@ -24,10 +21,8 @@ pub fn cpu(pid: u32) -> anyhow::Result<Duration> {
     Ok(Duration::from_nanos(total))
 }
 
-/// CPU time of every process that lives, with that of the children that it has outlived, by the program's name.
-///
-/// # Errors
-/// There is no `/proc`.
+/// Returns the CPU time of live processes and their reaped children, by program name. Needs
+/// `/proc`.
 pub fn cpu_by_program() -> anyhow::Result<BTreeMap<String, Duration>> {
     let mut totals = BTreeMap::<String, Duration>::new();
     for entry in std::fs::read_dir("/proc")? {
@@ -35,7 +30,7 @@ pub fn cpu_by_program() -> anyhow::Result<BTreeMap<String, Duration>> {
         let Some(pid) = name.to_str().and_then(|name| name.parse::<u32>().ok()) else {
             continue;
         };
-        // Processes come and go.
+        // The process may have exited since the listing.
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"));
         let (Ok(stat), Ok(cpu_time)) = (stat, cpu(pid)) else {
             continue;
@@ -47,10 +42,11 @@ pub fn cpu_by_program() -> anyhow::Result<BTreeMap<String, Duration>> {
     Ok(totals)
 }
 
-/// A program's name, and what the children have used that it has outlived: `cutime` and `cstime` of proc_pid_stat(5), in hundredths of a second.
+/// Parses a program's name and its reaped children's CPU time: `cutime` and `cstime` of
+/// proc_pid_stat(5), in hundredths of a second.
 fn children_cpu(stat: &str) -> Option<(&str, Duration)> {
     let (_, rest) = stat.split_once('(')?;
-    // There may be anything in a name.
+    // The name may contain any character.
     let (name, fields) = rest.rsplit_once(") ")?;
     let times = fields.split(' ').skip(13).take(2);
     let hundredths: u64 = times
@@ -59,14 +55,14 @@ fn children_cpu(stat: &str) -> Option<(&str, Duration)> {
     Some((name, Duration::from_millis(hundredths * 10)))
 }
 
-/// How long somebody on this machine has waited so far for a processor, and for a disk; `None` where the kernel does not count that.
+/// Returns this machine's total CPU and disk stall time (PSI), if the kernel reports it.
 pub fn stalled() -> Option<[Duration; 2]> {
     let total = |resource: &str| {
         let text = std::fs::read_to_string(format!("/proc/pressure/{resource}")).ok()?;
         let (_, micros) = text.lines().next()?.rsplit_once("total=")?;
         Some(Duration::from_micros(micros.parse().ok()?))
     };
-    // What a virtual machine's host has kept for itself: the eighth figure, in hundredths of a second.
+    // Add a virtual machine's steal time: the eighth value, in hundredths of a second.
     let times = std::fs::read_to_string("/proc/stat").ok()?;
     let steal: u64 = times.split_whitespace().nth(8)?.parse().ok()?;
     Some([
@@ -75,43 +71,33 @@ pub fn stalled() -> Option<[Duration; 2]> {
     ])
 }
 
-/// Resident memory, KiB.
-///
-/// # Errors
-/// The process has ended.
+/// Returns the resident memory in KiB. Fails if the process has exited.
 pub fn memory(pid: u32) -> anyhow::Result<u64> {
     field(pid, "status", "VmRSS:")
 }
 
-/// The most that was resident since the process began or [`forget_peak`] was called, KiB.
-///
-/// # Errors
-/// The process has ended.
+/// Returns the peak resident memory in KiB since the start or [`reset_peak`]. Fails if the process
+/// has exited.
 pub fn peak_memory(pid: u32) -> anyhow::Result<u64> {
     field(pid, "status", "VmHWM:")
 }
 
-/// Has [`peak`] begin anew, from what is resident now.
-///
-/// # Errors
-/// The process has ended, or is somebody else's.
+/// Resets [`peak_memory`] to the current resident memory. Fails if the process has exited or is
+/// another user's.
 pub fn reset_peak(pid: u32) -> anyhow::Result<()> {
     // proc_pid_clear_refs(5).
     std::fs::write(format!("/proc/{pid}/clear_refs"), "5")
-        .with_context(|| format!("forgetting the peak of process {pid}"))
+        .with_context(|| format!("cannot reset the peak memory of process {pid}"))
 }
 
-/// Resident memory that is the process's own and no file's, KiB.
-///
-/// # Errors
-/// The process has ended.
+/// Returns the anonymous resident memory in KiB. Fails if the process has exited.
 pub fn anonymous(pid: u32) -> anyhow::Result<u64> {
     field(pid, "smaps_rollup", "Anonymous:")
 }
 
 fn field(pid: u32, file: &str, name: &str) -> anyhow::Result<u64> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/{file}"))
-        .with_context(|| format!("process {pid} has ended"))?;
+        .with_context(|| format!("process {pid} has exited"))?;
     let line = text.lines().find(|line| line.starts_with(name));
     let number = line.and_then(|line| line.split_whitespace().nth(1));
     let number = number.with_context(|| format!("{name} is missing"))?;

@@ -1,4 +1,5 @@
-//! A process that a test started: its log is kept, it is ended by its pid, it never outlives its test, and none may panic.
+//! Child processes of tests. Each has a log file, is killed by PID, never outlives its test, and
+//! fails the test if it panics.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -12,7 +13,7 @@ use anyhow::{Context, bail};
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use tokio::process::{Child, Command};
 
-/// How much of a log stands in an error.
+/// Number of log lines quoted in an error.
 const QUOTED_LINES: usize = 30;
 
 /// A running process.
@@ -20,15 +21,13 @@ const QUOTED_LINES: usize = 30;
 pub struct Process {
     name: String,
     child: Child,
-    /// Open all the time: its directory may go before the process does.
+    /// Kept open, because the directory may be removed before the process exits.
     log: Mutex<File>,
 }
 
 impl Process {
-    /// Starts a program; what it prints goes to `<directory>/<name>.log`, behind what an earlier one of the name has printed.
-    ///
-    /// # Errors
-    /// It cannot be started.
+    /// Starts a program whose output is appended to `<directory>/<name>.log`. Fails if it cannot
+    /// start.
     pub fn start(
         name: &str,
         directory: &Path,
@@ -52,23 +51,19 @@ impl Process {
         })
     }
 
-    /// What it was called when it was started.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Its pid, while it has not been waited for.
+    /// Returns the PID, until the process has been reaped.
     pub fn pid(&self) -> Option<u32> {
         self.child.id()
     }
 
-    /// Sends a signal.
-    ///
-    /// # Errors
-    /// It has ended already.
+    /// Sends a signal. Fails if the process has exited.
     pub fn signal(&self, signal: Signal) -> anyhow::Result<()> {
         let pid = self.live_pid();
-        let pid = pid.with_context(|| format!("{} has ended already", self.name))?;
+        let pid = pid.with_context(|| format!("{} has already exited", self.name))?;
         kill_process(pid, signal).with_context(|| format!("signalling {}", self.name))
     }
 
@@ -76,10 +71,7 @@ impl Process {
         Pid::from_raw(self.pid()?.cast_signed())
     }
 
-    /// Ends it as `kill -9` does.
-    ///
-    /// # Errors
-    /// The system refuses.
+    /// Kills the process with SIGKILL. Fails if the signal cannot be sent.
     pub async fn kill(mut self) -> anyhow::Result<()> {
         self.child
             .kill()
@@ -87,19 +79,13 @@ impl Process {
             .with_context(|| format!("killing {}", self.name))
     }
 
-    /// Has it end by itself (SIGTERM) and answers how it did.
-    ///
-    /// # Errors
-    /// It does not end within `limit`.
+    /// Sends SIGTERM and returns the exit status. Fails if there is no exit within `limit`.
     pub async fn stop(mut self, limit: Duration) -> anyhow::Result<ExitStatus> {
         self.signal(Signal::TERM)?;
         self.wait_exit(limit).await
     }
 
-    /// Waits for its end.
-    ///
-    /// # Errors
-    /// It does not end within `limit`.
+    /// Waits for the exit. Fails if there is none within `limit`.
     pub async fn wait_exit(&mut self, limit: Duration) -> anyhow::Result<ExitStatus> {
         match tokio::time::timeout(limit, self.child.wait()).await {
             Ok(status) => Ok(status?),
@@ -111,10 +97,7 @@ impl Process {
         }
     }
 
-    /// Whether it runs; where it has ended, an error with the end of its log.
-    ///
-    /// # Errors
-    /// It has ended.
+    /// Fails with the end of the log if the process has exited.
     pub fn ensure_alive(&mut self) -> anyhow::Result<()> {
         match self.child.try_wait()? {
             None => Ok(()),
@@ -122,13 +105,13 @@ impl Process {
         }
     }
 
-    /// All that it and earlier ones of its name have printed.
+    /// Returns the log, which includes the output of earlier processes with the same name.
     pub fn log(&self) -> String {
         let mut file = self.log.lock().unwrap_or_else(PoisonError::into_inner);
         read_all(&mut file).unwrap_or_else(|error| format!("(no log: {error})"))
     }
 
-    /// The end of that.
+    /// Returns the end of the log.
     pub fn tail(&self) -> String {
         tail(&self.name, &self.log())
     }
@@ -139,16 +122,17 @@ impl Drop for Process {
         if let Some(pid) = self.live_pid()
             && kill_process(pid, Signal::KILL).is_ok()
         {
-            // Until its end it may write into a directory that is removed next. To reap it is tokio's part.
+            // Wait for the exit, because the process may write to a directory that is removed next.
+            // tokio reaps it.
             let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
             waitid(WaitId::Pid(pid), options).ok();
         }
-        // What it said helps whoever reads the failed test.
+        // The log helps to diagnose the failed test.
         if std::thread::panicking() {
             eprintln!("{}", self.tail());
             return;
         }
-        // A program goes on after a panic in one of its tasks, and nobody else would notice.
+        // A program survives a panic in one of its tasks, which would otherwise go unnoticed.
         let log = self.log();
         if let Some((_, panic)) = log.split_once(" panicked at ") {
             let lines: Vec<&str> = panic.lines().take(QUOTED_LINES).collect();
@@ -174,21 +158,16 @@ fn tail(name: &str, log: &str) -> String {
     format!("the log of {name} ends with:\n{}", quoted.join("\n"))
 }
 
-/// What a program printed and how it ended.
+/// The output and exit code of a finished program.
 #[derive(Debug, Clone)]
 pub struct ProcessOutput {
-    /// The exit code; `None` where a signal ended it.
+    /// The exit code, or `None` if a signal killed the program.
     pub code: Option<i32>,
-    /// Standard output.
     pub stdout: String,
-    /// Standard error.
     pub stderr: String,
 }
 
-/// Runs a program to its end.
-///
-/// # Errors
-/// It cannot be started, or does not end within `limit`; then it is killed.
+/// Runs a program to completion. Fails if it cannot start, or is killed for exceeding `limit`.
 pub async fn run(
     program: &Path,
     arguments: &[impl AsRef<OsStr>],
@@ -197,10 +176,7 @@ pub async fn run(
     run_to_exit(program, arguments, Stdio::null(), limit).await
 }
 
-/// The same with a file as its standard input.
-///
-/// # Errors
-/// The file cannot be opened; else as `run`.
+/// Like `run`, with a file as stdin. Also fails if the file cannot be opened.
 pub async fn run_with_stdin(
     input: &Path,
     program: &Path,
@@ -220,7 +196,7 @@ async fn run_to_exit(
     let mut command = Command::new(program);
     command.args(arguments).stdin(input).kill_on_drop(true);
     let Ok(output) = tokio::time::timeout(limit, command.output()).await else {
-        bail!("{} did not end within {limit:?}", program.display());
+        bail!("{} did not exit within {limit:?}", program.display());
     };
     let output = output.with_context(|| format!("running {}", program.display()))?;
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
@@ -239,13 +215,18 @@ mod tests {
     #[tokio::test]
     #[should_panic(expected = "sidecar panicked at main.rs")]
     async fn child_panic_fails_the_test_after_its_log_directory_is_removed() {
-        let directory = tempfile::tempdir().expect("there is room");
+        let directory = tempfile::tempdir().expect("temp dir");
         let script = ["-c", "echo it panicked at main.rs; exec sleep 60"];
         let process = Process::start("sidecar", directory.path(), Path::new("sh"), &script);
-        let process = process.expect("there is a shell");
-        let has_output = async || wait::ensure(!process.log().is_empty(), "it says nothing");
-        let result = wait::until("it has spoken", Duration::from_secs(30), has_output).await;
-        result.expect("echo takes no time");
+        let process = process.expect("sh starts");
+        let has_output = async || wait::ensure(!process.log().is_empty(), "the log is empty");
+        let result = wait::until(
+            "the process has written output",
+            Duration::from_secs(30),
+            has_output,
+        )
+        .await;
+        result.expect("echo runs promptly");
         drop(directory);
     }
 }

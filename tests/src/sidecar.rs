@@ -1,4 +1,5 @@
-//! Real proxies beside a test's applications, on loopback with explicit listeners.
+//! Sidecar fixture: runs real proxies for a test's applications, on loopback with explicit
+//! listeners.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -22,40 +23,40 @@ use crate::proc_stats;
 use crate::process::Process;
 use crate::wait;
 
-/// From its start to its readiness a proxy needs a certificate and its inbound resource; under load some seconds.
+/// A proxy needs a certificate and its inbound config to be ready, which takes seconds under load.
 const READY_TIMEOUT: Duration = Duration::from_secs(20);
-/// An acknowledgement takes milliseconds; the roster is exchanged once a second.
+/// An ACK takes milliseconds, but controllers exchange their client lists only once a second.
 const ACK_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// What takes a workload's traffic.
+/// The data plane that handles a workload's traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum SidecarKind {
     /// `maille-proxy run`.
     #[default]
     Native,
-    /// Envoy, with `maille-proxy agent` beside it.
+    /// Envoy with `maille-proxy agent`.
     Envoy,
-    /// A program with gRPC's xDS in it, which the test starts itself; here is `maille-proxy agent` beside it.
+    /// `maille-proxy agent` for a proxyless gRPC app, which the test starts itself.
     Grpc,
 }
 
-/// What a sidecar stands beside.
+/// The workload that a sidecar serves.
 #[derive(Debug, Clone)]
 pub struct SidecarSpec {
-    /// What it is.
+    /// The data plane to run.
     pub kind: SidecarKind,
     /// The workload's namespace.
     pub namespace: String,
-    /// The workload's name; its label `app` and its service account are the same.
+    /// The workload's name, also used as its `app` label and its service account.
     pub name: String,
-    /// The application's ports: name, number by which the mesh knows it, protocol, where the application listens.
+    /// The application's ports, as (name, port in the mesh, protocol, listen address).
     pub ports: Vec<(String, u16, String, SocketAddr)>,
-    /// More labels.
+    /// Additional labels.
     pub labels: BTreeMap<String, String>,
 }
 
 impl SidecarSpec {
-    /// A workload that only calls.
+    /// Describes a workload without ports.
     pub fn client(namespace: &str, name: &str) -> SidecarSpec {
         let (namespace, name) = (namespace.to_owned(), name.to_owned());
         SidecarSpec {
@@ -67,7 +68,7 @@ impl SidecarSpec {
         }
     }
 
-    /// A workload that serves one port.
+    /// Describes a workload that serves one port.
     pub fn server(
         namespace: &str,
         name: &str,
@@ -81,13 +82,13 @@ impl SidecarSpec {
         }
     }
 
-    /// As another kind.
+    /// Sets the data plane.
     #[must_use]
     pub fn with_kind(self, kind: SidecarKind) -> SidecarSpec {
         SidecarSpec { kind, ..self }
     }
 
-    /// With one more label.
+    /// Adds a label.
     #[must_use]
     pub fn label(mut self, key: &str, value: &str) -> SidecarSpec {
         self.labels.insert(key.to_owned(), value.to_owned());
@@ -95,10 +96,10 @@ impl SidecarSpec {
     }
 }
 
-/// A proxy's process and where it listens.
+/// A proxy process and its listen addresses.
 #[derive(Debug)]
 pub struct Sidecar {
-    /// What it stands beside.
+    /// The workload that it serves.
     pub plan: SidecarSpec,
     /// The mesh port.
     pub mesh: SocketAddr,
@@ -108,24 +109,21 @@ pub struct Sidecar {
     pub dns: SocketAddr,
     /// The admin port.
     pub admin: SocketAddr,
-    /// Probes and metrics.
+    /// The port for probes and metrics.
     pub metrics: SocketAddr,
-    /// Its process, while it runs; of an Envoy, the agent's.
+    /// The proxy process, or the agent's if the data plane is Envoy. `None` while stopped.
     pub process: Option<Process>,
-    /// The Envoy's own, while it runs.
+    /// The Envoy process, if it is running.
     pub envoy: Option<Process>,
-    /// Where that has its administration.
+    /// Envoy's admin address.
     pub envoy_admin: SocketAddr,
     home: PathBuf,
-    /// Where that is. The last: it goes when the processes have.
+    /// The parent of `home`. Declared last, so that it is dropped after the processes.
     _directory: Arc<TempDir>,
 }
 
 impl Sidecar {
-    /// Starts one with a token of its own and waits until it is ready.
-    ///
-    /// # Errors
-    /// It does not become ready.
+    /// Starts a sidecar with a new join token and waits until it is ready.
     pub async fn start(cluster: &Cluster, plan: SidecarSpec) -> anyhow::Result<Sidecar> {
         let mut sidecar = Sidecar::prepare(cluster, plan, |_| ()).await?;
         sidecar.restart().await?;
@@ -133,10 +131,8 @@ impl Sidecar {
         Ok(sidecar)
     }
 
-    /// Makes its token and its configuration, which `change` may alter, and starts nothing.
-    ///
-    /// # Errors
-    /// The token is refused, or a file cannot be written.
+    /// Writes a join token and a config, which `customize` may modify, without starting the
+    /// sidecar.
     pub async fn prepare(
         cluster: &Cluster,
         plan: SidecarSpec,
@@ -207,17 +203,17 @@ impl Sidecar {
         config
     }
 
-    /// Where its configuration is.
+    /// Returns the path of the config file.
     pub fn config_path(&self) -> PathBuf {
         self.home.join("proxy.yaml")
     }
 
-    /// `<namespace>/<workload>`.
+    /// Returns the xDS node id, `<namespace>/<workload>`.
     pub fn node(&self) -> String {
         format!("{}/{}", self.plan.namespace, self.plan.name)
     }
 
-    /// Its SPIFFE id.
+    /// Returns the SPIFFE ID.
     pub fn identity(&self) -> String {
         format!(
             "spiffe://{TRUST_DOMAIN}/ns/{}/sa/{}",
@@ -225,18 +221,12 @@ impl Sidecar {
         )
     }
 
-    /// Starts its process (again): two at once would want the same ports and the same data.
-    ///
-    /// # Errors
-    /// The one before cannot be ended, or the binary not be started.
+    /// Starts the process. Kills the previous one first, because both use the same ports and data.
     pub async fn restart(&mut self) -> anyhow::Result<()> {
         self.restart_as(&Binaries::get().proxy()).await
     }
 
-    /// Like [`Sidecar::restart`], with another build of the proxy.
-    ///
-    /// # Errors
-    /// As [`Sidecar::restart`].
+    /// Like [`Sidecar::restart`], but runs the given proxy binary.
     pub async fn restart_as(&mut self, binary: &Path) -> anyhow::Result<()> {
         if let Some(previous) = self.process.take() {
             previous.kill().await?;
@@ -255,12 +245,9 @@ impl Sidecar {
         Ok(())
     }
 
-    /// Waits until it says that it is ready.
-    ///
-    /// # Errors
-    /// It ends, or does not become ready.
+    /// Waits until the sidecar reports that it is ready. Fails if it exits or times out.
     pub async fn ready(&mut self) -> anyhow::Result<()> {
-        let process = self.process.as_mut().context("the proxy does not run")?;
+        let process = self.process.as_mut().context("the proxy is not running")?;
         let condition = format!("the proxy of {} is ready", self.plan.name);
         let metrics = self.metrics;
         let ready = wait::until(&condition, READY_TIMEOUT, async || {
@@ -286,12 +273,12 @@ impl Sidecar {
         }
     }
 
-    /// What `GRPC_XDS_BOOTSTRAP` of the program names.
+    /// Returns the path to set as the app's `GRPC_XDS_BOOTSTRAP`.
     pub fn grpc_bootstrap(&self) -> PathBuf {
         self.home.join("grpc.json")
     }
 
-    /// Starts the Envoy where it does not run, and waits until it serves.
+    /// Starts Envoy unless it is running, and waits until it is ready.
     async fn envoy_ready(&mut self) -> anyhow::Result<()> {
         if self.envoy.is_none() {
             let bootstrap = self.home.join("envoy.yaml");
@@ -315,7 +302,7 @@ impl Sidecar {
             let program = Binaries::get().envoy();
             self.envoy = Some(Process::start(&name, &self.home, &program, &args)?);
         }
-        let process = self.envoy.as_mut().context("it was started")?;
+        let process = self.envoy.as_mut().context("Envoy is not running")?;
         let condition = format!("the Envoy of {} is ready", self.plan.name);
         let admin = self.envoy_admin;
         let ready = wait::until(&condition, READY_TIMEOUT, async || {
@@ -333,7 +320,7 @@ impl Sidecar {
         result.with_context(|| self.envoy.as_ref().map(Process::tail).unwrap_or_default())
     }
 
-    /// What `maille envoy bootstrap` or `maille grpc bootstrap` prints for it.
+    /// Returns the output of `maille envoy bootstrap` or `maille grpc bootstrap`.
     async fn bootstrap(&self, command: &str, args: &[&str]) -> anyhow::Result<Vec<u8>> {
         let output = Command::new(Binaries::get().cli())
             .args([command, "bootstrap", "--config"])
@@ -342,14 +329,16 @@ impl Sidecar {
             .output()
             .await?;
         let stderr = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "no bootstrap: {stderr}");
+        ensure!(
+            output.status.success(),
+            "cannot generate the bootstrap: {stderr}"
+        );
         Ok(output.stdout)
     }
 
-    /// Waits until it has acknowledged all that concerns it up to a mesh index.
+    /// Waits until the sidecar has ACKed its config up to a mesh index.
     ///
-    /// # Errors
-    /// It lags, or refuses; the error holds its last refusal.
+    /// Fails if it lags or NACKs. The error includes the last NACK.
     pub async fn wait_for_ack(&self, cluster: &Cluster, index: u64) -> anyhow::Result<()> {
         let node = self.node();
         let condition = format!("{node} has acknowledged index {index}");
@@ -364,10 +353,7 @@ impl Sidecar {
         .await
     }
 
-    /// What counts the traffic, as text: its metrics, or the Envoy's own.
-    ///
-    /// # Errors
-    /// It does not answer.
+    /// Fetches the traffic statistics as text: the proxy's metrics or Envoy's stats.
     pub async fn stats(&self) -> anyhow::Result<String> {
         match self.plan.kind {
             SidecarKind::Native | SidecarKind::Grpc => self.metrics().await,
@@ -375,24 +361,19 @@ impl Sidecar {
         }
     }
 
-    /// Its metrics as text.
-    ///
-    /// # Errors
-    /// It does not answer.
+    /// Fetches the metrics as text.
     pub async fn metrics(&self) -> anyhow::Result<String> {
         Ok(client::get(self.metrics, "/metrics").await?.body)
     }
 
-    /// Its own resident memory in KiB, without pages of its program: it gives those back once, and they come again as they are needed.
-    ///
-    /// # Errors
-    /// It does not run.
+    /// Returns the anonymous resident memory in KiB. Pages of the binary are excluded, because the
+    /// proxy releases them once and they are paged back in on demand.
     pub fn resident_kib(&self) -> anyhow::Result<u64> {
         let pid = self
             .process
             .as_ref()
             .and_then(Process::pid)
-            .context("the proxy does not run")?;
+            .context("the proxy is not running")?;
         proc_stats::anonymous(pid)
     }
 }

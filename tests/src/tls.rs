@@ -1,4 +1,4 @@
-//! Connections with a TLS of their own. Sidecars read no more of it than the name that is asked for, so nobody here needs a certificate.
+//! TLS passthrough fixtures. Sidecars read only the SNI, so no certificates are needed.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,13 +10,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-/// An Envoy ends what it does not take within milliseconds.
+/// Envoy closes a rejected connection within milliseconds.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Hears each client out for a moment and says its own name. To the sidecars that is TLS: they pass it on without understanding it.
-///
-/// # Errors
-/// It cannot listen.
+/// Starts a fake TLS server that reads one byte from each client and responds with `name`. Sidecars
+/// forward the bytes as opaque TLS.
 pub async fn server(name: &'static str) -> anyhow::Result<SocketAddr> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?;
@@ -33,10 +31,7 @@ pub async fn server(name: &'static str) -> anyhow::Result<SocketAddr> {
     Ok(address)
 }
 
-/// What a client opens TLS with that asks for a name.
-///
-/// # Errors
-/// Nobody can be called so.
+/// Returns a TLS `ClientHello` with `name` as its SNI. Fails if the name is invalid.
 pub fn client_hello(name: &str) -> anyhow::Result<Vec<u8>> {
     let config = ClientConfig::builder().with_root_certificates(RootCertStore::empty());
     let config = Arc::new(config.with_no_client_auth());
@@ -46,10 +41,8 @@ pub fn client_hello(name: &str) -> anyhow::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Who answers to these first bytes; empty: nobody, the connection is over.
-///
-/// # Errors
-/// The connection is neither served nor ended.
+/// Sends `initial_bytes` and returns the server's response, or an empty string if the connection
+/// was closed. Fails on a timeout.
 pub async fn exchange(listen: SocketAddr, initial_bytes: &[u8]) -> anyhow::Result<String> {
     let mut response = Vec::new();
     let io = async {
@@ -57,7 +50,7 @@ pub async fn exchange(listen: SocketAddr, initial_bytes: &[u8]) -> anyhow::Resul
         stream.write_all(initial_bytes).await?;
         stream.read_to_end(&mut response).await
     };
-    // A reset is an end, too.
+    // A reset counts as a close.
     let _result = timeout(TIMEOUT, io).await?;
     Ok(String::from_utf8(response)?)
 }

@@ -1,4 +1,4 @@
-//! Waiting for a condition: with a limit, and with what was last seen in the error.
+//! Polls for a condition with a timeout, and reports the last observed state on failure.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -6,15 +6,14 @@ use std::time::Duration;
 use anyhow::bail;
 use tokio::time::Instant;
 
-/// Between two looks. Short against everything that is waited for, long against the cost of a look.
+/// Short compared with any awaited event, and long compared with the cost of a check.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Between two looks that start programs, at most.
+/// The longest interval between checks that spawn a process.
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Looks until `look` answers `Ok`, at most for `limit`.
+/// Polls `check` until it returns `Ok`, for at most `timeout`.
 ///
-/// # Errors
-/// The time is up; the error says what was awaited and what `look` said last.
+/// On a timeout, the error names the condition and includes the last error of `check`.
 pub async fn until<T, E: Display>(
     condition: &str,
     timeout: Duration,
@@ -23,10 +22,8 @@ pub async fn until<T, E: Display>(
     poll(condition, timeout, check, |_| POLL_INTERVAL).await
 }
 
-/// The same with a look that starts a program, as kubectl. It rests for as long as it took: else it would keep a core from what is waited for.
-///
-/// # Errors
-/// As `until`.
+/// Like `until`, for checks that spawn a process such as kubectl. Sleeps for as long as each check
+/// took, so that polling does not take a core from the system under test.
 pub async fn until_slow<T, E: Display>(
     condition: &str,
     timeout: Duration,
@@ -36,7 +33,7 @@ pub async fn until_slow<T, E: Display>(
     poll(condition, timeout, check, interval).await
 }
 
-/// `pause` says how long to wait behind a look that took so long.
+/// `interval` maps the duration of a check to the delay before the next one.
 async fn poll<T, E: Display>(
     condition: &str,
     timeout: Duration,
@@ -51,22 +48,17 @@ async fn poll<T, E: Display>(
             Ok(Ok(value)) => return Ok(value),
             Ok(Err(error)) => last = format!("{error:#}"),
             Err(_) => {
-                bail!(
-                    "{condition}: not within {timeout:?}; a look did not end, before that: {last}"
-                )
+                bail!("{condition}: timed out after {timeout:?} during a check; last seen: {last}")
             }
         }
         if Instant::now() >= deadline {
-            bail!("{condition}: not within {timeout:?}; last seen: {last}");
+            bail!("{condition}: timed out after {timeout:?}; last seen: {last}");
         }
         tokio::time::sleep(interval(start.elapsed())).await;
     }
 }
 
-/// `Ok` where a condition holds; else what was seen, for `until`.
-///
-/// # Errors
-/// The condition does not hold.
+/// Returns `Ok` if the condition holds, and otherwise the observed state as an error for `until`.
 pub fn ensure(condition: bool, observed: impl Display) -> Result<(), String> {
     if condition {
         Ok(())

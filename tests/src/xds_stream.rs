@@ -1,5 +1,5 @@
-//! One xDS stream over a TLS connection of its own, down to gRPC's bytes: for tests that send what no client would, and for benches in which
-//! a client must cost little.
+//! Low-level xDS client: one stream on a dedicated TLS connection, with its own gRPC framing. Used
+//! by tests that send invalid input and by benchmarks that need cheap clients.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,13 +19,13 @@ use xds_api::type_url::TypeUrl;
 
 use crate::identity;
 
-/// All types in deltas on one stream.
+/// The gRPC method of delta ADS.
 pub const DELTA_ADS_PATH: &str =
     "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources";
-/// gRPC's prefix of a message: one byte for "not compressed", four for the length.
+/// The gRPC message prefix: a one-byte compression flag and a four-byte length.
 const PREFIX_LEN: usize = 5;
 
-/// The stream. What is not read fills the windows of HTTP/2, and then the server waits.
+/// A delta ADS stream. Unread responses fill the HTTP/2 flow control window and block the server.
 #[derive(Debug)]
 pub struct XdsStream {
     requests: SendStream<Bytes>,
@@ -38,20 +38,19 @@ pub struct XdsStream {
 
 impl Drop for XdsStream {
     fn drop(&mut self) {
-        // With the driver goes the connection.
+        // Aborting the driver closes the connection.
         self.driver.abort();
     }
 }
 
 impl XdsStream {
-    /// Calls a method on a connection of its own; nothing is said on it yet.
-    ///
-    /// # Errors
-    /// The server cannot be reached.
+    /// Opens a stream on a new connection, without sending a message.
     pub async fn open(tls: Arc<ClientConfig>, server: SocketAddr) -> anyhow::Result<XdsStream> {
         let tls = identity::connect_tls(server, tls, "maille-controller".to_owned()).await?;
         let (send, mut connection) = h2::client::handshake(tls).await?;
-        let pings = connection.ping_pong().context("nobody else pings")?;
+        let pings = connection
+            .ping_pong()
+            .context("the ping handle is already taken")?;
         let driver = tokio::spawn(async move { drop(connection.await) });
         let request = Request::builder()
             .method(Method::POST)
@@ -70,24 +69,18 @@ impl XdsStream {
         })
     }
 
-    /// Whether its connection stands.
+    /// Returns whether the connection is still open.
     pub fn is_connected(&self) -> bool {
         !self.driver.is_finished()
     }
 
-    /// Asks over HTTP/2 whether the server is there, and waits until it says so.
-    ///
-    /// # Errors
-    /// The connection has ended.
+    /// Sends an HTTP/2 PING and waits for its ACK.
     pub async fn ping(&mut self) -> anyhow::Result<()> {
         let pong = self.pings.ping(Ping::opaque()).await;
-        pong.map(drop).context("a ping has no answer")
+        pong.map(drop).context("no response to the ping")
     }
 
-    /// Sends one message.
-    ///
-    /// # Errors
-    /// The stream has ended.
+    /// Sends one message. Fails if the stream is closed.
     pub fn send(&mut self, message: &impl Message) -> anyhow::Result<()> {
         let mut bytes = BytesMut::with_capacity(PREFIX_LEN + message.encoded_len());
         bytes.put_u8(0);
@@ -96,30 +89,24 @@ impl XdsStream {
         self.send_raw(bytes.freeze())
     }
 
-    /// Sends bytes as they are, whether they are a message or not.
-    ///
-    /// # Errors
-    /// The stream has ended.
+    /// Sends bytes without gRPC framing. Fails if the stream is closed.
     pub fn send_raw(&mut self, bytes: Bytes) -> anyhow::Result<()> {
         self.requests
             .send_data(bytes, false)
             .context("sending on an xDS stream")
     }
 
-    /// Says that nothing more will be sent.
-    ///
-    /// # Errors
-    /// The stream has ended.
+    /// Half-closes the stream.
     pub fn close(&mut self) -> anyhow::Result<()> {
         self.requests
             .send_data(Bytes::new(), true)
             .context("closing an xDS stream")
     }
 
-    /// The next message's bytes.
+    /// Receives the bytes of the next message.
     ///
     /// # Errors
-    /// The status with which the server ended the stream; `Unknown` where the connection broke.
+    /// The status with which the server closed the stream, or `Unknown` if the connection failed.
     pub async fn next(&mut self) -> Result<Bytes, Status> {
         if let Some(head) = self.head.take() {
             let response = head.await.map_err(to_status)?;
@@ -149,16 +136,13 @@ impl XdsStream {
         }
     }
 
-    /// The next response.
-    ///
-    /// # Errors
-    /// As [`Stream::next`].
+    /// Receives and decodes the next response. Fails like [`XdsStream::next`].
     pub async fn response(&mut self) -> Result<DeltaDiscoveryResponse, Status> {
         let bytes = self.next().await?;
         DeltaDiscoveryResponse::decode(bytes).map_err(|error| Status::data_loss(error.to_string()))
     }
 
-    /// The status with which the server ends the stream; what comes before is not answered.
+    /// Waits until the server closes the stream, and returns the status. ACKs no response.
     pub async fn closed(&mut self) -> Status {
         loop {
             if let Err(status) = self.next().await {
@@ -168,7 +152,7 @@ impl XdsStream {
     }
 }
 
-/// Takes a whole message from what was read.
+/// Removes a complete message from the buffer, if there is one.
 fn take_message(buffer: &mut BytesMut) -> Option<Bytes> {
     let prefix: [u8; PREFIX_LEN] = buffer.get(..PREFIX_LEN)?.try_into().ok()?;
     let length = u32::from_be_bytes([prefix[1], prefix[2], prefix[3], prefix[4]]) as usize;
@@ -183,7 +167,7 @@ fn to_status(error: h2::Error) -> Status {
     Status::new(Code::Unknown, format!("the connection broke: {error}"))
 }
 
-/// The node of a native sidecar that stands nowhere.
+/// Returns the xDS node of a native sidecar without a locality.
 pub fn node(id: &str, account: &str) -> Node {
     Node {
         id: id.to_owned(),
@@ -193,7 +177,7 @@ pub fn node(id: &str, account: &str) -> Node {
     }
 }
 
-/// A type's first request, without a node: these names, or everything where there are none.
+/// Builds the initial request of a type, without a node. Empty `names` means a wildcard.
 pub fn subscribe(type_url: TypeUrl, names: &[&str]) -> DeltaDiscoveryRequest {
     DeltaDiscoveryRequest {
         type_url: type_url.to_string(),
@@ -202,7 +186,7 @@ pub fn subscribe(type_url: TypeUrl, names: &[&str]) -> DeltaDiscoveryRequest {
     }
 }
 
-/// The acknowledgement of a response.
+/// Builds the ACK of a response.
 pub fn ack(response: &DeltaDiscoveryResponse) -> DeltaDiscoveryRequest {
     DeltaDiscoveryRequest {
         type_url: response.type_url.clone(),

@@ -1,7 +1,8 @@
-//! `maille dev --envoy --check`: the demo in its network namespaces, native and behind Envoy, proves what the README promises, counted at the applications.
+//! Runs `maille dev --envoy --check`: the demo, in network namespaces with native and Envoy
+//! sidecars, verifies the README's claims by counting at the applications.
 #![allow(
     clippy::print_stderr,
-    reason = "what the demo says belongs into the test's output"
+    reason = "the demo's output belongs in the test's output"
 )]
 
 use std::process::Command;
@@ -10,10 +11,10 @@ use maille_tests::binaries::Binaries;
 use maille_tests::tier;
 use serde_json::Value;
 
-/// How soon writes are accepted again is a time: `maille dev --check` and `make bench` judge it on a quiet machine, this test only prints it.
+/// Only printed here. `maille dev --check` and `make bench` assert it on an idle machine.
 const TIMING_CHECK: &str = "failover-time";
-/// Two kinds of clients with two of servers in seven protocols, and the weights of the route wherever one of them is an Envoy; then gRPC programs with
-/// either and with themselves, and the weights of their route.
+/// Two client kinds by two server kinds by seven protocols, plus route weights for each pair with
+/// an Envoy. Then proxyless gRPC with each kind and with itself, plus its route weights.
 const MATRIX_CHECKS: usize = 2 * 2 * 7 + 3 + (2 * 2 + 1) + 1;
 /// Fewer leader kills and a shorter outage than the defaults.
 const SHORT_RUN: &[&str] = &["--kills=5", "--outage=10"];
@@ -30,7 +31,7 @@ fn the_demo_passes_its_checks() {
     let stderr = String::from_utf8_lossy(&output.stderr);
     eprintln!("{stderr}");
     let report: Value = serde_json::from_slice(&output.stdout)
-        .unwrap_or_else(|error| panic!("no report ({error}), but: {stderr}"));
+        .unwrap_or_else(|error| panic!("cannot parse the report ({error}); stderr: {stderr}"));
     let checks = report["checks"].as_array().expect("a report lists checks");
     let failed: Vec<&Value> = checks
         .iter()

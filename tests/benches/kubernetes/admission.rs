@@ -1,4 +1,4 @@
-//! How long the API server takes to admit a pod, with and without the injector in turn.
+//! Pod admission latency at the API server, alternately with and without the injector.
 
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -12,11 +12,11 @@ use maille_tests::kubernetes::{Kubernetes, server_pod};
 use crate::table::row;
 use crate::{MESHED, PLAIN, metrics, quantile};
 
-/// The hundredth part that is late decides: of fewer, a handful of answers would.
+/// With fewer samples, a handful of responses would determine the p99.
 const PODS: usize = 2_000;
-/// These come first and do not count: connections are opened for them, to the API server and from there to a controller.
+/// Not measured: these open the connections to the API server, and from there to a controller.
 const WARMUP_PODS: usize = 100;
-/// Seconds that the API server has spent on the injector, from before the question until the patch is applied.
+/// Seconds that the API server spent on the injector, from the request until the patch is applied.
 const WEBHOOK_SECONDS_METRIC: &str = "apiserver_admission_webhook_admission_duration_seconds_sum{name=\"namespace.inject.maille.dev\"";
 
 pub(crate) async fn compare(cluster: &Kubernetes) -> anyhow::Result<()> {
@@ -80,7 +80,7 @@ pub(crate) async fn compare(cluster: &Kubernetes) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Questions that the controllers have answered, those of them that took less than 5 ms, and the seconds for all.
+/// Returns the controllers' total injections, those under 5 ms, and the sum of their seconds.
 async fn injections(controllers: &[SocketAddr]) -> anyhow::Result<[f64; 3]> {
     let mut totals = [0.0; 3];
     for controller in controllers {
@@ -95,7 +95,7 @@ async fn injections(controllers: &[SocketAddr]) -> anyhow::Result<[f64; 3]> {
     Ok(totals)
 }
 
-/// What the API server has counted as `SPENT`.
+/// Reads `WEBHOOK_SECONDS_METRIC` from the API server's metrics.
 async fn webhook_seconds(client: &Client) -> anyhow::Result<f64> {
     let request = http::Request::get("/metrics").body(Vec::new())?;
     let metrics = client.request_text(request).await?;
@@ -103,6 +103,6 @@ async fn webhook_seconds(client: &Client) -> anyhow::Result<f64> {
         .lines()
         .find(|line| line.starts_with(WEBHOOK_SECONDS_METRIC));
     let sample = sample.and_then(|line| line.rsplit_once(' '));
-    let (_, seconds) = sample.context("the API server does not count what the injector takes")?;
+    let (_, seconds) = sample.context("the API server has no metric for the injector's latency")?;
     Ok(seconds.parse()?)
 }

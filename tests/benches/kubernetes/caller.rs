@@ -1,4 +1,4 @@
-//! Calls out of a pod to a service, one after the other on one connection.
+//! A client inside a pod that calls a service sequentially on one connection.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,44 +15,43 @@ use serde::Deserialize;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
-/// No server here takes its time.
+/// The servers respond immediately.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A new endpoint is called within this, or never.
+/// A new endpoint that gets no call within this time never will.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Between two calls while one server is waited for: short against what is measured, and no load.
+/// Short compared with the measured times, but long enough to cause no load.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// What a server says of a call.
+/// A server's reply.
 #[derive(Debug, Deserialize)]
 pub(crate) struct ServerReply {
-    /// Its name.
+    /// The server's name.
     pub(crate) server: String,
-    /// Whom its sidecar has seen; empty where there is none on either side.
+    /// The client identity that its sidecar saw. Empty if either side has no sidecar.
     pub(crate) xfcc: String,
 }
 
-/// The first answer of a server that was waited for.
+/// The first response from an awaited server.
 #[derive(Debug)]
 pub(crate) struct FirstResponse {
     pub(crate) at: Instant,
-    /// How long that call took.
     pub(crate) latency: Duration,
-    /// And the longest of those before, which others have answered.
+    /// The longest latency of the earlier calls, which other servers handled.
     pub(crate) longest_before: Duration,
-    /// When they did.
+    /// The times of those responses.
     pub(crate) others: Vec<Instant>,
 }
 
 #[derive(Debug)]
 pub(crate) struct PodClient {
-    /// A program of the pod.
+    /// A process in the pod.
     pid: Pid,
     service: SocketAddr,
     connection: SendRequest<Empty<Bytes>>,
 }
 
 impl PodClient {
-    /// Connects as a program of the pod would that `inside` runs in.
+    /// Connects from the network namespace of the process `pid`.
     pub(crate) async fn open(pid: Pid, service: SocketAddr) -> anyhow::Result<PodClient> {
         Ok(PodClient {
             pid,
@@ -61,13 +60,12 @@ impl PodClient {
         })
     }
 
-    /// One call.
     pub(crate) async fn call(&mut self) -> anyhow::Result<ServerReply> {
         let result = timeout(RESPONSE_TIMEOUT, self.exchange()).await;
-        result.with_context(|| format!("no answer within {RESPONSE_TIMEOUT:?}"))?
+        result.with_context(|| format!("no response within {RESPONSE_TIMEOUT:?}"))?
     }
 
-    /// Calls until this server answers.
+    /// Calls until `server` responds.
     pub(crate) async fn call_until(&mut self, server: &str) -> anyhow::Result<FirstResponse> {
         let started = Instant::now();
         let mut longest_before = Duration::ZERO;
@@ -89,7 +87,7 @@ impl PodClient {
             longest_before = longest_before.max(latency);
             ensure!(
                 at - started < DISCOVERY_TIMEOUT,
-                "{server} is not called within {DISCOVERY_TIMEOUT:?}, but {responder}"
+                "{server} got no call within {DISCOVERY_TIMEOUT:?}; the last response came from {responder}"
             );
             sleep(POLL_INTERVAL).await;
         }
@@ -97,7 +95,7 @@ impl PodClient {
 
     async fn exchange(&mut self) -> anyhow::Result<ServerReply> {
         if self.connection.ready().await.is_err() {
-            // It was closed while it was idle.
+            // The connection was closed while idle.
             self.connection = connect(self.pid, self.service).await?;
         }
         let request = Request::get("/")
@@ -114,7 +112,7 @@ impl PodClient {
 async fn connect(pid: Pid, to: SocketAddr) -> anyhow::Result<SendRequest<Empty<Bytes>>> {
     let stream = TcpStream::from_std(connect_from(pid, to)?)?;
     let (sender, connection) = handshake(TokioIo::new(stream)).await?;
-    // Its end is told by the next request.
+    // The next request reports a connection error.
     tokio::spawn(async move { connection.await.ok() });
     Ok(sender)
 }

@@ -1,4 +1,4 @@
-//! From a new endpoint until it is called, and what a request's way costs, with and without sidecars.
+//! Endpoint propagation latency, and the cost of a request with and without sidecars.
 
 use std::cmp::Reverse;
 use std::time::{Duration, Instant};
@@ -7,20 +7,21 @@ use crate::quantile;
 use crate::table::{note, row};
 use crate::testbed::{EndpointSwap, Testbed};
 
-/// New endpoints that are waited for.
+/// Number of endpoint changes measured.
 const CHANGES: usize = 50;
-/// So many of the programs are named that used the processors most.
+/// Number of top CPU consumers listed.
 const BUSIEST: usize = 6;
-/// Requests a second, and for how long.
+/// Requests a second.
 const RATE: u32 = 200;
 const LOAD_DURATION: Duration = Duration::from_secs(10);
-/// Both sides take turns.
+/// Rounds in which the plain and the meshed side alternate.
 const ROUNDS: usize = 3;
 
-/// How soon new endpoints are called.
+/// Measures how soon new endpoints get calls.
 pub(crate) async fn endpoint_latency(side: &mut Testbed, suffix: &str) -> anyhow::Result<()> {
-    // The controllers sync what they agree on, and etcd does not here. What was written when the pods began would go to the same disk half a minute later,
-    // and a sync behind it takes a third of a second.
+    // Flush dirty pages first. The controllers fsync their commits (etcd here does not), and an
+    // fsync takes a third of a second if it queues behind the writeback of the pods' startup, 30 s
+    // later.
     tokio::task::spawn_blocking(rustix::fs::sync).await?;
     let before = side.retry_counts().await?;
     let mut swaps = Vec::new();
@@ -56,7 +57,8 @@ pub(crate) async fn endpoint_latency(side: &mut Testbed, suffix: &str) -> anyhow
     Ok(())
 }
 
-/// What is known of the slowest one: late news, a slow connection and a busy machine look alike from afar.
+/// Describes the slowest change, to distinguish a late update, a slow connection and a busy
+/// machine.
 fn slowest(swaps: &[EndpointSwap]) -> String {
     let slowest = (1..).zip(swaps).max_by_key(|(_, swap)| swap.since_listed);
     let Some((number, swap)) = slowest else {
@@ -84,7 +86,7 @@ fn slowest(swaps: &[EndpointSwap]) -> String {
     )
 }
 
-/// What two sidecars add to a request.
+/// Measures the overhead of two sidecars per request.
 pub(crate) async fn request_overhead(
     plain: &mut Testbed,
     meshed: &mut Testbed,
@@ -96,7 +98,7 @@ pub(crate) async fn request_overhead(
         medians[0].push(quantile(&request_latencies(plain).await?, 0.5));
         let before = meshed.cpu()?;
         let times = request_latencies(meshed).await?;
-        // A thread that has ended since takes its time with it.
+        // The sum can shrink, because it omits threads that have exited.
         cpu += meshed.cpu()?.saturating_sub(before);
         requests += times.len();
         medians[1].push(quantile(&times, 0.5));
@@ -122,7 +124,7 @@ pub(crate) async fn request_overhead(
     Ok(())
 }
 
-/// How long each request took.
+/// Sends the load and returns the latency of each request.
 async fn request_latencies(side: &mut Testbed) -> anyhow::Result<Vec<Duration>> {
     let mut tick = tokio::time::interval(Duration::from_secs(1) / RATE);
     let started = Instant::now();

@@ -1,6 +1,7 @@
-//! What the mesh costs on a Kubernetes, beside the same cluster's pods without it, in one run: until a pod is ready, until a new endpoint is called, a
-//! request's way, memory, admission, outages, and a large cluster. `make bench ARGS=kubernetes` runs it.
-#![allow(clippy::print_stdout, reason = "a bench prints its figures")]
+//! Kubernetes benchmark of meshed against plain pods in one cluster and one run: pod startup,
+//! endpoint propagation, request overhead, memory, admission, outages and scale. Run it with `make
+//! bench ARGS=kubernetes`.
+#![allow(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ mod table;
 
 use testbed::Testbed;
 
-/// Its pods have native sidecars; those of `ENVOY` have Envoys, those of `PLAIN` none.
+/// The namespace with native sidecars. `ENVOY` has Envoys, and `PLAIN` has no sidecars.
 const MESHED: &str = "meshed";
 const ENVOY: &str = "envoy";
 const PLAIN: &str = "plain";
@@ -34,7 +35,7 @@ const CONTROLLERS: [&str; 3] = [
 ];
 const VALUES: &str = "--set=image.tag=dev,image.pullPolicy=Never,storage.class=-,injector.envoyImage=localhost/envoy:dev";
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
-/// By then a sidecar that is ready has given back what only its start has needed, and the node no longer works for pods that have just begun.
+/// Time for ready sidecars to release their startup memory, and for the node to become idle.
 const SETTLE_TIME: Duration = Duration::from_secs(15);
 
 fn main() -> anyhow::Result<()> {
@@ -56,11 +57,11 @@ fn main() -> anyhow::Result<()> {
     })
 }
 
-/// Installs the mesh, and makes the namespaces.
+/// Installs the mesh and creates the namespaces.
 async fn set_up(cluster: &Kubernetes) -> anyhow::Result<()> {
     cluster.load_product().await?;
     cluster.load_envoy().await?;
-    // An outage of all controllers is to cost nothing, so each has a volume.
+    // Each controller has a volume, so that an outage of all of them loses no state.
     let claims = CONTROLLERS.map(|name| format!("data-{name}"));
     let claims = claims.each_ref().map(String::as_str);
     cluster.create_volumes(SYSTEM, &claims).await?;
@@ -79,12 +80,12 @@ async fn set_up(cluster: &Kubernetes) -> anyhow::Result<()> {
         cluster.apply(&namespace.to_string()).await?;
         let args = ["-n", name, "get", "serviceaccount", "default"];
         let found = async || cluster.kubectl(&args).await;
-        wait::until("there is a service account", READY_TIMEOUT, found).await?;
+        wait::until("the default service account exists", READY_TIMEOUT, found).await?;
     }
     Ok(())
 }
 
-/// The value below which `share` (0 to 1) of them stay, in milliseconds.
+/// Returns the `q` quantile (0 to 1) in milliseconds.
 fn quantile(times: &[Duration], q: f64) -> f64 {
     let mut sorted = times.to_vec();
     sorted.sort();

@@ -1,4 +1,4 @@
-//! What processes have for themselves, and with what is mapped from files.
+//! Memory use of processes: anonymous, and resident including file mappings.
 
 use maille_tests::kubernetes::find_process;
 use maille_tests::proc_stats;
@@ -7,17 +7,16 @@ use crate::CONTROLLERS;
 use crate::table::row;
 use crate::testbed::Testbed;
 
-/// Bytes in a million of them.
 const MEGABYTE: f64 = 1e6;
 
-/// Of a program in a pod: its own memory, and all that is resident, in megabytes.
+/// Returns the anonymous and the resident memory of a process in a pod, in megabytes.
 pub(crate) fn usage(pod: &str, name: &str) -> anyhow::Result<[f64; 2]> {
     let pid = find_process(pod, name)?.as_raw_pid().unsigned_abs();
     let kib = [proc_stats::anonymous(pid)?, proc_stats::memory(pid)?];
     Ok(kib.map(|kib| kib as f64 * 1024.0 / MEGABYTE))
 }
 
-/// Of a sidecar that has nothing to do, and of a controller in this small cluster.
+/// Reports the memory of an idle sidecar, and of a controller in this small cluster.
 pub(crate) fn report_idle(side: &Testbed) -> anyhow::Result<()> {
     let [private, resident] = usage(&side.idle_pod(), "maille-proxy")?;
     let text = |megabytes: f64| format!("{megabytes:.1} MB");

@@ -1,4 +1,4 @@
-//! What controllers and sidecars have counted.
+//! Scrapes the metrics of controllers and sidecars.
 
 use std::net::SocketAddr;
 use std::str::FromStr;
@@ -12,11 +12,11 @@ use maille_tests::kubernetes::Kubernetes;
 use crate::ready::until_ready;
 use crate::{CONTROLLERS, SYSTEM};
 
-/// The ports for them.
+/// The metrics ports.
 const CONTROLLER_PORT: u16 = 4704;
 const SIDECAR_PORT: u16 = 4791;
 
-/// Where the metrics of all controllers are, once each is ready.
+/// Waits until all controllers are ready, and returns their metrics addresses.
 pub(crate) async fn controllers(cluster: &Kubernetes) -> anyhow::Result<Vec<SocketAddr>> {
     let pods: Api<Pod> = Api::namespaced(cluster.client().await?, SYSTEM);
     let mut addresses = Vec::new();
@@ -30,16 +30,16 @@ pub(crate) async fn controllers(cluster: &Kubernetes) -> anyhow::Result<Vec<Sock
 async fn address(pods: &Api<Pod>, name: &str, port: u16) -> anyhow::Result<SocketAddr> {
     let status = pods.get(name).await?.status;
     let address = status.and_then(|status| status.pod_ip);
-    let address = address.context("what is ready has an address")?;
+    let address = address.context("a ready pod has an address")?;
     Ok(SocketAddr::new(address.parse()?, port))
 }
 
-/// A controller's, as text.
+/// Fetches `/metrics` as text.
 pub(crate) async fn scrape(controller: SocketAddr) -> anyhow::Result<String> {
     Ok(client::get(controller, "/metrics").await?.body)
 }
 
-/// One figure of a controller's.
+/// Parses the value of one controller metric.
 pub(crate) fn value_of<T>(metrics: &str, name: &str) -> anyhow::Result<T>
 where
     T: FromStr<Err: std::error::Error + Send + Sync + 'static>,
@@ -49,20 +49,20 @@ where
         .lines()
         .filter_map(|line| line.strip_prefix(&prefix));
     let value = values.next();
-    let value = value.with_context(|| format!("a controller does not say {name}"))?;
+    let value = value.with_context(|| format!("the controller has no metric {name}"))?;
     Ok(value.parse()?)
 }
 
-/// What says of a sidecar that it has had trouble.
+/// Sidecar counters that indicate failures.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RetryCounts {
-    /// Requests that it has sent once more.
+    /// Requests that were retried.
     pub(crate) retries: u32,
-    /// Streams of an Envoy's that its agent has passed on: more than at first where some have ended.
+    /// Envoy's xDS streams that the agent has relayed. It grows when a stream is reopened.
     pub(crate) streams: u32,
 }
 
-/// Those of a pod's sidecar so far.
+/// Reads these counters from a pod's sidecar.
 pub(crate) async fn retry_counts(pods: &Api<Pod>, name: &str) -> anyhow::Result<RetryCounts> {
     let metrics = scrape(address(pods, name, SIDECAR_PORT).await?).await?;
     let sum = |family: &str, label: &str| -> anyhow::Result<u32> {

@@ -1,4 +1,5 @@
-//! How soon things are as they should be: a new endpoint's share, a controller that is lost without a word, and the first change after an outage.
+//! Recovery times: until a new endpoint has its share, after a controller is silently partitioned,
+//! and for the first change after an outage.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -16,7 +17,7 @@ use crate::table::row;
 use crate::testbed::{EndpointSwap, Testbed};
 use crate::{CONTROLLERS, MESHED, SYSTEM};
 
-/// Requests a second while a second endpoint takes its share, of which two fifths count as one.
+/// Requests a second while a second endpoint warms up. Two fifths of them count as its share.
 const RATE: usize = 150;
 const SHARE_TIMEOUT: Duration = Duration::from_secs(30);
 const OUTAGE_DURATION: Duration = Duration::from_secs(30);
@@ -52,7 +53,7 @@ pub(crate) async fn run(
     Ok(())
 }
 
-/// From a second endpoint's beginning until it answers its share of the requests of a second.
+/// Measures the time until a second endpoint serves its share of one second's requests.
 async fn time_to_share(side: &mut Testbed) -> anyhow::Result<Duration> {
     let new = side.add_endpoint().await?;
     let started = Instant::now();
@@ -70,7 +71,7 @@ async fn time_to_share(side: &mut Testbed) -> anyhow::Result<Duration> {
         }
         ensure!(
             started.elapsed() < SHARE_TIMEOUT,
-            "{new} answers {served} of {RATE} requests"
+            "{new} served {served} of {RATE} requests"
         );
     }
     let elapsed = started.elapsed();
@@ -78,7 +79,7 @@ async fn time_to_share(side: &mut Testbed) -> anyhow::Result<Duration> {
     Ok(elapsed)
 }
 
-/// Nothing passes between the caller's controller and anybody.
+/// Measures an endpoint change while all packets of the client's controller are dropped.
 async fn partition_controller(
     cluster: &Kubernetes,
     side: &mut Testbed,
@@ -102,7 +103,7 @@ async fn partition_controller(
     for chain in ["INPUT", "OUTPUT"] {
         rule("-I", chain).await?;
     }
-    // It is over long before the kubelet takes the controller for dead.
+    // This finishes long before the kubelet's liveness probe fails.
     let swap = side.swap_endpoint().await;
     for chain in ["INPUT", "OUTPUT"] {
         rule("-D", chain).await?;
@@ -114,7 +115,7 @@ async fn outage(
     cluster: &Kubernetes,
     [native, envoy]: [&mut Testbed; 2],
 ) -> anyhow::Result<[Duration; 2]> {
-    // Changes arrive as ever before they cannot.
+    // Confirm that changes propagate before the outage.
     native.swap_endpoint().await?;
     envoy.swap_endpoint().await?;
     let scale = async |replicas: &str| {

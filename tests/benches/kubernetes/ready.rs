@@ -1,4 +1,4 @@
-//! From a pod's creation until it is ready, with and without a sidecar in turn.
+//! Pod startup time, from creation to readiness, alternately with and without a sidecar.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ use crate::table::row;
 use crate::{MESHED, PLAIN, READY_TIMEOUT, SYSTEM, quantile};
 
 const ROUNDS: usize = 15;
-/// How often the kubelet looks whether an init container has ended, or the pod before: rounds begin at all parts of that time.
+/// How often the kubelet polls for exited containers and pods. Rounds start at all phases of it.
 const KUBELET_PERIOD: Duration = Duration::from_secs(1);
 
 pub(crate) async fn compare(cluster: &Kubernetes) -> anyhow::Result<()> {
@@ -50,12 +50,12 @@ pub(crate) async fn compare(cluster: &Kubernetes) -> anyhow::Result<()> {
 
 fn pod() -> Value {
     let mut pod = server_pod("ready");
-    // It has no callers who would have to know that it goes.
+    // The pod has no clients that need time to learn of its shutdown.
     pod["metadata"]["annotations"] = json!({"config.maille.dev/stop-delay-seconds": "0"});
     pod
 }
 
-/// The least that any mesh costs whose init container ends before the application starts.
+/// Adds a no-op init container: the lower bound for any mesh that uses one.
 fn with_idle_init_container(pod: &Value) -> Value {
     let mut pod = pod.clone();
     pod["metadata"]["annotations"] = json!({"maille.dev/inject": "disabled"});
@@ -65,7 +65,7 @@ fn with_idle_init_container(pod: &Value) -> Value {
     pod
 }
 
-/// The pod as the controllers would make it if they had been told that nodes redirect.
+/// Injects the pod as the controllers would with the CNI plugin enabled.
 async fn inject_for_cni(cluster: &Kubernetes, pod: &Value) -> anyhow::Result<Value> {
     let text = r"jsonpath={.data.controller\.yaml}";
     let args = [
@@ -89,7 +89,7 @@ async fn inject_for_cni(cluster: &Kubernetes, pod: &Value) -> anyhow::Result<Val
     Ok(serde_json::from_str(&output.stdout)?)
 }
 
-/// Milliseconds until a pod without a sidecar is ready, and how much later one with a sidecar is.
+/// Returns the median startup time of `plain`, and what `meshed` adds, in milliseconds.
 async fn alternate(
     cluster: &Kubernetes,
     plain: &Value,
@@ -123,7 +123,7 @@ async fn time_to_ready(
     until_ready(&pods, name).await?;
     let elapsed = started.elapsed();
     pods.delete(name, &DeleteParams::default()).await?;
-    // What is left of it would be at work while the next one is measured.
+    // A terminating pod would disturb the next measurement.
     wait::until("the pod is gone", READY_TIMEOUT, async || {
         let remaining = pods.get_opt(name).await?;
         ensure!(
@@ -137,7 +137,7 @@ async fn time_to_ready(
     Ok(elapsed)
 }
 
-/// Waits until a pod is ready; it may not be there yet.
+/// Waits until a pod exists and is ready.
 pub(crate) async fn until_ready(pods: &Api<Pod>, name: &str) -> anyhow::Result<()> {
     wait::until(&format!("{name} is ready"), READY_TIMEOUT, async || {
         let status = pods.get(name).await?.status.unwrap_or_default();

@@ -1,4 +1,4 @@
-//! A large cluster: what the controllers make of a thousand services and ten thousand pods that are there for the API server alone.
+//! Scale test: the controllers' cost for 1,000 services and 10,000 pods that exist only in the API.
 
 use std::cell::Cell;
 use std::net::SocketAddr;
@@ -21,23 +21,24 @@ use crate::{CONTROLLERS, ENVOY, READY_TIMEOUT, memory};
 const NAMESPACE: &str = "fleet";
 const SERVICES: usize = 1_000;
 const PODS: usize = 10_000;
-/// Requests to the API server that are under way at once.
+/// Maximum number of concurrent requests to the API server.
 const CONCURRENCY: usize = 32;
-/// Twenty-one thousand writes, of which a busy machine takes two hundred a second.
+/// Allows for 21,000 writes, of which a busy machine handles 200 a second.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(240);
 const SYNC_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) async fn run(cluster: &mut Kubernetes) -> anyhow::Result<()> {
-    // An Envoy would be told of every service, and be at work itself.
+    // An Envoy would receive every service and compete for CPU.
     let delete = ["delete", "namespace", ENVOY, "--timeout=100s"];
     cluster.kubectl(&delete).await?;
     cluster.kubectl(&["create", "namespace", NAMESPACE]).await?;
     let args = ["-n", NAMESPACE, "get", "serviceaccount", "default"];
     let found = async || cluster.kubectl(&args).await;
-    wait::until("there is a service account", READY_TIMEOUT, found).await?;
-    // Each has to be back from the outage.
+    wait::until("the default service account exists", READY_TIMEOUT, found).await?;
+    // Wait until every controller has recovered from the outage.
     let controllers = controllers(cluster).await?;
-    // One would take away pods whose node is not there, one would write rules for every service, and one would look at every pod.
+    // These would delete pods on a missing node, write rules for every service, and process every
+    // pod.
     for component in ["kube-controller-manager", "kube-proxy", "kube-scheduler"] {
         cluster.kill_component(component).await?;
     }
@@ -52,14 +53,18 @@ pub(crate) async fn run(cluster: &mut Kubernetes) -> anyhow::Result<()> {
         )
     })??;
     let started = Instant::now();
-    let after = wait::until("all of it is known", SYNC_TIMEOUT, async || {
-        let now = mesh_counts(&controllers).await?;
-        let is_synced = now.iter().zip(&before).all(|(now, before)| {
-            now.services >= before.services + SERVICES && now.pods >= before.pods + PODS
-        });
-        ensure!(is_synced, "{now:?}, and before {before:?}");
-        anyhow::Ok(now)
-    })
+    let after = wait::until(
+        "the controllers have synced all objects",
+        SYNC_TIMEOUT,
+        async || {
+            let now = mesh_counts(&controllers).await?;
+            let is_synced = now.iter().zip(&before).all(|(now, before)| {
+                now.services >= before.services + SERVICES && now.pods >= before.pods + PODS
+            });
+            ensure!(is_synced, "{now:?}, initially {before:?}");
+            anyhow::Ok(now)
+        },
+    )
     .await?;
     let elapsed = started.elapsed();
     let entries = |all: &[MeshCounts]| all.iter().map(|one| one.observations).sum::<usize>();
@@ -125,7 +130,7 @@ fn service(number: usize) -> Value {
     })
 }
 
-/// On a node that is not there: nobody starts it.
+/// Builds a pod on a nonexistent node, so that it never starts.
 fn pod(number: usize) -> Value {
     let app = format!("app-{}", number % SERVICES);
     json!({
@@ -142,12 +147,12 @@ fn running(number: usize) -> Value {
     }})
 }
 
-/// What a controller has of the mesh.
+/// A controller's object counts.
 #[derive(Debug)]
 struct MeshCounts {
     services: usize,
     pods: usize,
-    /// What it has had agreed on while it led.
+    /// Kubernetes sync entries that it committed as leader.
     observations: usize,
 }
 

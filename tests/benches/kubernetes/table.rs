@@ -1,15 +1,16 @@
-//! The figures, a line each as soon as it is known: what was measured here, what is aimed at, and what Linkerd needs on a cluster like this one.
+//! Prints each result as soon as it is known: measured value, goal, and Linkerd on a similar
+//! cluster.
 
 pub(crate) fn header() {
     row("", "here", "goal", "Linkerd");
 }
 
-/// A line about the one above.
+/// Prints a note on the previous row.
 pub(crate) fn note(text: &str) {
     println!("  {text}");
 }
 
-/// One line. What there is no figure of stays empty.
+/// Prints one row. A cell without a value is empty.
 pub(crate) fn row(label: &str, measured: &str, goal: &str, linkerd: &str) {
     println!("{label:<80}{measured:>12}{goal:>12}{linkerd:>16}");
 }

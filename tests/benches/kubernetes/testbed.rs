@@ -1,4 +1,4 @@
-//! A namespace with a caller, two servers, and a service of those that are marked as live.
+//! A namespace with a client, two servers, and a service that selects the servers labelled live.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -24,9 +24,10 @@ use crate::ready::until_ready;
 use crate::{PLAIN, READY_TIMEOUT};
 
 const SERVICE: &str = "live";
-/// Kubernetes' own controllers need milliseconds.
+/// Kubernetes' endpoint controller normally needs milliseconds.
 const LISTED_TIMEOUT: Duration = Duration::from_secs(10);
-/// By then nobody calls a server any more that was taken away. If somebody did, it would seem to answer at once when it comes back.
+/// Time for a removed server to stop getting calls. Otherwise it would seem to respond instantly
+/// when it is added again.
 const REMOVAL_DELAY: Duration = Duration::from_millis(250);
 
 #[derive(Debug)]
@@ -35,25 +36,25 @@ pub(crate) struct Testbed {
     pods: Api<Pod>,
     slices: Api<EndpointSlice>,
     pub(crate) caller: PodClient,
-    /// Of the caller and both servers; none where there are none.
+    /// The sidecars of the client and both servers, if any.
     sidecars: Vec<Pid>,
-    /// The server that is live, and the one that is not.
+    /// The live server and the idle one.
     servers: [String; 2],
 }
 
-/// How soon a new endpoint has answered.
+/// The measurements of one endpoint change.
 pub(crate) struct EndpointSwap {
-    /// Since Kubernetes has listed it as ready; none where the answer came before.
+    /// Time from being listed as ready to the first response. Zero if the response came first.
     pub(crate) since_listed: Duration,
-    /// Since the change itself.
+    /// Time from the label change to the first response.
     pub(crate) since_changed: Duration,
-    /// The answer itself.
     pub(crate) first: FirstResponse,
-    /// How many calls others have answered since Kubernetes has listed it: the news was not there yet, or the balancer chose them.
+    /// Calls that other servers handled after the listing: the update had not arrived, or the load
+    /// balancer chose them.
     pub(crate) missed_calls: usize,
-    /// How long somebody on this machine had to wait meanwhile for a processor, and for a disk; none where nobody counts that.
+    /// CPU and disk stall time on this machine during the change, if the kernel reports it.
     pub(crate) stalled: Option<[Duration; 2]>,
-    /// CPU time that programs have used meanwhile, by name.
+    /// CPU time used during the change, by program name.
     pub(crate) cpu_used: BTreeMap<String, Duration>,
 }
 
@@ -64,7 +65,7 @@ impl Testbed {
     ) -> anyhow::Result<Testbed> {
         let client = cluster.client().await?;
         let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
-        // Processes are found by their pods' names alone.
+        // Names include the namespace, because processes are found by pod name alone.
         let names = ["caller", "one", "two"].map(|name| format!("{namespace}-{name}"));
         let mut objects = names.each_ref().map(|name| server_pod(name)).to_vec();
         objects[1]["metadata"]["labels"][SERVICE] = json!("yes");
@@ -89,10 +90,11 @@ impl Testbed {
         };
         let [caller, one, two] = names;
         let pid = find_process(&caller, "maille")?;
-        let caller = wait::until("the service answers", READY_TIMEOUT, async || {
+        let caller = wait::until("the service responds", READY_TIMEOUT, async || {
             let mut caller = PodClient::open(pid, service).await?;
             let reply = caller.call().await?;
-            // What a sidecar does not know yet it passes on as it is, for as long as the connection lasts.
+            // A sidecar passes a connection to an unknown destination through, for its whole
+            // lifetime.
             let is_meshed = !reply.xfcc.is_empty();
             ensure!(is_meshed == (namespace != PLAIN), "{reply:?}");
             anyhow::Ok(caller)
@@ -108,12 +110,12 @@ impl Testbed {
         })
     }
 
-    /// The pod that nobody calls.
+    /// Returns the name of the pod that gets no calls.
     pub(crate) fn idle_pod(&self) -> String {
         self.servers[1].clone()
     }
 
-    /// Has the other server take the place of the one that is live.
+    /// Replaces the live server with the idle one, and measures the change.
     pub(crate) async fn swap_endpoint(&mut self) -> anyhow::Result<EndpointSwap> {
         let [_, other] = self.servers.clone();
         let before = proc_stats::cpu_by_program()?;
@@ -152,18 +154,18 @@ impl Testbed {
         })
     }
 
-    /// The troubles of the caller's sidecar so far.
+    /// Reads the retry counters of the client's sidecar.
     pub(crate) async fn retry_counts(&self) -> anyhow::Result<RetryCounts> {
         retry_counts(&self.pods, &format!("{}-caller", self.namespace)).await
     }
 
-    /// Makes the other server live, too; answers its name.
+    /// Makes the idle server live too, and returns its name.
     pub(crate) async fn add_endpoint(&self) -> anyhow::Result<String> {
         set_live(&self.pods, &self.servers[1], true).await?;
         Ok(self.servers[1].clone())
     }
 
-    /// Takes the server away that was live before the other had joined.
+    /// Removes the server that was live before the other was added.
     pub(crate) async fn remove_old_endpoint(&mut self) -> anyhow::Result<()> {
         set_live(&self.pods, &self.servers[0], false).await?;
         self.servers.swap(0, 1);
@@ -171,7 +173,7 @@ impl Testbed {
         Ok(())
     }
 
-    /// What all of its sidecars have used so far.
+    /// Returns the total CPU time of the sidecars.
     pub(crate) fn cpu(&self) -> anyhow::Result<Duration> {
         let cpu_used = self.sidecars.iter();
         cpu_used
@@ -188,7 +190,7 @@ async fn set_live(pods: &Api<Pod>, name: &str, is_live: bool) -> anyhow::Result<
     Ok(())
 }
 
-/// When Kubernetes itself says that a pod is an endpoint, and ready.
+/// Returns the time at which an EndpointSlice lists the pod as ready.
 async fn await_listed(
     events: impl Stream<Item = kube::Result<WatchEvent<EndpointSlice>>>,
     pod: &str,
@@ -202,10 +204,10 @@ async fn await_listed(
                 return Ok(Instant::now());
             }
         }
-        bail!("the API server tells no more")
+        bail!("the API server closed the watch")
     };
     let listed = timeout(LISTED_TIMEOUT, listed).await;
-    listed.with_context(|| format!("Kubernetes does not list {pod} within {LISTED_TIMEOUT:?}"))?
+    listed.with_context(|| format!("Kubernetes did not list {pod} within {LISTED_TIMEOUT:?}"))?
 }
 
 fn is_ready_endpoint(slice: &EndpointSlice, pod: &str) -> bool {

@@ -1,4 +1,4 @@
-//! Certificates for the pairs that are not Maille's: one authority, one leaf for both sides.
+//! Certificates for the baseline proxies: one CA, and one leaf for both sides.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use rcgen::{
 pub(crate) fn write(directory: &Path) -> anyhow::Result<()> {
     let ca_key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let mut ca = CertificateParams::new(Vec::new())?;
-    // Not the default name: a leaf of the same name as its issuer looks self-signed, and Envoy refuses it.
+    // Not the default name: a leaf with its issuer's name looks self-signed, and Envoy rejects it.
     ca.distinguished_name
         .push(DnType::CommonName, "bench authority");
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

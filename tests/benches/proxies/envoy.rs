@@ -1,4 +1,5 @@
-//! An Envoy pair by static configuration, one worker each: mutual TLS between them, HTTP/1 and gRPC on listeners of their own.
+//! A statically configured Envoy pair: one worker each, mTLS, and separate HTTP/1 and gRPC
+//! listeners.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,5 @@
-//! Maille's pair, as `maille dev` runs it: three controllers, identity, authorization and metrics on, explicit listeners.
+//! Maille's sidecar pair, as in `maille dev`: three controllers, explicit listeners, and identity,
+//! authorization and metrics enabled.
 
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -11,13 +12,13 @@ use maille_tests::sidecar::{Sidecar, SidecarSpec};
 
 use crate::pair::ProxyPair;
 
-/// How often a sidecar is started for the time until it is ready.
+/// Number of restarts for measuring a sidecar's startup time.
 pub(crate) const STARTS: usize = 5;
 
 /// The running mesh.
 pub(crate) struct Maille {
     pub(crate) pair: ProxyPair,
-    /// Median, with a certificate on disk and a control plane at hand.
+    /// Median startup time, with a certificate on disk and a reachable control plane.
     pub(crate) ready_millis: f64,
     _cluster: Cluster,
     _sidecars: [Sidecar; 2],
@@ -41,7 +42,7 @@ pub(crate) async fn start(backend: SocketAddr) -> anyhow::Result<Maille> {
         client
             .process
             .take()
-            .context("the client's sidecar runs")?
+            .context("the client's sidecar is not running")?
             .kill()
             .await?;
         let started = Instant::now();
@@ -54,7 +55,7 @@ pub(crate) async fn start(backend: SocketAddr) -> anyhow::Result<Maille> {
     let mut pair = ProxyPair::new("maille", http1, grpc);
     for sidecar in [&client, &server] {
         let pid = sidecar.process.as_ref().and_then(Process::pid);
-        pair.track(pid.context("a sidecar has ended")?);
+        pair.track(pid.context("a sidecar has exited")?);
     }
     Ok(Maille {
         pair,

@@ -1,6 +1,7 @@
-//! What a pair of sidecars costs: CPU per 1,000 requests over mutual TLS, beside an Envoy pair and a bare relay pair, in turn in
-//! one run. `make bench` runs it; `ENVOY` names Envoy's binary.
-#![allow(clippy::print_stdout, reason = "a bench prints its figures")]
+//! Proxy benchmark: CPU per 1,000 requests through a pair of sidecars over mTLS, alternating with
+//! an Envoy pair and a bare relay pair in one run. Run it with `make bench`, with `ENVOY` set to
+//! Envoy's binary.
+#![allow(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -17,14 +18,12 @@ mod maille;
 mod pair;
 mod relay;
 
-/// Rounds in which all pairs take turns; medians are over them.
+/// Rounds in which the pairs alternate. Results are medians over the rounds.
 const ROUNDS: usize = 5;
-/// How long one load lasts.
 const LOAD_DURATION: Duration = Duration::from_secs(3);
-/// How long a pair may take until it answers.
 const READY_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// One figure of one pair under one load.
+/// One measurement of one pair under one load.
 #[derive(Clone, Copy)]
 struct Sample {
     cpu_millis: f64,
@@ -51,7 +50,7 @@ async fn main() -> anyhow::Result<()> {
     ];
     for pair in &pairs {
         wait_until_ready(pair).await?;
-        println!("{:<12} RSS at rest {} KiB", pair.name, pair.memory()?);
+        println!("{:<12} idle RSS {} KiB", pair.name, pair.memory()?);
     }
     for kind in [LoadProtocol::Http1, LoadProtocol::Grpc] {
         for workers in [16, 128] {
@@ -61,7 +60,7 @@ async fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Lets the pairs take turns under one load and prints their medians, and each CPU figure's ratio to Envoy's.
+/// Runs one load on the pairs in turn, and prints their medians and CPU ratio to Envoy.
 async fn compare(pairs: &[ProxyPair], kind: LoadProtocol, workers: usize) -> anyhow::Result<()> {
     let mut samples: Vec<Vec<Sample>> = vec![Vec::new(); pairs.len()];
     for _ in 0..ROUNDS {
@@ -131,7 +130,7 @@ async fn send(
     .await
 }
 
-/// Waits until both protocols are answered.
+/// Waits until the pair serves both protocols.
 async fn wait_until_ready(pair: &ProxyPair) -> anyhow::Result<()> {
     let ready = async {
         for kind in [LoadProtocol::Http1, LoadProtocol::Grpc] {
@@ -146,7 +145,7 @@ async fn wait_until_ready(pair: &ProxyPair) -> anyhow::Result<()> {
     };
     tokio::time::timeout(READY_TIMEOUT, ready)
         .await
-        .with_context(|| format!("{} does not answer", pair.name))
+        .with_context(|| format!("{} does not respond", pair.name))
 }
 
 fn median(samples: &[Sample], field: impl Fn(&Sample) -> f64) -> f64 {

@@ -1,4 +1,4 @@
-//! Two proxies with mutual TLS between them, as processes whose CPU time and memory the kernel accounts.
+//! Two proxy processes with mTLS between them, and their CPU and memory use.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -8,12 +8,12 @@ use std::time::Duration;
 use anyhow::Context;
 use maille_tests::proc_stats;
 
-/// A pair under measurement; its processes end with it.
+/// A pair under measurement. Dropping it kills its child processes.
 pub(crate) struct ProxyPair {
     pub(crate) name: &'static str,
     pub(crate) http1: SocketAddr,
     pub(crate) grpc: SocketAddr,
-    /// The `Host` that leads to the backend.
+    /// The `Host` that is routed to the backend.
     pub(crate) authority: String,
     children: Vec<Child>,
     pids: Vec<u32>,
@@ -44,17 +44,17 @@ impl ProxyPair {
         Ok(())
     }
 
-    /// Counts a process that another owner started.
+    /// Includes a process that was started elsewhere in the measurements.
     pub(crate) fn track(&mut self, pid: u32) {
         self.pids.push(pid);
     }
 
-    /// CPU time of all its processes so far.
+    /// Returns the total CPU time of its processes.
     pub(crate) fn cpu(&self) -> anyhow::Result<Duration> {
         self.pids.iter().map(|pid| proc_stats::cpu(*pid)).sum()
     }
 
-    /// Resident memory of its largest process, KiB.
+    /// Returns the resident memory of its largest process, in KiB.
     pub(crate) fn memory(&self) -> anyhow::Result<u64> {
         let sizes: anyhow::Result<Vec<u64>> = self
             .pids
@@ -68,7 +68,7 @@ impl ProxyPair {
 impl Drop for ProxyPair {
     fn drop(&mut self) {
         for child in &mut self.children {
-            // Already gone is as good.
+            // The process may have exited already.
             child.kill().ok();
             child.wait().ok();
         }

@@ -1,4 +1,4 @@
-//! The bare relay as a pair: an HTTP/1 pair and an HTTP/2 pair, since it does not look at what it carries.
+//! The bare relay baseline: one pair for HTTP/1 and one for HTTP/2, since it detects no protocols.
 
 use std::net::SocketAddr;
 use std::path::Path;

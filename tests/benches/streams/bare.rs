@@ -1,5 +1,5 @@
-//! The least that a server of the same libraries costs, beside which ours is measured: TLS, HTTP/2, gRPC, and a task a stream that sends what lies
-//! ready. It knows no mesh, no subscriptions, no acknowledgements, and cuts nobody off.
+//! Baseline xDS server on the same libraries: TLS, HTTP/2, gRPC, and one task per stream that sends
+//! a fixed response. It has no mesh state, subscriptions, ACK tracking or client eviction.
 
 use std::net::SocketAddr;
 use std::process::Stdio;
@@ -29,12 +29,12 @@ use xds_api::envoy::service::discovery::v3::aggregated_discovery_service_server:
 use xds_api::google::protobuf::Any;
 use xds_api::type_url::TypeUrl;
 
-/// Responses on their way to the connection.
+/// Capacity of each stream's response queue.
 const RESPONSE_QUEUE: usize = 4;
-/// About what the endpoints of a small service are.
+/// About the size of a small service's endpoints resource.
 const RESOURCE_BYTES: usize = 200;
 
-/// The server's process, as the bench sees it.
+/// A handle to the baseline server's process.
 pub(crate) struct BareServer {
     pub(crate) address: SocketAddr,
     child: Child,
@@ -48,24 +48,24 @@ impl BareServer {
             .stdout(Stdio::piped())
             .kill_on_drop(true)
             .spawn()?;
-        let stdout = child.stdout.take().context("it is piped")?;
+        let stdout = child.stdout.take().context("stdout is piped")?;
         let line = BufReader::new(stdout).lines().next_line().await?;
-        let address = line.context("the bare server has ended")?.parse()?;
+        let address = line.context("the bare server has exited")?.parse()?;
         Ok(BareServer { address, child })
     }
 
     pub(crate) fn pid(&self) -> anyhow::Result<u32> {
-        self.child.id().context("it does not run")
+        self.child.id().context("the bare server is not running")
     }
 
-    /// Other endpoints for all.
+    /// Pushes a new version of the endpoints to all streams.
     pub(crate) async fn change(&mut self) -> anyhow::Result<()> {
-        let stdin = self.child.stdin.as_mut().context("it is piped")?;
+        let stdin = self.child.stdin.as_mut().context("stdin is piped")?;
         Ok(stdin.write_all(b"\n").await?)
     }
 }
 
-/// Runs until it is killed: says where it listens; each line that it reads is a change.
+/// Runs until killed. Prints its address, and treats each line on stdin as a change.
 #[tokio::main]
 pub(crate) async fn run() -> anyhow::Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
@@ -80,7 +80,7 @@ pub(crate) async fn run() -> anyhow::Result<()> {
     });
     loop {
         let (socket, _) = listener.accept().await?;
-        // A client that goes away ends its connection; the bench counts at the generator.
+        // Ignore connection errors: the benchmark counts at the generator.
         tokio::spawn(serve(acceptor.clone(), socket, service.clone()));
     }
 }
@@ -114,7 +114,7 @@ async fn serve(
 
 type ResponseResult = Result<discovery::DeltaDiscoveryResponse, Status>;
 
-/// What it serves: one resource of each type, the endpoints in this version.
+/// Serves one resource of each type. The channel holds the current version of the endpoints.
 struct BareAds(watch::Receiver<u64>);
 
 #[tonic::async_trait]

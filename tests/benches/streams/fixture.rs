@@ -1,4 +1,4 @@
-//! What there is before the first stream: three controllers, a service, and Envoys that are started once.
+//! The setup shared by all sizes: three controllers, a service, and Envoys that start once.
 
 use std::path::PathBuf;
 
@@ -11,7 +11,7 @@ use maille_tests::sidecar::{Sidecar, SidecarKind, SidecarSpec};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::{Value, json};
 
-/// The controller at which all streams are.
+/// The controller that all streams connect to.
 pub(crate) const TARGET: usize = 0;
 
 pub(crate) struct Fixture {
@@ -24,7 +24,7 @@ pub(crate) struct Fixture {
 
 impl Fixture {
     pub(crate) async fn prepare(envoys: usize) -> anyhow::Result<Fixture> {
-        // All stay at the one: a push is measured, and not the handshakes of those that are sent on.
+        // Disable rebalancing, to measure pushes rather than the handshakes of moved streams.
         let disable_rebalancing = |config: &mut Value| config["moveStreamsAbove"] = json!(u32::MAX);
         let cluster = Cluster::bootstrap_with(3, disable_rebalancing).await?;
         let identity = cluster.path().join("generator.json");
@@ -49,32 +49,35 @@ impl Fixture {
         Ok(fixture)
     }
 
-    /// The workload behind the service gets another address; answers the mesh index.
+    /// Changes the address of the service's workload, and returns the mesh index.
     pub(crate) async fn change(&mut self) -> anyhow::Result<u64> {
         self.changes += 1;
         self.cluster.apply(&backend(self.changes)).await
     }
 
-    /// The process at which all streams are.
+    /// Returns the PID of the target controller.
     pub(crate) fn pid(&self) -> anyhow::Result<u32> {
         let process = self.cluster.controllers[TARGET].process.as_ref();
-        process.and_then(Process::pid).context("it does not run")
+        process
+            .and_then(Process::pid)
+            .context("the target controller is not running")
     }
 
-    /// Its resident memory, KiB.
+    /// Returns its resident memory in KiB.
     pub(crate) fn memory(&self) -> anyhow::Result<u64> {
         proc_stats::memory(self.pid()?)
     }
 }
 
-/// Each stream is a file here, at the controller, and at its generator; they inherit the limit.
+/// Raises the open file limit, which the controller and the generators inherit. Each stream needs a
+/// descriptor in both.
 pub(crate) fn raise_open_files() -> anyhow::Result<()> {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {
         current: limit.maximum,
         ..limit
     };
-    setrlimit(Resource::Nofile, raised).context("raising the limit of open files")
+    setrlimit(Resource::Nofile, raised).context("cannot raise the open file limit")
 }
 
 const SERVICE: &str = "
@@ -86,7 +89,7 @@ spec:
   ports: [{name: http, port: 80, targetPort: 8080, appProtocol: http}]
 ";
 
-/// A workload without a sidecar, at another address each time.
+/// Builds a workload without a sidecar, with a different address for each change.
 fn backend(change: usize) -> String {
     let (high, low) = (change / 250, change % 250 + 1);
     format!(

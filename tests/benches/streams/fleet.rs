@@ -1,4 +1,4 @@
-//! The generators' processes, as the bench sees them.
+//! Handles to the load generator processes.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -12,12 +12,11 @@ use tokio::process::{Child, ChildStdout, Command};
 
 use crate::generator::{GeneratorPlan, RoundReport};
 
-/// A process may have 20,000 files here; half of that leaves room for the returning.
+/// A process may open 20,000 files here. This leaves headroom for reconnecting streams.
 const STREAMS_PER_PROCESS: usize = 5000;
-/// For everything that is waited for.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// Streams, as many as were asked for; they end with this.
+/// A number of xDS streams. Dropping this closes them.
 pub(crate) struct GeneratorFleet {
     generators: Vec<Generator>,
 }
@@ -28,7 +27,7 @@ struct Generator {
 }
 
 impl GeneratorFleet {
-    /// Starts them.
+    /// Starts enough generators for `streams` streams.
     pub(crate) fn start(
         identity: &Path,
         servers: &[SocketAddr],
@@ -48,16 +47,18 @@ impl GeneratorFleet {
         })
     }
 
-    /// Waits until every stream has ended a round; answers when each did, in microseconds of Unix time.
+    /// Waits until every stream has finished a round, and returns the ACK times in Unix
+    /// microseconds.
     pub(crate) async fn round(&mut self, number: usize) -> anyhow::Result<Vec<u64>> {
         let mut ack_times = Vec::new();
         for generator in &mut self.generators {
             let line = tokio::time::timeout(ROUND_TIMEOUT, generator.lines.next_line()).await;
-            let line = line.with_context(|| format!("round {number} does not end"))??;
-            let round: RoundReport = serde_json::from_str(&line.context("a generator has ended")?)?;
+            let line = line.with_context(|| format!("round {number} timed out"))??;
+            let round: RoundReport =
+                serde_json::from_str(&line.context("a generator has exited")?)?;
             ensure!(
                 round.number == number,
-                "{} ended, not {number}",
+                "round {} finished, expected {number}",
                 round.number
             );
             ack_times.extend(round.acknowledged);
@@ -65,7 +66,7 @@ impl GeneratorFleet {
         Ok(ack_times)
     }
 
-    /// CPU of all generators.
+    /// Returns the total CPU time of the generators.
     pub(crate) fn cpu(&self) -> anyhow::Result<Duration> {
         let pids = self.generators.iter().filter_map(|one| one.child.id());
         pids.map(proc_stats::cpu).sum()
@@ -80,7 +81,7 @@ impl Generator {
             .stdout(Stdio::piped())
             .kill_on_drop(true)
             .spawn()?;
-        let stdout = child.stdout.take().context("it is piped")?;
+        let stdout = child.stdout.take().context("stdout is piped")?;
         let lines = BufReader::new(stdout).lines();
         Ok(Generator { child, lines })
     }

@@ -1,5 +1,5 @@
-//! The generator: streams in a process of its own, each acknowledging everything over its own TLS connection, and coming back when its
-//! controller dies. It tells on standard output, a line a round, when each stream's acknowledgement went out.
+//! The load generator process. Each xDS stream has its own TLS connection, ACKs everything, and
+//! reconnects when its controller dies. One line per round on stdout gives the ACK times.
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
@@ -18,42 +18,43 @@ use tokio::task::{JoinSet, LocalSet};
 use xds_api::envoy::service::discovery::v3::{DeltaDiscoveryRequest, DeltaDiscoveryResponse};
 use xds_api::type_url::TypeUrl;
 
-/// The listener that leads to the service whose endpoints change.
+/// The listener of the service whose endpoints change.
 const LISTENER: &str = "out/app.bench:80";
-/// What one listener's closure is made of.
+/// The resource types in one listener's dependency closure.
 const RESOURCE_TYPES: [TypeUrl; 4] = [
     TypeUrl::Listener,
     TypeUrl::Cluster,
     TypeUrl::Endpoints,
     TypeUrl::Route,
 ];
-/// Opened side by side at first: only the return after a controller's death is a storm.
+/// Limits the initial connects, so that only the reconnect after a controller's death is a storm.
 const OPEN_CONCURRENCY: usize = 64;
-/// Between two attempts, with jitter: what the sidecar's own backoff is after some failures.
+/// The jittered reconnect delay, which matches the sidecar's backoff after a few failures.
 const BACKOFF_MS: std::ops::Range<u64> = 50..1000;
 
-/// What a generator is to do.
+/// The parameters of one generator.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct GeneratorPlan {
     /// The file with certificate and key.
     pub(crate) identity: PathBuf,
-    /// Whom to call, the first first.
+    /// The servers. The first is tried first.
     pub(crate) servers: Vec<SocketAddr>,
     /// The number of its first stream.
     pub(crate) first: usize,
-    /// How many streams it has.
+    /// The number of streams.
     pub(crate) count: usize,
 }
 
-/// A round is over: every stream has acknowledged once more. Round 0 is the closure, each further one a change of endpoints.
+/// A round in which every stream ACKed once. Round 0 is the initial config, and each later one is
+/// an endpoint change.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct RoundReport {
     pub(crate) number: usize,
-    /// Microseconds of Unix time at which each acknowledgement was given to its connection.
+    /// The time at which each ACK was queued on its connection, in Unix microseconds.
     pub(crate) acknowledged: Vec<u64>,
 }
 
-/// Runs until it is killed.
+/// Runs until killed.
 pub(crate) fn run(plan: &GeneratorPlan) -> anyhow::Result<()> {
     let tls = TestIdentity::load(&plan.identity)?.tls(b"h2")?;
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -77,16 +78,16 @@ pub(crate) fn run(plan: &GeneratorPlan) -> anyhow::Result<()> {
         }
         match streams.join_next().await {
             Some(result) => result?,
-            None => bail!("it has no streams"),
+            None => bail!("the generator has no streams"),
         }
     })
 }
 
-/// Who has acknowledged what.
+/// Collects the ACK times of each round.
 struct AckTracker {
     count: usize,
     rounds: Vec<Vec<u64>>,
-    /// Whether an end of a stream was told; ten thousand say the same.
+    /// Whether a closed stream has been logged. The other ten thousand would repeat the error.
     logged: bool,
 }
 
@@ -101,7 +102,7 @@ impl AckTracker {
 
     fn log_close(&mut self, failure: &anyhow::Error) {
         if !std::mem::replace(&mut self.logged, true) {
-            eprintln!("the first stream to end: {failure:#}");
+            eprintln!("first stream to close: {failure:#}");
         }
     }
 
@@ -125,20 +126,20 @@ impl AckTracker {
 
 #[allow(
     clippy::print_stdout,
-    reason = "standard output is the way to the bench"
+    reason = "the benchmark reads results from stdout"
 )]
 pub(crate) fn print(line: &str) {
     println!("{line}");
 }
 
-/// One client, through all of its streams.
+/// One xDS client, across reconnects.
 struct FakeSidecar {
     tls: Arc<ClientConfig>,
     servers: Vec<SocketAddr>,
     node: String,
-    /// Name and version of what it holds, by type, in the order of `CLOSURE`.
+    /// The name and version of its resource of each type, in the order of `RESOURCE_TYPES`.
     versions: [Option<(String, String)>; RESOURCE_TYPES.len()],
-    /// The last round that it has ended.
+    /// The last round that it finished.
     round: Option<usize>,
     tracker: Rc<RefCell<AckTracker>>,
 }
@@ -148,18 +149,18 @@ impl FakeSidecar {
         let mut permit = Some(open_limit.acquire_owned().await?);
         let mut server = self.servers[0];
         loop {
-            // An end is what this bench makes: the next server is asked.
+            // The benchmark closes streams on purpose, so try another server.
             if let Err(failure) = self.run_stream(server, &mut permit).await {
                 self.tracker.borrow_mut().log_close(&failure);
             }
             let backoff = rand::random_range(BACKOFF_MS);
             tokio::time::sleep(Duration::from_millis(backoff)).await;
-            // As a sidecar draws.
+            // Choose at random, as a sidecar does.
             server = self.servers[rand::random_range(0..self.servers.len())];
         }
     }
 
-    /// One stream, until it ends.
+    /// Runs one stream until it closes.
     async fn run_stream(
         &mut self,
         server: SocketAddr,
@@ -181,7 +182,7 @@ impl FakeSidecar {
         }
     }
 
-    /// Its first requests, with what it holds.
+    /// Returns the first requests of a stream, with the versions that the client has.
     fn initial_requests(&self) -> Vec<DeltaDiscoveryRequest> {
         let request = |(index, kind): (usize, &TypeUrl)| {
             let names: &[&str] = match kind {
@@ -197,7 +198,8 @@ impl FakeSidecar {
         RESOURCE_TYPES.iter().enumerate().map(request).collect()
     }
 
-    /// Takes a response. Whether it ends a round: it completes the closure, or brings other endpoints.
+    /// Applies a response. Returns whether it finishes a round, by completing the initial config or
+    /// changing the endpoints.
     fn apply(&mut self, response: &DeltaDiscoveryResponse) -> bool {
         let index = RESOURCE_TYPES
             .iter()

@@ -1,7 +1,10 @@
-//! Thousands of delta streams with TLS on one of three controllers, real Envoys among them: how soon one changed endpoint is acknowledged by
-//! all, what a push costs the server in CPU, what a stream costs it in memory, and how soon all are served again after the controller
-//! was killed. Below each line stands what a bare server of the same libraries costs. `make bench` runs it; `STREAMS` (sizes, with commas), `ENVOYS` and `CHANGES` make it shorter.
-#![allow(clippy::print_stdout, reason = "a bench prints its figures")]
+//! xDS benchmark with thousands of delta streams over TLS, including real Envoys, on one of three
+//! controllers. Measures the time until all ACK an endpoint change, CPU per push, memory per
+//! stream, and recovery after the controller is killed. Each result is followed by that of a bare
+//! server on the same libraries.
+//!
+//! Run it with `make bench`. `STREAMS` (comma-separated sizes), `ENVOYS` and `CHANGES` shorten it.
+#![allow(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 mod references;
 mod bare;
@@ -15,22 +18,22 @@ use anyhow::Context;
 use crate::fixture::Fixture;
 use crate::measure::StreamResults;
 
-/// The controller's, so that the bare server has the same.
+/// The controller's allocator, so that the bare server is comparable.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// The sizes that are measured, unless `STREAMS` says others.
+/// The default for `STREAMS`.
 const SIZES: &str = "1000,5000,10000";
-/// Real Envoys, each with its agent; 66 MB apiece.
+/// Number of real Envoys, each with its agent. One takes 66 MB.
 const ENVOYS: usize = 20;
-/// How many endpoint changes; figures are over all of them.
+/// Number of endpoint changes. Results are medians over all of them.
 const CHANGES: usize = 30;
 
 fn main() -> anyhow::Result<()> {
     let arguments: Vec<String> = std::env::args().collect();
     match arguments.get(1).map(String::as_str) {
         Some("generate") => {
-            let plan = arguments.get(2).context("a generator has a plan")?;
+            let plan = arguments.get(2).context("`generate` requires a plan")?;
             generator::run(&serde_json::from_str(plan)?)
         }
         Some("bare") => bare::run(),
@@ -52,7 +55,10 @@ async fn bench() -> anyhow::Result<()> {
     );
     println!("{}", StreamResults::HEADER);
     for size in sizes.split(',') {
-        let size = size.trim().parse().context("STREAMS are numbers")?;
+        let size = size
+            .trim()
+            .parse()
+            .context("STREAMS must be comma-separated numbers")?;
         let figures = measure::run(&mut fixture, size, changes).await?;
         println!("{}", figures.line(size));
         println!("{}", measure::bare(&fixture, size, changes).await?);
@@ -63,7 +69,9 @@ async fn bench() -> anyhow::Result<()> {
 
 fn env_number(name: &str, default: usize) -> anyhow::Result<usize> {
     match std::env::var(name) {
-        Ok(text) => text.parse().with_context(|| format!("{name} is a number")),
+        Ok(text) => text
+            .parse()
+            .with_context(|| format!("{name} must be a number")),
         Err(_) => Ok(default),
     }
 }

@@ -1,4 +1,4 @@
-//! The figures of one size: changes, memory, and the storm after a kill.
+//! Measurements for one number of streams: pushes, memory, and the reconnect storm after a kill.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -8,7 +8,7 @@ use crate::bare::BareServer;
 use crate::fixture::{Fixture, TARGET};
 use crate::fleet::GeneratorFleet;
 
-/// What is measured of one size.
+/// The results for one number of streams.
 pub(crate) struct StreamResults {
     open_s: f64,
     stream_kib: f64,
@@ -44,7 +44,7 @@ streams | CPU a push, µs | generator's | ACK p50, ms | p99 | last | all Envoys 
     }
 }
 
-/// What one change has cost.
+/// The cost of one change.
 struct ChangeCost {
     push_us: f64,
     generator_us: f64,
@@ -53,7 +53,7 @@ struct ChangeCost {
     max_ms: f64,
 }
 
-/// Opens the streams, changes an endpoint so many times, and kills the controller.
+/// Opens the streams, changes an endpoint `changes` times, and kills the controller.
 pub(crate) async fn run(
     fixture: &mut Fixture,
     size: usize,
@@ -92,7 +92,7 @@ pub(crate) async fn run(
     })
 }
 
-/// What streams cost a server that does nothing but send: the line of a table.
+/// Measures the bare server, and returns its table row.
 pub(crate) async fn bare(fixture: &Fixture, size: usize, changes: usize) -> anyhow::Result<String> {
     let mut server = BareServer::start().await?;
     let pid = server.pid()?;
@@ -118,7 +118,7 @@ fn median(costs: &[ChangeCost], field: fn(&ChangeCost) -> f64) -> f64 {
     quantile(&values, 0.5)
 }
 
-/// One change, which `act` makes at the process `pid`, acknowledged by all.
+/// Measures one change, which `trigger` triggers in process `pid`, until all streams have ACKed it.
 async fn measure_change(
     pid: u32,
     trigger: impl AsyncFnOnce() -> anyhow::Result<()>,
@@ -147,7 +147,7 @@ async fn measure_change(
     })
 }
 
-/// How long until the controllers know that every Envoy has a change.
+/// Measures the time until the controllers have every Envoy's ACK of a change.
 async fn envoy_latency(fixture: &mut Fixture) -> anyhow::Result<f64> {
     let started = Instant::now();
     let index = fixture.change().await?;
@@ -157,8 +157,8 @@ async fn envoy_latency(fixture: &mut Fixture) -> anyhow::Result<f64> {
     Ok(started.elapsed().as_secs_f64() * 1e3)
 }
 
-/// Kills the controller and changes an endpoint: seconds until every stream has that from another, and elections beyond the one that a
-/// leader's death calls for.
+/// Kills the controller and changes an endpoint. Returns the seconds until every stream has the
+/// change from another controller, and the elections beyond the one that a leader's death requires.
 async fn reconnect_storm(
     fixture: &mut Fixture,
     fleet: &mut GeneratorFleet,

@@ -1,4 +1,5 @@
-//! What others have published or what was measured of them: not on this machine, and with other work a push. They show the order of magnitude.
+//! Published or measured figures of other xDS servers. They come from other machines and other work
+//! per push, so they show only the order of magnitude.
 
 pub(crate) const REFERENCE_FIGURES: &str = "
 Figures of others (their machines, their work; none publishes acknowledgements above 5,000 streams, or a reconnect storm):

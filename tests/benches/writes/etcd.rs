@@ -1,4 +1,4 @@
-//! etcd: three members on loopback, and the one call of its API that the bench makes.
+//! A three-member etcd cluster on loopback, and the parts of its API that the benchmark uses.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -12,10 +12,10 @@ use maille_tests::wait;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
 
-/// A new cluster elects within two seconds; a busy machine takes longer.
+/// A new cluster elects a leader within two seconds, but a busy machine takes longer.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// `etcdserverpb.PutRequest`, as far as it is used.
+/// The used fields of `etcdserverpb.PutRequest`.
 #[derive(Clone, PartialEq, prost::Message)]
 struct PutRequest {
     #[prost(bytes = "bytes", tag = "1")]
@@ -24,7 +24,7 @@ struct PutRequest {
     value: Bytes,
 }
 
-/// `etcdserverpb.PutResponse`; that it came is all that counts.
+/// `etcdserverpb.PutResponse`. Its content is ignored.
 #[derive(Clone, PartialEq, prost::Message)]
 struct PutResponse {}
 
@@ -32,14 +32,14 @@ struct PutResponse {}
 #[derive(Clone, PartialEq, prost::Message)]
 struct StatusRequest {}
 
-/// `etcdserverpb.ResponseHeader`, as far as it is used.
+/// The used fields of `etcdserverpb.ResponseHeader`.
 #[derive(Clone, PartialEq, prost::Message)]
 struct ResponseHeader {
     #[prost(uint64, tag = "2")]
     member: u64,
 }
 
-/// `etcdserverpb.StatusResponse`, as far as it is used.
+/// The used fields of `etcdserverpb.StatusResponse`.
 #[derive(Clone, PartialEq, prost::Message)]
 struct StatusResponse {
     #[prost(message, optional, tag = "1")]
@@ -48,7 +48,7 @@ struct StatusResponse {
     leader: u64,
 }
 
-/// The cluster; its processes end with it.
+/// The cluster. Dropping it kills its processes.
 pub(crate) struct Etcd {
     program: PathBuf,
     directory: PathBuf,
@@ -108,7 +108,7 @@ impl Etcd {
         Ok(cluster)
     }
 
-    /// Starts a member that does not run.
+    /// Starts a stopped member.
     pub(crate) fn restart(&mut self, index: usize) -> anyhow::Result<()> {
         let member = &mut self.members[index];
         let name = format!("etcd-{}", member.name);
@@ -117,7 +117,7 @@ impl Etcd {
         Ok(())
     }
 
-    /// The place of the member that leads, once all agree on one.
+    /// Waits until a member reports itself as the leader, and returns its index.
     pub(crate) async fn leader(&self) -> anyhow::Result<usize> {
         wait::until("etcd has a leader", READY_TIMEOUT, async || {
             for (index, member) in self.members.iter().enumerate() {
@@ -130,12 +130,12 @@ impl Etcd {
                     return Ok(index);
                 }
             }
-            anyhow::bail!("no member leads")
+            anyhow::bail!("no member is the leader")
         })
         .await
     }
 
-    /// A connection to one member, once it listens: it may have been restarted a moment ago.
+    /// Connects to one member, retrying because it may have just restarted.
     pub(crate) async fn client(&self, index: usize) -> anyhow::Result<EtcdClient> {
         wait::until("etcd listens", READY_TIMEOUT, async || {
             connect(self.members[index].client).await
@@ -143,7 +143,7 @@ impl Etcd {
         .await
     }
 
-    /// Every member that runs.
+    /// Returns the indexes of the running members.
     pub(crate) fn running(&self) -> Vec<usize> {
         (0..self.members.len())
             .filter(|index| self.members[*index].process.is_some())
@@ -159,12 +159,12 @@ impl Etcd {
     }
 }
 
-/// A writer.
+/// A client of etcd's KV API.
 #[derive(Clone)]
 pub(crate) struct EtcdClient(tonic::client::Grpc<Channel>);
 
 impl EtcdClient {
-    /// One durable write.
+    /// Makes one durable write.
     pub(crate) async fn put(&mut self, key: String, value: Bytes) -> anyhow::Result<()> {
         self.0.ready().await?;
         let request = tonic::Request::new(PutRequest {

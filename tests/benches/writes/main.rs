@@ -1,6 +1,7 @@
-//! Durable writes through the admin API at 1, 16 and 128 clients, and the time until writes are accepted again after the leader was
-//! killed, beside etcd on the same disk, in turn in one run. `make bench` runs it; `ETCD` names etcd's binary.
-#![allow(clippy::print_stdout, reason = "a bench prints its figures")]
+//! Write benchmark: durable writes through the admin API with 1, 16 and 128 clients, and failover
+//! time after the leader is killed, alternating with etcd on the same disk in one run. Run it with
+//! `make bench`, with `ETCD` set to etcd's binary.
+#![allow(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -15,15 +16,14 @@ use crate::subject::{BenchWriter, Subject};
 mod subject;
 mod etcd;
 
-/// Rounds in which both take turns; medians are over them.
+/// Rounds in which both systems alternate. Results are medians over the rounds.
 const ROUNDS: usize = 3;
-/// How long one load lasts.
 const LOAD_DURATION: Duration = Duration::from_secs(6);
-/// How many leaders are killed.
+/// Number of times that the leader is killed.
 const KILLS: usize = 10;
-/// What is written: 256 bytes, as in etcd's own benchmark.
+/// The same size as in etcd's own benchmark.
 const VALUE_BYTES: usize = 256;
-/// Each client writes over so many keys.
+/// Number of distinct keys per client.
 const KEYS: u64 = 1000;
 /// A failover takes less than two seconds.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(20);
@@ -56,7 +56,7 @@ async fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Lets both take turns and prints the medians, and the ratio to the last.
+/// Runs both systems in turn, and prints their medians and the ratio to etcd.
 async fn compare(subjects: &mut [Subject; 2], clients: usize) -> anyhow::Result<()> {
     let mut rates = [Vec::new(), Vec::new()];
     let mut latencies = [Vec::new(), Vec::new()];
@@ -81,7 +81,7 @@ async fn compare(subjects: &mut [Subject; 2], clients: usize) -> anyhow::Result<
     Ok(())
 }
 
-/// Acknowledged writes a second, and the median latency in milliseconds.
+/// Returns acknowledged writes a second, and the median latency in milliseconds.
 async fn load(subject: &mut Subject, clients: usize) -> anyhow::Result<(f64, f64)> {
     let leader = subject.leader().await?;
     let mut writers = JoinSet::new();
@@ -137,7 +137,7 @@ async fn failover(subject: &mut Subject) -> anyhow::Result<Duration> {
     subject.kill(leader).await?;
     let started = Instant::now();
     wait::until(
-        "a write after the leader's death",
+        "a write succeeds after the leader is killed",
         FAILOVER_TIMEOUT,
         async || {
             let mut last = Ok(());
@@ -146,7 +146,7 @@ async fn failover(subject: &mut Subject) -> anyhow::Result<Duration> {
                 last = match tokio::time::timeout(Duration::from_secs(1), write).await {
                     Ok(Ok(())) => return Ok(()),
                     Ok(other) => other,
-                    Err(_) => Err(anyhow::anyhow!("no answer within a second")),
+                    Err(_) => Err(anyhow::anyhow!("no response within a second")),
                 };
             }
             last

@@ -1,4 +1,4 @@
-//! What is compared: a cluster of three, a writer of it, and its leader's death.
+//! The systems under test: a three-member cluster, its writers, and killing its leader.
 
 use bytes::Bytes;
 use maille_tests::cluster::Cluster;
@@ -12,7 +12,7 @@ pub(crate) enum Subject {
     Etcd(Etcd),
 }
 
-/// One writer, with a connection of its own.
+/// One writer, with its own connection.
 pub(crate) enum BenchWriter {
     Maille {
         client: Box<maille_tests::admin::Client>,
@@ -30,7 +30,7 @@ impl Subject {
         }
     }
 
-    /// The place of the member that leads.
+    /// Returns the index of the leader.
     pub(crate) async fn leader(&mut self) -> anyhow::Result<usize> {
         match self {
             Self::Maille(cluster) => cluster.ready().await,
@@ -38,7 +38,7 @@ impl Subject {
         }
     }
 
-    /// The members that run.
+    /// Returns the indexes of the running members.
     pub(crate) fn running(&self) -> Vec<usize> {
         match self {
             Self::Maille(cluster) => cluster.running(),
@@ -73,7 +73,8 @@ impl Subject {
 }
 
 impl BenchWriter {
-    /// One acknowledged write of `value` under `key`: an object for Maille, a key for etcd.
+    /// Writes `value` under `key` and waits for the acknowledgement: an object in Maille, a key in
+    /// etcd.
     pub(crate) async fn write(&mut self, key: &str, value: &str) -> anyhow::Result<()> {
         match self {
             Self::Etcd(client) => {

@@ -1,8 +1,9 @@
-//! The practical limit of a Rust HTTP proxy: hyper and rustls with no route, policy, balancing or metrics. Only the
-//! benches run it, beside the mesh's own proxy.
+//! The performance baseline for a Rust HTTP proxy: hyper and rustls without routing, policy, load
+//! balancing or metrics. Only the benchmarks run it.
 //!
-//! `bare-relay client|server http1|http2 LISTEN UPSTREAM CERTIFICATES`: the client half takes plain text and speaks mutual TLS to
-//! `UPSTREAM`, the server half the other way round. `CERTIFICATES` is a directory with `ca.pem`, `cert.pem` and `key.pem`.
+//! Usage: `bare-relay client|server http1|http2 LISTEN UPSTREAM CERTIFICATES`. The client half
+//! accepts plaintext and uses mTLS to `UPSTREAM`, and the server half does the reverse.
+//! `CERTIFICATES` is a directory with `ca.pem`, `cert.pem` and `key.pem`.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -53,7 +54,7 @@ async fn main() -> anyhow::Result<()> {
         let (socket, _) = listener.accept().await?;
         let relay = Arc::clone(&relay);
         tokio::spawn(async move {
-            // A peer that goes away ends its connection; the bench counts at the client.
+            // Ignore connection errors: the benchmark counts at the client.
             serve(relay, socket).await.ok();
         });
     }

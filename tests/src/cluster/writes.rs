@@ -1,4 +1,4 @@
-//! What an administrator writes.
+//! Writes through the admin API.
 
 use anyhow::Context;
 use xds_api::generated::maille::v1 as api;
@@ -7,26 +7,19 @@ use super::Cluster;
 use crate::admin::Client;
 
 impl Cluster {
-    /// Writes objects through one controller; answers the mesh index.
-    ///
-    /// # Errors
-    /// They are refused.
+    /// Applies objects through one controller and returns the mesh index. Fails if they are
+    /// rejected.
     pub async fn apply_at(&self, index: usize, yaml: &str) -> anyhow::Result<u64> {
         apply(&mut self.admin(index).await?, yaml).await
     }
 
-    /// Writes objects through any controller; answers the mesh index.
-    ///
-    /// # Errors
-    /// They are refused.
+    /// Applies objects through any controller and returns the mesh index. Fails if they are
+    /// rejected.
     pub async fn apply(&self, yaml: &str) -> anyhow::Result<u64> {
         apply(&mut self.any_admin().await?, yaml).await
     }
 
-    /// Makes a workload's join token.
-    ///
-    /// # Errors
-    /// It is refused.
+    /// Creates a workload's join token. Fails if the request is rejected.
     pub async fn token(&self, namespace: &str, account: &str) -> anyhow::Result<String> {
         let request = api::CreateTokenRequest {
             purpose: api::create_token_request::Purpose::Workload.into(),
@@ -46,24 +39,19 @@ impl Cluster {
     }
 }
 
-/// A writer's name that no other has.
+/// Returns a unique writer ID.
 pub fn new_writer_id() -> String {
     format!("test-{:032x}", rand::random::<u128>())
 }
 
-/// Writes objects; answers the mesh index.
-///
-/// # Errors
-/// They are refused; the error holds every problem.
+/// Applies objects and returns the mesh index. If they are rejected, the error lists every problem.
 pub async fn apply(client: &mut Client, yaml: &str) -> anyhow::Result<u64> {
     apply_as(client, (&new_writer_id(), 1), yaml).await
 }
 
-/// Writes objects as this writer's change of this number: however often and wherever it is tried, it is made once, and never after a later one of
-/// the writer's.
-///
-/// # Errors
-/// They are refused; the error holds every problem.
+/// Applies objects with a writer ID and sequence number. However it is retried, the write takes
+/// effect at most once, and never after a later one of that writer. If it is rejected, the error
+/// lists every problem.
 pub async fn apply_as(
     client: &mut Client,
     (writer, sequence): (&str, u64),
@@ -85,10 +73,7 @@ pub async fn apply_as(
     Ok(response.into_inner().index)
 }
 
-/// Deletes an object; answers the mesh index.
-///
-/// # Errors
-/// It is refused.
+/// Deletes an object and returns the mesh index. Fails if the request is rejected.
 pub async fn delete(
     client: &mut Client,
     kind: &str,

@@ -1,16 +1,17 @@
-//! Applications in pods: the demo's own, which know nothing of any mesh. A server says who it is and whom it saw; a caller counts what comes of its calls.
+//! Manifests of the demo applications, which are unaware of the mesh. A server reports its name and
+//! the client identity that it saw, and a client counts the results of its calls.
 
 use anyhow::Context;
 use serde_json::{Value, json};
 
 use super::Kubernetes;
 
-/// It holds the command line, whose demo has the applications.
+/// The controller image includes the CLI, which contains the demo applications.
 const IMAGE: &str = "localhost/maille-controller:dev";
-/// Where servers listen.
+/// The port on which servers listen.
 const PORT: u16 = 8080;
 
-/// A server: a service account, a deployment and a service of one name, at port 80.
+/// Builds a server's ServiceAccount, Deployment and Service (port 80), all with one name.
 pub fn server(name: &str, replicas: u32) -> Vec<Value> {
     let mut container = server_container();
     container["readinessProbe"] =
@@ -23,7 +24,7 @@ pub fn server(name: &str, replicas: u32) -> Vec<Value> {
     vec![account, deployment, service]
 }
 
-/// A server without any of that, ready as soon as it has started.
+/// Builds a standalone server pod without a readiness probe.
 pub fn server_pod(name: &str) -> Value {
     json!({
         "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": name}},
@@ -38,7 +39,8 @@ fn server_container() -> Value {
     container
 }
 
-/// A caller of `target`, `rate` times a second in HTTP/1. With `reconnect` each call has a connection of its own.
+/// Builds a client that calls `target` over HTTP/1, `rate` times a second. With `reconnect`, each
+/// call opens a new connection.
 pub fn caller(name: &str, target: &str, rate: f64, reconnect: bool) -> Vec<Value> {
     let (target, rate) = (format!("--target={target}"), format!("--rate={rate}"));
     let mut arguments = vec!["client", "--protocol=http1", "--progress", &target, &rate];
@@ -55,7 +57,7 @@ fn container(arguments: &[&str]) -> Value {
         .collect();
     let pod =
         json!({"name": "POD_NAME", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}});
-    // They work as long as their standard input is open.
+    // The applications run while their stdin is open.
     json!({"name": "app", "image": IMAGE, "imagePullPolicy": "Never", "command": command, "stdin": true, "env": [pod]})
 }
 
@@ -72,7 +74,7 @@ fn deployment(name: &str, replicas: u32, container: Value) -> [Value; 2] {
     [account, deployment]
 }
 
-/// Objects of one namespace, as kubectl takes them.
+/// Sets the namespace of objects, and wraps them in a `List` for kubectl.
 pub fn namespaced_list(namespace: &str, objects: Vec<Value>) -> Value {
     let items = objects.into_iter().map(|mut object| {
         object["metadata"]["namespace"] = json!(namespace);
@@ -82,31 +84,23 @@ pub fn namespaced_list(namespace: &str, objects: Vec<Value>) -> Value {
 }
 
 impl Kubernetes {
-    /// Writes objects into a namespace.
-    ///
-    /// # Errors
-    /// They are refused.
+    /// Applies objects in a namespace. Fails if they are rejected.
     pub async fn apply_in(&self, namespace: &str, objects: Vec<Value>) -> anyhow::Result<()> {
         self.apply(&namespaced_list(namespace, objects).to_string())
             .await
     }
 
-    /// What a caller has counted so far: `sent`, `failed`, `refused`, `servers`, `identities`, `errors`.
-    ///
-    /// # Errors
-    /// It has not printed anything yet.
+    /// Returns a client's `sent`, `failed`, `refused`, `servers`, `identities` and `errors`. Fails
+    /// if it has not printed any yet.
     pub async fn client_tally(&self, namespace: &str, caller: &str) -> anyhow::Result<Value> {
         let caller = format!("deployment/{caller}");
         let args = ["-n", namespace, "logs", &caller, "-c", "app", "--tail=1"];
         let line: Value = serde_json::from_str(&self.kubectl(&args).await?)
-            .context("the caller has not counted yet")?;
+            .context("the client has not printed its counts yet")?;
         Ok(line["tally"].clone())
     }
 
-    /// Waits until a deployment is what it is to be.
-    ///
-    /// # Errors
-    /// It is not within two minutes; the error describes its pods.
+    /// Waits for a workload's rollout. After two minutes, fails with a description of the pods.
     pub async fn await_rollout(&self, namespace: &str, workload: &str) -> anyhow::Result<()> {
         let args = [
             "-n",

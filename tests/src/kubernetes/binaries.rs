@@ -1,11 +1,11 @@
-//! Finds the programs of Kubernetes: in `KUBEBUILDER_ASSETS`, else those that `tests/peers/fetch`
-//! has built, else the prebuilt ones that it has installed.
+//! Finds the Kubernetes binaries: in `KUBEBUILDER_ASSETS`, else those that `tests/peers/fetch` has
+//! built, else the prebuilt ones that it has installed.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 
-/// Every program that a cluster consists of.
+/// The paths of all binaries of a cluster.
 #[derive(Debug)]
 pub(super) struct KubeBinaries {
     pub(super) etcd: PathBuf,
@@ -22,7 +22,6 @@ pub(super) struct KubeBinaries {
 }
 
 impl KubeBinaries {
-    /// Finds them all.
     pub(super) fn find() -> anyhow::Result<KubeBinaries> {
         Ok(KubeBinaries {
             etcd: find_fetched("etcd")?,
@@ -53,7 +52,9 @@ fn find_fetched(name: &str) -> anyhow::Result<PathBuf> {
     let found = found.with_context(|| {
         format!("{name} is nowhere: run tests/peers/fetch kubernetes etcd coredns")
     })?;
-    found.canonicalize().context("it was just seen")
+    found
+        .canonicalize()
+        .context("cannot resolve the binary's path")
 }
 
 fn find_installed(name: &str) -> anyhow::Result<PathBuf> {

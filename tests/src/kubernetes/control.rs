@@ -1,4 +1,4 @@
-//! The control plane: etcd, the API server, the controllers, the scheduler.
+//! The Kubernetes control plane: etcd, the API server, the controller manager and the scheduler.
 
 use anyhow::ensure;
 use k8s_openapi::api::core::v1::ServiceAccount;
@@ -11,7 +11,6 @@ const ETCD: &str = "http://127.0.0.1:2379";
 const ETCD_PEER: &str = "http://127.0.0.1:2380";
 
 impl Kubernetes {
-    /// What the API server keeps everything in.
     pub(super) fn start_etcd(&mut self) -> anyhow::Result<()> {
         let directory = self.sandbox.directory();
         let etcd = to_flags(&[
@@ -27,7 +26,7 @@ impl Kubernetes {
         self.spawn_component("etcd", &self.programs.etcd.clone(), &etcd)
     }
 
-    /// Waits for the API server, and starts who works with it.
+    /// Waits for the API server, then starts the controller manager and the scheduler.
     pub(super) async fn start_control_plane(&mut self) -> anyhow::Result<()> {
         let directory = self.sandbox.directory().to_owned();
         let client = self.client().await?;
@@ -54,12 +53,14 @@ impl Kubernetes {
                 "flex-volume-plugin-dir",
                 &directory.join("volume-plugins").to_string_lossy(),
             ),
-            // Some tests have nodes without a kubelet: after a minute all of their pods would not be ready any more.
+            // Some tests have nodes without a kubelet, whose pods would become unready after a
+            // minute.
             ("node-startup-grace-period", "1h"),
-            // Without leader election it outlives an outage of the API server, sees the node's old
-            // lease, and marks every pod as not ready. A real one restarts and waits for the nodes.
+            // Without leader election, it survives an API server outage, sees the node's stale
+            // lease, and marks every pod unready. A production one restarts and waits for the
+            // nodes.
             ("node-monitor-grace-period", "1h"),
-            // By default it paces itself so much that the first service account takes six seconds.
+            // With the default rate limit, creating the first service account takes six seconds.
             ("kube-api-qps", "300"),
             ("kube-api-burst", "600"),
         ]);
@@ -79,7 +80,7 @@ impl Kubernetes {
         )
     }
 
-    /// Waits for what every pod needs of the controllers.
+    /// Waits for the default service account, which every pod needs.
     pub(super) async fn await_default_account(&mut self) -> anyhow::Result<()> {
         let accounts: Api<ServiceAccount> = Api::namespaced(self.client().await?, "default");
         self.ready("the default service account is there", async |_| {
@@ -88,10 +89,8 @@ impl Kubernetes {
         .await
     }
 
-    /// Starts the API server, at first or after [`Kubernetes::end`].
-    ///
-    /// # Errors
-    /// It cannot be started.
+    /// Starts the API server, initially or after [`Kubernetes::kill_component`]. Fails if it cannot
+    /// be run.
     pub fn start_api_server(&mut self) -> anyhow::Result<()> {
         let file = |name: &str| self.pki.file(name).to_string_lossy().into_owned();
         let api = to_flags(&[
@@ -131,16 +130,13 @@ impl Kubernetes {
         self.spawn_component("kube-apiserver", &self.programs.apiserver.clone(), &api)
     }
 
-    /// Ends a part of the cluster as `kill -9` does.
-    ///
-    /// # Errors
-    /// There is none of the name, or the system refuses.
+    /// Kills a component with SIGKILL. Fails if there is none of that name, or the kill fails.
     pub async fn kill_component(&mut self, name: &str) -> anyhow::Result<()> {
         let found = self
             .components
             .iter()
             .position(|component| component.name() == name);
-        ensure!(found.is_some(), "no part of the cluster is called {name}");
+        ensure!(found.is_some(), "the cluster has no component {name}");
         match found {
             Some(index) => self.components.remove(index).kill().await,
             None => Ok(()),

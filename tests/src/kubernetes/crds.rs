@@ -1,16 +1,15 @@
-//! Definitions of kinds that a cluster does not know by itself.
+//! Installs CustomResourceDefinitions.
 
 use anyhow::ensure;
 
 use super::Kubernetes;
 use crate::binaries::repository;
 
-/// Whose kinds.
+/// A set of CRDs.
 #[derive(Clone, Copy, Debug)]
 pub enum Crds {
-    /// Gateway API's, of its standard channel.
+    /// Gateway API's standard channel.
     GatewayApi,
-    /// The mesh's.
     Maille,
 }
 
@@ -22,7 +21,7 @@ impl Crds {
         });
         ensure!(
             directory.is_dir(),
-            "{} is not there; run tests/peers/fetch gateway-api",
+            "{} does not exist; run tests/peers/fetch gateway-api",
             directory.display()
         );
         Ok(directory.to_string_lossy().into_owned())
@@ -30,13 +29,10 @@ impl Crds {
 }
 
 impl Kubernetes {
-    /// Has the cluster know these kinds, and waits until it does.
-    ///
-    /// # Errors
-    /// The definitions are not there, or refused.
+    /// Installs CRDs and waits until they are established. Fails if they are missing or rejected.
     pub async fn install_crds(&self, crds: Crds) -> anyhow::Result<()> {
         let directory = crds.directory()?;
-        // What is applied by the client is kept in an annotation, and these are too long for one.
+        // Client-side apply stores each object in an annotation, and these are too large for one.
         self.kubectl(&["apply", "--server-side", "-f", &directory])
             .await?;
         let wait = ["wait", "--for=condition=Established", "crd", "--all"];

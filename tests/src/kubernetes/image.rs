@@ -1,4 +1,4 @@
-//! Images of the tests' own: one layer, made by the script that makes the product's.
+//! Single-layer container images for tests, built by the same script as the product's.
 
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
@@ -6,19 +6,19 @@ use std::process::Command;
 
 use anyhow::{Context, ensure};
 
-/// What goes into an image.
+/// An image builder.
 #[derive(Debug)]
 pub struct Image {
     reference: String,
     entrypoint: Vec<String>,
-    /// From where, to where below its root.
+    /// Pairs of source path and destination below the image's root.
     files: Vec<(PathBuf, PathBuf)>,
-    /// A link, and where it leads.
+    /// Pairs of symlink and target.
     links: Vec<(PathBuf, PathBuf)>,
 }
 
 impl Image {
-    /// An empty one.
+    /// Creates an empty image.
     pub fn new(reference: &str, entrypoint: &[&str]) -> Image {
         Image {
             reference: reference.to_owned(),
@@ -28,17 +28,14 @@ impl Image {
         }
     }
 
-    /// With a file.
+    /// Adds a file.
     #[must_use]
     pub fn file(mut self, from: &Path, to: &str) -> Image {
         self.files.push((from.to_owned(), to.into()));
         self
     }
 
-    /// With a program of this machine's and the libraries that it is linked with, each where the loader finds it.
-    ///
-    /// # Errors
-    /// `ldd` does not say which these are.
+    /// Adds a local program and its shared libraries, at the loader's paths. Fails if `ldd` does.
     pub fn program(mut self, from: &Path, to: &str) -> anyhow::Result<Image> {
         let output = Command::new("ldd").arg(from).output()?;
         ensure!(
@@ -55,10 +52,7 @@ impl Image {
         Ok(self.file(from, to))
     }
 
-    /// With busybox, and a link to it for everything that it can do.
-    ///
-    /// # Errors
-    /// It does not say what it can do.
+    /// Adds busybox and a link for each applet. Fails if `busybox --list` does.
     pub fn busybox(mut self, busybox: &Path) -> anyhow::Result<Image> {
         let output = Command::new(busybox).arg("--list").output()?;
         ensure!(output.status.success(), "busybox --list: {}", output.status);
@@ -71,21 +65,18 @@ impl Image {
         Ok(self.file(busybox, "bin/busybox"))
     }
 
-    /// Makes the archive `<directory>/<name>.tar`.
-    ///
-    /// # Errors
-    /// A file cannot be read, or the archive not be written.
+    /// Builds the archive `<directory>/<name>.tar`. Fails if a file cannot be read or written.
     pub fn archive(&self, directory: &Path) -> anyhow::Result<PathBuf> {
         std::fs::create_dir_all(directory)?;
         let root = tempfile::tempdir_in(directory)?;
         for (from, to) in &self.files {
             let to = root.path().join(to);
-            std::fs::create_dir_all(to.parent().context("it is below the root")?)?;
+            std::fs::create_dir_all(to.parent().context("the path is below the root")?)?;
             std::fs::copy(from, &to).with_context(|| format!("copying {}", from.display()))?;
         }
         for (link, target) in &self.links {
             let link = root.path().join(link);
-            std::fs::create_dir_all(link.parent().context("it is below the root")?)?;
+            std::fs::create_dir_all(link.parent().context("the path is below the root")?)?;
             symlink(target, link)?;
         }
         let temporary = root.path().join("tmp");
@@ -103,7 +94,7 @@ impl Image {
             .status()?;
         ensure!(
             status.success(),
-            "the image {} cannot be made: {status}",
+            "cannot build the image {}: {status}",
             self.reference
         );
         Ok(archive)

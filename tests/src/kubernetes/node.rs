@@ -1,4 +1,4 @@
-//! The node: containerd, the kubelet, kube-proxy, and CoreDNS at its address.
+//! The node: containerd, the kubelet, kube-proxy, and CoreDNS on the node's address.
 
 use std::os::unix::fs::symlink;
 use std::path::Path;
@@ -12,16 +12,16 @@ use super::control::to_flags;
 use super::image::Image;
 use super::settings::{self, NODE, NODE_ADDRESS};
 
-/// In the cluster's own `/run`.
+/// The containerd socket, in the cluster's private `/run`.
 pub(super) const SOCKET: &str = "/run/containerd/containerd.sock";
 pub(super) const PAUSE_IMAGE: &str = "localhost/pause:1";
-/// What the tests' own pods run: busybox.
+/// The busybox image of the tests' pods.
 const BASE_IMAGE: &str = "localhost/busybox:1";
-/// Below the cluster's directory.
+/// Relative to the cluster's directory.
 const KUBELET_CONFIG: &str = "configuration/kubelet.json";
 
 impl Kubernetes {
-    /// The container runtime, with the images that every cluster has.
+    /// Starts containerd, and loads the images that every cluster has.
     pub(super) async fn start_containerd(&mut self) -> anyhow::Result<()> {
         let directory = self.sandbox.directory().to_owned();
         let configuration = directory.join("configuration");
@@ -30,11 +30,11 @@ impl Kubernetes {
         std::fs::create_dir_all(configuration.join("cni"))?;
         let network = settings::network().to_string();
         std::fs::write(configuration.join("cni/10-pod.conflist"), network)?;
-        // What a test adds to them stays out of the machine's own.
+        // Use a private directory, so that plugins installed by a test do not reach the machine's.
         let plugins = configuration.join("plugins");
         std::fs::create_dir_all(&plugins)?;
         let installed = std::fs::read_dir(settings::CNI_PLUGIN_DIR)
-            .context("there are no network plugins: run tests/setup kubernetes")?;
+            .context("the CNI plugins are not installed: run tests/setup kubernetes")?;
         for plugin in installed {
             let plugin = plugin?;
             symlink(plugin.path(), plugins.join(plugin.file_name()))?;
@@ -73,10 +73,8 @@ impl Kubernetes {
         self.spawn_component("kubelet", &self.programs.kubelet.clone(), &kubelet)
     }
 
-    /// Restarts the kubelet with one field of its configuration changed.
-    ///
-    /// # Errors
-    /// The cluster has no kubelet, or it cannot be started.
+    /// Restarts the kubelet with one config field changed. Fails if there is none, or it cannot
+    /// start.
     pub async fn restart_kubelet(&mut self, field: &str, value: &str) -> anyhow::Result<()> {
         self.kill_component("kubelet").await?;
         let file = self.sandbox.directory().join(KUBELET_CONFIG);
@@ -86,11 +84,11 @@ impl Kubernetes {
         self.start_kubelet()
     }
 
-    /// The kubelet, until its node is ready; then what makes services reachable by address and by name.
+    /// Starts the kubelet, kube-proxy and CoreDNS, and waits until the node is ready.
     pub(super) async fn start_node(&mut self) -> anyhow::Result<()> {
         let directory = self.sandbox.directory().to_owned();
         let configuration = directory.join("configuration");
-        // An empty one would be filled with the machine's own.
+        // An empty resolv.conf would be replaced by the machine's.
         let resolver = format!("nameserver {NODE_ADDRESS}\n");
         std::fs::write(configuration.join("resolv.conf"), resolver)?;
         let config = settings::kubelet(&directory, self.pki.directory(), &self.sandbox.cgroup());

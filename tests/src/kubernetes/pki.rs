@@ -1,4 +1,4 @@
-//! The cluster's certificates and the kubeconfigs of who calls its API.
+//! The cluster's certificates, and the kubeconfigs of its API clients.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -12,22 +12,22 @@ use serde_json::json;
 
 use super::settings::{API_SERVICE_IP, NODE, NODE_ADDRESS};
 
-/// The directory with all of them.
+/// The directory of the certificates, keys and kubeconfigs.
 #[derive(Debug)]
 pub(super) struct Pki {
     directory: PathBuf,
 }
 
-/// Whom a certificate is for.
+/// The subject of a certificate.
 struct CertSubject<'a> {
     name: &'a str,
     group: Option<&'a str>,
-    /// Names and addresses of a server; a client has none.
+    /// A server's DNS names and IP addresses. Empty for a client.
     sans: &'a [&'a str],
 }
 
 impl Pki {
-    /// Makes them all.
+    /// Generates all certificates, keys and kubeconfigs.
     pub(super) fn generate(directory: &Path) -> anyhow::Result<Pki> {
         let pki = Pki {
             directory: directory.to_owned(),
@@ -83,17 +83,16 @@ impl Pki {
         Ok(pki)
     }
 
-    /// A file of them.
+    /// Returns the path of a file in the directory.
     pub(super) fn file(&self, name: &str) -> PathBuf {
         self.directory.join(name)
     }
 
-    /// Where they are.
     pub(super) fn directory(&self) -> &Path {
         &self.directory
     }
 
-    /// Somebody's kubeconfig.
+    /// Returns the path of a user's kubeconfig.
     pub(super) fn kubeconfig(&self, name: &str) -> PathBuf {
         self.file(&format!("{name}.json"))
     }

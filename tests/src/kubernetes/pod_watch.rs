@@ -1,4 +1,4 @@
-//! The pods of a namespace as Kubernetes tells of them, to their very end.
+//! Watches the pods of a namespace, including their final state after deletion.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,23 +15,23 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Kubernetes;
 
-/// Pods by their names. Those that are gone are here as they were last.
+/// Pods by name. Deleted pods remain, in their last state.
 pub struct PodWatcher {
     api: Api<v1::Pod>,
     events: PodEvents,
-    /// Up to where they have come.
+    /// The position from which the watch resumes.
     resource_version: String,
     pods: BTreeMap<String, WatchedPod>,
 }
 
 type PodEvents = BoxStream<'static, kube::Result<WatchEvent<v1::Pod>>>;
 
-/// One of them.
+/// The last known state of a pod.
 #[derive(Debug)]
 pub struct WatchedPod {
-    /// All that Kubernetes has of it.
+    /// The Kubernetes object.
     pub object: Value,
-    /// Whether it has been deleted, and nothing of it runs any more.
+    /// Whether the pod has been deleted, with no containers left running.
     pub is_deleted: bool,
 }
 
@@ -42,10 +42,7 @@ impl fmt::Debug for PodWatcher {
 }
 
 impl Kubernetes {
-    /// Follows a namespace's pods from now on.
-    ///
-    /// # Errors
-    /// The API server does not want to tell.
+    /// Starts watching a namespace's pods. Fails if the API server rejects the watch.
     pub async fn watch_pods(&self, namespace: &str) -> anyhow::Result<PodWatcher> {
         let api: Api<v1::Pod> = Api::namespaced(self.client().await?, namespace);
         let resource_version = "0".to_owned();
@@ -64,10 +61,7 @@ async fn watch(api: &Api<v1::Pod>, resource_version: &str) -> kube::Result<PodEv
 }
 
 impl PodWatcher {
-    /// Takes in what happens until a look succeeds.
-    ///
-    /// # Errors
-    /// The time is up; the error is what the last look said.
+    /// Processes events until a condition holds. On timeout, fails with the condition's last error.
     pub async fn until(
         &mut self,
         what: &str,
@@ -80,7 +74,7 @@ impl PodWatcher {
                 return Err(last.context(format!("{what}: not within {limit:?}")));
             };
             let Some(event) = event else {
-                // The API server ends every watch after some minutes.
+                // The API server closes every watch after a few minutes.
                 self.events = watch(&self.api, &self.resource_version).await?;
                 continue;
             };
@@ -103,26 +97,25 @@ impl PodWatcher {
         Ok(())
     }
 
-    /// Those with this label `app`.
+    /// Returns the pods with this `app` label.
     pub fn with_app<'a>(&'a self, app: &'a str) -> impl Iterator<Item = &'a WatchedPod> {
         let pods = self.pods.values();
         pods.filter(move |pod| pod.object["metadata"]["labels"]["app"] == app)
     }
 
-    /// Waits until all are gone.
-    ///
-    /// # Errors
-    /// One stays for longer than `limit`, or a container did not end by itself and with 0.
+    /// Waits until all pods are deleted. Fails after `limit`, or if a container's exit code was not
+    /// 0.
     pub async fn await_clean_exit(&mut self, limit: Duration) -> anyhow::Result<()> {
         let all_deleted = |pods: &PodWatcher| {
             let mut remaining = pods.pods.iter().filter(|(_, pod)| !pod.is_deleted);
             let remaining = remaining
                 .next()
                 .map(|(name, pod)| (name, &pod.object["status"]));
-            ensure!(remaining.is_none(), "{remaining:?} is there");
+            ensure!(remaining.is_none(), "{remaining:?} still exists");
             Ok(())
         };
-        self.until("all pods go", limit, all_deleted).await?;
+        self.until("all pods are deleted", limit, all_deleted)
+            .await?;
         for (name, pod) in &self.pods {
             for container in pod.containers() {
                 let code = &container["state"]["terminated"]["exitCode"];
@@ -134,7 +127,7 @@ impl PodWatcher {
 }
 
 impl WatchedPod {
-    /// How each of its containers is.
+    /// Returns the status of each container, including init containers.
     pub fn containers(&self) -> impl Iterator<Item = &Value> {
         let lists = ["initContainerStatuses", "containerStatuses"];
         let statuses = lists.map(|list| self.object["status"][list].as_array());

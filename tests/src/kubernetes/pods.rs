@@ -1,4 +1,4 @@
-//! Pods as the node sees them: their processes, and their network.
+//! Access to pods from the node: their processes and network namespaces.
 
 use std::fs::{self, File};
 use std::net::{SocketAddr, TcpStream};
@@ -9,18 +9,15 @@ use rustix::process::Pid;
 
 use super::sandbox::NetNamespace;
 
-/// Everything is on one node: what takes longer goes nowhere.
+/// All pods are on one node, so a slower connect will not succeed.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A program in the pod whose name begins so.
-///
-/// # Errors
-/// It does not run there.
+/// Finds `program` in the pod whose name starts with `pod`. Fails if it is not running there.
 pub fn find_process(pod: &str, program: &str) -> anyhow::Result<Pid> {
     let host = format!("HOSTNAME={pod}");
     for entry in fs::read_dir("/proc")? {
         let path = entry?.path();
-        // Processes come and go.
+        // The process may have exited since the listing.
         let read = |name: &str| fs::read(path.join(name)).unwrap_or_default();
         let mut environment = read("environ");
         environment.insert(0, 0);
@@ -31,23 +28,23 @@ pub fn find_process(pod: &str, program: &str) -> anyhow::Result<Pid> {
             let pid = path
                 .file_name()
                 .and_then(|name| name.to_str()?.parse().ok());
-            return pid.and_then(Pid::from_raw).context("it has a number");
+            return pid
+                .and_then(Pid::from_raw)
+                .context("a process directory is named by its PID");
         }
     }
-    bail!("{program} does not run in {pod}")
+    bail!("{program} is not running in {pod}")
 }
 
-/// Opens a connection as a program of the pod would that `pid` runs in. It stays in the pod's network, whoever uses it.
-///
-/// # Errors
-/// The pod is gone, or nobody takes the connection.
+/// Connects from the network namespace of `pid`. The socket stays in that namespace on any thread.
+/// Fails if the pod is gone, or the connection does.
 pub fn connect_from(pid: Pid, to: SocketAddr) -> anyhow::Result<TcpStream> {
     let network = NetNamespace::from(File::open(format!("/proc/{}/ns/net", pid.as_raw_pid()))?);
     let open = || {
         network.enter()?;
         TcpStream::connect_timeout(&to, CONNECT_TIMEOUT)
     };
-    // A thread's network is its own: the caller stays where it is.
+    // A network namespace is per thread, so the calling thread stays in its own.
     let opened = std::thread::scope(|scope| scope.spawn(open).join());
     let stream = opened.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
     stream.set_nodelay(true)?;

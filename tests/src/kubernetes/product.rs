@@ -1,4 +1,4 @@
-//! The product on the node: its images, of the binaries that all tests run, and its charts, by Helm.
+//! Maille on the test node: its images, built from the binaries under test, and its Helm charts.
 
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
@@ -12,15 +12,13 @@ use super::{COMMAND_TIMEOUT, Image, Kubernetes};
 use crate::binaries::{Binaries, repository};
 use crate::process::{self, ProcessOutput};
 
-/// What stands before and behind the images' names.
+/// The registry and tag of the images.
 const REGISTRY: &str = "localhost";
 const TAG: &str = "dev";
 
 impl Kubernetes {
-    /// Brings `localhost/maille-controller:dev`, `localhost/maille-proxy:dev` and `localhost/maille-init:dev` to the node.
-    ///
-    /// # Errors
-    /// An image cannot be made, or the container runtime refuses it.
+    /// Loads `localhost/maille-{controller,proxy,init}:dev` into the node. Fails if the build or
+    /// import does.
     pub async fn load_product(&self) -> anyhow::Result<()> {
         static ARCHIVES: OnceCell<Vec<PathBuf>> = OnceCell::const_new();
         let archives = ARCHIVES.get_or_try_init(build_product_images).await?.iter();
@@ -28,20 +26,15 @@ impl Kubernetes {
         try_join_all(loading).await.map(drop)
     }
 
-    /// Brings `localhost/envoy:dev` to the node.
-    ///
-    /// # Errors
-    /// The image cannot be made, or the container runtime refuses it.
+    /// Loads `localhost/envoy:dev` into the node. Fails if the build or import does.
     pub async fn load_envoy(&self) -> anyhow::Result<()> {
         static ARCHIVES: OnceCell<PathBuf> = OnceCell::const_new();
         self.load_image(ARCHIVES.get_or_try_init(build_envoy_image).await?)
             .await
     }
 
-    /// Runs the command line on the node, as an administrator with a kubeconfig would; answers what it printed.
-    ///
-    /// # Errors
-    /// It fails; the error has all that it said.
+    /// Runs the CLI on the node with the administrator's kubeconfig, and returns its stdout. Fails
+    /// with all of its output.
     pub async fn maille(&self, arguments: &[&str]) -> anyhow::Result<String> {
         let kubeconfig = format!("--kubeconfig={}", self.kubeconfig().display());
         let mut args = vec![kubeconfig.as_str()];
@@ -57,10 +50,8 @@ impl Kubernetes {
         Ok(output.stdout)
     }
 
-    /// Runs the same program as somebody who types `kubectl maille`, and is an administrator of another mesh, too.
-    ///
-    /// # Errors
-    /// As [`Kubernetes::maille`], or kubectl does not find it.
+    /// Runs the CLI as `kubectl maille`, for a user who also administers another mesh. Fails as
+    /// [`Kubernetes::maille`], or if kubectl does not find the plugin.
     pub async fn kubectl_maille(&self, arguments: &[&str]) -> anyhow::Result<String> {
         let home = tempfile::tempdir_in(self.directory())?;
         std::fs::create_dir_all(home.path().join(".config/maille"))?;
@@ -80,10 +71,7 @@ impl Kubernetes {
         Ok(output.stdout)
     }
 
-    /// Puts the plugin that redirects into the node's network, or takes it out of there: `remove`.
-    ///
-    /// # Errors
-    /// The node is not so within two minutes.
+    /// Installs the CNI plugin, or with `remove` uninstalls it. Fails after two minutes.
     pub async fn install_cni(&self, remove: bool) -> anyhow::Result<()> {
         let dir = self.directory().join("configuration");
         let dir = dir.display();
@@ -96,10 +84,7 @@ impl Kubernetes {
             .await
     }
 
-    /// Has Helm do something with this cluster: `tests/peers/helm/helm.py` says what there is.
-    ///
-    /// # Errors
-    /// Helm refuses; the error is its own.
+    /// Runs a Helm action of `tests/peers/helm/helm.py` on this cluster. Fails with Helm's error.
     pub async fn helm(&self, action: &str, arguments: Value) -> anyhow::Result<Value> {
         let (python, args) = helm_command(&self.kubeconfig(), action, &arguments)?;
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
@@ -107,7 +92,8 @@ impl Kubernetes {
     }
 }
 
-/// Makes the product's archives, of binaries without what only a debugger reads: it is more than half of them, and every cluster has a copy.
+/// Builds the product's image archives. Strips debug info, because it is more than half of each
+/// binary, and every cluster gets a copy.
 async fn build_product_images() -> anyhow::Result<Vec<PathBuf>> {
     let binaries = binaries_dir()?;
     let work = tempfile::tempdir_in(&binaries)?;
@@ -131,7 +117,11 @@ async fn build_product_images() -> anyhow::Result<Vec<PathBuf>> {
     let arguments = [work.path(), &archives, registry, tag];
     let script = repository("cli/packaging/images");
     let output = process::run(&script, &arguments, COMMAND_TIMEOUT).await?;
-    ensure!(output.code == Some(0), "making images: {}", output.stderr);
+    ensure!(
+        output.code == Some(0),
+        "cannot build the images: {}",
+        output.stderr
+    );
     output
         .stdout
         .lines()
@@ -139,7 +129,7 @@ async fn build_product_images() -> anyhow::Result<Vec<PathBuf>> {
         .collect()
 }
 
-/// Makes Envoy's.
+/// Builds Envoy's image archive.
 async fn build_envoy_image() -> anyhow::Result<PathBuf> {
     let work = tempfile::tempdir_in(binaries_dir()?)?;
     let image = Image::new("localhost/envoy:dev", &["/usr/bin/envoy"]);
@@ -147,7 +137,8 @@ async fn build_envoy_image() -> anyhow::Result<PathBuf> {
     cache_archive(&image.archive(work.path())?)
 }
 
-/// Puts an archive where it is there for every cluster of this process. Another process may read the one of before: that one keeps its file.
+/// Moves an archive to where all clusters of this process find it. The rename does not disturb
+/// another process that is reading the previous file.
 fn cache_archive(archive: &Path) -> anyhow::Result<PathBuf> {
     let directory = binaries_dir()?.join("images");
     std::fs::create_dir_all(&directory)?;
@@ -156,23 +147,20 @@ fn cache_archive(archive: &Path) -> anyhow::Result<PathBuf> {
     Ok(cached)
 }
 
-/// Where cargo has put the product's binaries.
+/// Returns the directory of the product's binaries.
 fn binaries_dir() -> anyhow::Result<PathBuf> {
     let controller = Binaries::get().controller();
     let directory = controller.parent().context("a binary is in a directory")?;
     Ok(directory.to_owned())
 }
 
-/// Has Helm do something that needs no cluster: `lint` or `render`.
-///
-/// # Errors
-/// Helm refuses; the error is its own.
+/// Runs a Helm action that needs no cluster: `lint` or `render`. Fails with Helm's error.
 pub async fn helm(action: &str, arguments: Value) -> anyhow::Result<Value> {
     let (python, args) = helm_command(Path::new("-"), action, &arguments)?;
     helm_result(action, process::run(&python, &args, COMMAND_TIMEOUT).await?)
 }
 
-/// The program, and what it is told.
+/// Returns the program and arguments of a Helm action.
 fn helm_command(
     kubeconfig: &Path,
     action: &str,
@@ -203,7 +191,7 @@ fn helm_result(action: &str, output: ProcessOutput) -> anyhow::Result<Value> {
         .with_context(|| format!("helm {action}: {}", output.stdout))
 }
 
-/// A chart of the repository.
+/// Returns the path of a chart in the repository.
 pub fn chart(name: &str) -> PathBuf {
     repository("charts").join(name)
 }

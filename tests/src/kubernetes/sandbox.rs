@@ -1,5 +1,6 @@
-//! What a cluster stands on: a network namespace without a way out, a mount namespace whose `/run`, `/var/lib` and `/var/log` are its own, a control
-//! group for its pods, and a directory. All of it is found again by its name, so that what a killed test has left is taken away by the next.
+//! A cluster's sandbox: an isolated network namespace, a mount namespace with private `/run`,
+//! `/var/lib` and `/var/log`, a cgroup for the pods, and a directory. All share one name, so that
+//! the next test can remove what a killed test left behind.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -17,19 +18,20 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::settings::{NODE_ADDRESS, SERVICE_CIDR};
 
-/// What every name begins with; the test's pid and a number follow.
+/// The prefix of every sandbox name. The test's PID and a counter follow.
 const PREFIX: &str = "maille-k8s-";
 const CGROUPS: &str = "/sys/fs/cgroup";
-/// What Kubernetes counts for one processor in control groups of version 1.
+/// The cgroup v1 CPU shares that Kubernetes assigns to one processor.
 const CPU_SHARES: usize = 1_024;
-/// How long processes may take to go, once killed.
+/// How long killed processes may take to exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Makes the namespace what a node needs, says so, and holds it. `$1` is the directory, `$2` the node's address, `$3` the services' range.
+/// Sets up the namespaces for a node, prints a newline, and keeps them alive. `$1` is the
+/// directory, `$2` the node's address, and `$3` the service CIDR.
 ///
-/// A kubelet sets six kernel parameters that belong to the whole machine: it finds files that say already what it wants. Without a route to the
-/// services' range there is no way that kube-proxy's rules could change.
+/// The kubelet sets six machine-wide sysctls, so they are covered by files that already have its
+/// values. kube-proxy's rules apply only if there is a route to the service CIDR.
 const SETUP_SCRIPT: &str = r#"
 set -eu
 ip link set lo up
@@ -61,7 +63,7 @@ echo
 exec sleep infinity
 "#;
 
-/// The namespaces, the control group and the directory of one cluster. They are taken away when it is dropped.
+/// The namespaces, cgroup and directory of one cluster. Dropping this removes them.
 #[derive(Debug)]
 pub(super) struct Sandbox {
     name: String,
@@ -74,14 +76,15 @@ pub(super) struct Sandbox {
 pub(super) struct NetNamespace(File);
 
 impl From<File> for NetNamespace {
-    /// The namespace that the file is.
+    /// Wraps an open namespace file.
     fn from(file: File) -> NetNamespace {
         NetNamespace(file)
     }
 }
 
 impl NetNamespace {
-    /// Moves the calling thread there; what it opens and starts from now on is in it.
+    /// Moves the calling thread, and the sockets and processes it creates later, into the
+    /// namespace.
     pub(super) fn enter(&self) -> std::io::Result<()> {
         let kind = Some(LinkNameSpaceType::Network);
         Ok(move_into_link_name_space(self.0.as_fd(), kind)?)
@@ -93,7 +96,7 @@ impl NetNamespace {
 }
 
 impl Sandbox {
-    /// Makes them, and takes away what killed tests have left of theirs.
+    /// Creates a sandbox, after removing those that killed tests left behind.
     pub(super) fn create() -> anyhow::Result<Sandbox> {
         remove_abandoned();
         static NEXT_ID: AtomicU32 = AtomicU32::new(0);
@@ -101,27 +104,27 @@ impl Sandbox {
         create(format!("{PREFIX}{}-{number}", std::process::id()))
     }
 
-    /// Its network.
+    /// Opens the network namespace.
     pub(super) fn network(&self) -> std::io::Result<NetNamespace> {
         File::open(Path::new("/run/netns").join(&self.name)).map(NetNamespace)
     }
 
-    /// Where the cluster keeps everything.
+    /// Returns the directory of the cluster's state.
     pub(super) fn directory(&self) -> &Path {
         &self.directory
     }
 
-    /// The process that holds it.
+    /// Returns the PID of the process that keeps the namespaces alive.
     pub(super) fn holder_pid(&self) -> u32 {
         self.holder.id()
     }
 
-    /// The control group of its pods, from the root of every hierarchy.
+    /// Returns the pods' cgroup path, relative to the root of each hierarchy.
     pub(super) fn cgroup(&self) -> String {
         format!("/{}", self.name)
     }
 
-    /// What to start, and with which first arguments, so that `program` runs in it.
+    /// Returns the command and first arguments that run `program` in the sandbox.
     pub(super) fn nsenter_command(&self, program: &Path) -> (PathBuf, Vec<OsString>) {
         let holder = self.holder.id().to_string();
         let mut arguments: Vec<OsString> = Vec::new();
@@ -135,7 +138,7 @@ impl Drop for Sandbox {
     fn drop(&mut self) {
         remove(&self.name);
         if let Err(error) = self.holder.wait() {
-            eprintln!("{}: its holder is not to be waited for: {error}", self.name);
+            eprintln!("{}: cannot wait for the holder process: {error}", self.name);
         }
     }
 }
@@ -147,15 +150,17 @@ fn create(name: String) -> anyhow::Result<Sandbox> {
     }
     for hierarchy in hierarchies() {
         let cgroup = hierarchy.join(&name);
-        std::fs::create_dir_all(&cgroup).with_context(|| format!("making {}", cgroup.display()))?;
-        // A new one of version 1 has no processors and no memory: nothing could run in it.
+        std::fs::create_dir_all(&cgroup)
+            .with_context(|| format!("cannot create {}", cgroup.display()))?;
+        // A new v1 cpuset has no CPUs and no memory nodes, so nothing could run in it.
         for file in ["cpuset.cpus", "cpuset.mems"] {
             let parent_value = std::fs::read(hierarchy.join(file));
             if let Ok(value) = parent_value {
                 std::fs::write(cgroup.join(file), value)?;
             }
         }
-        // On a node, pods weigh as much as it has processors. A new group weighs as much as a single thread of the programs beside it.
+        // On a real node, the pods' weight is the CPU count. A new cgroup weighs only as much as
+        // one thread outside it.
         let shares = cgroup.join("cpu.shares");
         if shares.exists() {
             let processors = std::thread::available_parallelism()?.get();
@@ -165,7 +170,7 @@ fn create(name: String) -> anyhow::Result<Sandbox> {
     let status = Command::new("ip").args(["netns", "add", &name]).status()?;
     ensure!(
         status.success(),
-        "a network namespace cannot be made: this needs root"
+        "cannot create a network namespace: this needs root"
     );
     let mut holder = Command::new("nsenter")
         .arg(format!("--net=/run/netns/{name}"))
@@ -191,17 +196,17 @@ fn create(name: String) -> anyhow::Result<Sandbox> {
         holder,
     };
     ready
-        .context("its output is piped")?
+        .context("stdout is piped")?
         .context("the node's file systems and network cannot be set up")?;
     Ok(sandbox)
 }
 
 fn directory(name: &str) -> PathBuf {
-    // Sockets live below it, whose paths may not be long.
+    // Keep the path short, because Unix sockets are created below it.
     std::env::temp_dir().join(name)
 }
 
-/// The roots of the control groups: one for all, or one for each controller and the one of version 2 beside them.
+/// Returns the cgroup roots: the unified one, or one per v1 controller plus the v2 one.
 fn hierarchies() -> Vec<PathBuf> {
     let root = PathBuf::from(CGROUPS);
     if root.join("cgroup.controllers").exists() {
@@ -212,7 +217,7 @@ fn hierarchies() -> Vec<PathBuf> {
     entries.filter(|path| path.is_dir()).collect()
 }
 
-/// Takes away what tests have left that live no more.
+/// Removes the sandboxes of test processes that have exited.
 fn remove_abandoned() {
     let found = std::fs::read_dir("/run/netns")
         .into_iter()
@@ -232,14 +237,14 @@ fn remove_abandoned() {
     }
 }
 
-/// Ends every process of the cluster, and removes what it stood on. What does not go is named.
+/// Kills every process of a cluster and removes its sandbox. Logs whatever remains.
 fn remove(name: &str) {
     let deadline = Instant::now() + EXIT_TIMEOUT;
     loop {
         let processes = processes(name);
         for pid in &processes {
             if let Some(pid) = Pid::from_raw(*pid) {
-                // It may have gone since.
+                // The process may have exited already.
                 kill_process(pid, Signal::KILL).ok();
             }
         }
@@ -247,14 +252,14 @@ fn remove(name: &str) {
             break;
         }
         if Instant::now() > deadline {
-            eprintln!("{name}: processes {processes:?} do not end");
+            eprintln!("{name}: processes {processes:?} did not exit");
             break;
         }
         std::thread::sleep(POLL_INTERVAL);
     }
     let deleted = Command::new("ip").args(["netns", "delete", name]).status();
     if !deleted.is_ok_and(|status| status.success()) {
-        eprintln!("{name}: the network namespace stays");
+        eprintln!("{name}: cannot delete the network namespace");
     }
     for hierarchy in hierarchies() {
         while remove_cgroup(&hierarchy.join(name)).is_err() && Instant::now() < deadline {
@@ -266,7 +271,7 @@ fn remove(name: &str) {
     }
 }
 
-/// Every process in its network namespace or in its control group, but for those that have ended and are not waited for yet.
+/// Returns every process in the sandbox's network namespace or cgroup, except zombies.
 fn processes(name: &str) -> Vec<i32> {
     let network = std::fs::metadata(Path::new("/run/netns").join(name)).map(|one| one.st_ino());
     let group = format!("/{name}");
@@ -289,7 +294,7 @@ fn processes(name: &str) -> Vec<i32> {
     .collect()
 }
 
-/// Removes a group with all that is below it.
+/// Removes a cgroup recursively.
 fn remove_cgroup(group: &Path) -> std::io::Result<()> {
     if !group.exists() {
         return Ok(());

@@ -1,23 +1,23 @@
-//! The addresses of every cluster (each is alone in its network namespace), and what its parts are told.
+//! The config of the cluster's components. Every cluster has its own network namespace, so all use
+//! the same addresses.
 
 use std::path::Path;
 
 use serde_json::{Value, json};
 
 pub(super) const NODE: &str = "node1";
-/// Where the node is reached.
 pub const NODE_ADDRESS: &str = "10.99.0.1";
 pub(super) const POD_CIDR: &str = "10.244.77.0/24";
 const POD_CIDR_V6: &str = "fd00:77::/64";
 pub(super) const SERVICE_CIDR: &str = "10.96.0.0/16";
-/// For services that ask for both families.
+/// For dual-stack services.
 pub(super) const SERVICE_CIDR_V6: &str = "fd00:96::/112";
-/// The first address of the former: the API server's.
+/// The API server's service address, which is the first of `SERVICE_CIDR`.
 pub(super) const API_SERVICE_IP: &str = "10.96.0.1";
-/// Debian's place for network plugins.
+/// Where Debian installs CNI plugins.
 pub(super) const CNI_PLUGIN_DIR: &str = "/usr/lib/cni";
 
-/// The container runtime's, in TOML.
+/// Returns containerd's config, in TOML.
 pub(super) fn containerd(directory: &Path) -> String {
     let directory = directory.display();
     format!(
@@ -45,7 +45,7 @@ runtime_type = "io.containerd.runc.v2"
     )
 }
 
-/// The pods' network.
+/// Returns the CNI config of the pod network.
 pub(super) fn network() -> Value {
     json!({
         "cniVersion": "0.4.0",
@@ -64,7 +64,7 @@ pub(super) fn network() -> Value {
     })
 }
 
-/// The kubelet's. `files` holds its certificates, `cgroup` must exist.
+/// Returns the kubelet's config. `pki_dir` holds its certificates, and `cgroup` must exist.
 pub(super) fn kubelet(directory: &Path, pki_dir: &Path, cgroup: &str) -> Value {
     let eviction = json!({
         "memory.available": "50Mi",
@@ -86,7 +86,7 @@ pub(super) fn kubelet(directory: &Path, pki_dir: &Path, cgroup: &str) -> Value {
         "authorization": {"mode": "Webhook"},
         "tlsCertFile": pki_dir.join("kubelet.crt"),
         "tlsPrivateKeyFile": pki_dir.join("kubelet.key"),
-        // From 1.35 on it refuses the first version of control groups else.
+        // Since 1.35, the kubelet otherwise rejects cgroup v1.
         "failCgroupV1": false,
         "cgroupDriver": "cgroupfs",
         "cgroupRoot": cgroup,
@@ -105,7 +105,7 @@ pub(super) fn kubelet(directory: &Path, pki_dir: &Path, cgroup: &str) -> Value {
     })
 }
 
-/// kube-proxy's.
+/// Returns kube-proxy's config.
 pub(super) fn proxy(kubeconfig: &Path) -> Value {
     json!({
         "apiVersion": "kubeproxy.config.k8s.io/v1alpha1",
@@ -122,7 +122,7 @@ pub(super) fn proxy(kubeconfig: &Path) -> Value {
     })
 }
 
-/// What answers names.
+/// Returns CoreDNS's Corefile.
 pub(super) fn coredns(kubeconfig: &Path) -> String {
     let kubeconfig = kubeconfig.display();
     format!(

@@ -1,4 +1,4 @@
-//! Volumes, as an administrator makes them where nothing makes any by itself.
+//! Statically provisioned PersistentVolumes.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, chown};
@@ -7,16 +7,14 @@ use serde_json::json;
 
 use super::Kubernetes;
 
-/// Whom the controllers' images run as.
+/// The user that the controller image runs as.
 const CONTROLLER_UID: u32 = 2741;
-/// What is made in them belongs to the pod's group, too: a kubelet makes folders as root.
+/// Setgid, so that the directories that the kubelet creates as root belong to the pod's group.
 const MODE: u32 = 0o2770;
 
 impl Kubernetes {
-    /// Makes a volume for each of these claims of a namespace, which may come later.
-    ///
-    /// # Errors
-    /// A directory cannot be made, or the API server refuses.
+    /// Creates a volume for each of these claims, which need not exist yet. Fails if a directory
+    /// cannot be created, or the API server rejects a volume.
     pub async fn create_volumes(&self, namespace: &str, claims: &[&str]) -> anyhow::Result<()> {
         let mut volumes = Vec::new();
         for claim in claims {

@@ -15,7 +15,7 @@ use tokio::sync::Mutex;
 use crate::page::Page;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// Ends the background jobs of a script that fails or is stopped before its own clean-up.
+/// Kills the background jobs of a script that fails or is stopped before its own clean-up.
 const PRELUDE: &str = "trap 'kill -9 $(jobs -p) 2>/dev/null || true' EXIT";
 
 /// Both pages use the same fixed ports.

@@ -1,4 +1,4 @@
-//! Every link leads somewhere, and every page can be found.
+//! Checks that every link resolves and that the index lists every page.
 
 use anyhow::ensure;
 use maille_tests::binaries::repository;

@@ -1,5 +1,5 @@
-//! The documentation is true: its commands run, its examples are valid, its links resolve, and the
-//! CLI reference matches the binaries.
+//! Documentation tests: commands run, examples are valid, links resolve, and the CLI reference
+//! matches the binaries.
 
 mod cli_reference;
 mod commands;

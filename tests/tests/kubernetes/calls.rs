@@ -1,4 +1,4 @@
-//! Callers call all the while, and whatever happens costs none of their calls. For that these tests have the machine to themselves.
+//! Tests that no request fails under continuous traffic. They need the machine to themselves.
 
 mod envoy;
 mod faults;

@@ -1,5 +1,5 @@
-//! `maille check` tells the truth on Kubernetes: each step breaks something and sees the right
-//! check report it.
+//! Tests of `maille check` on Kubernetes. Each step breaks something and expects the right check to
+//! report it.
 
 mod installed;
 mod preflight;

@@ -1,4 +1,4 @@
-//! The command line on a cluster, by a kubeconfig and nothing else: from an empty cluster to one without Maille again.
+//! The CLI with only a kubeconfig, from installation on an empty cluster to uninstallation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -14,13 +14,13 @@ use serde_json::{Value, json};
 
 use crate::install::{SETTLE_TIMEOUT, SYSTEM, prepare_namespace, values};
 
-/// Templates to text.
+/// Time to render the chart templates.
 const RENDER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Three controllers on a busy machine.
+/// Time for three controllers to start on a busy machine.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The command line as an administrator types it.
+/// Runs the CLI with the administrator's kubeconfig.
 async fn maille(cluster: &Kubernetes, arguments: &[&str]) -> anyhow::Result<ProcessOutput> {
     let kubeconfig = cluster.kubeconfig();
     let kubeconfig = kubeconfig.to_string_lossy();
@@ -29,7 +29,7 @@ async fn maille(cluster: &Kubernetes, arguments: &[&str]) -> anyhow::Result<Proc
     cluster.on_node(&Binaries::get().cli(), &args).await
 }
 
-/// The same, where it must do what it was asked.
+/// Runs the CLI, expects success, and returns its stdout.
 async fn maille_ok(cluster: &Kubernetes, arguments: &[&str]) -> anyhow::Result<String> {
     let output = maille(cluster, arguments).await?;
     let command = arguments.join(" ");
@@ -42,22 +42,23 @@ async fn maille_ok(cluster: &Kubernetes, arguments: &[&str]) -> anyhow::Result<S
     Ok(output.stdout)
 }
 
-/// Waits until every check passes. One of them waits for controllers that are starting itself, and on a busy machine that is not long enough.
+/// Waits until every check passes. The CLI's own wait for starting controllers is too short on a
+/// busy machine.
 async fn wait_until_healthy(cluster: &Kubernetes) -> anyhow::Result<String> {
-    wait::until_slow("the check is green", START_TIMEOUT, async || {
+    wait::until_slow("all checks pass", START_TIMEOUT, async || {
         maille_ok(cluster, &["check", "--wait", "60s"]).await
     })
     .await
 }
 
-/// The checks of a report, by their names.
+/// Finds a check in a report by name.
 fn find_check<'a>(report: &'a Value, name: &str) -> anyhow::Result<&'a Value> {
     let checks = report["checks"].as_array().context("a report has checks")?;
     let found = checks.iter().find(|check| check["name"] == name);
     found.with_context(|| format!("no check {name}: {report}"))
 }
 
-/// What Helm makes of a chart, without what belongs to `helm test`.
+/// Renders a chart with Helm, omitting the `helm test` hooks.
 async fn render_with_helm(name: &str, values: &Value) -> anyhow::Result<BTreeSet<String>> {
     let render = json!({"chart": chart(name), "name": name, "namespace": SYSTEM, "values": values});
     let files: BTreeMap<String, String> = serde_json::from_value(helm("render", render).await?)?;
@@ -75,7 +76,8 @@ async fn render_with_helm(name: &str, values: &Value) -> anyhow::Result<BTreeSet
     Ok(objects)
 }
 
-/// The same by the command line, without what Helm keeps for itself: the namespace and the chosen values.
+/// Renders a chart with the CLI, omitting the namespace and the stored values, which Helm manages
+/// itself.
 async fn render_with_cli(command: &[&str], values: &Value) -> anyhow::Result<BTreeSet<String>> {
     let file = tempfile::NamedTempFile::new()?;
     std::fs::write(file.path(), values.to_string())?;
@@ -95,7 +97,7 @@ async fn render_with_cli(command: &[&str], values: &Value) -> anyhow::Result<BTr
         .collect())
 }
 
-/// Both have to make the same of these values.
+/// Checks that Helm and the CLI render the same objects from `values`.
 async fn compare(chart: &str, command: &[&str], values: Value) -> anyhow::Result<()> {
     let ours = render_with_cli(command, &values).await?;
     let theirs = render_with_helm(chart, &values).await?;
@@ -126,7 +128,8 @@ async fn helm_and_the_cli_render_the_same_objects() -> anyhow::Result<()> {
     compare("maille-cni", &command, plugin).await
 }
 
-/// The injector is asked about pods of namespaces with the label, which the controllers keep in step with the annotation.
+/// Waits for the namespace label that enables the injector. Controllers sync it from the
+/// annotation.
 pub(crate) async fn wait_for_label(cluster: &Kubernetes, namespace: &str) -> anyhow::Result<()> {
     wait::until_slow("the namespace has its label", SETTLE_TIMEOUT, async || {
         let labels = ["get", "namespace", namespace, "--show-labels"];
@@ -137,7 +140,7 @@ pub(crate) async fn wait_for_label(cluster: &Kubernetes, namespace: &str) -> any
     .await
 }
 
-/// Marks a namespace in its file, and starts a pod there.
+/// Enables injection in a namespace's manifest, and starts a pod there.
 async fn run_meshed_pod(cluster: &Kubernetes) -> anyhow::Result<()> {
     let file = cluster.directory().join("shop.yaml");
     std::fs::write(
@@ -172,10 +175,11 @@ async fn run_meshed_pod(cluster: &Kubernetes) -> anyhow::Result<()> {
     ready.map(drop)
 }
 
-/// Waits until the check of who is called in plain text warns, or does not.
+/// Waits until the plaintext check gives a warning that starts with `warning`, or none if it is
+/// empty.
 async fn wait_for_plaintext_warning(cluster: &Kubernetes, warning: &str) -> anyhow::Result<()> {
     wait::until_slow(
-        "the check sees who is refused",
+        "the plaintext check has the expected result",
         SETTLE_TIMEOUT,
         async || {
             let report = maille_ok(cluster, &["check", "-o", "json"]).await?;
@@ -193,13 +197,14 @@ async fn wait_for_plaintext_warning(cluster: &Kubernetes, warning: &str) -> anyh
     .await
 }
 
-/// The API server has no sidecar: a strict mesh refuses to be its webhook until somebody says otherwise.
+/// The API server has no sidecar, so strict mTLS blocks its calls to a meshed webhook until an
+/// override allows them.
 async fn check_webhook_backend(cluster: &Kubernetes) -> anyhow::Result<()> {
     let service = json!({
         "apiVersion": "v1", "kind": "Service", "metadata": {"name": "web", "namespace": "shop"},
         "spec": {"selector": {"app": "web"}, "ports": [{"port": 443, "targetPort": 8080}]},
     });
-    // Nobody makes such objects, so it is never called.
+    // No such objects are created, so the webhook is never called.
     let rule = json!({"apiGroups": ["mesh.test"], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["trials"]});
     let webhook = json!({
         "name": "trials.mesh.test", "rules": [rule], "admissionReviewVersions": ["v1"], "sideEffects": "None",
@@ -216,7 +221,7 @@ async fn check_webhook_backend(cluster: &Kubernetes) -> anyhow::Result<()> {
             "spec": {"mtls": {"mode": "Strict", "overrides": [open]}},
         })
     };
-    // The Service's own port is not what its pods are called at.
+    // An override must name the pod's port, not the Service's.
     for object in [service, webhooks, permissive_on(443)] {
         cluster.apply(&object.to_string()).await?;
     }
@@ -225,7 +230,7 @@ async fn check_webhook_backend(cluster: &Kubernetes) -> anyhow::Result<()> {
     wait_for_plaintext_warning(cluster, "").await
 }
 
-/// The mesh gets another root: every namespace and the API server trust both then, and pods get sidecars as before.
+/// Rotates the root CA. Namespaces and the API server trust both roots, and injection still works.
 async fn rotate_root(cluster: &Kubernetes) -> anyhow::Result<()> {
     maille_ok(cluster, &["ca", "rotate"]).await?;
     let pem = r"jsonpath={.data.roots\.pem}";
@@ -253,7 +258,8 @@ async fn rotate_root(cluster: &Kubernetes) -> anyhow::Result<()> {
     wait_until_healthy(cluster).await.map(drop)
 }
 
-/// For API servers that have no way to the pods' network. A controller has its pod's name there, not its node's.
+/// For API servers that cannot reach the pod network. Controllers keep their pod's name, not the
+/// node's.
 #[test]
 fn controllers_work_on_the_host_network() -> anyhow::Result<()> {
     Kubernetes::shared(async |cluster| {
@@ -270,7 +276,7 @@ fn controllers_work_on_the_host_network() -> anyhow::Result<()> {
     })
 }
 
-/// Has the API server read what other installations consist of. Nothing of it is made.
+/// Validates the manifests of other install options with a server-side dry run.
 async fn dry_run_options(cluster: &Kubernetes) -> anyhow::Result<()> {
     let options = "--set=injector.linkerdCompat=true,cni.enabled=true,hosts.service=LoadBalancer,hosts.sourceRanges={10.0.0.0/8},openshift=true";
     let manifests = maille_ok(cluster, &["install", "--ha", options]).await?;
@@ -281,7 +287,7 @@ async fn dry_run_options(cluster: &Kubernetes) -> anyhow::Result<()> {
     cluster.kubectl(&dry_run).await.map(drop)
 }
 
-/// The controllers answer by whichever way they are asked.
+/// Checks each way of reaching the controllers.
 async fn query_controllers(cluster: &Kubernetes) -> anyhow::Result<()> {
     let members = cluster.kubectl_maille(&["members", "-o", "json"]).await?;
     let members: Value = serde_json::from_str(&members)?;
@@ -292,7 +298,7 @@ async fn query_controllers(cluster: &Kubernetes) -> anyhow::Result<()> {
     maille_ok(cluster, &["get", "all", "-A"]).await?;
     let args = ["--endpoint", "maille-controller-1", "ca", "verify"];
     maille_ok(cluster, &args).await?;
-    // Whichever is away, another one is asked.
+    // The CLI fails over to another controller.
     let delete = [
         "-n",
         SYSTEM,
@@ -305,24 +311,24 @@ async fn query_controllers(cluster: &Kubernetes) -> anyhow::Result<()> {
     maille_ok(cluster, &["proxies"]).await.map(drop)
 }
 
-/// The values that were chosen stay, and what Kubernetes cannot do is refused.
+/// Checks that an upgrade keeps the chosen values and rejects changes that Kubernetes cannot apply.
 async fn upgrade(cluster: &Kubernetes) -> anyhow::Result<()> {
     let grown = maille(cluster, &["upgrade", "--set", "storage.size=5Gi"]).await?;
     ensure!(
         grown.code == Some(4) && grown.stdout.is_empty(),
-        "Kubernetes would refuse it: {grown:?}"
+        "Kubernetes would reject this upgrade: {grown:?}"
     );
     let upgrade = maille_ok(cluster, &["upgrade", "--set", "log.level=debug"]).await?;
     ensure!(
         upgrade.contains("trustDomain: mesh.test"),
-        "the values are forgotten: {upgrade}"
+        "the values were lost: {upgrade}"
     );
     cluster.apply(&upgrade).await?;
-    // An upgrade takes one controller after the other.
+    // An upgrade restarts the controllers one at a time.
     wait_until_healthy(cluster).await.map(drop)
 }
 
-/// Pods keep the mesh where it is. Then it goes, but for its keys.
+/// Checks that meshed pods block an uninstall, and that a forced one removes all but the keys.
 async fn check_uninstall(cluster: &Kubernetes) -> anyhow::Result<()> {
     let rejected = maille(cluster, &["uninstall"]).await?;
     ensure!(
@@ -330,7 +336,7 @@ async fn check_uninstall(cluster: &Kubernetes) -> anyhow::Result<()> {
         "{rejected:?}"
     );
 
-    // What is switched off is not taken away by `kubectl apply`.
+    // `kubectl apply` does not prune the objects of a disabled feature.
     let off = maille(cluster, &["upgrade", "--set", "injector.enabled=false"]).await?;
     let webhook = "mutatingwebhookconfigurations.admissionregistration.k8s.io/maille-injector";
     let removal = format!("kubectl delete -n {SYSTEM} {webhook}\n");
@@ -363,7 +369,7 @@ async fn check_uninstall(cluster: &Kubernetes) -> anyhow::Result<()> {
         .await?;
     ensure!(
         secrets.contains("maille-secrets"),
-        "the keys are gone: {secrets}"
+        "the keys were deleted: {secrets}"
     );
     Ok(())
 }
@@ -415,7 +421,9 @@ fn the_cli_installs_upgrades_and_uninstalls_the_mesh() -> anyhow::Result<()> {
         let typo = "config.maille.dev/proxy-memory-limt";
         let set = ["annotate", "namespace", "shop", &format!("{typo}=1Gi")];
         let rejected = cluster.kubectl(&set).await.err();
-        let rejected = rejected.context("there is no such setting")?.to_string();
+        let rejected = rejected
+            .context("an unknown setting was accepted")?
+            .to_string();
         ensure!(rejected.contains(typo), "{rejected}");
         maille_ok(cluster, &["proxy", "--pod", "web", "-n", "shop", "status"]).await?;
         check_uninstall(cluster).await

@@ -1,4 +1,5 @@
-//! Nodes redirect: a namespace that allows no privilege at all is in the mesh like any other, and a network without the plugin is what it was.
+//! The CNI plugin: pods in a `restricted` namespace join the mesh, and removing the plugin restores
+//! the network configuration.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -11,19 +12,19 @@ use serde_json::{Value, json};
 use crate::calls::getting_started::{NO_IDENTITY, identity, wait_for_responses};
 
 const SHOP: &str = "shop";
-/// Nobody marks it.
+/// A namespace without injection.
 const DESK: &str = "desk";
 const CNI: &str = "maille-cni";
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The configuration of the pods' network.
+/// Returns the path of the pod network's CNI configuration.
 fn cni_config_path(cluster: &Kubernetes) -> PathBuf {
     cluster
         .directory()
         .join("configuration/cni/10-pod.conflist")
 }
 
-/// Has a pod ask for no more than the strictest level of pod security allows.
+/// Makes a pod comply with the `restricted` Pod Security level.
 fn restrict(pod: &mut Value) {
     pod["spec"]["containers"][0]["securityContext"] = json!({
         "allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]},
@@ -38,7 +39,7 @@ fn restrict_deployments(objects: &mut [Value]) {
     }
 }
 
-/// A marked namespace that takes only what the strictest level of pod security allows.
+/// Deploys a server and a client in a meshed namespace that enforces the `restricted` level.
 async fn deploy_shop(cluster: &Kubernetes) -> anyhow::Result<()> {
     let labels =
         json!({"maille.dev/inject": "enabled", "pod-security.kubernetes.io/enforce": "restricted"});
@@ -55,7 +56,7 @@ async fn deploy_shop(cluster: &Kubernetes) -> anyhow::Result<()> {
     result.map(drop)
 }
 
-/// The pod of this label.
+/// Returns the first pod with the given `app` label.
 async fn pod(cluster: &Kubernetes, namespace: &str, app: &str) -> anyhow::Result<Value> {
     let app = format!("app={app}");
     let args = ["-n", namespace, "get", "pods", "-l", &app, "-o", "json"];
@@ -63,12 +64,12 @@ async fn pod(cluster: &Kubernetes, namespace: &str, app: &str) -> anyhow::Result
     Ok(pods["items"][0].clone())
 }
 
-/// What redirects in the network of a deployment's pod.
+/// Returns the NAT rules in the network namespace of a Deployment's pod.
 async fn nat_rules(cluster: &Kubernetes, namespace: &str, app: &str) -> anyhow::Result<String> {
     let pod = pod(cluster, namespace, app).await?;
-    // By its whole name, which no other cluster's pod has.
+    // Use the full name, which is unique across test clusters.
     let name = pod["metadata"]["name"].as_str();
-    let pid = find_process(name.context("there is a pod")?, "maille")?;
+    let pid = find_process(name.context("no such pod")?, "maille")?;
     let target = format!("--target={}", pid.as_raw_nonzero());
     let save = ["--net", &target, "iptables-save", "-t", "nat"];
     let saved = cluster.on_node(Path::new("nsenter"), &save).await?;
@@ -76,7 +77,7 @@ async fn nat_rules(cluster: &Kubernetes, namespace: &str, app: &str) -> anyhow::
     Ok(saved.stdout)
 }
 
-/// Whoever is not in the mesh keeps the network that the pod would have had.
+/// Checks that the plugin adds no rules to pods outside the mesh.
 async fn check_unmeshed_pods(cluster: &Kubernetes) -> anyhow::Result<()> {
     cluster.kubectl(&["create", "namespace", DESK]).await?;
     let guest = caller("guest", "api.shop:80", 20.0, false);
@@ -91,27 +92,33 @@ async fn check_unmeshed_pods(cluster: &Kubernetes) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A pod whose network was made without the plugin never gets as far as its application, and its status says what to do.
+/// Checks that a pod networked without the plugin never starts its application, and that its status
+/// says what to do.
 async fn check_unredirected_pod_is_blocked(cluster: &Kubernetes) -> anyhow::Result<()> {
     let mut late = server_pod("late");
     restrict(&mut late);
     cluster.apply_in(SHOP, vec![late]).await?;
-    wait::until_slow("the pod says why it does not start", TIMEOUT, async || {
-        let status = pod(cluster, SHOP, "late").await?["status"].take();
-        let init = &status["initContainerStatuses"][0];
-        let terminations = ["state", "lastState"].map(|when| &init[when]["terminated"]["message"]);
-        let mut messages = terminations.iter().filter_map(|text| text.as_str());
-        let has_hint = messages.any(|text| text.contains("delete the pod"));
-        ensure!(has_hint, "{status}");
-        let application = &status["containerStatuses"][0]["state"];
-        let is_waiting = application["waiting"]["reason"] == "PodInitializing";
-        ensure!(is_waiting, "{application}");
-        anyhow::Ok(())
-    })
+    wait::until_slow(
+        "the pod reports why it does not start",
+        TIMEOUT,
+        async || {
+            let status = pod(cluster, SHOP, "late").await?["status"].take();
+            let init = &status["initContainerStatuses"][0];
+            let terminations =
+                ["state", "lastState"].map(|when| &init[when]["terminated"]["message"]);
+            let mut messages = terminations.iter().filter_map(|text| text.as_str());
+            let has_hint = messages.any(|text| text.contains("delete the pod"));
+            ensure!(has_hint, "{status}");
+            let application = &status["containerStatuses"][0]["state"];
+            let is_waiting = application["waiting"]["reason"] == "PodInitializing";
+            ensure!(is_waiting, "{application}");
+            anyhow::Ok(())
+        },
+    )
     .await
 }
 
-/// The same of a pod that somebody makes anew: it makes room until there is one that is redirected.
+/// Checks that such a pod of a Deployment is evicted until a replacement is redirected.
 async fn check_unredirected_pod_is_evicted(cluster: &Kubernetes) -> anyhow::Result<()> {
     let mut hasty = server("hasty", 1);
     restrict_deployments(&mut hasty);
@@ -140,7 +147,7 @@ fn unprivileged_pods_join_the_mesh_with_the_cni_plugin() -> anyhow::Result<()> {
         cluster.apply(&manifests).await?;
         cluster.maille(&["check"]).await?;
         deploy_shop(cluster).await?;
-        // What looks whether the pod is redirected lets nothing start before.
+        // The container that verifies the redirection must run first.
         let web = pod(cluster, SHOP, "web").await?;
         let inits = web["spec"]["initContainers"].as_array();
         let names: Vec<_> = inits
@@ -151,9 +158,9 @@ fn unprivileged_pods_join_the_mesh_with_the_cni_plugin() -> anyhow::Result<()> {
         ensure!(names == ["maille-init", "maille-proxy"], "{names:?}");
         check_unmeshed_pods(cluster).await?;
 
-        // Whoever brings the node its network knows nothing of the plugin.
+        // Simulate the network's own installer overwriting the configuration.
         std::fs::write(&network, &before)?;
-        wait::until("the plugin is put in again", TIMEOUT, async || {
+        wait::until("the plugin is added again", TIMEOUT, async || {
             let now = std::fs::read_to_string(&network)?;
             ensure!(now.contains(CNI), "{now}");
             Ok::<_, anyhow::Error>(())
@@ -162,9 +169,11 @@ fn unprivileged_pods_join_the_mesh_with_the_cni_plugin() -> anyhow::Result<()> {
 
         cluster.install_cni(true).await?;
         let after = std::fs::read_to_string(&network)?;
-        ensure!(after == before, "it was {before}, and is {after}");
+        ensure!(after == before, "expected {before}, got {after}");
         let error = cluster.maille(&["check"]).await.err();
-        let error = error.context("no node redirects")?.to_string();
+        let error = error
+            .context("the check passed without the plugin")?
+            .to_string();
         ensure!(error.contains("the CNI plugin is not ready"), "{error}");
         let pods = ["-n", DESK, "delete", "pods", "--all"];
         cluster.kubectl(&pods).await?;

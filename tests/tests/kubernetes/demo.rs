@@ -1,4 +1,4 @@
-//! What `make demo-kubernetes` starts, as a person has it: calls over mutual TLS in its picture, and nothing of it is left after Ctrl-C.
+//! `make demo-kubernetes`: its display shows mTLS requests, and Ctrl-C cleans everything up.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,21 +16,20 @@ use crate::calls::getting_started::identity;
 
 const SHOP: &str = "shop";
 const CLIENTS: [&str; 2] = ["web", "batch"];
-/// The last line of each picture.
+/// The last line of each frame.
 const FRAME_END: &str = "Ctrl-C ends it.";
-/// A cluster, the mesh in it and the shop, on a busy machine.
+/// Time to start the cluster, the mesh and the shop on a busy machine.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
-/// From Ctrl-C to the program's end.
+/// Time from Ctrl-C until the demo exits.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
-/// A look at the machine's rules.
 const IPTABLES_TIMEOUT: Duration = Duration::from_secs(10);
 
 const NETNS_DIR: &str = "/run/netns";
 const CGROUP_DIR: &str = "/sys/fs/cgroup";
 const PROC_DIR: &str = "/proc";
 
-/// Starts the program and presses Ctrl-C once `is_time` says so, by the directory of its cluster and by what it has printed. Answers how it ended and
-/// all that it has printed; an error where the machine still knows of its cluster.
+/// Starts the demo and sends Ctrl-C once `should_interrupt` accepts its cluster directory and
+/// output. Returns the exit status and the output. Fails if the cluster leaks any resource.
 fn run_and_interrupt(
     condition: &str,
     should_interrupt: impl Fn(&Path, &str) -> bool,
@@ -46,10 +45,10 @@ async fn interrupt(
     let rules_before = iptables_rules().await?;
     let logs = tempfile::tempdir()?;
     let program = [Binaries::get().demo_kubernetes()];
-    // In a process group of its own, as a shell starts it: Ctrl-C is for all of the group.
+    // Use a new process group, as a shell does, because Ctrl-C signals the whole group.
     let mut demo = Process::start("demo", logs.path(), Path::new("setsid"), &program)?;
-    let pid = demo.pid().context("nobody has waited for it")?;
-    let group = Pid::from_raw(pid.cast_signed()).context("it has a number")?;
+    let pid = demo.pid().context("the demo has already exited")?;
+    let group = Pid::from_raw(pid.cast_signed()).context("invalid pid")?;
     let cluster = format!("maille-k8s-{pid}-0");
     let directory = std::env::temp_dir().join(&cluster);
 
@@ -61,7 +60,7 @@ async fn interrupt(
     });
     let reached = reached.await;
     let in_use = host_resources(&cluster);
-    // Whatever has come of it: nothing is to be left.
+    // Always send the signal, so that a failed test cleans up too.
     let signalled = kill_process_group(group, Signal::INT);
     let exit = demo.wait_exit(EXIT_TIMEOUT).await;
     reached??;
@@ -74,7 +73,11 @@ async fn interrupt(
         &directory,
     ] {
         let is_used = in_use.iter().any(|resource| resource.starts_with(path));
-        ensure!(is_used, "{} had nothing of it: {in_use:?}", path.display());
+        ensure!(
+            is_used,
+            "the cluster used nothing in {}: {in_use:?}",
+            path.display()
+        );
     }
     let leaked = host_resources(&cluster);
     ensure!(leaked.is_empty(), "{leaked:?} are left\n{}", demo.tail());
@@ -83,19 +86,20 @@ async fn interrupt(
     Ok((exit, demo.log()))
 }
 
-/// Where the machine knows of a cluster: its network, its directory, its control groups, and the processes that are in them or see its mounts.
+/// Lists a cluster's resources on the host: its network namespace, directory and cgroups, and the
+/// processes that are in those cgroups or see its mounts.
 fn host_resources(cluster: &str) -> Vec<PathBuf> {
-    // The first version of control groups has a folder for each controller.
+    // cgroup v1 has a directory for each controller.
     let groups = list_dir(CGROUP_DIR).chain(list_dir(CGROUP_DIR).flat_map(list_dir));
     let paths = list_dir(NETNS_DIR)
         .chain(list_dir(std::env::temp_dir()))
         .chain(groups);
     let named = paths.filter(|path| path.ends_with(cluster));
     let is_in_cluster = |process: &PathBuf| {
-        // Processes come and go.
+        // A process may exit at any time.
         let read = |file: &str| fs::read(process.join(file)).unwrap_or_default();
         let mentions = |file: &str| String::from_utf8_lossy(&read(file)).contains(cluster);
-        // One that has ended and was not waited for has no command line any more.
+        // A zombie has no command line.
         !read("cmdline").is_empty() && (mentions("cgroup") || mentions("mountinfo"))
     };
     named
@@ -108,20 +112,21 @@ fn list_dir(directory: impl AsRef<Path>) -> impl Iterator<Item = PathBuf> {
     entries.map(|entry| entry.path())
 }
 
-/// What the machine's own network does with packets.
+/// Returns the host's iptables rules.
 async fn iptables_rules() -> anyhow::Result<Vec<String>> {
     let mut rules = Vec::new();
     for program in ["iptables-save", "ip6tables-save"] {
         let output = process::run(Path::new(program), &[] as &[&str], IPTABLES_TIMEOUT).await?;
         ensure!(output.code == Some(0), "{program}: {}", output.stderr);
-        // The other lines count, and tell the time.
+        // The other lines contain counters and timestamps.
         let lines = output.stdout.lines().filter(|line| line.starts_with("-A"));
         rules.extend(lines.map(str::to_owned));
     }
     Ok(rules)
 }
 
-/// Whether the last whole picture has calls of every caller that their server saw as this caller's, and the sidecars' own count of them.
+/// Returns whether the last complete frame shows each client's identity as seen by the server, and
+/// the sidecars' request counts.
 fn shows_mutual_tls(printed: &str) -> bool {
     let Some((complete, _)) = printed.rsplit_once(FRAME_END) else {
         return false;

@@ -1,4 +1,5 @@
-//! A host that is no pod, in the mesh whose controllers are pods: it joins through their service, pods call it, and it calls pods.
+//! A host outside Kubernetes joins the mesh through the controllers' Service, and exchanges
+//! requests with pods.
 
 use std::path::Path;
 use std::time::Duration;
@@ -14,16 +15,16 @@ use serde_json::{Value, json};
 use crate::install::SYSTEM;
 
 const SHOP: &str = "shop";
-/// The host's workload, its service account and its service.
+/// The name of the host's workload, service account and Service.
 const HOST: &str = "legacy";
 const VALUES: &str = "--set=image.tag=dev,image.pullPolicy=Never,storage.memory=true,replicas=1,hosts.service=NodePort";
-/// Where the host's sidecar takes calls to the pods' service.
+/// The host sidecar's listener for requests to the pods' Service.
 const UPSTREAM: &str = "127.0.0.1:7000";
-/// Where it says whether it is ready.
+/// The host sidecar's readiness endpoint.
 const METRICS: &str = "127.0.0.1:4791";
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The control plane, a server of pods, and what Kubernetes is told of the host.
+/// Installs the control plane, a server in pods, and the host's Service and Workload.
 async fn install(cluster: &Kubernetes) -> anyhow::Result<()> {
     let metadata = json!({"name": SHOP, "labels": {"maille.dev/inject": "enabled"}});
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata});
@@ -45,7 +46,7 @@ async fn install(cluster: &Kubernetes) -> anyhow::Result<()> {
     cluster.await_rollout(SHOP, "deployment/api").await
 }
 
-/// A token that leads through the node's port, as for a host that knows nothing of the cluster's names.
+/// Creates a join token with a node port address, for a host that cannot use the cluster's DNS.
 async fn token(cluster: &Kubernetes) -> anyhow::Result<String> {
     let port = "jsonpath={.spec.ports[0].nodePort}";
     let port = ["-n", SYSTEM, "get", "service", "maille-hosts", "-o", port];
@@ -55,7 +56,7 @@ async fn token(cluster: &Kubernetes) -> anyhow::Result<String> {
     cluster.maille(&create).await
 }
 
-/// The host's sidecar, once it is ready.
+/// Starts the host's sidecar and waits until it is ready.
 async fn join(home: &Path, token: &str, application: &Application) -> anyhow::Result<Process> {
     std::fs::create_dir_all(home)?;
     let (token_file, file) = (home.join("token"), home.join("proxy.yaml"));

@@ -1,4 +1,4 @@
-//! A pod's own service account is its identity, and nobody else's is.
+//! Pod identity: a pod gets a certificate only for its own service account.
 
 use std::net::SocketAddr;
 
@@ -23,7 +23,8 @@ const SHOP: &str = "shop";
 const OTHER_HOST: &str = "other.shop";
 const FIRST: &str = "maille-controller-0";
 
-/// A namespace with two accounts, and a pod of the first. No kubelet has to run it: tokens are the API server's.
+/// Creates a namespace with two service accounts, and pods of the first. The pods need not run,
+/// because the API server issues the tokens.
 async fn create_accounts_and_pods(client: &Client) -> anyhow::Result<()> {
     let create = PostParams::default();
     let named = |name: &str| json!({"metadata": {"name": name}});
@@ -37,7 +38,7 @@ async fn create_accounts_and_pods(client: &Client) -> anyhow::Result<()> {
             .create(&create, &serde_json::from_value(named(name))?)
             .await?;
     }
-    // Kubernetes takes pods away whose node it does not know.
+    // Kubernetes deletes pods whose node does not exist.
     Api::<Node>::all(client.clone())
         .create(&create, &serde_json::from_value(named("ghost"))?)
         .await?;
@@ -50,7 +51,7 @@ async fn create_accounts_and_pods(client: &Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A token as a kubelet gets it for a volume.
+/// Requests a token as the kubelet does for a projected volume.
 async fn token(client: &Client, audience: &str, pod: Option<&str>) -> anyhow::Result<String> {
     let accounts: Api<ServiceAccount> = Api::namespaced(client.clone(), SHOP);
     let bound = pod.map(|name| json!({"kind": "Pod", "apiVersion": "v1", "name": name}));
@@ -67,7 +68,7 @@ fn identity_of(account: &str) -> String {
     format!("spiffe://mesh.test/ns/{SHOP}/sa/{account}")
 }
 
-/// Asks for a certificate with a token, in the name of the pods' own account.
+/// Requests a certificate for the pods' own service account.
 async fn certify(
     controller: SocketAddr,
     token: &str,
@@ -76,14 +77,14 @@ async fn certify(
     certify_as(controller, token, workload, "web").await
 }
 
-/// Asks for a certificate with a token, in the name of any account.
+/// Requests a certificate for the given service account.
 async fn certify_as(
     controller: SocketAddr,
     token: &str,
     workload: &str,
     account: &str,
 ) -> anyhow::Result<Result<CertifyResponse, Status>> {
-    // DNS names mean nothing.
+    // The controller must ignore DNS names in the CSR.
     let csr = identity::csr_with_sans(&identity_of(account), OTHER_HOST)?;
     let request = CertifyRequest {
         csr: csr.into(),
@@ -94,24 +95,24 @@ async fn certify_as(
     identity::certify(controller, request).await
 }
 
-/// A pod that asks for another account's certificate gets none, and is told whose it may have.
+/// Checks that a request for another account is denied with an error that names both identities.
 async fn check_other_account_is_denied(controller: SocketAddr, token: &str) -> anyhow::Result<()> {
     let response = certify_as(controller, token, "shop/web-1", "other").await?;
     let status = response
         .err()
-        .context("another account's name: it got a certificate")?;
+        .context("a certificate was issued for another account")?;
     let (own, other) = (identity_of("web"), identity_of("other"));
     let message = status.message();
     ensure!(
         status.code() == Code::PermissionDenied
             && message.contains(&own)
             && message.contains(&other),
-        "another account's name: {status}"
+        "request for another account: {status}"
     );
     Ok(())
 }
 
-/// Installs the mesh; where its first controller answers.
+/// Installs the mesh and returns the address of the first controller.
 async fn install(cluster: &Kubernetes) -> anyhow::Result<SocketAddr> {
     cluster.load_product().await?;
     let values =
@@ -127,7 +128,7 @@ async fn install(cluster: &Kubernetes) -> anyhow::Result<SocketAddr> {
     ))
 }
 
-/// What the controllers' account may do is what they need, and no more.
+/// Checks that the controllers' service account has only the permissions that it needs.
 async fn check_least_privilege(client: &Client) -> anyhow::Result<()> {
     let reviews: Api<SubjectAccessReview> = Api::all(client.clone());
     for (verb, resource, name, namespace, expected) in [
@@ -155,7 +156,7 @@ async fn check_least_privilege(client: &Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A certificate that is near its end, or past it, is replaced in the administrator's Secret by one that works.
+/// Checks that an expiring or expired certificate in the administrator's Secret is renewed.
 async fn check_admin_renewal(
     cluster: &Kubernetes,
     client: &Client,
@@ -168,11 +169,11 @@ async fn check_admin_renewal(
     let secrets: Api<Secret> = Api::namespaced(client.clone(), SYSTEM);
     let patch = Patch::Merge(json!({"stringData": {"client.crt": expiring}}));
     secrets.patch(NAME, &PatchParams::default(), &patch).await?;
-    wait::until("it is made anew", SETTLE_TIMEOUT, async || {
+    wait::until("the certificate is renewed", SETTLE_TIMEOUT, async || {
         let secret = secrets.get(NAME).await.map_err(|error| error.to_string())?;
         let now = secret.data.unwrap_or_default().remove("client.crt");
         let is_new = now.is_some_and(|now| now.0 != expiring.as_bytes());
-        wait::ensure(is_new, "it is still there")
+        wait::ensure(is_new, "the old certificate is still there")
     })
     .await?;
     let secret = secrets.get(NAME).await?.data.unwrap_or_default();
@@ -196,7 +197,7 @@ fn a_pod_gets_the_identity_of_its_own_service_account_only() -> anyhow::Result<(
         check_admin_renewal(cluster, &client, controller).await?;
         create_accounts_and_pods(&client).await?;
         let valid = token(&client, "maille", Some("web-1")).await?;
-        let certified = wait::until("a certificate", SETTLE_TIMEOUT, async || {
+        let certified = wait::until("a certificate is issued", SETTLE_TIMEOUT, async || {
             let response = certify(controller, &valid, "shop/web-1").await;
             response
                 .map_err(|error| error.to_string())?
@@ -215,7 +216,7 @@ fn a_pod_gets_the_identity_of_its_own_service_account_only() -> anyhow::Result<(
         };
         ensure!(
             named(&identity_of("web")) && !named(&identity_of("other")) && !named(OTHER_HOST),
-            "its certificate has another's name"
+            "the certificate has the wrong names"
         );
         check_other_account_is_denied(controller, &valid).await?;
 
@@ -223,7 +224,7 @@ fn a_pod_gets_the_identity_of_its_own_service_account_only() -> anyhow::Result<(
             let response = certify(controller, token, workload).await?;
             let status = response
                 .err()
-                .with_context(|| format!("{case}: it got a certificate"))?;
+                .with_context(|| format!("{case}: a certificate was issued"))?;
             let message = status.message();
             ensure!(
                 status.code() == Code::Unauthenticated && message.contains(expected),
@@ -252,31 +253,36 @@ fn a_pod_gets_the_identity_of_its_own_service_account_only() -> anyhow::Result<(
         let pods: Api<Pod> = Api::namespaced(client.clone(), SHOP);
         let immediately = DeleteParams::default().grace_period(0);
         pods.delete("web-1", &immediately).await?;
-        // The API server remembers for a few seconds that the token was good.
+        // The API server caches a successful token review for a few seconds.
         wait::until(
-            "a deleted pod's token is refused",
+            "a deleted pod's token is rejected",
             SETTLE_TIMEOUT,
             async || expect_rejected("a deleted pod's", &valid, "shop/web-1", "rejected").await,
         )
         .await?;
-        wait::until_slow("refusals are on record", SETTLE_TIMEOUT, async || {
-            let log = cluster.kubectl(&["-n", SYSTEM, "logs", FIRST]).await?;
-            let audited =
-                |line: &&str| line.contains("audit") && line.contains("service account token");
-            let audited: Vec<&str> = log.lines().filter(audited).collect();
-            // One at least for each of the above.
-            ensure!(
-                audited.len() >= 5 && audited.iter().any(|line| line.contains("not shop/web-2")),
-                "not every refusal is in the log: {audited:#?}"
-            );
-            let other = identity_of("other");
-            let is_audited = |line: &str| line.contains("audit") && line.contains(&other);
-            ensure!(
-                log.lines().any(is_audited),
-                "who asked for another account's certificate is not in the log"
-            );
-            anyhow::Ok(())
-        })
+        wait::until_slow(
+            "rejections are in the audit log",
+            SETTLE_TIMEOUT,
+            async || {
+                let log = cluster.kubectl(&["-n", SYSTEM, "logs", FIRST]).await?;
+                let audited =
+                    |line: &&str| line.contains("audit") && line.contains("service account token");
+                let audited: Vec<&str> = log.lines().filter(audited).collect();
+                // At least one for each rejection above.
+                ensure!(
+                    audited.len() >= 5
+                        && audited.iter().any(|line| line.contains("not shop/web-2")),
+                    "some rejections are missing from the log: {audited:#?}"
+                );
+                let other = identity_of("other");
+                let is_audited = |line: &str| line.contains("audit") && line.contains(&other);
+                ensure!(
+                    log.lines().any(is_audited),
+                    "the request for another account's certificate is not in the log"
+                );
+                anyhow::Ok(())
+            },
+        )
         .await?;
 
         let other = token(&client, "maille", Some("web-2")).await?;
@@ -284,10 +290,10 @@ fn a_pod_gets_the_identity_of_its_own_service_account_only() -> anyhow::Result<(
         let response = certify(controller, &other, "shop/web-2").await?;
         let status = response
             .err()
-            .context("nobody could have known the token")?;
+            .context("a token was accepted without the API server")?;
         ensure!(status.code() == Code::Unavailable, "{status}");
         cluster.start_api_server()?;
-        wait::until("it is good again", SETTLE_TIMEOUT, async || {
+        wait::until("the token is accepted again", SETTLE_TIMEOUT, async || {
             let response = certify(controller, &other, "shop/web-2").await;
             response
                 .map_err(|error| error.to_string())?

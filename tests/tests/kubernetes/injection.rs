@@ -1,4 +1,4 @@
-//! Whatever pod the API server takes, it takes with a sidecar; and the webhook asks for nobody's leave.
+//! Sidecar injection: every valid pod stays valid with a sidecar, and the webhook needs no quorum.
 
 mod pods;
 mod transparency;
@@ -20,16 +20,16 @@ use serde_json::{Value, json};
 
 use crate::sync::SETTLE_TIMEOUT;
 
-/// Random pods.
+/// The number of random pods.
 const PODS: usize = 1_000;
-/// Of a hundred, so many at least are to be good as they are: else little is shown.
+/// The test proves little unless this percentage of the pods is valid before injection.
 const MIN_VALID_PERCENT: usize = 70;
 const CONCURRENCY: usize = 16;
 const FILTER_TIMEOUT: Duration = Duration::from_secs(60);
 const SHOP: &str = "shop";
 const SYSTEM: &str = "maille-system";
 
-/// What pods get, as it stands in the controllers' configuration.
+/// Returns the `injection_config` section of the controller configuration.
 fn injection_config() -> Value {
     json!({
         "proxyImage": "localhost/maille-proxy:dev",
@@ -38,7 +38,7 @@ fn injection_config() -> Value {
     })
 }
 
-/// `maille-controller inject` or `uninject` over a list of pods.
+/// Pipes pods through `maille-controller inject` or `uninject`.
 async fn run_filter(directory: &Path, command: &str, pods: &[Value]) -> anyhow::Result<Vec<Value>> {
     let (input, config) = (
         directory.join("pods.json"),
@@ -60,7 +60,7 @@ async fn run_filter(directory: &Path, command: &str, pods: &[Value]) -> anyhow::
     Ok(items.clone())
 }
 
-/// A pod that is not to be made; in the shop, where it names no other namespace.
+/// Builds a dry-run request to create a pod. The namespace defaults to `shop`.
 fn dry_run_request(pod: &Value) -> anyhow::Result<http::Request<Vec<u8>>> {
     let namespace = pod["metadata"]["namespace"].as_str().unwrap_or(SHOP);
     let path = format!("/api/v1/namespaces/{namespace}/pods?dryRun=All");
@@ -68,7 +68,7 @@ fn dry_run_request(pod: &Value) -> anyhow::Result<http::Request<Vec<u8>>> {
     Ok(request.body(pod.to_string().into_bytes())?)
 }
 
-/// What whoever makes such a pod is warned of.
+/// Returns the admission warnings for a pod.
 async fn warnings(client: &Client, pod: &Value) -> anyhow::Result<String> {
     let response = client.send(dry_run_request(pod)?.map(Into::into)).await?;
     ensure!(response.status().is_success(), "{}", response.status());
@@ -79,7 +79,7 @@ async fn warnings(client: &Client, pod: &Value) -> anyhow::Result<String> {
     Ok(warnings.join("\n"))
 }
 
-/// What the API server would make of a pod, or why it does not want it.
+/// Returns the pod as the API server would store it, or the reason for its rejection.
 async fn dry_run(client: &Client, pod: &Value) -> anyhow::Result<Result<Value, String>> {
     match client.request::<Value>(dry_run_request(pod)?).await {
         Ok(pod) => Ok(Ok(pod)),
@@ -90,7 +90,7 @@ async fn dry_run(client: &Client, pod: &Value) -> anyhow::Result<Result<Value, S
     }
 }
 
-/// Without what the API server chooses anew for each pod: ids, times, and the name of the volume with its own token.
+/// Removes what the API server generates for each pod: ids, times and the token volume's name.
 fn normalize(mut pod: Value) -> Value {
     for field in ["uid", "creationTimestamp", "managedFields"] {
         if let Some(metadata) = pod["metadata"].as_object_mut() {
@@ -98,7 +98,7 @@ fn normalize(mut pod: Value) -> Value {
         }
     }
     if let Some(pod) = pod.as_object_mut() {
-        // Among others how much of its resources a pod is sure of.
+        // The status includes the pod's quality of service class.
         pod.remove("status");
     }
     let volumes = pod["spec"]["volumes"].as_array().into_iter().flatten();
@@ -109,7 +109,7 @@ fn normalize(mut pod: Value) -> Value {
     match token {
         Some(name) => {
             let text = pod.to_string().replace(&name, "kube-api-access");
-            serde_json::from_str(&text).expect("a name for another is still JSON")
+            serde_json::from_str(&text).expect("replacing a name keeps the JSON valid")
         }
         None => pod,
     }
@@ -133,11 +133,11 @@ fn injection_keeps_pods_valid_and_is_idempotent_and_reversible() -> anyhow::Resu
         for (index, pod) in pods.iter().enumerate() {
             ensure!(
                 injected[index] == again[index],
-                "applied twice it is another one: {pod}"
+                "injection is not idempotent: {pod}"
             );
             ensure!(
                 restored[index] == *pod,
-                "it comes back as {}, and was {pod}",
+                "uninject returned {}, expected {pod}",
                 restored[index]
             );
         }
@@ -161,13 +161,13 @@ fn injection_keeps_pods_valid_and_is_idempotent_and_reversible() -> anyhow::Resu
             plain.len(),
             meshed.iter().filter(|pod| is_injected(pod)).count(),
         );
-        eprintln!("{valid} of {PODS} are accepted as they are, {sidecars} of these have a sidecar");
+        eprintln!("{valid} of {PODS} pods are valid, and {sidecars} of those have a sidecar");
         ensure!(
             valid * 100 >= PODS * MIN_VALID_PERCENT,
-            "too few are accepted as they are"
+            "too few pods are valid"
         );
         ensure!(sidecars * 10 >= valid * 9, "too few have a sidecar");
-        // What the API server has filled in meanwhile stands in the way of nothing: taken back, it is the pod that there would have been.
+        // Uninjecting must also work after the API server has applied its defaults.
         let restored = run_filter(cluster.directory(), "uninject", &meshed).await?;
         let restored = restored.into_iter().map(normalize).collect::<Vec<_>>();
         let results = restored.iter().map(|pod| dry_run(&client, pod));
@@ -176,7 +176,7 @@ fn injection_keeps_pods_valid_and_is_idempotent_and_reversible() -> anyhow::Resu
             let (plain, restored) = (normalize(plain), restored?.map(normalize));
             ensure!(
                 restored.as_ref() == Ok(&plain),
-                "as the API server has it, it comes back as {restored:?}, and would be {plain}"
+                "after defaulting, uninject returned {restored:?}, expected {plain}"
             );
         }
         Ok(())
@@ -187,7 +187,7 @@ fn is_injected(pod: &Value) -> bool {
     pod["metadata"]["annotations"]["maille.dev/injected"] == "native"
 }
 
-/// With its default service account, without which no pod is accepted.
+/// Creates a namespace and waits for its default service account, which pods need.
 pub(crate) async fn create_namespace(
     client: &Client,
     name: &str,
@@ -199,13 +199,15 @@ pub(crate) async fn create_namespace(
         .create(&PostParams::default(), &serde_json::from_value(namespace)?)
         .await?;
     let accounts: Api<ServiceAccount> = Api::namespaced(client.clone(), name);
-    wait::until("the default account", SETTLE_TIMEOUT, async || {
-        accounts.get("default").await.map(drop)
-    })
+    wait::until(
+        "the default service account exists",
+        SETTLE_TIMEOUT,
+        async || accounts.get("default").await.map(drop),
+    )
     .await
 }
 
-/// The service by which the API server reaches these controllers, and the chart's configuration, which lets it ask them.
+/// Applies the chart's webhook configuration and a Service that points to `controllers`.
 async fn install(cluster: &Kubernetes, controllers: &Cluster) -> anyhow::Result<()> {
     let mut manifests = vec![json!({
         "apiVersion": "v1",
@@ -217,7 +219,7 @@ async fn install(cluster: &Kubernetes, controllers: &Cluster) -> anyhow::Result<
         let listen = controller.config["webhook"]["listen"].as_str();
         let port = listen
             .and_then(|listen| listen.rsplit_once(':'))
-            .context("it listens")?
+            .context("the webhook has no listen address")?
             .1;
         manifests.push(json!({
             "apiVersion": "discovery.k8s.io/v1",
@@ -243,7 +245,7 @@ async fn install(cluster: &Kubernetes, controllers: &Cluster) -> anyhow::Result<
     cluster.apply(&texts.join("\n---\n")).await
 }
 
-/// Waits until such a pod would get a sidecar.
+/// Waits until the webhook injects a sidecar into `pod`.
 async fn until_injected(client: &Client, condition: &str, pod: &Value) -> anyhow::Result<()> {
     wait::until(condition, SETTLE_TIMEOUT, async || {
         let pod = dry_run(client, pod).await?.map_err(anyhow::Error::msg)?;
@@ -253,7 +255,8 @@ async fn until_injected(client: &Client, condition: &str, pod: &Value) -> anyhow
     .await
 }
 
-/// Where a namespace says nothing, its pods' own word counts: by an annotation or a label, and by Linkerd's, too, where that is to be understood.
+/// Checks that a pod in an unmarked namespace can opt in by annotation or label, including
+/// Linkerd's in compatibility mode.
 async fn check_pod_opt_in(client: &Client, pod: &Value) -> anyhow::Result<()> {
     let mut unmarked = pod.clone();
     unmarked["metadata"]["namespace"] = json!("default");
@@ -272,7 +275,7 @@ async fn check_pod_opt_in(client: &Client, pod: &Value) -> anyhow::Result<()> {
     let unmarked = unmarked.map_err(anyhow::Error::msg)?;
     ensure!(
         !is_injected(&unmarked),
-        "nobody has asked for it: {unmarked}"
+        "injected without opting in: {unmarked}"
     );
     Ok(())
 }
@@ -284,7 +287,7 @@ fn the_webhook_injects_by_namespace_annotation_without_a_quorum() -> anyhow::Res
         create_namespace(&client, SYSTEM, json!({})).await?;
         let kubeconfig = cluster.kubeconfig();
         let mut controllers = Cluster::bootstrap_with(3, |config| {
-            // The node's address is nobody else's: c1 listens at 8001.
+            // Fixed ports are safe because the node's address is not shared. c1 listens on 8001.
             let number = config["name"].as_str().map_or("", |name| &name[1..]);
             let listen = format!("{NODE_ADDRESS}:800{number}");
             config["kubernetes"] = json!({"kubeconfig": kubeconfig});
@@ -296,12 +299,14 @@ fn the_webhook_injects_by_namespace_annotation_without_a_quorum() -> anyhow::Res
         install(cluster, &controllers).await?;
         create_namespace(&client, SHOP, json!({"maille.dev/inject": "enabled"})).await?;
         let maps: Api<ConfigMap> = Api::namespaced(client.clone(), SHOP);
-        wait::until("the roots", SETTLE_TIMEOUT, async || {
-            maps.get("maille-roots").await
-        })
+        wait::until(
+            "the trust roots are published",
+            SETTLE_TIMEOUT,
+            async || maps.get("maille-roots").await,
+        )
         .await?;
         let namespaces: Api<Namespace> = Api::all(client.clone());
-        wait::until("the label", SETTLE_TIMEOUT, async || {
+        wait::until("the namespace is labelled", SETTLE_TIMEOUT, async || {
             let shop = namespaces.get(SHOP).await?;
             let labels = shop.metadata.labels.unwrap_or_default();
             ensure!(
@@ -313,7 +318,7 @@ fn the_webhook_injects_by_namespace_annotation_without_a_quorum() -> anyhow::Res
             Ok(())
         })
         .await?;
-        // As soon as the leader has seen the configuration, the API server trusts the webhook.
+        // The API server trusts the webhook once the leader has seen the configuration.
         let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a"}, "spec": {"containers": [{"name": "app", "image": "none"}]}});
         until_injected(&client, "a pod is injected", &pod).await?;
         check_pod_opt_in(&client, &pod).await?;
@@ -328,21 +333,24 @@ fn the_webhook_injects_by_namespace_annotation_without_a_quorum() -> anyhow::Res
 
         let mut invalid = pod.clone();
         invalid["metadata"]["annotations"] = json!({"config.maille.dev/proxy-uid": "root"});
-        // Nodes may lead the API server to one of the others for a moment still: then it has no answer for us.
-        let response = wait::until("a controller answers", SETTLE_TIMEOUT, async || {
+        // The node may briefly still route to a killed controller, in which case the call fails.
+        let response = wait::until("a controller responds", SETTLE_TIMEOUT, async || {
             dry_run(&client, &invalid).await
         });
-        let error = response.await?.err().context("it was accepted")?;
+        let error = response
+            .await?
+            .err()
+            .context("the invalid pod was accepted")?;
         ensure!(error.contains("`root` is not an ID"), "{error}");
 
         let mut disabled = pod.clone();
         disabled["metadata"]["annotations"] = json!({"maille.dev/inject": "disabled"});
         let mut host_network = pod.clone();
         host_network["spec"]["hostNetwork"] = json!(true);
-        // This is taken without a controller's answer, too.
-        wait::until("a warning of hostNetwork", SETTLE_TIMEOUT, async || {
+        // This pod is admitted even if no controller responds, so retry until the warning appears.
+        wait::until("a warning about hostNetwork", SETTLE_TIMEOUT, async || {
             let text = warnings(&client, &host_network).await?;
-            ensure!(text.contains("hostNetwork"), "it warns of {text:?}");
+            ensure!(text.contains("hostNetwork"), "the warnings are {text:?}");
             anyhow::Ok(())
         })
         .await?;
@@ -355,7 +363,10 @@ fn the_webhook_injects_by_namespace_annotation_without_a_quorum() -> anyhow::Res
         );
         for pod in [disabled, host_network] {
             let admitted = dry_run(&client, &pod).await?;
-            ensure!(admitted.is_ok(), "it waits for a controller: {admitted:?}");
+            ensure!(
+                admitted.is_ok(),
+                "the pod needs a controller to be admitted: {admitted:?}"
+            );
         }
         Ok(())
     })

@@ -1,4 +1,5 @@
-//! The chart, by Helm, on a cluster that holds pods to the strictest security: three controllers under their own account, and what becomes of them.
+//! The Helm chart under the `restricted` Pod Security level: installs, upgrades, rolls back and
+//! uninstalls three controllers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,13 +14,13 @@ use maille_tests::wait;
 use serde_json::{Value, json};
 
 pub(crate) const SYSTEM: &str = "maille-system";
-/// Three pods on a busy machine, one after the other.
+/// Time to roll three pods in sequence on a busy machine.
 const ROLLOUT_TIMEOUT: &str = "--timeout=180s";
-/// A controller's end, with its pause, and the start of the next.
+/// Time for a controller to shut down, including its delay, and for its replacement to start.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
 pub(crate) const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A namespace as a careful administrator makes it, and a volume for each controller that there may be.
+/// Creates a `restricted` namespace and volumes for up to five controllers.
 pub(crate) async fn prepare_namespace(cluster: &Kubernetes) -> anyhow::Result<()> {
     let enforced = json!({"pod-security.kubernetes.io/enforce": "restricted"});
     let namespace = json!({
@@ -32,7 +33,7 @@ pub(crate) async fn prepare_namespace(cluster: &Kubernetes) -> anyhow::Result<()
     cluster.create_volumes(SYSTEM, &claims).await
 }
 
-/// What every installation here has in common.
+/// Returns the chart values that all tests share, with `overrides` merged in.
 pub(crate) fn values(overrides: Value) -> Value {
     let mut values = json!({
         "trustDomain": "mesh.test",
@@ -46,7 +47,7 @@ pub(crate) fn values(overrides: Value) -> Value {
     values
 }
 
-/// Waits until the controllers are as they are to be, and none is on its way out.
+/// Waits until the controllers are rolled out and none is terminating.
 pub(crate) async fn wait_for_rollout(cluster: &Kubernetes) -> anyhow::Result<()> {
     let args = [
         "-n",
@@ -78,7 +79,7 @@ pub(crate) async fn wait_for_rollout(cluster: &Kubernetes) -> anyhow::Result<()>
     result
 }
 
-/// Of a pod that has just been deleted, or is about to end, a rollout does not tell.
+/// Needed because `kubectl rollout status` ignores pods that were just deleted or are terminating.
 async fn wait_for_ready_pods(cluster: &Kubernetes) -> anyhow::Result<()> {
     let client = cluster.client().await?;
     let sets: Api<StatefulSet> = Api::namespaced(client.clone(), SYSTEM);
@@ -90,14 +91,14 @@ async fn wait_for_ready_pods(cluster: &Kubernetes) -> anyhow::Result<()> {
         pod.metadata.deletion_timestamp.is_none()
             && conditions.any(|item| item.type_ == "Ready" && item.status == "True")
     };
-    wait::until_slow("every controller is there", READY_TIMEOUT, async || {
+    wait::until_slow("every controller is ready", READY_TIMEOUT, async || {
         let spec = sets.get("maille-controller").await?.spec;
         let replicas = spec.and_then(|spec| spec.replicas).unwrap_or(1);
         let pods = pods.list(&controllers).await?.items;
         let ready = pods.iter().filter(is_ready).count();
         ensure!(
             ready == pods.len() && ready == usize::try_from(replicas)?,
-            "{ready} of {} pods are there to stay, and {replicas} are wanted",
+            "{ready} of {} pods are ready, expected {replicas}",
             pods.len()
         );
         anyhow::Ok(())
@@ -105,7 +106,7 @@ async fn wait_for_ready_pods(cluster: &Kubernetes) -> anyhow::Result<()> {
     .await
 }
 
-/// The members as one of the controllers tells of them, by the command line in its pod.
+/// Lists the members by running the CLI in a controller's pod.
 async fn members_seen_by(cluster: &Kubernetes, pod: &str) -> anyhow::Result<Vec<Value>> {
     let maille = "maille --socket=/run/maille/admin.sock members -o json";
     let mut args = vec!["-n", SYSTEM, "exec", pod, "-c", "controller", "--"];
@@ -113,14 +114,14 @@ async fn members_seen_by(cluster: &Kubernetes, pod: &str) -> anyhow::Result<Vec<
     Ok(serde_json::from_str(&cluster.kubectl(&args).await?)?)
 }
 
-/// The members' ids by their names, once the leader reaches three that vote.
+/// Waits until the leader reaches three voters, and returns their ids by name.
 pub(crate) async fn members(cluster: &Kubernetes) -> anyhow::Result<BTreeMap<String, u64>> {
     wait::until_slow("three controllers vote", SETTLE_TIMEOUT, async || {
         let members = members_seen_by(cluster, "maille-controller-0").await?;
         let leader = members.iter().find(|item| item["role"] == "leader");
         let leader = leader.and_then(|item| item["name"].as_str());
-        // Only it knows who answers.
-        let members = members_seen_by(cluster, leader.context("nobody leads")?).await?;
+        // Only the leader knows which members are reachable.
+        let members = members_seen_by(cluster, leader.context("no leader")?).await?;
         let is_voter = |item: &Value| item["role"] != "learner" && item["reachable"] == true;
         ensure!(
             members.len() == 3 && members.iter().all(is_voter),
@@ -128,12 +129,12 @@ pub(crate) async fn members(cluster: &Kubernetes) -> anyhow::Result<BTreeMap<Str
         );
         let named = |item: &Value| Some((item["name"].as_str()?.to_owned(), item["id"].as_u64()?));
         let named: Option<_> = members.iter().map(named).collect();
-        named.context("each has a name and an id")
+        named.context("a member lacks a name or an id")
     })
     .await
 }
 
-/// What Helm is told of an installation.
+/// Returns Helm's arguments for an install or an upgrade.
 fn release(overrides: Value) -> Value {
     json!({
         "chart": chart("maille"), "name": "maille", "namespace": SYSTEM, "config_namespace": SYSTEM,
@@ -172,13 +173,15 @@ async fn invalid_values_are_rejected_with_the_reason() -> anyhow::Result<()> {
             json!({"chart": chart("maille"), "values": invalid}),
         )
         .await;
-        let error = error.err().with_context(|| format!("{invalid} is taken"))?;
+        let error = error
+            .err()
+            .with_context(|| format!("{invalid} was accepted"))?;
         ensure!(error.to_string().contains(expected), "{invalid}: {error}");
     }
     Ok(())
 }
 
-/// What Helm is told of a release that is there.
+/// Returns Helm's arguments for an operation on the existing release.
 fn existing_release(overrides: Value) -> Value {
     let mut fields = json!({"name": "maille", "config_namespace": SYSTEM});
     if let (Some(fields), Value::Object(overrides)) = (fields.as_object_mut(), overrides) {
@@ -187,7 +190,7 @@ fn existing_release(overrides: Value) -> Value {
     fields
 }
 
-/// Installs kinds and control plane, and waits until it is there.
+/// Installs the CRDs and the control plane, and waits for the rollout.
 pub(crate) async fn install(cluster: &Kubernetes, overrides: Value) -> anyhow::Result<()> {
     let crds = json!({
         "chart": chart("maille-crds"), "name": "maille-crds", "namespace": SYSTEM, "config_namespace": SYSTEM,
@@ -197,7 +200,7 @@ pub(crate) async fn install(cluster: &Kubernetes, overrides: Value) -> anyhow::R
     wait_for_rollout(cluster).await
 }
 
-/// The controllers' account may do all that they try.
+/// Checks that the controllers' service account has every permission that they use.
 async fn check_account(cluster: &Kubernetes) -> anyhow::Result<()> {
     let args = [
         "get",
@@ -211,7 +214,7 @@ async fn check_account(cluster: &Kubernetes) -> anyhow::Result<()> {
         SETTLE_TIMEOUT,
         async || {
             let bundle = cluster.kubectl(&args).await?;
-            ensure!(!bundle.is_empty(), "it has no caBundle");
+            ensure!(!bundle.is_empty(), "the caBundle is empty");
             Ok::<_, anyhow::Error>(())
         },
     )
@@ -219,7 +222,7 @@ async fn check_account(cluster: &Kubernetes) -> anyhow::Result<()> {
     check_nothing_forbidden(cluster).await
 }
 
-/// No controller has tried what its account may not do.
+/// Checks that no controller has logged a `forbidden` error.
 async fn check_nothing_forbidden(cluster: &Kubernetes) -> anyhow::Result<()> {
     let logs = [
         "-n",
@@ -249,7 +252,7 @@ fn member_ids_survive_pod_deletion_upgrade_rollback_and_reinstall() -> anyhow::R
         let check_same_members = async |after: &str| {
             wait_for_rollout(cluster).await?;
             let now = members(cluster).await?;
-            ensure!(now == initial, "after {after} {initial:?} are {now:?}");
+            ensure!(now == initial, "after {after}, {initial:?} became {now:?}");
             Ok(())
         };
 
@@ -275,7 +278,7 @@ fn member_ids_survive_pod_deletion_upgrade_rollback_and_reinstall() -> anyhow::R
         let mut expected: Vec<String> = claims.collect();
         expected.extend(["admin", "secrets"].map(|item| format!("secret/maille-{item}")));
         let mut remaining: Vec<_> = remaining.lines().collect();
-        // Helm's own record of the other chart.
+        // Helm's record of the CRD chart's release.
         remaining.retain(|item| !item.starts_with("secret/sh.helm.release"));
         remaining.sort_unstable();
         ensure!(remaining == expected, "{remaining:?}");

@@ -1,6 +1,7 @@
-//! Maille on a real Kubernetes, with a real kubelet and real pods.
+//! End-to-end tests on a real Kubernetes cluster, with a real kubelet and pods.
 //!
-//! Tests begin in the order of their names. Those in `calls` want the machine for themselves, and are the first: so they wait for no other to end.
+//! Tests start in name order. Those in `calls` need the machine to themselves, and sort first so
+//! that they wait for no other test.
 
 mod calls;
 mod check;

@@ -1,4 +1,5 @@
-//! Fewer controllers, and more again. Kubernetes ends all that are too many at once, and has the one that stays start anew, too.
+//! Scaling the controllers down and up. Kubernetes stops all surplus pods at once, and also
+//! restarts the remaining one.
 
 use anyhow::{Context, ensure};
 use maille_tests::kubernetes::Kubernetes;
@@ -9,10 +10,10 @@ use crate::install::{
     SETTLE_TIMEOUT, SYSTEM, install, prepare_namespace, values, wait_for_rollout,
 };
 
-/// Of people, not of Kubernetes: what is written there is agreed on by controllers alone.
+/// A namespace that Kubernetes does not have, so its objects exist only in the Raft log.
 const DESK: &str = "desk";
 
-/// Waits until the cluster consists of so many controllers, and all of them vote.
+/// Waits until the cluster has exactly `count` members, all of them voters.
 async fn wait_for_voters(cluster: &Kubernetes, count: usize) -> anyhow::Result<()> {
     let condition = format!("{count} controllers vote");
     wait::until_slow(&condition, SETTLE_TIMEOUT, async || {
@@ -27,7 +28,7 @@ async fn wait_for_voters(cluster: &Kubernetes, count: usize) -> anyhow::Result<(
     .await
 }
 
-/// Has the controllers agree on a service.
+/// Commits a Service through the controllers.
 async fn write_service(cluster: &Kubernetes, name: &str) -> anyhow::Result<()> {
     let service = json!({
         "apiVersion": "v1", "kind": "Service",
@@ -40,16 +41,16 @@ async fn write_service(cluster: &Kubernetes, name: &str) -> anyhow::Result<()> {
     cluster.maille(&["apply", "-f", &file]).await.map(drop)
 }
 
-/// What they have agreed on.
+/// Returns the names of the committed Services.
 async fn service_names(cluster: &Kubernetes) -> anyhow::Result<Vec<String>> {
     let output = cluster.maille(&["get", "services", "-n", DESK, "-o", "json"]);
     let output: Value = serde_json::from_str(&output.await?)?;
     let items = output["items"]
         .as_array()
-        .context("there are items")?
+        .context("the list has no items")?
         .iter();
     let names = items.map(|item| Some(item["metadata"]["name"].as_str()?.to_owned()));
-    names.collect::<Option<_>>().context("each has a name")
+    names.collect::<Option<_>>().context("an item has no name")
 }
 
 #[test]
@@ -67,7 +68,7 @@ fn scaling_down_loses_no_data() -> anyhow::Result<()> {
         wait_for_voters(cluster, 5).await?;
         write_service(cluster, "five").await?;
 
-        // Those that come back find the data of the members that they were.
+        // Controllers that return find their old data on their volumes.
         for (replicas, name) in [(1, "one"), (3, "three")] {
             let set = format!("--set=replicas={replicas}");
             let upgrade = cluster.maille(&["upgrade", &set]).await?;
@@ -77,7 +78,7 @@ fn scaling_down_loses_no_data() -> anyhow::Result<()> {
             write_service(cluster, name).await?;
         }
 
-        // And without a word to the one that stays.
+        // Scale down without updating the configuration of the remaining controller.
         let scale = "scale statefulset/maille-controller --replicas=1";
         let scale = ["-n", SYSTEM].into_iter().chain(scale.split(' '));
         cluster.kubectl(&scale.collect::<Vec<_>>()).await?;
@@ -86,13 +87,13 @@ fn scaling_down_loses_no_data() -> anyhow::Result<()> {
         let names = service_names(cluster).await?;
         ensure!(
             names == ["alone", "five", "one", "three"],
-            "{names:?} are left"
+            "only {names:?} remain"
         );
         Ok(())
     })
 }
 
-/// As `docs/guides/backup-and-restore.md` has it.
+/// Follows `docs/guides/backup-and-restore.md`.
 #[test]
 fn the_mesh_recovers_from_one_remaining_volume() -> anyhow::Result<()> {
     Kubernetes::shared(async |cluster| {
@@ -118,7 +119,7 @@ fn the_mesh_recovers_from_one_remaining_volume() -> anyhow::Result<()> {
         let restart = "delete pod -l app.kubernetes.io/name=maille-controller";
         system(restart).await?;
         let recover = "exec maille-controller-0 -c controller -- maille-controller recover --config=/etc/maille/controller.yaml";
-        let plan = wait::until_slow("the first runs idle", SETTLE_TIMEOUT, async || {
+        let plan = wait::until_slow("the first controller is idle", SETTLE_TIMEOUT, async || {
             system(recover).await
         });
         let plan = plan.await?;
@@ -134,7 +135,7 @@ fn the_mesh_recovers_from_one_remaining_volume() -> anyhow::Result<()> {
         wait_for_voters(cluster, 3).await?;
         write_service(cluster, "later").await?;
         let names = service_names(cluster).await?;
-        ensure!(names == ["before", "later"], "{names:?} are left");
+        ensure!(names == ["before", "later"], "only {names:?} remain");
         Ok(())
     })
 }

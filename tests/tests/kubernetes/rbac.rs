@@ -1,4 +1,4 @@
-//! What people may do with the command line is up to the cluster's roles, and to nothing else.
+//! Kubernetes RBAC alone decides what a user may do with the CLI.
 
 use anyhow::{Context, ensure};
 use maille_tests::binaries::Binaries;
@@ -11,10 +11,10 @@ use crate::install::SYSTEM;
 use crate::sync::SETTLE_TIMEOUT;
 
 const TEAM: &str = "shop-team";
-/// `maille`: not allowed.
+/// The CLI's exit code for permission denied.
 const DENIED: Option<i32> = Some(6);
 
-/// Runs the command line as somebody else: the API server is told by the administrator whom he stands for.
+/// Runs the CLI as another user, through Kubernetes impersonation.
 async fn maille_as(
     cluster: &Kubernetes,
     user: &str,
@@ -34,7 +34,7 @@ async fn maille_as(
     cluster.on_node(&Binaries::get().cli(), &args).await
 }
 
-/// The mesh, open to the team, and a service in each of two namespaces, of which the team may look at one.
+/// Installs the mesh for the team, and a Service in each of two namespaces. The team may view one.
 async fn set_up(cluster: &Kubernetes) -> anyhow::Result<()> {
     cluster.load_product().await?;
     let values = format!(
@@ -62,7 +62,7 @@ async fn set_up(cluster: &Kubernetes) -> anyhow::Result<()> {
     cluster.kubectl(&bind).await.map(drop)
 }
 
-/// The refusal names who asked and what is missing.
+/// Checks that the error names the user and the missing permission.
 fn expect_denied(output: &ProcessOutput, missing: &str) -> anyhow::Result<()> {
     let expected = format!("Kubernetes user ann may not {missing};");
     ensure!(
@@ -78,7 +78,7 @@ fn a_namespace_viewer_can_only_read_that_namespace() -> anyhow::Result<()> {
         let cluster = &*cluster;
         set_up(cluster).await?;
         let ann = async |arguments: &[&str]| maille_as(cluster, "ann", TEAM, arguments).await;
-        // Roles are put together by the cluster, and a right that was missing is asked for again after some seconds.
+        // Kubernetes aggregates roles asynchronously, and a denial is cached for a few seconds.
         wait::until_slow("ann sees the service", SETTLE_TIMEOUT, async || {
             let output = ann(&["get", "services", "-n", "shop"]).await?;
             ensure!(
@@ -102,7 +102,7 @@ fn a_namespace_viewer_can_only_read_that_namespace() -> anyhow::Result<()> {
         });
         let file = cluster.directory().join("policy.json");
         std::fs::write(&file, policy.to_string())?;
-        let file = file.to_str().context("a path of the test's")?;
+        let file = file.to_str().context("the path is not UTF-8")?;
         let apply = ["apply", "-f", file];
         let missing = "create trafficpolicies.maille.dev in the namespace shop";
         expect_denied(&ann(&apply).await?, missing)?;
@@ -115,26 +115,35 @@ fn a_namespace_viewer_can_only_read_that_namespace() -> anyhow::Result<()> {
 
         let controllers = "app.kubernetes.io/name=maille-controller";
         let logs = ["-n", SYSTEM, "logs", "--tail=-1", "-l", controllers];
-        wait::until_slow("the refusal is on record", SETTLE_TIMEOUT, async || {
-            let logs = cluster.kubectl(&logs).await?;
-            let audited = |line: &str| line.contains("audit") && line.contains(missing);
-            ensure!(logs.lines().any(audited), "it is not");
-            anyhow::Ok(())
-        })
+        wait::until_slow(
+            "the denial is in the audit log",
+            SETTLE_TIMEOUT,
+            async || {
+                let logs = cluster.kubectl(&logs).await?;
+                let audited = |line: &str| line.contains("audit") && line.contains(missing);
+                ensure!(logs.lines().any(audited), "no such log line");
+                anyhow::Ok(())
+            },
+        )
         .await?;
 
-        // Who may not ask for a certificate, and may read the Secret, is its administrator.
+        // A user who cannot request a certificate but can read the Secret acts as the
+        // administrator.
         let bind = ["-n", SYSTEM, "create", "rolebinding", "bob"];
         let bind = [&bind[..], &["--clusterrole=admin", "--user=bob"]].concat();
         cluster.kubectl(&bind).await?;
-        wait::until_slow("bob is let in by the Secret", SETTLE_TIMEOUT, async || {
-            let output = maille_as(cluster, "bob", "nobody", &["members"]).await?;
-            let used_secret = output
-                .stderr
-                .contains("the admin certificate in Secret maille-admin");
-            ensure!(output.code == Some(0) && used_secret, "{output:?}");
-            anyhow::Ok(())
-        })
+        wait::until_slow(
+            "bob authenticates with the Secret",
+            SETTLE_TIMEOUT,
+            async || {
+                let output = maille_as(cluster, "bob", "nobody", &["members"]).await?;
+                let used_secret = output
+                    .stderr
+                    .contains("the admin certificate in Secret maille-admin");
+                ensure!(output.code == Some(0) && used_secret, "{output:?}");
+                anyhow::Ok(())
+            },
+        )
         .await
     })
 }

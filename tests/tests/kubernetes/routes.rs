@@ -1,4 +1,5 @@
-//! Routes and our own kinds, written with kubectl: they become the mesh, and their status says what has become of them.
+//! Routes and Maille's custom resources, applied with kubectl: they take effect in the mesh, and
+//! their status reports the result.
 
 use std::net::SocketAddr;
 
@@ -21,7 +22,7 @@ pub(crate) async fn define_all(cluster: &Kubernetes) -> anyhow::Result<()> {
     cluster.install_crds(Crds::Maille).await
 }
 
-/// The names of a kind in the shop, as the mesh has them.
+/// Returns the names of the committed objects of a kind in `shop`.
 async fn committed_names(controllers: &Cluster, kind: &str) -> anyhow::Result<Vec<String>> {
     let output = controllers
         .cli(&["get", kind, "-n", SHOP, "-o", "json"])
@@ -30,7 +31,7 @@ async fn committed_names(controllers: &Cluster, kind: &str) -> anyhow::Result<Ve
     let output: Value = serde_json::from_str(&output.stdout)?;
     let items = output["items"]
         .as_array()
-        .context("there are items")?
+        .context("the list has no items")?
         .iter();
     let names = items.filter_map(|item| item["metadata"]["name"].as_str());
     Ok(names.map(str::to_owned).collect())
@@ -46,14 +47,14 @@ async fn wait_for_committed(
         SETTLE_TIMEOUT,
         async || {
             let actual = committed_names(controllers, kind).await?;
-            ensure!(actual == names, "they are {actual:?}");
+            ensure!(actual == names, "found {actual:?}");
             Ok::<_, anyhow::Error>(())
         },
     )
     .await
 }
 
-/// Conditions, each as `Type=Status/Reason`.
+/// Formats each condition as `Type=Status/Reason`.
 fn format_conditions(list: &Value) -> String {
     let items = list.as_array().into_iter().flatten();
     let text = |item: &Value, field: &str| item[field].as_str().unwrap_or_default().to_owned();
@@ -64,7 +65,7 @@ fn format_conditions(list: &Value) -> String {
     parts.collect::<Vec<_>>().join(" ")
 }
 
-/// Waits until the status of one of the shop's objects speaks of what was written last, and says this.
+/// Waits until an object in `shop` has the `expected` conditions for its current generation.
 async fn wait_for_status(
     cluster: &Kubernetes,
     kind: &str,
@@ -74,7 +75,7 @@ async fn wait_for_status(
     wait_for_status_in(cluster, SHOP, [kind, name], expected).await
 }
 
-/// The same of any namespace.
+/// Like `wait_for_status`, for any namespace.
 async fn wait_for_status_in(
     cluster: &Kubernetes,
     namespace: &str,
@@ -112,7 +113,7 @@ fn route(name: &str, service: &str, rules: &Value) -> String {
     route_of("HTTPRoute", name, service, json!({"rules": rules}))
 }
 
-/// A route of any kind; `spec` has no parent yet.
+/// Returns a route of any kind, adding `service` to `spec` as its parent.
 fn route_of(kind: &str, name: &str, service: &str, mut spec: Value) -> String {
     spec["parentRefs"] = json!([{"group": "", "kind": "Service", "name": service}]);
     object_in(SHOP, kind, name, &spec)
@@ -134,7 +135,7 @@ fn objects_applied_with_kubectl_take_effect_and_get_a_status() -> anyhow::Result
         let controllers = controllers(cluster).await?;
         create_services(cluster, &["web", "next"]).await?;
         wait_for_committed(&controllers, "services", &["next", "web"]).await?;
-        // The kinds come while it is watched for them.
+        // The CRDs are installed while the controllers are already running.
         define_all(cluster).await?;
         let split = json!([{"backendRefs": backend_refs(&[("web", 9), ("next", 1)])}]);
         let timeout_policy = json!({"targetRef": {"name": "web"}, "timeout": "3s"});
@@ -149,7 +150,7 @@ fn objects_applied_with_kubectl_take_effect_and_get_a_status() -> anyhow::Result
         let live = "Accepted=True/Accepted Live=True/Acknowledged";
         wait_for_status(cluster, "trafficpolicies", "web", live).await?;
 
-        // Both ends of this one are declared as HTTP.
+        // Both the parent and the backend are declared as HTTP.
         let connections = json!({"rules": [{"backendRefs": backend_refs(&[("web", 1)])}]});
         cluster
             .apply(&route_of("TCPRoute", "next", "next", connections))
@@ -159,7 +160,7 @@ fn objects_applied_with_kubectl_take_effect_and_get_a_status() -> anyhow::Result
             "Accepted=False/NotAllowedByListeners ResolvedRefs=False/UnsupportedProtocol";
         wait_for_status(cluster, "tcproutes", "next", unsupported).await?;
 
-        // What cannot be read is told, and what was there before holds.
+        // An invalid update is reported in the status, and the previous version stays in effect.
         let policy = |rules: Value| {
             let spec = json!({"action": "Deny", "rules": rules});
             object_in(SHOP, "AuthorizationPolicy", "closed", &spec)
@@ -171,7 +172,7 @@ fn objects_applied_with_kubectl_take_effect_and_get_a_status() -> anyhow::Result
         wait_for_status(cluster, "authorizationpolicies", "closed", rejected).await?;
         wait_for_committed(&controllers, "authorizationpolicies", &["closed"]).await?;
 
-        // One writes a kind in a namespace.
+        // A kind in a namespace has only one writer.
         let theirs = controllers.path().join("theirs.yaml");
         std::fs::write(&theirs, route("theirs", "web", &split))?;
         let rejected = controllers
@@ -188,7 +189,7 @@ fn objects_applied_with_kubectl_take_effect_and_get_a_status() -> anyhow::Result
             .await?;
         wait_for_committed(&controllers, "httproutes", &[]).await?;
 
-        // With a definition its objects go, by the API server's own word; the others stay.
+        // Deleting a CRD removes its objects, as reported by the API server. Other kinds stay.
         cluster.apply(&route("again", "web", &split)).await?;
         wait_for_committed(&controllers, "httproutes", &["again"]).await?;
         let definition = "httproutes.gateway.networking.k8s.io";
@@ -201,7 +202,7 @@ fn objects_applied_with_kubectl_take_effect_and_get_a_status() -> anyhow::Result
     })
 }
 
-/// Has the cluster serve `TCPRoute`s as this version alone.
+/// Makes `version` the only served version of `TCPRoute`.
 async fn serve_version(cluster: &Kubernetes, version: &str) -> anyhow::Result<()> {
     let definition = "tcproutes.gateway.networking.k8s.io";
     let output = cluster
@@ -209,7 +210,7 @@ async fn serve_version(cluster: &Kubernetes, version: &str) -> anyhow::Result<()
         .await?;
     let output: Value = serde_json::from_str(&output)?;
     let versions = output["spec"]["versions"].as_array();
-    let versions = versions.context("a definition has versions")?.iter();
+    let versions = versions.context("the CRD has no versions")?.iter();
     let changes = versions.enumerate().map(|(index, item)| {
         let path = format!("/spec/versions/{index}/served");
         json!({"op": "replace", "path": path, "value": item["name"] == version})
@@ -231,7 +232,7 @@ fn an_older_gateway_api_is_read_and_its_upgrade_is_detected() -> anyhow::Result<
             let spec = json!({"rules": [{"backendRefs": backend_refs(&[("web", 1)])}]});
             let route = route_of("TCPRoute", name, "next", spec);
             let route = route.replace("k8s.io/v1", &format!("k8s.io/{version}"));
-            // The API server needs a moment until it takes another version.
+            // The API server takes a moment to serve the new version.
             let condition = format!("{version} is served");
             wait::until_slow(&condition, SETTLE_TIMEOUT, async || {
                 cluster.apply(&route).await
@@ -239,10 +240,10 @@ fn an_older_gateway_api_is_read_and_its_upgrade_is_detected() -> anyhow::Result<
             .await?;
             names.push(name);
             wait_for_committed(&controllers, "tcproutes", &names).await?;
-            // Both ends are declared as HTTP.
+            // Both the parent and the backend are declared as HTTP.
             let unsupported =
                 "Accepted=False/NotAllowedByListeners ResolvedRefs=False/UnsupportedProtocol";
-            // By its version: kubectl may remember the other one.
+            // Name the version, because kubectl may have cached the other one.
             let kind = format!("tcproutes.{version}.gateway.networking.k8s.io");
             wait_for_status(cluster, &kind, name, unsupported).await?;
         }
@@ -250,7 +251,8 @@ fn an_older_gateway_api_is_read_and_its_upgrade_is_detected() -> anyhow::Result<
     })
 }
 
-/// What a route says, its conditions, and what becomes of requests: a status, and who answered or where it leads.
+/// A route's rules, its expected conditions, and requests with their expected status and their
+/// server or redirect target.
 struct Case {
     name: &'static str,
     rules: Value,
@@ -285,7 +287,7 @@ fn cases() -> Vec<Case> {
                 {"matches": prefix("/known"), "backendRefs": web()},
             ]),
             status: ACCEPTED,
-            // What no rule matches is refused, though there is a service to send it to.
+            // A request that matches no rule gets 404, although the parent Service could serve it.
             requests: &[
                 ("GET / x-canary=yes", 200, "next"),
                 ("GET /known/a", 200, "web"),
@@ -358,7 +360,7 @@ fn cases() -> Vec<Case> {
     ]
 }
 
-/// A sidecar that only calls, with a listener for each of these services of the shop's.
+/// Starts a client-only sidecar with a listener for each of `services` in `shop`.
 async fn start_client<const N: usize>(
     cluster: &Kubernetes,
     controllers: &Cluster,
@@ -373,7 +375,7 @@ async fn start_client<const N: usize>(
     Ok((listeners, sidecar))
 }
 
-/// A sidecar outside of the cluster, in a namespace that takes it in.
+/// Creates a Workload and starts its sidecar outside the cluster.
 async fn start_host(
     cluster: &Kubernetes,
     controllers: &Cluster,
@@ -396,13 +398,13 @@ async fn wait_for_response(
     let expected = (status, detail.to_owned());
     wait::until(line, BOOTSTRAP_TIMEOUT, async || {
         let actual = outcome(listen, line).await?;
-        ensure!(actual == expected, "{actual:?} instead of {expected:?}");
+        ensure!(actual == expected, "expected {expected:?}, got {actual:?}");
         Ok::<_, anyhow::Error>(())
     })
     .await
 }
 
-/// What became of a request, as a case writes it.
+/// Sends a request and returns its result in the format of `Case::requests`.
 async fn outcome(listen: SocketAddr, line: &str) -> anyhow::Result<(u16, String)> {
     let response = send_line(listen, line).await?;
     let detail = match response.status {
@@ -460,7 +462,7 @@ fn requests_follow_the_routes_and_each_status_matches() -> anyhow::Result<()> {
         }
         ensure!(failures.is_empty(), "{}", failures.join("\n"));
 
-        // It stays: a policy is live only when every caller has it.
+        // Keep it running: a policy is live only once every client has ACKed it.
         let _desk = check_consumer_route(cluster, &controllers, listen).await?;
         check_reference_grant(cluster, listen).await?;
         check_retries(cluster, listen).await?;
@@ -469,7 +471,7 @@ fn requests_follow_the_routes_and_each_status_matches() -> anyhow::Result<()> {
     })
 }
 
-/// Who routes for his own namespace's clients routes for nobody else, and needs no grant.
+/// Checks that a consumer route applies only to clients in its namespace and needs no grant.
 async fn check_consumer_route(
     cluster: &Kubernetes,
     controllers: &Cluster,
@@ -491,7 +493,7 @@ async fn check_consumer_route(
     Ok(desk)
 }
 
-/// The last case leads to another namespace's service: its requests pass for as long as that namespace grants it.
+/// Checks that the last case's cross-namespace backend works only while a grant allows it.
 async fn check_reference_grant(cluster: &Kubernetes, listen: SocketAddr) -> anyhow::Result<()> {
     let from =
         json!({"group": "gateway.networking.k8s.io", "kind": "HTTPRoute", "namespace": SHOP});
@@ -508,13 +510,13 @@ async fn check_reference_grant(cluster: &Kubernetes, listen: SocketAddr) -> anyh
     wait_for_response(listen, "GET /", 500, "").await
 }
 
-/// Retries are a policy's affair.
+/// Checks that a `TrafficPolicy` enables retries.
 async fn check_retries(cluster: &Kubernetes, listen: SocketAddr) -> anyhow::Result<()> {
     let rules = json!([{"backendRefs": backend_refs(&[("web", 1)])}]);
     cluster.apply(&route("case", "web", &rules)).await?;
     let failing = "GET / x-reply-status=503 x-fail-first=1 x-key=";
     wait_for_response(listen, &format!("{failing}before"), 503, "").await?;
-    // As people write it: an `on` without quotes is a truth value to kubectl.
+    // Written as users do: kubectl parses an unquoted `on` as a boolean.
     let policy = format!(
         "apiVersion: maille.dev/v1alpha1\nkind: TrafficPolicy\nmetadata: {{name: web, namespace: {SHOP}}}\n\
          spec: {{targetRef: {{name: web}}, retries: {{attempts: 2, on: [503]}}}}\n"
@@ -525,12 +527,12 @@ async fn check_retries(cluster: &Kubernetes, listen: SocketAddr) -> anyhow::Resu
     let (status, _) = outcome(listen, &format!("{failing}after")).await?;
     ensure!(
         status == 200,
-        "a failed attempt was not made again: {status}"
+        "the failed request was not retried: {status}"
     );
     Ok(())
 }
 
-/// Two services share the requests as their weights say.
+/// Checks that two Services share the requests according to their weights.
 async fn check_weights(cluster: &Kubernetes, listen: SocketAddr) -> anyhow::Result<()> {
     let rules = json!([{"backendRefs": backend_refs(&[("web", 9), ("next", 1)])}]);
     cluster.apply(&route("case", "web", &rules)).await?;
@@ -539,15 +541,16 @@ async fn check_weights(cluster: &Kubernetes, listen: SocketAddr) -> anyhow::Resu
     let mut shares = [0, 0];
     for _ in 0..1_000 {
         let (status, server) = outcome(listen, "GET /").await?;
-        ensure!(status == 200, "{status} by {server}");
+        ensure!(status == 200, "{status} from {server}");
         shares[usize::from(server == "next")] += 1;
     }
-    // A tenth, give or take five standard deviations.
+    // 10%, plus or minus five standard deviations.
     ensure!((50..=150).contains(&shares[1]), "{shares:?} of 1,000");
     Ok(())
 }
 
-/// Applications behind one sidecar, each at a port that speaks something else, and a service for each port: `grpc-<name>`, `tcp-<name>`, `tls-<name>`.
+/// Starts a sidecar with a gRPC, a TCP and a TLS port, and the Services `grpc-<name>`, `tcp-<name>`
+/// and `tls-<name>`.
 async fn start_multi_protocol_server(
     cluster: &Kubernetes,
     controllers: &Cluster,
@@ -582,7 +585,7 @@ async fn start_multi_protocol_server(
     Ok((applications, sidecar))
 }
 
-/// Calls, connections, and connections with a TLS of their own go as routes of their kinds say.
+/// Checks that `GRPCRoute`, `TCPRoute` and `TLSRoute` take effect.
 async fn check_other_route_kinds(
     cluster: &Kubernetes,
     controllers: &Cluster,
@@ -616,18 +619,18 @@ async fn check_other_route_kinds(
         let reached = two.attempts("cart");
         ensure!(
             codes == ["0", "12"] && reached > 0,
-            "calls end with {codes:?}, {reached} at `two`"
+            "the gRPC statuses are {codes:?}, and {reached} calls reached `two`"
         );
         let server = send_line(connections, "GET /")
             .await?
             .echoed()?
             .field("server");
-        ensure!(server == "two", "a connection goes to {server}");
+        ensure!(server == "two", "the connection reached {server}");
         let named = tls::exchange(secure, &tls::client_hello("a.test")?).await?;
         let other = tls::exchange(secure, &tls::client_hello("a.example")?).await?;
         ensure!(
             named == "two" && other.is_empty(),
-            "by their names they go to `{named}` and `{other}`"
+            "SNI routing reached `{named}` and `{other}`"
         );
         Ok::<_, anyhow::Error>(())
     })

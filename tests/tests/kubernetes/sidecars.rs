@@ -1,5 +1,5 @@
-//! Native sidecars in real pods, made by hand as the injector makes them: mutual TLS by service name and by pod address, probes in strict mode, and a
-//! sidecar that is killed while no controller is there.
+//! Native sidecars in real pods, written out as the injector would: mTLS by Service name and pod
+//! IP, probes in strict mode, and a sidecar restart without controllers.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -11,12 +11,12 @@ use maille_tests::kubernetes::Kubernetes;
 use maille_tests::{client, identity, wait};
 use serde_json::{Value, json};
 
-/// The controllers' addresses on the node, as a StatefulSet's pods have theirs; the last one is nobody's.
+/// One address on the node for each controller, like a `StatefulSet`'s pods. The last is unused.
 const CONTROLLERS: [&str; 4] = ["10.99.0.11", "10.99.0.12", "10.99.0.13", "10.99.0.99"];
-/// From a change to what pods see of it.
+/// Time for a change to reach the pods.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Names and accounts of the shop, and the service that stands for all controllers.
+/// The namespaces, service accounts and Services, including the controllers' headless Service.
 const SHOP: &str = r#"
 apiVersion: v1
 kind: Namespace
@@ -50,7 +50,7 @@ metadata: {name: web-pods, namespace: shop}
 spec: {clusterIP: None, selector: {app: web}, ports: [{port: 8080}]}
 "#;
 
-/// Says who has called, as the sidecar tells it.
+/// A server that responds with the client's identity from the XFCC header.
 const WEB: &str = r#"trap 'exit 0' TERM
 mkdir -p /tmp/w/cgi-bin
 printf '#!/bin/sh\necho; echo "$HTTP_X_FORWARDED_CLIENT_CERT by $(hostname)"\n' > /tmp/w/cgi-bin/who
@@ -58,7 +58,7 @@ chmod +x /tmp/w/cgi-bin/who
 httpd -f -p 8080 -h /tmp/w & wait"#;
 const DESK: &str = "trap 'exit 0' TERM; sleep 1000000 & wait";
 
-/// A pod as the injector makes it of one with this application.
+/// Returns a pod that runs `command`, with the containers that the injector would add.
 fn pod(name: &str, command: &str, serves: bool) -> Value {
     let ports = match serves {
         true => json!([{"name": "http", "port": 8080}]),
@@ -70,7 +70,7 @@ fn pod(name: &str, command: &str, serves: bool) -> Value {
         }
         false => json!([]),
     };
-    // Quoted where a name could be read as a number; the addresses are a list.
+    // Quote names, which could parse as numbers. The addresses expand to a list.
     let workload = format!(
         "{{namespace: \"$(POD_NAMESPACE)\", name: \"$(POD_NAME)\", serviceAccount: {name}, addresses: [$(POD_IPS)], ports: {ports}}}"
     );
@@ -129,7 +129,7 @@ probes: {probes}
     pod
 }
 
-/// The same without a sidecar.
+/// Returns a pod without a sidecar.
 fn plain_pod(name: &str, command: &str) -> Value {
     let application = json!({
         "name": "app", "image": "localhost/busybox:1", "imagePullPolicy": "Never",
@@ -144,7 +144,7 @@ fn plain_pod(name: &str, command: &str) -> Value {
     })
 }
 
-/// Three controllers, each at port 4700 of an address of its own, and what pods find them by.
+/// Starts three controllers, each on port 4700 of its own address, and publishes them to pods.
 async fn start_controllers(cluster: &Kubernetes) -> anyhow::Result<Cluster> {
     for address in &CONTROLLERS[..3] {
         let address = format!("{address}/24");
@@ -177,7 +177,7 @@ async fn start_controllers(cluster: &Kubernetes) -> anyhow::Result<Cluster> {
     Ok(controllers)
 }
 
-/// What an URL answers to a pod's application.
+/// Fetches a URL from a pod's application container.
 async fn fetch(cluster: &Kubernetes, pod: &str, url: &str) -> anyhow::Result<String> {
     let url = format!("http://{url}");
     let wget = [
@@ -186,7 +186,7 @@ async fn fetch(cluster: &Kubernetes, pod: &str, url: &str) -> anyhow::Result<Str
     cluster.kubectl(&wget).await
 }
 
-/// Waits until the pod is ready; else says how it is, and what its sidecar said.
+/// Waits until a pod is ready. The error includes its description and its sidecar's log.
 async fn wait_until_ready(cluster: &Kubernetes, pod: &str) -> anyhow::Result<()> {
     let name = format!("pod/{pod}");
     let wait = [
@@ -206,7 +206,7 @@ async fn wait_until_ready(cluster: &Kubernetes, pod: &str) -> anyhow::Result<()>
     Ok(())
 }
 
-/// What Kubernetes says of a pod.
+/// Reads a field of a pod with kubectl.
 async fn pod_field(cluster: &Kubernetes, pod: &str, path: &str) -> anyhow::Result<String> {
     let get = ["get", "pod", "-n", "shop", pod, "-o", path];
     cluster.kubectl(&get).await
@@ -246,7 +246,7 @@ fn pods_call_each_other_over_mtls() -> anyhow::Result<()> {
     })
 }
 
-/// The server sees who calls, whichever way leads there.
+/// Checks that the server sees the client's identity, by Service name and by pod IP.
 async fn check_client_identity(cluster: &Kubernetes) -> anyhow::Result<()> {
     let address = address_of(cluster, "web").await?;
     let by_address = format!("{address}:8080/cgi-bin/who");
@@ -254,7 +254,7 @@ async fn check_client_identity(cluster: &Kubernetes) -> anyhow::Result<()> {
         ("desk", "web.shop.svc.cluster.local/cgi-bin/who"),
         ("desk", "web-pods.shop.svc.cluster.local:8080/cgi-bin/who"),
         ("desk", &by_address),
-        // A pod that calls itself by its service's name.
+        // A pod that calls itself through its Service.
         ("web", "web.shop.svc.cluster.local/cgi-bin/who"),
     ];
     for (client, url) in cases {
@@ -263,66 +263,67 @@ async fn check_client_identity(cluster: &Kubernetes) -> anyhow::Result<()> {
             let response = fetch(cluster, client, url).await?;
             ensure!(
                 response.contains(&identity_of(client)),
-                "it says {response:?}"
+                "the response is {response:?}"
             );
             Ok::<_, anyhow::Error>(())
         })
         .await?;
     }
-    // To one without a sidecar it is the node's rules that lead there.
-    let response = wait::until_slow("plain text is answered", TIMEOUT, async || {
+    // A pod without a sidecar is routed by the node's rules.
+    let response = wait::until_slow("a plaintext request succeeds", TIMEOUT, async || {
         fetch(cluster, "plain", "web.shop.svc.cluster.local/cgi-bin/who").await
     });
     let response = response.await?;
     ensure!(
         !response.contains("URI="),
-        "plain text has an identity: {response}"
+        "a plaintext request has an identity: {response}"
     );
     Ok(())
 }
 
-/// An application shares its sidecar's loopback, and with it all that an operator is told there.
+/// Checks that the admin port exposes no secret, because the application shares its loopback.
 async fn check_admin_leaks_no_secret(cluster: &Kubernetes) -> anyhow::Result<()> {
-    // How a P-256 key begins in Base64, and a service account's token.
+    // The prefixes of a Base64 P-256 key and of a service account token.
     const SECRETS: [&str; 3] = ["PRIVATE KEY", "MIGHAgEAMBMGByqGSM49", "eyJhbGciOi"];
     for page in ["config", "status", "settings", "certificates", "metrics"] {
         let response = fetch(cluster, "desk", &format!("127.0.0.1:4790/{page}")).await?;
         let leaked = SECRETS.iter().find(|secret| response.contains(**secret));
-        ensure!(leaked.is_none(), "{page} holds {leaked:?}");
+        ensure!(leaked.is_none(), "{page} contains {leaked:?}");
         ensure!(!response.is_empty(), "{page} is empty");
     }
     Ok(())
 }
 
-/// Plain text is refused then, and the kubelet's probes go on.
+/// Checks that strict mode rejects plaintext while the kubelet's probes still work.
 async fn check_strict_mode(cluster: &Kubernetes, controllers: &Cluster) -> anyhow::Result<()> {
     let strict = "apiVersion: maille.dev/v1alpha1\nkind: MeshSettings\nmetadata: {name: default}\nspec: {mtls: {mode: Strict}}\n";
     controllers.apply(strict).await?;
     let url = "web.shop.svc.cluster.local/cgi-bin/who";
-    wait::until_slow("plain text is refused", TIMEOUT, async || {
+    wait::until_slow("plaintext is rejected", TIMEOUT, async || {
         let response = fetch(cluster, "plain", url).await;
-        ensure!(response.is_err(), "it is answered: {response:?}");
+        ensure!(response.is_err(), "the request succeeded: {response:?}");
         Ok::<_, anyhow::Error>(())
     })
     .await?;
     let response = fetch(cluster, "desk", url).await?;
     ensure!(
         response.contains(&identity_of("desk")),
-        "it says {response:?}"
+        "the response is {response:?}"
     );
     let sidecar: SocketAddr = format!("{}:4791", address_of(cluster, "web").await?).parse()?;
     let probe = client::get(sidecar, "/probe/app/readiness").await?;
-    ensure!(probe.status == 200, "the probe says: {}", probe.body);
+    ensure!(probe.status == 200, "the probe failed: {}", probe.body);
     let other = client::get(sidecar, "/probe/app/liveness").await?;
     ensure!(
         other.status == 404,
-        "there is no such probe: {}",
+        "expected 404 for an unknown probe: {}",
         other.body
     );
     Ok(())
 }
 
-/// A sidecar that is killed comes back with its certificate and its configuration, though nobody is there to give it any.
+/// Checks that a killed sidecar restarts with its cached certificate and config while no controller
+/// is running.
 async fn check_restart_without_controllers(
     cluster: &Kubernetes,
     controllers: &mut Cluster,
@@ -349,11 +350,11 @@ async fn check_restart_without_controllers(
     .await?;
     wait_until_ready(cluster, "web").await?;
     let url = "web.shop.svc.cluster.local/cgi-bin/who";
-    wait::until_slow("it serves again", TIMEOUT, async || {
+    wait::until_slow("the pod serves again", TIMEOUT, async || {
         let response = fetch(cluster, "desk", url).await?;
         ensure!(
             response.contains(&identity_of("desk")),
-            "it says {response:?}"
+            "the response is {response:?}"
         );
         Ok::<_, anyhow::Error>(())
     })

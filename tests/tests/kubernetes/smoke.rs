@@ -1,4 +1,4 @@
-//! The cluster itself: what every other test here takes for granted.
+//! Smoke test of the test cluster itself, which all other tests rely on.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use anyhow::ensure;
 use maille_tests::kubernetes::Kubernetes;
 use maille_tests::wait;
 
-/// From a pod's readiness until its service leads there.
+/// Time from a pod's readiness until its Service routes to it.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 const WEB: &str = r#"
@@ -51,14 +51,14 @@ async fn serve(cluster: &Kubernetes) -> anyhow::Result<()> {
         "-qO-",
         "http://web.default.svc.cluster.local/",
     ];
-    // The node's rules follow the pods' readiness.
-    let response = wait::until_slow("the service answers", TIMEOUT, async || {
+    // The node's routing rules lag behind pod readiness.
+    let response = wait::until_slow("the service responds", TIMEOUT, async || {
         cluster.kubectl(&call).await
     });
     let response = response.await?;
     ensure!(
         response.starts_with("web-"),
-        "the service answers {response:?}"
+        "unexpected response: {response:?}"
     );
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! What Kubernetes has becomes the mesh, whoever leads. What it has is asked of its own endpoint slices, which its own controllers make.
+//! Kubernetes-to-Raft sync across leader changes. The expected endpoints come from the slices that
+//! Kubernetes' own controllers create.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,25 +23,25 @@ use serde_json::{Value, json};
 use crate::injection::create_namespace;
 
 const SHOP: &str = "shop";
-/// No kubelet looks after it: its pods are what the test says.
+/// A node without a kubelet, so the test sets the status of its pods.
 const FAKE_NODE: &str = "ghost";
 const SERVICES: usize = 12;
-/// No service goes where so many are left: there is always something to compare.
+/// No Service is deleted at this count, so that there is always something to compare.
 const MIN_SERVICES: usize = 6;
 const PODS: usize = 60;
 const ROUTES: usize = 12;
 const CHANGES: usize = 600;
-/// From the last change to the mesh's being what Kubernetes has.
+/// Time from the last change until the mesh matches Kubernetes.
 pub(crate) const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// An address, its port, and whether it is ready.
+/// Endpoints, as (address, port, ready).
 type Endpoints = BTreeSet<(String, u64, bool)>;
 
-/// A Kubernetes' namespace as the test changes it.
+/// A Kubernetes namespace that the test changes at random.
 struct Shop {
     client: Client,
     random: StdRng,
-    /// The next pod's address.
+    /// The counter from which pod addresses are allocated.
     address: u32,
 }
 
@@ -67,7 +68,7 @@ impl Shop {
         Api::namespaced(self.client.clone(), SHOP)
     }
 
-    /// One change of one object.
+    /// Changes one random object.
     async fn random_change(&mut self) -> anyhow::Result<()> {
         match self.random.random_range(0..12) {
             0 => self.toggle_service().await,
@@ -77,7 +78,7 @@ impl Shop {
         }
     }
 
-    /// A service that is there goes; one that is not comes.
+    /// Deletes a random Service if it exists, and otherwise creates it.
     async fn toggle_service(&mut self) -> anyhow::Result<()> {
         let name = format!("service-{}", self.random.random_range(0..SERVICES));
         let services = self.services();
@@ -108,7 +109,7 @@ impl Shop {
         Ok(())
     }
 
-    /// A pod that is there goes; one that is not comes, with another address than any before it.
+    /// Deletes a random pod if it exists, and otherwise creates it with an unused address.
     async fn toggle_pod(&mut self) -> anyhow::Result<()> {
         let name = format!("pod-{}", self.random.random_range(0..PODS));
         let pods = self.pods();
@@ -141,7 +142,7 @@ impl Shop {
         Api::namespaced_with(self.client.clone(), SHOP, &ApiResource::from_gvk(&kind))
     }
 
-    /// A route that is there goes, or leads elsewhere; one that is not comes.
+    /// Creates, retargets or deletes a random route.
     async fn toggle_route(&mut self) -> anyhow::Result<()> {
         let name = format!("route-{}", self.random.random_range(0..ROUTES));
         let routes = self.routes();
@@ -164,7 +165,7 @@ impl Shop {
         Ok(())
     }
 
-    /// Which route leads from where to where, as Kubernetes has it; an error where a status is not what it shall be yet.
+    /// Returns each route's parent and backend in Kubernetes. Fails if a status is not yet correct.
     async fn checked_routes(&self) -> anyhow::Result<BTreeSet<String>> {
         let services = self.services().list(&ListParams::default()).await?.items;
         let services: BTreeSet<String> = services
@@ -184,7 +185,7 @@ impl Shop {
                 ensure!(
                     condition["status"] == text(expected)
                         && condition["observedGeneration"].as_i64() == route.metadata.generation,
-                    "{name} is told {conditions}, not {expected}"
+                    "{name} has the conditions {conditions}, expected {expected}"
                 );
             }
             describe_route(&name, spec)
@@ -203,7 +204,7 @@ impl Shop {
         }
     }
 
-    /// Says what a kubelet would say of a pod.
+    /// Sets a pod's status, as the kubelet would.
     async fn set_pod_status(
         &self,
         name: &str,
@@ -223,7 +224,7 @@ impl Shop {
         Ok(())
     }
 
-    /// What Kubernetes' own controllers make of it: service → endpoints.
+    /// Returns each Service's endpoints according to its endpoint slices.
     async fn endpoints(&self) -> anyhow::Result<BTreeMap<String, Endpoints>> {
         let params = ListParams::default();
         let services = self.services().list(&params).await?;
@@ -272,7 +273,7 @@ fn describe_route(name: &str, spec: &Value) -> anyhow::Result<String> {
     Ok(format!("{name}: {from} to {to}"))
 }
 
-/// Routes as the controllers have agreed on them.
+/// Returns the routes that the controllers have committed.
 async fn committed_routes(controllers: &Cluster) -> anyhow::Result<BTreeSet<String>> {
     let output = controllers
         .cli(&["get", "httproutes", "-n", SHOP, "-o", "json"])
@@ -281,7 +282,7 @@ async fn committed_routes(controllers: &Cluster) -> anyhow::Result<BTreeSet<Stri
     let output: Value = serde_json::from_str(&output.stdout)?;
     let items = output["items"]
         .as_array()
-        .context("there are items")?
+        .context("the list has no items")?
         .iter();
     items
         .map(|item| {
@@ -293,14 +294,16 @@ async fn committed_routes(controllers: &Cluster) -> anyhow::Result<BTreeSet<Stri
         .collect()
 }
 
-/// The same as the controllers have agreed on it.
+/// Returns the endpoints that the controllers have committed, by Service.
 async fn committed_endpoints(controllers: &Cluster) -> anyhow::Result<BTreeMap<String, Endpoints>> {
     let output = controllers
         .cli(&["get", "services", "-n", SHOP, "-o", "json"])
         .await?;
     ensure!(output.code == Some(0), "{}", output.stderr);
     let output: Value = serde_json::from_str(&output.stdout)?;
-    let items = output["items"].as_array().context("there are items")?;
+    let items = output["items"]
+        .as_array()
+        .context("the list has no items")?;
     let service = |item: &Value| {
         let name = item["metadata"]["name"].as_str()?.to_owned();
         let endpoints = item["status"]["endpoints"].as_array()?.iter();
@@ -312,34 +315,30 @@ async fn committed_endpoints(controllers: &Cluster) -> anyhow::Result<BTreeMap<S
         Some((name, endpoints.collect()))
     };
     let items: Option<BTreeMap<_, _>> = items.iter().map(service).collect();
-    items.with_context(|| format!("services are told otherwise: {output}"))
+    items.with_context(|| format!("unexpected format of services: {output}"))
 }
 
-/// Waits until both are the same.
+/// Waits until the mesh matches Kubernetes, and returns the number of endpoints.
 async fn wait_for_sync(shop: &Shop, controllers: &Cluster) -> anyhow::Result<usize> {
-    wait::until_slow(
-        "the mesh is what Kubernetes has",
-        SETTLE_TIMEOUT,
-        async || {
-            let (expected, actual) = (
-                shop.endpoints().await?,
-                committed_endpoints(controllers).await?,
-            );
-            ensure!(
-                expected == actual,
-                "Kubernetes has {expected:?}\nthe mesh {actual:?}"
-            );
-            let (expected_routes, actual_routes) = (
-                shop.checked_routes().await?,
-                committed_routes(controllers).await?,
-            );
-            ensure!(
-                expected_routes == actual_routes,
-                "Kubernetes has {expected_routes:?}\nthe mesh {actual_routes:?}"
-            );
-            Ok::<_, anyhow::Error>(expected.values().map(BTreeSet::len).sum())
-        },
-    )
+    wait::until_slow("the mesh matches Kubernetes", SETTLE_TIMEOUT, async || {
+        let (expected, actual) = (
+            shop.endpoints().await?,
+            committed_endpoints(controllers).await?,
+        );
+        ensure!(
+            expected == actual,
+            "Kubernetes has {expected:?}\nthe mesh {actual:?}"
+        );
+        let (expected_routes, actual_routes) = (
+            shop.checked_routes().await?,
+            committed_routes(controllers).await?,
+        );
+        ensure!(
+            expected_routes == actual_routes,
+            "Kubernetes has {expected_routes:?}\nthe mesh {actual_routes:?}"
+        );
+        Ok::<_, anyhow::Error>(expected.values().map(BTreeSet::len).sum())
+    })
     .await
 }
 
@@ -367,13 +366,14 @@ fn the_mesh_matches_kubernetes_across_leader_changes() -> anyhow::Result<()> {
             shop.random_change()
                 .await
                 .with_context(|| format!("change {number}"))?;
-            // The leader first; then the one that leads after it, so that nothing is agreed on until both go on.
+            // Stop the leader and then a second controller, so that nothing commits until both
+            // resume.
             match number * 6 / CHANGES {
                 1 if stopped.is_empty() => stopped.push(controllers.ready().await?),
                 2 if stopped.len() == 1 => {
                     let running = controllers.running();
                     let next = running.into_iter().find(|item| !stopped.contains(item));
-                    stopped.push(next.context("one more runs")?);
+                    stopped.push(next.context("no other controller is running")?);
                 }
                 4 => {
                     for item in stopped.drain(..) {
@@ -386,20 +386,20 @@ fn the_mesh_matches_kubernetes_across_leader_changes() -> anyhow::Result<()> {
             signal(&controllers, stopped[stopped.len() - 1], Signal::STOP)?;
         }
         let endpoints = wait_for_sync(&shop, &controllers).await?;
-        ensure!(
-            endpoints > 20,
-            "there is little to compare: {endpoints} endpoints"
-        );
+        ensure!(endpoints > 20, "too few endpoints to compare: {endpoints}");
         Ok(())
     })
 }
 
 fn signal(controllers: &Cluster, index: usize, signal: Signal) -> anyhow::Result<()> {
     let process = controllers.controllers[index].process.as_ref();
-    process.context("it runs")?.signal(signal)
+    process
+        .context("the controller is not running")?
+        .signal(signal)
 }
 
-/// Until the mesh has what is new in Kubernetes, all that it had before is there at every look. Whether it is ready is up to Kubernetes.
+/// Checks that the mesh keeps every endpoint of `before` until it has synced a new Service.
+/// Readiness is ignored, because Kubernetes may change it.
 async fn check_no_endpoint_is_lost(
     shop: &Shop,
     controllers: &Cluster,
@@ -408,8 +408,8 @@ async fn check_no_endpoint_is_lost(
     const MARKER: &str = "news";
     let marker = json!({"metadata": {"name": MARKER}, "spec": {"ports": [{"port": 80}]}});
     let (services, marker) = (shop.services(), serde_json::from_value(marker)?);
-    // An API server that has just begun says for a moment that it has no address left.
-    wait::until("a service can be made", SETTLE_TIMEOUT, async || {
+    // A newly started API server briefly reports that it has no free cluster IP.
+    wait::until("a service is created", SETTLE_TIMEOUT, async || {
         services.create(&PostParams::default(), &marker).await
     })
     .await?;
@@ -421,14 +421,20 @@ async fn check_no_endpoint_is_lost(
         addresses.collect()
     };
     let before = addresses(before);
-    let lost = wait::until_slow("what is new is known", SETTLE_TIMEOUT, async || {
+    let lost = wait::until_slow("the new service is synced", SETTLE_TIMEOUT, async || {
         let now = committed_endpoints(controllers).await?;
         let lost: Vec<_> = before.difference(&addresses(&now)).cloned().collect();
-        ensure!(now.contains_key(MARKER) || !lost.is_empty(), "it is not");
+        ensure!(
+            now.contains_key(MARKER) || !lost.is_empty(),
+            "the service is missing"
+        );
         anyhow::Ok(lost)
     });
     let lost = lost.await?;
-    ensure!(lost.is_empty(), "its return has taken {lost:?} away");
+    ensure!(
+        lost.is_empty(),
+        "lost {lost:?} when the API server returned"
+    );
     services.delete(MARKER, &DeleteParams::default()).await?;
     Ok(())
 }
@@ -445,26 +451,33 @@ fn an_api_server_outage_removes_nothing_from_the_mesh() -> anyhow::Result<()> {
         wait_for_sync(&shop, &controllers).await?;
         let before = committed_endpoints(&controllers).await?;
         cluster.kill_component("kube-apiserver").await?;
-        // Who leads after it has to list everything, and gets no answer.
+        // The next leader must list everything, and cannot reach the API server.
         let leader = controllers.ready().await?;
         controllers.kill(leader).await?;
-        wait::until("whoever leads cannot watch", SETTLE_TIMEOUT, async || {
-            let next = controllers.ready().await?;
-            ensure!(next != leader, "the others have not noticed yet");
-            let process = &controllers.controllers[next].process;
-            let log = process.as_ref().context("it runs")?.log();
-            let is_logged = log.contains("cannot watch this kind in Kubernetes");
-            ensure!(is_logged, "it has not said so");
-            anyhow::Ok(())
-        })
+        wait::until(
+            "the new leader fails to watch",
+            SETTLE_TIMEOUT,
+            async || {
+                let next = controllers.ready().await?;
+                ensure!(next != leader, "no new leader yet");
+                let process = &controllers.controllers[next].process;
+                let log = process
+                    .as_ref()
+                    .context("the controller is not running")?
+                    .log();
+                let is_logged = log.contains("cannot watch this kind in Kubernetes");
+                ensure!(is_logged, "the failure is not logged");
+                anyhow::Ok(())
+            },
+        )
         .await?;
         ensure!(
             committed_endpoints(&controllers).await? == before,
-            "something is lost"
+            "endpoints were lost"
         );
         cluster.start_api_server()?;
         controllers.start(leader)?;
-        wait::until("the API server answers", SETTLE_TIMEOUT, async || {
+        wait::until("the API server responds", SETTLE_TIMEOUT, async || {
             shop.endpoints().await
         })
         .await?;

@@ -1,5 +1,5 @@
-//! Workloads of every kind in a strict mesh: each gets its sidecar or is left alone, is ready or comes to an end, answers over mutual TLS, and goes
-//! without anything in it being killed.
+//! Every workload kind in a strict mesh: each is injected or skipped, becomes ready or completes,
+//! serves over mTLS, and terminates without a container being killed.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -16,26 +16,25 @@ use crate::install::SYSTEM;
 const NAMESPACE: &str = "kinds";
 const DOMAIN: &str = "kinds.svc.cluster.local";
 const VALUES: &str = "--set=image.tag=dev,image.pullPolicy=Never,storage.memory=true,replicas=1";
-/// The controllers'.
+/// The controllers' metrics port.
 const METRICS_PORT: u16 = 4704;
-/// All of them are made at once, on a machine that does other things, too.
+/// All workloads start at once, on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(180);
 
-/// What takes a pod's traffic.
+/// How a pod runs its sidecar.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SidecarMode {
-    /// An init container that goes on running.
+    /// An init container that keeps running.
     Native,
-    /// A container beside the application's.
+    /// A regular container next to the application.
     Classic,
     Unmeshed,
 }
 
-/// What a pod is there for.
+/// A pod's role in the test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Role {
     Server,
-    /// Only calls others.
     Client,
     Job,
 }
@@ -43,7 +42,8 @@ enum Role {
 use Role::{Client, Job, Server};
 use SidecarMode::{Classic, Native, Unmeshed};
 
-/// What is to become of `workloads.yaml` and `classic.yaml`: the label `app` of the pods, how many there are, and how they are.
+/// The expected pods of `workloads.yaml` and `classic.yaml`, as (`app` label, count, sidecar,
+/// role).
 const WORKLOADS: [(&str, usize, SidecarMode, Role); 13] = [
     ("desk", 1, Native, Client),
     ("deployment", 2, Native, Server),
@@ -72,7 +72,7 @@ fn sidecar(pod: &Value) -> SidecarMode {
     }
 }
 
-/// Each has the sidecar that it should have, and is ready or has done its work.
+/// Checks that each pod has the expected sidecar and is ready or has completed.
 fn check(pods: &PodWatcher) -> anyhow::Result<()> {
     for (app, count, expected, role) in WORKLOADS {
         let items: Vec<_> = pods.with_app(app).map(|item| &item.object).collect();
@@ -113,7 +113,7 @@ fn manifests(name: &str) -> String {
 async fn create_workloads(cluster: &Kubernetes) -> anyhow::Result<()> {
     let create = ["-n", NAMESPACE, "create", "-f", &manifests("workloads")];
     cluster.kubectl(&create).await?;
-    // Its time was long ago, so it is made up for at once.
+    // A missed schedule makes the cron job run immediately.
     let past = r#"--patch={"status": {"lastScheduleTime": "2020-06-01T00:00:00Z"}}"#;
     let mut patch = vec!["-n", NAMESPACE, "patch", "cronjob", "cron-job"];
     patch.extend(["--subresource=status", "--type=merge", past]);
@@ -121,7 +121,7 @@ async fn create_workloads(cluster: &Kubernetes) -> anyhow::Result<()> {
     create_classic_workloads(cluster).await
 }
 
-/// As on a cluster that has no native sidecars.
+/// Creates workloads as on a cluster without native sidecar containers.
 async fn create_classic_workloads(cluster: &Kubernetes) -> anyhow::Result<()> {
     let key = r"jsonpath={.data.controller\.yaml}";
     let read = ["-n", SYSTEM, "get", "configmap", "maille-config", "-o", key];
@@ -148,7 +148,7 @@ async fn create_classic_workloads(cluster: &Kubernetes) -> anyhow::Result<()> {
     cluster.kubectl(&create).await.map(drop)
 }
 
-/// What a container of a workload is answered.
+/// Fetches a URL from a workload's container.
 async fn fetch(cluster: &Kubernetes, caller: &str, url: &str) -> anyhow::Result<String> {
     let mut args = vec!["-n", NAMESPACE, "exec", caller, "-c", "idle", "--"];
     args.extend(["timeout", "10", "wget", "-qO-", url]);
@@ -162,18 +162,18 @@ fn url(address: &str, port: u64) -> String {
     }
 }
 
-/// Where a pod serves: each of its addresses.
+/// Returns a URL for each of a pod's addresses.
 fn pod_urls(pod: &Value) -> anyhow::Result<Vec<String>> {
     let mut containers = pod["spec"]["containers"].as_array().into_iter().flatten();
     let served = containers.find(|item| item["name"] == "app");
     let port = served.and_then(|item| item["ports"][0]["containerPort"].as_u64());
-    let port = port.context("it has a port")?;
+    let port = port.context("the pod has no port")?;
     let addresses = pod["status"]["podIPs"].as_array().into_iter().flatten();
     let addresses = addresses.filter_map(|item| item["ip"].as_str());
     Ok(addresses.map(|address| url(address, port)).collect())
 }
 
-/// Whoever has a sidecar sees who calls; whoever has none is called as ever.
+/// Checks that meshed servers see the client's identity, and that unmeshed ones stay reachable.
 async fn check_requests(cluster: &Kubernetes, pods: &PodWatcher) -> anyhow::Result<()> {
     let addresses = "jsonpath={.spec.clusterIPs[*]}";
     let read = [
@@ -201,10 +201,10 @@ async fn check_requests(cluster: &Kubernetes, pods: &PodWatcher) -> anyhow::Resu
         }
     }
     for (url, is_meshed) in calls {
-        wait::until_slow(&format!("{url} answers"), TIMEOUT, async || {
+        wait::until_slow(&format!("{url} responds"), TIMEOUT, async || {
             let response = fetch(cluster, "deployment/desk", &url).await?;
             let has_identity = response.contains("/ns/kinds/sa/desk");
-            ensure!(has_identity == is_meshed, "it says {response:?}");
+            ensure!(has_identity == is_meshed, "the response is {response:?}");
             Ok::<_, anyhow::Error>(())
         })
         .await?;
@@ -212,7 +212,7 @@ async fn check_requests(cluster: &Kubernetes, pods: &PodWatcher) -> anyhow::Resu
     Ok(())
 }
 
-/// Whoever is not in the mesh is refused, but where the settings let it in.
+/// Checks that unmeshed clients are rejected unless the settings allow plaintext.
 async fn check_plaintext(cluster: &Kubernetes) -> anyhow::Result<()> {
     let response = fetch(
         cluster,
@@ -220,14 +220,17 @@ async fn check_plaintext(cluster: &Kubernetes) -> anyhow::Result<()> {
         &url(&format!("deployment.{DOMAIN}"), 80),
     )
     .await;
-    ensure!(response.is_err(), "plain text is answered: {response:?}");
+    ensure!(
+        response.is_err(),
+        "a plaintext request succeeded: {response:?}"
+    );
     let at_node = format!("{NODE_ADDRESS}:8088").parse()?;
     let response = client::get(at_node, "/").await?;
     ensure!(response.status == 200, "at the node's port: {response:?}");
     Ok(())
 }
 
-/// Whoever owns pods is told what became of them, and so are those who watch the controllers.
+/// Checks that injection results appear as events on the pods' owners and in the metrics.
 async fn check_events_and_metrics(cluster: &Kubernetes) -> anyhow::Result<()> {
     for (reason, owner) in [
         ("Injected", "stateful-set"),
@@ -236,7 +239,7 @@ async fn check_events_and_metrics(cluster: &Kubernetes) -> anyhow::Result<()> {
         let reason = format!("--field-selector=reason={reason}");
         let owners = "jsonpath={.items[*].involvedObject.name}";
         let args = ["-n", NAMESPACE, "get", "events", &reason, "-o", owners];
-        wait::until_slow(&format!("{owner} is told"), TIMEOUT, async || {
+        wait::until_slow(&format!("{owner} has an event"), TIMEOUT, async || {
             let events = cluster.kubectl(&args).await?;
             ensure!(events.contains(owner), "{reason}: {events}");
             Ok::<_, anyhow::Error>(())
@@ -249,7 +252,10 @@ async fn check_events_and_metrics(cluster: &Kubernetes) -> anyhow::Result<()> {
     let metrics = SocketAddr::new(cluster.kubectl(&args).await?.parse()?, METRICS_PORT);
     let metrics = client::get(metrics, "/metrics").await?.body;
     let skipped = "injections_total{outcome=\"skipped\"";
-    ensure!(metrics.contains(skipped), "it is not counted");
+    ensure!(
+        metrics.contains(skipped),
+        "the skipped injection is not counted"
+    );
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! The access log says the same of the same requests, field by field, whichever sidecar writes it.
+//! Access logs: native and Envoy sidecars log the same fields for the same requests.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -18,21 +18,21 @@ use serde_json::{Map, Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// From registration to the first answer lie a health check and two pushes.
+/// A health check and two pushes lie between registration and the first response.
 const REACHABLE_TIMEOUT: Duration = Duration::from_secs(20);
-/// An Envoy writes once a second.
+/// Envoy flushes its log once a second.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(15);
-/// A client that would like to end its own field.
+/// A user agent that tries to break out of its log field.
 const FORGED_USER_AGENT: &str = r#"x","status":200,"y":"\ " 200 -"#;
-/// What is different each time; whether it is there is not.
+/// Fields whose values differ between runs, so only their presence is compared.
 const VOLATILE_FIELDS: [&str; 4] = ["time", "client", "duration_ms", "first_byte_ms"];
-/// What the test asks for, of programs that speak HTTP/1 and gRPC.
+/// The paths that the test requests over HTTP/1 and gRPC.
 const HTTP_PATHS: [&str; 4] = ["/fine?a=b", "/secret", "/forged%0a%22?a=\\n", "/missing"];
 const GRPC_PATHS: [&str; 2] = ["/shop.Cart/Add", "/shop.Cart/Secret"];
-/// And an opaque connection.
+/// The key of the opaque connection's log line.
 const OPAQUE: &str = "opaque";
 
-/// By what they are about.
+/// Log lines by request path.
 type Lines = BTreeMap<&'static str, String>;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -44,7 +44,7 @@ async fn envoy_and_the_native_sidecar_log_the_same_json() -> anyhow::Result<()> 
             value.into_iter().for_each(|value| *value = json!("there"));
         }
         if line.contains_key("reason") {
-            // How much of a body has come by then is chance.
+            // The number of body bytes received before a denial depends on timing.
             line.remove("bytes_in");
         }
         Ok(Value::Object(line))
@@ -61,8 +61,10 @@ async fn envoy_and_the_native_sidecar_log_the_same_json() -> anyhow::Result<()> 
 #[tokio::test(flavor = "multi_thread")]
 async fn envoy_and_the_native_sidecar_log_the_same_in_apache_format() -> anyhow::Result<()> {
     let strip_time = |line: &str| {
-        let (start, rest) = line.split_once('[').context("a time")?;
-        let (_, rest) = rest.split_once(']').context("a time's end")?;
+        let (start, rest) = line.split_once('[').context("the line has no timestamp")?;
+        let (_, rest) = rest
+            .split_once(']')
+            .context("the timestamp is not closed")?;
         Ok(format!("{start}{rest}"))
     };
     let lines = compare("apache", strip_time).await?;
@@ -72,7 +74,7 @@ async fn envoy_and_the_native_sidecar_log_the_same_in_apache_format() -> anyhow:
     Ok(())
 }
 
-/// Has both kinds of sidecar write, and answers what `stable` makes of each line, which must be the same.
+/// Checks that both kinds of sidecar log the same lines after `normalize`, and returns those lines.
 async fn compare<T: PartialEq + Debug>(
     log_format: &str,
     normalize: impl Fn(&str) -> anyhow::Result<T>,
@@ -83,11 +85,11 @@ async fn compare<T: PartialEq + Debug>(
     };
     let native = read(collect_lines(SidecarKind::Native, log_format).await?)?;
     let envoy = read(collect_lines(SidecarKind::Envoy, log_format).await?)?;
-    ensure!(native == envoy, "{native:#?} is not {envoy:#?}");
+    ensure!(native == envoy, "{native:#?} differs from {envoy:#?}");
     Ok(native)
 }
 
-/// Gives back what it hears, once that has ended.
+/// Starts a server that reads until EOF and then echoes what it has read.
 async fn echo() -> anyhow::Result<SocketAddr> {
     let listening = opaque::serve(|mut stream| async move {
         let mut received = Vec::new();
@@ -107,7 +109,7 @@ async fn echo_round_trip(listen: SocketAddr, text: &[u8]) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// Sends everything to servers of a kind; what their sidecars write of it.
+/// Sends all requests to servers with one kind of sidecar, and returns their log lines.
 async fn collect_lines(kind: SidecarKind, log_format: &str) -> anyhow::Result<Lines> {
     let mut mesh = Mesh::start_with_kinds([SidecarKind::Native, kind], "http", &[]).await?;
     let settings =
@@ -131,7 +133,7 @@ async fn collect_lines(kind: SidecarKind, log_format: &str) -> anyhow::Result<Li
     let calls = mesh.add_services("grpc", &[("calls", "calls")]).await?[0];
     let opaque = mesh.add_services("tcp", &[("raw", "raw")]).await?[0];
 
-    wait::until("all are reached", REACHABLE_TIMEOUT, async || {
+    wait::until("all servers are reachable", REACHABLE_TIMEOUT, async || {
         let response = send(web, get("/probe")?).await?;
         ensure!(response.status == 200, "{response:?}");
         let response = send_h2(calls, grpc_request("/probe")?).await?;
@@ -150,7 +152,7 @@ async fn collect_lines(kind: SidecarKind, log_format: &str) -> anyhow::Result<Li
 
     let servers = mesh.servers.values().map(|server| &server.sidecar);
     let sidecars: Vec<_> = servers.chain([&raw]).collect();
-    let mut lines = wait::until("all is written down", FLUSH_TIMEOUT, async || {
+    let mut lines = wait::until("all requests are logged", FLUSH_TIMEOUT, async || {
         let lines: Lines = sidecars
             .iter()
             .flat_map(|sidecar| lines_of(sidecar))
@@ -159,7 +161,7 @@ async fn collect_lines(kind: SidecarKind, log_format: &str) -> anyhow::Result<Li
         Ok::<_, anyhow::Error>(lines)
     })
     .await?;
-    // An answer tells what the application has seen, which differs; that all of it was counted must not.
+    // Response sizes vary because they echo the request, so only check that all bytes were counted.
     for (path, size) in sizes {
         let line = lines.get_mut(path).context(path)?;
         *line = line
@@ -193,7 +195,7 @@ fn grpc_request(path: &str) -> anyhow::Result<Request<Full<Bytes>>> {
     Ok(request.body(Full::new(Bytes::from_static(b"\0\0\0\0\x05hello")))?)
 }
 
-/// What a sidecar has written of what the test has sent.
+/// Returns a sidecar's log lines for the test's requests.
 fn lines_of(sidecar: &Sidecar) -> Vec<(&'static str, String)> {
     let process = sidecar.envoy.as_ref().or(sidecar.process.as_ref());
     let log = process.map(Process::log).unwrap_or_default();
@@ -203,7 +205,7 @@ fn lines_of(sidecar: &Sidecar) -> Vec<(&'static str, String)> {
         let is_complete = line.contains("\"bytes_in\":12") || line.contains(" 12 ");
         path.or_else(|| (line.contains("shop/raw:80") && is_complete).then_some(OPAQUE))
     };
-    // The last one may be half written.
+    // The last line may be incomplete.
     let (log, _) = log.rsplit_once('\n').unwrap_or_default();
     let lines = log.lines().filter(|line| line.contains("/sa/caller"));
     lines

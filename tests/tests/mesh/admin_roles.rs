@@ -1,4 +1,4 @@
-//! What an administrator's certificate lets its holder do, and that every refusal is on the record.
+//! Admin certificate roles: what each role allows, and that every denial is in the audit log.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use xds_api::type_url::TypeUrl;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Makes a certificate with these arguments; answers its directory.
+/// Issues an admin certificate and returns its directory.
 async fn issue_certificate(
     cluster: &Cluster,
     name: &str,
@@ -60,7 +60,7 @@ fn expect_error(output: &ProcessOutput, expected: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A host's token grants one identity, and its request names another.
+/// Checks that a CSR is denied if it names another identity than the join token grants.
 async fn request_other_identity(cluster: &Cluster) -> anyhow::Result<()> {
     let csr = identity::csr_with_sans("spiffe://mesh.test/ns/shop/sa/app", "app.shop")?;
     let request = CertifyRequest {
@@ -70,7 +70,7 @@ async fn request_other_identity(cluster: &Cluster) -> anyhow::Result<()> {
         ..CertifyRequest::default()
     };
     let response = identity::certify(cluster.controllers[0].address("xds"), request).await?;
-    let status = response.err().context("it got a certificate")?;
+    let status = response.err().context("a certificate was issued")?;
     ensure!(status.code() == tonic::Code::PermissionDenied, "{status:?}");
     Ok(())
 }
@@ -97,7 +97,7 @@ async fn a_certificate_is_limited_to_its_role_and_denials_are_audited() -> anyho
     let cluster = Cluster::bootstrap(1).await?;
     let file = cluster.path().join("service.yaml");
     std::fs::write(&file, format!("{:#}", service("app", "app", "http")))?;
-    let file = file.to_str().context("a path of the test's")?;
+    let file = file.to_str().context("the path is not UTF-8")?;
     let viewer = issue_certificate(&cluster, "vera", &["--role", "viewer"]).await?;
     let shop = ["--role", "editor", "--namespace", "shop"];
     let editor = issue_certificate(&cluster, "ed", &shop).await?;
@@ -140,7 +140,7 @@ async fn a_certificate_is_limited_to_its_role_and_denials_are_audited() -> anyho
         "was revoked: laptop stolen",
     )?;
 
-    // And one at the other port: a workload that says that it is another.
+    // A denial on the xDS port: a workload claims another workload's node id.
     let stranger = identity::obtain(&cluster, "shop", "stranger")
         .await?
         .tls(b"h2")?;
@@ -154,7 +154,10 @@ async fn a_certificate_is_limited_to_its_role_and_denials_are_audited() -> anyho
 
     request_other_identity(&cluster).await?;
 
-    let process = cluster.controllers[0].process.as_ref().context("it runs")?;
+    let process = cluster.controllers[0]
+        .process
+        .as_ref()
+        .context("the controller is not running")?;
     for (principal, expected) in [
         (vera, "this operation requires editor"),
         (vera, "laptop stolen"),
@@ -173,7 +176,7 @@ async fn a_certificate_is_limited_to_its_role_and_denials_are_audited() -> anyho
                 && line.contains(principal)
                 && line.contains(expected)
         };
-        wait::until("the refusal is on record", TIMEOUT, async || {
+        wait::until("the denial is in the audit log", TIMEOUT, async || {
             wait::ensure(process.log().lines().any(is_audited), process.tail())
         })
         .await

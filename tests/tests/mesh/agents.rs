@@ -1,4 +1,4 @@
-//! Agents and the Envoys beside them, where one of the two ends, or never begins.
+//! Envoy and its agent, when one of them exits or fails to start.
 
 use std::time::Duration;
 
@@ -8,9 +8,9 @@ use maille_tests::mesh::{Mesh, NAMESPACE, send_line};
 use maille_tests::sidecar::{Sidecar, SidecarKind, SidecarSpec};
 use maille_tests::{ports, wait};
 
-/// An agent withdraws its workload, and ends.
+/// Time for an agent to deregister its workload and exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Until a controller has noticed the end of a stream. A lease would last for twice as long.
+/// Time for a controller to notice a closed stream. A lease would take twice as long to expire.
 const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[tokio::test(flavor = "multi_thread")]
@@ -25,12 +25,16 @@ async fn envoy_keeps_serving_while_its_agent_restarts() -> anyhow::Result<()> {
         }
         Ok(())
     };
-    let agent = mesh.caller.process.take().context("it runs")?;
+    let agent = mesh
+        .caller
+        .process
+        .take()
+        .context("the agent is not running")?;
     agent.stop(EXIT_TIMEOUT).await?;
     check_serving("without its agent").await?;
     mesh.caller.restart().await?;
     mesh.caller.ready().await?;
-    // Envoy hears of the mesh again, and has never been told to forget anything.
+    // Envoy receives updates again, and no listener was removed in between.
     mesh.add_service("two", "one").await?;
     let stats = mesh.caller.stats().await?;
     let removed = "listener_manager.listener_removed";
@@ -51,12 +55,16 @@ async fn a_workload_is_deregistered_if_its_envoy_cannot_start() -> anyhow::Resul
     let output = cluster.cli(&run).await?;
     let is_reported = output.code == Some(3) && output.stderr.contains("/no/envoy");
     ensure!(is_reported, "{output:?}");
-    // It lists whoever is registered or has a stream.
-    wait::until_slow("it is taken back", DEREGISTER_TIMEOUT, async || {
-        let listed = cluster.cli(&["proxies", "--output", "json"]).await?;
-        let is_gone = listed.code == Some(0) && !listed.stdout.contains(&sidecar.node());
-        ensure!(is_gone, "{listed:?}");
-        Ok::<_, anyhow::Error>(())
-    })
+    // The command lists every proxy that is registered or has a stream.
+    wait::until_slow(
+        "the workload is deregistered",
+        DEREGISTER_TIMEOUT,
+        async || {
+            let listed = cluster.cli(&["proxies", "--output", "json"]).await?;
+            let is_gone = listed.code == Some(0) && !listed.stdout.contains(&sidecar.node());
+            ensure!(is_gone, "{listed:?}");
+            Ok::<_, anyhow::Error>(())
+        },
+    )
     .await
 }

@@ -1,4 +1,4 @@
-//! `AuthorizationPolicy` and XFCC: who may call what, and whom the application believes it is called by.
+//! `AuthorizationPolicy` enforcement, and the client identity that the application sees in XFCC.
 
 use std::net::SocketAddr;
 
@@ -13,7 +13,7 @@ for_each_kind!(
     xfcc_names_the_client_and_a_forged_header_is_stripped,
 );
 
-/// The rules, what they are for, and what each request is answered with.
+/// A named set of policies, and the expected status of each request.
 struct Case {
     name: &'static str,
     policies: Vec<Value>,
@@ -222,7 +222,7 @@ async fn check(mesh: &Mesh, listen: SocketAddr, case: &Case) -> anyhow::Result<(
         let reached = mesh.application("one").requests() - before;
         ensure!(
             response.status == *expected,
-            "{}: `{line}`: {}, not {expected}",
+            "{}: `{line}`: got {}, expected {expected}",
             case.name,
             response.status
         );
@@ -250,7 +250,7 @@ async fn policies_allow_and_deny_by_source_and_operation(
     let metrics = mesh.servers["one"].sidecar.stats().await?;
     ensure!(
         metrics.contains("denied") || metrics.contains("deny"),
-        "the metrics of the server's sidecar say nothing of denials"
+        "the server sidecar's metrics count no denials"
     );
     Ok(())
 }

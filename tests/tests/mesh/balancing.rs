@@ -1,4 +1,4 @@
-//! `TrafficPolicy`, balancing and limits: who gets requests, and how many.
+//! Load balancing algorithms and circuit breakers of `TrafficPolicy`.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use super::outlier_ejection::{count_by_server, start_pool, wait_for_all_servers};
 use super::timeouts::full_listener;
 
-/// Requests that nobody refuses arrive in milliseconds.
+/// Admitted requests arrive within milliseconds.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 for_each_kind!(
@@ -50,14 +50,14 @@ async fn each_algorithm_distributes_as_specified(kinds: [SidecarKind; 2]) -> any
     let by_address = json!({"balancer": {"type": "maglev"}});
     mesh.apply(&policy("by-client", &by_address)).await?;
     let counts = count_by_server(by_client, "GET /", 20).await?;
-    ensure!(counts.len() == 1, "one client's address met {counts:?}");
-    // The same as Kubernetes' services say it.
+    ensure!(counts.len() == 1, "one client address reached {counts:?}");
+    // A Kubernetes Service's session affinity has the same effect.
     let sticky = mesh.add_service("kept", "pool").await?;
     let mut service = service("kept", "pool", "http");
     service["spec"]["sessionAffinity"] = "ClientIP".into();
     mesh.apply(&format!("{service:#}")).await?;
     let counts = count_by_server(sticky, "GET /", 20).await?;
-    ensure!(counts.len() == 1, "one client's address met {counts:?}");
+    ensure!(counts.len() == 1, "one client address reached {counts:?}");
     for (algorithm, listen) in algorithms.iter().zip(&listeners) {
         await_ok(*listen).await?;
         let hashes = matches!(*algorithm, "ringHash" | "maglev");
@@ -76,16 +76,16 @@ async fn each_algorithm_distributes_as_specified(kinds: [SidecarKind; 2]) -> any
     Ok(())
 }
 
-/// One value always meets one server, many values meet all.
+/// Checks that one hash key always reaches one server, and that many keys reach all servers.
 pub(crate) async fn check_consistent_hashing(listen: SocketAddr) -> anyhow::Result<()> {
     let mut owners = BTreeMap::new();
     for user in 0..40 {
         let line = format!("GET / x-user=user-{user}");
         let counts = count_by_server(listen, &line, 3).await?;
-        ensure!(counts.len() == 1, "user {user} met {counts:?}");
+        ensure!(counts.len() == 1, "user {user} reached {counts:?}");
         owners.extend(counts);
     }
-    ensure!(owners.len() == 3, "40 users met only {owners:?}");
+    ensure!(owners.len() == 3, "40 users reached only {owners:?}");
     Ok(())
 }
 
@@ -98,7 +98,7 @@ async fn requests_above_the_limit_are_rejected(kinds: [SidecarKind; 2]) -> anyho
     for (name, limits, allowed) in cases {
         let listen = mesh.add_service(name, "one").await?;
         mesh.apply(&policy(name, &limits)).await?;
-        // Whoever is let in is under way until the others have been refused.
+        // Admitted requests stay in flight until the others have been rejected.
         let application = mesh.application("one");
         application.hold(true);
         let mut calls = JoinSet::new();
@@ -108,13 +108,17 @@ async fn requests_above_the_limit_are_rejected(kinds: [SidecarKind; 2]) -> anyho
         }
         let mut statuses: BTreeMap<u16, u32> = BTreeMap::new();
         for _ in allowed..12 {
-            let call = calls.join_next().await.context("there are more")?;
+            let call = calls.join_next().await.context("no request is left")?;
             *statuses.entry(call??.status).or_default() += 1;
         }
-        wait::until("the others are let in", ARRIVAL_TIMEOUT, async || {
-            let arrived = application.attempts(name);
-            wait::ensure(arrived == u64::from(allowed), format!("{arrived} came"))
-        })
+        wait::until(
+            "the admitted requests arrive",
+            ARRIVAL_TIMEOUT,
+            async || {
+                let arrived = application.attempts(name);
+                wait::ensure(arrived == u64::from(allowed), format!("{arrived} arrived"))
+            },
+        )
         .await?;
         application.hold(false);
         while let Some(call) = calls.join_next().await {
@@ -130,7 +134,7 @@ async fn requests_above_the_limit_are_rejected(kinds: [SidecarKind; 2]) -> anyho
     Ok(())
 }
 
-/// An application that repeats what it is told, and its workload without a sidecar.
+/// Starts an echo server and returns its Workload, which has no sidecar.
 async fn echo(name: &str) -> anyhow::Result<String> {
     let listening = opaque::serve(|mut stream| async move {
         let (mut reader, mut writer) = stream.split();
@@ -139,7 +143,7 @@ async fn echo(name: &str) -> anyhow::Result<String> {
     Ok(workload(name, listening.await?))
 }
 
-/// A workload that is reached in plain text; its label `app` is its name.
+/// Returns a plaintext Workload whose `app` label is its name.
 fn workload(name: &str, address: SocketAddr) -> String {
     let spec =
         json!({"addresses": [address.ip()], "ports": [{"name": "main", "port": address.port()}]});
@@ -162,7 +166,7 @@ fn service_for(name: &str, protocol: &str) -> String {
     )
 }
 
-/// A connection that is carried to the end and back.
+/// Opens a connection and checks that it echoes.
 async fn connect_and_echo(listen: SocketAddr) -> anyhow::Result<TcpStream> {
     let mut stream = TcpStream::connect(listen).await?;
     stream.write_all(b"hello").await?;
@@ -183,12 +187,14 @@ async fn connections_above_the_limit_are_reset_until_one_closes() -> anyhow::Res
     let second = connect_and_echo(listen).await?;
     ensure!(
         connect_and_echo(listen).await.is_err(),
-        "a third one was carried"
+        "a third connection was accepted"
     );
     drop(first);
-    let reconnect = wait::until("there is room", Duration::from_secs(5), async || {
-        connect_and_echo(listen).await
-    });
+    let reconnect = wait::until(
+        "a new connection is accepted",
+        Duration::from_secs(5),
+        async || connect_and_echo(listen).await,
+    );
     let third = reconnect.await?;
     drop((second, third));
     Ok(())
@@ -224,7 +230,7 @@ async fn pending_requests_above_the_limit_are_rejected_immediately() -> anyhow::
     ensure!(errors == expected, "{errors:?}");
     ensure!(
         rejected < Duration::from_secs(2),
-        "refused after {rejected:?}"
+        "rejected after {rejected:?}"
     );
     Ok(())
 }

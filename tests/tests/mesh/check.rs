@@ -1,4 +1,4 @@
-//! `maille check` tells the truth: each test breaks something and sees the right check report it.
+//! Tests of `maille check`. Each breaks something and expects the right check to report it.
 
 mod clock;
 mod controllers;

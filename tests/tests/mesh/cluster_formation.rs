@@ -1,4 +1,5 @@
-//! A cluster forms whatever the order of starting, takes writes anywhere, and keeps them when its leader dies.
+//! A cluster forms in any start order, accepts writes at any member, and keeps them when its leader
+//! dies.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use maille_tests::{client, wait};
 use tonic::Code;
 use xds_api::generated::maille::v1 as api;
 
-/// The median must be below 0.8 s; one may be slower, and other tests hold the cores.
+/// The median must be below 0.8 s, but one failover may be slower, and other tests share the cores.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(10);
 
 fn list_request(consistency: api::Consistency) -> api::GetRequest {
@@ -45,8 +46,8 @@ async fn metrics_report_the_leader_and_the_mesh_index() -> anyhow::Result<()> {
     let index = cluster
         .apply(&service("metered", "a", "http").to_string())
         .await?;
-    wait::until("the metrics follow", FAILOVER_TIMEOUT, async || {
-        // On a busy machine another may lead by the next look.
+    wait::until("the metrics are up to date", FAILOVER_TIMEOUT, async || {
+        // On a busy machine the leader may change between polls.
         let leader = cluster.ready().await?;
         for member in cluster.running() {
             let is_leader = u8::from(member == leader);
@@ -77,14 +78,16 @@ async fn a_cluster_forms_in_any_start_order() -> anyhow::Result<()> {
     for order in [[2, 0, 1], [1, 2, 0]] {
         let mut cluster = Cluster::prepare(3, |_| ()).await?;
         cluster.start(order[0])?;
-        // Alone it must wait, however long: it answers, and has no leader.
-        let status = wait::until("the first answers", Duration::from_secs(15), async || {
-            cluster.status(order[0]).await
-        })
+        // A single controller must wait indefinitely: it responds, but has no leader.
+        let status = wait::until(
+            "the first controller responds",
+            Duration::from_secs(15),
+            async || cluster.status(order[0]).await,
+        )
         .await?;
         ensure!(
             status.leader.is_empty(),
-            "one of three founded a cluster: {status:?}"
+            "one of three controllers bootstrapped a cluster: {status:?}"
         );
         cluster.start(order[1])?;
         cluster.start(order[2])?;
@@ -127,7 +130,7 @@ async fn a_write_to_any_controller_is_applied_once_and_read_everywhere() -> anyh
             }
         }
     }
-    // The same write once more, at another controller: one change, one index.
+    // The same write, retried at another controller, is applied once and gets the same index.
     let request = api::ApplyRequest {
         documents: vec![api::Document {
             file: "-".into(),
@@ -145,7 +148,7 @@ async fn a_write_to_any_controller_is_applied_once_and_read_everywhere() -> anyh
         .into_inner();
     let second = cluster.admin(1).await?.apply(request).await?.into_inner();
     ensure!(first == second, "{first:?} and then {second:?}");
-    // What changes nothing moves no index.
+    // A no-op write does not advance the index.
     let again = cluster
         .apply(&service("twice", "a", "http").to_string())
         .await?;
@@ -198,7 +201,7 @@ async fn without_a_quorum_only_stale_reads_succeed() -> anyhow::Result<()> {
     cluster.kill(1).await?;
     cluster.kill(2).await?;
     wait::until(
-        "the one left has lost its leader's lease",
+        "the survivor's leader lease has expired",
         FAILOVER_TIMEOUT,
         async || {
             let stale = cluster
@@ -207,7 +210,7 @@ async fn without_a_quorum_only_stale_reads_succeed() -> anyhow::Result<()> {
                 .get(list_request(api::Consistency::Stale))
                 .await?
                 .into_inner();
-            let age = stale.state.context("an answer names its state")?.age_millis;
+            let age = stale.state.context("the response has no state")?.age_millis;
             wait::ensure(age > 1000, format!("its age is {age} ms")).map_err(anyhow::Error::msg)
         },
     )

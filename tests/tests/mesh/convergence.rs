@@ -1,4 +1,5 @@
-//! `apply --wait`: it ends when the change is live at everybody, native and Envoy, and else says at whom it hangs or what was refused.
+//! `apply --wait` returns once every native and Envoy sidecar has ACKed the change. Otherwise it
+//! names the lagging proxies or reports the NACK.
 
 use std::process::{Output, Stdio};
 
@@ -15,7 +16,7 @@ use xds_api::node::ENVOY_AGENT;
 
 use crate::proxy_status;
 
-/// `maille apply --wait=<limit>` of a document.
+/// Builds `maille apply --wait=<limit>` for a document.
 fn command(mesh: &Mesh, document: &str, timeout: &str) -> anyhow::Result<Command> {
     let file = mesh.cluster.path().join("live.yaml");
     std::fs::write(&file, document)?;
@@ -28,12 +29,12 @@ fn command(mesh: &Mesh, document: &str, timeout: &str) -> anyhow::Result<Command
     Ok(command)
 }
 
-/// Runs it to its end.
+/// Runs the command to completion.
 async fn apply(mesh: &Mesh, document: &str, timeout: &str) -> anyhow::Result<Output> {
     Ok(command(mesh, document, timeout)?.output().await?)
 }
 
-/// A route that answers by a header of its own.
+/// Returns a route that sets the response header `x-mark`.
 fn tagged_route(tag: &str) -> String {
     let modifier = json!({"set": [{"name": "x-mark", "value": tag}]});
     let filters = json!([{"type": "ResponseHeaderModifier", "responseHeaderModifier": modifier}]);
@@ -58,7 +59,7 @@ async fn wait_returns_once_all_proxies_ack_and_names_those_that_lag(
         output.status.success() && message.contains("acknowledged by"),
         "{message}"
     );
-    // It is live: no look before the next request could be too early.
+    // The change has converged, so the very next request must see it.
     let response = send_line(listen, "GET /").await?;
     ensure!(response.header("x-mark") == "first", "{response:?}");
 
@@ -66,7 +67,7 @@ async fn wait_returns_once_all_proxies_ack_and_names_those_that_lag(
         SidecarKind::Native | SidecarKind::Grpc => mesh.caller.process.as_ref(),
         SidecarKind::Envoy => mesh.caller.envoy.as_ref(),
     };
-    let client = client.context("the caller runs")?;
+    let client = client.context("the client is not running")?;
     client.signal(Signal::STOP)?;
     let timed_out = apply(&mesh, &tagged_route("second"), "3s").await?;
     let message = String::from_utf8_lossy(&timed_out.stderr).into_owned();
@@ -79,13 +80,16 @@ async fn wait_returns_once_all_proxies_ack_and_names_those_that_lag(
     let mut waiting = command(&mesh, &tagged_route("third"), "60s")?
         .stderr(Stdio::piped())
         .spawn()?;
-    let mut lines = BufReader::new(waiting.stderr.take().context("it is piped")?).lines();
+    let mut lines = BufReader::new(waiting.stderr.take().context("stderr is not piped")?).lines();
     while let Some(line) = lines.next_line().await? {
         if line.starts_with("waiting for") && line.contains("shop/caller") {
             break;
         }
     }
-    ensure!(waiting.try_wait()?.is_none(), "it ended without the caller");
+    ensure!(
+        waiting.try_wait()?.is_none(),
+        "the wait returned without the client's ACK"
+    );
     client.signal(Signal::CONT)?;
     while lines.next_line().await?.is_some() {}
     ensure!(waiting.wait().await?.success(), "the wait failed");
@@ -94,7 +98,7 @@ async fn wait_returns_once_all_proxies_ack_and_names_those_that_lag(
     Ok(())
 }
 
-/// Envoy compiles no pattern whose program is larger than 100 instructions, unless it is told otherwise.
+/// By default, Envoy rejects a regex whose program has more than 100 instructions.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_envoy_nack_fails_the_wait_with_its_message() -> anyhow::Result<()> {
     let mut mesh =
@@ -116,7 +120,7 @@ async fn an_envoy_nack_fails_the_wait_with_its_message() -> anyhow::Result<()> {
             && message.contains("program size"),
         "{message}"
     );
-    // As long as it does, it is named by its version and its words, and with what to do.
+    // Until it is fixed, the CLI shows the proxy's version, its message and what to do.
     let reason = "program size";
     proxy_status::wait_for_proxy(&mesh.cluster, "shop/caller", "refuses it", |proxy| {
         let text = proxy["lastNack"].as_str().unwrap_or_default();
@@ -128,10 +132,10 @@ async fn an_envoy_nack_fails_the_wait_with_its_message() -> anyhow::Result<()> {
     Checker::for_hosts(&mesh.cluster)
         .fails("proxies-accept", &message)
         .await?;
-    // What it had stays in force there.
+    // The previous config stays in effect.
     let response = send_line(listen, "GET /").await?;
     ensure!(response.header("x-mark") == "kept", "{response:?}");
-    // Mended, it is live.
+    // A corrected route converges.
     let fixed = apply(&mesh, &tagged_route("mended"), "30s").await?;
     ensure!(
         fixed.status.success(),

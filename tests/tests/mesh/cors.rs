@@ -1,4 +1,4 @@
-//! `HTTPRoute`, CORS: what browsers are told of other sites.
+//! The CORS filter of `HTTPRoute`.
 
 use anyhow::ensure;
 use maille_tests::mesh::{Mesh, route, send_line};
@@ -12,7 +12,7 @@ const WILDCARD: &str = "origin=https://a.b.example:8443";
 const EVIL: &str = "origin=https://evil.example";
 const PREFLIGHT: &str = "access-control-request-method=PUT access-control-request-headers=x-a";
 
-/// A request, and what the answer's headers `access-control-…` say; an empty text: there is none.
+/// A request and the expected `access-control-*` response headers. An empty value means absent.
 type Case<'a> = (String, &'a [(&'a str, &'a str)]);
 
 async fn cors_headers_follow_the_filter(kinds: [SidecarKind; 2]) -> anyhow::Result<()> {
@@ -76,7 +76,7 @@ async fn cors_headers_follow_the_filter(kinds: [SidecarKind; 2]) -> anyhow::Resu
             "{request}: {share:?}"
         );
     }
-    // What browsers ask beforehand is answered before the application.
+    // The proxy responds to preflight requests itself.
     let reached = mesh.application("one").requests() - before;
     ensure!(reached == 4, "{reached} requests");
     Ok(())

@@ -1,4 +1,5 @@
-//! Client status: what each client was sent and what it said to it, for administrators, in the standard's form and by the CLI.
+//! Client status (CSDS): the resources sent to each client and their ACK status, through the
+//! standard API and the CLI.
 
 use std::time::Duration;
 
@@ -21,10 +22,10 @@ use xds_api::envoy::r#type::matcher::v3::{NodeMatcher, StringMatcher};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const LISTENER: &str = "out/told.shop:80";
-/// Stands in the resources that the fleet refuses.
+/// The fleet NACKs resources that contain this text.
 const NACK_MARKER: &str = "x-refused";
 
-/// A route that sets a header.
+/// Returns a route that sets a response header.
 fn route_with_header(header: &str) -> String {
     let modifier = json!({"set": [{"name": header, "value": "yes"}]});
     let filters = json!([{"type": "ResponseHeaderModifier", "responseHeaderModifier": modifier}]);
@@ -35,7 +36,7 @@ fn route_with_header(header: &str) -> String {
     )
 }
 
-/// `maille proxies --config <node>`: its code, and its lines as JSON.
+/// Runs `maille proxies --config <node>` and returns its JSON entries.
 pub(crate) async fn client_config(cluster: &Cluster, node: &str) -> anyhow::Result<Vec<Value>> {
     let admin = cluster.path().join("admin").to_string_lossy().into_owned();
     let arguments = ["--admin", &admin, "-o", "json", "proxies", "--config", node];
@@ -44,13 +45,13 @@ pub(crate) async fn client_config(cluster: &Cluster, node: &str) -> anyhow::Resu
     Ok(serde_json::from_str(&output.stdout)?)
 }
 
-/// Waits until all that stands of a client is acknowledged, some of every one of these types.
+/// Waits until a client has ACKed all its existing resources, including some of each of `types`.
 async fn wait_for_acks(
     cluster: &Cluster,
     node: &str,
     types: &[&str],
 ) -> anyhow::Result<Vec<Value>> {
-    wait::until_slow("all is acknowledged", TIMEOUT, async || {
+    wait::until_slow("everything is ACKed", TIMEOUT, async || {
         let mut entries = client_config(cluster, node).await?;
         entries.retain(|entry| entry["status"] != "DOES_NOT_EXIST");
         let acked = |entry: &Value| {
@@ -108,7 +109,7 @@ async fn the_acks_and_nacks_of_native_and_envoy_clients_are_reported() -> anyhow
     let native_entries = wait_for_acks(&cluster, "shop/native", &[]).await?;
     ensure!(
         !native_entries.is_empty(),
-        "the native sidecar has something"
+        "the native sidecar has no resources"
     );
     wait_for_acks(&cluster, "shop/envoy", &types).await?;
 
@@ -117,7 +118,7 @@ async fn the_acks_and_nacks_of_native_and_envoy_clients_are_reported() -> anyhow
     envoy.wait_for_ack(&cluster, index).await?;
     wait_for_acks(&cluster, "shop/envoy", &types).await?;
     for number in 0..fleet.count() {
-        wait::until_slow("the refusal is told", TIMEOUT, async || {
+        wait::until_slow("the NACK is reported", TIMEOUT, async || {
             let entries = client_config(&cluster, &fleet.node(number)).await?;
             let routes: Vec<&Value> = entries.iter().filter(|entry| is_route(entry)).collect();
             let is_nacked = |entry: &&Value| {
@@ -144,7 +145,7 @@ async fn the_acks_and_nacks_of_native_and_envoy_clients_are_reported() -> anyhow
     Ok(())
 }
 
-/// Makes a viewer's certificate for a namespace; answers its directory.
+/// Issues a viewer certificate for a namespace, and returns its directory.
 pub(crate) async fn issue_viewer_certificate(
     cluster: &Cluster,
     namespace: &str,
@@ -190,7 +191,7 @@ async fn a_viewer_sees_only_the_clients_in_its_namespaces() -> anyhow::Result<()
         ensure!(is_visible == (code == 0), "{namespace}: {output:?}");
     }
     let socket = cluster.controllers[0].data_dir().join("admin.sock");
-    let socket = socket.to_str().context("a path of the test's")?;
+    let socket = socket.to_str().context("the path is not UTF-8")?;
     let arguments = ["--socket", socket, "proxies", "--config", &node];
     let output = run(&Binaries::get().cli(), &arguments, TIMEOUT).await?;
     ensure!(
@@ -200,7 +201,7 @@ async fn a_viewer_sees_only_the_clients_in_its_namespaces() -> anyhow::Result<()
     Ok(())
 }
 
-/// A question about one client.
+/// Builds a status request for one node.
 fn request_for(node: &str) -> ClientStatusRequest {
     let matcher = StringMatcher {
         match_pattern: Some(MatchPattern::Exact(node.to_owned())),
@@ -232,7 +233,7 @@ async fn each_request_on_a_status_stream_gets_the_current_state() -> anyhow::Res
     let mut query = async |request: ClientStatusRequest| -> anyhow::Result<Vec<ClientConfig>> {
         sender.send(request).await?;
         let response = tokio::time::timeout(TIMEOUT, responses.message()).await??;
-        Ok(response.context("the stream has ended")?.config)
+        Ok(response.context("the stream is closed")?.config)
     };
     let ids = |configs: &[ClientConfig]| -> Vec<String> {
         let nodes = configs.iter().filter_map(|entry| entry.node.as_ref());
@@ -245,9 +246,9 @@ async fn each_request_on_a_status_stream_gets_the_current_state() -> anyhow::Res
     let before = query(request_for(&entry)).await?;
     ensure!(ids(&before) == [entry.clone()], "{before:?}");
 
-    // The same stream tells what has become of it since.
+    // The same stream reports later changes.
     cluster.apply(&route_with_header(NACK_MARKER)).await?;
-    wait::until("the refusal is told", TIMEOUT, async || {
+    wait::until("the NACK is reported", TIMEOUT, async || {
         let configs = query(request_for(&entry)).await?;
         let mut entries = configs.iter().flat_map(|entry| &entry.generic_xds_configs);
         let is_nacked = entries.any(|entry| {
@@ -259,13 +260,18 @@ async fn each_request_on_a_status_stream_gets_the_current_state() -> anyhow::Res
     })
     .await?;
 
-    // What cannot be honoured ends it with the reason.
+    // An unsupported request closes the stream with the reason.
     let mut caseless = request_for(&entry);
     if let Some(id) = &mut caseless.node_matchers[0].node_id {
         id.ignore_case = true;
     }
-    let error = query(caseless).await.err().context("it is refused")?;
-    let status = error.downcast_ref::<tonic::Status>().context("a status")?;
+    let error = query(caseless)
+        .await
+        .err()
+        .context("the request was accepted")?;
+    let status = error
+        .downcast_ref::<tonic::Status>()
+        .context("the error is not a status")?;
     ensure!(
         status.code() == Code::InvalidArgument && status.message().contains("ignore_case"),
         "{status:?}"

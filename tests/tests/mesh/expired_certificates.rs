@@ -1,4 +1,5 @@
-//! A host that slept past its certificate's end goes on without a join token. One whose certificate was revoked meanwhile gets nothing, and says so.
+//! A host that was down past its certificate's expiry renews without a join token, unless the
+//! certificate was revoked meanwhile, in which case it reports why.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -15,7 +16,7 @@ use xds_api::generated::maille::v1 as api;
 
 use crate::proxy_status::check_expired_certificates_are_reported;
 
-/// All of them wait until certificates have ended: they do it at the same time, each in a mesh of its own.
+/// All scenarios wait for certificates to expire, so they run concurrently, each in its own mesh.
 #[tokio::test(flavor = "multi_thread")]
 async fn native_and_envoy_sidecars_renew_expired_certificates_unless_revoked() -> anyhow::Result<()>
 {
@@ -31,14 +32,15 @@ async fn native_and_envoy_sidecars_renew_expired_certificates_unless_revoked() -
     Ok(())
 }
 
-/// The shortest life of a certificate.
+/// The shortest allowed certificate lifetime.
 const LEAF_LIFETIME: &str = "1m";
-/// That, and a look.
+/// The lifetime plus a polling margin.
 const EXPIRY_TIMEOUT: Duration = Duration::from_secs(90);
-/// From a start to the first refusal.
+/// Time from a start to the first rejected renewal.
 const REJECTION_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A renewal comes when two fifths of a certificate's life are left at the least: what ends sooner is on nobody's disk any more, and its record may go.
+/// Renewal happens with at least 40% of the lifetime left. A certificate that expires sooner than
+/// this has been replaced on disk, and its record may be pruned.
 const MIN_REMAINING_SECONDS: i64 = 10;
 
 fn now() -> anyhow::Result<i64> {
@@ -46,7 +48,7 @@ fn now() -> anyhow::Result<i64> {
     Ok(since.as_secs().try_into()?)
 }
 
-/// The certificates of a workload that are on record.
+/// Returns a workload's issuance records.
 async fn certificates(
     cluster: &Cluster,
     sidecar: &Sidecar,
@@ -63,24 +65,29 @@ async fn certificates(
     Ok(records)
 }
 
-/// Ends all of a sidecar, and takes away what its first certificate was got by.
+/// Kills a sidecar's processes and deletes its join token.
 async fn stop_and_remove_token(sidecar: &mut Sidecar) -> anyhow::Result<()> {
     let running = [sidecar.envoy.take(), sidecar.process.take()];
     for process in running.into_iter().flatten() {
         process.kill().await?;
     }
-    std::fs::remove_file(sidecar.config_path().with_file_name("token")).context("its join token")
+    std::fs::remove_file(sidecar.config_path().with_file_name("token"))
+        .context("cannot remove the join token")
 }
 
-/// Waits until none of these certificates holds any more.
+/// Waits until all of these certificates have expired.
 async fn wait_for_expiry(records: &[api::IssuanceRecord]) -> anyhow::Result<()> {
     let last = records.iter().map(|record| record.not_after).max();
-    let last = last.context("none is on record")?;
-    wait::until("the certificates have ended", EXPIRY_TIMEOUT, async || {
-        let remaining = last - now()?;
-        ensure!(remaining < 0, "not for another {remaining} s");
-        anyhow::Ok(())
-    })
+    let last = last.context("no issuance record")?;
+    wait::until(
+        "the certificates have expired",
+        EXPIRY_TIMEOUT,
+        async || {
+            let remaining = last - now()?;
+            ensure!(remaining < 0, "{remaining} s remain");
+            anyhow::Ok(())
+        },
+    )
     .await
 }
 
@@ -133,17 +140,21 @@ async fn check_renewal_after_expiry(
     await_ok(listen).await?;
 
     stolen.restart().await?;
-    wait::until("the revoked one says why", REJECTION_TIMEOUT, async || {
-        let ready = client::get(stolen.metrics, "/ready").await?;
-        let has_reason = ready.body.contains("was revoked: its host was stolen");
-        ensure!(
-            ready.status == 503 && has_reason,
-            "{} {}",
-            ready.status,
-            ready.body
-        );
-        anyhow::Ok(())
-    })
+    wait::until(
+        "the revoked sidecar reports the reason",
+        REJECTION_TIMEOUT,
+        async || {
+            let ready = client::get(stolen.metrics, "/ready").await?;
+            let has_reason = ready.body.contains("was revoked: its host was stolen");
+            ensure!(
+                ready.status == 503 && has_reason,
+                "{} {}",
+                ready.status,
+                ready.body
+            );
+            anyhow::Ok(())
+        },
+    )
     .await?;
     let issued = certificates(&cluster, &stolen).await?;
     let is_old =

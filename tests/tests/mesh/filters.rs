@@ -1,4 +1,5 @@
-//! `HTTPRoute`, filters: what is changed on the way there and back, as the application and the client saw it.
+//! `HTTPRoute` filters: header modifiers, redirects and rewrites, as seen by the application and
+//! the client.
 
 use anyhow::ensure;
 use maille_tests::client::HttpResponse;
@@ -8,8 +9,8 @@ use serde_json::{Value, json};
 
 for_each_kind!(filters_change_what_the_application_and_the_client_see,);
 
-/// A rule, a request, and what must be seen: `<whose>.<what>` and its value. `seen.` is a field of what the application saw, `sent.` a header that it saw,
-/// `got.` a header of the answer; `status` is the answer's.
+/// A rule, a request, and the expected values by key. `seen.<field>` and `sent.<header>` refer to
+/// the request at the application, and `got.<header>` and `status` to the response.
 struct Case {
     name: &'static str,
     rule: Value,

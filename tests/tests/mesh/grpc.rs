@@ -1,4 +1,5 @@
-//! Programs with gRPC's xDS in them, calling and called by every kind of member: once with the C core (from Python), once with grpc-go.
+//! Proxyless gRPC apps as clients and servers of every kind of workload, with both the C core (from
+//! Python) and grpc-go.
 
 mod grpc_routes;
 mod routes;
@@ -40,7 +41,7 @@ for_each_library!(
     an_app_prefers_endpoints_in_its_locality,
 );
 
-/// What a caller is told whom the server does not let in.
+/// The status that a denied client receives.
 const DENIED: &str = "PERMISSION_DENIED";
 
 async fn an_app_calls_every_kind_of_server_with_its_identity(
@@ -127,7 +128,7 @@ async fn an_app_prefers_endpoints_in_its_locality(library: GrpcLibrary) -> anyho
     Ok(())
 }
 
-/// As grpc-java reaches it.
+/// grpc-java reaches the agent this way.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_app_joins_the_mesh_through_its_agents_tcp_port() -> anyhow::Result<()> {
     let cluster = Cluster::bootstrap(1).await?;
@@ -153,7 +154,7 @@ async fn an_app_joins_the_mesh_through_its_agents_tcp_port() -> anyhow::Result<(
     Ok(())
 }
 
-/// A client without xDS, whose sidecar takes its calls of one service at a listener.
+/// Starts a sidecar for a client without xDS, with a listener for one service.
 async fn start_sidecar_client(
     cluster: &Cluster,
     kind: SidecarKind,

@@ -1,4 +1,5 @@
-//! `GRPCRoute`: which calls a rule takes, by which precedence, and how a call ends that none takes. Real gRPC programs are in `grpc/calls`.
+//! `GRPCRoute` matching, precedence and mirroring. Tests with real gRPC apps are in
+//! `grpc/grpc_routes`.
 
 use std::net::SocketAddr;
 
@@ -16,12 +17,12 @@ for_each_kind!(
     mirrors_get_copies_of_calls,
 );
 
-/// Registration, a health check and two pushes.
+/// Time for registration, a health check and two pushes.
 const REACHABLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 async fn wait_until_reachable(listen: SocketAddr) -> anyhow::Result<()> {
     wait::until(
-        &format!("{listen} answers"),
+        &format!("{listen} responds"),
         REACHABLE_TIMEOUT,
         async || {
             let response = call_grpc(listen, "/any.Service/Method").await?;
@@ -44,7 +45,7 @@ fn grpc_route(service: &str, rules: &Value) -> String {
     object("GRPCRoute", service, &spec)
 }
 
-/// What the rule says, the calls that it takes, and those that nothing takes.
+/// A rule's matches, with calls that match and calls that do not.
 struct Case {
     name: &'static str,
     matches: Value,
@@ -137,7 +138,7 @@ async fn a_rule_applies_to_the_calls_that_match(kinds: [SidecarKind; 2]) -> anyh
     let mut failures = Vec::new();
     for (case, listen) in cases.iter().zip(&listeners) {
         let matching = case.matching.iter().map(|line| (line, "0", "taken"));
-        // UNIMPLEMENTED, and no server has seen it.
+        // UNIMPLEMENTED, without reaching a server.
         let unmatched = case.unmatched.iter().map(|line| (line, "12", ""));
         for (line, code, tag) in matching.chain(unmatched) {
             let response = call_grpc(*listen, line).await?;
@@ -201,10 +202,10 @@ async fn precedence_is_by_service_then_method_then_headers(
         let actual = call_grpc(listeners[0], line).await?.header("x-rule");
         ensure!(
             actual == expected,
-            "`{line}` met `{actual}`, not `{expected}`"
+            "`{line}` matched `{actual}`, expected `{expected}`"
         );
     }
-    // UNAVAILABLE by 503, as gRPC reads it where no status of its own is said.
+    // gRPC maps a 503 without a `grpc-status` to UNAVAILABLE.
     let response = call_grpc(listeners[1], "/a/B").await?;
     let unavailable = response.status == 503 || response.grpc_status() == "14";
     ensure!(unavailable, "{response:?}");
@@ -224,10 +225,14 @@ async fn mirrors_get_copies_of_calls(kinds: [SidecarKind; 2]) -> anyhow::Result<
     mesh.apply(&grpc_route("one", &rules)).await?;
     let response = call_grpc(listeners[0], "/shop.Cart/Add x-key=copied").await?;
     ensure!(response.grpc_status() == "0", "{response:?}");
-    wait::until("the copy", REACHABLE_TIMEOUT, async || {
-        let copies = mesh.application("copy").attempts("copied");
-        ensure!(copies == 1, "{copies} copies");
-        Ok::<_, anyhow::Error>(())
-    })
+    wait::until(
+        "the mirror receives the call",
+        REACHABLE_TIMEOUT,
+        async || {
+            let copies = mesh.application("copy").attempts("copied");
+            ensure!(copies == 1, "{copies} copies");
+            Ok::<_, anyhow::Error>(())
+        },
+    )
     .await
 }

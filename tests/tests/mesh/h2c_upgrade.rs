@@ -1,4 +1,5 @@
-//! Offers to go on in another protocol that nobody takes up, as Java's HTTP client and `curl --http2` make them.
+//! `Upgrade: h2c` requests, as Java's HTTP client and `curl --http2` send them, are served without
+//! an upgrade.
 
 use anyhow::ensure;
 use maille_tests::mesh::{Mesh, await_ok, send_line};

@@ -1,4 +1,4 @@
-//! Files as people have them, from `tests/inputs`, through the real binaries.
+//! Runs realistic user files from `tests/inputs` through the real binaries.
 
 use std::path::Path;
 use std::time::Duration;

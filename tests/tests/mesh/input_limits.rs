@@ -189,7 +189,7 @@ async fn local_readers_reject_input_past_each_limit() -> anyhow::Result<()> {
     ];
     for (program, command) in readers {
         for (file, expected) in &inputs {
-            // Past either cap, a signal ends the process.
+            // A signal kills the process if it exceeds either limit.
             let script =
                 format!("ulimit -d {MEMORY_KIB}; ulimit -t 1; exec \"$0\" {command} \"$1\"");
             let arguments = [Path::new("-c"), Path::new(&script), &program, file];

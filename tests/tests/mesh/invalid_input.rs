@@ -1,4 +1,5 @@
-//! Wrong input: each is refused with a message that names the thing and the remedy; nothing is lost, nothing is half done.
+//! Invalid input is rejected with a message that names the problem and the fix. Nothing is lost or
+//! partly applied.
 
 use std::io::Write;
 use std::os::fd::OwnedFd;
@@ -18,10 +19,10 @@ use serde_json::{Value, json};
 use xds_api::generated::maille::v1 as api;
 use xds_api::join_token::JoinToken;
 
-/// A process that refuses ends soon.
+/// A process that rejects its input exits quickly.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Applies a file by the CLI; it must fail, say all of `expected`, and leave no object.
+/// Applies a file with the CLI, and checks that it fails with all of `expected` and writes nothing.
 async fn expect_rejected(cluster: &Cluster, text: &str, expected: &[&str]) -> anyhow::Result<()> {
     let file = cluster.path().join("wrong.yaml");
     std::fs::write(&file, text)?;
@@ -38,7 +39,7 @@ async fn expect_rejected(cluster: &Cluster, text: &str, expected: &[&str]) -> an
 }
 
 fn expect_error(output: &ProcessOutput, expected: &[&str]) -> anyhow::Result<()> {
-    ensure!(output.code != Some(0), "it was accepted: {output:?}");
+    ensure!(output.code != Some(0), "the input was accepted: {output:?}");
     for expected in expected {
         ensure!(
             output.stderr.contains(expected),
@@ -65,7 +66,7 @@ async fn invalid_objects_are_rejected_with_their_position() -> anyhow::Result<()
         ("apiVersion: v1\nkind: Service\n  metadata: {name: web}\n".into(), &["wrong.yaml:3"]),
         (format!("{valid}\n---\n{}", route("good", &weights)), &["wrong.yaml", "weight"]),
         (route("nobody", &json!([{"backendRefs": [{"name": "nobody", "port": 80}]}])), &["nobody"]),
-        // One of two is wrong: neither is written.
+        // If one of two objects is invalid, neither is written.
         (format!("{valid}\n---\n{}", object("Service", "bad", &json!({"ports": []}))), &["ports"]),
         (
             object("AuthorizationPolicy", "p", &json!({"rules": [{"from": [{"identities": ["not-a-spiffe-id"]}]}]})),
@@ -103,7 +104,10 @@ async fn invalid_join_tokens_are_rejected() -> anyhow::Result<()> {
         sidecar.restart().await?;
         let condition = format!("the proxy says {expected:?}");
         wait::until(&condition, TIMEOUT, async || {
-            let process = sidecar.process.as_ref().context("it was started")?;
+            let process = sidecar
+                .process
+                .as_ref()
+                .context("the sidecar did not start")?;
             let missing = expected
                 .iter()
                 .find(|expected| !process.log().contains(**expected));
@@ -116,7 +120,7 @@ async fn invalid_join_tokens_are_rejected() -> anyhow::Result<()> {
         })
         .await
     };
-    // Used: the first that comes with it gets the certificate.
+    // Already used: only its first user gets a certificate.
     let first = Sidecar::start(&cluster, client("first")).await?;
     let used = std::fs::read_to_string(first.config_path().with_file_name("token"))?;
     with_token("used", &used, &["used", "maille token create"]).await?;
@@ -163,7 +167,7 @@ async fn invalid_join_tokens_are_rejected() -> anyhow::Result<()> {
     token.roots_sha256 = vec![[7; 32]];
     with_token("roots", &token.to_string(), &["root"]).await?;
 
-    // Cut.
+    // Truncated.
     with_token("cut", "maille1.abc", &["truncated or corrupted"]).await?;
     Ok(())
 }
@@ -171,14 +175,17 @@ async fn invalid_join_tokens_are_rejected() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_for_another_namespace_is_rejected() -> anyhow::Result<()> {
     let cluster = Cluster::bootstrap(1).await?;
-    // The token is for another identity than the configured workload's namespace.
+    // The token's identity is not in the configured workload's namespace.
     let mut sidecar =
         Sidecar::prepare(&cluster, SidecarSpec::client("other", "thief"), |_| ()).await?;
     let token = cluster.token(NAMESPACE, "thief").await?;
     std::fs::write(sidecar.config_path().with_file_name("token"), token)?;
     sidecar.restart().await?;
-    wait::until("the proxy says what does not fit", TIMEOUT, async || {
-        let process = sidecar.process.as_ref().context("it was started")?;
+    wait::until("the proxy reports the mismatch", TIMEOUT, async || {
+        let process = sidecar
+            .process
+            .as_ref()
+            .context("the sidecar did not start")?;
         let log = process.log();
         ensure!(
             log.contains(&format!(
@@ -253,7 +260,7 @@ async fn a_failing_process_exits_even_if_its_log_reader_hangs() -> anyhow::Resul
         (binaries.proxy(), proxy, 1),
     ] {
         let (_reader, mut log) = UnixStream::pair()?;
-        // No line finds room.
+        // Fill the buffer, so that every log line blocks.
         log.set_nonblocking(true)?;
         while log.write_all(&[b' '; 4096]).is_ok() {}
         log.set_nonblocking(false)?;
@@ -267,16 +274,16 @@ async fn a_failing_process_exits_even_if_its_log_reader_hangs() -> anyhow::Resul
     Ok(())
 }
 
-/// A small file system of its own; unmounted when dropped.
+/// A small tmpfs that is unmounted on drop.
 struct SmallDisk {
     path: PathBuf,
 }
 
 impl SmallDisk {
-    /// `None` without the right to mount; that is a failure where CI=true.
+    /// Returns `None` without permission to mount, which is a failure if `CI=true`.
     fn mount(path: PathBuf) -> anyhow::Result<Option<SmallDisk>> {
         std::fs::create_dir_all(&path)?;
-        // Room for the reserve that is kept (48 MiB), the log's segments and the database.
+        // Space for the 48 MiB reserve, the log segments and the database.
         let arguments = ["-t", "tmpfs", "-o", "size=160m,mode=0700", "tmpfs"];
         let output = std::process::Command::new("mount")
             .args(arguments)
@@ -293,7 +300,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // Lazily: a controller that is being killed may still have files open.
+        // Unmount lazily, because a controller that is being killed may still have files open.
         let output = std::process::Command::new("umount")
             .arg("-l")
             .arg(&self.path)
@@ -326,11 +333,11 @@ async fn a_full_disk_rejects_writes_keeps_serving_and_recovers() -> anyhow::Resu
         .await?;
     let (free, _) = disk_metrics(&cluster).await?;
     ensure!(free < 1 << 20, "{free}");
-    let error = wait::until("a write is refused", TIMEOUT, async || {
+    let error = wait::until("a write is rejected", TIMEOUT, async || {
         let result = cluster
             .apply(&service(&format!("w-{:08x}", rand::random::<u32>()), "a", "http").to_string())
             .await;
-        result.err().context("a write was taken")
+        result.err().context("the write was accepted")
     })
     .await?;
     let text = format!("{error:#}");
@@ -356,7 +363,7 @@ async fn a_full_disk_rejects_writes_keeps_serving_and_recovers() -> anyhow::Resu
             == 1
     );
     std::fs::remove_file(&filler)?;
-    wait::until("writes are taken again", TIMEOUT, async || {
+    wait::until("writes are accepted again", TIMEOUT, async || {
         cluster
             .apply(&service("after", "a", "http").to_string())
             .await
@@ -394,7 +401,7 @@ async fn a_follower_with_a_full_disk_keeps_running_and_snapshots_later() -> anyh
     let full = cluster.status(0).await?;
     ensure!(full.applied >= full.snapshot + EVERY, "{full:?}");
     std::fs::remove_file(&filler)?;
-    wait::until("the snapshot is made", TIMEOUT, async || {
+    wait::until("the snapshot is created", TIMEOUT, async || {
         let now = cluster.status(0).await?;
         ensure!(now.applied < now.snapshot + EVERY, "{now:?}");
         Ok::<_, anyhow::Error>(())
@@ -415,7 +422,7 @@ async fn disk_metrics(cluster: &Cluster) -> anyhow::Result<(u64, u64)> {
     Ok((read("free")?, read("reserved")?))
 }
 
-/// Writes until there is no room left.
+/// Writes to a file until the disk is full.
 fn fill(path: &Path) -> anyhow::Result<()> {
     let mut file = std::fs::File::create(path)?;
     let block = vec![1u8; 1 << 16];

@@ -1,4 +1,4 @@
-//! Tests that hold for every kind of sidecar: once with native ones on both sides, once with Envoys.
+//! A macro that runs a test twice: with native sidecars on both sides, and with Envoys.
 
 macro_rules! for_each_kind {
     ($($test:ident),+ $(,)?) => {

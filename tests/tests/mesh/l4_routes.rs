@@ -1,4 +1,5 @@
-//! `TCPRoute` and `TLSRoute`: which connections they are about, and that those that are open stay where they are.
+//! `TCPRoute` and `TLSRoute`: which connections they match, and that open connections survive a
+//! change.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -21,10 +22,10 @@ for_each_kind!(
     tls_is_routed_by_sni,
 );
 
-/// From registration to the first connection lie a health check and two pushes.
+/// A health check and two pushes lie between registration and the first connection.
 const REACHABLE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A `TCPRoute` to port 80 of `db` that sends everything to one service.
+/// Returns a `TCPRoute` that sends all connections for `db:80` to one Service.
 fn tcp_route_to(namespace: &str, backend: &str) -> String {
     let parent = json!({"kind": "Service", "name": "db", "namespace": NAMESPACE, "port": 80});
     let backend = json!({"name": backend, "namespace": NAMESPACE, "port": 80});
@@ -32,7 +33,7 @@ fn tcp_route_to(namespace: &str, backend: &str) -> String {
     object_in(namespace, "TCPRoute", "db", &spec)
 }
 
-/// Who answers on a new connection.
+/// Returns the name of the server that a new connection reaches.
 async fn responding_server(listen: SocketAddr) -> anyhow::Result<String> {
     Ok(send_line(listen, "GET /").await?.echoed()?.field("server"))
 }
@@ -40,19 +41,19 @@ async fn responding_server(listen: SocketAddr) -> anyhow::Result<String> {
 async fn expect(listen: SocketAddr, expected: &str) -> anyhow::Result<()> {
     for _ in 0..10 {
         let actual = responding_server(listen).await?;
-        ensure!(actual == expected, "{actual} instead of {expected}");
+        ensure!(actual == expected, "reached {actual}, expected {expected}");
     }
     Ok(())
 }
 
-/// A connection that stays open; it is opaque to the sidecars.
+/// Opens a persistent connection, which the sidecars treat as opaque.
 async fn open(listen: SocketAddr) -> anyhow::Result<SendRequest<Full<Bytes>>> {
     let (sender, connection) = handshake(TokioIo::new(TcpStream::connect(listen).await?)).await?;
     tokio::spawn(connection);
     Ok(sender)
 }
 
-/// Who answers on that one.
+/// Returns the name of the server at the other end of `connection`.
 async fn server_behind(connection: &mut SendRequest<Full<Bytes>>) -> anyhow::Result<String> {
     connection.ready().await?;
     let response = connection.send_request(request("GET /")?).await?;
@@ -60,7 +61,7 @@ async fn server_behind(connection: &mut SendRequest<Full<Bytes>>) -> anyhow::Res
     Ok(echo["server"].as_str().unwrap_or_default().to_owned())
 }
 
-/// How often an Envoy has replaced a listener, whose connections it then ends.
+/// Returns Envoy's count of replaced listeners. A replacement closes the listener's connections.
 async fn listener_modifications(sidecar: &Sidecar) -> anyhow::Result<String> {
     if sidecar.plan.kind != SidecarKind::Envoy {
         return Ok(String::new());
@@ -89,7 +90,7 @@ async fn a_route_change_keeps_open_connections(kinds: [SidecarKind; 2]) -> anyho
     ensure!(server_behind(&mut connection).await? == "one");
     let after = listener_modifications(&mesh.caller).await?;
     ensure!(before == after, "{before}, then {after}");
-    // Without the route the service itself is meant again.
+    // Without the route, connections go to the parent Service again.
     mesh.delete("TCPRoute", "db").await?;
     expect(listen, "one").await
 }
@@ -101,7 +102,7 @@ async fn a_consumer_tcp_route_applies_only_to_its_namespace(
     let listeners = mesh
         .add_services("tcp", &[("two", "two"), ("db", "one")])
         .await?;
-    // Nobody says what it speaks: a route about connections is about all of them.
+    // With no declared protocol, a `TCPRoute` applies to all connections.
     let undeclared = json!({"selector": {"app": "one"}, "ports": [{"port": 80}]});
     mesh.apply(&object("Service", "db", &undeclared)).await?;
     let (shop, desk) = (listeners[1], ports::free());
@@ -121,7 +122,7 @@ async fn a_consumer_tcp_route_applies_only_to_its_namespace(
     apply_and_wait(&tcp_route_to("desk", "two")).await?;
     expect(desk, "two").await?;
     expect(shop, "one").await?;
-    // What the producer writes is not merged in.
+    // The producer route is not merged with the consumer route.
     apply_and_wait(&tcp_route_to(NAMESPACE, "db")).await?;
     expect(desk, "two").await?;
     expect(shop, "one").await
@@ -168,7 +169,7 @@ async fn tls_is_routed_by_sni(kinds: [SidecarKind; 2]) -> anyhow::Result<()> {
         let actual = exchange(listeners[0], &client_hello(name)?).await?;
         ensure!(
             actual == expected,
-            "{name}: `{actual}` instead of `{expected}`"
+            "{name}: reached `{actual}`, expected `{expected}`"
         );
     }
     let actual = exchange(listeners[0], b"GET / HTTP/1.1\r\n\r\n").await?;

@@ -1,4 +1,5 @@
-//! What `maille stat` says is what was called: by a native sidecar, an Envoy and a gRPC program, before and after the death of a controller.
+//! Load reporting: `maille stat` matches the requests of native, Envoy and proxyless gRPC clients,
+//! before and after a controller dies.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -17,12 +18,13 @@ use serde_json::{Value, json};
 
 use maille_tests::grpc_apps::{self, GrpcCall, GrpcServer, Tally, call_until, target};
 
-/// Reports come once a second; an Envoy whose stream has ended opens the next after five.
+/// Reports are sent once a second, and Envoy reopens a closed stream after 5 s.
 const TIMEOUT: Duration = Duration::from_secs(40);
-/// The services that answer by HTTP. By the first it is seen that a client counts; the others are called so many times exactly.
+/// The HTTP services. The first shows that a client reports, and the others get exact request
+/// counts.
 const SERVICES: [&str; 3] = ["first", "before", "after"];
 
-/// `maille stat` with these arguments, for programs.
+/// Runs `maille stat` and parses its JSON output.
 async fn stat(cluster: &Cluster, admin: &str, arguments: &[&str]) -> anyhow::Result<Value> {
     let directory = cluster.path().join(admin).to_string_lossy().into_owned();
     let mut args = vec!["--admin", &directory, "-o", "json", "stat", "-t", "300"];
@@ -32,23 +34,24 @@ async fn stat(cluster: &Cluster, admin: &str, arguments: &[&str]) -> anyhow::Res
     Ok(serde_json::from_str(&output.stdout)?)
 }
 
-/// The same once so many controllers at most are silent: one that is busy may be, in one answer.
+/// Retries `stat` until at most `max_silent` controllers fail to respond. A busy one may miss a
+/// query.
 async fn stat_with_responses(
     cluster: &Cluster,
     max_silent: usize,
     arguments: &[&str],
 ) -> anyhow::Result<Value> {
-    wait::until("the others have answered", TIMEOUT, async || {
+    wait::until("the controllers respond", TIMEOUT, async || {
         let response = stat(cluster, "admin", arguments).await?;
         let silent = response["silentControllers"].as_array();
-        let silent = silent.context("they are named")?.len();
+        let silent = silent.context("the output has no silentControllers")?.len();
         ensure!(silent <= max_silent, "{response:#}");
         Ok::<_, anyhow::Error>(response)
     })
     .await
 }
 
-/// The counts of these names of one client's calls to a service; 0 where there is no line.
+/// Returns the named counters for one client and service, or zeros if there is no row.
 async fn counts<const N: usize>(
     cluster: &Cluster,
     (client, service): (&str, &str),
@@ -56,7 +59,9 @@ async fn counts<const N: usize>(
 ) -> anyhow::Result<[u64; N]> {
     let arguments = ["-n", NAMESPACE, "--from", client, "--to", service];
     let response = stat(cluster, "admin", &arguments).await?;
-    let rows = response["loads"].as_array().context("there are lines")?;
+    let rows = response["loads"]
+        .as_array()
+        .context("the output has no loads")?;
     ensure!(rows.len() < 2, "{response:#}");
     let count = |name| {
         rows.first()
@@ -65,7 +70,7 @@ async fn counts<const N: usize>(
     Ok(names.map(count))
 }
 
-/// An application behind a native sidecar, all services, and who calls them.
+/// An application behind a native sidecar, its Services, and their clients.
 struct Fixture {
     cluster: Cluster,
     application: Application,
@@ -98,12 +103,12 @@ impl Fixture {
         })
     }
 
-    /// Every caller has been heard of. What an Envoy calls before it has reported once is not counted by it.
+    /// Waits for every client's first report. Envoy does not count requests before that.
     async fn wait_for_first_reports(&self) -> anyhow::Result<()> {
         for (sidecar, listeners) in &self.clients {
             let name = &sidecar.plan.name;
             await_ok(listeners[0]).await?;
-            wait::until("its first calls are reported", TIMEOUT, async || {
+            wait::until("the first requests are reported", TIMEOUT, async || {
                 send_line(listeners[0], "GET /").await?;
                 let pair = (name.as_str(), SERVICES[0]);
                 let [issued] = counts(&self.cluster, pair, ["issued"]).await?;
@@ -115,7 +120,7 @@ impl Fixture {
         Ok(())
     }
 
-    /// Calls a service exactly so often, good and failing, and waits until that is what is reported.
+    /// Sends exact numbers of successful and failing requests, and waits until the reports match.
     async fn send_and_check(
         &self,
         service_index: usize,
@@ -133,7 +138,7 @@ impl Fixture {
                 }
             }
             let reached = self.application.attempts(&key);
-            ensure!(reached == succeeding + failing, "{key}: {reached} came");
+            ensure!(reached == succeeding + failing, "{key}: {reached} arrived");
         }
         for (sidecar, _) in &self.clients {
             let pair = (sidecar.plan.name.as_str(), SERVICES[service_index]);
@@ -141,7 +146,7 @@ impl Fixture {
             let expected = [succeeding + failing, succeeding, failing, 0];
             wait::until(&format!("{pair:?} are counted"), TIMEOUT, async || {
                 let actual = counts(&self.cluster, pair, names).await?;
-                ensure!(actual == expected, "{actual:?} instead of {expected:?}");
+                ensure!(actual == expected, "expected {expected:?}, got {actual:?}");
                 Ok::<_, anyhow::Error>(())
             })
             .await?;
@@ -149,22 +154,22 @@ impl Fixture {
         Ok(())
     }
 
-    /// The first controller that clients report to.
+    /// Returns the first controller that has an LRS stream.
     async fn controller_with_reporters(&self) -> anyhow::Result<usize> {
         for (index, controller) in self.cluster.controllers.iter().enumerate() {
             let metrics = client::get(controller.address("health"), "/metrics").await?;
             let mut rows = metrics.body.lines();
             let streams = rows.find_map(|line| line.split_once("load_streams "));
-            let (_, streams) = streams.context("streams of reports are counted")?;
+            let (_, streams) = streams.context("the load_streams metric is missing")?;
             if streams.trim() != "0" {
                 return Ok(index);
             }
         }
-        anyhow::bail!("nobody reports to any controller")
+        anyhow::bail!("no controller has an LRS stream")
     }
 }
 
-/// A caller with a listener for each service.
+/// Starts a client with a listener for each service.
 async fn start_client(
     cluster: &Cluster,
     kind: SidecarKind,
@@ -240,7 +245,8 @@ async fn a_proxyless_client_reports_its_load() -> anyhow::Result<()> {
     call_and_check(&cluster, &call, denied, |result| result.refused).await
 }
 
-/// Makes calls, and waits until as many of that outcome are reported. A program that ends at once reports nothing, so this one stays.
+/// Makes calls and waits until they are reported with `outcome`. The app must keep running, because
+/// it reports nothing if it exits immediately.
 async fn call_and_check(
     cluster: &Cluster,
     call: &GrpcCall,
@@ -256,7 +262,7 @@ async fn call_and_check(
         true => result.sent,
         false => 0,
     };
-    wait::until("its calls are counted", TIMEOUT, async || {
+    wait::until("the calls are counted", TIMEOUT, async || {
         let actual = counts(cluster, pair, names).await?;
         for ((name, before), actual) in names.iter().zip(before).zip(actual) {
             ensure!(

@@ -140,7 +140,12 @@ async fn warning_is_a_log_level_and_a_typo_is_rejected() -> anyhow::Result<()> {
 
     // The controller warns about a join token that is used a second time.
     let data = sidecar.config_path().with_file_name("data");
-    sidecar.process.take().context("it runs")?.kill().await?;
+    sidecar
+        .process
+        .take()
+        .context("the sidecar is not running")?
+        .kill()
+        .await?;
     std::fs::remove_dir_all(data)?;
     sidecar.restart().await?;
     check_logs_only_warnings(cluster.controllers[0].process.as_ref(), "already used").await?;

@@ -1,4 +1,4 @@
-//! The mesh as a whole, by real processes: one file for each thing that must hold.
+//! End-to-end tests of the mesh with real processes, one file for each property.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,4 +1,4 @@
-//! `HTTPRoute`, matches: which requests a rule takes, as the applications saw it.
+//! `HTTPRoute` matching and precedence, as observed at the applications.
 
 use anyhow::ensure;
 use maille_tests::mesh::{Mesh, await_ok, route, send_line};
@@ -10,7 +10,7 @@ for_each_kind!(
     the_most_specific_match_takes_precedence,
 );
 
-/// What the rule says, the requests that it takes, and those that it leaves to the next rule.
+/// A rule's matches, with requests that match and requests that fall through to the next rule.
 struct Case {
     name: &'static str,
     matches: Value,
@@ -167,7 +167,7 @@ async fn a_rule_applies_to_the_requests_that_match(kinds: [SidecarKind; 2]) -> a
     Ok(())
 }
 
-/// Rules by Gateway API's precedence, whatever their order in the route: which one each request meets is seen by a header that it sets.
+/// Rules follow Gateway API precedence regardless of their order. Each sets a header with its name.
 async fn the_most_specific_match_takes_precedence(kinds: [SidecarKind; 2]) -> anyhow::Result<()> {
     let mut mesh = Mesh::start_with_kinds(kinds, "http", &["one"]).await?;
     let listen = mesh.add_service("precedence", "one").await?;
@@ -215,16 +215,16 @@ async fn the_most_specific_match_takes_precedence(kinds: [SidecarKind; 2]) -> an
         let actual = send_line(listen, line).await?.echoed()?.header("x-rule");
         ensure!(
             actual == expected,
-            "`{line}` met `{actual}`, not `{expected}`"
+            "`{line}` matched `{actual}`, expected `{expected}`"
         );
     }
-    // What no rule takes is not found; it reaches no application.
+    // A request that matches no rule gets 404 and reaches no application.
     let before = mesh.application("one").requests();
     for (listen, line) in [(listen, "GET /nowhere"), (only, "GET /b")] {
         let response = send_line(listen, line).await?;
         ensure!(
             response.status == 404,
-            "`{line}` was answered with {} {}",
+            "`{line}` got {} {}",
             response.status,
             response.body
         );

@@ -1,4 +1,5 @@
-//! Members come and go, leadership is handed over, and snapshots carry the mesh on: to a restart, to a new member, to a new cluster.
+//! Membership changes, leader transfer and snapshots: for a restart, a new member and a new
+//! cluster.
 
 use std::ffi::OsStr;
 use std::path::Path;
@@ -17,7 +18,7 @@ use xds_api::generated::maille::v1 as api;
 
 /// A new member catches up within a second on a small mesh.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
-/// So low that a few dozen writes make several.
+/// Low enough that a few dozen writes create several snapshots.
 const SNAPSHOT_EVERY: u64 = 40;
 
 fn frequent_snapshots(config: &mut Value) {
@@ -29,13 +30,13 @@ async fn members(cluster: &Cluster) -> anyhow::Result<Vec<api::Member>> {
     members_seen_by(&mut cluster.any_admin().await?).await
 }
 
-/// The members as one controller sees them. Only the leader knows who of them answers.
+/// Returns the members as one controller sees them. Only the leader knows which are reachable.
 async fn members_seen_by(controller: &mut Client) -> anyhow::Result<Vec<api::Member>> {
     let response = controller.members(api::MembersRequest {}).await?;
     Ok(response.into_inner().members)
 }
 
-/// Waits until a controller's log is cut behind a snapshot of at least this entry: that is done beside the writes.
+/// Waits for background log compaction, with a snapshot of at least entry `min_index`.
 async fn wait_for_compaction(
     cluster: &Cluster,
     index: usize,
@@ -50,9 +51,9 @@ async fn wait_for_compaction(
     .await
 }
 
-/// Waits until a controller is a member that votes.
+/// Waits until a controller is a voter.
 pub(crate) async fn wait_for_voter(cluster: &Cluster, name: &str) -> anyhow::Result<()> {
-    wait::until(&format!("{name} votes"), JOIN_TIMEOUT, async || {
+    wait::until(&format!("{name} is a voter"), JOIN_TIMEOUT, async || {
         let members = members(cluster).await?;
         let voter = members
             .iter()
@@ -63,7 +64,7 @@ pub(crate) async fn wait_for_voter(cluster: &Cluster, name: &str) -> anyhow::Res
     .await
 }
 
-/// Starts a controller that must end with these words, as its documented exit code says.
+/// Starts a controller and expects it to exit with the documented code 3 and log `expected`.
 pub(crate) async fn expect_start_failure(
     cluster: &mut Cluster,
     index: usize,
@@ -71,7 +72,7 @@ pub(crate) async fn expect_start_failure(
 ) -> anyhow::Result<()> {
     cluster.start(index)?;
     let process = cluster.controllers[index].process.take();
-    let mut process = process.context("it was started")?;
+    let mut process = process.context("the controller did not start")?;
     let status = process.wait_exit(JOIN_TIMEOUT).await?;
     ensure!(
         status.code() == Some(3) && process.log().contains(expected),
@@ -106,14 +107,14 @@ async fn a_member_joins_by_token_catches_up_from_a_snapshot_and_replaces_another
     wait_for_voter(&cluster, "c4").await?;
     cluster.converged().await?;
 
-    // The token is used up.
+    // The token is single-use.
     let config = cluster.controllers[new].config.clone();
     let other = cluster.join("c5").await?;
     let file = config["joinTokenFile"].as_str().context("a token file")?;
     std::fs::copy(file, cluster.path().join("c5.token"))?;
     expect_start_failure(&mut cluster, other, "was already used").await?;
 
-    // A workload's token opens nothing to a controller, and leaves nothing behind.
+    // A workload's token does not admit a controller, and no secrets are written.
     let workload = cluster.token("shop", "web").await?;
     std::fs::write(cluster.path().join("c5.token"), workload)?;
     expect_start_failure(
@@ -124,7 +125,7 @@ async fn a_member_joins_by_token_catches_up_from_a_snapshot_and_replaces_another
     .await?;
     ensure!(!cluster.path().join("c5.secrets").exists());
 
-    // The oldest goes, dead or alive.
+    // Remove the oldest member, which works even though it is down.
     cluster.kill(0).await?;
     let request = api::RemoveMemberRequest {
         member: "c1".into(),
@@ -139,8 +140,8 @@ async fn a_member_joins_by_token_catches_up_from_a_snapshot_and_replaces_another
         )
     })
     .await?;
-    // Whoever is asked may hear of it after the leader.
-    wait::until("the others are left", JOIN_TIMEOUT, async || {
+    // A follower may apply the removal later than the leader.
+    wait::until("only the other members remain", JOIN_TIMEOUT, async || {
         let remaining = members(&cluster).await?.into_iter();
         let mut remaining: Vec<String> = remaining.map(|member| member.name).collect();
         remaining.sort();
@@ -151,7 +152,7 @@ async fn a_member_joins_by_token_catches_up_from_a_snapshot_and_replaces_another
     write_services(&cluster, 5).await?;
     cluster.converged().await?;
 
-    // Three vote: one more may die.
+    // Three voters tolerate one more failure.
     let leader = cluster.ready().await?;
     cluster.kill(leader).await?;
     wait::until("a write is accepted again", JOIN_TIMEOUT, async || {
@@ -164,12 +165,16 @@ async fn a_member_joins_by_token_catches_up_from_a_snapshot_and_replaces_another
 #[tokio::test(flavor = "multi_thread")]
 async fn a_sidecar_outlives_the_only_controller_in_its_config() -> anyhow::Result<()> {
     let mut cluster = Cluster::bootstrap(3).await?;
-    wait::until("c1 knows where all are", JOIN_TIMEOUT, async || {
-        let listed = members_seen_by(&mut cluster.admin(0).await?).await?;
-        let have_addresses = listed.iter().all(|member| !member.xds_address.is_empty());
-        ensure!(listed.len() == 3 && have_addresses, "{listed:?}");
-        Ok::<_, anyhow::Error>(())
-    })
+    wait::until(
+        "c1 knows every member's address",
+        JOIN_TIMEOUT,
+        async || {
+            let listed = members_seen_by(&mut cluster.admin(0).await?).await?;
+            let have_addresses = listed.iter().all(|member| !member.xds_address.is_empty());
+            ensure!(listed.len() == 3 && have_addresses, "{listed:?}");
+            Ok::<_, anyhow::Error>(())
+        },
+    )
     .await?;
     let address = cluster.controllers[0].address("xds");
     let plan = SidecarSpec::client(NAMESPACE, "caller");
@@ -178,9 +183,11 @@ async fn a_sidecar_outlives_the_only_controller_in_its_config() -> anyhow::Resul
     sidecar.restart().await?;
     sidecar.ready().await?;
     let discovered = sidecar.config_path().with_file_name("data").join("members");
-    wait::until("it has heard of the others", JOIN_TIMEOUT, async || {
-        std::fs::metadata(&discovered)
-    })
+    wait::until(
+        "the sidecar has discovered the other controllers",
+        JOIN_TIMEOUT,
+        async || std::fs::metadata(&discovered),
+    )
     .await?;
 
     cluster.kill(0).await?;
@@ -195,8 +202,8 @@ async fn a_removal_that_would_lose_the_quorum_is_rejected() -> anyhow::Result<()
     let [dead, other] = [(leader + 1) % 3, (leader + 2) % 3];
     cluster.kill(dead).await?;
     let [dead, member] = [dead, other].map(|index| cluster.controllers[index].name.clone());
-    // Whether somebody is dead is known when its lease has run out.
-    let error = wait::until("the removal is refused", JOIN_TIMEOUT, async || {
+    // A member counts as unreachable only once its lease has expired.
+    let error = wait::until("the removal is rejected", JOIN_TIMEOUT, async || {
         let mut admin = cluster.admin(leader).await?;
         let listed = members_seen_by(&mut admin).await?;
         let mut lost = listed.iter().filter(|member| !member.reachable);
@@ -205,7 +212,7 @@ async fn a_removal_that_would_lose_the_quorum_is_rejected() -> anyhow::Result<()
             member: member.clone(),
         };
         let response = admin.remove_member(request).await;
-        response.err().context("it was removed")
+        response.err().context("the member was removed")
     })
     .await?;
     ensure!(error.message().contains("would have no quorum"), "{error}");
@@ -221,7 +228,7 @@ async fn leadership_transfers_on_request_and_before_a_graceful_stop() -> anyhow:
     let request = api::TransferLeadershipRequest {
         member: member.clone(),
     };
-    // Asked of one that does not lead.
+    // Send the request to a follower.
     let response = cluster
         .admin((leader + 2) % 3)
         .await?
@@ -238,11 +245,11 @@ async fn leadership_transfers_on_request_and_before_a_graceful_stop() -> anyhow:
         write_services(&cluster, 1).await
     })
     .await?;
-    // By a handover, and not after an election timeout; three times what it takes on an idle machine.
+    // Short enough to rule out an election timeout, and three times a transfer on an idle machine.
     let elapsed = start.elapsed();
     ensure!(
         elapsed < Duration::from_millis(700),
-        "writes stopped for {elapsed:?} after a planned stop"
+        "writes stalled for {elapsed:?} after a graceful stop"
     );
     Ok(())
 }
@@ -265,7 +272,7 @@ async fn a_restart_replays_from_the_snapshot() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Restores the first controller's disk from standard input, as it is done in a pod.
+/// Restores the first controller's data from stdin, as is done in a pod.
 async fn restore(cluster: &Cluster, snapshot: &Path) -> anyhow::Result<ProcessOutput> {
     let script = "exec \"$1\" restore --config \"$2\" --snapshot - < \"$3\"";
     let binary = Binaries::get().controller();
@@ -304,7 +311,7 @@ async fn a_saved_snapshot_is_inspected_and_restored_into_a_new_cluster() -> anyh
         old.kill(index).await?;
     }
 
-    // With a key of its own the new cluster could issue nothing.
+    // With a different key-encryption key, the new cluster could not issue certificates.
     let other = Cluster::prepare(1, |_| ()).await?;
     let rejected = restore(&other, &file).await?;
     let data = other.controllers[0].data_dir();

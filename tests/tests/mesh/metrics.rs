@@ -1,4 +1,5 @@
-//! `/metrics` says the same of traffic, under the same names, whatever kind of sidecar has counted it: what the application itself has seen.
+//! `/metrics` reports the same traffic under the same names for every kind of sidecar, and matches
+//! what the application saw.
 
 use std::time::Duration;
 
@@ -10,10 +11,10 @@ use serde_json::json;
 
 for_each_kind!(metrics_match_what_the_application_saw);
 
-/// An Envoy adds its latencies up every five seconds.
+/// Envoy flushes its latency histograms every 5 s.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Requests to the caller's listener.
+/// The requests to send to the client's listener.
 const REQUESTS: [&str; 7] = [
     "GET /",
     "GET /",
@@ -24,7 +25,7 @@ const REQUESTS: [&str; 7] = [
     "GET /later",
 ];
 
-/// The sum of all series of a family that have these labels.
+/// Sums the series of a family that have all of `labels`.
 fn sum(metrics: &str, family: &str, labels: &[&str]) -> u64 {
     let series = metrics.lines().filter_map(|line| {
         let (name, value) = line.rsplit_once(' ')?;
@@ -62,13 +63,13 @@ async fn metrics_match_what_the_application_saw(kinds: [SidecarKind; 2]) -> anyh
             &[direction, service, &status],
         )
     };
-    // What was asked before the caller's sidecar knew of the server has failed, too.
+    // Requests sent before the client's sidecar knew the server count as failures too.
     let early_failures = requests(&mesh.caller.metrics().await?, outbound, "5xx");
     for line in REQUESTS {
         send_line(listen, line).await?;
     }
     let served = mesh.application("one").requests();
-    wait::until("all is counted", FLUSH_TIMEOUT, async || {
+    wait::until("all requests are counted", FLUSH_TIMEOUT, async || {
         let client = mesh.caller.metrics().await?;
         let server = mesh.servers["one"].sidecar.metrics().await?;
         let inbound = [r#"direction="inbound""#, r#"service="shop/one:80""#];

@@ -1,4 +1,4 @@
-//! `HTTPRoute`, copies: who gets them, and that nobody waits for them.
+//! Request mirroring of `HTTPRoute`: which backends get copies, and that no request waits for one.
 
 use std::time::{Duration, Instant};
 
@@ -59,7 +59,7 @@ async fn a_mirror_gets_copies_without_delaying_the_request(
     for name in ["copy", "other"] {
         wait_for_copy(&mesh, name, "all").await?;
     }
-    // It is known there, so only the copy is slow.
+    // Prime the key at the primary backend, so that only the copy is delayed.
     let response = send_line(listeners[2], "GET / x-key=known").await?;
     ensure!(response.status == 200, "{}", response.status);
     let start = Instant::now();
@@ -71,9 +71,12 @@ async fn a_mirror_gets_copies_without_delaying_the_request(
         .await?;
         ensure!(response.status == 200, "{}", response.status);
     }
-    ensure!(start.elapsed() < Duration::from_secs(2), "somebody waited");
+    ensure!(
+        start.elapsed() < Duration::from_secs(2),
+        "a request waited for its mirror"
+    );
     wait_for_copy(&mesh, "copy", "known").await?;
-    // The application counts what has arrived whole.
+    // The application counts only requests that arrive complete.
     let request = Request::post("/")
         .header("host", "service.test")
         .header("x-key", "body")
@@ -83,7 +86,7 @@ async fn a_mirror_gets_copies_without_delaying_the_request(
     wait_for_copy(&mesh, "copy", "body").await
 }
 
-/// Waits until an application has one copy of the request with this key.
+/// Waits until an application has received exactly one copy of the request with `key`.
 async fn wait_for_copy(mesh: &Mesh, name: &str, key: &str) -> anyhow::Result<()> {
     wait::until(&format!("a copy at {name}"), TIMEOUT, async || {
         let copies = mesh.application(name).attempts(key);

@@ -1,5 +1,6 @@
-//! No client goes back in time: thousands of changes, clients that switch controllers at random, controllers that are killed, stopped and deposed
-//! meanwhile. Every client's every version is looked up in the order in which they were written.
+//! Config versions never go backwards. Thousands of changes are written while clients switch
+//! controllers at random and controllers are killed, stopped and deposed. Every version that a
+//! client applies is checked against the write order.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -21,24 +22,24 @@ use serde_json::json;
 
 use maille_tests::grpc_apps::{XdsWatcher, target};
 
-/// Between two switches of one client or another.
+/// The number of changes between controller switches of a random client.
 const SWITCH_EVERY: u64 = 10;
-/// Between two troubles of the controllers.
+/// The number of changes between controller faults.
 const FAULT_EVERY: u64 = 400;
-/// For how many changes a trouble lasts.
+/// The number of changes for which a fault lasts.
 const FAULT_LENGTH: u64 = 100;
 const CLIENTS: usize = 12;
-/// One try of a write: a controller that is stopped never answers.
+/// The timeout of one write attempt, because a stopped controller never responds.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(700);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
-/// From the last change to its being everywhere.
+/// Time from the last change until every client has it.
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(60);
-/// So many versions at least are seen at each client: who is seen with the last one alone has shown nothing.
+/// Each client must see this many versions. One that sees only the last proves nothing.
 const MIN_VERSIONS: u64 = 50;
-/// What marks a version: this, and nine digits.
+/// A version marker is this prefix followed by nine digits.
 const VERSION_PREFIX: &str = "mark-";
 
-/// A route of the service `told` that says its version.
+/// Returns a route for the Service `told` that contains a version marker.
 pub(crate) fn versioned_route(number: u64) -> String {
     let header = json!({"name": "x-mark", "value": format!("{VERSION_PREFIX}{number:09}")});
     let backends = json!([{"name": "told", "port": 80}]);
@@ -46,7 +47,7 @@ pub(crate) fn versioned_route(number: u64) -> String {
     route("told", &json!([rule, {"backendRefs": backends}]))
 }
 
-/// The mark in a text or a message.
+/// Finds the version marker in a text or an encoded message.
 pub(crate) fn parse_version(bytes: &[u8]) -> Option<u64> {
     let start = bytes
         .windows(VERSION_PREFIX.len())
@@ -55,7 +56,7 @@ pub(crate) fn parse_version(bytes: &[u8]) -> Option<u64> {
     std::str::from_utf8(digits).ok()?.parse().ok()
 }
 
-/// What one client has applied, last seen.
+/// The versions that one client was seen to apply.
 struct VersionTracker {
     name: String,
     last: u64,
@@ -75,7 +76,7 @@ impl VersionTracker {
         let (name, last) = (&self.name, self.last);
         ensure!(
             number >= last,
-            "{name} has gone back from {last} to {number}"
+            "{name} went back from version {last} to {number}"
         );
         self.versions += u64::from(number > last);
         self.last = number;
@@ -83,9 +84,10 @@ impl VersionTracker {
     }
 }
 
-/// Who writes: through one controller as long as that answers.
+/// A writer that stays with one controller for as long as it responds.
 struct Writer {
-    /// A controller that was stopped may pass on a try of long ago once it goes on: by name and number it is known not to be a new change.
+    /// The client id. With the sequence number, it deduplicates old attempts that a resumed
+    /// controller forwards.
     name: String,
     client: Option<Client>,
     next_controller: usize,
@@ -100,13 +102,13 @@ impl Writer {
         }
     }
 
-    /// Writes until it is acknowledged.
+    /// Retries a write until it is acknowledged.
     async fn write(&mut self, cluster: &Cluster, number: u64) -> anyhow::Result<()> {
         let deadline = Instant::now() + WRITE_TIMEOUT;
         loop {
             let result =
                 tokio::time::timeout(ATTEMPT_TIMEOUT, self.try_once(cluster, number)).await;
-            match result.context("no answer").flatten() {
+            match result.context("no response").flatten() {
                 Ok(()) => return Ok(()),
                 Err(error) if Instant::now() > deadline => {
                     return Err(error.context(format!("change {number}")));
@@ -125,7 +127,7 @@ impl Writer {
                     .await?,
             );
         }
-        let client = self.client.as_mut().context("it was just found")?;
+        let client = self.client.as_mut().context("no connection")?;
         let change = (self.name.as_str(), number);
         cluster::apply_as(client, change, &versioned_route(number))
             .await
@@ -133,7 +135,7 @@ impl Writer {
     }
 }
 
-/// One controller killed, stopped as a paused machine is, or asked to let another lead.
+/// Kills a controller, stops it like a paused machine, or transfers leadership.
 async fn inject_fault(
     cluster: &mut Cluster,
     random: &mut StdRng,
@@ -146,13 +148,15 @@ async fn inject_fault(
         }
         1 => {
             let process = cluster.controllers[index].process.as_ref();
-            process.context("it runs")?.signal(Signal::STOP)?;
+            process
+                .context("the controller is not running")?
+                .signal(Signal::STOP)?;
             Ok(Some((index, false)))
         }
         _ => {
-            // It may have led no more.
+            // This may fail if the leader has changed meanwhile.
             let output = cluster.cli(&["members", "transfer"]).await?;
-            eprintln!("handed over: {:?}", output.code);
+            eprintln!("leader transfer: {:?}", output.code);
             Ok(None)
         }
     }
@@ -163,10 +167,12 @@ fn end_fault(cluster: &mut Cluster, (index, killed): (usize, bool)) -> anyhow::R
         return cluster.start(index);
     }
     let process = cluster.controllers[index].process.as_ref();
-    process.context("it runs")?.signal(Signal::CONT)
+    process
+        .context("the controller is not running")?
+        .signal(Signal::CONT)
 }
 
-/// What a sidecar of either kind says that it acts on.
+/// Returns the version in the config dump of a native or Envoy sidecar.
 pub(crate) async fn applied_version(sidecar: &Sidecar) -> anyhow::Result<Option<u64>> {
     let (admin, page): (SocketAddr, &str) = match sidecar.plan.kind {
         SidecarKind::Envoy => (
@@ -235,12 +241,12 @@ async fn no_native_envoy_or_grpc_client_goes_back_to_an_older_version() -> anyho
             end_fault(&mut cluster, fault)?;
         }
     }
-    // One has begun with the last change.
+    // A fault starts with the last change.
     if let Some(fault) = active_fault {
         end_fault(&mut cluster, fault)?;
     }
     wait::until(
-        "everybody has the last change",
+        "every client has the last change",
         CONVERGE_TIMEOUT,
         async || {
             poll_clients(&fleet, &sidecars, &mut apps, &mut trackers).await?;
@@ -261,14 +267,14 @@ async fn no_native_envoy_or_grpc_client_goes_back_to_an_older_version() -> anyho
         );
         ensure!(
             item.versions >= MIN_VERSIONS,
-            "{} has shown little",
+            "{} saw too few versions",
             item.name
         );
     }
     Ok(())
 }
 
-/// Looks at what everybody has applied since the last look.
+/// Records the versions that each client has applied since the last poll.
 async fn poll_clients(
     fleet: &Fleet,
     sidecars: &[Sidecar],

@@ -1,4 +1,4 @@
-//! `TrafficPolicy`, ejection: who gets no requests for a while.
+//! Outlier ejection of `TrafficPolicy`.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -17,8 +17,8 @@ for_each_kind!(
     ejection_respects_max_percent,
 );
 
-/// A mesh with three servers behind the label `app: pool`. All have been called: a service that is made afterwards has them from its beginning, and
-/// none comes while a test counts who answers.
+/// Starts a mesh with three servers labelled `app: pool`, and waits until each has had a request.
+/// Later Services then start with all three, and none joins while a test counts.
 pub(crate) async fn start_pool(kinds: [SidecarKind; 2]) -> anyhow::Result<Mesh> {
     let mut mesh = Mesh::start_with_kinds(kinds, "http", &[]).await?;
     let plans = ["one", "two", "three"].map(|name| {
@@ -27,7 +27,7 @@ pub(crate) async fn start_pool(kinds: [SidecarKind; 2]) -> anyhow::Result<Mesh> 
     mesh.add_servers(plans).await?;
     let listen = mesh.add_service("pool", "pool").await?;
     wait::until(
-        "all three are called",
+        "all three servers get requests",
         Duration::from_secs(20),
         async || {
             send_line(listen, "GET /").await?;
@@ -35,7 +35,7 @@ pub(crate) async fn start_pool(kinds: [SidecarKind; 2]) -> anyhow::Result<Mesh> 
             let missing = servers.find(|(_, server)| server.application.requests() == 0);
             ensure!(
                 missing.is_none(),
-                "{:?} is not",
+                "{:?} has had none",
                 missing.map(|entry| entry.0)
             );
             Ok::<_, anyhow::Error>(())
@@ -45,7 +45,7 @@ pub(crate) async fn start_pool(kinds: [SidecarKind; 2]) -> anyhow::Result<Mesh> 
     Ok(mesh)
 }
 
-/// How many of `count` requests each server answered; those that got no 200 under their status.
+/// Sends `count` requests and counts the responses by server, or by status if that is not 200.
 pub(crate) async fn count_by_server(
     listen: SocketAddr,
     line: &str,
@@ -64,10 +64,10 @@ pub(crate) async fn count_by_server(
     Ok(counts)
 }
 
-/// Waits until all three answer.
+/// Waits until all three servers respond.
 pub(crate) async fn wait_for_all_servers(listen: SocketAddr) -> anyhow::Result<()> {
     wait::until(
-        "all three servers answer",
+        "all three servers respond",
         Duration::from_secs(20),
         async || {
             let counts = count_by_server(listen, "GET /", 30).await?;
@@ -103,10 +103,10 @@ async fn a_failing_endpoint_is_ejected_and_returns(kinds: [SidecarKind; 2]) -> a
     wait_for_all_servers(listen).await?;
     wait_for_all_servers(never).await?;
 
-    // One application goes bad; its health check only looks whether something listens.
+    // One application starts to fail. Its TCP health check still passes.
     mesh.application("two").fail(true);
     wait::until(
-        "the failing endpoint is left out",
+        "the failing endpoint is ejected",
         Duration::from_secs(15),
         async || {
             let counts = count_by_server(listen, "GET /", 30).await?;
@@ -122,7 +122,7 @@ async fn a_failing_endpoint_is_ejected_and_returns(kinds: [SidecarKind; 2]) -> a
     );
     ensure!(
         mesh.caller.metrics().await?.contains("eject"),
-        "the metrics say nothing of it"
+        "the metrics show no ejection"
     );
 
     mesh.application("two").fail(false);
@@ -141,7 +141,7 @@ async fn ejection_respects_max_percent(kinds: [SidecarKind; 2]) -> anyhow::Resul
     ))
     .await?;
     wait_for_all_servers(listen).await?;
-    // All fail: one of three may be out, the others go on getting requests.
+    // All endpoints fail, but only one of three may be ejected.
     let before: Vec<u64> = ["one", "two", "three"]
         .iter()
         .map(|name| mesh.application(name).requests())

@@ -1,4 +1,5 @@
-//! Routes and their parents: several of them, ports of them, and parents of another namespace, whose routes are for that one's clients alone.
+//! Route `parentRefs`: multiple parents, specific ports, and consumer routes, which apply only to
+//! the clients in their own namespace.
 
 use std::net::SocketAddr;
 
@@ -13,10 +14,10 @@ for_each_kind!(
     a_consumer_route_applies_only_to_its_namespace,
 );
 
-/// The namespace of the other client.
+/// The namespace of the second client.
 const DESK: &str = "desk";
 
-/// Rules by the path that they are for, each seen by a header of the answer.
+/// Builds a rule for each (path, tag). Each rule puts its tag in a response header.
 fn rules(tags: &[(&str, &str)], backend: &Value) -> Value {
     let rule = |(path, tag): &(&str, &str)| {
         let set = json!([{"name": "x-rule", "value": tag}]);
@@ -27,7 +28,7 @@ fn rules(tags: &[(&str, &str)], backend: &Value) -> Value {
     tags.iter().map(rule).collect()
 }
 
-/// A caller of another namespace, and its listeners for ports of services of the mesh's.
+/// Starts a client in another namespace, with a listener for each (service, port) in `shop`.
 async fn start_desk_client(
     mesh: &Mesh,
     kind: SidecarKind,
@@ -52,19 +53,19 @@ async fn start_desk_client(
     Ok((sidecar, listeners))
 }
 
-/// A service of the one server with two ports.
+/// Returns a Service with two ports for the server `one`.
 fn service(name: &str) -> String {
     let port = |name: &str, port: u16| json!({"name": name, "port": port, "targetPort": 80, "appProtocol": "http"});
     let spec = json!({"selector": {"app": "one"}, "ports": [port("main", 80), port("more", 81)]});
     object("Service", name, &spec)
 }
 
-/// Asks, and compares status and mark.
+/// Sends a request and checks the status and the rule's tag.
 async fn expect(listen: SocketAddr, path: &str, status: u16, tag: &str) -> anyhow::Result<()> {
     let response = send_line(listen, &format!("GET {path}")).await?;
     ensure!(
         (response.status, response.header("x-rule").as_str()) == (status, tag),
-        "{path}: {} `{}`, not {status} `{tag}`",
+        "{path}: got {} `{}`, expected {status} `{tag}`",
         response.status,
         response.header("x-rule")
     );
@@ -83,7 +84,7 @@ async fn a_route_applies_to_each_parent_and_its_port(
         await_ok(*listen).await?;
     }
     let [web, web_more, other, bare] = listeners[..] else {
-        unreachable!("four were asked for")
+        unreachable!("there are four listeners")
     };
     let backend = json!({"name": "web", "port": 80});
     let parent = |name: &str, port: Option<u16>| match port {
@@ -94,7 +95,7 @@ async fn a_route_applies_to_each_parent_and_its_port(
         "parentRefs": [parent("web", Some(81)), parent("other", None)],
         "rules": rules(&[("/", "several")], &backend),
     });
-    // Two routes of one port are one table: the longer prefix wins, of equals the route whose name comes first.
+    // The routes of a port are merged. The longer prefix wins, and the route name breaks ties.
     let all_ports = json!({
         "parentRefs": [parent("web", None)],
         "rules": rules(&[("/whole", "whole"), ("/", "equal")], &backend),
@@ -141,7 +142,8 @@ async fn a_consumer_route_applies_only_to_its_namespace(
     expect(desk, "/only", 200, "consumer").await?;
     expect(desk, "/", 404, "").await?;
     expect(shop, "/only", 200, "").await?;
-    // The producer's route comes beside it: for the other namespace nothing changes, nothing of it is merged in.
+    // A producer route is not merged with the consumer route, so the other namespace sees no
+    // change.
     let producer = route(
         "web",
         &rules(&[("/", "producer")], &json!({"name": "web", "port": 80})),
@@ -163,7 +165,7 @@ async fn a_consumer_route_applies_only_to_its_namespace(
             && output.stdout.contains("synced"),
         "{output:?}"
     );
-    // Without its own, the producer's holds for it too.
+    // Once the consumer route is deleted, the producer route applies there too.
     let deleted = mesh
         .cluster
         .cli(&["delete", "httproute", "web", "-n", DESK, "--wait=20s"])

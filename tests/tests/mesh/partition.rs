@@ -1,4 +1,4 @@
-//! A controller that hears nothing of the others leaves its clients to them.
+//! A controller that is partitioned from its peers sheds its clients to them.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,14 +15,14 @@ use tokio::task::JoinSet;
 use xds_api::generated::maille::v1 as api;
 use xds_api::type_url::TypeUrl;
 
-/// The controller that is cut off, by its place.
+/// The index of the partitioned controller.
 const ISOLATED: usize = 2;
-/// Half a minute of silence, and some looks.
+/// Detection takes 30 s without contact, plus a few check intervals.
 const DETECT_TIMEOUT: Duration = Duration::from_secs(60);
-/// From a change at the others until the client has it.
+/// Time from a write at the other controllers until the client has it.
 const PUSH_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Passes on what comes, until it is stopped: then its connections break, and nobody answers there any more.
+/// Relays connections. Aborting the task closes them and the listener.
 async fn relay(listener: TcpListener, to: SocketAddr) {
     let mut connections = JoinSet::new();
     while let Ok((mut inbound, _)) = listener.accept().await {
@@ -44,7 +44,7 @@ async fn a_partitioned_controller_sheds_its_clients_to_the_others() -> anyhow::R
     };
     let mut cluster = Cluster::prepare(3, behind_relay).await?;
     let advertised = cluster.controllers[ISOLATED].config["advertise"]["peers"].as_str();
-    let advertised = advertised.context("the others call it there")?;
+    let advertised = advertised.context("no advertised peer address")?;
     let link = tokio::spawn(relay(TcpListener::bind(advertised).await?, hidden));
     for index in 0..3 {
         cluster.start(index)?;
@@ -57,24 +57,29 @@ async fn a_partitioned_controller_sheds_its_clients_to_the_others() -> anyhow::R
     cluster.converged().await?;
     let fleet = Fleet::start_at(&cluster, NAMESPACE, [ISOLATED], "out/app.shop:80", "").await?;
 
-    // One that leads calls the others itself.
-    wait::until("another leads", DETECT_TIMEOUT, async || {
-        let leader = cluster.ready().await?;
-        if leader == ISOLATED {
-            let member = "c1".into();
-            let request = api::TransferLeadershipRequest { member };
-            cluster.admin(0).await?.transfer_leadership(request).await?;
-        }
-        ensure!(leader != ISOLATED, "c3 leads");
-        Ok::<_, anyhow::Error>(())
-    })
+    // The relay blocks only inbound connections, so as the leader c3 would still reach its peers.
+    wait::until(
+        "another controller is the leader",
+        DETECT_TIMEOUT,
+        async || {
+            let leader = cluster.ready().await?;
+            if leader == ISOLATED {
+                let member = "c1".into();
+                let request = api::TransferLeadershipRequest { member };
+                cluster.admin(0).await?.transfer_leadership(request).await?;
+            }
+            ensure!(leader != ISOLATED, "c3 is the leader");
+            Ok::<_, anyhow::Error>(())
+        },
+    )
     .await?;
     link.abort();
-    // It still calls the others, and would be elected when their leader stands still for a moment: but not without their last entry.
+    // c3 can still request votes, and could win if the leader stalls. Missing an entry prevents
+    // that.
     let missed = format!("{:#}", service("missed", "app", "http"));
     cluster.apply_at(0, &missed).await?;
     let health = cluster.controllers[ISOLATED].address("health");
-    wait::until("it is not ready", DETECT_TIMEOUT, async || {
+    wait::until("c3 is not ready", DETECT_TIMEOUT, async || {
         let response = client::get(health, "/ready").await?;
         let is_partitioned = response.status == 503 && response.body.contains("partitioned");
         ensure!(is_partitioned, "{}: {}", response.status, response.body);
@@ -86,14 +91,14 @@ async fn a_partitioned_controller_sheds_its_clients_to_the_others() -> anyhow::R
     let state = proxies
         .into_inner()
         .state
-        .context("it says how old it is")?;
+        .context("the response has no state")?;
     ensure!(
         state.controller == "c3" && state.age_millis >= 30_000,
         "{state:?}"
     );
     let rule = json!([{"matches": [{"path": {"value": "/new"}}], "backendRefs": backends}]);
     cluster.apply_at(0, &route("app", &rule)).await?;
-    wait::until("its client has the change", PUSH_TIMEOUT, async || {
+    wait::until("the client has the change", PUSH_TIMEOUT, async || {
         let received = fleet.take_updates(0);
         let has_change = received
             .iter()

@@ -1,4 +1,5 @@
-//! Who lags, refuses or is away is named by `proxies` and `check`, whatever kind of client it is.
+//! `maille proxies` and `maille check` name clients of every kind that lag, NACK or are
+//! disconnected.
 
 use std::time::Duration;
 
@@ -16,9 +17,9 @@ use serde_json::{Value, json};
 
 use maille_tests::grpc_apps::{XdsWatcher, target};
 
-/// A push, a NACK, a lost stream.
+/// Time for a push, a NACK or a closed stream to show up.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(30);
-/// The shortest life of a certificate.
+/// The shortest allowed certificate lifetime.
 const LEAF_LIFETIME: &str = "1m";
 
 /// Returns the entries of one node in `maille proxies`.
@@ -31,7 +32,7 @@ async fn proxy_entries(cluster: &Cluster, node: &str) -> anyhow::Result<Vec<Valu
         .collect())
 }
 
-/// Waits until `maille proxies` says so of one of a node's streams.
+/// Waits until one of a node's streams in `maille proxies` satisfies `predicate`.
 pub(crate) async fn wait_for_proxy(
     cluster: &Cluster,
     node: &str,
@@ -46,7 +47,7 @@ pub(crate) async fn wait_for_proxy(
     .await
 }
 
-/// Two of them wait until somebody has been behind for 30 s: they do it at the same time, each in a mesh of its own.
+/// Two scenarios wait for 30 s of lag, so they run concurrently, each in its own mesh.
 #[tokio::test(flavor = "multi_thread")]
 async fn lagging_rejecting_or_absent_native_envoy_and_grpc_clients_are_named() -> anyhow::Result<()>
 {
@@ -66,7 +67,7 @@ async fn check_lagging_and_absent_sidecar(kind: SidecarKind) -> anyhow::Result<(
     let mut mesh = Mesh::start_with_kinds([SidecarKind::Native, kind], "http", &["one"]).await?;
     mesh.add_service("one", "one").await?;
     let healthy = mesh.cluster.cli(&["check"]).await?;
-    // Every controller has told its time.
+    // Every controller has reported its clock.
     let clocks = format!("{} controller clock", mesh.cluster.controllers.len());
     ensure!(
         healthy.code == Some(0) && healthy.stdout.contains(&clocks),
@@ -76,12 +77,15 @@ async fn check_lagging_and_absent_sidecar(kind: SidecarKind) -> anyhow::Result<(
     let Mesh {
         cluster, servers, ..
     } = &mut mesh;
-    let sidecar = &mut servers.get_mut("one").context("it was started")?.sidecar;
+    let sidecar = &mut servers
+        .get_mut("one")
+        .context("the server is missing")?
+        .sidecar;
     let process = match kind {
         SidecarKind::Native => &mut sidecar.process,
         _ => &mut sidecar.envoy,
     };
-    let running = process.as_ref().context("it runs")?;
+    let running = process.as_ref().context("the proxy is not running")?;
     running.signal(Signal::STOP)?;
     let deny = json!({"action": "Deny", "rules": [{"from": [{"identities": ["spiffe://mesh.test/ns/shop/sa/x"]}]}]});
     cluster
@@ -91,14 +95,15 @@ async fn check_lagging_and_absent_sidecar(kind: SidecarKind) -> anyhow::Result<(
     wait_for_proxy(cluster, "shop/one", "is behind", is_lagging).await?;
     expect_lagging(cluster, "AuthorizationPolicy", "shop/one").await?;
     if kind == SidecarKind::Envoy {
-        // Its agent, which goes on, keeps the connection; a native sidecar's is closed before the check calls it behind.
+        // Envoy's agent keeps the connection open. A native sidecar's is closed before the check
+        // reports lag.
         let named = ["shop/one (envoy)", "check its process"];
         Checker::for_hosts(cluster)
             .fails("proxies-current", &named)
             .await?;
     }
     running.signal(Signal::CONT)?;
-    // Whoever was stopped has not renewed its lease, and who is registered no more is not missed.
+    // The stopped proxy did not renew its lease, and only a registered proxy is reported as absent.
     let current = |proxy: &Value| proxy["controller"] != "" && proxy["behindSeconds"] == 0;
     wait_for_proxy(cluster, "shop/one", "is not behind any more", current).await?;
     for child in [process.take(), sidecar.process.take()]
@@ -156,10 +161,10 @@ async fn a_nacking_client_is_named_with_its_message() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What stands before the digits that a program prints.
+/// The prefix of the version numbers that a gRPC app prints.
 const VERSION_PREFIX: &str = "mark-";
 
-/// A route of the service, with a condition that holds a number, and one whose expression may be too much for some.
+/// Returns a route that matches a version header and a path regex, which some clients may reject.
 fn versioned_route(number: u64, expression: &str) -> String {
     let backends = json!([{"name": "one", "port": 80}]);
     let header = json!({"name": "x-mark", "value": format!("{VERSION_PREFIX}{number}")});
@@ -168,7 +173,7 @@ fn versioned_route(number: u64, expression: &str) -> String {
     route("one", &json!([rule, {"backendRefs": backends}]))
 }
 
-/// Whether `maille get -o wide` says of the one object of a kind that it is not live at a client.
+/// Checks that `maille get -o wide` shows `node` as lagging on the only object of a kind.
 async fn expect_lagging(cluster: &Cluster, kind: &str, node: &str) -> anyhow::Result<()> {
     let arguments = ["get", kind, "-n", NAMESPACE, "-o", "wide"];
     let output = cluster.cli(&arguments).await?;
@@ -177,7 +182,8 @@ async fn expect_lagging(cluster: &Cluster, kind: &str, node: &str) -> anyhow::Re
     Ok(())
 }
 
-/// More repetitions than RE2 takes, which the C core compares with, and fewer than `maille apply` does.
+/// Uses a regex with more repetitions than the C core's RE2 allows, but fewer than `maille apply`
+/// does.
 async fn check_lagging_and_nacking_grpc_app() -> anyhow::Result<()> {
     let cluster = Cluster::bootstrap(1).await?;
     let service = format!("{:#}", maille_tests::mesh::service("one", "one", "grpc"));
@@ -192,8 +198,8 @@ async fn check_lagging_and_nacking_grpc_app() -> anyhow::Result<()> {
     )
     .await?;
     let node = app.agent.node();
-    wait::until("the program has the route", STATUS_TIMEOUT, async || {
-        ensure!(app.take_marks()?.contains(&1), "not told yet");
+    wait::until("the app has the route", STATUS_TIMEOUT, async || {
+        ensure!(app.take_marks()?.contains(&1), "not received yet");
         Ok::<_, anyhow::Error>(())
     })
     .await?;
@@ -230,19 +236,20 @@ async fn check_lagging_and_nacking_grpc_app() -> anyhow::Result<()> {
     cluster.apply(&versioned_route(4, "/a{1000}")).await?;
     let is_fixed = |proxy: &Value| is_app(proxy) && proxy["lastNack"] == "";
     wait_for_proxy(&cluster, &node, "has taken the mended one", is_fixed).await?;
-    // It notes a moment after it has said so what is in force.
+    // The app prints the version in effect shortly after its ACK.
     let mut versions = Vec::new();
-    wait::until("the mended one is in force", STATUS_TIMEOUT, async || {
+    wait::until("the fixed route is in effect", STATUS_TIMEOUT, async || {
         versions.extend(app.take_marks()?);
         ensure!(versions.last() == Some(&4), "{versions:?}");
         Ok::<_, anyhow::Error>(())
     })
     .await?;
-    ensure!(!versions.contains(&3), "what it refused was in force");
+    ensure!(!versions.contains(&3), "the rejected route took effect");
     Ok(())
 }
 
-/// Without a quorum no certificate is renewed: after the shortest life there is, everybody's has ended. `lapsed` runs it beside what waits for the same.
+/// Without a quorum nothing is renewed, so all certificates expire after the shortest lifetime.
+/// `lapsed` runs this concurrently with its own waits for expiry.
 pub(crate) async fn check_expired_certificates_are_reported() -> anyhow::Result<()> {
     let mut cluster =
         Cluster::bootstrap_with(3, |config| config["leafLifetime"] = json!(LEAF_LIFETIME)).await?;

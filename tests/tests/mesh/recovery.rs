@@ -1,4 +1,5 @@
-//! The disks of most controllers are lost for good: the mesh goes on from one that is left, for its clients, too, and no old disk makes a second one.
+//! Disaster recovery from one remaining disk: the mesh and its clients continue, and an old disk
+//! cannot cause split brain.
 
 use std::time::Duration;
 
@@ -17,20 +18,20 @@ use serde_json::json;
 use crate::members::{expect_start_failure, wait_for_voter};
 use crate::monotonic_versions::{applied_version, parse_version, versioned_route};
 
-/// It reads a small log, and asks two controllers.
+/// The command reads a small log and probes two controllers.
 const RECOVER_TIMEOUT: Duration = Duration::from_secs(30);
-/// From a write to its being at a client that had lost its controller.
+/// Time from a write until it reaches a client that had lost its controller.
 const PUSH_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// `maille-controller recover` on the disk of the first.
+/// Runs `maille-controller recover` on the first controller's data directory.
 async fn recover(cluster: &Cluster, extra: &[&str]) -> anyhow::Result<ProcessOutput> {
     let config = cluster.config_file("c1");
-    let config = config.to_str().context("a path of the test's own")?;
+    let config = config.to_str().context("the path is not UTF-8")?;
     let arguments = [&["recover", "--config", config][..], extra].concat();
     process::run(&Binaries::get().controller(), &arguments, RECOVER_TIMEOUT).await
 }
 
-/// It refuses, for this reason.
+/// Checks that recovery fails with `expected` in its error.
 async fn expect_recover_error(cluster: &Cluster, expected: &str) -> anyhow::Result<()> {
     let output = recover(cluster, &["--yes"]).await?;
     ensure!(
@@ -40,7 +41,7 @@ async fn expect_recover_error(cluster: &Cluster, expected: &str) -> anyhow::Resu
     Ok(())
 }
 
-/// Two clients, and every version that each was seen to act on, in order.
+/// Two clients, and the versions that each was seen to apply, in order.
 struct Clients {
     fleet: Fleet,
     sidecar: Sidecar,
@@ -61,7 +62,7 @@ impl Clients {
         })
     }
 
-    /// Waits until both act on this version; neither may ever have gone back.
+    /// Waits until both clients apply version `number`, and checks that neither went backwards.
     async fn wait_for_version(&mut self, number: u64) -> anyhow::Result<()> {
         let condition = format!("both clients have version {number}");
         wait::until(&condition, PUSH_TIMEOUT, async || {
@@ -115,7 +116,7 @@ async fn the_mesh_recovers_from_one_disk_of_three() -> anyhow::Result<()> {
         "{recovered:?}"
     );
 
-    // Alone it leads, and issues: to a client that has never been there, too.
+    // Alone, it becomes the leader and issues certificates, also to a new client.
     cluster.start(0)?;
     cluster.ready().await?;
     let after = cluster.status(0).await?;
@@ -127,7 +128,7 @@ async fn the_mesh_recovers_from_one_disk_of_three() -> anyhow::Result<()> {
     clients.wait_for_version(2).await?;
     identity::obtain(&cluster, NAMESPACE, "late").await?;
 
-    // An old disk comes back.
+    // A controller with an old disk returns.
     expect_start_failure(
         &mut cluster,
         1,
@@ -141,7 +142,7 @@ async fn the_mesh_recovers_from_one_disk_of_three() -> anyhow::Result<()> {
         wait_for_voter(&cluster, name).await?;
     }
     cluster.converged().await?;
-    // Three vote: one may die.
+    // Three voters tolerate one failure.
     cluster.kill(3).await?;
     wait::until("a write is accepted again", PUSH_TIMEOUT, async || {
         cluster.apply(&versioned_route(3)).await

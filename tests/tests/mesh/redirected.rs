@@ -1,4 +1,5 @@
-//! A sidecar that has to be redirected to sees by itself whether it is. It and `maille-init` know nothing of each other but what stands in the kernel.
+//! A sidecar that requires traffic redirection detects whether it is in place. It shares only
+//! kernel state with `maille-init`.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use serde_json::json;
 
 use crate::shared_host::run_in_netns;
 
-/// Everything here takes milliseconds.
+/// Every step takes milliseconds.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[test]
@@ -19,7 +20,7 @@ fn a_sidecar_starts_only_where_it_is_redirected_to_if_it_has_to_be() {
     run_in_netns(test, async {
         let home = tempfile::tempdir()?;
         let path = |name: &str| home.path().join(name);
-        // No controller answers, and no token is there: it tries for as long as it lives.
+        // There is no controller and no token, so the sidecar retries for as long as it runs.
         let config = json!({
             "controllers": ["127.0.0.1:1"], "trustDomain": "test.mesh", "dataDir": path("data"),
             "serviceAccountTokenFile": path("token"), "rootsFile": path("roots.pem"),
@@ -46,7 +47,7 @@ fn a_sidecar_starts_only_where_it_is_redirected_to_if_it_has_to_be() {
         ensure!(output.code == Some(0), "maille-init: {}", output.stderr);
         let arguments = ["run", "--inline", &config];
         let mut sidecar = Process::start("web", home.path(), &binaries.proxy(), &arguments)?;
-        wait::until("the sidecar lives", TIMEOUT, async || {
+        wait::until("the sidecar is live", TIMEOUT, async || {
             sidecar.ensure_alive()?;
             let response = client::get("127.0.0.1:4791".parse()?, "/live").await?;
             ensure!(response.status == 200, "{}", response.body);

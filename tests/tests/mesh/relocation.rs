@@ -129,7 +129,7 @@ async fn a_wiped_controller_rejoins_under_its_name() -> anyhow::Result<()> {
     set_join_token(&mut cluster, 1).await?;
     cluster.start(1)?;
     let after = wait_until_healed(&mut cluster).await?;
-    // It has forgotten its votes, so it must not get its old ID back.
+    // It has lost its votes, so it must not get its old ID back.
     ensure!(!before.contains(&after[1]), "{before:?}, then {after:?}");
     assert_eq!([after[0], after[2]], [before[0], before[2]]);
 

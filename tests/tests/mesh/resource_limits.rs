@@ -1,4 +1,5 @@
-//! Bounds of a proxy: metric series, slow peers, on-demand names, idle connections; its memory before, during and after is printed.
+//! Resource limits of a proxy: metric cardinality, slow peers, on-demand names and idle
+//! connections. Each test prints the proxy's memory before, during and after.
 
 mod idle;
 mod names;
@@ -17,16 +18,16 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-/// A family of metrics folds its labels into `other` at 1,000 series; histograms have 14 lines a series.
+/// A metric family folds labels into `other` at 1,000 series, and a histogram series has 14 lines.
 const MAX_METRIC_LINES: usize = 20_000;
 
 fn report_memory(scenario: &str, before: u64, during: u64, after: u64) {
     eprintln!(
-        "the proxy's own memory, {scenario}: before {before} KiB, during {during} KiB, after {after} KiB"
+        "proxy memory with {scenario}: before {before} KiB, during {during} KiB, after {after} KiB"
     );
 }
 
-/// One connection that sends `count` requests, each with a path and a host of its own.
+/// Sends `count` requests on one connection, each with a distinct path and host.
 async fn send_distinct(listen: SocketAddr, worker: usize, count: usize) -> anyhow::Result<()> {
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(TcpStream::connect(listen).await?))
@@ -89,7 +90,7 @@ async fn slow_readers_and_writers_block_no_one_and_use_little_memory() -> anyhow
     let mut streams = Vec::new();
     for number in 0..200 {
         let mut stream = TcpStream::connect(listen).await?;
-        // Writers that stop in the middle: of a line, of the head, of a body.
+        // Writers that stall within the request line, the headers or the body.
         let partial = match number % 3 {
             0 => "GET / HT".to_owned(),
             1 => "GET / HTTP/1.1\r\nhost: a\r\nx-slow: ".to_owned(),
@@ -98,7 +99,7 @@ async fn slow_readers_and_writers_block_no_one_and_use_little_memory() -> anyhow
         stream.write_all(partial.as_bytes()).await?;
         streams.push(stream);
     }
-    // Readers that never read: each answer repeats a body of 1 MiB.
+    // Clients that never read. Each response echoes a 1 MiB body.
     let body = vec![b'a'; 1 << 20];
     for _ in 0..100 {
         let mut stream = TcpStream::connect(listen).await?;
@@ -117,7 +118,7 @@ async fn slow_readers_and_writers_block_no_one_and_use_little_memory() -> anyhow
     for _ in 0..50 {
         let response = tokio::time::timeout(Duration::from_secs(5), send_line(listen, "GET /"))
             .await
-            .context("others wait")??;
+            .context("other requests are blocked")??;
         ensure!(
             response.status == 200,
             "{} {}",
@@ -126,8 +127,8 @@ async fn slow_readers_and_writers_block_no_one_and_use_little_memory() -> anyhow
         );
     }
     let during = mesh.caller.resident_kib()?;
-    // A reader that begins at last gets all of it.
-    let mut late = streams.pop().context("there are some")?;
+    // A client that finally reads still gets its response.
+    let mut late = streams.pop().context("no connection is open")?;
     let mut first = [0; 15];
     late.read_exact(&mut first).await?;
     ensure!(
@@ -139,7 +140,8 @@ async fn slow_readers_and_writers_block_no_one_and_use_little_memory() -> anyhow
     await_ok(listen).await?;
     let after = mesh.caller.resident_kib()?;
     report_memory("200 slow writers, 100 slow readers", before, during, after);
-    // 100 answers of 1 MiB would be 100 MiB; the windows of HTTP/2 and the buffers on the way are a fraction of it.
+    // Buffering all responses would take 100 MiB. HTTP/2 windows and buffers need a fraction of
+    // that.
     ensure!(
         during < before + 60 * 1024,
         "the proxy grew from {before} to {during} KiB"

@@ -1,4 +1,5 @@
-//! `TrafficPolicy`, retries: which failures are tried again, how often, and what that may cost. Attempts are counted at the application.
+//! Retries of `TrafficPolicy`: conditions, attempts, retry budget and backoff. Attempts are counted
+//! at the application.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +14,7 @@ for_each_kind!(
     retries_follow_the_backoff,
 );
 
-/// Policy, trouble in the first attempts, and how many attempts the application must see with which final status.
+/// A retry policy, the fault of the first attempts, and the expected attempts and final status.
 struct Case {
     name: &'static str,
     retries: Value,
@@ -157,7 +158,7 @@ fn cases() -> Vec<Case> {
 async fn a_failure_is_retried_if_the_policy_lists_it(
     [client_kind, _]: [SidecarKind; 2],
 ) -> anyhow::Result<()> {
-    // An Envoy before the application answers a reset with 503: nobody can tell then.
+    // A server-side Envoy would turn a reset into a 503, which hides the difference.
     let mut mesh =
         Mesh::start_with_kinds([client_kind, SidecarKind::Native], "http", &["one"]).await?;
     let cases = cases();
@@ -222,13 +223,14 @@ async fn a_budget_bounds_retries_under_total_failure(
         worker??;
     }
     let attempts = mesh.application("one").attempts("budget");
-    // Without a budget they would be 6 times the requests. The share is of what is in flight, retries are as long as first attempts.
+    // Without a budget there would be six attempts for each request. The budget is a share of the
+    // requests in flight, and retries take as long as first attempts.
     let bound = requests + requests * 30 / 100;
     ensure!(
         attempts <= bound,
         "{attempts} attempts for {requests} requests, at most {bound} expected"
     );
-    ensure!(attempts > requests, "no retry at all");
+    ensure!(attempts > requests, "no request was retried");
     Ok(())
 }
 
@@ -250,7 +252,7 @@ async fn retries_follow_the_backoff(kinds: [SidecarKind; 2]) -> anyhow::Result<(
     )
     .await?;
     let mut elapsed = [Duration::ZERO; 2];
-    // Full jitter: a single pause may be short, the mean of 12 is not.
+    // With full jitter a single backoff may be short, but the mean of 12 is not.
     for round in 0..4 {
         for (index, listen) in listeners.iter().enumerate() {
             let start = Instant::now();
@@ -268,10 +270,10 @@ async fn retries_follow_the_backoff(kinds: [SidecarKind; 2]) -> anyhow::Result<(
             );
         }
     }
-    // 12 pauses of 200 ms in the mean; the standard deviation of their sum is 0.4 s.
+    // 12 backoffs with a mean of 200 ms. The standard deviation of their sum is 0.4 s.
     ensure!(
         elapsed[1] > Duration::from_millis(800) && elapsed[1] < Duration::from_secs(6),
-        "12 pauses took {elapsed:?}"
+        "12 backoffs took {elapsed:?}"
     );
     ensure!(elapsed[0] * 2 < elapsed[1], "{elapsed:?}");
     Ok(())

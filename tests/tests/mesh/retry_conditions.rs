@@ -1,4 +1,5 @@
-//! `TrafficPolicy`, retries, beyond HTTP/1 statuses: gRPC statuses, streams that were refused, endpoints that cannot be reached.
+//! Retry conditions other than HTTP/1 statuses: gRPC statuses, refused streams and connect
+//! failures.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -16,12 +17,12 @@ for_each_kind!(
     an_unsent_request_fails_over_under_any_policy,
 );
 
-/// One further attempt where `on` names the failure.
+/// Returns a policy with one retry on the condition `on`.
 fn retries(on: &str) -> Value {
     json!({"retries": {"attempts": 1, "on": [on], "backoff": {"base": "1ms"}, "budget": {"percent": 100, "minConcurrency": 10}}})
 }
 
-/// A gRPC call whose first attempt meets `trouble`, a header.
+/// Makes a gRPC call whose first attempt fails as the header `fault` specifies.
 async fn call(listen: SocketAddr, key: &str, fault: (&str, u32)) -> anyhow::Result<HttpResponse> {
     let (header, value) = fault;
     let line = format!("/test.Echo/Call x-key={key} x-fail-first=1 {header}={value}");
@@ -30,11 +31,15 @@ async fn call(listen: SocketAddr, key: &str, fault: (&str, u32)) -> anyhow::Resu
 
 /// Waits until calls to a listener succeed.
 async fn wait_until_reachable(listen: SocketAddr) -> anyhow::Result<()> {
-    wait::until("the service answers", Duration::from_secs(20), async || {
-        let response = call(listen, "warm", ("x-reply-grpc-status", 0)).await?;
-        ensure!(response.grpc_status() == "0", "{response:?}");
-        Ok::<_, anyhow::Error>(())
-    })
+    wait::until(
+        "the service responds",
+        Duration::from_secs(20),
+        async || {
+            let response = call(listen, "warm", ("x-reply-grpc-status", 0)).await?;
+            ensure!(response.grpc_status() == "0", "{response:?}");
+            Ok::<_, anyhow::Error>(())
+        },
+    )
     .await
 }
 
@@ -42,7 +47,7 @@ async fn a_grpc_status_is_retried_if_the_policy_lists_it(
     kinds: [SidecarKind; 2],
 ) -> anyhow::Result<()> {
     let mut mesh = Mesh::start_with_kinds(kinds, "grpc", &["one"]).await?;
-    // Name in the policy and its number.
+    // Each status by its name in the policy and its code.
     let cases = [
         ("cancelled", 1),
         ("deadline-exceeded", 4),
@@ -69,7 +74,7 @@ async fn a_grpc_status_is_retried_if_the_policy_lists_it(
         call(*listen, &other, ("x-reply-grpc-status", 5)).await?;
         ensure!(
             mesh.application("one").attempts(&other) == 1,
-            "{name}: not found was tried again"
+            "{name}: NOT_FOUND was retried"
         );
     }
     Ok(())
@@ -78,15 +83,15 @@ async fn a_grpc_status_is_retried_if_the_policy_lists_it(
 async fn refused_and_reset_streams_are_distinguished(
     [client_kind, _]: [SidecarKind; 2],
 ) -> anyhow::Result<()> {
-    // An Envoy before the application answers for it: nobody can tell then.
+    // A server-side Envoy would hide the difference with a response of its own.
     let mut mesh =
         Mesh::start_with_kinds([client_kind, SidecarKind::Native], "grpc", &["one"]).await?;
-    // The condition, what the application does, and how often it is asked.
+    // The retry condition, the application's fault, and the expected attempts.
     let cases = [
         ("refused-stream", "x-reply-refuse", 2),
         ("refused-stream", "x-reply-close", 1),
         ("reset", "x-reply-close", 2),
-        // To an Envoy a refused stream is a reset too.
+        // Envoy treats a refused stream as a reset too.
         (
             "reset",
             "x-reply-refuse",
@@ -123,7 +128,7 @@ async fn an_unsent_request_fails_over_under_any_policy(
     kinds: [SidecarKind; 2],
 ) -> anyhow::Result<()> {
     let mut mesh = Mesh::start_with_kinds(kinds, "http", &["one"]).await?;
-    // A second endpoint on which nobody listens.
+    // A second endpoint with no listener.
     let dead = ports::free();
     let workload = object(
         "Workload",
@@ -166,7 +171,7 @@ async fn an_unsent_request_fails_over_under_any_policy(
             );
         }
     }
-    // That it was there all the time is seen where nobody else is.
+    // A Service with only the dead endpoint shows that the proxy does use it.
     let port = json!({"name": "main", "port": 80, "targetPort": "main", "appProtocol": "http"});
     let alone = json!({"selector": {"alone": "yes"}, "ports": [port]});
     mesh.apply(&object("Service", names[3], &alone)).await?;

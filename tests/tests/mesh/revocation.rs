@@ -1,5 +1,6 @@
-//! A revoked certificate or identity: within seconds its requests are refused and its live connections end, everybody else goes on, and it gets no other
-//! certificate. Taken back, it is as before.
+//! Revocation of a certificate or an identity: within seconds its requests are rejected and its
+//! connections are closed, and a revoked identity gets no new certificate. Other workloads are
+//! unaffected, and unrevoking restores access.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -18,14 +19,14 @@ use tokio::time::{Instant, timeout};
 
 for_each_kind!(revocation_cuts_off_only_the_revoked_workload);
 
-/// From registration to the first connection lie a health check and two pushes.
+/// A health check and two pushes lie between registration and the first connection.
 const REACHABLE_TIMEOUT: Duration = Duration::from_secs(20);
-/// An Envoy ends connections after the drain time, which is five seconds here.
+/// Envoy closes connections after its drain time, which is 5 s here.
 const CUTOFF_TIMEOUT: Duration = Duration::from_secs(12);
-/// Without an answer in this time there is none.
+/// The time to wait for an echo.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Gives back what it hears.
+/// Starts an echo server.
 async fn echo() -> anyhow::Result<SocketAddr> {
     let listening = opaque::serve(|mut stream| async move {
         let (mut reader, mut writer) = stream.split();
@@ -34,7 +35,7 @@ async fn echo() -> anyhow::Result<SocketAddr> {
     Ok(listening.await?)
 }
 
-/// Whether a connection gives back what it is told.
+/// Checks that a connection echoes a byte.
 async fn check_echo(stream: &mut TcpStream) -> anyhow::Result<()> {
     stream.write_all(b"x").await?;
     timeout(READ_TIMEOUT, stream.read_exact(&mut [0; 1]))
@@ -52,7 +53,7 @@ async fn connect_and_echo(listen: SocketAddr) -> anyhow::Result<TcpStream> {
     .await
 }
 
-/// A workload that calls, and where: HTTP, and opaque bytes.
+/// A client workload's listeners for HTTP and for opaque TCP.
 struct ClientListeners {
     web: SocketAddr,
     mail: SocketAddr,
@@ -111,7 +112,7 @@ async fn revocation_cuts_off_only_the_revoked_workload(
         ca(&mesh.cluster, &["revoke", revoked, reason[0], reason[1]]).await?;
         let start = Instant::now();
         wait::until(
-            "the revoked one's requests are refused",
+            "the revoked workload's requests are rejected",
             CUTOFF_TIMEOUT,
             async || {
                 let response = send_line(victim.web, "GET /").await?;
@@ -127,22 +128,22 @@ async fn revocation_cuts_off_only_the_revoked_workload(
         .await
         .context(revoked.to_owned())?;
         let rejected_after = start.elapsed();
-        // An end and a reset are the same here.
+        // A close and a reset are both fine.
         let closed = timeout(CUTOFF_TIMEOUT, doomed.read(&mut [0; 1])).await;
-        let closed = closed.context("its live connection stays")?;
-        ensure!(!matches!(closed, Ok(1)), "it was told something");
+        let closed = closed.context("the open connection was not closed")?;
+        ensure!(!matches!(closed, Ok(1)), "the connection received data");
         println!(
-            "{kinds:?}: requests refused {rejected_after:?} after `maille ca revoke`, the live connection ended after {:?}",
+            "{kinds:?}: requests rejected {rejected_after:?} after `maille ca revoke`, the open connection closed after {:?}",
             start.elapsed()
         );
-        // Who is refused at once may be told so before its `connect` returns.
+        // The reset may arrive before `connect` returns.
         let is_admitted = match TcpStream::connect(victim.mail).await {
             Err(error) if error.kind() == ErrorKind::ConnectionReset => false,
             connected => check_echo(&mut connected?).await.is_ok(),
         };
-        ensure!(!is_admitted, "it is let in again");
+        ensure!(!is_admitted, "a new connection was admitted");
 
-        // An Envoy does not repeat a request that meets the end of an idle connection.
+        // Envoy does not retry a request that races with the close of an idle connection.
         if kinds[0] == SidecarKind::Native {
             let response = send_line(bystander.web, "GET /").await?;
             ensure!(
@@ -154,17 +155,17 @@ async fn revocation_cuts_off_only_the_revoked_workload(
         }
         await_ok(bystander.web)
             .await
-            .context("another's requests")?;
+            .context("another workload's requests")?;
         if kinds[1] == SidecarKind::Native {
             check_echo(&mut unaffected)
                 .await
-                .context("another's connection")?;
+                .context("another workload's connection")?;
         }
         connect_and_echo(bystander.mail).await?;
         let issued = identity::obtain(&mesh.cluster, NAMESPACE, "guest").await;
         ensure!(
             issued.is_err() == (revoked == identity),
-            "a new certificate by a new token is for whoever is not revoked"
+            "a new token must get a certificate unless the identity is revoked"
         );
 
         ca(&mesh.cluster, &["unrevoke", revoked]).await?;

@@ -1,4 +1,5 @@
-//! What a change would do is known before it is written, and a change may go to a few clients first: what one of them refuses, the others never see.
+//! `maille diff` predicts the effect of a change, and a staged rollout sends it to a few clients
+//! first. If one of them NACKs it, the others never receive it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Output;
@@ -19,11 +20,11 @@ use tokio::process::Command;
 
 use crate::csds::client_config;
 
-/// A push and its acknowledgement, on a busy machine.
+/// Time for a push and its ACK on a busy machine.
 const PUSH_TIMEOUT: Duration = Duration::from_secs(20);
 const LISTENER: &str = "out/rolled.shop:80";
 
-/// `maille <arguments> --filename <document>`.
+/// Runs `maille <arguments> --filename <document>`.
 async fn maille(cluster: &Cluster, arguments: &[&str], document: &str) -> anyhow::Result<Output> {
     let file = cluster.path().join("change.yaml");
     std::fs::write(&file, document)?;
@@ -33,7 +34,8 @@ async fn maille(cluster: &Cluster, arguments: &[&str], document: &str) -> anyhow
     Ok(command.kill_on_drop(true).output().await?)
 }
 
-/// A route for requests that have a header, as their answers do. gRPC programs are told of the first alone.
+/// Returns a route that matches a request header and sets it on the response. Proxyless gRPC apps
+/// receive only the match.
 fn tagged_route(tag: &str) -> String {
     let matches = json!([{"headers": [{"name": "x-mark", "value": tag}]}]);
     let modifier = json!({"set": [{"name": "x-mark", "value": tag}]});
@@ -55,7 +57,7 @@ async fn start_cluster(size: usize) -> anyhow::Result<Cluster> {
     Ok(cluster)
 }
 
-/// By node: the types and names that it was sent, and the bytes so far.
+/// Returns the (type, name) pairs that a diff predicts for each node.
 fn predicted_resources(
     report: &Value,
 ) -> anyhow::Result<BTreeMap<String, BTreeSet<(String, String)>>> {
@@ -74,7 +76,7 @@ fn predicted_resources(
     Ok(clients.iter().map(to_entry).collect())
 }
 
-/// What a client holds: types, names and versions.
+/// Returns the type, name and version of each resource that a client has.
 async fn client_resources(cluster: &Cluster, node: &str) -> anyhow::Result<BTreeSet<[String; 3]>> {
     let entries = client_config(cluster, node).await?;
     let fields = |item: &Value| {
@@ -84,14 +86,14 @@ async fn client_resources(cluster: &Cluster, node: &str) -> anyhow::Result<BTree
     Ok(entries.iter().map(fields).collect())
 }
 
-/// Bytes of resources by node, as the controllers count them, once each has told.
+/// Returns the resource bytes sent to each node, once every controller has responded.
 async fn resource_bytes(cluster: &Cluster) -> anyhow::Result<BTreeMap<String, u64>> {
-    let proxies = wait::until("every controller tells", PUSH_TIMEOUT, async || {
+    let proxies = wait::until("every controller responds", PUSH_TIMEOUT, async || {
         let mut admin = cluster.any_admin().await?;
         let request = xds_api::maille::v1::ProxiesRequest {};
         let response = admin.proxies(request).await?.into_inner();
         let silent = &response.silent_controllers;
-        ensure!(silent.is_empty(), "{silent:?} are silent");
+        ensure!(silent.is_empty(), "{silent:?} did not respond");
         Ok::<_, anyhow::Error>(response.proxies)
     });
     let mut totals = BTreeMap::new();
@@ -101,9 +103,9 @@ async fn resource_bytes(cluster: &Cluster) -> anyhow::Result<BTreeMap<String, u6
     Ok(totals)
 }
 
-/// Waits until a program has asked for all that it needs: the endpoints come last.
+/// Waits until a proxyless gRPC app has its endpoints, which it subscribes to last.
 async fn wait_for_endpoints(cluster: &Cluster, app: &Sidecar) -> anyhow::Result<()> {
-    wait::until_slow("the program has endpoints", PUSH_TIMEOUT, async || {
+    wait::until_slow("the app has endpoints", PUSH_TIMEOUT, async || {
         let resources = client_resources(cluster, &app.node()).await?;
         let are_endpoints = |[kind, _, version]: &[String; 3]| {
             kind.ends_with(".ClusterLoadAssignment") && !version.is_empty()
@@ -114,7 +116,7 @@ async fn wait_for_endpoints(cluster: &Cluster, app: &Sidecar) -> anyhow::Result<
     .await
 }
 
-/// Native clients of the test's at three controllers, a native sidecar, an Envoy and a gRPC program.
+/// Uses simulated native clients at three controllers, a native sidecar, an Envoy and a gRPC app.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_diff_predicts_the_pushes_to_native_envoy_and_grpc_clients() -> anyhow::Result<()> {
     let cluster = start_cluster(3).await?;
@@ -152,7 +154,7 @@ async fn a_diff_predicts_the_pushes_to_native_envoy_and_grpc_clients() -> anyhow
         resources_before.insert(node.clone(), client_resources(&cluster, &node).await?);
     }
     let is_quiet = (0..fleet.count()).all(|number| fleet.take_updates(number).is_empty());
-    ensure!(is_quiet, "a diff has sent something");
+    ensure!(is_quiet, "the diff caused a push");
 
     let output = maille(&cluster, &["apply", "--wait=30s"], &document).await?;
     ensure!(output.status.success(), "{output:?}");
@@ -161,7 +163,7 @@ async fn a_diff_predicts_the_pushes_to_native_envoy_and_grpc_clients() -> anyhow
     let pushed: BTreeSet<&String> = after.keys().filter(pushed).collect();
     ensure!(
         pushed == expected.keys().collect(),
-        "pushed to {pushed:?}, and the diff named {:?}",
+        "pushed to {pushed:?}, but the diff predicted {:?}",
         expected.keys()
     );
     for number in 0..fleet.count() {
@@ -169,8 +171,13 @@ async fn a_diff_predicts_the_pushes_to_native_envoy_and_grpc_clients() -> anyhow
         let received = received
             .map(|item| (item.kind.as_str().to_owned(), item.name))
             .collect();
-        let predicted = expected.get(&fleet.node(number)).context("not named")?;
-        ensure!(*predicted == received, "{predicted:?} beside {received:?}");
+        let predicted = expected
+            .get(&fleet.node(number))
+            .context("the diff omits the node")?;
+        ensure!(
+            *predicted == received,
+            "predicted {predicted:?}, received {received:?}"
+        );
     }
     ensure!((0..unaffected.count()).all(|number| unaffected.take_updates(number).is_empty()));
     ensure!(expected.contains_key("shop/envoy") && !expected.contains_key("shop/native"));
@@ -179,11 +186,14 @@ async fn a_diff_predicts_the_pushes_to_native_envoy_and_grpc_clients() -> anyhow
         let new = resources_now.difference(before);
         let new = new.map(|[kind, name, _]| (kind.clone(), name.clone()));
         let new: BTreeSet<_> = new.collect();
-        let predicted = expected.get(node).context("not named")?;
-        ensure!(*predicted == new, "{predicted:?} beside {new:?} at {node}");
+        let predicted = expected.get(node).context("the diff omits the node")?;
+        ensure!(
+            *predicted == new,
+            "predicted {predicted:?}, received {new:?} at {node}"
+        );
     }
 
-    // The same for people.
+    // The human-readable output.
     let diff = maille(&cluster, &["diff"], &tagged_route("newer")).await?;
     let text = String::from_utf8_lossy(&diff.stdout).into_owned();
     let has = |part: &str| text.contains(part);
@@ -209,7 +219,8 @@ async fn a_diff_predicts_the_pushes_to_native_envoy_and_grpc_clients() -> anyhow
     Ok(())
 }
 
-/// How many of the clients were sent something with a text in it, and how many times anything was sent.
+/// Returns how many clients received a resource containing `text`, and the total resources
+/// received.
 fn count_received(fleet: &Fleet, text: &str) -> (usize, usize) {
     let mut count = (0, 0);
     for number in 0..fleet.count() {
@@ -235,7 +246,7 @@ async fn a_nack_rolls_back_the_rollout_at_its_first_stage() -> anyhow::Result<()
             && message.contains("stage 50%: 5 of 10 affected proxies"),
         "{message}"
     );
-    // Each once, whichever stage brought it.
+    // Each client receives the change once, in whichever stage.
     let (good, sent) = count_received(&fleet, "good");
     ensure!((good, sent) == (10, 10), "{good} clients, {sent} resources");
 
@@ -248,24 +259,24 @@ async fn a_nack_rolls_back_the_rollout_at_its_first_stage() -> anyhow::Result<()
             && message.contains("was rolled back"),
         "{message}"
     );
-    // The one that refused it is sent what it had.
+    // The client that NACKed receives the previous version again.
     let (mut bad, mut restored) = (0, 0);
-    wait::until("it was taken back", PUSH_TIMEOUT, async || {
+    wait::until("the change is rolled back", PUSH_TIMEOUT, async || {
         for number in 0..fleet.count() {
             let received = fleet.take_updates(number);
             bad += received.iter().filter(|item| item.contains("bad")).count();
             restored += received.iter().filter(|item| item.contains("good")).count();
         }
-        wait::ensure(restored == 1, format!("{bad} bad, {restored} back"))
+        wait::ensure(restored == 1, format!("{bad} bad, {restored} restored"))
     })
     .await?;
-    ensure!(bad == 1, "{bad} clients saw what was refused");
+    ensure!(bad == 1, "{bad} clients received the rejected change");
     let none = cluster.cli(&["rollout"]).await?;
     ensure!(none.stderr.contains("no rollout in progress"), "{none:?}");
     Ok(())
 }
 
-/// Envoy compiles no pattern whose program is larger than 100 instructions, unless it is told otherwise.
+/// By default, Envoy rejects a regex whose program has more than 100 instructions.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_that_one_envoy_nacks_never_reaches_the_other() -> anyhow::Result<()> {
     let mut mesh = Mesh::start_with_kinds(
@@ -297,7 +308,7 @@ async fn a_change_that_one_envoy_nacks_never_reaches_the_other() -> anyhow::Resu
             .sum();
         rejected += usize::from(counts > 0);
     }
-    ensure!(rejected == 1, "{rejected} Envoys have seen it");
+    ensure!(rejected == 1, "{rejected} Envoys received the change");
     Ok(())
 }
 
@@ -327,7 +338,7 @@ async fn an_abandoned_rollout_is_reported_and_can_be_finished_or_aborted() -> an
         (first_stage.concerned, first_stage.reached) == (4, 2),
         "{first_stage:?}"
     );
-    // Whoever has not heard the answer asks again, and is told the same.
+    // A retried request gets the same response.
     let again = stage("left", client).await?;
     ensure!(
         (again.id, again.index) == (first.id, first.index),
@@ -352,7 +363,7 @@ async fn an_abandoned_rollout_is_reported_and_can_be_finished_or_aborted() -> an
     let aborted = cluster.cli(&["rollout", "abort", "--wait=20s"]).await?;
     ensure!(aborted.stderr.contains("was rolled back"), "{aborted:?}");
     let (reached, _) = count_received(&fleet, "left");
-    ensure!(reached == 2, "{reached} clients have seen it");
+    ensure!(reached == 2, "{reached} clients received the change");
     stage("finished", writer()).await?;
     let finished = cluster.cli(&["rollout", "finish", "--wait=20s"]).await?;
     ensure!(finished.stderr.contains("acknowledged by"), "{finished:?}");

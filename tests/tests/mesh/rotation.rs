@@ -1,5 +1,5 @@
-//! The mesh gets another root under steady calls: none fails, whoever does not know the new root holds the change up and is named, and a leader that dies in
-//! the middle costs nothing.
+//! Root CA rotation under traffic: no request fails, a proxy that lacks the new root blocks the
+//! rotation and is named, and the rotation survives a leader failure.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,18 +19,18 @@ use serde_json::json;
 use tokio::task::JoinSet;
 use xds_api::generated::maille::v1 as api;
 
-/// The shortest life of a certificate.
+/// The shortest allowed certificate lifetime.
 const LEAF_LIFETIME: &str = "1m";
-/// Every stream is looked at, and those of a controller that died find another one.
+/// Time to check every stream, and for the streams of a dead controller to reconnect.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(60);
-/// An acknowledgement and the time to settle, the life of the old root's last certificate, and clocks.
+/// Covers an ACK, the settle time, the lifetime of the old root's last certificate, and clock skew.
 const ROTATION_TIMEOUT: Duration = Duration::from_secs(300);
-/// Between two calls of one listener, each on a new connection.
+/// The interval between requests to one listener, each on a new connection.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(50);
-/// Between two programs that call.
+/// The interval between runs of the gRPC client.
 const GRPC_INTERVAL: Duration = Duration::from_secs(2);
 
-/// A workload that calls these services, and where.
+/// Starts a client workload and returns its listeners for `services`.
 async fn start_client(
     cluster: &Cluster,
     kind: SidecarKind,
@@ -50,7 +50,8 @@ async fn start_client(
     Ok((sidecar, listeners))
 }
 
-/// A workload that is called. To the sidecars its connections are opaque: each of them is one of the mesh, too, unless both sidecars are native.
+/// Starts a server on an opaque port. Each connection to it needs a new mTLS connection, unless
+/// both sidecars are native.
 async fn start_server(
     cluster: &Cluster,
     kind: SidecarKind,
@@ -64,20 +65,23 @@ async fn start_server(
     Ok((application, sidecar))
 }
 
-/// Calls until it is over; answers how often.
+/// Sends requests until `stop` is set, and returns their number.
 async fn send_requests(listen: SocketAddr, stop: Arc<AtomicBool>) -> anyhow::Result<u64> {
     let (mut calls, mut interval) = (0, tokio::time::interval(REQUEST_INTERVAL));
     while !stop.load(Ordering::Relaxed) {
         interval.tick().await;
         let response = send_line(listen, "GET /").await;
-        let response = response.with_context(|| format!("after {calls} calls"))?;
-        ensure!(response.status == 200, "after {calls} calls: {response:?}");
+        let response = response.with_context(|| format!("after {calls} requests"))?;
+        ensure!(
+            response.status == 200,
+            "after {calls} requests: {response:?}"
+        );
         calls += 1;
     }
     Ok(calls)
 }
 
-/// The same by a program that speaks gRPC.
+/// Makes gRPC calls until `stop` is set, and returns their number.
 async fn send_grpc_calls(call: GrpcCall, stop: Arc<AtomicBool>) -> anyhow::Result<u64> {
     let (mut calls, mut interval) = (0, tokio::time::interval(GRPC_INTERVAL));
     while !stop.load(Ordering::Relaxed) {
@@ -95,12 +99,12 @@ async fn rotation(cluster: &Cluster) -> anyhow::Result<api::RotationResponse> {
     Ok(response.into_inner())
 }
 
-/// Waits until the new root is known to everybody but this one.
+/// Waits until `node` is the only client that does not trust the new root.
 async fn wait_for_laggard(cluster: &Cluster, node: &str) -> anyhow::Result<()> {
     let condition = format!("the new root waits for {node} alone");
     wait::until(&condition, STATUS_TIMEOUT, async || {
         let status = rotation(cluster).await?;
-        let trust = status.trust.context("it is not prepared")?;
+        let trust = status.trust.context("the new root is not prepared")?;
         let is_lagging = trust.laggards.iter().any(|laggard| laggard.node == node);
         ensure!(is_lagging && trust.behind == 1, "{trust:?}");
         anyhow::Ok(())
@@ -140,7 +144,7 @@ async fn a_root_rotation_waits_for_native_envoy_and_grpc_clients_and_loses_no_ca
     load.spawn(send_grpc_calls(grpc_call, Arc::clone(&stop)));
 
     let before = rotation(&cluster).await?.active.context("no root")?;
-    let envoy = stopped.envoy.as_ref().context("it runs")?;
+    let envoy = stopped.envoy.as_ref().context("Envoy is not running")?;
     envoy.signal(Signal::STOP)?;
     let started = cluster.cli(&["ca", "rotate"]).await?;
     ensure!(started.code == Some(0), "{started:?}");
@@ -152,7 +156,7 @@ async fn a_root_rotation_waits_for_native_envoy_and_grpc_clients_and_loses_no_ca
     cluster.kill(leader).await?;
     wait_for_laggard(&cluster, &stopped.node()).await?;
     envoy.signal(Signal::CONT)?;
-    wait::until("only the new root is there", ROTATION_TIMEOUT, async || {
+    wait::until("only the new root remains", ROTATION_TIMEOUT, async || {
         let status = rotation(&cluster).await?;
         let active = status.active.as_ref().context("no root")?;
         let is_new = active.fingerprint != before.fingerprint;
@@ -163,8 +167,8 @@ async fn a_root_rotation_waits_for_native_envoy_and_grpc_clients_and_loses_no_ca
 
     stop.store(true, Ordering::Relaxed);
     while let Some(calls) = load.join_next().await {
-        let calls = calls?.context("a call has failed")?;
-        ensure!(calls > 0, "nobody was called");
+        let calls = calls?.context("a request failed")?;
+        ensure!(calls > 0, "no request was sent");
     }
     Ok(())
 }

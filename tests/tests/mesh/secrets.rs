@@ -1,4 +1,5 @@
-//! Keys stay sealed: the root key's bytes and the data key's stand nowhere in what a run leaves.
+//! Encryption at rest: neither the root key nor the data key appears in any file that a run leaves
+//! behind.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,7 +13,7 @@ use maille_tests::mesh::service;
 use rustix::process::Signal;
 use serde_json::json;
 
-/// Every form in which bytes may have been written.
+/// Returns every encoding in which a secret might have been written.
 fn encodings(secret: &[u8]) -> Vec<Vec<u8>> {
     let hex: String = secret.iter().map(|byte| format!("{byte:02x}")).collect();
     let spaced = secret.iter().map(ToString::to_string).collect::<Vec<_>>();
@@ -21,7 +22,7 @@ fn encodings(secret: &[u8]) -> Vec<Vec<u8>> {
         hex.to_uppercase().into_bytes(),
         hex.into_bytes(),
     ];
-    // A secret inside a longer base64 text begins at any of three offsets; the middle is the same whatever stands around it.
+    // In a longer Base64 text, a secret starts at one of three offsets. Only its middle is fixed.
     for offset in 0..3 {
         let padded: Vec<u8> = std::iter::repeat_n(0, offset)
             .chain(secret.iter().copied())
@@ -49,11 +50,11 @@ fn files(directory: &Path, paths: &mut Vec<PathBuf>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether one of the needles stands in the haystack. One pass for all: a log's segments are large, and this is not optimised.
+/// Searches for all needles in one pass, because log segments are large and this is a debug build.
 fn contains(haystack: &[u8], needles: &[Vec<u8>]) -> bool {
     let mut by_first = vec![Vec::new(); 256];
     for needle in needles {
-        // What was preallocated is zeros; a search that skips them must not look for any at the front.
+        // The search skips preallocated zeros, so a needle must not start with any.
         let zeros = needle.iter().take_while(|byte| **byte == 0).count();
         by_first[usize::from(needle[zeros])].push(&needle[zeros..]);
     }
@@ -72,7 +73,7 @@ fn contains(haystack: &[u8], needles: &[Vec<u8>]) -> bool {
     false
 }
 
-/// The private scalar of a P-256 key in PKCS#8: RFC 5915's octet string of 32 bytes.
+/// Returns the private scalar of a PKCS#8 P-256 key: the 32-byte octet string of RFC 5915.
 fn scalar(pem: &str) -> anyhow::Result<Vec<u8>> {
     let text: String = pem
         .lines()
@@ -86,7 +87,7 @@ fn scalar(pem: &str) -> anyhow::Result<Vec<u8>> {
     Ok(der[offset + 5..offset + 37].to_vec())
 }
 
-/// Whether a file holds a secret in any form; line breaks do not hide it.
+/// Returns whether a file contains a secret in any encoding, even across line breaks.
 fn file_contains(path: &Path, secret: &[u8]) -> anyhow::Result<bool> {
     let bytes = std::fs::read(path).with_context(|| format!("reading {}", path.display()))?;
     let joined: Vec<u8> = bytes
@@ -98,7 +99,7 @@ fn file_contains(path: &Path, secret: &[u8]) -> anyhow::Result<bool> {
     Ok(contains(&bytes, &needles) || contains(&joined, &needles))
 }
 
-/// A root with its key, as files in a directory that is not the cluster's. Answers the key's scalar.
+/// Writes a root certificate and key outside the cluster's directory. Returns the key's scalar.
 fn write_root(directory: &Path) -> anyhow::Result<Vec<u8>> {
     let key = rcgen::KeyPair::generate()?;
     let mut parameters = rcgen::CertificateParams::new(Vec::new())?;
@@ -115,11 +116,13 @@ fn write_root(directory: &Path) -> anyhow::Result<Vec<u8>> {
     scalar(&key.serialize_pem())
 }
 
-/// The cluster's data key in clear, unwrapped as a controller does it: by the key-encryption key, from what a snapshot holds of it.
+/// Unwraps the data key from a snapshot with the key-encryption key, as a controller does.
 ///
-/// Written down here once more, so that the scan looks for the real key and not for what the product says it is.
+/// Implemented independently, so that the scan uses the real key rather than one the product
+/// reports.
 fn data_key(snapshot: &Path, secrets: &Path) -> anyhow::Result<Vec<u8>> {
-    /// `Sealed`: name `data-key`, sealed by a name of 20 bytes, a blob of format, scope, nonce, 32 bytes and a tag.
+    /// A `Sealed` message: the name `data-key`, the 20-byte name of its wrapping key, and a blob of
+    /// format, scope, nonce, 32 bytes and tag.
     const PREFIX: &[u8] = b"\x0a\x08data-key\x12\x14kek/";
     const NAME_LEN: usize = 20;
     const BLOB_LEN: usize = 1 + 16 + 12 + 32 + 16;
@@ -127,7 +130,7 @@ fn data_key(snapshot: &Path, secrets: &Path) -> anyhow::Result<Vec<u8>> {
     let offset = bytes
         .windows(PREFIX.len())
         .position(|window| window == PREFIX)
-        .context("the snapshot holds no wrapped data key")?;
+        .context("the snapshot contains no wrapped data key")?;
     let kek_name = offset + PREFIX.len() - b"kek/".len();
     let blob = kek_name + NAME_LEN + 2;
     let (kek_name, blob) = (
@@ -148,7 +151,7 @@ fn data_key(snapshot: &Path, secrets: &Path) -> anyhow::Result<Vec<u8>> {
     let plaintext = cipher.open_in_place(nonce, Aad::from(aad), &mut plaintext)?;
     ensure!(
         plaintext.len() == 32,
-        "a data key of {} bytes",
+        "the data key has {} bytes",
         plaintext.len()
     );
     Ok(plaintext.to_vec())
@@ -207,12 +210,12 @@ async fn no_file_contains_the_root_key_or_the_data_key() -> anyhow::Result<()> {
         .await?;
     ensure!(saved.code == Some(0), "{saved:?}");
     cluster.converged().await?;
-    // What a crash leaves belongs to it.
+    // Include whatever a crash leaves behind in the scan.
     for index in 0..3 {
         let mut process = cluster.controllers[index]
             .process
             .take()
-            .context("it runs")?;
+            .context("the controller is not running")?;
         process.signal(Signal::ABORT)?;
         process.wait_exit(Duration::from_secs(20)).await?;
     }
@@ -232,7 +235,7 @@ async fn no_file_contains_the_root_key_or_the_data_key() -> anyhow::Result<()> {
                 hits.push(path);
             }
         }
-        ensure!(hits.is_empty(), "the {name} key stands in {hits:?}");
+        ensure!(hits.is_empty(), "the {name} key appears in {hits:?}");
     }
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! `AuthorizationPolicy` for a server that speaks first: whom it denies must not hear a byte, whatever kind of sidecar asks the rules.
+//! `AuthorizationPolicy` on a server-speaks-first protocol: a denied client must not receive a
+//! byte, with either kind of sidecar.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -16,12 +17,12 @@ use tokio::time::timeout;
 for_each_kind!(a_denied_client_receives_no_byte);
 
 const GREETING: &[u8] = b"220 hello\r\n";
-/// From registration to the first connection lie a health check and two pushes.
+/// A health check and two pushes lie between registration and the first connection.
 const REACHABLE_TIMEOUT: Duration = Duration::from_secs(20);
-/// An Envoy that would let somebody in does so within a millisecond.
+/// Envoy admits an allowed connection within a millisecond.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Greets, then gives back what it hears.
+/// Starts a server that sends a greeting and then echoes.
 async fn greeter() -> anyhow::Result<SocketAddr> {
     let listening = opaque::serve(|mut stream| async move {
         stream.write_all(GREETING).await?;
@@ -31,17 +32,17 @@ async fn greeter() -> anyhow::Result<SocketAddr> {
     Ok(listening.await?)
 }
 
-/// All that a silent client hears before the connection ends; what is longer than the greeting is none of it.
+/// Connects without sending, and reads until the greeting's length or the end of the connection.
 async fn read_greeting(listen: SocketAddr) -> anyhow::Result<Vec<u8>> {
     let mut received = Vec::new();
     let mut stream = match TcpStream::connect(listen).await {
-        // It may be over before the client knows that it has begun.
+        // The reset may arrive before `connect` returns.
         Err(error) if error.kind() == ErrorKind::ConnectionReset => return Ok(received),
         other => other?,
     };
     let read = timeout(READ_TIMEOUT, async {
         while received.len() < GREETING.len() {
-            // A reset is an end, too.
+            // A reset counts as a close.
             match stream.read_buf(&mut received).await {
                 Ok(0) | Err(_) => break,
                 Ok(_) => {}
@@ -49,20 +50,24 @@ async fn read_greeting(listen: SocketAddr) -> anyhow::Result<Vec<u8>> {
         }
     });
     read.await
-        .context("the connection is neither served nor ended")?;
+        .context("the connection was neither served nor closed")?;
     Ok(received)
 }
 
 async fn wait_for_greeting(listen: SocketAddr) -> anyhow::Result<()> {
-    wait::until(&format!("{listen} greets"), REACHABLE_TIMEOUT, async || {
-        let received = read_greeting(listen).await?;
-        ensure!(received == GREETING, "{}", received.escape_ascii());
-        Ok(())
-    })
+    wait::until(
+        &format!("{listen} sends the greeting"),
+        REACHABLE_TIMEOUT,
+        async || {
+            let received = read_greeting(listen).await?;
+            ensure!(received == GREETING, "{}", received.escape_ascii());
+            Ok(())
+        },
+    )
     .await
 }
 
-/// The listener at `listen` for the service `mail`.
+/// Returns a Workload with a listener at `listen` for the Service `mail`.
 fn client_workload(name: &str, listen: SocketAddr) -> String {
     let upstream = json!({"listen": listen, "service": {"name": "mail", "port": 80}});
     object("Workload", name, &json!({"upstreams": [upstream]}))
@@ -72,7 +77,7 @@ fn spiffe_id(name: &str) -> String {
     format!("spiffe://mesh.test/ns/{NAMESPACE}/sa/{name}")
 }
 
-/// Rules under which the caller is let in and the guest is not.
+/// Returns sets of policies that allow `caller` and deny `guest`.
 fn rules() -> Vec<(&'static str, Vec<Value>)> {
     let deny = |source: Value| json!({"action": "Deny", "rules": [{"from": [source]}]});
     let allow = |source: Value| json!({"action": "Allow", "rules": [{"from": [source]}]});
@@ -150,7 +155,8 @@ async fn a_denied_client_receives_no_byte(kinds: [SidecarKind; 2]) -> anyhow::Re
     check_listeners_updated_in_place(&server).await
 }
 
-/// A rule changes at most what takes connections in clear, whose callers have no name: that chain, in its place. Everybody else's connections stay.
+/// Checks that policy changes at most update the filter chain for plaintext clients, which have no
+/// identity, in place. All other connections stay open.
 async fn check_listeners_updated_in_place(server: &Sidecar) -> anyhow::Result<()> {
     if server.plan.kind != SidecarKind::Envoy {
         return Ok(());

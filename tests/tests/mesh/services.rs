@@ -1,4 +1,4 @@
-//! `Service` and `Workload`: which ports and addresses lead where, who is near, who is well.
+//! `Service` and `Workload`: ports, addresses, locality-aware load balancing and health checks.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -23,19 +23,19 @@ for_each_kind!(
     a_server_first_protocol_works_declared_or_not,
 );
 
-/// Twenty checks, 200 ms apart.
+/// Twenty health checks, 200 ms apart.
 const TOLERANT_PERIOD: Duration = Duration::from_secs(4);
 
-/// An object of any namespace, with a label `app`.
+/// Returns an object in any namespace, with an `app` label.
 fn labelled(kind: &str, namespace: &str, name: &str, app: &str, spec: &Value) -> String {
     let mut object: Value =
-        serde_json::from_str(&object(kind, name, spec)).expect("it was made of JSON");
+        serde_json::from_str(&object(kind, name, spec)).expect("the object is JSON");
     object["metadata"]["namespace"] = json!(namespace);
     object["metadata"]["labels"] = json!({"app": app});
     object.to_string()
 }
 
-/// The sidecar's explicit listeners, one for each service and port.
+/// Returns a Workload with an explicit listener for each service port, and their addresses.
 fn listeners(workload: &str, services: &[Value]) -> (String, Vec<SocketAddr>) {
     let addresses: Vec<_> = services.iter().map(|_| ports::free()).collect();
     let upstreams = services.iter().zip(&addresses);
@@ -57,7 +57,7 @@ async fn requests_reach_the_right_port_and_namespace(
     let port = |name: &str, port: u16, target: Value| json!({"name": name, "port": port, "targetPort": target, "appProtocol": "http"});
     let two = json!({"selector": {"app": "one"}, "ports": [port("first", 8080, json!(80)), port("second", 8081, json!("main"))]});
     let remote = json!({"selector": {"app": "abroad"}, "ports": [port("main", 80, json!(80))]});
-    // The route is for one port of the two, and sends what it takes into another namespace.
+    // The route applies to one of the two ports, and has a backend in another namespace.
     let filters = json!([{"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": [{"name": "x-rule", "value": "second"}]}}]);
     let backend = json!([{"name": "abroad", "namespace": "else", "port": 80}]);
     let route = json!({
@@ -89,7 +89,8 @@ async fn requests_reach_the_right_port_and_namespace(
     Ok(())
 }
 
-/// Both ports are behind one mesh port, so the endpoint's address stays: an Envoy before 1.40 would go on calling the first.
+/// Both ports share one mesh port, so the endpoint's address does not change. Envoy before 1.40
+/// would keep calling the first port.
 async fn a_target_port_change_takes_effect_at_the_same_address(
     kinds: [SidecarKind; 2],
 ) -> anyhow::Result<()> {
@@ -106,7 +107,7 @@ async fn a_target_port_change_takes_effect_at_the_same_address(
         mesh.apply(&object("Service", "one", &service)).await?;
         wait::until(expected, Duration::from_secs(15), async || {
             let server = send_line(listen, "GET /").await?.echoed()?.field("server");
-            ensure!(server == expected, "{server} answered");
+            ensure!(server == expected, "{server} responded");
             Ok::<_, anyhow::Error>(())
         })
         .await?;
@@ -114,7 +115,7 @@ async fn a_target_port_change_takes_effect_at_the_same_address(
     Ok(())
 }
 
-/// An application whose server speaks first.
+/// Starts a server that speaks first.
 async fn greeter() -> anyhow::Result<SocketAddr> {
     let listening = opaque::serve(|mut stream| async move {
         stream.write_all(b"220 hello\r\n").await.ok();
@@ -228,7 +229,7 @@ async fn check_locality_failover(kind: SidecarKind) -> anyhow::Result<()> {
             let server = send_line(listen, "GET /").await?.echoed()?.field("server");
             ensure!(
                 server == expected,
-                "{server} answered, {expected} is nearer"
+                "{server} responded, but {expected} is nearer"
             );
         }
         let mut admin = mesh.cluster.any_admin().await?;
@@ -240,7 +241,7 @@ async fn check_locality_failover(kind: SidecarKind) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A server whose health is asked as `health` says.
+/// Starts a server with the health check `health`.
 async fn start_checked_server(mesh: &mut Mesh, name: &str, health: &Value) -> anyhow::Result<()> {
     let plan = SidecarSpec::server(NAMESPACE, name, "http", ports::free()).label("app", "checked");
     let application = Application::start_at(name, plan.ports[0].3).await?;
@@ -292,22 +293,22 @@ async fn an_application_that_fails_its_health_check_gets_no_requests() -> anyhow
     };
     wait_for("both serve", "patient quick").await?;
     mesh.application("quick").fail(true);
-    wait_for("two failures were enough", "patient").await?;
+    wait_for("two failures mark it unhealthy", "patient").await?;
     mesh.application("quick").fail(false);
-    wait_for("two successes were enough", "patient quick").await?;
-    // The patient one fails requests for longer than the quick one did.
+    wait_for("two successes mark it healthy", "patient quick").await?;
+    // The server with the higher threshold keeps getting requests for longer.
     mesh.application("patient").fail(true);
     let start = Instant::now();
     while start.elapsed() < TOLERANT_PERIOD / 2 {
         let actual = observed().await?;
-        // A look that took so long may have seen the end of it.
+        // A slow sample may have run past the threshold.
         let is_over = start.elapsed() >= TOLERANT_PERIOD * 9 / 10;
         ensure!(
             is_over || actual == "500 quick",
-            "it was not patient: {actual}"
+            "marked unhealthy too early: {actual}"
         );
     }
-    wait_for("twenty failures were enough", "quick").await
+    wait_for("twenty failures mark it unhealthy", "quick").await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -324,7 +325,7 @@ async fn an_envoy_uses_only_healthy_endpoints_however_few_they_are() -> anyhow::
         mesh.application(name).fail(true);
     }
     wait::until(
-        "the one that is well gets all",
+        "the healthy server gets all requests",
         Duration::from_secs(20),
         async || {
             let observed = count_by_server(listen, "GET /", 30).await?;
@@ -346,12 +347,19 @@ async fn a_sidecar_of_another_account_is_not_an_endpoint() -> anyhow::Result<()>
     let mut sidecar = Sidecar::prepare(&mesh.cluster, plan, |_| ()).await?;
     sidecar.restart().await?;
     let listen = mesh.add_services("http", &[("guarded", "guarded")]).await?[0];
-    let process = sidecar.process.as_ref().context("it runs")?;
+    let process = sidecar
+        .process
+        .as_ref()
+        .context("the sidecar is not running")?;
     let reason = "requires the service account `right`, but the sidecar authenticated as";
-    wait::until("it is refused", Duration::from_secs(20), async || {
-        let log = process.log();
-        wait::ensure(log.contains(reason), log)
-    })
+    wait::until(
+        "the registration is rejected",
+        Duration::from_secs(20),
+        async || {
+            let log = process.log();
+            wait::ensure(log.contains(reason), log)
+        },
+    )
     .await?;
     let response = send_line(listen, "GET /").await?;
     ensure!(

@@ -1,4 +1,4 @@
-//! `MeshSettings`: what holds for the whole mesh, seen at sidecars, at the application and by a resolver.
+//! `MeshSettings`: mesh-wide settings, as seen by sidecars, applications and DNS clients.
 
 use std::time::{Duration, SystemTime};
 
@@ -24,13 +24,13 @@ fn settings(spec: &Value) -> String {
     .to_string()
 }
 
-/// The configuration that a sidecar was told.
+/// Returns the config that a sidecar has received.
 async fn config_dump(sidecar: &Sidecar) -> anyhow::Result<Value> {
     let response = client::get(sidecar.admin, "/config").await?;
     Ok(serde_json::from_str(&response.body)?)
 }
 
-/// What a sidecar was told of plain text on one of its ports.
+/// Returns the mTLS mode of one of a sidecar's ports.
 async fn mtls_mode(sidecar: &Sidecar, port: u16) -> anyhow::Result<String> {
     let inbound = &config_dump(sidecar).await?["inbound"];
     let port_config = inbound["ports"].get(port.to_string());
@@ -51,7 +51,7 @@ async fn the_most_specific_mtls_mode_applies_to_a_port() -> anyhow::Result<()> {
         {"namespace": NAMESPACE, "ports": [81], "mode": "Permissive"},
         {"namespace": NAMESPACE, "matchLabels": {"app": "two"}, "ports": [82], "mode": "Strict"},
     ]);
-    // The settings, a server, one of its ports, and what holds there.
+    // Each case is (settings, server, port, expected mode).
     let strict = json!({"mtls": {"mode": "Strict", "overrides": overrides}});
     let loose = json!({"mtls": {"overrides": [{"namespace": "else", "mode": "Strict"}]}});
     let cases = [
@@ -72,7 +72,7 @@ async fn the_most_specific_mtls_mode_applies_to_a_port() -> anyhow::Result<()> {
                 "{name}:{port}: {actual}, expected {expected}, by {spec}"
             ));
         }
-        // What is mutual TLS anyway goes on whatever the mode.
+        // mTLS traffic works in every mode.
         await_ok(listen).await?;
     }
     ensure!(failures.is_empty(), "{}", failures.join("\n"));
@@ -126,11 +126,11 @@ async fn certificates_have_the_configured_lifetime() -> anyhow::Result<()> {
         let proxy = proxies.iter().find(|proxy| proxy.node == node);
         proxy.map(|proxy| proxy.certificate_not_after - now.as_secs().cast_signed())
     };
-    let short = remaining("shop/short").context("the server is there")?;
-    let long = remaining("shop/caller").context("the caller is there")?;
+    let short = remaining("shop/short").context("the server is not listed")?;
+    let long = remaining("shop/caller").context("the client is not listed")?;
     ensure!(
         (1_000..=1_200).contains(&short) && long > 23 * 3_600,
-        "{short} s are left of the new one, {long} s of the old one"
+        "{short} s remain on the new certificate, {long} s on the old one"
     );
     Ok(())
 }
@@ -154,7 +154,7 @@ async fn defaults_apply_unless_a_policy_overrides_them() -> anyhow::Result<()> {
     let documents = [settings(&json!({"defaults": defaults})), policy];
     mesh.apply(&documents.join("\n---\n")).await?;
 
-    // The balancer: one user, one server.
+    // Load balancing: each user sticks to one server.
     check_consistent_hashing(plain).await?;
     check_consistent_hashing(custom).await?;
     let attempts = |key: &str| {
@@ -175,14 +175,14 @@ async fn defaults_apply_unless_a_policy_overrides_them() -> anyhow::Result<()> {
         while let Some(call) = calls.join_next().await {
             rejected += u32::from(call??.header("maille-error") == "overloaded");
         }
-        ensure!(rejected == expected, "{rejected} of 8 were refused");
+        ensure!(rejected == expected, "{rejected} of 8 were rejected");
     }
     let clusters = &config_dump(&mesh.caller).await?["clusters"];
     for name in ["plain", "own"] {
         let timeout = &clusters[format!("shop/{name}:80")]["connectTimeout"];
         ensure!(timeout == "3s", "{name}: {timeout}");
     }
-    // Ejection: users of the bad server go elsewhere, but for those of the service that wants none.
+    // Ejection: the failing server's users move, except on the service that disables it.
     mesh.application("two").fail(true);
     let users = async |listen| {
         let mut failed = 0;
@@ -192,16 +192,20 @@ async fn defaults_apply_unless_a_policy_overrides_them() -> anyhow::Result<()> {
         }
         Ok::<_, anyhow::Error>(failed)
     };
-    wait::until("the bad one is out", Duration::from_secs(15), async || {
-        let failed = users(plain).await?;
-        ensure!(failed == 0, "{failed} of 40 failed");
-        Ok::<_, anyhow::Error>(())
-    })
+    wait::until(
+        "the failing server is ejected",
+        Duration::from_secs(15),
+        async || {
+            let failed = users(plain).await?;
+            ensure!(failed == 0, "{failed} of 40 failed");
+            Ok::<_, anyhow::Error>(())
+        },
+    )
     .await?;
     let failed = users(custom).await?;
     ensure!(failed > 3, "{failed} of 40 failed without ejection");
     mesh.application("two").fail(false);
-    // Last: nothing else is to have so little time.
+    // Test the timeout last, because it is too short for the checks above.
     defaults["timeout"] = json!("700ms");
     mesh.apply(&settings(&json!({"defaults": defaults})))
         .await?;
@@ -224,7 +228,7 @@ async fn a_policy_for_one_port_wins_over_one_for_all() -> anyhow::Result<()> {
     let wide = json!({"targetRef": {"name": "narrow"}, "timeout": "300ms"});
     let other = json!({"targetRef": target(json!(81)), "timeout": "300ms"});
     let exact = json!({"targetRef": target(json!(80)), "timeout": "5s"});
-    // The policies, and how a request that takes a second ends.
+    // The policies, and the status of a request that takes one second.
     let cases = [
         (vec![("wide", &wide)], 504),
         (vec![("wide", &wide), ("exact", &exact)], 200),

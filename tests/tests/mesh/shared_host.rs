@@ -1,7 +1,8 @@
-//! Two workloads of one host behind one sidecar are two members of the mesh to everybody else: callers are told apart by
-//! their users, callees by their ports.
+//! Two workloads that share a host and a sidecar are separate mesh members. Outbound connections
+//! are attributed by UID, and inbound ones by port.
 //!
-//! Connections are redirected by `maille-init`, in a network namespace of the test's own: the test starts itself in it.
+//! `maille-init` redirects the connections, so each test re-executes itself in a new network
+//! namespace.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -24,18 +25,18 @@ use maille_tests::wait;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-/// Set where the test runs in its namespace.
+/// Set when the test runs inside its network namespace.
 const IN_NAMESPACE_VAR: &str = "MAILLE_TEST_IN_NAMESPACE";
-/// Users that no host has by name, of each workload and of none.
+/// UIDs that no host has an account for: one for each workload, and one unclaimed.
 const WEB_UID: u32 = 61_001;
 const API_UID: u32 = 61_002;
 const UNCLAIMED_UID: u32 = 61_003;
-/// Certificates, registration, health checks and pushes; other tests may hold both cores.
+/// Covers certificates, registration, health checks and pushes while other tests use both cores.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// A drain: withdrawals, `drainDelay` and `drainTimeout`.
+/// Covers a drain: deregistration, `drainDelay` and `drainTimeout`.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Runs `body` in a network namespace in which there is nothing but the loopback. `test` is the test's whole name.
+/// Runs `body` in a network namespace that has only loopback. `test` is the test's full name.
 pub(crate) fn run_in_netns(test: &str, body: impl Future<Output = anyhow::Result<()>>) {
     if std::env::var_os(IN_NAMESPACE_VAR).is_some() {
         let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -55,7 +56,7 @@ pub(crate) fn run_in_netns(test: &str, body: impl Future<Output = anyhow::Result
             return maille_tests::tier::skip(format!("cannot run `{command}` in a namespace"));
         }
     }
-    // Built out here, once.
+    // Build the binaries once, outside the namespace.
     Binaries::get();
     let script = "ip link set lo up && exec \"$0\" \"$@\"";
     let status = Command::new("unshare")
@@ -81,7 +82,7 @@ struct Host {
 }
 
 impl Host {
-    /// Starts applications and sidecar; `token` gives each workload's token file.
+    /// Starts the applications and the sidecar. `token` returns a workload's token file.
     async fn start(cluster: &Cluster, token: impl Fn(&str) -> PathBuf) -> anyhow::Result<Host> {
         let home = cluster.path().join("host");
         std::fs::create_dir_all(&home)?;
@@ -150,9 +151,12 @@ impl Host {
         Ok(())
     }
 
-    /// Waits until `/ready` says this.
+    /// Waits until `/ready` responds with `status` and `text`.
     async fn wait_for_readiness(&mut self, status: u16, text: &str) -> anyhow::Result<()> {
-        let process = self.process.as_mut().context("it does not run")?;
+        let process = self
+            .process
+            .as_mut()
+            .context("the sidecar is not running")?;
         let metrics = self.metrics;
         let condition = format!("the host's sidecar says {status} {text}");
         let result = wait::until(&condition, TIMEOUT, async || {
@@ -165,13 +169,13 @@ impl Host {
         result.await.with_context(|| process.tail())
     }
 
-    /// A page of its administration.
+    /// Fetches a JSON page from the admin port.
     async fn admin_page(&self, path: &str) -> anyhow::Result<Value> {
         let response = client::get(self.admin, path).await?;
         serde_json::from_str(&response.body).context(response.body)
     }
 
-    /// The sum of a metric's series that have all of `parts`.
+    /// Sums the series of a metric that contain all of `parts`.
     async fn count(&self, metric: &str, parts: &[&str]) -> anyhow::Result<u64> {
         let text = client::get(self.metrics, "/metrics").await?.body;
         let is_match =
@@ -181,7 +185,7 @@ impl Host {
         Ok(values.sum())
     }
 
-    /// Redirects this namespace's connections to virtual addresses, but for root's: the proxy's and the test's own.
+    /// Redirects connections to virtual IPs, except root's, which are the proxy's and the test's.
     async fn redirect(&self) -> anyhow::Result<()> {
         let (outbound, mesh) = (self.outbound.port(), self.mesh.port());
         let arguments = format!(
@@ -199,7 +203,7 @@ impl Host {
     }
 }
 
-/// What a program of this user gets: the answer's status and body, 0 where there is none.
+/// Sends a request as `user`, and returns the status and body. The status is 0 without a response.
 async fn call_as(user: u32, address: IpAddr) -> anyhow::Result<(u16, String)> {
     let url = format!("http://{address}:80/");
     let id = user.to_string();
@@ -223,7 +227,7 @@ async fn call_as(user: u32, address: IpAddr) -> anyhow::Result<(u16, String)> {
     Ok((status.parse()?, body.to_owned()))
 }
 
-/// Waits until a program of this user is answered so, and the answer holds `text`.
+/// Waits until a request as `user` gets `status` and a body that contains `text`.
 async fn wait_for_response(
     user: u32,
     address: IpAddr,
@@ -243,7 +247,8 @@ fn identity(account: &str) -> String {
     format!("spiffe://{TRUST_DOMAIN}/ns/{NAMESPACE}/sa/{account}")
 }
 
-/// The host, a server `db` elsewhere, a Service for each of the three, and the caller's listeners for `web` and `api`.
+/// The host, a remote server `db`, a Service for each, and a remote client's listeners for `web`
+/// and `api`.
 struct Fixture {
     mesh: Mesh,
     host: Host,
@@ -264,15 +269,15 @@ impl Fixture {
         host.wait_for_readiness(200, "ready").await?;
         let services = [("db", "db"), ("web", "web"), ("api", "api")];
         let [_, web, api] = mesh.add_services("http", &services).await?[..] else {
-            anyhow::bail!("three listeners");
+            anyhow::bail!("expected three listeners");
         };
-        // `api` has another port on its host than the Service.
+        // The host port of `api` differs from its Service port.
         let port = json!({"name": "main", "port": 80, "targetPort": "main", "appProtocol": "http"});
         let spec = json!({"selector": {"app": "api"}, "ports": [port]});
         mesh.apply(&object("Service", "api", &spec)).await?;
         host.redirect().await?;
         let resolver = DnsClient::new(host.dns).await?;
-        let db = wait::until("the host's DNS knows db", TIMEOUT, async || {
+        let db = wait::until("the host resolves db", TIMEOUT, async || {
             resolver.v4(&format!("db.{NAMESPACE}.mesh")).await
         });
         let (db, _) = db.await?;
@@ -285,7 +290,7 @@ impl Fixture {
         })
     }
 
-    /// A caller elsewhere is answered by the right application, under the right identity.
+    /// Checks that a remote client reaches the right application with the right identity.
     async fn check_inbound(&self) -> anyhow::Result<()> {
         for (name, listen) in [("web", self.web), ("api", self.api)] {
             await_ok(listen).await?;
@@ -302,7 +307,7 @@ impl Fixture {
         Ok(())
     }
 
-    /// A server elsewhere sees another identity by each user.
+    /// Checks that a remote server sees the identity of each UID's workload.
     async fn check_outbound(&self) -> anyhow::Result<()> {
         for (user, name) in [(WEB_UID, "web"), (API_UID, "api"), (70_001, "api")] {
             wait_for_response(user, self.db, 200, &format!("URI={}", identity(name))).await?;
@@ -328,7 +333,7 @@ fn two_workloads_of_a_host_are_two_members() {
             }
         }
 
-        // Policies tell them apart.
+        // Policies distinguish the two workloads.
         let rules = json!([{"from": [{"identities": [identity("web")]}]}]);
         let selector = json!({"matchLabels": {"app": "db"}});
         let spec = json!({"selector": selector, "action": "Allow", "rules": rules});
@@ -337,7 +342,7 @@ fn two_workloads_of_a_host_are_two_members() {
         wait_for_response(API_UID, fixture.db, 403, "").await?;
         wait_for_response(WEB_UID, fixture.db, 200, "").await?;
 
-        // Whoever is nobody's goes nowhere, is counted each time and named once.
+        // An unclaimed UID is rejected, counted each time and logged once.
         for _ in 0..3 {
             let (status, body) = call_as(UNCLAIMED_UID, fixture.db).await?;
             ensure!(status == 0, "{status} {body}");
@@ -345,9 +350,13 @@ fn two_workloads_of_a_host_are_two_members() {
         let rejected = host
             .count("maille_errors_total", &["unclaimed_user"])
             .await?;
-        ensure!(rejected == 3, "{rejected} refusals were counted");
-        // At its end everything that it has said is in the log.
-        let mut process = fixture.host.process.take().context("it runs")?;
+        ensure!(rejected == 3, "{rejected} rejections were counted");
+        // The log is complete once the process has exited.
+        let mut process = fixture
+            .host
+            .process
+            .take()
+            .context("the sidecar is not running")?;
         process.signal(Signal::TERM)?;
         process.wait_exit(STOP_TIMEOUT).await?;
         let log = process.log();
@@ -377,7 +386,7 @@ fn what_becomes_of_one_workload_leaves_the_other() {
             "{before:?}"
         );
 
-        // One application is gone: only its endpoint is unhealthy.
+        // Stopping one application makes only its endpoint unhealthy.
         let address = fixture.host.applications["web"].address();
         fixture.host.applications.remove("web");
         let health = |config: &Value, service: &str| {
@@ -401,16 +410,23 @@ fn what_becomes_of_one_workload_leaves_the_other() {
         fixture.host.applications.insert("web", restarted);
         fixture.check_inbound().await?;
 
-        // A restart needs no token and keeps both.
+        // A restart needs no token and keeps both certificates.
         for name in ["web", "api"] {
             std::fs::remove_file(fixture.mesh.cluster.path().join(name))?;
         }
-        let process = fixture.host.process.take().context("it runs")?;
+        let process = fixture
+            .host
+            .process
+            .take()
+            .context("the sidecar is not running")?;
         let exit = process.stop(STOP_TIMEOUT).await?;
         ensure!(exit.success(), "{exit}");
         fixture.host.restart()?;
         fixture.host.wait_for_readiness(200, "ready").await?;
-        ensure!(leaves(&fixture.host).await? == before, "other certificates");
+        ensure!(
+            leaves(&fixture.host).await? == before,
+            "the certificates changed"
+        );
         fixture.check_inbound().await?;
         fixture.check_outbound().await
     });
@@ -420,7 +436,7 @@ fn what_becomes_of_one_workload_leaves_the_other() {
 async fn a_used_token_of_one_workload_does_not_affect_the_other() -> anyhow::Result<()> {
     let mut mesh = Mesh::start("http", &[]).await?;
     let tokens = mesh.cluster.path().to_owned();
-    // Somebody else has used `api`'s.
+    // Another sidecar has already used the token of `api`.
     Sidecar::start(&mesh.cluster, SidecarSpec::client(NAMESPACE, "api")).await?;
     let used = tokens.join(format!("proxy-{NAMESPACE}-api")).join("token");
     std::fs::copy(used, tokens.join("api"))?;
@@ -439,7 +455,7 @@ async fn a_used_token_of_one_workload_does_not_affect_the_other() -> anyhow::Res
     ensure!(status["workloads"]["shop/web"]["identity"] == identity("web").as_str());
     let error = status["workloads"]["shop/api"]["trouble"].to_string();
     ensure!(error.contains("maille token create"), "{error}");
-    // The token that it says it needs is enough.
+    // A new token, as the error suggests, is enough to recover.
     std::fs::write(
         tokens.join("api"),
         mesh.cluster.token(NAMESPACE, "api").await?,
@@ -447,7 +463,8 @@ async fn a_used_token_of_one_workload_does_not_affect_the_other() -> anyhow::Res
     host.wait_for_readiness(200, "ready").await
 }
 
-/// An Envoy or a gRPC program is one workload: neither its agent nor what is told to it takes a host's configuration.
+/// An Envoy or a gRPC app is a single workload, so the agent and the bootstrap commands reject a
+/// multi-workload config.
 #[tokio::test]
 async fn an_agent_rejects_a_config_with_several_workloads() -> anyhow::Result<()> {
     let home = tempfile::tempdir()?;

@@ -1,4 +1,5 @@
-//! Controllers that must not start: on another cluster's disk, at a port in use, under another's name, over a damaged log. Each says what to do.
+//! Controllers that must refuse to start, with an actionable error: on another cluster's disk, a
+//! port in use, a duplicate name or a corrupt log.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -9,14 +10,14 @@ use maille_tests::mesh::service;
 use maille_tests::{process, wait};
 use serde_json::json;
 
-/// A process that refuses ends soon.
+/// A process that refuses to start exits quickly.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
-/// A log segment's records begin behind a page of their own for the header.
+/// A log segment's records start after a header page.
 const SEGMENT_HEADER: usize = 4096;
 
-/// Starts a controller that must end by itself with these words in its log.
+/// Starts a controller and expects it to exit with `expected` in its log.
 async fn expect_exit(cluster: &mut Cluster, index: usize, expected: &[&str]) -> anyhow::Result<()> {
-    // What earlier ones of its name have said does not count.
+    // Skip the log of earlier runs with the same name.
     let earlier = cluster
         .path()
         .join(format!("{}.log", cluster.controllers[index].name));
@@ -25,7 +26,7 @@ async fn expect_exit(cluster: &mut Cluster, index: usize, expected: &[&str]) -> 
     let mut process = cluster.controllers[index]
         .process
         .take()
-        .context("it was started")?;
+        .context("the controller did not start")?;
     let status = process.wait_exit(EXIT_TIMEOUT).await?;
     let log = process.log().split_off(earlier);
     ensure!(
@@ -57,7 +58,7 @@ async fn a_foreign_data_directory_and_a_busy_port_are_rejected() -> anyhow::Resu
         &second.controllers[0].data_dir(),
     )?;
     expect_exit(&mut second, 0, &["belongs to cluster", "set dataDir to"]).await?;
-    // The first is as it was.
+    // The first cluster is unaffected.
     first.start(0)?;
     first.ready().await?;
     ensure!(first.status(0).await?.objects.values().sum::<u64>() > 0);
@@ -101,7 +102,7 @@ async fn two_controllers_with_one_name_are_rejected() -> anyhow::Result<()> {
         &["`c1`", &first, "give each its own `name`"],
     )
     .await?;
-    // The two it came to are unharmed, and found the cluster with it once it has a name of its own.
+    // The other two are unaffected, and bootstrap the cluster with it once it has its own name.
     std::fs::write(cluster.config_file("c3"), format!("{original:#}"))?;
     cluster.start(2)?;
     cluster.ready().await?;
@@ -136,7 +137,8 @@ async fn a_corrupt_log_stops_only_its_own_controller() -> anyhow::Result<()> {
         bytes[offset] ^= 0x40;
         std::fs::write(&segment, bytes)
     };
-    // In the middle of the records, and in the last one: after an end in good order the mark vouches for that too.
+    // Corrupt a middle record and the last one. After a clean shutdown, the high-water mark covers
+    // both.
     for offset in [SEGMENT_HEADER + (last - SEGMENT_HEADER) / 2, last] {
         flip_byte(offset)?;
         expect_exit(
@@ -150,7 +152,8 @@ async fn a_corrupt_log_stops_only_its_own_controller() -> anyhow::Result<()> {
     cluster
         .apply(&service("after", "a", "http").to_string())
         .await?;
-    // A byte behind the records is what a torn write leaves: nobody was told of it, and the controller goes on.
+    // A byte after the records looks like a torn write. It was never acknowledged, so the
+    // controller starts.
     flip_byte(last + 100)?;
     cluster.start(victim)?;
     cluster.ready().await?;
@@ -158,7 +161,7 @@ async fn a_corrupt_log_stops_only_its_own_controller() -> anyhow::Result<()> {
     let log = cluster.controllers[victim]
         .process
         .as_ref()
-        .context("it runs")?
+        .context("the controller is not running")?
         .log();
     ensure!(log.contains("removed a torn write"), "{log}");
     Ok(())
@@ -183,7 +186,8 @@ async fn an_older_copy_of_a_disk_is_rejected() -> anyhow::Result<()> {
     std::fs::remove_dir_all(&data)?;
     std::fs::rename(&older, &data)?;
     expect_exit(&mut cluster, victim, &["an older copy", "members remove"]).await?;
-    // Whoever leads next has never heard of it, and nobody runs any more who has: what it held is passed on.
+    // Restart every member that saw the victim, to check that its match index is passed on to the
+    // next leader.
     let leader = cluster.ready().await?;
     let mut others = cluster.running();
     others.sort_by_key(|other| *other == leader);
@@ -195,7 +199,7 @@ async fn an_older_copy_of_a_disk_is_rejected() -> anyhow::Result<()> {
     expect_exit(&mut cluster, victim, &["an older copy", "members remove"]).await
 }
 
-/// The log's first segment: it holds all that a short test writes.
+/// Returns the log's first segment, which holds everything that a short test writes.
 fn segment(data: &Path) -> anyhow::Result<PathBuf> {
     let mut found: Vec<PathBuf> = Vec::new();
     let mut directories = vec![data.to_owned()];

@@ -1,4 +1,4 @@
-//! Limits in time: of a route, of an attempt, of a policy, of a connect.
+//! Route, attempt, policy and connect timeouts.
 
 use std::time::{Duration, Instant};
 
@@ -11,12 +11,13 @@ use socket2::{Domain, Socket, Type};
 
 for_each_kind!(a_slow_request_times_out, a_slow_connect_times_out,);
 
-/// Processes share two cores with other tests: a limit may be felt this much late, never early.
+/// A timeout may fire this much late, because the processes share two cores with other tests.
 const LATE_MARGIN: Duration = Duration::from_millis(900);
-/// Envoy's clock ticks in milliseconds, and a timer counts from when its event loop last woke, which is before the request was read.
+/// Envoy's clock has millisecond resolution, and its timers start from the event loop's last
+/// wake-up, before the request was read.
 const EARLY_MARGIN: Duration = Duration::from_millis(5);
 
-/// A route's timeouts, a policy, a request, and how it ends: with which status, and not before when.
+/// A route's timeouts, a policy, a request, and the expected status and minimum duration in ms.
 struct Case {
     name: &'static str,
     route: Option<Value>,
@@ -120,14 +121,14 @@ async fn a_slow_request_times_out(kinds: [SidecarKind; 2]) -> anyhow::Result<()>
         );
         ensure!(
             elapsed + EARLY_MARGIN >= after && elapsed < after + LATE_MARGIN,
-            "{}: after {elapsed:?}, expected {after:?}",
+            "{}: took {elapsed:?}, expected {after:?}",
             case.name
         );
     }
     Ok(())
 }
 
-/// A listener whose queue is full: the kernel answers no further connect.
+/// Returns a listener with a full accept queue, so that the kernel ignores further connects.
 pub(crate) fn full_listener() -> (Socket, Vec<Socket>, std::net::SocketAddr) {
     let address = ports::free();
     let listener = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
@@ -136,7 +137,7 @@ pub(crate) fn full_listener() -> (Socket, Vec<Socket>, std::net::SocketAddr) {
     let fill = (0..4).map(|_| {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         socket.set_nonblocking(true).unwrap();
-        // In progress, or refused later: only that the queue is full matters.
+        // The result is irrelevant as long as the queue fills up.
         socket.connect(&address.into()).unwrap_or_default();
         socket
     });
@@ -173,7 +174,7 @@ async fn a_slow_connect_times_out(kinds: [SidecarKind; 2]) -> anyhow::Result<()>
     );
     ensure!(
         elapsed >= timeout && elapsed < timeout + LATE_MARGIN,
-        "after {elapsed:?}"
+        "took {elapsed:?}"
     );
     Ok(())
 }

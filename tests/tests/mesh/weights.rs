@@ -1,4 +1,4 @@
-//! `HTTPRoute` and `TCPRoute`, backends: who gets which share.
+//! Weighted backends of `HTTPRoute` and `TCPRoute`.
 
 use std::collections::BTreeMap;
 
@@ -13,21 +13,22 @@ for_each_kind!(
     a_service_without_endpoints_is_unavailable_and_one_that_comes_is_used,
 );
 
-/// Draws where the outcome is not certain.
+/// The sample size for cases with a random outcome.
 const REQUESTS: usize = 2_000;
 
-/// Five standard deviations of a share that was drawn so often: 3.4 points at 10 %, 5.6 at a half, none where it is certain.
+/// Five standard deviations of a sampled share: 3.4 points at 10%, 5.6 at 50%, and 0 at 100%.
 fn tolerance(share: f64) -> f64 {
     5.0 * (share * (1.0 - share) / REQUESTS as f64).sqrt()
 }
 
-/// A name, the backends, and who gets which share.
+/// A name, the backends, and the expected shares.
 type Case = (&'static str, Vec<Value>, Vec<(&'static str, f64)>);
 
-/// What no answer counts as.
+/// The key for requests without a response.
 const REFUSED: &str = "refused";
 
-/// Shares by who answered; an answer of the proxy's own counts by its status. Each request has a connection of its own.
+/// Returns the shares by server, or by status for a proxy's own responses. Each request uses a new
+/// connection.
 async fn shares(
     listen: std::net::SocketAddr,
     requests: usize,
@@ -55,7 +56,8 @@ async fn backends_get_their_shares_of_connections(kinds: [SidecarKind; 2]) -> an
     backends_get_their_shares(kinds, "tcp", "TCPRoute", [REFUSED; 2]).await
 }
 
-/// `empty`, `none`: what becomes of the share of a service without endpoints, and where there is no backend.
+/// `empty` is the expected result for a Service without endpoints, and `none` for no backend at
+/// all.
 async fn backends_get_their_shares(
     kinds: [SidecarKind; 2],
     protocol: &str,

@@ -1,5 +1,5 @@
-//! A controller under pressure: clients that do what none should. Each gets a status and a text, or silence; its name is in the log; the
-//! controller's memory is bounded, and well-behaved clients are served beside it. Prints a table.
+//! Misbehaving xDS clients. Each gets an error status or is ignored, and is named in the log. The
+//! controller's memory stays bounded, and well-behaved clients are still served. Prints a table.
 
 mod rebalance;
 mod bystanders;
@@ -21,14 +21,16 @@ use std::sync::Arc;
 
 use bystanders::Bystanders;
 
-/// A controller may grow by this much while an offender is there: twice the largest request, and what 100,000 names take.
+/// The allowed growth during abuse: twice the largest request, plus the memory of 100,000 names.
 const MAX_GROWTH_KIB: u64 = 96 * 1024;
-/// The well-behaved get a change within this, whatever happens beside them, in a debug build on a busy machine.
+/// Time for well-behaved clients to get a change during any abuse, in a debug build on a busy
+/// machine.
 const ACK_TIMEOUT: Duration = Duration::from_secs(5);
-/// While an offence lasts, the others get a change this often: whoever reads nothing for a minute is taken for an offender, too.
+/// The interval of changes for well-behaved clients. One that reads nothing for a minute would be
+/// disconnected too.
 const ROUND_INTERVAL: Duration = Duration::from_secs(10);
 
-/// One controller, and a certificate of the account `offender`.
+/// One controller, and a client certificate for the service account `abuser_tls`.
 struct Fixture {
     cluster: Cluster,
     abuser_tls: Arc<ClientConfig>,
@@ -48,14 +50,14 @@ impl Fixture {
 
     fn process(&self) -> anyhow::Result<&Process> {
         let process = self.cluster.controllers[0].process.as_ref();
-        process.context("the controller runs")
+        process.context("the controller is not running")
     }
 
     fn pid(&self) -> anyhow::Result<u32> {
-        self.process()?.pid().context("it runs")
+        self.process()?.pid().context("the controller has exited")
     }
 
-    /// Waits until the log names somebody in a line that says this.
+    /// Waits for a log line that contains `node` and `text`.
     async fn wait_for_log(&self, node: &str, text: &str) -> anyhow::Result<()> {
         let process = self.process()?;
         let is_match = |line: &str| line.contains(node) && line.contains(text);
@@ -69,13 +71,13 @@ impl Fixture {
 
 fn print_header() {
     eprintln!(
-        "{:<26} | {:>8} | {:>8} | {:>8} | {:>8} | {:>11} | {:>11} | what the offender got",
+        "{:<26} | {:>8} | {:>8} | {:>8} | {:>8} | {:>11} | {:>11} | result for the client",
         "offence", "RSS, MiB", "peak", "after", "CPU, ms", "ACK before", "ACK beside"
     );
 }
 
-/// An offence, whose line of the table this prints: neither does the controller grow by it, nor do the others wait as long as it lasts. Answers what the
-/// offender got.
+/// Runs one abuse and prints its table row. Checks the controller's memory growth and the other
+/// clients' latency, and returns the abusive client's result.
 async fn measure(
     fixture: &Fixture,
     bystanders: &mut Bystanders,
@@ -115,12 +117,13 @@ async fn measure(
     );
     ensure!(
         ack_during.max(ack_after) < ACK_TIMEOUT,
-        "{name}: others waited {ack_during:?}"
+        "{name}: other clients waited {ack_during:?}"
     );
     Ok(outcome)
 }
 
-/// Skips the test without root. The controller is not dumpable, so only root can reset its peak RSS.
+/// Skips the test without root. The controller is not dumpable, so only root can reset its peak
+/// RSS.
 fn can_measure() -> bool {
     let is_root = rustix::process::geteuid().is_root();
     if !is_root {
@@ -143,7 +146,7 @@ async fn abusive_clients_are_bounded_and_others_are_still_served() -> anyhow::Re
         let outcome = measure(&fixture, &mut bystanders, case.what, attempt).await?;
         ensure!(
             outcome.contains(case.expected),
-            "{}: it got {outcome}, not {}",
+            "{}: got {outcome}, expected {}",
             case.what,
             case.expected
         );

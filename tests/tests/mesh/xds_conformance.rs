@@ -1,8 +1,10 @@
-//! The scenarios of a public conformance harness against a running controller: one function a row of its table, each over its types, in both forms, with
-//! all types on one stream and each on its own. In every case the server says no more than it must.
+//! Runs the scenarios of a public xDS conformance harness against a controller. Each row of its
+//! table is a function, run for its resource types in state-of-the-world and delta xDS, over ADS
+//! and over separate streams. The server must never send more than required.
 //!
-//! The rows are played beside each other: each case has a namespace of its own. Its services are `a`, `b`, …; each has one resource of every type. In the
-//! native dialect `*` is what the named listeners lead to; where it means everything of listeners or of clusters, an Envoy asks: `wildcard`.
+//! Rows run concurrently, and each case has its own namespace. Its services are `a`, `b`, …, each
+//! with one resource of every type. In the native dialect, `*` means the dependencies of the named
+//! listeners. The `wildcard` module covers Envoy, where it means all listeners or clusters.
 
 mod wildcard;
 
@@ -27,7 +29,7 @@ const LDS: TypeUrl = TypeUrl::Listener;
 const RDS: TypeUrl = TypeUrl::Route;
 const ALL: [TypeUrl; 4] = [CDS, EDS, LDS, RDS];
 
-/// A form, and whether all types are on one stream.
+/// An xDS protocol variant: the form, and whether all types share one stream (ADS).
 type Variant = (Form, bool);
 
 const SOTW: [Variant; 2] = [
@@ -38,12 +40,13 @@ const DELTA: [Variant; 2] = [(Form::Delta, true), (Form::Delta, false)];
 const BOTH: [Variant; 4] = [SOTW[0], SOTW[1], DELTA[0], DELTA[1]];
 const AGGREGATED: [Variant; 2] = [SOTW[0], DELTA[0]];
 
-/// The namespace and the service account of all clients. Nothing is written there.
+/// The namespace and service account of all clients. No object is written there.
 const CLIENTS: &str = "clients";
-/// A push and its acknowledgement, beside all other cases. Less than a client waits for a response, so that an error says how far the client is.
+/// Time for a push and its ACK while all other cases run. Shorter than a client's response timeout,
+/// so that the error shows the client's progress.
 const QUIET_TIMEOUT: Duration = Duration::from_secs(9);
 
-/// A controller, and what its clients and its administrator come with.
+/// A controller, an admin client, and the TLS config for xDS clients.
 struct Fixture {
     cluster: Cluster,
     admin: Client,
@@ -61,7 +64,7 @@ impl Fixture {
         })
     }
 
-    /// Opens a client's stream with a request for these names of a type.
+    /// Opens a stream and subscribes to `names` of one type.
     async fn open_stream(
         &self,
         client: &Claim,
@@ -88,11 +91,11 @@ fn client(agent: &str, workload: &str) -> Claim {
     }
 }
 
-/// A namespace with services, and a client that wants resources of one type.
+/// A namespace with services, and a client that subscribes to one resource type.
 struct Case {
     namespace: String,
     admin: Client,
-    /// The mesh's, after what the case has written last.
+    /// The mesh index after the case's last write.
     index: u64,
     client: Claim,
     stream: Talk,
@@ -100,7 +103,7 @@ struct Case {
     kind: TypeUrl,
 }
 
-/// Each service's resource; the empty name for `-`.
+/// Returns each service's resource name, or an empty name for `-`.
 fn resources(namespace: &str, kind: TypeUrl, services: &str) -> Vec<String> {
     let resource = |service| match (kind, service) {
         (_, '-') => String::new(),
@@ -116,7 +119,7 @@ fn service(name: char, protocol: &str) -> String {
     )
 }
 
-/// What changes one type's resource of a service.
+/// Returns a manifest that changes a service's resource of type `kind`.
 fn change(kind: TypeUrl, name: char) -> String {
     let policy = |spec: &str| {
         format!(
@@ -133,14 +136,14 @@ fn change(kind: TypeUrl, name: char) -> String {
     }
 }
 
-/// Writes objects that name no namespace into this one; answers the mesh index.
+/// Applies objects without a namespace in `namespace`, and returns the mesh index.
 async fn apply_yaml(admin: &mut Client, namespace: &str, yaml: &str) -> anyhow::Result<u64> {
     let metadata = format!("metadata: {{namespace: {namespace}, ");
     cluster::apply(admin, &yaml.replace("metadata: {", &metadata)).await
 }
 
 impl Case {
-    /// Makes services; the client's first request is for some of them.
+    /// Creates `services`, and opens a stream that subscribes to `subscribed`.
     async fn open(
         fixture: &Fixture,
         (agent, services): (&str, &str),
@@ -167,7 +170,7 @@ impl Case {
         })
     }
 
-    /// A native client wants some services' resources.
+    /// Starts a case with a native client that subscribes to `subscribed`.
     async fn start(
         fixture: &Fixture,
         variant: Variant,
@@ -179,7 +182,7 @@ impl Case {
         if !aggregated || kind == LDS {
             return Case::open(fixture, native, variant, kind, subscribed).await;
         }
-        // With all types on one stream nothing of them is known before the listeners are.
+        // On ADS, the other types are served only after the listeners.
         let mut case = Case::open(fixture, native, variant, LDS, "ab").await?;
         case.stream.take().await?;
         (case.stream.requests, case.stream.responses) = (0, 0);
@@ -206,19 +209,19 @@ impl Case {
         self.apply_yaml(&change(self.kind, service)).await
     }
 
-    /// The next response: all that is wanted where it must be whole, and what is new elsewhere.
+    /// Expects a response with `all` if it must contain the full state, and otherwise with `new`.
     async fn expect(&mut self, all: &str, new: &str) -> anyhow::Result<Heard> {
         let response = self.stream.take().await?;
         let is_full_state = self.form == Form::StateOfTheWorld && matches!(self.kind, CDS | LDS);
         let names = self.resources(if is_full_state { all } else { new });
         ensure!(
             response.kind == self.kind && response.names() == names,
-            "{names:?} were expected: {response:?}"
+            "expected {names:?}: {response:?}"
         );
         Ok(response)
     }
 
-    /// Waits until the server has read all that was said: what is newly wanted in the end is answered.
+    /// Waits until the server has processed all requests, by subscribing to one more service.
     async fn fence(&mut self, subscribed: &str, service: char) -> anyhow::Result<()> {
         let all = format!("{subscribed}{service}");
         self.subscribe(&all).await?;
@@ -227,9 +230,11 @@ impl Case {
         Ok(())
     }
 
-    /// Nothing more is said of the case's type: the server has looked at everything, and waits for no acknowledgement.
+    /// Checks that the server is up to date, awaits no ACK, and sends nothing more of the case's
+    /// type.
     async fn expect_quiet(&mut self) -> anyhow::Result<()> {
-        // Nobody is told of this. Who has taken it has taken all before it, the answer to the last acknowledgement included.
+        // This write affects no client. Reaching its index implies that all earlier responses were
+        // ACKed, including any triggered by the last ACK.
         let after = format!(
             "apiVersion: maille.dev/v1alpha1\nkind: Workload\nmetadata: {{name: after-{}}}\nspec: {{addresses: [192.0.2.1]}}\n",
             self.index
@@ -237,7 +242,7 @@ impl Case {
         self.apply_yaml(&after).await?;
         let node = self.client.id();
         loop {
-            let acked = wait::until("all is acknowledged", QUIET_TIMEOUT, async || {
+            let acked = wait::until("everything is ACKed", QUIET_TIMEOUT, async || {
                 let client = (&*node, &*self.client.agent);
                 admin::acknowledged(&mut self.admin, client, self.index).await
             });
@@ -245,7 +250,7 @@ impl Case {
                 acked = acked => break acked?,
                 response = self.stream.take() => {
                     let response = response?;
-                    ensure!(response.kind != self.kind, "nothing was expected: {response:?}");
+                    ensure!(response.kind != self.kind, "unexpected response: {response:?}");
                 }
             }
         }
@@ -258,7 +263,7 @@ impl Case {
     }
 }
 
-/// Plays a row in every way; its clients begin with the resources of these services.
+/// Runs a row for each type and variant. Clients first subscribe to the services in `first`.
 async fn run_scenario(
     fixture: &Fixture,
     cases: usize,
@@ -280,11 +285,11 @@ async fn run_scenario(
             count += 1;
         }
     }
-    ensure!(count == cases, "{count} cases were played, not {cases}");
+    ensure!(count == cases, "ran {count} cases, expected {cases}");
     Ok(())
 }
 
-/// Plays rows beside each other; what fails is told with its row's name.
+/// Runs rows concurrently, and adds the row's name to any error.
 macro_rules! play_all {
     ($site:expr, $($row:ident),+ $(,)?) => {
         tokio::try_join!($(async { $row($site).await.context(stringify!($row)) }),+)
@@ -342,7 +347,7 @@ async fn a_change_sends_the_full_set_or_the_changed_resource(
         case.change('b').await?;
         let after = case.expect("ab", "b").await?;
         ensure!(before.version != after.version && before.nonce != after.nonce);
-        // Not asked for.
+        // The client has not subscribed to this one.
         case.change('c').await
     })
     .await

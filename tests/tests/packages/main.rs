@@ -1,5 +1,5 @@
-//! The Debian packages: what is in them, that they install and go, and that the units and examples in them hold.
-//! `machine` has a systemd run them.
+//! The Debian packages: contents, installation and removal, systemd units and examples. `machine`
+//! runs them under systemd.
 #![allow(clippy::unwrap_used)]
 
 mod images;
@@ -13,17 +13,17 @@ use std::process::{Command, Output};
 use maille_tests::binaries::{Binaries, repository};
 use maille_tests::tier::skip;
 
-/// Every unit that is installed, with the package that brings it.
+/// Every installed unit.
 const UNITS: [&str; 4] = [
     "maille-controller",
     "maille-proxy",
     "maille-agent",
     "maille-init",
 ];
-/// The number by which `maille-init` knows the sidecar.
+/// The UID by which `maille-init` recognizes the sidecar.
 const PROXY_UID: &str = "2740";
 
-/// What a command printed; its failure is the test's.
+/// Runs a command, asserts that it succeeds, and returns its stdout.
 fn run(command: &mut Command) -> String {
     let output = output_of(command);
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -42,7 +42,7 @@ fn output_of(command: &mut Command) -> Output {
     started.unwrap_or_else(|error| panic!("{command:?} cannot be started: {error}"))
 }
 
-/// Packages of the binaries that the tests run, by name. Not compressed: nothing is learned from that here.
+/// Packages the binaries under test, without compression, and returns the paths by package name.
 fn build(out: &Path) -> BTreeMap<String, PathBuf> {
     let cli = Binaries::get().cli();
     let script = repository("cli/packaging/deb");
@@ -74,7 +74,7 @@ fn packages_are_complete_and_reproducible() {
     assert_eq!(names, ["maille", "maille-controller", "maille-proxy"]);
     for (name, path) in build(&directory.path().join("two")) {
         let same = fs::read(&path).unwrap() == fs::read(&packages[&name]).unwrap();
-        assert!(same, "{name} is not the same when it is built again");
+        assert!(same, "{name} is not reproducible");
         fs::remove_file(path).unwrap();
     }
     for (name, path) in &packages {
@@ -148,7 +148,7 @@ fn unpacked_binaries_run_and_units_and_examples_are_valid() {
     check_units(&root);
 }
 
-/// The commands of `maille-init.service` with the options that its configuration suggests, without setting anything.
+/// Simulates the commands of `maille-init.service` with the options that its config file suggests.
 fn check_init_options(root: &Path) {
     let unit = fs::read_to_string(root.join("lib/systemd/system/maille-init.service")).unwrap();
     let start_command = unit_value(&unit, "ExecStart");
@@ -176,7 +176,7 @@ fn check_init_options(root: &Path) {
     }
 }
 
-/// What stands behind `key=` in a unit.
+/// Returns the value of `key=` in a unit.
 fn unit_value<'a>(unit: &'a str, key: &str) -> &'a str {
     let lines = unit.lines().filter_map(|line| line.strip_prefix(key));
     let mut values = lines.filter_map(|rest| rest.strip_prefix('='));
@@ -184,7 +184,7 @@ fn unit_value<'a>(unit: &'a str, key: &str) -> &'a str {
     value.unwrap_or_else(|| panic!("no {key}= in:\n{unit}"))
 }
 
-/// systemd itself reads the units; what they promise of the users and limits is looked for here.
+/// Checks the users and limits in the units, and has systemd verify them.
 fn check_units(root: &Path) {
     let units = root.join("lib/systemd/system");
     let read = |name: &str| fs::read_to_string(units.join(format!("{name}.service"))).unwrap();
@@ -201,7 +201,7 @@ fn check_units(root: &Path) {
             "{name}: {program} is not installed"
         );
     }
-    // What fails is started again and again.
+    // Failed units are restarted indefinitely.
     for name in UNITS {
         assert_eq!(
             unit_value(&read(name), "StartLimitIntervalSec"),
@@ -209,7 +209,7 @@ fn check_units(root: &Path) {
             "{name}"
         );
     }
-    // These have keys in their memory.
+    // These have keys in memory, so they must not dump core.
     for name in ["maille-controller", "maille-proxy", "maille-agent"] {
         assert_eq!(unit_value(&read(name), "LimitCORE"), "1", "{name}");
     }
@@ -220,17 +220,21 @@ fn check_units(root: &Path) {
         "/etc/maille/proxy.yaml"
     );
     let seconds: u32 = unit_value(&proxy, "TimeoutStopSec").parse().unwrap();
-    // The withdrawal, the defaults of drainDelay and drainTimeout, what has begun meanwhile, the end of the tasks.
+    // Deregistration, the default `drainDelay` and `drainTimeout`, late requests, and task
+    // shutdown.
     assert!(
         seconds > 5 + 1 + 30 + 2 + 2,
-        "{seconds} s cut a drain short"
+        "{seconds} s is too short for a drain"
     );
     let sockets: u32 = unit_value(&proxy, "FileDescriptorStoreMax")
         .parse()
         .unwrap();
-    // By default two for each of 64 workers, and four for DNS.
-    assert!(sockets >= 2 * 64 + 4, "{sockets} are not all that is kept");
-    // What holds the one holds the other: both have the workload's key.
+    // By default there are two sockets for each of 64 workers, and four for DNS.
+    assert!(
+        sockets >= 2 * 64 + 4,
+        "{sockets} descriptors are too few for the store"
+    );
+    // Both have the workload's key, so both need the same hardening.
     let hardening = |unit: &str| {
         let (_, rest) = unit.split_once("NoNewPrivileges=").unwrap();
         rest.split_once("[Install]").unwrap().0.to_owned()
@@ -238,19 +242,20 @@ fn check_units(root: &Path) {
     let agent = read("maille-agent");
     assert_eq!(hardening(&agent), hardening(&proxy));
     assert_eq!(unit_value(&agent, "Conflicts"), "maille-proxy.service");
-    // The time and the network may wait for names, which these answer where DNS is redirected: none would ever start.
+    // Time sync and network targets may wait for DNS, which these units serve if it is redirected.
+    // That would deadlock.
     for unit in [&proxy, &agent] {
         let after = unit_value(unit, "After");
         let waits = ["time-sync", "online"].map(|target| after.contains(target));
         assert_eq!(waits, [false, false], "{after}");
-        // At boot whoever needs names waits until they do.
+        // At boot, services that need DNS wait until these units are ready.
         assert_eq!(unit_value(unit, "Type"), "notify");
         assert_eq!(unit_value(unit, "Before"), "nss-lookup.target");
     }
     if !is_installed("systemd-analyze") {
         return skip("there is no systemd-analyze");
     }
-    // Of the system's own units only those that others name are looked for.
+    // Copy only the system's targets and slices, which the units refer to.
     let system = Path::new("/lib/systemd/system");
     for entry in fs::read_dir(system).unwrap() {
         let path = entry.unwrap().path();
@@ -269,12 +274,12 @@ fn check_units(root: &Path) {
                 .arg(format!("{name}.service")),
         );
         let text = String::from_utf8_lossy(&output.stderr);
-        // Before systemd 254 there is no pause that grows.
+        // systemd before 254 has no restart backoff.
         let is_new =
             |line: &&str| line.contains("RestartSteps") || line.contains("RestartMaxDelay");
         let text: Vec<&str> = text.lines().filter(|line| !is_new(line)).collect();
         let text = text.join("\n");
-        // What it does not understand it says, and goes on.
+        // It only warns about settings that it does not understand.
         assert!(
             output.status.success() && !text.contains(name),
             "{name}: {text}"
@@ -301,7 +306,7 @@ fn packages_install_without_starting_anything_and_purge_without_a_trace() {
     fs::write(root.join("etc/group"), "root:x:0:\n").unwrap();
     fs::write(root.join("etc/shadow"), "root:*:19000:0:99999:7:::\n").unwrap();
     fs::write(root.join("etc/gshadow"), "root:*::\n").unwrap();
-    // The scripts run on this host and are told by DPKG_ROOT where to work: no chroot, which would need a system inside.
+    // `DPKG_ROOT` tells the scripts where to work on the host. A chroot would need a whole system.
     let dpkg = || {
         let mut command = Command::new("dpkg");
         command
@@ -312,7 +317,7 @@ fn packages_install_without_starting_anything_and_purge_without_a_trace() {
     run(dpkg().arg("--install").arg(&packages["maille-controller"]));
     assert!(
         root.join("etc/maille").is_dir(),
-        "no place for controller.yaml"
+        "no directory for controller.yaml"
     );
     run(dpkg().arg("--install").args(packages.values()));
     let users = fs::read_to_string(root.join("etc/passwd")).unwrap();
@@ -331,7 +336,7 @@ fn packages_install_without_starting_anything_and_purge_without_a_trace() {
     let enabled = |unit: &str| wants_dir.join(format!("{unit}.service")).is_symlink();
     assert_eq!(UNITS.map(enabled), [true, true, false, false]);
 
-    // Again, as an upgrade does: what a person has written stays.
+    // Reinstall, as an upgrade does. The user's changes must be kept.
     let options = root.join("etc/maille/init.conf");
     fs::write(&options, "MAILLE_INIT_OPTIONS=\"--dns all\"\n").unwrap();
     fs::write(root.join("etc/maille/proxy.yaml"), "workload: {}\n").unwrap();
@@ -342,7 +347,7 @@ fn packages_install_without_starting_anything_and_purge_without_a_trace() {
     assert!(options.exists() && root.join("var/lib/maille").exists());
     run(dpkg().arg("--purge").args(packages.keys()));
     for gone in ["etc/maille", "var/lib/maille", "usr", "lib"] {
-        assert!(!root.join(gone).exists(), "{gone} is left");
+        assert!(!root.join(gone).exists(), "{gone} was not removed");
     }
     assert!(!UNITS.map(enabled).contains(&true));
 }

@@ -1,5 +1,5 @@
-//! The packages on a machine with a systemd of its own, set up as `docs/guides/install-hosts.md` says: who calls while the sidecar restarts waits, and the redirection
-//! outlives a firewall's.
+//! The packages on a machine with its own systemd, set up as in `docs/guides/install-hosts.md`.
+//! Connections wait while the sidecar restarts, and the redirection survives a firewall reload.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _};
@@ -17,15 +17,16 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use super::{build, is_installed, output_of, run, skip};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Between two calls, so that they leave the processors to what is called.
+/// The delay between connections, which leaves CPU time for the sidecar.
 const CONNECT_INTERVAL: Duration = Duration::from_millis(5);
-/// Where the sidecar takes redirected connections by default.
+/// The sidecar's default address for redirected connections.
 const OUTBOUND: &str = "127.0.0.1:4740";
 
-/// Holds a machine until its own standard input is closed, as it is when the test is killed, too. Then everything goes.
-/// `$1` is the control group, `$2` the machine's `/mnt`, `$3` what boots it.
+/// Runs a machine until stdin closes, which also happens if the test is killed, and then removes
+/// it. `$1` is the cgroup, `$2` the machine's `/mnt` and `$3` the boot script.
 ///
-/// What this shell starts first has the pid 1 in the new namespace. Once that has ended nothing more can be started there.
+/// The shell's first child is PID 1 of the new namespace. Once it exits, nothing else can start
+/// there.
 const SUPERVISE: &str = r#"
 trap '' HUP INT TERM
 {
@@ -39,9 +40,9 @@ wait $! 2>&-
 exec find "$1" -depth -type d -delete
 "#;
 
-/// Lays an overlay over the files of this machine, says by which pid systemd is known outside, and becomes it.
+/// Mounts an overlay on the host's files, prints systemd's PID on the host, and executes systemd.
 ///
-/// Kernel parameters belong to both machines, so that they cannot be written. Of the system's own services none is started.
+/// Kernel parameters are shared with the host, so they are read-only. No system service is started.
 const BOOT: &str = r#"
 read -r pid _ < /proc/self/stat
 mount -t tmpfs tmpfs /run
@@ -80,7 +81,7 @@ sed 's/, "c2:4701", "c3:4701"//; s/bootstrapExpect: 3/bootstrapExpect: 1/' \
 systemctl start maille-controller
 "#;
 
-/// Refused until the controllers have agreed on a root.
+/// Fails until the controllers have committed a root CA.
 const TOKEN: &str = "
 maille --socket /run/maille/admin.sock status
 umask 077
@@ -94,7 +95,8 @@ systemctl start maille-proxy
 maille-proxy await
 ";
 
-/// The redirection before there is a resolv.conf, as at boot. And a firewall that takes all rules away whenever it is loaded, as Debian's does.
+/// Sets up the redirection before `resolv.conf` exists, as at boot, and a firewall that flushes all
+/// rules when it loads, as Debian's does.
 const FIREWALL: &str = r#"
 dpkg --install /mnt/maille-proxy_*.deb
 printf '#!/bin/sh\niptables -t nat -F\niptables -t nat -X\n' > /usr/bin/firewall
@@ -110,17 +112,17 @@ if systemctl start maille-init; then exit 1; fi
 echo 'nameserver 192.0.2.53' > /etc/resolv.conf
 "#;
 
-/// A machine with the files of this one, of which none changes, and a network without a way out. It goes when it is dropped.
+/// A machine with an overlay of the host's files and an isolated network. It is removed on drop.
 struct Machine {
     supervisor: Child,
-    /// That of its systemd, as it is known here.
+    /// The PID of its systemd on the host.
     pid: String,
 }
 
 impl Machine {
-    /// Boots one with `directory` as its `/mnt`. None: that cannot be done here.
+    /// Boots a machine with `directory` as its `/mnt`. Returns `None` if the host cannot do that.
     fn boot(directory: &Path) -> Option<Machine> {
-        // Beside those of version 1 the groups of version 2 have a directory of their own.
+        // On a hybrid system, cgroup v2 is mounted in a subdirectory.
         let roots = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"].map(Path::new);
         let root = roots
             .into_iter()
@@ -145,7 +147,7 @@ impl Machine {
         (!machine.pid.is_empty()).then_some(machine)
     }
 
-    /// A shell in it.
+    /// Returns a command that runs a shell script in the machine.
     fn command(&self, script: &str) -> Command {
         let mut command = Command::new("nsenter");
         command.args(["--target", &self.pid, "--all", "sh", "-euc", script]);
@@ -168,7 +170,8 @@ impl Machine {
             .unwrap();
     }
 
-    /// Calls the sidecar again and again until the sender is dropped or a call fails; answers how long the longest took.
+    /// Connects to the sidecar repeatedly until the sender is dropped or a connection fails. The
+    /// thread returns the longest wait.
     fn spawn_connect_loop(&self) -> (Sender<()>, JoinHandle<io::Result<Duration>>) {
         let network = File::open(format!("/proc/{}/ns/net", self.pid)).unwrap();
         let (stop, stopped) = channel::<()>();
@@ -188,7 +191,8 @@ impl Machine {
     }
 }
 
-/// Nobody has redirected it, so that the sidecar resets it as soon as it takes it. That may be before the system says that it is connected.
+/// Connects without redirection, so the sidecar resets the connection on accept, possibly before
+/// `connect` returns.
 fn connect_once() -> io::Result<usize> {
     let mut stream = TcpStream::connect(OUTBOUND)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
@@ -202,14 +206,15 @@ impl Drop for Machine {
         {
             eprintln!("{}", String::from_utf8_lossy(&logs.stdout));
         }
-        // This closes its standard input first.
+        // `wait` closes the child's stdin first.
         if let Err(error) = self.supervisor.wait() {
-            eprintln!("the machine's holder is not to be waited for: {error}");
+            eprintln!("cannot wait for the machine's supervisor: {error}");
         }
     }
 }
 
-/// One that has booted, with the packages in `directory`. The error says why there can be none here.
+/// Boots a machine and builds the packages in `directory`. The error is the reason to skip the
+/// test.
 async fn boot_with_packages(directory: &Path) -> Result<Machine, &'static str> {
     if !is_installed("dpkg") || !Path::new("/lib/systemd/systemd").exists() {
         return Err("there is no dpkg or no systemd");
@@ -237,7 +242,9 @@ async fn the_redirection_is_restored_after_a_firewall_flush() {
     };
     machine.run(FIREWALL);
     let check_rules = "maille-init --check --mode host --proxy-uid 2740 --dns servers";
-    machine.until("there are name servers", check_rules).await;
+    machine
+        .until("the redirection is set up", check_rules)
+        .await;
     for event in [
         "systemctl reload nftables",
         "systemctl restart nftables",
@@ -257,7 +264,7 @@ async fn connections_wait_while_systemd_restarts_the_sidecar() {
         Err(reason) => return skip(reason),
     };
     machine.run(CONTROLLER);
-    machine.until("the controller gives a token", TOKEN).await;
+    machine.until("the controller issues a token", TOKEN).await;
     machine.run(SIDECAR);
 
     let pid = "systemctl show --property MainPID --value maille-proxy";
@@ -271,7 +278,7 @@ async fn connections_wait_while_systemd_restarts_the_sidecar() {
         let before = machine.run(pid).trim().to_owned();
         let (stop, task) = machine.spawn_connect_loop();
         machine.run(restart);
-        // It may be ready a moment before systemd hears that it has started.
+        // The sidecar may be ready shortly before systemd is notified.
         let is_back = format!(
             "pid=$({pid}); test $pid != 0; test $pid != {before}; maille-proxy await; systemctl is-active maille-proxy"
         );
@@ -280,7 +287,7 @@ async fn connections_wait_while_systemd_restarts_the_sidecar() {
         let result = task.join().unwrap();
         longest = result.unwrap_or_else(|error| panic!("{restart}: {error}"));
     }
-    // systemd lets a second pass after a kill, in which there is no sidecar.
+    // systemd waits a second after a kill before it restarts the sidecar.
     assert!(longest > Duration::from_millis(500), "{longest:?}");
 
     machine.run("systemctl stop maille-proxy");

@@ -20,8 +20,8 @@ use crate::history::{History, Operation};
 
 /// Few registers, so that operations conflict.
 const KEYS: u32 = 3;
-/// Each controller has a writer and two readers. A reader of its own keeps querying a deposed
-/// leader while the writes there hang.
+/// Each controller has a writer and two readers. Separate readers keep querying a deposed leader
+/// while its writes hang.
 const ROLES: [Role; 3] = [Role::Writer, Role::Reader, Role::Reader];
 /// Longer than most faults, so that requests also span their end.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
@@ -74,7 +74,7 @@ impl Clients {
         Clients { shared, tasks }
     }
 
-    /// Waits until so many writes have been acknowledged.
+    /// Waits until `count` writes have been acknowledged.
     pub(crate) async fn wait_for_writes(&self, count: u64) -> anyhow::Result<()> {
         wait::until("writes are acknowledged", WRITES_TIMEOUT, async || {
             let acknowledged = self.shared.acknowledged.load(Ordering::Relaxed);

@@ -78,7 +78,7 @@ pub(crate) struct Testbed {
 }
 
 impl Testbed {
-    /// Starts the cluster. Returns `None`, and skips the test, without the right to do so.
+    /// Starts the cluster. Skips the test and returns `None` without the required privileges.
     pub(crate) async fn start() -> anyhow::Result<Option<Testbed>> {
         let probe = ["--net", "iptables", "-S"];
         let probe = Command::new("unshare").args(probe).output();
@@ -161,7 +161,7 @@ impl Testbed {
         .await
     }
 
-    /// Partitions a follower from the others for good.
+    /// Partitions a follower from the others permanently.
     pub(crate) async fn isolate_follower(&mut self) -> anyhow::Result<()> {
         let leader = self.converged().await?;
         let follower = (leader + 1) % SIZE;
@@ -175,7 +175,7 @@ impl Testbed {
         let victim = (leader + usize::from(!random.random_bool(LEADER_SHARE))) % SIZE;
         let others = [(victim + 1) % SIZE, (victim + 2) % SIZE];
         let duration = Duration::from_millis(random.random_range(FAULT_MILLIS));
-        eprintln!("{fault:?}: c{victim}, while c{leader} leads");
+        eprintln!("{fault:?}: c{victim}, while c{leader} is the leader");
         match fault {
             Fault::Kill => {
                 self.controllers.remove(victim).kill().await?;

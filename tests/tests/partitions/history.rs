@@ -1,4 +1,4 @@
-//! The recorded operations, and Porcupine's verdict on them.
+//! The history of operations, and its linearizability check with Porcupine.
 
 use std::collections::BTreeSet;
 use std::path::Path;

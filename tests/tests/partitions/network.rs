@@ -31,7 +31,7 @@ impl Namespace {
     async fn new(directory: &Path) -> anyhow::Result<Namespace> {
         let arguments = ["--net", "sleep", LIFETIME_SECONDS];
         let holder = Process::start("namespace", directory, Path::new("unshare"), &arguments)?;
-        let pid = holder.pid().context("it has just started")?;
+        let pid = holder.pid().context("the process has exited")?;
         // Until then, commands that enter the holder's namespace would change the machine's.
         wait::until("the namespace exists", TIMEOUT, async || {
             let current = std::fs::read_link("/proc/self/ns/net")?;

@@ -130,7 +130,7 @@ fn versioned(version: u32) -> String {
     route("app", &json!([rule, {"backendRefs": backends}]))
 }
 
-/// Waits until so many clients are connected and up to date, and returns their streams.
+/// Waits until `count` clients are connected and up to date, and returns their streams.
 async fn wait_for_clients(cluster: &Cluster, count: usize) -> anyhow::Result<Vec<Value>> {
     wait::until_slow("all clients have reconnected", PUSH_TIMEOUT, async || {
         let output = cluster.cli(&["proxies", "--output", "json"]).await?;

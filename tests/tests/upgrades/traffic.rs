@@ -23,7 +23,7 @@ const REQUEST_INTERVAL: Duration = Duration::from_millis(5);
 const REQUESTS_PER_STEP: u64 = 200;
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The sidecars of `old` stay released, those of `new` are current, and those of `rolling` are
-/// replaced. A released and a current caller each call all three.
+/// replaced. A released and a current client each call all three.
 const SERVICES: [&str; 3] = ["old", "new", "rolling"];
 
 struct Server {
@@ -150,7 +150,11 @@ impl RunningMesh {
     /// to read the identity that the other release stored.
     async fn replace_sidecars(&mut self, to: &Binaries) -> anyhow::Result<()> {
         for server in &mut self.servers[2..] {
-            let process = server.sidecar.process.take().context("it runs")?;
+            let process = server
+                .sidecar
+                .process
+                .take()
+                .context("the sidecar is not running")?;
             ensure!(process.stop(TIMEOUT).await?.success());
             let before = server.application.requests();
             server.sidecar.restart_as(&to.proxy()).await?;

@@ -1,5 +1,5 @@
-//! Envoys as pods' sidecars, beside native ones: mutual TLS in every direction, to pods' own addresses too, and neither new pods nor an Envoy that is killed
-//! cost a request.
+//! Envoy sidecars alongside native ones: mTLS works in every direction and to pod IPs, and no
+//! request fails when pods are replaced or an Envoy is killed.
 
 use std::path::Path;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 const NATIVE: &str = "native";
 const ENVOY: &str = "envoy";
-/// Where a caller is, how it is called, which namespace's server it calls, and how often a second.
+/// The clients, as (namespace, name, target namespace, requests per second).
 const CLIENTS: [(&str, &str, &str, f64); 3] = [
     (NATIVE, "to-envoy", ENVOY, 20.0),
     (ENVOY, "to-native", NATIVE, 20.0),
@@ -20,7 +20,7 @@ const CLIENTS: [(&str, &str, &str, f64); 3] = [
 const VALUES: &str = "--set=image.tag=dev,image.pullPolicy=Never,storage.memory=true,replicas=1,injector.envoyImage=localhost/envoy:dev";
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The control plane, and a namespace for each kind of sidecar.
+/// Installs the control plane and creates a namespace for each kind of sidecar.
 async fn install(cluster: &Kubernetes) -> anyhow::Result<()> {
     let namespace = |name: &str| {
         let metadata = json!({
@@ -43,7 +43,7 @@ async fn install(cluster: &Kubernetes) -> anyhow::Result<()> {
     cluster.apply(&strict.to_string()).await
 }
 
-/// A server whose one pod has a name of its own, behind a headless service.
+/// Returns a `StatefulSet` with one pod behind a headless Service.
 fn stateful_server(name: &str) -> Vec<Value> {
     let mut objects = server(name, 1);
     objects[1]["kind"] = json!("StatefulSet");
@@ -52,10 +52,10 @@ fn stateful_server(name: &str) -> Vec<Value> {
     objects
 }
 
-/// Servers of both kinds, and who calls them.
+/// Deploys servers and clients with both kinds of sidecar.
 async fn deploy_workloads(cluster: &Kubernetes) -> anyhow::Result<()> {
     for namespace in [NATIVE, ENVOY] {
-        // The application ends at once when it is told to. An Envoy that finds nobody behind it says so with a status of its own.
+        // The application exits immediately on SIGTERM. Envoy then responds with a gateway error.
         let on = [
             "reset",
             "connect-failure",
@@ -87,7 +87,7 @@ async fn deploy_workloads(cluster: &Kubernetes) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What an application is answered at an address, called out of the pod of a deployment.
+/// Sends a request to `address` from a pod of a Deployment, and returns the response body.
 async fn fetch(
     cluster: &Kubernetes,
     [namespace, deployment]: [&str; 2],
@@ -103,11 +103,11 @@ async fn fetch(
     cluster.kubectl(&fetch).await
 }
 
-/// What is called by a pod's own address is counted under the pod and its service.
+/// Checks that a request to a pod's IP is counted under the pod and its Service.
 async fn check_pod_stats(cluster: &Kubernetes) -> anyhow::Result<()> {
     let address = format!("db-0.db.{NATIVE}:8080");
     fetch(cluster, [NATIVE, "to-envoy"], &address).await?;
-    wait::until_slow("the call is counted", TIMEOUT, async || {
+    wait::until_slow("the request is counted", TIMEOUT, async || {
         let args = ["-o", "json", "stat", "-n", NATIVE, "svc/db-0"];
         let stats: Value = serde_json::from_str(&cluster.maille(&args).await?)?;
         let row = &stats["loads"][0];
@@ -119,23 +119,25 @@ async fn check_pod_stats(cluster: &Kubernetes) -> anyhow::Result<()> {
     .await
 }
 
-/// Behind an Envoy, servers are called by their headless services' names and by their pods' own; they know who calls.
+/// Checks that a client behind Envoy reaches servers by headless Service name and by pod name, and
+/// that they see its identity.
 async fn check_headless_services(cluster: &Kubernetes) -> anyhow::Result<()> {
     let client_id = format!("spiffe://cluster.local/ns/{ENVOY}/sa/to-native");
     for namespace in [NATIVE, ENVOY] {
         for name in ["db", "db-0.db"] {
-            // What listens there: DNS answers the pod's address, and the service changes no port.
+            // DNS returns the pod's IP and a headless Service maps no ports, so use the container
+            // port.
             let address = format!("{name}.{namespace}:8080");
             let body = fetch(cluster, [ENVOY, "to-native"], &address).await?;
             let response: Value = serde_json::from_str(&body)?;
             let is_expected = response["server"] == "db-0" && body.contains(&client_id);
-            ensure!(is_expected, "{name} of {namespace}: {body}");
+            ensure!(is_expected, "{name}.{namespace}: {body}");
         }
     }
     Ok(())
 }
 
-/// Work that calls the other kind's server, and is done then.
+/// Runs a Job behind Envoy that calls the native server, and waits until it completes.
 async fn run_job(cluster: &Kubernetes, pods: &mut PodWatcher) -> anyhow::Result<()> {
     let command = "/usr/bin/maille dev-app fetch --address=api.native:80 --path=/ --limit=60";
     let container = json!({
@@ -159,14 +161,15 @@ async fn run_job(cluster: &Kubernetes, pods: &mut PodWatcher) -> anyhow::Result<
         ensure!(is_done, "{status:?}");
         Ok(())
     };
-    pods.until("the work is done", TIMEOUT, done).await
+    pods.until("the job completes", TIMEOUT, done).await
 }
 
 fn counter(counts: &Value, field: &str) -> anyhow::Result<u64> {
-    counts[field].as_u64().context("it is counted")
+    counts[field].as_u64().context("the counter is missing")
 }
 
-/// Waits until every caller has got so many more answers, from servers that know who calls, and says what has failed for good so far.
+/// Waits until every client has `additional` further responses from servers that saw its identity.
+/// Returns the number of requests that have failed so far.
 async fn wait_for_responses(cluster: &Kubernetes, additional: u64) -> anyhow::Result<u64> {
     let mut failed = 0;
     for (namespace, name, ..) in CLIENTS {
@@ -176,25 +179,27 @@ async fn wait_for_responses(cluster: &Kubernetes, additional: u64) -> anyhow::Re
             let responses = counts["identities"][&identity].as_u64().unwrap_or_default();
             anyhow::Ok((responses, counts))
         };
-        let initial = wait::until_slow("it has counted", TIMEOUT, sample).await?.0;
+        let initial = wait::until_slow("the client reports its counts", TIMEOUT, sample)
+            .await?
+            .0;
         let condition = format!("{name} of {namespace} is answered");
         let counts = wait::until_slow(&condition, TIMEOUT, async || {
             let (responses, counts) = sample().await?;
             ensure!(
                 responses >= initial + additional,
-                "{initial} answers before, now {counts}"
+                "{initial} responses before, now {counts}"
             );
             Ok(counts)
         })
         .await?;
         let lost = counter(&counts, "failed")? + counter(&counts, "refused")?;
-        eprintln!("{name} of {namespace}: {lost} of {} failed", counts["sent"]);
+        eprintln!("{name} in {namespace}: {lost} of {} failed", counts["sent"]);
         failed += lost;
     }
     Ok(failed)
 }
 
-/// Kills the Envoy of a pod; the kubelet starts it again.
+/// Kills a pod's Envoy and waits until the kubelet restarts it.
 async fn kill_envoy(cluster: &Kubernetes, pods: &mut PodWatcher, app: &str) -> anyhow::Result<()> {
     let restarts = |pods: &PodWatcher| {
         let pod = pods.with_app(app).find(|item| !item.is_deleted)?;
@@ -208,7 +213,7 @@ async fn kill_envoy(cluster: &Kubernetes, pods: &mut PodWatcher, app: &str) -> a
             id,
         ))
     };
-    let (before, _, id) = restarts(pods).context("it has an Envoy")?;
+    let (before, _, id) = restarts(pods).context("the pod has no Envoy")?;
     let id = id.trim_start_matches("containerd://");
     let kill = ["-n", "k8s.io", "tasks", "kill", "-s", "SIGKILL", id];
     let killed = cluster.on_node(Path::new("ctr"), &kill).await?;
@@ -221,16 +226,16 @@ async fn kill_envoy(cluster: &Kubernetes, pods: &mut PodWatcher, app: &str) -> a
         ensure!(is_back, "{now:?}");
         Ok(())
     };
-    pods.until("the Envoy is back", TIMEOUT, restarted).await
+    pods.until("Envoy is restarted", TIMEOUT, restarted).await
 }
 
-/// So many of the servers' pods have gone for good, and two are there.
+/// Checks that `expected` server pods have been deleted and two remain.
 fn check_replaced(pods: &PodWatcher, expected: usize) -> anyhow::Result<()> {
     let gone = pods.with_app("api").filter(|pod| pod.is_deleted).count();
     let running = pods.with_app("api").count() - gone;
     ensure!(
         (gone, running) == (expected, 2),
-        "{gone} are gone, {running} there"
+        "{gone} deleted, {running} remaining"
     );
     Ok(())
 }
@@ -254,9 +259,10 @@ fn envoy_and_native_sidecars_lose_no_request_when_pods_are_replaced() -> anyhow:
             cluster.kubectl(&restart).await?;
         }
         let replaced = |pods: &PodWatcher| check_replaced(pods, 2);
-        pods.until("all is replaced", TIMEOUT, replaced).await?;
+        pods.until("all pods are replaced", TIMEOUT, replaced)
+            .await?;
         let after = wait_for_responses(cluster, 20).await?;
-        ensure!(after == before, "{} calls failed", after - before);
+        ensure!(after == before, "{} requests failed", after - before);
         for namespace in [NATIVE, ENVOY] {
             cluster.await_rollout(namespace, "statefulset/db").await?;
         }
@@ -264,7 +270,7 @@ fn envoy_and_native_sidecars_lose_no_request_when_pods_are_replaced() -> anyhow:
 
         kill_envoy(cluster, &mut pods, "api").await?;
         let after = wait_for_responses(cluster, 20).await?;
-        ensure!(after == before, "{} calls failed", after - before);
+        ensure!(after == before, "{} requests failed", after - before);
 
         run_job(cluster, &mut pods).await?;
         let delete = ["delete", "namespace", ENVOY, "--wait=false"];

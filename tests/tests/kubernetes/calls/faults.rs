@@ -1,4 +1,4 @@
-//! What goes and what breaks while callers call: none of it costs a request. Counted at the callers.
+//! Fault injection under traffic: no fault may fail a request, as counted at the clients.
 
 use std::fs::File;
 use std::os::fd::AsRawFd;
@@ -17,9 +17,9 @@ use serde_json::{Value, json};
 use crate::install::{SYSTEM, prepare_namespace, values, wait_for_rollout};
 
 const SHOP: &str = "shop";
-/// Its pods' sidecars are Envoys.
+/// The namespace with Envoy sidecars.
 const ENVOYS: &str = "envoys";
-/// Where it is, its name, calls a second, and whether each has a connection of its own.
+/// The clients, as (namespace, name, requests per second, new connection for each request).
 const CLIENTS: [(&str, &str, f64, bool); 6] = [
     (SHOP, "busy", 200.0, false),
     (SHOP, "fresh", 10.0, true),
@@ -28,29 +28,30 @@ const CLIENTS: [(&str, &str, f64, bool); 6] = [
     (ENVOYS, "fresh", 10.0, true),
     (ENVOYS, "rare", 0.1, true),
 ];
-/// Calls a service each time that it has not called before. Without a controller it could not.
+/// A client that calls a new service each time, which needs a controller.
 const EXPLORER: &str = "explorer";
 const EXPLORER_RATE: f64 = 0.1;
-/// For twenty minutes.
+/// Enough for twenty minutes.
 const NEW_SERVICES: usize = 120;
-/// Its sidecar is killed while there is no controller, or no API server.
+/// The client whose sidecar is killed while the controllers or the API server are down.
 const VICTIM: (&str, &str, f64, bool) = (SHOP, "victim", 10.0, true);
-/// A server that becomes the application's while there is no controller.
+/// A server that joins the Service while no controller is running.
 const SPARE: &str = "spare";
-/// By then every caller has heard of it, once all controllers are there. How soon it is after the first, `make bench` measures.
+/// Time for a change to reach every client once all controllers are up. `make bench` measures it
+/// from the start of the first controller.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
-/// Between two new pods, while controllers are replaced.
+/// Interval between dry-run pod creations while the controllers are replaced.
 const POD_CREATE_INTERVAL: Duration = Duration::from_millis(100);
-/// For a restarted sidecar to serve again.
+/// Time for a restarted sidecar to serve again.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// How long controllers are absent or unreachable.
+/// Returns how long the controllers are down or unreachable.
 fn outage() -> Duration {
     Duration::from_secs(tier::short_or_full(15, 30))
 }
 
-/// What happens to the cluster.
+/// A fault to inject into the cluster.
 #[derive(Debug, Clone, Copy)]
 enum Fault {
     ApplicationReplaced,
@@ -68,7 +69,7 @@ use Fault::{
 };
 
 impl Fault {
-    /// Brings it about, and waits until all is as it was.
+    /// Injects the fault and waits until the cluster has recovered.
     async fn inject(self, cluster: &mut Kubernetes) -> anyhow::Result<()> {
         match self {
             ApplicationReplaced => replace_app_pods(cluster).await?,
@@ -101,23 +102,27 @@ impl Fault {
                 tokio::time::sleep(Duration::from_secs(seconds)).await;
                 cluster.start_api_server()?;
                 let poll = async || response_count(cluster, VICTIM.1).await;
-                let now = wait::until_slow("the API server answers", SETTLE_TIMEOUT, poll).await?;
-                // Half of the requests sent meanwhile: more than can have come after its return.
-                ensure!(now > before + 5 * seconds, "{now} answers, {before} before");
+                let now = wait::until_slow("the API server responds", SETTLE_TIMEOUT, poll).await?;
+                // Half of the requests sent during the outage: more than can have succeeded since
+                // it ended.
+                ensure!(
+                    now > before + 5 * seconds,
+                    "{now} responses, {before} before"
+                );
             }
         }
         wait_for_rollout(cluster).await
     }
 }
 
-/// New pods of the application; the old ones end at once when they are told to.
+/// Replaces the application's pods. The old ones exit immediately on SIGTERM.
 async fn replace_app_pods(cluster: &Kubernetes) -> anyhow::Result<()> {
     let restart = ["-n", SHOP, "rollout", "restart", "deployment/api"];
     cluster.kubectl(&restart).await?;
     cluster.await_rollout(SHOP, "deployment/api").await
 }
 
-/// Has the API server ask about one new pod after the other. Returns once one is refused.
+/// Creates pods in dry-run mode to exercise the webhook. Returns only when one is rejected.
 async fn create_pods_until_rejected(cluster: &Kubernetes) -> anyhow::Result<()> {
     let pods: Api<Pod> = Api::namespaced(cluster.client().await?, SHOP);
     let pod = json!({
@@ -133,41 +138,49 @@ async fn create_pods_until_rejected(cluster: &Kubernetes) -> anyhow::Result<()> 
     loop {
         interval.tick().await;
         let created = pods.create(&dry_run, &pod).await;
-        created.context("a pod is refused while controllers are replaced")?;
+        created.context("a pod was rejected while controllers were replaced")?;
     }
 }
 
-/// Sidecars go on, one of them is started again, and afterwards all hear of what has changed meanwhile.
+/// Checks that sidecars keep serving without controllers, even across a restart, and later receive
+/// the changes that they missed.
 async fn without_controllers(cluster: &Kubernetes) -> anyhow::Result<()> {
     scale(cluster, "0").await?;
     let join = ["-n", SHOP, "label", "--overwrite", "pod", SPARE, "app=api"];
     cluster.kubectl(&join).await?;
     let killed = find_process(VICTIM.1, "maille-proxy")?;
     kill_process(killed, Signal::KILL)?;
-    // When that is, is up to the kubelet. What was answered before the sidecar's death is told by then.
-    wait::until("a sidecar is started again", SETTLE_TIMEOUT, async || {
+    // The kubelet decides when to restart it. By then, all earlier responses have been reported.
+    wait::until("the sidecar is restarted", SETTLE_TIMEOUT, async || {
         let now = find_process(VICTIM.1, "maille-proxy")?;
-        ensure!(now != killed, "it is still the old one");
+        ensure!(now != killed, "the old process is still running");
         anyhow::Ok(())
     })
     .await?;
     let before = response_count(cluster, VICTIM.1).await?;
     wait::until_slow(
-        "a sidecar is back without a controller",
+        "the sidecar serves again without a controller",
         RESTART_TIMEOUT,
         async || {
             let now = response_count(cluster, VICTIM.1)
                 .await
                 .map_err(|error| error.to_string())?;
-            wait::ensure(now > before + 20, format!("{now} answers, {before} before"))
+            wait::ensure(
+                now > before + 20,
+                format!("{now} responses, {before} before"),
+            )
         },
     )
     .await?;
-    // Only until it was back may it have cost anything.
+    // Requests may fail only until the sidecar is back.
     let lost = failure_count(&cluster.client_tally(SHOP, VICTIM.1).await?)?;
     tokio::time::sleep(outage()).await;
     let later = failure_count(&cluster.client_tally(SHOP, VICTIM.1).await?)?;
-    ensure!(later == lost, "{} calls failed behind it", later - lost);
+    ensure!(
+        later == lost,
+        "{} requests failed after the restart",
+        later - lost
+    );
     scale(cluster, "3").await?;
     wait_for_rollout(cluster).await?;
     wait_until_called(cluster, SPARE).await
@@ -201,17 +214,17 @@ async fn scale(cluster: &Kubernetes, replicas: &str) -> anyhow::Result<()> {
 }
 
 async fn leader(cluster: &Kubernetes) -> anyhow::Result<String> {
-    wait::until_slow("a controller leads", SETTLE_TIMEOUT, async || {
+    wait::until_slow("a leader is elected", SETTLE_TIMEOUT, async || {
         let members = cluster.maille(&["members", "-o", "json"]).await?;
         let members: Vec<Value> = serde_json::from_str(&members)?;
         let leader = members.iter().find(|member| member["role"] == "leader");
         let name = leader.and_then(|member| member["name"].as_str());
-        anyhow::Ok(name.context("none does")?.to_owned())
+        anyhow::Ok(name.context("no leader")?.to_owned())
     })
     .await
 }
 
-/// As a drain of its node does, which asks for leave.
+/// Evicts a pod through the Eviction API, as a node drain does.
 async fn evict(cluster: &Kubernetes, pod: &str) -> anyhow::Result<()> {
     let pods: Api<Pod> = Api::namespaced(cluster.client().await?, SYSTEM);
     wait::until("an eviction is allowed", SETTLE_TIMEOUT, async || {
@@ -221,9 +234,9 @@ async fn evict(cluster: &Kubernetes, pod: &str) -> anyhow::Result<()> {
     .map(drop)
 }
 
-/// The controller that tells a caller's sidecar what holds.
+/// Returns the controller that a client's sidecar is connected to.
 async fn controller_of(cluster: &Kubernetes, caller: &str) -> anyhow::Result<String> {
-    wait::until_slow("its sidecar is connected", SETTLE_TIMEOUT, async || {
+    wait::until_slow("the sidecar is connected", SETTLE_TIMEOUT, async || {
         let proxies = cluster.maille(&["proxies", "-o", "json"]).await?;
         let proxies: Vec<Value> = serde_json::from_str(&proxies)?;
         let is_client = |proxy: &&Value| {
@@ -233,16 +246,21 @@ async fn controller_of(cluster: &Kubernetes, caller: &str) -> anyhow::Result<Str
         let proxy = proxies.iter().find(is_client);
         let controller = proxy.and_then(|proxy| proxy["controller"].as_str());
         let controller = controller.filter(|name| !name.is_empty());
-        anyhow::Ok(controller.context("it has no stream")?.to_owned())
+        anyhow::Ok(
+            controller
+                .context("the sidecar has no xDS stream")?
+                .to_owned(),
+        )
     })
     .await
 }
 
-/// Nothing that a caller's controller sends or is sent arrives, and nobody is told; meanwhile the application's pods are replaced.
+/// Silently drops all packets of a client's controller while the application's pods are replaced.
 async fn partition_controller(cluster: &Kubernetes) -> anyhow::Result<()> {
     let controller = controller_of(cluster, CLIENTS[0].1).await?;
     let pid = find_process(&controller, "maille-controller")?;
-    // Held: the kubelet may take a silent controller for dead, and start another process in the same network.
+    // Keep the namespace open: the kubelet may replace the unresponsive process with a new one in
+    // the same network namespace.
     let netns = File::open(format!("/proc/{}/ns/net", pid.as_raw_nonzero()))?;
     let network = format!(
         "--net=/proc/{}/fd/{}",
@@ -268,35 +286,37 @@ async fn partition_controller(cluster: &Kubernetes) -> anyhow::Result<()> {
 
 async fn response_count(cluster: &Kubernetes, caller: &str) -> anyhow::Result<u64> {
     let stats = cluster.client_tally(SHOP, caller).await?;
-    stats["ok"].as_u64().context("answers are counted")
+    stats["ok"]
+        .as_u64()
+        .context("the response counter is missing")
 }
 
-/// Waits until everybody who calls often has been answered by this server, too.
+/// Waits until every high-rate client has received a response from `server`.
 async fn wait_until_called(cluster: &Kubernetes, server: &str) -> anyhow::Result<()> {
     let condition = format!("{server} is known to all callers");
     wait::until_slow(&condition, PROPAGATION_TIMEOUT, async || {
         for (namespace, name, rate, _) in CLIENTS {
             let stats = cluster.client_tally(namespace, name).await?;
             let is_called = !stats["servers"][server].is_null();
-            ensure!(is_called || rate < 1.0, "{name} of {namespace}: {stats}");
+            ensure!(is_called || rate < 1.0, "{name} in {namespace}: {stats}");
         }
         anyhow::Ok(())
     })
     .await
 }
 
-/// What has failed of a caller's calls.
+/// Returns the number of a client's failed and refused requests.
 fn failure_count(stats: &Value) -> anyhow::Result<u64> {
-    let number = |field: &str| stats[field].as_u64().context("it is counted");
+    let number = |field: &str| stats[field].as_u64().context("the counter is missing");
     Ok(number("failed")? + number("refused")?)
 }
 
-/// What the callers have sent, and what of it has failed.
+/// Returns each client's sent count, failed count and errors.
 async fn counts(cluster: &Kubernetes) -> anyhow::Result<Vec<(u64, u64, Value)>> {
     let mut counts = Vec::new();
     for (namespace, name, ..) in CLIENTS {
         let stats = cluster.client_tally(namespace, name).await?;
-        let sent = stats["sent"].as_u64().context("it is counted")?;
+        let sent = stats["sent"].as_u64().context("the counter is missing")?;
         counts.push((sent, failure_count(&stats)?, stats["errors"].clone()));
     }
     Ok(counts)
@@ -338,7 +358,7 @@ async fn set_up(cluster: &Kubernetes) -> anyhow::Result<()> {
     start_explorers(cluster).await
 }
 
-/// Has services called that are new to their caller, for as long as there are controllers.
+/// Starts clients that call a new service each time. They can run only while controllers do.
 async fn start_explorers(cluster: &Kubernetes) -> anyhow::Result<()> {
     let service = |number: usize| {
         json!({
@@ -360,7 +380,7 @@ async fn start_explorers(cluster: &Kubernetes) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What came of it.
+/// Checks that no explorer request failed, and deletes the explorers.
 async fn stop_explorers(cluster: &Kubernetes) -> anyhow::Result<()> {
     for namespace in [SHOP, ENVOYS] {
         let stats = cluster.client_tally(namespace, EXPLORER).await?;

@@ -1,5 +1,5 @@
-//! What a newcomer types: check, install by the command line or by Helm, mark, restart. From then on every call goes over mutual TLS, no program has
-//! changed, and a policy says who may call.
+//! Getting started: check, install with the CLI or Helm, label a namespace, restart. Unmodified
+//! applications then use mTLS, and an authorization policy restricts the clients.
 
 use std::time::{Duration, Instant};
 
@@ -12,24 +12,25 @@ use crate::cli::wait_for_label;
 use crate::install::{SYSTEM, install, members, wait_for_rollout};
 
 const SHOP: &str = "shop";
-/// Nobody marks it.
+/// A namespace without injection.
 const DESK: &str = "desk";
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
-/// The laboratory's images are not pulled, and it has no volumes to give.
+/// The test cluster cannot pull images or provision volumes.
 const VALUES: &str = "--set=image.tag=dev,image.pullPolicy=Never,storage.memory=true";
-/// What all controllers keep their things in, each in a folder.
+/// The volume claim that all controllers share, each with its own directory.
 const CLAIM: &str = "controllers";
-/// So many answers more show that calls go on.
+/// The number of further responses that shows that traffic is flowing.
 const MIN_RESPONSES: u64 = 20;
 
-/// How a caller is seen that has no sidecar, or whose server has none.
+/// The identity reported when the client or the server has no sidecar.
 pub(crate) const NO_IDENTITY: &str = "-";
 
 pub(crate) fn identity(namespace: &str, account: &str) -> String {
     format!("spiffe://cluster.local/ns/{namespace}/sa/{account}")
 }
 
-/// Waits until a caller has more than so many answers from servers that saw this identity; answers what it has counted by then.
+/// Waits until a client has more than `threshold` responses from servers that saw `identity`.
+/// Returns the client's counts.
 pub(crate) async fn wait_for_responses(
     cluster: &Kubernetes,
     [namespace, caller]: [&str; 2],
@@ -40,17 +41,17 @@ pub(crate) async fn wait_for_responses(
     wait::until_slow(&condition, SETTLE_TIMEOUT, async || {
         let counts = cluster.client_tally(namespace, caller).await?;
         let responses = counts["identities"][identity].as_u64().unwrap_or_default();
-        ensure!(responses > threshold, "{responses} answers of {counts}");
+        ensure!(responses > threshold, "{responses} responses in {counts}");
         Ok(counts)
     })
     .await
 }
 
-/// A server and its caller, from before there is a mesh.
+/// Deploys a server and its client before the mesh is installed.
 async fn deploy_shop(cluster: &Kubernetes) -> anyhow::Result<()> {
     cluster.kubectl(&["create", "namespace", SHOP]).await?;
     let mut shop = server("api", 2);
-    // Its pods from before the mesh wait for Kubernetes' own routing before they end, as any that is to lose no request without one.
+    // Without a mesh, a terminating pod must wait for Kubernetes to stop routing to it.
     shop[1]["spec"]["template"]["spec"]["containers"][0]["lifecycle"] =
         json!({"preStop": {"sleep": {"seconds": 5}}});
     shop.extend(caller("web", "api.shop:80", 20.0, false));
@@ -60,13 +61,13 @@ async fn deploy_shop(cluster: &Kubernetes) -> anyhow::Result<()> {
     result.map(drop)
 }
 
-/// Marks the namespace, by `label` or `annotate`, and restarts what is there.
+/// Enables injection with `kubectl label` or `kubectl annotate`, and restarts the workloads.
 async fn mesh_shop(cluster: &Kubernetes, verb: &str) -> anyhow::Result<()> {
     let start = Instant::now();
     cluster
         .kubectl(&[verb, "namespace", SHOP, "maille.dev/inject=enabled"])
         .await?;
-    // A label counts at once, an annotation when the controllers have written the label for it.
+    // A label applies immediately, an annotation only once the controllers have added the label.
     if verb == "annotate" {
         wait_for_label(cluster, SHOP).await?;
     }
@@ -75,7 +76,7 @@ async fn mesh_shop(cluster: &Kubernetes, verb: &str) -> anyhow::Result<()> {
         .await?;
     let counts = wait_for_responses(cluster, [SHOP, "web"], &identity(SHOP, "web"), 0).await?;
     eprintln!(
-        "from the mark to the first call over mutual TLS: {:.1} s",
+        "from enabling injection to the first mTLS request: {:.1} s",
         start.elapsed().as_secs_f64()
     );
     ensure!(counts["failed"] == 0, "{counts}");
@@ -85,18 +86,18 @@ async fn mesh_shop(cluster: &Kubernetes, verb: &str) -> anyhow::Result<()> {
     cluster.maille(&["check", "--proxy"]).await.map(drop)
 }
 
-/// The shop's own caller goes on as if nothing had happened.
+/// Checks that the `web` client keeps getting responses and has had no failure.
 async fn check_no_failures(cluster: &Kubernetes) -> anyhow::Result<()> {
     let (web, identity) = ([SHOP, "web"], identity(SHOP, "web"));
     let before = wait_for_responses(cluster, web, &identity, 0).await?;
     let before = before["identities"][&identity].as_u64();
-    let before = before.context("answers are counted")?;
+    let before = before.context("the response counter is missing")?;
     let counts = wait_for_responses(cluster, web, &identity, before + MIN_RESPONSES).await?;
     ensure!(counts["failed"] == 0 && counts["refused"] == 0, "{counts}");
     Ok(())
 }
 
-/// A caller that has its sidecar from its file, not by a mark.
+/// Deploys a client whose sidecar comes from `maille inject --manual`.
 async fn deploy_guest(cluster: &Kubernetes) -> anyhow::Result<()> {
     cluster.kubectl(&["create", "namespace", DESK]).await?;
     let file = cluster.directory().join("guest.json");
@@ -109,7 +110,7 @@ async fn deploy_guest(cluster: &Kubernetes) -> anyhow::Result<()> {
     result.map(drop)
 }
 
-/// Lets nobody but `web` call the shop's server. A policy that cannot be read is refused before it is there.
+/// Allows only `web` to call the server, after checking that an invalid policy is rejected.
 async fn deny_guests(cluster: &Kubernetes) -> anyhow::Result<()> {
     let only = |identity: &str| {
         let rule = json!({"from": [{"identities": [identity]}]});
@@ -119,12 +120,14 @@ async fn deny_guests(cluster: &Kubernetes) -> anyhow::Result<()> {
         })]
     };
     let error = cluster.apply_in(SHOP, only("web")).await.err();
-    let error = error.context("nobody is called `web`")?.to_string();
+    let error = error
+        .context("the invalid identity `web` was accepted")?
+        .to_string();
     let field = "spec.rules[0].from[0].identities[0]: `web` is not a valid SPIFFE ID";
     ensure!(error.contains(field), "{error}");
 
     cluster.apply_in(SHOP, only(&identity(SHOP, "web"))).await?;
-    wait::until_slow("the guest is refused", SETTLE_TIMEOUT, async || {
+    wait::until_slow("the guest is denied", SETTLE_TIMEOUT, async || {
         let counts = cluster.client_tally(DESK, "guest").await?;
         let refused = counts["refused"].as_u64().unwrap_or_default();
         ensure!(refused > MIN_RESPONSES, "{counts}");
@@ -134,7 +137,7 @@ async fn deny_guests(cluster: &Kubernetes) -> anyhow::Result<()> {
     check_no_failures(cluster).await
 }
 
-/// A controller that has lost everything is filled by the others, to whom it is a new one.
+/// Checks that a controller that lost its data rejoins as a new member.
 async fn replace_controller(cluster: &Kubernetes) -> anyhow::Result<()> {
     let lost = "maille-controller-2";
     let before = members(cluster).await?;
@@ -162,7 +165,7 @@ fn five_commands_enable_mtls() -> anyhow::Result<()> {
         mesh_shop(cluster, "label").await?;
         deploy_guest(cluster).await?;
         deny_guests(cluster).await?;
-        // There are no volumes.
+        // Storage is in memory, so deleting the pod loses its data.
         replace_controller(cluster).await
     })
 }

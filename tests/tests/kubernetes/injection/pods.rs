@@ -1,11 +1,12 @@
-//! Random pods over the whole of the API's shape: most of them good, some not, some with fields that no Kubernetes has.
+//! Random pod generator that covers the pod API. Most pods are valid, some are invalid, and some
+//! have unknown fields.
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Map, Value, json};
 
-/// How many of a hundred places hold something that the API server refuses.
+/// The chance, in percent, of each value that the API server rejects.
 const INVALID_PERCENT: u32 = 1;
 
 pub(super) struct PodGenerator {
@@ -13,7 +14,7 @@ pub(super) struct PodGenerator {
     number: usize,
 }
 
-/// The fields of an object, each there or not.
+/// The optional fields of an object.
 #[derive(Default)]
 struct Fields(Map<String, Value>);
 
@@ -33,7 +34,7 @@ impl PodGenerator {
         values.choose(&mut self.random).cloned().unwrap_or_default()
     }
 
-    /// Sets a field in so many of a hundred cases to one of these.
+    /// Sets a field to a random one of `values`, with a chance of `percent`.
     fn maybe_set(&mut self, fields: &mut Fields, percent: u32, name: &str, values: &[Value]) {
         if self.chance(percent) {
             let value = self.choose(values);
@@ -91,7 +92,7 @@ impl PodGenerator {
         pod
     }
 
-    /// Where it runs, and what it shares with the node.
+    /// Sets the fields for scheduling and host namespaces.
     fn scheduling(&mut self, fields: &mut Fields) {
         let invalid = INVALID_PERCENT;
         let tolerations = [
@@ -138,7 +139,7 @@ impl PodGenerator {
         self.maybe_set(fields, invalid, "nodeName", &[json!("No Name")]);
     }
 
-    /// How it starts, ends and is known.
+    /// Sets the fields for lifecycle, DNS, security and resources.
     fn runtime(&mut self, fields: &mut Fields) {
         let policies = [json!("Always"), json!("Never"), json!("OnFailure")];
         self.maybe_set(fields, 50, "restartPolicy", &policies);
@@ -217,7 +218,8 @@ impl PodGenerator {
         (0..count).map(volume).collect()
     }
 
-    /// `stays`: it runs as long as the pod, so that it may have probes and hooks.
+    /// `long_running` means that the container runs as long as the pod, so it may have probes and
+    /// hooks.
     fn container(&mut self, name: &str, volumes: &[String], long_running: bool) -> Value {
         let mut fields = Fields::default();
         fields.0.insert("name".to_owned(), json!(name));

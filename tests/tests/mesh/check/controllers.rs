@@ -1,4 +1,4 @@
-//! Controllers that are dead, lag, or do not belong together.
+//! Controllers that are down, lagging, or from different clusters.
 
 use anyhow::{Context, ensure};
 use futures_util::future::try_join_all;
@@ -59,7 +59,7 @@ async fn dead_controllers_fail_the_right_checks_and_leave_no_false_ok() -> anyho
     write_many(&cluster, leader).await?;
     check.fails("members-current", &[&name]).await?;
 
-    // The survivor was the leader, and still says so. The very next run must not believe it.
+    // The survivor still claims to be the leader. The very next check must not trust that.
     cluster.kill(second).await?;
     let lost = check.run().await?;
     lost.expect(
@@ -73,7 +73,7 @@ async fn dead_controllers_fail_the_right_checks_and_leave_no_false_ok() -> anyho
         "{lost:#?}"
     );
 
-    // After a restart it cannot get an issuing certificate. Its key is correct all the same.
+    // After a restart it cannot get an issuing certificate, although its key is correct.
     cluster.kill(leader).await?;
     cluster.start(leader)?;
     let restarted = check.fails("one-leader", &["quorum"]).await?;
@@ -96,7 +96,7 @@ async fn controllers_with_different_states_are_reported() -> anyhow::Result<()> 
     let check = Checker::new("--socket", &socket(&one, 0)).with_args(&["--socket", &second]);
     check.fails("one-cluster", &["different clusters"]).await?;
 
-    // Writes to whichever is behind, until both have the same mesh index.
+    // Write to the cluster with the lower mesh index until both indexes are equal.
     let mut indices = [0, 1];
     let mut writes = 0;
     while indices[0] != indices[1] {

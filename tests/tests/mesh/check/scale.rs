@@ -22,7 +22,9 @@ const CPU_SLACK: Duration = Duration::from_millis(50);
 /// Returns the controller's CPU time for one round of commands, and its peak growth in KiB.
 async fn cost(cluster: &Cluster, label: &str) -> anyhow::Result<(Duration, u64)> {
     let process = cluster.controllers[0].process.as_ref();
-    let pid = process.and_then(Process::pid).context("it runs")?;
+    let pid = process
+        .and_then(Process::pid)
+        .context("the controller is not running")?;
     proc_stats::reset_peak(pid)?;
     let resident = proc_stats::memory(pid)?;
     let mut cheapest = Duration::MAX;

@@ -31,13 +31,19 @@ async fn unhealthy_services_and_outdated_or_absent_proxies_are_reported() -> any
     check.warns("proxies-read", &words).await?;
 
     // The application exits, and its sidecar's health check fails.
-    let mut server = mesh.servers.remove("one").context("it was started")?;
+    let mut server = mesh
+        .servers
+        .remove("one")
+        .context("the server is missing")?;
     drop(server.application);
     let words = ["shop/one, shop/typo:"];
     check.warns("services-healthy", &words).await?;
 
     let process = server.sidecar.process.take();
-    process.context("it runs")?.kill().await?;
+    process
+        .context("the sidecar is not running")?
+        .kill()
+        .await?;
     let words = ["shop/one", "start it, or check its log"];
     check.fails("proxies-connected", &words).await.map(drop)
 }

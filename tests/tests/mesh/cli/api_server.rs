@@ -15,7 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
-/// What the server saw of a request.
+/// A request as the server received it.
 #[derive(Clone, Debug)]
 pub(super) struct RecordedRequest {
     pub(super) target: String,

@@ -136,7 +136,7 @@ async fn a_failing_exec_plugin_runs_once_and_reveals_no_secrets() {
 
 #[tokio::test]
 async fn an_exec_plugin_runs_again_only_when_its_token_has_expired() {
-    // Each run prints another token.
+    // Each run prints a different token.
     let script = r#"echo "$1" | sed "s/NUMBER/$(wc -l <"$RUNS")/""#;
     let tokens = async |expiry: &str| {
         let output = json!({"token": "tNUMBER", "expirationTimestamp": expiry});

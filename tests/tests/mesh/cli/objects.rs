@@ -90,7 +90,7 @@ async fn apply_takes_a_namespace_a_tree_and_a_client_dry_run() {
         "invalid --namespace",
     )
     .await;
-    // MeshSettings belong to no namespace of the user's.
+    // `MeshSettings` are not in a user's namespace.
     let settings = object_in("maille-system", "MeshSettings", "default", &json!({}));
     let settings = write(cluster, "settings.json", &settings);
     run(

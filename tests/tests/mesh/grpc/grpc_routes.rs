@@ -1,4 +1,4 @@
-//! `GRPCRoute` with real gRPC programs: as clients that speak xDS, and behind sidecars of both kinds.
+//! `GRPCRoute` with real gRPC apps, both proxyless and behind each kind of sidecar.
 
 use maille_tests::binaries::GrpcLibrary;
 use maille_tests::cluster::Cluster;

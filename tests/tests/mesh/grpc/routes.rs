@@ -1,4 +1,5 @@
-//! Routes and policies as a program with gRPC's xDS keeps them: one case for each line of the table in `docs/reference/client-support.md`.
+//! Routes and policies in proxyless gRPC apps: one case for each row of the table in
+//! `docs/reference/client-support.md`.
 
 use std::time::Duration;
 
@@ -12,10 +13,10 @@ use maille_tests::grpc_apps::{self, GrpcCall, GrpcServer, Tally, call_until, tar
 
 super::for_each_library!(routes_and_policies_take_effect);
 
-/// At a true share of 10 % the standard deviation of 2,000 draws is 0.7 points: five of them are 3.4.
+/// Five standard deviations: at a share of 10%, that of 2,000 samples is 0.7 percentage points.
 const TOLERANCE: f64 = 0.034;
 
-/// The service, what is written of it, how it is called, and what must come of that.
+/// A Service with its route rules or policy, the call's arguments, and a check of the result.
 struct Case {
     name: &'static str,
     rules: Option<Value>,
@@ -58,7 +59,7 @@ fn backend_refs(name: &str) -> Value {
     json!([{"name": name, "port": 80}])
 }
 
-/// What is matched goes to `two`, all else to `one`.
+/// Returns rules that send matching calls to `two` and all others to `one`.
 fn matching(condition: &Value) -> Value {
     json!([
         {"matches": [condition], "backendRefs": backend_refs("two")},
@@ -169,7 +170,7 @@ fn policies() -> Vec<Case> {
             "--count 40 --connections 8 --header x-delay:100",
             |counts| counts.ok > 0 && counts.failed > 0 && counts.refused == 0,
         ),
-        // A third of all calls would fail.
+        // Without ejection, a third of the calls would fail.
         policy_case(
             "ejecting",
             ejecting,
@@ -190,7 +191,8 @@ async fn routes_and_policies_take_effect(library: GrpcLibrary) -> anyhow::Result
     let plan = SidecarSpec::client(NAMESPACE, "caller").with_kind(SidecarKind::Grpc);
     let client = Sidecar::start(&cluster, plan).await?;
     let mut servers = Vec::new();
-    // Behind sidecars: a server of grpcio 1.85.1 that has xDS in it aborts where a call ends in an error before it has sent anything.
+    // Use sidecars: an xDS server of grpcio 1.85.1 aborts if a call fails before it has sent
+    // anything.
     for name in ["one", "two", "three"] {
         let plan = grpc_apps::plan(name, SidecarKind::Native).label("app", "pool");
         servers.push(GrpcServer::start(&cluster, plan.label("own", name), library).await?);

@@ -1,4 +1,4 @@
-//! Idle connections: what each costs while it is there, and that all of it is given back.
+//! Idle connections: the memory that each uses, and its release when they close.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -12,23 +12,25 @@ use tokio::net::TcpStream;
 
 use super::report_memory;
 
-/// What a connection may cost that has said nothing: its socket and a task of two kilobytes.
+/// The budget of a connection that has sent nothing: its socket and a 2 KiB task.
 const UNUSED_KIB: u64 = 5;
-/// One that has had a request too: HTTP/1's two buffers of 8 KiB and the room for the next request.
+/// The budget after one request: two 8 KiB HTTP/1 buffers and space for the next request.
 const KEEP_ALIVE_KIB: u64 = 40;
-/// Freed memory is given back within seconds; the machine may be busy.
+/// Freed memory is released within seconds, but the machine may be busy.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(60);
-/// What a process that has been busy keeps: pools, metrics, the allocator's own.
+/// Memory retained after load: pools, metrics and allocator overhead.
 const RETAINED_KIB: u64 = 8 * 1024;
 
-/// The sockets that the proxy has open, among other descriptors.
+/// Counts the proxy's open file descriptors, including its sockets.
 fn open_fds(mesh: &Mesh) -> anyhow::Result<usize> {
     let process = mesh.caller.process.as_ref();
-    let pid = process.and_then(Process::pid).context("it runs")?;
+    let pid = process
+        .and_then(Process::pid)
+        .context("the proxy is not running")?;
     Ok(std::fs::read_dir(format!("/proc/{pid}/fd"))?.count())
 }
 
-/// One request on a connection; its answer is left unread but for the beginning.
+/// Sends one request and reads only the status line of the response.
 async fn request_once(stream: &mut TcpStream) -> anyhow::Result<()> {
     stream
         .write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n")
@@ -39,7 +41,7 @@ async fn request_once(stream: &mut TcpStream) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Opens connections and holds them, closes them, and checks what each cost and that it is given back.
+/// Opens and then closes `count` idle connections, and checks their memory use and its release.
 async fn check_idle_cost(
     mesh: &Mesh,
     listen: SocketAddr,
@@ -58,31 +60,35 @@ async fn check_idle_cost(
         }
         idle.push(stream);
     }
-    // The last has been accepted when it is answered.
+    // A response on the last connection shows that all have been accepted.
     if !send_request {
-        request_once(idle.last_mut().context("there are some")?).await?;
+        request_once(idle.last_mut().context("no connection is open")?).await?;
     }
     let during = mesh.caller.resident_kib()?;
     let start = Instant::now();
     await_ok(listen).await?;
     ensure!(
         start.elapsed() < Duration::from_secs(2),
-        "an answer after {:?}",
+        "the response took {:?}",
         start.elapsed()
     );
     drop(idle);
-    let closed = wait::until("the proxy has closed them", RELEASE_TIMEOUT, async || {
-        // Life goes on: the allocator looks at what is free when somebody asks for memory.
-        for _ in 0..20 {
-            send_line(listen, "GET /").await?;
-        }
-        let (open, after) = (open_fds(mesh)?, mesh.caller.resident_kib()?);
-        ensure!(
-            open < 400 && after < before + RETAINED_KIB,
-            "{open} descriptors are open, {after} KiB are resident, {before} before"
-        );
-        Ok::<_, anyhow::Error>(after)
-    });
+    let closed = wait::until(
+        "the proxy closes the connections",
+        RELEASE_TIMEOUT,
+        async || {
+            // The allocator releases free memory only when it allocates, so keep some traffic going.
+            for _ in 0..20 {
+                send_line(listen, "GET /").await?;
+            }
+            let (open, after) = (open_fds(mesh)?, mesh.caller.resident_kib()?);
+            ensure!(
+                open < 400 && after < before + RETAINED_KIB,
+                "{open} descriptors are open, {after} KiB are resident, {before} before"
+            );
+            Ok::<_, anyhow::Error>(after)
+        },
+    );
     let after = closed.await;
     let kind = if send_request { "kept-alive" } else { "silent" };
     let last = mesh.caller.resident_kib()?;

@@ -1,4 +1,4 @@
-//! On-demand names: as many as documented are kept, the others come and go at a pace and cost no memory.
+//! On-demand names: the documented number is cached, and eviction keeps the memory bounded.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -12,30 +12,33 @@ use tokio::task::JoinSet;
 
 use super::report_memory;
 
-/// What the documentation promises for on-demand names.
+/// The documented limit of on-demand names.
 const MAX_NAMES: usize = 2_048;
-/// Ten thousand names by a few resolvers: milliseconds each, in a debug build on a busy machine.
+/// Each of 10,000 names takes milliseconds, in a debug build on a busy machine.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Resolvers that ask at the same time.
+/// The number of concurrent resolvers.
 const RESOLVERS: usize = 16;
-/// How often a resolver asks for one name, as real ones do.
+/// Attempts for each name, as in real resolvers.
 const MAX_ATTEMPTS: usize = 4;
 
-/// Asks the proxy for every `RESOLVERS`-th of the names `from..to`, one after the other; a question that is lost is asked again.
+/// Queries every `RESOLVERS`-th name in `from..to` in sequence, retrying lost queries.
 async fn query_names(dns: SocketAddr, from: usize, to: usize) -> anyhow::Result<()> {
     let resolver = DnsClient::new(dns).await?;
     for number in (from..to).step_by(RESOLVERS) {
         let name = format!("n-{number}.shop.mesh");
         let mut attempts = 1;
         while let Err(error) = resolver.v4(&name).await {
-            ensure!(attempts < MAX_ATTEMPTS, "asked {attempts} times: {error:#}");
+            ensure!(
+                attempts < MAX_ATTEMPTS,
+                "failed after {attempts} attempts: {error:#}"
+            );
             attempts += 1;
         }
     }
     Ok(())
 }
 
-/// All names from `from` to `to`, by several resolvers.
+/// Resolves all names in `from..to` with concurrent resolvers.
 async fn resolve(dns: SocketAddr, from: usize, to: usize) -> anyhow::Result<()> {
     let mut resolvers = JoinSet::new();
     for resolver in 0..RESOLVERS {
@@ -48,7 +51,9 @@ async fn resolve(dns: SocketAddr, from: usize, to: usize) -> anyhow::Result<()> 
 }
 
 fn entries<'a>(config: &'a Value, kind: &str) -> anyhow::Result<&'a Map<String, Value>> {
-    config[kind].as_object().context("the dump lists them")
+    config[kind]
+        .as_object()
+        .context("the config dump lacks this section")
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -65,7 +70,7 @@ async fn only_the_most_recent_names_stay_cached() -> anyhow::Result<()> {
     }
     let (before, dns) = (mesh.caller.resident_kib()?, mesh.caller.dns);
     let start = Instant::now();
-    // A host and the listener of its port are a name each.
+    // A host and the listener of its port each count as a name.
     resolve(dns, 0, MAX_NAMES).await?;
     let full = mesh.caller.resident_kib()?;
     resolve(dns, MAX_NAMES, names).await?;
@@ -78,7 +83,7 @@ async fn only_the_most_recent_names_stay_cached() -> anyhow::Result<()> {
     let cached = hosts.len() + listeners.len();
     ensure!(
         cached <= MAX_NAMES && hosts.len() > MAX_NAMES / 4,
-        "{} hosts and {} listeners are kept",
+        "{} hosts and {} listeners are cached",
         hosts.len(),
         listeners.len()
     );
@@ -86,15 +91,15 @@ async fn only_the_most_recent_names_stay_cached() -> anyhow::Result<()> {
         hosts.keys().any(|name| name.contains("n-9999"))
             && !hosts.keys().any(|name| name.ends_with("/n-0.shop"))
     );
-    // What a name that went has reached goes too, also while others come.
+    // The dependencies of an evicted name are evicted too, even while new names arrive.
     for kind in ["routes", "clusters", "endpoints"] {
         let count = entries(&config, kind)?.len();
-        ensure!(count < hosts.len() + 1_400, "{count} {kind} are held");
+        ensure!(count < hosts.len() + 1_400, "{count} {kind} are cached");
     }
-    ensure!(elapsed < RESOLVE_TIMEOUT, "it took {elapsed:?}");
+    ensure!(elapsed < RESOLVE_TIMEOUT, "resolving took {elapsed:?}");
     ensure!(
         after < full + 8 * 1024,
-        "with all names kept it had {full} KiB, after five times as many {after}"
+        "memory grew from {full} KiB with a full cache to {after} KiB after five times as many names"
     );
     mesh.caller.wait_for_ack(&mesh.cluster, index).await?;
     Ok(())

@@ -1,4 +1,4 @@
-//! Distinct callers: each has a certificate of its own, and together they make no more series than a family may have.
+//! Metric cardinality: many clients with distinct identities stay within a family's series limit.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,13 +13,13 @@ use tokio::task::JoinSet;
 
 use super::{MAX_METRIC_LINES, report_memory};
 
-/// More than the 1,000 series of a family, and few enough for each to get a certificate from a real controller within seconds. `PEERS` in the
-/// environment asks for more, below the 100,000 tokens that a mesh may have.
+/// Above a family's limit of 1,000 series, yet few enough to get real certificates within seconds.
+/// The environment variable `PEERS` can raise it, up to a mesh's limit of 100,000 tokens.
 const PEERS: usize = 1_500;
-/// Callers at the same time.
+/// The number of concurrent clients.
 const WORKERS: usize = 8;
 
-/// A caller of its own identity asks the application once, over `maille/1`.
+/// Sends one request over `maille/1` with the identity of `caller`.
 async fn call(mesh_port: SocketAddr, caller: &TestIdentity) -> anyhow::Result<()> {
     let tls = caller.connect(mesh_port, "80.maille", b"maille/1").await?;
     let (send, connection) = h2::client::handshake(tls).await?;
@@ -46,7 +46,7 @@ async fn send_request(send: SendRequest<Bytes>) -> anyhow::Result<u16> {
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_above_the_series_limit_share_one_series() -> anyhow::Result<()> {
     let peers = match std::env::var("PEERS") {
-        Ok(number) => number.parse().context("PEERS is a number")?,
+        Ok(number) => number.parse().context("PEERS is not a number")?,
         Err(_) => PEERS,
     };
     let mesh = Arc::new(Mesh::start("http", &["one"]).await?);
@@ -59,7 +59,7 @@ async fn clients_above_the_series_limit_share_one_series() -> anyhow::Result<()>
             for number in (worker..peers).step_by(WORKERS) {
                 let caller = identity::obtain(&mesh.cluster, "shop", &format!("peer-{number}"))
                     .await
-                    .with_context(|| format!("caller {number}"))?;
+                    .with_context(|| format!("client {number}"))?;
                 call(mesh.servers["one"].sidecar.mesh, &caller).await?;
             }
             Ok::<_, anyhow::Error>(())
@@ -80,7 +80,7 @@ async fn clients_above_the_series_limit_share_one_series() -> anyhow::Result<()>
     let shared = series(&["maille_requests_total{", "peer=\"other\""]);
     ensure!(
         (900..=1_000).contains(&individual) && shared == 1,
-        "{individual} series of single callers, {shared} of the others"
+        "{individual} series for individual clients, {shared} for the rest"
     );
     ensure!(
         after < before + 16 * 1024,

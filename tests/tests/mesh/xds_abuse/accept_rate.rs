@@ -1,4 +1,4 @@
-//! New connections come at a pace: what is beyond it waits, and costs the controllers no election.
+//! The rate limit for new connections: excess connections wait, and cause no election.
 
 use std::time::{Duration, Instant};
 
@@ -9,10 +9,10 @@ use maille_tests::mesh::service;
 use serde_json::json;
 use tokio::task::JoinSet;
 
-/// New connections a second, and at once after a quiet time.
+/// The accept rate, followed by the burst size.
 const PER_SECOND: u32 = 20;
 const BURST: u32 = 10;
-/// All at once.
+/// The number of simultaneous connection attempts.
 const CONNECTIONS: u32 = 90;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -42,23 +42,21 @@ async fn a_connection_storm_is_accepted_at_the_configured_rate() -> anyhow::Resu
             "maille-controller".to_owned(),
         ));
     }
-    // What is written meanwhile is not held up by those who wait.
+    // Waiting connections must not delay a write.
     let document = format!("{:#}", service("app", "app", "http"));
     cluster.apply_at(leader, &document).await?;
     let write_time = start.elapsed();
     let mut open = Vec::new();
     while let Some(connection) = storm.join_next().await {
-        open.push(connection?.context("a connection of the storm")?);
+        open.push(connection?.context("a connection failed")?);
     }
     let accept_time = start.elapsed();
-    eprintln!(
-        "{CONNECTIONS} connections in {accept_time:?}, a write beside them in {write_time:?}"
-    );
-    // It is a lower bound: a busy machine only takes longer.
+    eprintln!("{CONNECTIONS} connections in {accept_time:?}, a concurrent write in {write_time:?}");
+    // Only a lower bound can be checked, because a busy machine takes longer.
     let min = Duration::from_secs_f64(f64::from(CONNECTIONS - BURST) / f64::from(PER_SECOND));
     ensure!(
         accept_time + Duration::from_millis(100) >= min,
-        "{accept_time:?}, not {min:?}"
+        "took {accept_time:?}, expected at least {min:?}"
     );
     ensure!(
         write_time < accept_time,

@@ -1,4 +1,4 @@
-//! Well-behaved clients: they acknowledge everything at once, and what they wait for is measured.
+//! Well-behaved xDS clients that ACK immediately and measure the latency of changes.
 
 use std::time::{Duration, Instant};
 
@@ -10,9 +10,9 @@ use tokio::task::JoinSet;
 use xds_api::envoy::service::discovery::v3::DeltaDiscoveryRequest;
 use xds_api::type_url::TypeUrl;
 
-/// How many there are.
+/// The number of clients.
 const COUNT: usize = 20;
-/// What is given up after: a controller that does not serve them has failed the test.
+/// The test fails if the controller does not serve them within this time.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) struct Bystanders {
@@ -43,7 +43,7 @@ impl Bystanders {
         })
     }
 
-    /// Changes an endpoint; answers when the last of them has acknowledged it, from the write's call.
+    /// Changes an endpoint, and returns the time from the write until the last client's ACK.
     pub(super) async fn round(&mut self, cluster: &Cluster) -> anyhow::Result<Duration> {
         self.changes += 1;
         let start = Instant::now();
@@ -62,7 +62,7 @@ impl Bystanders {
     }
 }
 
-/// Acknowledges what comes, until endpoints have come.
+/// ACKs responses until one contains endpoints.
 async fn wait_for_endpoints(stream: &mut XdsStream) -> anyhow::Result<()> {
     let receive = async {
         loop {
@@ -78,7 +78,7 @@ async fn wait_for_endpoints(stream: &mut XdsStream) -> anyhow::Result<()> {
     receive.with_context(|| format!("no endpoints within {TIMEOUT:?}"))?
 }
 
-/// The first requests of a client that wants the service.
+/// Returns the initial requests of a client that subscribes to the Service.
 pub(super) fn initial_requests(node: &str, account: &str) -> Vec<DeltaDiscoveryRequest> {
     let first = DeltaDiscoveryRequest {
         node: Some(xds_stream::node(node, account)),
@@ -100,7 +100,7 @@ spec:
   ports: [{name: http, port: 80, targetPort: 8080, appProtocol: http}]
 ";
 
-/// A workload without a sidecar, at another address each time.
+/// Returns a Workload without a sidecar, with a different address for each `change`.
 pub(super) fn backend(change: usize) -> String {
     let (high, low) = (change / 250, change % 250 + 1);
     format!(

@@ -1,4 +1,4 @@
-//! What an offender does, and what it must get for it.
+//! The kinds of xDS client abuse, and the expected result of each.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use xds_api::type_url::TypeUrl;
 use super::Fixture;
 use super::bystanders::{backend, initial_requests};
 
-/// For one answer, in a debug build on a busy machine.
+/// Time for one response, in a debug build on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 type AbuseFuture<'a> = Pin<Box<dyn Future<Output = anyhow::Result<String>> + Send + 'a>>;
@@ -26,9 +26,9 @@ pub(super) struct AbuseCase {
     pub(super) what: &'static str,
     pub(super) node: &'static str,
     pub(super) commit: for<'a> fn(&'a Fixture, &'a str) -> AbuseFuture<'a>,
-    /// Is in what the offender got.
+    /// Text that the client's result must contain.
     pub(super) expected: &'static str,
-    /// Is in a line of the log with its node.
+    /// Text that a log line with the client's node id must contain.
     pub(super) logged: Option<&'static str>,
 }
 
@@ -44,7 +44,6 @@ macro_rules! offence {
     };
 }
 
-/// All of them.
 pub(super) const ALL: [AbuseCase; 12] = [
     offence!(
         "17 MiB in one request",
@@ -132,7 +131,7 @@ pub(super) const ALL: [AbuseCase; 12] = [
     ),
 ];
 
-/// A stream that has begun as it should and holds what it asked for.
+/// Opens a stream normally and receives its initial resources.
 async fn open_subscribed(fixture: &Fixture, node: &str) -> anyhow::Result<XdsStream> {
     let mut stream = open_bare(fixture).await?;
     for request in initial_requests(node, "offender") {
@@ -147,7 +146,7 @@ async fn open_bare(fixture: &Fixture) -> anyhow::Result<XdsStream> {
     XdsStream::open(fixture.abuser_tls.clone(), server).await
 }
 
-/// Takes what comes until there are endpoints.
+/// ACKs responses until one contains endpoints.
 async fn wait_until_served(stream: &mut XdsStream) -> anyhow::Result<()> {
     let receive = async {
         loop {
@@ -163,7 +162,7 @@ async fn wait_until_served(stream: &mut XdsStream) -> anyhow::Result<()> {
         .context("not served")?
 }
 
-/// Asks for the endpoints once more and gets them: nothing that was done before has harmed the stream.
+/// Subscribes to the endpoints again, to check that the stream still works.
 async fn check_still_served(stream: &mut XdsStream) -> anyhow::Result<String> {
     stream.send(&xds_stream::subscribe(TypeUrl::Endpoints, &["*"]))?;
     wait_until_served(stream).await?;
@@ -172,10 +171,10 @@ async fn check_still_served(stream: &mut XdsStream) -> anyhow::Result<String> {
 
 async fn close_status(stream: &mut XdsStream) -> anyhow::Result<String> {
     let status = tokio::time::timeout(TIMEOUT, stream.closed()).await;
-    Ok(format_status(&status.context("the stream does not end")?))
+    Ok(format_status(&status.context("the stream was not closed")?))
 }
 
-/// The same behind these requests. The refusal may come before the last of them has left.
+/// Sends `requests` and returns the closing status, which may arrive before the last is sent.
 async fn send_and_await_close(
     stream: &mut XdsStream,
     requests: impl IntoIterator<Item = DeltaDiscoveryRequest>,
@@ -192,7 +191,7 @@ fn format_status(status: &Status) -> String {
     format!("{:?}: {}", status.code(), status.message())
 }
 
-/// gRPC's prefix and a body of its own.
+/// Builds a gRPC frame with an arbitrary flag, length and body.
 fn framed(flag: u8, length: usize, body: &[u8]) -> anyhow::Result<Bytes> {
     let mut bytes = BytesMut::with_capacity(body.len() + 5);
     bytes.put_u8(flag);
@@ -253,7 +252,8 @@ async fn wrong_nonces(fixture: &Fixture, node: &str) -> anyhow::Result<String> {
     check_still_served(&mut stream).await
 }
 
-/// Rule A9 of what an xDS server must keep: an Envoy may be told to ping, and there are gRPC servers that end its connection for it.
+/// Envoy can be configured to send keepalive pings, for which some gRPC servers close the
+/// connection.
 async fn pings(fixture: &Fixture, node: &str) -> anyhow::Result<String> {
     let mut stream = open_subscribed(fixture, node).await?;
     let pongs = async {
@@ -293,7 +293,7 @@ async fn long_names(fixture: &Fixture, node: &str) -> anyhow::Result<String> {
     close_status(&mut stream).await
 }
 
-/// Rejects everything through twenty changes: each is sent once, and none again.
+/// NACKs twenty changes. Each must be sent once and never repeated.
 async fn nacks(fixture: &Fixture, node: &str) -> anyhow::Result<String> {
     let mut stream = open_subscribed(fixture, node).await?;
     let changes = 20;
@@ -308,7 +308,7 @@ async fn nacks(fixture: &Fixture, node: &str) -> anyhow::Result<String> {
         });
         stream.send(&nack)?;
     }
-    // What comes next is the answer to this, and no repetition of what was rejected.
+    // The next response must be for this request, not a repeat of a rejected one.
     stream.send(&xds_stream::subscribe(TypeUrl::Route, &["*"]))?;
     let next = tokio::time::timeout(TIMEOUT, async {
         loop {
@@ -320,7 +320,7 @@ async fn nacks(fixture: &Fixture, node: &str) -> anyhow::Result<String> {
         }
     });
     let next = next.await??;
-    // The neighbours change the endpoints too.
+    // The well-behaved clients' rounds change the endpoints too.
     let type_url = TypeUrl::parse(&next.type_url);
     ensure!(
         matches!(type_url, Some(TypeUrl::Route | TypeUrl::Endpoints)),
@@ -335,14 +335,14 @@ async fn nacks(fixture: &Fixture, node: &str) -> anyhow::Result<String> {
     let proxy = proxies
         .iter()
         .find(|item| item.node == node)
-        .context("it is not listed")?;
+        .context("the client is not listed")?;
     if type_url == Some(TypeUrl::Route) {
         ensure!(proxy.last_nack.contains("not to my liking"), "{proxy:?}");
     }
     Ok("one response a change; `maille proxies` has its text".to_owned())
 }
 
-/// Thirty connections at a time, each gone after its first answer.
+/// Opens 30 connections at a time, and closes each after its first response.
 async fn storm(fixture: &Fixture, node: &str) -> anyhow::Result<String> {
     let (total, concurrency) = (300, 30);
     let mut completed = 0;

@@ -1,4 +1,5 @@
-//! A controller that has nearly all clients sends some to the others, whatever their kind; nobody is sent anything again by it.
+//! Stream rebalancing: an overloaded controller moves clients of any kind to the others, and no
+//! resource is sent again.
 
 use std::time::Duration;
 
@@ -11,18 +12,19 @@ use maille_tests::wait;
 use serde_json::{Value, json};
 use xds_api::node::{ENVOY_AGENT, NATIVE_AGENT};
 
-/// A few streams a second, with as many handshakes of a debug build.
+/// A few streams move each second, and each needs a handshake in a debug build.
 const REBALANCE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Some restarts of a sidecar.
+/// Time for several sidecar restarts.
 const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(120);
-/// Of the test's own clients.
+/// The number of simulated clients.
 const CLIENTS: usize = 18;
-/// Streams above the mean that stay: so few that a small fleet moves.
+/// The tolerated streams above the mean. Low enough that a small fleet is rebalanced.
 const EXCESS_STREAMS: u32 = 2;
-/// As many above the mean of the clients and the sidecars' three streams (an Envoy and its agent have one each).
+/// The mean plus `EXCESS_STREAMS`. Includes three sidecar streams: the native one, Envoy's and its
+/// agent's.
 const MAX_STREAMS: u32 = 9;
 
-/// The name of the controller at which a node has its stream, and when that began; an Envoy's agent has another one, which is not looked at.
+/// Returns the controller and start time of a node's stream. Ignores the stream of Envoy's agent.
 async fn stream_of(
     cluster: &Cluster,
     node: &str,
@@ -40,18 +42,18 @@ async fn stream_of(
     let text = |field: &str| {
         let text = proxy.and_then(|item| item[field].as_str());
         let text = text.filter(|text| !text.is_empty());
-        text.map(str::to_owned).context("it has no stream")
+        text.map(str::to_owned).context("the node has no stream")
     };
     Ok((text("controller")?, text("connectedAt")?))
 }
 
-/// The same, once the controller that has it answers.
+/// Retries `stream_of` until the node's controller responds.
 async fn wait_for_stream(
     cluster: &Cluster,
     node: &str,
     kind: SidecarKind,
 ) -> anyhow::Result<(String, String)> {
-    wait::until_slow("its stream is told of", PLACEMENT_TIMEOUT, async || {
+    wait::until_slow("the stream is listed", PLACEMENT_TIMEOUT, async || {
         stream_of(cluster, node, kind).await
     })
     .await
@@ -77,20 +79,28 @@ async fn native_and_envoy_clients_move_to_less_loaded_controllers() -> anyhow::R
     .await?;
     envoy.wait_for_ack(&cluster, index).await?;
     let (crowded, _) = wait_for_stream(&cluster, &envoy.node(), SidecarKind::Envoy).await?;
-    // It draws its controller by lot.
+    // The sidecar picks its controller at random.
     let mut native = Sidecar::start(&cluster, SidecarSpec::client(NAMESPACE, "native")).await?;
     wait::until_slow(
-        "the native sidecar is where the Envoy is",
+        "both sidecars use the same controller",
         PLACEMENT_TIMEOUT,
         async || {
             native.wait_for_ack(&cluster, index).await?;
             let (controller, _) = stream_of(&cluster, &native.node(), SidecarKind::Native).await?;
             if controller != crowded {
-                native.process.take().context("it runs")?.kill().await?;
+                native
+                    .process
+                    .take()
+                    .context("the sidecar is not running")?
+                    .kill()
+                    .await?;
                 native.restart().await?;
                 native.ready().await?;
             }
-            ensure!(controller == crowded, "it was at {controller}");
+            ensure!(
+                controller == crowded,
+                "the sidecar connected to {controller}"
+            );
             Ok(())
         },
     )
@@ -103,7 +113,7 @@ async fn native_and_envoy_clients_move_to_less_loaded_controllers() -> anyhow::R
     }
     let mut controllers = cluster.controllers.iter();
     let crowded_index = controllers.position(|item| item.name == crowded);
-    let crowded_index = crowded_index.context("the Envoy's controller is one of them")?;
+    let crowded_index = crowded_index.context("Envoy's controller is unknown")?;
     let fleet = Fleet::start_at(
         &cluster,
         NAMESPACE,
@@ -115,23 +125,19 @@ async fn native_and_envoy_clients_move_to_less_loaded_controllers() -> anyhow::R
     for number in 0..fleet.count() {
         fleet.take_updates(number);
     }
-    wait::until(
-        "every controller has its share",
-        REBALANCE_TIMEOUT,
-        async || {
-            let streams = stream_counts(&mut cluster).await?;
-            ensure!(
-                streams.iter().all(|item| *item <= MAX_STREAMS),
-                "{streams:?}"
-            );
-            Ok(())
-        },
-    )
+    wait::until("the streams are balanced", REBALANCE_TIMEOUT, async || {
+        let streams = stream_counts(&mut cluster).await?;
+        ensure!(
+            streams.iter().all(|item| *item <= MAX_STREAMS),
+            "{streams:?}"
+        );
+        Ok(())
+    })
     .await?;
     eprintln!("streams: {:?}", stream_counts(&mut cluster).await?);
-    // They were there first, so they were the first to go. Either may have been sent back since.
+    // The oldest streams move first. Either sidecar may have been moved back since.
     for ((sidecar, kind), first) in sidecars.into_iter().zip(&first) {
-        wait::until_slow("it has moved", PLACEMENT_TIMEOUT, async || {
+        wait::until_slow("the stream has moved", PLACEMENT_TIMEOUT, async || {
             let now = stream_of(&cluster, &sidecar.node(), kind).await?;
             ensure!(now != *first, "{} is still at {first:?}", sidecar.node());
             Ok(())
@@ -140,14 +146,14 @@ async fn native_and_envoy_clients_move_to_less_loaded_controllers() -> anyhow::R
     }
     for number in 0..fleet.count() {
         let received = fleet.take_updates(number);
-        ensure!(received.is_empty(), "the move has sent {received:?}");
+        ensure!(received.is_empty(), "rebalancing resent {received:?}");
     }
 
-    // Where they are now they are served.
+    // The clients still receive updates after the move.
     let rule = json!([{"matches": [{"path": {"value": "/new"}}], "backendRefs": backends}]);
     let file = cluster.path().join("route.yaml");
     std::fs::write(&file, route("app", &rule))?;
-    let file = file.to_str().context("a path of the test's")?;
+    let file = file.to_str().context("the path is not UTF-8")?;
     let output = cluster.cli(&["apply", "-f", file, "--wait=60s"]).await?;
     ensure!(output.code == Some(0), "{output:?}");
     Ok(())

@@ -1,4 +1,5 @@
-//! Clients that read nothing: one whose HTTP/2 still answers pings, one that has stopped altogether. Their connections are closed.
+//! The controller disconnects stalled clients: one that still ACKs HTTP/2 pings, and one that has
+//! frozen.
 
 use std::time::{Duration, Instant};
 
@@ -14,14 +15,14 @@ use xds_api::type_url::TypeUrl;
 use super::bystanders::Bystanders;
 use super::{Fixture, can_measure, measure, print_header};
 
-/// A minute of patience, a look every ten seconds, five to leave, and a busy machine.
+/// A 60 s timeout, a 10 s check interval, 5 s to close, and a margin for a busy machine.
 const STALLED_TIMEOUT: Duration = Duration::from_secs(100);
-/// A ping every 15 s, and ten for its answer.
+/// Covers the 15 s ping interval and the 10 s ping timeout.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(60);
-/// So many unknown names make an answer of several times HTTP/2's window.
+/// This many unknown names make a response several times the HTTP/2 window.
 const NAMES: usize = 10_000;
 
-/// Asks for more than fits into the window, and takes none of it.
+/// Requests more than fits in the flow control window, and reads nothing.
 async fn never_read(fixture: &Fixture) -> anyhow::Result<()> {
     let server = fixture.cluster.controllers[0].address("xds");
     let mut stream = XdsStream::open(fixture.abuser_tls.clone(), server).await?;
@@ -35,7 +36,7 @@ async fn never_read(fixture: &Fixture) -> anyhow::Result<()> {
     })?;
     let start = Instant::now();
     wait::until("the connection is closed", STALLED_TIMEOUT, async || {
-        wait::ensure(!stream.is_connected(), "it stands")
+        wait::ensure(!stream.is_connected(), "the connection is still open")
     })
     .await?;
     eprintln!("reads nothing: closed after {:?}", start.elapsed());
@@ -46,12 +47,12 @@ async fn never_read(fixture: &Fixture) -> anyhow::Result<()> {
     let metrics = client::get(health, "/metrics").await?.body;
     ensure!(
         metrics.contains("xds_stuck_streams_total 1"),
-        "it is not counted"
+        "the stuck stream is not counted"
     );
     Ok(())
 }
 
-/// Speaks HTTP/2's first bytes, and is never heard of again.
+/// Sends the HTTP/2 preface and then nothing more.
 async fn freeze(fixture: &Fixture) -> anyhow::Result<()> {
     let server = fixture.cluster.controllers[0].address("xds");
     let mut tls = identity::connect_tls(
@@ -66,7 +67,7 @@ async fn freeze(fixture: &Fixture) -> anyhow::Result<()> {
     tls.flush().await?;
     let (tcp, _) = tls.into_inner();
     let start = Instant::now();
-    // What came lies unread in the socket; that the peer is gone shows in the socket's error.
+    // Discard the unread data. EOF or an error then shows that the peer has closed.
     wait::until("the connection is closed", KEEPALIVE_TIMEOUT, async || {
         let mut buffer = [0; 4096];
         let is_closed = matches!(tcp.try_read(&mut buffer), Ok(0) | Err(_))
@@ -74,7 +75,7 @@ async fn freeze(fixture: &Fixture) -> anyhow::Result<()> {
                 |error| error.kind() != std::io::ErrorKind::WouldBlock,
                 |read| read == 0,
             );
-        wait::ensure(is_closed, "it stands")
+        wait::ensure(is_closed, "the connection is still open")
     })
     .await?;
     eprintln!("stopped: closed after {:?}", start.elapsed());

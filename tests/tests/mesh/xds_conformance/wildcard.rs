@@ -1,7 +1,7 @@
-//! Everything of a type, in the one dialect in which `*` means that: an Envoy's. Listeners and clusters, with all types on one stream and on
-//! a stream of their own; with the state of the world every response is whole.
+//! Wildcard subscriptions in the Envoy dialect, the only one where `*` means every resource. Covers
+//! state-of-the-world LDS and CDS, over ADS and separate streams.
 //!
-//! An Envoy sees all namespaces: these cases have a controller of their own, and one follows the other.
+//! Envoy sees all namespaces, so these cases have their own controller and run in sequence.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use xds_api::node::ENVOY_AGENT;
 
 use super::*;
 
-/// What a service has of the case's type: its cluster, or a listener at each of its addresses.
+/// Returns a service's resources of the case's type: its cluster, or a listener for each address.
 async fn resources_of(
     fixture: &Fixture,
     case: &Case,
@@ -18,7 +18,7 @@ async fn resources_of(
     if case.kind == CDS {
         return Ok(case.resources(&name.to_string()).into_iter().collect());
     }
-    // Who asks for the host, as a native sidecar does for its DNS, is sent the listeners behind it.
+    // Subscribing to the host, as a native sidecar does for DNS, also returns its listeners.
     let host = format!("host/{name}.{}", case.namespace);
     let native = client(NATIVE_AGENT, "resolver");
     let mut stream = fixture
@@ -32,12 +32,12 @@ async fn resources_of(
     Ok(listeners)
 }
 
-/// The names of a response.
+/// Returns the resource names in a response.
 fn names(response: &Heard) -> BTreeSet<String> {
     response.resources.keys().cloned().collect()
 }
 
-/// Plays a case of an Envoy that asks for everything of a type.
+/// Runs a case in which an Envoy subscribes to a type by wildcard.
 async fn check_wildcard(fixture: &Fixture, kind: TypeUrl, variant: Variant) -> anyhow::Result<()> {
     let mut case = Case::open(fixture, (ENVOY_AGENT, "ab"), variant, kind, "").await?;
     let first = case.stream.take().await?;
@@ -60,13 +60,16 @@ async fn check_wildcard(fixture: &Fixture, kind: TypeUrl, variant: Variant) -> a
     let changed = |name: &&String| second.resources[*name] != first.resources[*name];
     let changed: BTreeSet<String> = first.resources.keys().filter(changed).cloned().collect();
     let expected = resources_of(fixture, &case, 'b').await?;
-    ensure!(changed == expected, "{changed:?}, not {expected:?}");
+    ensure!(
+        changed == expected,
+        "expected {expected:?}, got {changed:?}"
+    );
 
     case.apply_yaml(&service('c', "http")).await?;
     let third = case.stream.take().await?;
     let new: BTreeSet<String> = names(&third).difference(&names(&first)).cloned().collect();
     let expected = resources_of(fixture, &case, 'c').await?;
-    ensure!(new == expected, "{new:?}, not {expected:?}");
+    ensure!(new == expected, "expected {expected:?}, got {new:?}");
     ensure!(names(&first).is_subset(&names(&third)), "{third:?}");
     case.expect_quiet().await
 }

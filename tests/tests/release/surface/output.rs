@@ -1,4 +1,4 @@
-//! What a running mesh prints for programs: the keys and exit codes of `-o json`, and the names,
+//! Machine-readable output of a running mesh: the keys and exit codes of `-o json`, and the names,
 //! types and labels of metrics.
 
 use std::net::SocketAddr;

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::pod;
 
-/// For the pod to start and be probed, on a machine that does other things too.
+/// Time for the pod to start and be probed on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(180);
 
 pub(super) async fn check(cluster: &Kubernetes, namespace: &str) -> anyhow::Result<()> {

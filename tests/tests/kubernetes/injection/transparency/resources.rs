@@ -1,4 +1,5 @@
-//! The API server admits a meshed pod under the rules that admit the plain one, in the same class.
+//! A meshed pod passes the same quotas and limit ranges as the plain pod, and keeps its quality of
+//! service class.
 
 use anyhow::{Context, ensure};
 use maille_tests::kubernetes::Kubernetes;

@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 
 use super::pod;
 
-/// For the pod to start on a busy machine.
+/// Time for the pod to start on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(180);
 
 pub(super) async fn check(cluster: &Kubernetes, namespace: &str) -> anyhow::Result<()> {
