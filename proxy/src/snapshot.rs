@@ -6,6 +6,7 @@ mod resolver;
 mod inbound;
 mod listener;
 mod route;
+mod serialize;
 mod upstreams;
 
 pub use cluster::{
