@@ -6,9 +6,7 @@
 //! writes them in batches. A slow stdout reader therefore causes dropped lines, which are counted,
 //! and never delays a request.
 
-mod entry;
 mod line;
 mod writer;
 
-pub use entry::{AccessLogEntry, ConnectionInfo};
 pub use writer::AccessLog;

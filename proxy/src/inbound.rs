@@ -4,6 +4,7 @@
 //! The mesh port accepts both mTLS from peers, which carries `maille/1`, and unmeshed connections
 //! that were redirected from an application port. The original destination distinguishes them.
 
+mod authorize;
 mod demux;
 mod connection;
 mod interop;

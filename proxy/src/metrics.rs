@@ -397,7 +397,7 @@ mod tests {
             peer: String::new(),
         });
         requests.finished(
-            http::StatusCode::NOT_FOUND,
+            Some(http::StatusCode::NOT_FOUND),
             std::time::Duration::from_millis(3),
         );
         requests.grpc(5);

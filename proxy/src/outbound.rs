@@ -1,41 +1,32 @@
-//! The outbound path: resolves the destination, detects the protocol, selects a route and an
-//! endpoint, and forwards to the peer.
+//! The outbound path: resolves a connection's destination, detects its protocol, and passes its
+//! requests or bytes to the router.
 
-mod destination;
+mod egress;
+mod listeners;
 mod uid_map;
 mod connection;
 mod demux;
 mod source_workload;
-mod mirror;
 mod opaque;
-mod request;
-mod target;
 mod explicit_listeners;
 
 pub use demux::OutboundDemux;
 pub use source_workload::SourceResolver;
 pub use uid_map::UidMap;
 
-use crate::http::Failure;
 use crate::metrics::Direction;
 use crate::net;
+use crate::router::{RESOLVE_TIMEOUT, Router};
 use crate::shared::{WorkerContext, accept_all};
 use crate::snapshot::{Locality, Resolution};
 use crate::telemetry::LogThrottle;
-use destination::{ClusterBalancer, Destination, Destinations, TriedEndpoints};
+use listeners::BindingCache;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::Instant;
-
-/// Timeout for the control plane to resolve a destination, or to refresh a service whose endpoints
-/// are all unreachable. It covers a failover: two seconds to abandon an unresponsive controller,
-/// plus an election if that was the leader.
-const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Connect timeout for destinations outside the mesh. The kernel would try for two minutes.
-const EGRESS_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The settings of the outbound path.
 #[derive(Debug, Clone, Default)]
@@ -61,14 +52,20 @@ pub struct OutboundSettings {
 pub struct Outbound {
     shared: WorkerContext,
     settings: OutboundSettings,
-    destinations: Destinations,
+    router: Router,
+    bindings: Mutex<BindingCache>,
 }
 
 impl Outbound {
     /// Creates the outbound path without starting it.
     pub fn new(shared: WorkerContext, settings: OutboundSettings) -> Arc<Self> {
         Arc::new(Self {
-            destinations: Destinations::new(shared.clone(), settings.locality.clone()),
+            router: Router::new(
+                shared.clone(),
+                Direction::Outbound,
+                settings.locality.clone(),
+            ),
+            bindings: Mutex::default(),
             shared,
             settings,
         })
@@ -96,7 +93,8 @@ impl Outbound {
     /// Serves a connection whose original destination is `destination`.
     async fn serve_to(self: Arc<Self>, stream: TcpStream, destination: SocketAddr) {
         if stream.local_addr().is_ok_and(|local| local == destination) {
-            self.shared.metrics.error(Direction::Outbound, "", "loop");
+            self.shared
+                .record_rejection(Direction::Outbound, "", "loop");
             tracing::warn!(%destination, "rejected a direct connection to the outbound listener, which accepts only redirected connections");
             return net::reset(stream);
         }
@@ -105,9 +103,10 @@ impl Outbound {
             return Box::pin(self.passthrough(stream, destination)).await;
         }
         let is_external = self.is_external(destination.ip());
-        let timeout = match is_external && self.shared.resolver.is_disconnected() {
-            true => Duration::ZERO,
-            false => RESOLVE_TIMEOUT,
+        let timeout = if is_external && self.shared.resolver.is_disconnected() {
+            Duration::ZERO
+        } else {
+            RESOLVE_TIMEOUT
         };
         match self.resolve_within(&name, timeout).await {
             Resolution::Found(listener) => {
@@ -146,23 +145,6 @@ impl Outbound {
         resolver.resolve(name, Instant::now() + timeout).await
     }
 
-    /// Waits for the control plane to confirm the endpoints after all attempts have failed, and
-    /// returns whether an untried one exists. The cached endpoints are stale if the controller is
-    /// unresponsive.
-    async fn refresh_endpoints(
-        &self,
-        destination: &Destination,
-        cluster: &ClusterBalancer,
-        tried: &TriedEndpoints,
-    ) -> bool {
-        let name = &destination.listener.name;
-        let deadline = Instant::now() + RESOLVE_TIMEOUT;
-        self.shared.resolver.revalidated(name, deadline).await;
-        // This updates the load balancers.
-        self.destinations.current(name, None);
-        cluster.has_other(tried)
-    }
-
     /// Rejects a connection whose destination does not exist or could not be resolved.
     fn reject_unknown(&self, stream: TcpStream, name: &str) {
         let destination = name.strip_prefix("out/").unwrap_or(name);
@@ -171,7 +153,8 @@ impl Outbound {
 
     /// Resets a connection. The client sees only the reset, so the log names the destination.
     fn reject(&self, stream: TcpStream, destination: &str, reason: &'static str) {
-        self.shared.metrics.error(Direction::Outbound, "", reason);
+        self.shared
+            .record_rejection(Direction::Outbound, "", reason);
         if self.should_log(destination) {
             tracing::info!(destination, reason, "rejected an outbound connection");
         }
@@ -182,64 +165,6 @@ impl Outbound {
     fn should_log(&self, destination: &str) -> bool {
         let throttle = &self.settings.log_throttle;
         throttle.should_log(destination.to_owned(), Instant::now())
-    }
-
-    /// Applies the egress policy to a destination that the mesh does not know.
-    async fn egress(&self, stream: TcpStream, destination: SocketAddr) {
-        let is_virtual = self
-            .settings
-            .virtual_ranges
-            .iter()
-            .any(|range| range.contains(&destination.ip()));
-        if is_virtual || !self.settings.egress {
-            let reason = if is_virtual {
-                "no_destination"
-            } else {
-                "egress_denied"
-            };
-            return self.reject(stream, &destination.to_string(), reason);
-        }
-        self.passthrough(stream, destination).await;
-    }
-
-    /// Relays a connection unchanged to its original destination.
-    async fn passthrough(&self, stream: TcpStream, destination: SocketAddr) {
-        match net::connect(destination, EGRESS_CONNECT_TIMEOUT).await {
-            Ok(upstream) => opaque::passthrough(&self.shared, stream, upstream).await,
-            Err(error) => {
-                tracing::debug!(%error, "cannot connect to a destination outside the mesh");
-                self.reject(stream, &destination.to_string(), Failure::Connect.name());
-            }
-        }
-    }
-
-    /// Returns whether `address` is public while this workload's is private, so is unlikely to be
-    /// in the mesh.
-    fn is_external(&self, address: IpAddr) -> bool {
-        let local = self.local_address_like(address);
-        net::is_public(address) && local.is_some_and(|local| !net::is_public(local))
-    }
-
-    /// Returns this workload's address in the IP family of `other`.
-    fn local_address_like(&self, other: IpAddr) -> Option<IpAddr> {
-        let addresses = self.settings.addresses.borrow();
-        let mut local = addresses.iter().copied();
-        local.find(|local| local.is_ipv4() == other.is_ipv4())
-    }
-
-    /// Returns whether a scrape is allowed. With egress disabled, its target must be in the mesh.
-    async fn may_scrape(&self, name: &str) -> bool {
-        self.settings.egress || matches!(self.resolve(name).await, Resolution::Found(_))
-    }
-
-    /// Returns whether the connection scrapes another sidecar's metrics, which are served in
-    /// plaintext and belong to no service. The address may be public, because clouds give pods
-    /// public IPv6 addresses.
-    fn is_scrape(&self, destination: SocketAddr) -> bool {
-        let is_metrics_port = self.settings.metrics_ports.contains(&destination.port());
-        let address = destination.ip();
-        let is_local_public = || self.local_address_like(address).is_some_and(net::is_public);
-        is_metrics_port && (!net::is_public(address) || is_local_public())
     }
 }
 
@@ -325,25 +250,19 @@ mod tests {
         let log = LogCapture::new(Level::INFO);
         let accepting = listener();
         let address = accepting.local_addr().unwrap();
-        let binding = outbound
-            .destinations
-            .current(&pair::OUT.into(), None)
-            .unwrap();
         for _ in 0..2 {
             let stream = TcpStream::connect(address).await.unwrap();
             let destination = "203.0.113.7:5432".parse().unwrap();
             outbound.egress(stream, destination).await;
             let stream = TcpStream::connect(address).await.unwrap();
-            let error = target::OpaqueError::Unavailable("nobody is there");
-            opaque::reject(
-                &outbound,
-                &binding.destination,
-                crate::tcp::Stream::new(stream),
-                &error,
-            );
+            let error = crate::router::OpaqueError::Unavailable("no endpoint is reachable");
+            let recorder = proxy
+                .shared
+                .record_connection(Direction::Outbound, pair::SERVICE);
+            outbound.reject_unreachable(crate::tcp::Stream::new(stream), &error, recorder);
         }
         let text = log.text();
-        for refused in ["203.0.113.7:5432", "nobody is there"] {
+        for refused in ["203.0.113.7:5432", "no endpoint is reachable"] {
             assert_eq!(text.matches(refused).count(), 1, "{text}");
         }
         assert!(text.contains("egress_denied"), "{text}");

@@ -4,7 +4,9 @@ use crate::access_log::AccessLog;
 use crate::config::HttpLimits;
 use crate::drain::Drain;
 use crate::http::{self, Handler, SharedSlots};
-use crate::metrics::Metrics;
+use crate::metrics::{Direction, Metrics};
+use crate::record::{Record, RecordKind};
+use crate::recorder::Recorder;
 use crate::snapshot::{DestinationResolver, Snapshot};
 use crate::supervise::Tasks;
 use crate::tcp::Stream;
@@ -52,6 +54,25 @@ impl WorkerContext {
     /// Calls `read` with the current snapshot. Do not retain what it returns.
     pub fn snapshot<T>(&self, read: impl FnOnce(&Arc<Snapshot>) -> T) -> T {
         read(&self.resolver.snapshots().borrow())
+    }
+
+    /// Returns this workload's identity, once it has a certificate.
+    pub fn identity(&self) -> Option<Arc<str>> {
+        let context = self.tls_context.borrow();
+        context
+            .as_ref()
+            .map(|context| context.identity().id.clone())
+    }
+
+    /// Starts recording a connection to `service`, which is empty if that is unknown.
+    pub fn record_connection(&self, direction: Direction, service: &str) -> Box<Recorder> {
+        let record = Record::new(direction, RecordKind::Connection, service.into());
+        Recorder::connection(record, &self.metrics)
+    }
+
+    /// Records traffic that was rejected before it could be routed or authorized.
+    pub fn record_rejection(&self, direction: Direction, service: &str, reason: &'static str) {
+        self.record_connection(direction, service).fail(reason);
     }
 
     /// Serves an HTTP/1 connection. After `shutdown` has completed, it takes no new request.

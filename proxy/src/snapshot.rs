@@ -6,7 +6,6 @@ mod resolver;
 mod inbound;
 mod listener;
 mod route;
-mod serialize;
 mod upstreams;
 
 pub use cluster::{
@@ -20,9 +19,8 @@ pub use inbound::{
 pub use listener::{Host, Listener, Protocol, Revocations, Roots, SniRoute};
 pub use resolver::{DestinationResolver, InUse, Resolution, ResolveFuture, RevalidateFuture};
 pub use route::{
-    Backend, Backends, Cors, DirectResponse, Forward, HeaderChange, HeaderChanges, HeaderCondition,
-    HeaderMatch, Mirror, PathMatch, PathRewrite, QueryMatch, Redirect, RedirectPath, RetryOn,
-    RetryPolicy, Route, RouteAction, RouteMatch, Routes, StringMatch,
+    Backend, Backends, DirectResponse, Forward, Redirect, RedirectPath, RetryOn, RetryPolicy,
+    Route, RouteAction, Routes,
 };
 pub use upstreams::{UpstreamWorker, Upstreams};
 

@@ -1,9 +1,8 @@
 //! Access log line formats. Client input is escaped, so it cannot leave its field or line.
 
-use super::entry::{AccessLogEntry, RequestInfo};
+use crate::record::{Details, Reason, Record, RequestHead};
 use serde::Serialize;
 use std::io::Write;
-use tokio::time::Instant;
 
 /// A buffer size that fits most lines.
 const LINE_CAPACITY: usize = 512;
@@ -29,31 +28,33 @@ impl JsonObject {
     }
 }
 
-/// Formats an entry as one JSON object.
-pub(super) fn json(entry: &AccessLogEntry) -> Vec<u8> {
-    let (caller, request) = (&entry.caller, entry.request_info.as_ref());
-    let millis = |end: Instant| end.duration_since(entry.started).as_millis();
+/// Formats a record as one JSON object.
+pub(super) fn json(record: &Record, details: &Details) -> Vec<u8> {
+    let (client, request) = (&record.client, details.head.as_ref());
     let request_field =
-        |field: fn(&RequestInfo) -> &Option<Box<str>>| request.and_then(|r| field(r).as_ref());
+        |field: fn(&RequestHead) -> &Option<Box<str>>| request.and_then(|r| field(r).as_ref());
     let mut line = JsonObject(Vec::with_capacity(LINE_CAPACITY));
-    line.put("time", format_args!("{:.3}", entry.time));
-    line.put("service", &caller.service);
+    line.put("time", format_args!("{:.3}", details.time));
+    line.put("service", &record.service);
     line.put("protocol", request.map_or("tcp", |r| r.protocol));
     line.put_optional("method", request.map(|r| &r.method));
     line.put_optional("path", request_field(|r| &r.path));
     line.put_optional("host", request_field(|r| &r.host));
-    line.put_optional("status", entry.status);
-    line.put_optional("grpc_status", entry.grpc_status);
-    line.put_optional("reason", entry.reason);
-    line.put_optional("policy", entry.policy.as_ref());
-    line.put_optional("audit", entry.audit.as_ref());
-    line.put("client", caller.address);
-    line.put_optional("peer", caller.peer.as_ref());
-    line.put("tls", caller.peer.as_ref().map_or("none", |_| "mesh"));
-    line.put("bytes_in", entry.received.get());
-    line.put("bytes_out", entry.sent.get());
-    line.put("duration_ms", millis(Instant::now()));
-    line.put_optional("first_byte_ms", entry.first_byte.map(millis));
+    line.put_optional("status", record.status.map(u16::from));
+    line.put_optional("grpc_status", record.grpc_status);
+    line.put_optional("reason", record.reason.map(Reason::name));
+    line.put_optional("policy", record.policy.as_ref());
+    line.put_optional("audit", record.audit.as_ref());
+    line.put_optional("client", client.address);
+    line.put_optional("peer", client.identity.as_ref());
+    line.put("tls", client.identity.as_ref().map_or("none", |_| "mesh"));
+    line.put("bytes_in", details.received.get());
+    line.put("bytes_out", details.sent.get());
+    line.put("duration_ms", record.duration.as_millis());
+    line.put_optional(
+        "first_byte_ms",
+        record.first_byte.map(|time| time.as_millis()),
+    );
     line.put_optional("user_agent", request_field(|r| &r.user_agent));
     line.put_optional("request_id", request_field(|r| &r.request_id));
     line.put_optional("traceparent", request_field(|r| &r.traceparent));
@@ -61,14 +62,18 @@ pub(super) fn json(entry: &AccessLogEntry) -> Vec<u8> {
     line.0
 }
 
-/// Formats an entry in Apache's combined log format, with the client's identity as the user.
-pub(super) fn apache(entry: &AccessLogEntry) -> Vec<u8> {
-    let (caller, request) = (&entry.caller, entry.request_info.as_ref());
+/// Formats a record in Apache's combined log format, with the client's identity as the user.
+pub(super) fn apache(record: &Record, details: &Details) -> Vec<u8> {
+    let (client, request) = (&record.client, details.head.as_ref());
     let mut line = Vec::with_capacity(LINE_CAPACITY);
-    let peer = caller.peer.as_deref().unwrap_or(MISSING);
-    let time = entry.time.strftime("%d/%b/%Y:%H:%M:%S +0000");
+    let peer = client.identity.as_deref().unwrap_or(MISSING);
+    let time = details.time.strftime("%d/%b/%Y:%H:%M:%S +0000");
     // Writing to memory cannot fail.
-    write!(line, "{} - {peer} [{time}] \"", caller.address.ip()).ok();
+    match client.address {
+        Some(address) => write!(line, "{}", address.ip()).unwrap_or_default(),
+        None => line.extend(MISSING.bytes()),
+    }
+    write!(line, " - {peer} [{time}] \"").ok();
     match request {
         Some(request) => {
             let path = request.path.as_deref().unwrap_or(MISSING);
@@ -76,13 +81,13 @@ pub(super) fn apache(entry: &AccessLogEntry) -> Vec<u8> {
             push_escaped(&mut line, path);
             write!(line, " {}\" ", request.protocol).ok();
         }
-        None => write!(line, "CONNECT {} TCP\" ", caller.service).unwrap_or_default(),
+        None => write!(line, "CONNECT {} TCP\" ", record.service).unwrap_or_default(),
     }
-    match entry.status {
+    match record.status.map(u16::from) {
         Some(status) => write!(line, "{status} ").unwrap_or_default(),
         None => line.extend(b"- "),
     }
-    write!(line, "{}", entry.sent.get()).ok();
+    write!(line, "{}", details.sent.get()).ok();
     for field in [
         request.and_then(|r| r.referer.as_ref()),
         request.and_then(|r| r.user_agent.as_ref()),

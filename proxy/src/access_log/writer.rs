@@ -1,6 +1,9 @@
 //! The access log's queue and writer thread.
 
+use super::line;
 use crate::metrics::Metrics;
+use crate::record::Record;
+use crate::snapshot::AccessLogFormat;
 use crate::supervise::Tasks;
 use prometheus_client::metrics::counter::Counter;
 use std::fmt::Debug;
@@ -77,8 +80,18 @@ impl AccessLog {
         }
     }
 
+    /// Enqueues the line of a completed record, which must have its details.
+    pub fn write_record(&self, record: &Record, format: AccessLogFormat) {
+        if let Some(details) = &record.details {
+            self.write(match format {
+                AccessLogFormat::Apache => line::apache(record, details),
+                AccessLogFormat::Json => line::json(record, details),
+            });
+        }
+    }
+
     /// Enqueues a line, which must end with a newline.
-    pub(super) fn write(&self, line: Vec<u8>) {
+    fn write(&self, line: Vec<u8>) {
         let (shared, size) = (&self.shared, line.len());
         if shared.queued_bytes.fetch_add(size, Ordering::Relaxed) + size > MAX_QUEUED_BYTES {
             shared.queued_bytes.fetch_sub(size, Ordering::Relaxed);

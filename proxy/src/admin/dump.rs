@@ -1,10 +1,8 @@
 //! Config dump: the snapshot as readable JSON. Maps are sorted, so that dumps can be diffed.
 
-mod route;
-
 use crate::snapshot::{
-    Backends, Balancing, Cluster, Endpoint, HashKey, HeaderChanges, Host, InboundPort,
-    InboundResource, Listener, Pattern, ResourceMap, Roots, Rule, Snapshot,
+    Balancing, Cluster, Endpoint, HashKey, Host, InboundPort, InboundResource, Listener, Pattern,
+    ResourceMap, Roots, Rule, Snapshot,
 };
 use serde_json::{Map, Value, json};
 use std::fmt::Debug;
@@ -17,7 +15,7 @@ pub(super) fn dump(snapshot: &Snapshot) -> Value {
         "index": snapshot.index,
         "inbound": snapshot.inbound.as_deref().map(inbound),
         "listeners": by_name(&snapshot.listeners, listener),
-        "routes": by_name(&snapshot.routes, route::routes),
+        "routes": by_name(&snapshot.routes, |routes| json!(routes)),
         "clusters": by_name(&snapshot.clusters, cluster),
         "endpoints": by_name(&snapshot.endpoints, |items| {
             items.endpoints.iter().map(endpoint).collect()
@@ -93,36 +91,7 @@ fn listener(listener: &Listener) -> Value {
         "port": listener.port,
         "protocol": variant_name(listener.protocol),
         "routes": listener.routes.as_deref(),
-        "opaque": listener.opaque.as_deref().map(backends),
-    })
-}
-
-fn backends(items: &Backends) -> Value {
-    let item = |item: &crate::snapshot::Backend| {
-        json!({
-            "cluster": *item.cluster,
-            "weight": item.weight,
-            "requestHeaders": headers(&item.request_headers),
-            "responseHeaders": headers(&item.response_headers),
-        })
-    };
-    items.backends.iter().map(item).collect()
-}
-
-fn headers(changes: &HeaderChanges) -> Value {
-    if changes.is_empty() {
-        return Value::Null;
-    }
-    let set = changes.set.iter().map(|item| {
-        json!({
-            "name": item.name.as_str(),
-            "value": String::from_utf8_lossy(item.value.as_bytes()),
-            "append": item.append,
-        })
-    });
-    json!({
-        "set": set.collect::<Vec<_>>(),
-        "remove": changes.remove.iter().map(|name| name.as_str()).collect::<Vec<_>>(),
+        "opaque": listener.opaque,
     })
 }
 

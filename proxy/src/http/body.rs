@@ -2,10 +2,11 @@
 
 use super::failure::Failure;
 use super::h1::{Incoming, ReadError};
-use super::headers::{FORWARDED_FOR, strip_xfcc};
+use super::headers::strip_xfcc;
 use super::replay::RetryBody;
 use super::response_guard::{ResponseGuard, data_len};
 use super::tee::TeeBody;
+use crate::filter::FORWARDED_FOR;
 use crate::http1::FIELD_NAMES;
 use crate::transport::{RecvBody, StreamLease};
 use bytes::Bytes;
@@ -217,7 +218,7 @@ impl Body {
     }
 
     /// Attaches a guard that observes the body until it ends.
-    pub fn with_guard(mut self, guard: ResponseGuard) -> Self {
+    pub(super) fn with_guard(mut self, guard: ResponseGuard) -> Self {
         self.guard = Some(Box::new(guard));
         self
     }
@@ -343,7 +344,7 @@ impl http_body::Body for Body {
 impl Drop for Body {
     fn drop(&mut self) {
         let guard = self.guard.as_ref();
-        if guard.is_some_and(|guard| guard.may_be_unfinished())
+        if guard.is_some_and(|guard| !guard.complete)
             && !http_body::Body::is_end_stream(self)
             && let Some(guard) = &mut self.guard
         {

@@ -4,9 +4,9 @@
 
 use super::body::Body;
 use super::failure::{ExchangeError, Failure};
+use super::handler::is_valid_target;
 use super::interim::Interim;
 use super::large_heads::content_size;
-use super::matching::is_valid_target;
 use super::mesh::{self, FromHttp2};
 use super::upgrade::Upgrade;
 use crate::config::HttpLimits;

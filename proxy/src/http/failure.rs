@@ -1,8 +1,10 @@
 //! Local error responses. This is the only place that maps failures to HTTP and gRPC statuses.
 
 use super::body::Body;
-use super::headers::is_grpc;
+use super::headers::{GRPC_STATUS, is_grpc};
+use crate::filter::Stop;
 use crate::http1::SyntaxError;
+use crate::record::RecordKind;
 use crate::transport;
 use bytes::Bytes;
 use h2::Reason;
@@ -11,7 +13,6 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Status
 
 /// The header that names the failure in every local error response.
 pub(super) const ERROR_HEADER: HeaderName = HeaderName::from_static("maille-error");
-const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 
 /// The reason why there is no upstream response to forward.
@@ -75,12 +76,33 @@ impl ResponseStyle {
         }
     }
 
+    /// Returns the kind of the request's record.
+    pub fn record_kind(self) -> RecordKind {
+        if self.is_grpc {
+            RecordKind::Grpc
+        } else {
+            RecordKind::Http
+        }
+    }
+
     /// Removes the body from a response to HEAD.
     pub fn apply(self, mut response: Response<Body>) -> Response<Body> {
         if self.is_head {
             *response.body_mut() = Body::empty();
         }
         response
+    }
+}
+
+impl TryFrom<Stop> for Response<Body> {
+    type Error = Failure;
+
+    /// Converts a filter's decision into its response, or into the failure to report.
+    fn try_from(stop: Stop) -> Result<Self, Failure> {
+        match stop {
+            Stop::Respond(response) => Ok(response.map(|()| Body::empty())),
+            Stop::BadRequest => Err(Failure::BadRequest),
+        }
     }
 }
 

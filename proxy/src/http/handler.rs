@@ -1,9 +1,9 @@
-//! The request handler trait of the HTTP servers.
+//! The request handler trait of the HTTP servers, and the check of a request target.
 
 use super::body::Body;
 use super::failure::Failure;
 use h2::Reason;
-use http::{Request, Response};
+use http::{Method, Request, Response, Uri};
 
 /// Responds to the requests of one connection.
 pub trait Handler: Send + Sync + 'static {
@@ -17,4 +17,13 @@ pub trait Handler: Send + Sync + 'static {
 
     /// Counts a request that the server has rejected without calling [`Self::handle`].
     fn count_rejection(&self, failure: Failure);
+}
+
+/// Returns whether the target is valid for the method. CONNECT requires the authority form, and no
+/// other method allows it (RFC 9112 §3.2.3).
+pub fn is_valid_target(target: &Uri, method: &Method) -> bool {
+    match *method {
+        Method::CONNECT => target.path().is_empty() && target.authority().is_some(),
+        _ => !target.path().is_empty(),
+    }
 }

@@ -1,7 +1,6 @@
-//! Header manipulation: hop-by-hop headers, forged client identities and route header modifiers.
+//! Header manipulation: hop-by-hop headers, forged client identities and gRPC headers.
 
 use crate::http1::tokens;
-use crate::snapshot::HeaderChanges;
 use http::header::{
     CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, COOKIE, TE, TRAILER, TRANSFER_ENCODING, UPGRADE,
 };
@@ -9,8 +8,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 
 /// The client's identity from its verified certificate (Envoy's XFCC).
 pub const FORWARDED_CLIENT_CERT: HeaderName = HeaderName::from_static("x-forwarded-client-cert");
-/// The addresses of the client and of the intermediate proxies.
-pub const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+pub(super) const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 const PROXY_CONNECTION: HeaderName = HeaderName::from_static("proxy-connection");
 const TRAILERS: HeaderValue = HeaderValue::from_static("trailers");
@@ -103,32 +101,10 @@ pub(super) fn join_cookies(headers: &mut HeaderMap) {
     }
 }
 
-/// Appends a client's address to `X-Forwarded-For`. The result is one line, because some servers
-/// read only the first.
-pub fn append_forwarded_for(headers: &mut HeaderMap, address: HeaderValue) {
-    if headers.append(FORWARDED_FOR, address) {
-        join(headers, FORWARDED_FOR, b", ");
-    }
-}
-
 fn join(headers: &mut HeaderMap, name: HeaderName, separator: &[u8]) {
     let values = headers.get_all(&name).iter().map(HeaderValue::as_bytes);
     if let Ok(joined) = HeaderValue::from_bytes(&values.collect::<Vec<_>>().join(separator)) {
         headers.insert(name, joined);
-    }
-}
-
-/// Applies a route's header modifiers.
-pub fn apply_header_changes(headers: &mut HeaderMap, changes: &HeaderChanges) {
-    for name in &changes.remove {
-        headers.remove(name);
-    }
-    for set in &changes.set {
-        if set.append {
-            headers.append(set.name.clone(), set.value.clone());
-        } else {
-            headers.insert(set.name.clone(), set.value.clone());
-        }
     }
 }
 
@@ -140,11 +116,15 @@ pub fn is_grpc(headers: &HeaderMap) -> bool {
     })
 }
 
+/// Parses the gRPC status in headers or trailers.
+pub fn grpc_status(headers: &HeaderMap) -> Option<u32> {
+    headers.get(GRPC_STATUS)?.to_str().ok()?.parse().ok()
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::snapshot::HeaderChange;
 
     fn headers(lines: &[(&str, &str)]) -> HeaderMap {
         let parse = |(name, value): &(&str, &str)| {
@@ -233,22 +213,6 @@ mod tests {
         };
         check("x-time, X-Forwarded_Client-Cert", false);
         check("x-time, x-forwarded-for", true);
-    }
-
-    #[test]
-    fn changes_remove_then_set_then_add() {
-        let mut map = headers(&[("a", "1"), ("b", "2"), ("c", "3")]);
-        let set = |name: &'static str, value: &'static str, append| HeaderChange {
-            name: HeaderName::from_static(name),
-            value: HeaderValue::from_static(value),
-            append,
-        };
-        let changes = HeaderChanges {
-            set: vec![set("b", "new", false), set("c", "more", true)],
-            remove: vec![HeaderName::from_static("a")],
-        };
-        apply_header_changes(&mut map, &changes);
-        assert_eq!(map, headers(&[("b", "new"), ("c", "3"), ("c", "more")]));
     }
 
     #[test]

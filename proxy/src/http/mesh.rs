@@ -4,6 +4,7 @@
 use super::failure::Failure;
 use super::large_heads::content_size;
 use super::upgrade::Upgrade;
+use crate::filter::ClientIp;
 use crate::http1::Verbatim;
 use crate::tls::Revision;
 use crate::transport::{self, ClientPings, ServerKind};
@@ -11,7 +12,6 @@ use h2::ext::Protocol;
 use http::header::{CONTENT_LENGTH, HOST, UPGRADE};
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, Version, request, response};
-use std::net::IpAddr;
 
 /// The number of fields in a request that a sidecar of the first release accepts.
 const ORIGINAL_MAX_FIELDS: usize = 512;
@@ -37,10 +37,6 @@ pub struct StreamInfo {
 /// A request extension: the client sent it over HTTP/2, on a connection with these pings.
 #[derive(Debug, Clone)]
 pub(super) struct FromHttp2(pub(super) ClientPings);
-
-/// A request extension: the address from which the client connected to its sidecar.
-#[derive(Debug, Clone, Copy)]
-pub struct ClientIp(pub IpAddr);
 
 /// Converts a request for `server`. `port` is the target port if that is a sidecar.
 pub(super) fn prepare_request(

@@ -1,6 +1,7 @@
 //! Serves one inbound connection over any transport: detects the protocol, then proxies HTTP or
 //! bytes.
 
+use super::opaque::relay_reason;
 use super::port::PortView;
 use super::request::{InboundCaller, PortHandler};
 use crate::detect::DetectedProtocol;
@@ -84,17 +85,14 @@ pub(super) async fn forward(
             }
         },
     };
-    let opaque = caller.track_opaque(view);
-    let revoked = wait_until_denied(caller, view.port);
-    let result = relay(
-        client,
-        application,
-        view.first_line(),
-        opaque.metrics(),
-        revoked,
-    )
-    .await;
-    opaque.finish(caller, view, result);
+    let mut recorder = caller.record_connection(view);
+    recorder.record.attempts = 1;
+    let open = recorder.open(&caller.inbound.shared.metrics);
+    let (first_line, revoked) = (view.first_line(), wait_until_denied(caller, view.port));
+    if let Err(error) = relay(client, application, first_line, &open.metrics, revoked).await {
+        tracing::debug!(%error, "opaque connection failed");
+        recorder.record.reason = relay_reason(&error);
+    }
 }
 
 async fn wait_until_denied(caller: &InboundCaller, port: u16) {

@@ -32,7 +32,7 @@ pub(super) async fn serve(caller: Arc<InboundCaller>, stream: Stream, alpn: Alpn
         Alpn::Opaque => match caller.view(port) {
             // The client's own proxy has already waited for it to send first.
             Some(view) => connection::serve(&caller, &view, stream, Duration::ZERO).await,
-            None => shared.metrics.error(Direction::Inbound, "", "not_told_yet"),
+            None => shared.record_rejection(Direction::Inbound, "", "not_told_yet"),
         },
     }
 }

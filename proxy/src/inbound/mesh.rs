@@ -1,4 +1,4 @@
-//! Inbound mTLS from peers. Serves `maille/1`, and passes other protocols to `foreign`.
+//! Inbound mTLS from peers. Serves `maille/1`, and passes other protocols to `interop`.
 
 use super::request::InboundCaller;
 use super::{ANOTHER_WORKLOAD, ConnectionAddrs, Inbound, connection, interop};
@@ -44,8 +44,8 @@ pub(super) async fn serve_after_hello(
 fn current_tls_context(inbound: &Inbound) -> Option<Arc<TlsContext>> {
     let tls_context = inbound.shared.tls_context.borrow().clone();
     if tls_context.is_none() {
-        let metrics = &inbound.shared.metrics;
-        metrics.error(Direction::Inbound, "", "no_certificate");
+        let shared = &inbound.shared;
+        shared.record_rejection(Direction::Inbound, "", "no_certificate");
     }
     tls_context
 }
@@ -87,14 +87,10 @@ async fn serve_accepted(
             return Box::pin(interop::serve(caller, stream, alpn, port)).await;
         }
         (_, Some(_)) => {
-            return shared
-                .metrics
-                .error(Direction::Inbound, "", ANOTHER_WORKLOAD);
+            return shared.record_rejection(Direction::Inbound, "", ANOTHER_WORKLOAD);
         }
         (_, None) => {
-            return shared
-                .metrics
-                .error(Direction::Inbound, "", "no_target_port");
+            return shared.record_rejection(Direction::Inbound, "", "no_target_port");
         }
     }
     let (client, work) = (transport::ClientKind::Proxy(revision), shared.drain.guard());
@@ -116,13 +112,7 @@ async fn serve_stream(caller: &Arc<InboundCaller>, revision: Revision, stream: S
     let info = restore_request(&mut parts, stream.pings);
     let (respond, recipient) = (stream.respond, Recipient::sidecar(revision, &parts));
     let Some(StreamInfo { port, kind }) = info else {
-        return reject(
-            respond,
-            recipient,
-            Failure::BadRequest,
-            ResponseStyle::default(),
-        )
-        .await;
+        return reject(respond, recipient, Failure::BadRequest).await;
     };
     let shared = &caller.inbound.shared;
     // The peer verified this workload's certificate, but the port does not belong to this workload.
@@ -131,15 +121,8 @@ async fn serve_stream(caller: &Arc<InboundCaller>, revision: Revision, stream: S
             port,
             "peer requested a port that this workload does not declare"
         );
-        let metrics = &shared.metrics;
-        metrics.error(Direction::Inbound, "", ANOTHER_WORKLOAD);
-        return reject(
-            respond,
-            recipient,
-            Failure::Denied,
-            ResponseStyle::default(),
-        )
-        .await;
+        shared.record_rejection(Direction::Inbound, "", ANOTHER_WORKLOAD);
+        return reject(respond, recipient, Failure::Denied).await;
     }
     if kind == StreamKind::Tcp {
         // Boxed, so that requests need no space for it.
@@ -156,24 +139,15 @@ async fn serve_stream(caller: &Arc<InboundCaller>, revision: Revision, stream: S
         }
         Err(failure) => {
             caller.count_rejection(port, failure);
-            reject(
-                respond,
-                recipient,
-                failure,
-                ResponseStyle::from_request(&request),
-            )
-            .await;
+            let response = failure.response(ResponseStyle::from_request(&request));
+            send_final_response(respond, recipient, response).await;
         }
     }
 }
 
-async fn reject(
-    respond: SendResponse<Bytes>,
-    recipient: Recipient,
-    failure: Failure,
-    style: ResponseStyle,
-) {
-    send_final_response(respond, recipient, failure.response(style)).await;
+async fn reject(respond: SendResponse<Bytes>, recipient: Recipient, failure: Failure) {
+    let response = failure.response(ResponseStyle::default());
+    send_final_response(respond, recipient, response).await;
 }
 
 /// Serves a CONNECT stream. On an opaque port the application is connected first, so that the
@@ -186,13 +160,7 @@ async fn serve_tunnel(
     recipient: Recipient,
 ) {
     let Some(view) = caller.view(port) else {
-        return reject(
-            respond,
-            recipient,
-            Failure::Refused,
-            ResponseStyle::default(),
-        )
-        .await;
+        return reject(respond, recipient, Failure::Refused).await;
     };
     let mut application = None;
     if matches!(view.policy.protocol, Protocol::Tcp | Protocol::Tls) {
@@ -201,7 +169,7 @@ async fn serve_tunnel(
             Err(error) => {
                 caller.record_rejection(&view, &error);
                 let failure = error.failure().unwrap_or(Failure::Reset);
-                return reject(respond, recipient, failure, ResponseStyle::default()).await;
+                return reject(respond, recipient, failure).await;
             }
         }
     }

@@ -1,11 +1,11 @@
-//! Inbound opaque (TCP) connections: authorization, metrics and access logging.
+//! Inbound opaque (TCP) connections: authorization, and the records of their outcome.
 
 use super::port::PortView;
 use super::request::InboundCaller;
-use crate::access_log::AccessLogEntry;
 use crate::detect::{FirstLine, HiddenRequest};
 use crate::http::Failure;
-use crate::metrics::{ConnectionLabels, ConnectionMetrics, Direction, OpenConnection};
+use crate::record::{Reason, RecordKind};
+use crate::recorder::Recorder;
 use crate::snapshot::Protocol;
 use crate::tcp::Stream;
 use std::io;
@@ -60,60 +60,27 @@ impl PortView {
     }
 }
 
-/// The metrics and access log entry of an open opaque connection.
-pub(super) struct OpaqueConnection {
-    open: OpenConnection,
-    entry: Option<Box<AccessLogEntry>>,
-}
-
-impl OpaqueConnection {
-    pub(super) fn metrics(&self) -> &ConnectionMetrics {
-        &self.open.metrics
+/// Returns the reason to record for a relay that ended with `error`, if the proxy ended it.
+pub(super) fn relay_reason(error: &io::Error) -> Option<Reason> {
+    if error
+        .get_ref()
+        .is_some_and(|cause| cause.is::<HiddenRequest>())
+    {
+        return Some(Reason::Failed(Failure::NotHttp.name()));
     }
-
-    /// Records the outcome of the relay.
-    pub(super) fn finish(
-        mut self,
-        caller: &InboundCaller,
-        view: &PortView,
-        result: io::Result<()>,
-    ) {
-        let Err(error) = result else { return };
-        tracing::debug!(%error, "opaque connection failed");
-        let cause = error.get_ref();
-        let failure = if cause.is_some_and(|cause| cause.is::<HiddenRequest>()) {
-            let metrics = &caller.inbound.shared.metrics;
-            metrics.error(Direction::Inbound, &view.service, Failure::NotHttp.name());
-            Failure::NotHttp
-        } else if error.kind() == io::ErrorKind::PermissionDenied {
-            Failure::Denied
-        } else {
-            return;
-        };
-        if let Some(entry) = &mut self.entry {
-            entry.set_reason(failure.name());
-        }
-    }
+    (error.kind() == io::ErrorKind::PermissionDenied).then_some(Reason::Revoked)
 }
 
 impl InboundCaller {
-    /// Starts tracking a connection that the application has accepted.
-    pub(super) fn track_opaque(&self, view: &PortView) -> OpaqueConnection {
-        let peer = self.peer.as_ref();
-        let metrics = &self.inbound.shared.metrics;
-        let mut open = metrics.connection(&ConnectionLabels {
-            direction: Direction::Inbound,
-            service: view.service.to_string(),
-            protocol: "tcp",
-            tls: if peer.is_some() { "mesh" } else { "none" },
-            peer: peer.map_or_else(String::new, |peer| peer.id.to_string()),
-        });
-        let entry = self.connection_entry(view);
-        if let Some(entry) = &entry {
-            open.metrics.read.add_counter(&entry.received);
-            open.metrics.written.add_counter(&entry.sent);
+    /// Starts recording a connection to the port.
+    pub(super) fn record_connection(&self, view: &PortView) -> Box<Recorder> {
+        let shared = &self.inbound.shared;
+        let record = self.record(view, RecordKind::Connection);
+        let mut recorder = Recorder::connection(record, &shared.metrics);
+        if let Some(format) = view.access_log() {
+            recorder.log_to(&shared.access_log, format, None);
         }
-        OpaqueConnection { open, entry }
+        recorder
     }
 
     /// Returns whether to reject a non-HTTP connection because its port is HTTP. The application
@@ -130,25 +97,13 @@ impl InboundCaller {
     /// Counts and logs a connection that does not reach the application.
     pub(super) fn record_rejection(&self, view: &PortView, error: &RejectReason) {
         tracing::debug!(%error, port = view.port, "rejected an opaque connection");
-        if let Some(failure) = error.failure() {
-            let metrics = &self.inbound.shared.metrics;
-            metrics.error(Direction::Inbound, &view.service, failure.name());
-            self.log_rejection(view, failure);
+        let Some(failure) = error.failure() else {
+            return;
+        };
+        let mut recorder = self.record_connection(view);
+        if failure == Failure::Denied {
+            recorder.record.policy = view.connection_policy().map(Into::into);
         }
-    }
-
-    /// Writes the access log entry of a rejected connection.
-    pub(super) fn log_rejection(&self, view: &PortView, failure: Failure) {
-        if let Some(mut entry) = self.connection_entry(view) {
-            entry.set_reason(failure.name());
-            if failure == Failure::Denied {
-                entry.set_policy(view.connection_policy());
-            }
-        }
-    }
-
-    fn connection_entry(&self, view: &PortView) -> Option<Box<AccessLogEntry>> {
-        let log = &self.inbound.shared.access_log;
-        Some(log.connection(view.access_log()?, self.log_info(view)))
+        recorder.fail(failure.name());
     }
 }

@@ -4,9 +4,9 @@ use super::port::PortView;
 use super::request::InboundCaller;
 use super::{ConnectionAddrs, Inbound, connection};
 use crate::detect_io::{HEAD_START, wait_for_data};
-use crate::http::Failure;
 use crate::metrics::Direction;
 use crate::net;
+use crate::record::Reason;
 use crate::snapshot::{MtlsMode, Protocol};
 use crate::tcp::Stream;
 use std::net::SocketAddr;
@@ -23,7 +23,7 @@ pub(super) async fn serve(
     let caller = InboundCaller::new(inbound, ConnectionAddrs::new(client, original.ip()), None);
     let shared = &caller.inbound.shared;
     let Some(view) = caller.view(original.port()) else {
-        shared.metrics.error(Direction::Inbound, "", "not_told_yet");
+        shared.record_rejection(Direction::Inbound, "", "not_told_yet");
         return net::reset(socket);
     };
     if view.policy.mtls == MtlsMode::Strict {
@@ -43,9 +43,8 @@ pub(super) async fn serve(
 fn reject_plaintext(caller: &InboundCaller, view: &PortView) {
     // This counts the denial.
     view.allows(None);
-    let metrics = &caller.inbound.shared.metrics;
-    metrics.error(Direction::Inbound, &view.service, "plaintext");
-    caller.log_rejection(view, Failure::Denied);
+    let mut recorder = caller.record_connection(view);
+    recorder.record.reason = Some(Reason::Plaintext);
     let throttle = &caller.inbound.settings.log_throttle;
     if throttle.should_log(view.log_key(), Instant::now()) {
         tracing::info!(

@@ -1,24 +1,21 @@
-//! Inbound HTTP requests: authorization, header sanitization and forwarding to the application.
+//! Inbound HTTP requests: authorization, filters and forwarding to the application.
 
+use super::authorize::authorize;
 use super::port::PortView;
 use super::{ConnectionAddrs, Inbound};
-use crate::access_log::{self, AccessLogEntry};
-use crate::config::ForwardedFor;
+use crate::filter::{Filter, FilterContext, Filters, ForwardedFor, HeaderChange, HeaderChanges};
 use crate::http::{
-    Body, ClientIp, ConnectionAuth, FORWARDED_CLIENT_CERT, FORWARDED_FOR, Failure, Handler,
-    PendingRequest, ResponseGuard, ResponseStyle, append_forwarded_for, is_valid_target, rewrite,
-    strip_hop_by_hop, strip_response_hop_by_hop, strip_xfcc,
+    Body, ConnectionAuth, FORWARDED_CLIENT_CERT, Failure, Handler, HttpClient, ResponseGuard,
+    ResponseStyle, strip_hop_by_hop, strip_response_hop_by_hop, strip_xfcc,
 };
-use crate::http1::Verbatim;
 use crate::metrics::Direction;
-use crate::policy::{
-    PeerIdentity, RequestAttributes, RequestPath, has_path_allow_rules, leading_slashes,
-};
-use crate::snapshot::{PathMatch, PathRewrite, Protocol};
+use crate::policy::PeerIdentity;
+use crate::record::{Party, Record, RecordKind, RequestHead};
+use crate::recorder::Recorder;
+use crate::snapshot::Protocol;
 use crate::transport;
 use h2::Reason;
-use http::{HeaderValue, Method, Request, Response, Version};
-use std::net::IpAddr;
+use http::{HeaderValue, Request, Response, Version};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -31,10 +28,10 @@ pub(super) struct InboundCaller {
     pub(super) peer: Option<PeerIdentity>,
     /// When the peer's certificate expires.
     cert_expiry: Option<Instant>,
-    /// The XFCC header value for a verified peer.
-    xfcc: Option<HeaderValue>,
-    /// The client's IP address, for `X-Forwarded-For`.
-    address: HeaderValue,
+    /// This workload's identity.
+    local_id: Option<Arc<str>>,
+    /// The filters that tell the application who the client is.
+    filters: Filters,
     /// Cached views of the requested ports. There are few, so the search is linear.
     views: Mutex<Vec<Arc<PortView>>>,
 }
@@ -50,23 +47,20 @@ impl InboundCaller {
         peer: Option<(PeerIdentity, Duration)>,
     ) -> Arc<Self> {
         let (peer, valid_for) = peer.unzip();
-        let local_id = inbound
-            .shared
-            .tls_context
-            .borrow()
-            .as_ref()
-            .map(|mesh| mesh.identity().id.clone());
-        let xfcc = peer.as_ref().and_then(|peer| {
-            let by = local_id.map_or_else(String::new, |local_id| format!("By={local_id};"));
-            HeaderValue::try_from(format!("{by}URI={}", peer.id)).ok()
-        });
+        let local_id = inbound.shared.identity();
+        let mode = inbound.settings.client_address.forwarded_for;
+        let filters = [
+            peer.as_ref()
+                .and_then(|peer| xfcc_filter(local_id.as_deref(), peer)),
+            ForwardedFor::new(mode, addrs.client.ip()).map(Filter::ForwardedFor),
+        ];
         Arc::new(Self {
             inbound,
             addrs,
             peer,
             cert_expiry: valid_for.map(|valid_for| Instant::now() + valid_for),
-            xfcc,
-            address: header_value(addrs.client.ip()),
+            local_id,
+            filters: filters.into_iter().flatten().collect(),
             views: Mutex::default(),
         })
     }
@@ -124,152 +118,103 @@ impl InboundCaller {
         port: u16,
         mut request: Request<Body>,
     ) -> (Response<Body>, Option<Failure>) {
-        let started = Instant::now();
         let style = ResponseStyle::from_request(&request);
         let Some(view) = self.view(port) else {
             // The request was not processed, so the client's proxy can safely retry it on another
             // endpoint.
             return (Failure::Refused.response(style), Some(Failure::Refused));
         };
-        let mut entry = self.request_entry(&view, &mut request);
-        let pending = PendingRequest::new(&view.requests, style.is_grpc, started);
-        let result = self.forward(&view, request, &mut entry).await;
-        pending.disarm();
-        let (response, failure) = match result {
-            Ok(response) => (response, None),
-            Err(failure) => {
-                let metrics = &self.inbound.shared.metrics;
-                metrics.error(Direction::Inbound, &view.service, failure.name());
-                (failure.response(style), Some(failure))
-            }
-        };
-        if let Some(entry) = &mut entry {
-            entry.set_response(&response, failure.map(Failure::name));
+        let mut recorder =
+            Recorder::request(self.record(&view, style.record_kind()), &view.requests);
+        if let Some(format) = view.access_log() {
+            let head = RequestHead::new(&request);
+            let details = recorder.log_to(&self.inbound.shared.access_log, format, Some(head));
+            request.body_mut().set_counter(&details.received);
         }
-        let guard = ResponseGuard::new(view.requests.clone(), &response, style.is_grpc, started);
-        let guard = guard.with_log_entry(entry);
-        (response.map(|body| body.with_guard(guard)), failure)
-    }
-
-    /// Starts the request's access log entry, if access logging is enabled.
-    fn request_entry(
-        &self,
-        view: &PortView,
-        request: &mut Request<Body>,
-    ) -> Option<Box<AccessLogEntry>> {
-        let log = &self.inbound.shared.access_log;
-        let entry = log.request(view.access_log()?, self.log_info(view), request);
-        request.body_mut().set_counter(&entry.received);
-        Some(entry)
-    }
-
-    /// Describes the caller for the access log.
-    pub(super) fn log_info(&self, view: &PortView) -> access_log::ConnectionInfo {
-        access_log::ConnectionInfo {
-            address: self.addrs.client,
-            peer: self.peer.as_ref().map(|peer| peer.id.clone()),
-            service: view.service.clone(),
+        let result = self.forward(&view, request, &mut recorder.record).await;
+        let guard = ResponseGuard::new(recorder);
+        match result {
+            Ok(response) => (guard.attach(response), None),
+            Err(failure) => (guard.fail(failure, style), Some(failure)),
         }
     }
 
+    /// Starts the record of a request or connection from this client.
+    pub(super) fn record(&self, view: &PortView, kind: RecordKind) -> Record {
+        Record {
+            client: Party {
+                address: Some(self.addrs.client),
+                identity: self.peer.as_ref().map(|peer| peer.id.clone()),
+            },
+            server: Party {
+                address: Some((self.addrs.local, view.port).into()),
+                identity: self.local_id.clone(),
+            },
+            ..Record::new(Direction::Inbound, kind, view.service.clone())
+        }
+    }
+
+    /// Authorizes and filters a request, and sends it to the application.
     async fn forward(
         &self,
         view: &PortView,
-        mut request: Request<Body>,
-        entry: &mut Option<Box<AccessLogEntry>>,
+        request: Request<Body>,
+        record: &mut Record,
     ) -> Result<Response<Body>, Failure> {
-        let (method, path) = (request.method(), request.uri().path());
-        // Lenient servers read `GET admin` as `/admin`, which no rule has checked. A 200 from a
-        // server that accepts any method would open a tunnel past the rules. `*` is only for
-        // OPTIONS (RFC 9112 §3.2.4): an application's catch-all handler may serve it, but no rule
-        // for `/*` matches it.
-        let is_invalid_asterisk = path == "*" && method != Method::OPTIONS;
-        if !is_valid_target(request.uri(), method) || is_invalid_asterisk {
-            return Err(Failure::BadRequest);
-        }
-        let facts = RequestAttributes {
-            method: method.as_str(),
-            path: RequestPath::parse(path),
-        };
-        let verdict = view.authorize(Some(facts));
-        if let Some(entry) = entry {
-            entry.set_policy(verdict.policy());
-            entry.set_audit_policy(verdict.audit());
-        }
-        if !verdict.is_allowed() {
-            return Err(Failure::Denied);
-        }
-        // Some servers read `//public/admin` as `/admin` (Node's `new URL`), but policy allowed
-        // `/public/admin`.
-        if has_path_allow_rules(&view.policy)
-            && let Some(slashes) = leading_slashes(request.uri().path())
-        {
-            let prefix = PathMatch::Prefix(slashes.into());
-            let normalized = rewrite(request.uri(), &prefix, &PathRewrite::Prefix("/".into()));
-            *request.uri_mut() = normalized.ok_or(Failure::BadRequest)?;
-        }
-        if !view.policy.rules.is_empty() {
-            let uri = request.uri().clone();
-            if let Some(verbatim) = request.extensions_mut().get_mut::<Verbatim>() {
-                verbatim.require_path(uri.path());
+        let (mut head, body) = request.into_parts();
+        authorize(view, &mut head, record)?;
+        strip_hop_by_hop(&mut head.headers);
+        strip_xfcc(&mut head.headers);
+        let mut context = FilterContext::default();
+        let mut response = match self.filters.on_request(&mut head, &mut context) {
+            Ok(()) => {
+                record.attempts = 1;
+                let application = application(view, &mut head.version).ok_or(Failure::Connect)?;
+                // The number of waiting requests is limited at their source.
+                let sending = application.exchange(Request::from_parts(head, body), || Ok(()));
+                sending.await.map_err(|error| error.failure())?
             }
-        }
-        let headers = request.headers_mut();
-        strip_hop_by_hop(headers);
-        strip_xfcc(headers);
-        if let Some(xfcc) = &self.xfcc {
-            headers.insert(FORWARDED_CLIENT_CERT, xfcc.clone());
-        }
-        self.set_forwarded_for(&mut request);
-        match view.policy.protocol {
-            Protocol::Http1 if request.version() == Version::HTTP_2 => {
-                *request.version_mut() = Version::HTTP_11
-            }
-            Protocol::Http2 | Protocol::Grpc => *request.version_mut() = Version::HTTP_2,
-            _ => {}
-        }
-        let application = match request.version() {
-            Version::HTTP_2 => &view.http2,
-            _ => &view.application,
+            Err(stop) => stop.try_into()?,
         };
-        let application = application.as_ref().ok_or(Failure::Connect)?;
-        // The number of waiting requests is limited at their source.
-        let result = application.exchange(request, || Ok(())).await;
-        let mut response = result.map_err(|error| error.failure())?;
         strip_response_hop_by_hop(&mut response);
+        self.filters.on_response(response.headers_mut(), &context);
         Ok(response)
-    }
-
-    fn set_forwarded_for(&self, request: &mut Request<Body>) {
-        let address = match self.inbound.settings.client_address.forwarded_for {
-            ForwardedFor::Off => return,
-            // Applications trust the last entry, so it is never an address that the peer claims.
-            ForwardedFor::Append => self.address.clone(),
-            ForwardedFor::Add if request.headers().contains_key(FORWARDED_FOR) => return,
-            ForwardedFor::Add => match request.extensions().get() {
-                // Another host's loopback address means nothing here.
-                Some(&ClientIp(ip))
-                    if !ip.is_loopback() || self.addrs.client.ip().is_loopback() =>
-                {
-                    header_value(ip)
-                }
-                _ => self.address.clone(),
-            },
-        };
-        append_forwarded_for(request.headers_mut(), address);
     }
 
     /// Counts a request to `port` that was rejected before it could be authorized.
     pub(super) fn count_rejection(&self, port: u16, failure: Failure) {
         let view = self.view(port);
         let service = view.as_ref().map_or("", |view| &view.service);
-        let metrics = &self.inbound.shared.metrics;
-        metrics.error(Direction::Inbound, service, failure.name());
+        let shared = &self.inbound.shared;
+        shared.record_rejection(Direction::Inbound, service, failure.name());
     }
 }
 
-fn header_value(address: IpAddr) -> HeaderValue {
-    HeaderValue::try_from(address.to_string()).expect("an IP address is printed as visible ASCII")
+/// Creates the filter that reports a verified peer's identity in Envoy's XFCC format.
+fn xfcc_filter(local_id: Option<&str>, peer: &PeerIdentity) -> Option<Filter> {
+    let by = local_id.map_or_else(String::new, |local_id| format!("By={local_id};"));
+    let xfcc = HeaderChange {
+        name: FORWARDED_CLIENT_CERT,
+        value: HeaderValue::try_from(format!("{by}URI={}", peer.id)).ok()?,
+        append: false,
+    };
+    Some(Filter::RequestHeaders(HeaderChanges {
+        set: vec![xfcc],
+        remove: Vec::new(),
+    }))
+}
+
+/// Returns the client for the port's application, and sets the HTTP version that the port requires.
+fn application<'a>(view: &'a PortView, version: &mut Version) -> Option<&'a Arc<HttpClient>> {
+    match view.policy.protocol {
+        Protocol::Http1 if *version == Version::HTTP_2 => *version = Version::HTTP_11,
+        Protocol::Http2 | Protocol::Grpc => *version = Version::HTTP_2,
+        _ => {}
+    }
+    match *version {
+        Version::HTTP_2 => view.http2.as_ref(),
+        _ => view.application.as_ref(),
+    }
 }
 
 /// The request handler of a connection whose requests all go to one port.

@@ -35,18 +35,10 @@ impl RequestMetrics {
         }
     }
 
-    /// Records a completed request.
-    pub fn finished(&self, status: StatusCode, duration: Duration) {
-        let class = usize::from(status.as_u16() / 100);
-        self.record(if class < CLASSES.len() { class } else { 0 }, duration);
-    }
-
-    /// Records a request whose client left before the response.
-    pub fn cancelled(&self, duration: Duration) {
-        self.record(0, duration);
-    }
-
-    fn record(&self, class: usize, duration: Duration) {
+    /// Records a completed request. `status` is `None` if its client left before the response.
+    pub fn finished(&self, status: Option<StatusCode>, duration: Duration) {
+        let class = status.map(|status| usize::from(status.as_u16() / 100));
+        let class = class.filter(|class| *class < CLASSES.len()).unwrap_or(0);
         self.classes[class]
             .get_or_init(|| self.class_counter(class))
             .inc();
@@ -55,11 +47,9 @@ impl RequestMetrics {
             .observe(duration, 1);
     }
 
-    /// Counts a request that the proxy itself failed.
-    pub fn error(&self, reason: &'static str) {
-        let labels = &self.labels;
-        let service = &labels.service;
-        self.metrics.error(labels.direction, service, reason);
+    /// Returns the metrics that these belong to.
+    pub fn metrics(&self) -> &Metrics {
+        &self.metrics
     }
 
     /// Counts the final status of a gRPC request.

@@ -2,51 +2,50 @@
 //! or bytes.
 
 use super::Outbound;
-use super::destination::DestinationBinding;
-use super::opaque::{self, UpstreamConnection};
-use super::target::OpaqueError;
+use super::listeners::{Binding, BoundListener};
 use crate::balance::hash;
 use crate::detect::DetectedProtocol;
 use crate::detect_io::{HEAD_START, detect_protocol, read_client_hello};
-use crate::http::{Body, Failure, Handler, reject_connection};
+use crate::filter::ClientIp;
+use crate::http::{Body, Failure, Handler, ResponseStyle, strip_hop_by_hop, strip_xfcc};
 use crate::metrics::Direction;
+use crate::record::Party;
+use crate::router::{Client, OpaqueError, UpstreamConnection};
 use crate::snapshot::{InUse, Protocol};
 use crate::tcp::Stream;
 use crate::transport;
 use h2::Reason;
-use http::{Request, Response};
+use http::header::CONNECTION;
+use http::{HeaderValue, Request, Response};
 use std::future::pending;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::net::TcpStream;
+use tokio::time::Instant;
 
 /// The state that the requests of one outbound connection share.
-#[derive(Debug, Clone)]
-pub(super) struct OutboundConnection {
-    pub(super) outbound: Arc<Outbound>,
+#[derive(Debug)]
+struct OutboundConnection {
+    outbound: Arc<Outbound>,
     name: Arc<str>,
-    last: Arc<Mutex<Arc<DestinationBinding>>>,
+    last: Mutex<Arc<Binding>>,
     /// Keeps the destination subscribed while the connection is open.
     _subscription: InUse,
-    /// The hash of the client's address, for session affinity.
-    pub(super) client_hash: u64,
+    client: Client,
     /// The client's address, if it says more than the address from which this sidecar connects.
-    pub(super) distinct_address: Option<IpAddr>,
+    distinct_address: Option<IpAddr>,
 }
 
 impl OutboundConnection {
     /// Returns the current binding, or `None` if the destination was removed.
-    pub(super) fn binding(&self) -> Option<Arc<DestinationBinding>> {
+    fn binding(&self) -> Option<Arc<Binding>> {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        let current = self
-            .outbound
-            .destinations
-            .current(&self.name, Some(&last))?;
+        let current = self.outbound.binding(&self.name, Some(&last))?;
         if !Arc::ptr_eq(&current, &last) {
             // The application intends the service that had the address when it connected.
-            if current.destination.listener.namespace != last.destination.listener.namespace {
+            if current.listener.config.namespace != last.listener.config.namespace {
                 return None;
             }
             *last = current.clone();
@@ -56,7 +55,7 @@ impl OutboundConnection {
 
     /// Like [`Self::binding`], but resolves a missing destination again. It may have been evicted
     /// because more destinations are in use than a proxy can subscribe to.
-    pub(super) async fn binding_or_resolve(&self) -> Option<Arc<DestinationBinding>> {
+    async fn binding_or_resolve(&self) -> Option<Arc<Binding>> {
         if let Some(binding) = self.binding() {
             return Some(binding);
         }
@@ -67,15 +66,36 @@ impl OutboundConnection {
 
 impl Handler for OutboundConnection {
     /// Handles a request. An application always gets a response rather than a reset.
-    async fn handle(&self, request: Request<Body>) -> Result<Response<Body>, Reason> {
-        Ok(super::request::handle_request(self, request).await)
+    async fn handle(&self, mut request: Request<Body>) -> Result<Response<Body>, Reason> {
+        let started = Instant::now();
+        let Some(binding) = self.binding_or_resolve().await else {
+            self.count_rejection(Failure::NoDestination);
+            let mut response =
+                Failure::NoDestination.response(ResponseStyle::from_request(&request));
+            // A recreated service has a new address, which the client resolves when it reconnects.
+            let headers = response.headers_mut();
+            headers.insert(CONNECTION, HeaderValue::from_static("close"));
+            return Ok(response);
+        };
+        strip_hop_by_hop(request.headers_mut());
+        // Only a proxy that has verified a peer may assert its identity.
+        strip_xfcc(request.headers_mut());
+        if let Some(address) = self.distinct_address {
+            request.extensions_mut().insert(ClientIp(address));
+        }
+        let (router, destination) = (&self.outbound.router, &binding.listener.destination);
+        Ok(router
+            .route(destination, &self.client, request, started)
+            .await)
     }
 
     fn count_rejection(&self, failure: Failure) {
         let binding = self.binding();
-        let service = binding.as_ref().map_or("", |it| &it.destination.service);
-        let metrics = &self.outbound.shared.metrics;
-        metrics.error(Direction::Outbound, service, failure.name());
+        let service = binding
+            .as_ref()
+            .map_or("", |it| &it.listener.destination.name);
+        let shared = &self.outbound.shared;
+        shared.record_rejection(Direction::Outbound, service, failure.name());
     }
 }
 
@@ -94,122 +114,86 @@ fn is_distinct(outbound: &Outbound, address: &IpAddr) -> bool {
 }
 
 pub(super) async fn serve(outbound: Arc<Outbound>, stream: TcpStream, name: Arc<str>) {
-    let Some(binding) = outbound.destinations.current(&name, None) else {
+    let Some(binding) = outbound.binding(&name, None) else {
         return outbound.reject_unknown(stream, &name);
     };
-    let destination = binding.destination.clone();
-    let peer = stream.peer_addr().map(|peer| peer.ip()).ok();
-    let client = hash_client(&outbound, peer);
+    let (shared, listener) = (&outbound.shared, binding.listener.clone());
+    let address = stream.peer_addr().ok();
+    let ip = address.map(|address| address.ip());
+    let identity = shared.identity();
+    let client = Client {
+        party: Party { address, identity },
+        hash: hash_client(&outbound, ip),
+    };
+    let mut recorder = shared.record_connection(Direction::Outbound, &listener.destination.name);
+    recorder.record.client = client.party.clone();
     let mut stream = Stream::new(stream);
-    let mut connected = None;
-    let result = match destination.listener.protocol {
-        Protocol::Tls if !destination.listener.sni_routes.is_empty() => {
+    let mut tentative = None;
+    let connect = async || {
+        let none = OpaqueError::Unavailable("the service does not exist");
+        let (backends, record) = (listener.backends(&[]).ok_or(none)?, &mut recorder.record);
+        let connecting = outbound
+            .router
+            .connect(&listener.destination, backends, &client, record);
+        let UpstreamConnection { upstream, guard } = Box::pin(connecting).await?;
+        tentative = Some(guard);
+        Ok::<_, OpaqueError>(upstream)
+    };
+    let result = match listener.config.protocol {
+        Protocol::Tls if !listener.config.sni_routes.is_empty() => {
             read_client_hello(&mut stream).await
         }
         Protocol::Tcp | Protocol::Tls => Ok(DetectedProtocol::Opaque.into()),
-        Protocol::Http | Protocol::Http1 | Protocol::Http2 | Protocol::Grpc => {
-            detect_protocol(&mut stream, None, never_connect).await
-        }
-        Protocol::Detect => {
-            let head_start = if destination.server_first.load(Ordering::Relaxed) {
-                Duration::ZERO
-            } else {
-                HEAD_START
-            };
-            let connect = async || {
-                let backends = destination.backends(&[]);
-                let connecting = opaque::connect(&outbound, &destination, backends, client);
-                let connecting = Box::pin(connecting);
-                let UpstreamConnection { upstream, guard } = connecting.await?;
-                connected = Some(guard);
-                Ok::<_, OpaqueError>(upstream)
-            };
-            detect_protocol(&mut stream, Some(head_start), connect).await
-        }
+        _ => detect_protocol(&mut stream, head_start(&listener), connect).await,
     };
     let detection = match result {
         Ok(detection) => detection,
         Err(OpaqueError::Client(error)) => {
             return tracing::debug!(%error, "client disconnected before sending data");
         }
-        Err(error) => return opaque::reject(&outbound, &destination, stream, &error),
+        Err(error) => return outbound.reject_unreachable(stream, &error, recorder),
     };
-    outbound
-        .shared
+    let protocol = detection.detected;
+    shared
         .metrics
-        .detected(Direction::Outbound, detection.detected.name());
-    let server_first = &destination.server_first;
+        .detected(Direction::Outbound, protocol.name());
+    let server_first = &listener.server_first;
     server_first.store(detection.server_first, Ordering::Relaxed);
-    let shared = &outbound.shared;
-    let last = Arc::new(Mutex::new(binding));
+    let subscription = shared.resolver.hold(&name);
+    // This also stops counting a tentative connection that was dropped.
+    let ready = detection.upstream.zip(tentative);
+    let is_http = matches!(protocol, DetectedProtocol::Http1 | DetectedProtocol::Http2);
+    if !is_http || listener.destination.routes.is_none() {
+        let ready = ready.map(|(upstream, guard)| UpstreamConnection { upstream, guard });
+        // Boxed, so that the task of a silent client stays small.
+        return Box::pin(outbound.serve_opaque(&listener, &client, stream, ready, recorder)).await;
+    }
+    // Each request has a record of its own.
+    drop(recorder);
     let handler = OutboundConnection {
-        _subscription: outbound.shared.resolver.hold(&name),
         outbound: outbound.clone(),
         name,
-        last,
-        client_hash: client,
-        distinct_address: peer.filter(|peer| is_distinct(&outbound, peer)),
+        last: Mutex::new(binding),
+        _subscription: subscription,
+        client,
+        distinct_address: ip.filter(|ip| is_distinct(&outbound, ip)),
     };
-    if detection.upstream.is_none() {
-        // Stop counting the tentative connection, which was dropped.
-        connected = None;
-    }
-    let may_be_http = destination.routes.is_some();
-    match detection.detected {
-        DetectedProtocol::Http1 if may_be_http => {
-            return shared.serve_http1(stream, pending(), handler).await;
-        }
-        DetectedProtocol::Http2 if may_be_http => {
-            let client = transport::ClientKind::Workload;
-            return shared.serve_http2(stream, client, pending(), handler).await;
-        }
-        _ => {}
-    }
-    let ready = detection.upstream.zip(connected);
-    let ready = ready.map(|(upstream, guard)| UpstreamConnection { upstream, guard });
-    // Boxed, so that the task of a silent client stays small.
-    Box::pin(serve_opaque(&outbound, &destination, stream, ready, client)).await;
-}
-
-async fn serve_opaque(
-    outbound: &Outbound,
-    destination: &Arc<super::destination::Destination>,
-    mut stream: Stream,
-    ready: Option<UpstreamConnection>,
-    client_hash: u64,
-) {
-    let backends = destination.backends(stream.buffered());
-    if backends.is_empty() {
-        let (reason, text) = match destination.listener.sni_routes.is_empty() {
-            true => ("not_http", "non-HTTP data on an HTTP port"),
-            false => ("no_route", "no route matches the TLS server name (SNI)"),
-        };
-        if outbound.should_log(&destination.service) {
-            tracing::info!(
-                service = &*destination.service,
-                "rejected an outbound connection: {text}"
-            );
-        }
-        let metrics = &outbound.shared.metrics;
-        metrics.error(Direction::Outbound, &destination.service, reason);
-        if destination.listener.protocol.is_http() && !stream.buffered().is_empty() {
-            return reject_connection(stream, Failure::NotHttp).await;
-        }
-        return stream.reset();
-    }
-    let connected = match ready {
-        Some(connected) => Ok(connected),
-        None => opaque::connect(outbound, destination, backends, client_hash).await,
-    };
-    match connected {
-        Ok(connected) => opaque::proxy_opaque(outbound, destination, stream, connected).await,
-        Err(error) => opaque::reject(outbound, destination, stream, &error),
+    if protocol == DetectedProtocol::Http1 {
+        shared.serve_http1(stream, pending(), handler).await;
+    } else {
+        let kind = transport::ClientKind::Workload;
+        shared.serve_http2(stream, kind, pending(), handler).await;
     }
 }
 
-/// The connector for client-first protocols, which never connect to the server tentatively.
-async fn never_connect() -> Result<Stream, OpaqueError> {
-    Err(OpaqueError::Unavailable(
-        "the protocol requires the client to send first",
-    ))
+/// Returns how long to wait for the client before checking whether the server sends first. `None`
+/// means indefinitely, because an HTTP client always sends first.
+fn head_start(listener: &BoundListener) -> Option<Duration> {
+    let server_first = listener.server_first.load(Ordering::Relaxed);
+    let wait = if server_first {
+        Duration::ZERO
+    } else {
+        HEAD_START
+    };
+    (listener.config.protocol == Protocol::Detect).then_some(wait)
 }

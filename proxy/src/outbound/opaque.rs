@@ -1,197 +1,86 @@
-//! Outbound opaque (TCP) connections, with failover to another endpoint if one is unreachable.
+//! Relays outbound opaque (TCP) connections, and rejects those that have nowhere to go.
 
-use super::destination::{BoundBackend, ClusterBalancer, TriedEndpoints, choose_weighted};
-use super::target::{EndpointClient, OpaqueError};
-use super::{Outbound, destination::Destination};
-use crate::balance::{AttemptOutcome, CircuitPermit, EndpointLease};
+use super::Outbound;
+use super::listeners::BoundListener;
 use crate::detect::FirstLine;
-use crate::http::TunnelError;
-use crate::metrics::{ConnectionGuard, ConnectionLabels, Direction};
-use crate::shared::WorkerContext;
-use crate::tcp::{Stream, Transport, relay};
+use crate::http::{Failure, reject_connection};
+use crate::recorder::Recorder;
+use crate::router::{Client, OpaqueError, UpstreamConnection};
+use crate::tcp::{Stream, relay};
 use crate::telemetry::describe;
-use std::sync::Arc;
-use tokio::net::TcpStream;
-use tokio::time::Instant;
+use std::future::pending;
 
-/// Maximum number of endpoints to try for one connection.
-const MAX_ATTEMPTS: usize = 3;
-
-/// A connection to an endpoint, with its guard.
-#[derive(Debug)]
-pub(super) struct UpstreamConnection {
-    pub(super) upstream: Stream,
-    pub(super) guard: UpstreamGuard,
-}
-
-/// A guard that counts a connection as active for load balancing, circuit breaking and load
-/// reports.
-#[derive(Debug)]
-pub(super) struct UpstreamGuard {
-    lease: EndpointLease<EndpointClient>,
-    _permit: CircuitPermit,
-    _opened: ConnectionGuard,
-}
-
-/// Connects to one of the endpoints behind `backends`.
-pub(super) async fn connect(
-    outbound: &Outbound,
-    destination: &Destination,
-    backends: &[BoundBackend],
-    key: u64,
-) -> Result<UpstreamConnection, OpaqueError> {
-    let backend = choose_weighted(backends).map(|(_, backend)| backend);
-    let cluster = backend.and_then(|BoundBackend { cluster, .. }| cluster.as_ref());
-    let cluster = cluster.ok_or(OpaqueError::Unavailable("the service does not exist"))?;
-    let permit = cluster
-        .try_connection()
-        .map_err(|_| OpaqueError::Unavailable("the maxConnections limit is reached"))?;
-    let timeout = cluster.connect_timeout();
-    let mut tried = TriedEndpoints::new();
-    let mut refreshed = false;
-    loop {
-        let lease = cluster
-            .pick(Instant::now(), key, &tried)
-            .ok_or(OpaqueError::Unavailable("the service has no endpoints"))?;
-        let connected = lease
-            .state
-            .data
-            .connect(timeout, || lease.record_connected(Instant::now()))
-            .await;
-        report_outcome(cluster, &lease, &connected);
+impl Outbound {
+    /// Relays a connection to an endpoint of `listener`, over `ready` if that is connected already.
+    pub(super) async fn serve_opaque(
+        &self,
+        listener: &BoundListener,
+        client: &Client,
+        mut stream: Stream,
+        ready: Option<UpstreamConnection>,
+        mut recorder: Box<Recorder>,
+    ) {
+        let destination = &listener.destination;
+        let Some(backends) = listener.backends(stream.buffered()) else {
+            let (failure, text) = if listener.config.sni_routes.is_empty() {
+                (Failure::NotHttp, "non-HTTP data on an HTTP port")
+            } else {
+                (
+                    Failure::NoRoute,
+                    "no route matches the TLS server name (SNI)",
+                )
+            };
+            if self.should_log(&destination.name) {
+                let service = &*destination.name;
+                tracing::info!(service, "rejected an outbound connection: {text}");
+            }
+            recorder.fail(failure.name());
+            if listener.config.protocol.is_http() && !stream.buffered().is_empty() {
+                return reject_connection(stream, Failure::NotHttp).await;
+            }
+            return stream.reset();
+        };
+        let record = &mut recorder.record;
+        let connected = match ready {
+            Some(connected) => Ok(connected),
+            None => {
+                self.router
+                    .connect(destination, backends, client, record)
+                    .await
+            }
+        };
         match connected {
-            Ok(upstream) => {
-                let guard = UpstreamGuard {
-                    _opened: lease.state.data.load.track_connection(),
-                    lease,
-                    _permit: permit,
-                };
-                return Ok(UpstreamConnection { upstream, guard });
+            Ok(UpstreamConnection { upstream, guard }) => {
+                self.relay(stream, upstream, recorder).await;
+                drop(guard);
             }
-            // Every endpoint would deny the connection by the same policy.
-            Err(error @ OpaqueError::Tunnel(TunnelError::Denied(_))) => return Err(error),
-            Err(error) => {
-                outbound
-                    .shared
-                    .resolver
-                    .revalidate(&destination.listener.name);
-                tried.push(lease.state.clone());
-                if tried.len() >= MAX_ATTEMPTS || !cluster.has_other(&tried) {
-                    let already_refreshed = std::mem::replace(&mut refreshed, true);
-                    if already_refreshed
-                        || !outbound
-                            .refresh_endpoints(destination, cluster, &tried)
-                            .await
-                    {
-                        return Err(error);
-                    }
-                }
-                tracing::debug!(%error, endpoint = %lease.state.endpoint.address, "cannot connect to the endpoint; trying another");
-            }
+            Err(error) => self.reject_unreachable(stream, &error, recorder),
         }
     }
-}
 
-fn report_outcome(
-    cluster: &ClusterBalancer,
-    lease: &EndpointLease<EndpointClient>,
-    connected: &Result<Stream, OpaqueError>,
-) {
-    let now = Instant::now();
-    if connected.is_err() {
-        lease.state.data.load.connect_failed();
-    }
-    let outcome = match connected {
-        Ok(_) => {
-            lease.record_response(now);
-            AttemptOutcome::Success
+    /// Relays a connection until both sides have closed.
+    pub(super) async fn relay(&self, client: Stream, upstream: Stream, recorder: Box<Recorder>) {
+        let open = recorder.open(&self.shared.metrics);
+        if let Err(error) = relay(client, upstream, FirstLine::DONE, &open.metrics, pending()).await
+        {
+            let service = &*recorder.record.service;
+            tracing::debug!(%error, service, "outbound connection failed");
         }
-        // A policy denial does not reflect the endpoint's health.
-        Err(OpaqueError::Tunnel(TunnelError::Denied(_))) => return lease.skip_recording(),
-        Err(_) => {
-            lease.record_failure(now);
-            AttemptOutcome::GatewayFailure
+    }
+
+    /// Resets the client when no endpoint is reachable, as would happen without a proxy.
+    pub(super) fn reject_unreachable(
+        &self,
+        mut client: Stream,
+        error: &OpaqueError,
+        recorder: Box<Recorder>,
+    ) {
+        let service = &*recorder.record.service;
+        if self.should_log(service) {
+            let error = describe(error);
+            tracing::info!(service, "cannot connect to the service: {error}");
         }
-    };
-    cluster.report(&lease.state, outcome, now);
-}
-
-/// Relays a connection until both sides have closed.
-pub(super) async fn proxy_opaque(
-    outbound: &Outbound,
-    destination: &Arc<Destination>,
-    client: Stream,
-    connected: UpstreamConnection,
-) {
-    let UpstreamConnection { upstream, guard } = connected;
-    let tls = match upstream.transport() {
-        Transport::Tunnel(_) | Transport::Tls(_) => "mesh",
-        Transport::Tcp(_) => "none",
-    };
-    let open = outbound.shared.metrics.connection(&ConnectionLabels {
-        direction: Direction::Outbound,
-        service: destination.service.to_string(),
-        protocol: "tcp",
-        tls,
-        peer: guard
-            .lease
-            .state
-            .endpoint
-            .mesh
-            .as_ref()
-            .map_or_else(String::new, |mesh| mesh.identity.to_string()),
-    });
-    if let Err(error) = relay(
-        client,
-        upstream,
-        FirstLine::DONE,
-        &open.metrics,
-        std::future::pending(),
-    )
-    .await
-    {
-        tracing::debug!(%error, service = &*destination.service, "outbound connection failed");
-    }
-}
-
-/// Resets the client when no endpoint is reachable, as would happen without a proxy.
-pub(super) fn reject(
-    outbound: &Outbound,
-    destination: &Destination,
-    mut client: Stream,
-    error: &OpaqueError,
-) {
-    if outbound.should_log(&destination.service) {
-        let error = describe(error);
-        tracing::info!(
-            service = &*destination.service,
-            "cannot connect to the service: {error}"
-        );
-    }
-    outbound
-        .shared
-        .metrics
-        .error(Direction::Outbound, &destination.service, "connect");
-    client.reset();
-}
-
-/// Relays a connection to a destination outside the mesh.
-pub(super) async fn passthrough(shared: &WorkerContext, client: TcpStream, upstream: TcpStream) {
-    let open = shared.metrics.connection(&ConnectionLabels {
-        direction: Direction::Outbound,
-        service: String::new(),
-        protocol: "tcp",
-        tls: "none",
-        peer: String::new(),
-    });
-    let relayed = relay(
-        Stream::new(client),
-        Stream::new(upstream),
-        FirstLine::DONE,
-        &open.metrics,
-        std::future::pending(),
-    );
-    if let Err(error) = relayed.await {
-        tracing::debug!(%error, "connection to a destination outside the mesh failed");
+        recorder.fail(Failure::Connect.name());
+        client.reset();
     }
 }

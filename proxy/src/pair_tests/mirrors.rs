@@ -1,7 +1,8 @@
 //! Tests of request mirroring: what the mirror receives, and that no request waits for it.
 #![allow(clippy::unwrap_used)]
 
-use crate::snapshot::{Cluster, Endpoints, Mirror, Protocol, RouteAction};
+use crate::filter::{Filter, Filters, Mirror};
+use crate::snapshot::{Cluster, Endpoints, Protocol, RouteAction};
 use crate::testing::apps::{self, eventually, get, send_raw};
 use crate::testing::pair::{ProxyPair, SERVICE, endpoint, forward, free_address, route};
 use bytes::Bytes;
@@ -27,10 +28,11 @@ async fn mirrored(mirror: SocketAddr, per_million: u32) -> ProxyPair {
         snapshot.endpoints.insert(COPY.into(), Arc::new(endpoints));
     });
     let mut forward = forward();
-    forward.mirrors = vec![Mirror {
+    let mirror = Mirror {
         cluster: COPY.into(),
         per_million,
-    }];
+    };
+    forward.filters = Filters::from_iter([Filter::Mirrors(vec![mirror])]);
     pair.route(vec![route(RouteAction::Forward(forward))]);
     pair
 }

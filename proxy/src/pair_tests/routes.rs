@@ -1,10 +1,9 @@
 //! Tests of routing through a pair: the effect of each route field on requests and responses.
 #![allow(clippy::unwrap_used)]
 
-use crate::snapshot::{
-    Backend, Backends, DirectResponse, HeaderChange, HeaderChanges, PathMatch, PathRewrite,
-    Protocol, Redirect, Route, RouteAction, RouteMatch,
-};
+use crate::filter::{Filter, Filters, HeaderChange, HeaderChanges, HostRewrite, PathRewrite};
+use crate::matcher::{PathMatch, RouteMatch};
+use crate::snapshot::{Backend, Backends, DirectResponse, Protocol, Redirect, Route, RouteAction};
 use crate::testing::apps::{echo_server, get};
 use crate::testing::pair::{ProxyPair, SERVICE, forward, route};
 use bytes::Bytes;
@@ -33,8 +32,7 @@ fn backend(cluster: &str, weight: u32) -> Backend {
     Backend {
         cluster: cluster.into(),
         weight,
-        request_headers: HeaderChanges::default(),
-        response_headers: HeaderChanges::default(),
+        filters: Filters::default(),
     }
 }
 
@@ -42,17 +40,21 @@ fn backend(cluster: &str, weight: u32) -> Backend {
 async fn the_first_route_that_matches_is_taken() {
     let pair = ProxyPair::new(echo_server(), Protocol::Http1).await;
     let mut rewritten = forward();
-    rewritten.rewrite = Some(PathRewrite::Prefix("/v2".into()));
-    rewritten.host = Some(HeaderValue::from_static("other.example"));
+    rewritten.filters = Filters::from_iter([
+        Filter::Rewrite(PathRewrite::Prefix("/v2".into())),
+        Filter::Host(HostRewrite(HeaderValue::from_static("other.example"))),
+    ]);
     let mut changed = route_at("/old", RouteAction::Forward(rewritten));
-    changed.request_headers = HeaderChanges {
-        set: vec![set("x-route", "old", false)],
-        remove: vec![HeaderName::from_static("x-secret")],
-    };
-    changed
-        .response_headers
-        .set
-        .push(set("x-answer", "changed", false));
+    changed.filters = Filters::from_iter([
+        Filter::RequestHeaders(HeaderChanges {
+            set: vec![set("x-route", "old", false)],
+            remove: vec![HeaderName::from_static("x-secret")],
+        }),
+        Filter::ResponseHeaders(HeaderChanges {
+            set: vec![set("x-answer", "changed", false)],
+            remove: Vec::new(),
+        }),
+    ]);
     let redirect = Redirect {
         status: StatusCode::MOVED_PERMANENTLY,
         scheme: None,

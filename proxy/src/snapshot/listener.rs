@@ -33,7 +33,7 @@ impl Protocol {
 }
 
 /// The outbound listener for one port of a service.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub struct Listener {
     /// `out/<ip>:<port>` or `out/<service>.<namespace>:<port>`.
     pub name: Arc<str>,
@@ -62,7 +62,7 @@ impl Listener {
 }
 
 /// A TLS passthrough route, selected by server name (SNI).
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub struct SniRoute {
     /// Lowercase server names. A leading `*.` makes a name a suffix wildcard.
     pub names: Vec<Arc<str>>,

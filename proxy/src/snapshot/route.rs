@@ -1,117 +1,43 @@
 //! HTTP routes with precompiled matchers, in evaluation order.
 
-use http::{HeaderName, HeaderValue, StatusCode};
-use regex::Regex;
+use crate::filter::Filters;
+use crate::matcher::RouteMatch;
+use crate::serialize::readable;
+use http::StatusCode;
+use serde::{Serialize, Serializer};
+use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The route table for one port of a service.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize)]
+#[serde(transparent)]
 pub struct Routes {
     /// `<namespace>/<service>:<port>`.
+    #[serde(skip)]
     pub name: Arc<str>,
     /// The first match wins. If none matches, the response is 404.
     pub routes: Vec<Route>,
 }
 
 /// A request matcher and its action.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize)]
 pub struct Route {
     /// The name in metrics and logs. May be empty.
     pub name: Arc<str>,
     /// The match conditions.
+    #[serde(rename = "match")]
     pub matches: RouteMatch,
     /// The action for matching requests.
     pub action: RouteAction,
-    /// Request header changes, applied before the backend's.
-    pub request_headers: HeaderChanges,
-    /// Response header changes, applied after the backend's.
-    pub response_headers: HeaderChanges,
-    /// The CORS policy, if any.
-    pub cors: Option<Box<Cors>>,
-}
-
-/// A CORS policy. Fields hold header values, in which `*` echoes the requested value.
-#[derive(Debug, Clone)]
-pub struct Cors {
-    /// Allowed origins. One must match.
-    pub origins: Vec<StringMatch>,
-    /// Whether credentials such as cookies are allowed.
-    pub credentials: bool,
-    /// Allowed request methods.
-    pub methods: Option<HeaderValue>,
-    /// Allowed request headers.
-    pub headers: Option<HeaderValue>,
-    /// Response headers exposed to scripts.
-    pub expose: Option<HeaderValue>,
-    /// How long a browser may cache the preflight result, in seconds.
-    pub max_age: Option<HeaderValue>,
-}
-
-/// The conditions of a route. All must match.
-#[derive(Debug, Clone)]
-pub struct RouteMatch {
-    /// Matches the path, without the query.
-    pub path: PathMatch,
-    /// Matches the method. `None` matches any.
-    pub method: Option<StringMatch>,
-    /// Header conditions.
-    pub headers: Vec<HeaderMatch>,
-    /// Query parameter conditions.
-    pub query: Vec<QueryMatch>,
-}
-
-/// A path matcher.
-#[derive(Debug, Clone)]
-pub enum PathMatch {
-    /// Matches the exact path.
-    Exact(Box<str>),
-    /// Matches a byte prefix.
-    Prefix(Box<str>),
-    /// Matches a prefix of complete path segments. Stored without a trailing `/`.
-    Segments(Box<str>),
-    /// Matches the entire path against a regex.
-    Regex(Regex),
-}
-
-/// A string matcher.
-#[derive(Debug, Clone)]
-pub enum StringMatch {
-    /// Matches the exact string.
-    Exact(Box<str>),
-    /// Matches the entire string. The caller must anchor the pattern at both ends.
-    Regex(Regex),
-}
-
-/// A header matcher.
-#[derive(Debug, Clone)]
-pub struct HeaderMatch {
-    /// The header name. Multiple values are joined with commas before matching.
-    pub name: HeaderName,
-    /// The condition on the header.
-    pub condition: HeaderCondition,
-}
-
-/// A condition on a header.
-#[derive(Debug, Clone)]
-pub enum HeaderCondition {
-    /// The header is present (true) or absent (false).
-    Present(bool),
-    /// The header's value matches.
-    Value(StringMatch),
-}
-
-/// A query parameter matcher. Only the first parameter with the name counts.
-#[derive(Debug, Clone)]
-pub struct QueryMatch {
-    /// The parameter name, compared without percent-decoding.
-    pub name: Box<str>,
-    /// The condition on the value.
-    pub condition: StringMatch,
+    /// The filters for every action, which also see the responses that the proxy generates.
+    #[serde(flatten, serialize_with = "route_filters")]
+    pub filters: Filters,
 }
 
 /// The action of a route.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub enum RouteAction {
     /// Forward the request to a backend.
     Forward(Forward),
@@ -122,37 +48,28 @@ pub enum RouteAction {
 }
 
 /// Settings for forwarding a request.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize)]
 pub struct Forward {
     /// The weighted backends.
     pub backends: Arc<Backends>,
     /// The timeout for the entire exchange, if any.
+    #[serde(serialize_with = "readable")]
     pub timeout: Option<Duration>,
-    /// The path rewrite.
-    pub rewrite: Option<PathRewrite>,
-    /// The host rewrite.
-    pub host: Option<HeaderValue>,
     /// The retry policy.
     pub retry: RetryPolicy,
-    /// The request mirrors.
-    pub mirrors: Vec<Mirror>,
-}
-
-/// A request mirror. Its responses are discarded.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Mirror {
-    /// The target cluster. Nothing is mirrored if it is missing from the snapshot.
-    pub cluster: Arc<str>,
-    /// The fraction of requests to mirror, per million.
-    pub per_million: u32,
+    /// The filters that follow the route's.
+    #[serde(flatten, serialize_with = "forward_filters")]
+    pub filters: Filters,
 }
 
 /// A set of weighted backends.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Serialize)]
+#[serde(transparent)]
 pub struct Backends {
     /// Never empty.
     pub backends: Vec<Backend>,
     /// The sum of the weights, at least 1.
+    #[serde(skip)]
     pub total_weight: u64,
 }
 
@@ -162,8 +79,7 @@ impl Backends {
         Self::new(vec![Backend {
             cluster: cluster.into(),
             weight: 1,
-            request_headers: HeaderChanges::default(),
-            response_headers: HeaderChanges::default(),
+            filters: Filters::default(),
         }])
     }
 
@@ -181,43 +97,39 @@ impl Backends {
 }
 
 /// One weighted backend.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Serialize)]
 pub struct Backend {
     /// The cluster. If it is missing from the snapshot, requests get 500 (gRPC: `UNAVAILABLE`).
     pub cluster: Arc<str>,
     /// The backend's share of the total weight.
     pub weight: u32,
-    /// Request header changes.
-    pub request_headers: HeaderChanges,
-    /// Response header changes.
-    pub response_headers: HeaderChanges,
-}
-
-/// A path rewrite. The query is preserved.
-#[derive(Debug, Clone)]
-pub enum PathRewrite {
-    /// Replaces the matched prefix.
-    Prefix(Box<str>),
-    /// Replaces every match. The substitution uses the `regex` crate's syntax.
-    Regex(Regex, Box<str>),
+    /// The filters that follow the action's.
+    #[serde(flatten, serialize_with = "backend_filters")]
+    pub filters: Filters,
 }
 
 /// The retry policy of a route.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub struct RetryPolicy {
     /// Whether to retry only safe methods (RFC 9110 §9.2.1).
     pub safe_only: bool,
     /// The conditions that trigger a retry.
     pub on: RetryOn,
     /// Statuses for `retriable_status_codes`.
+    #[serde(serialize_with = "readable")]
     pub statuses: Vec<StatusCode>,
     /// The number of attempts after the first.
+    #[serde(rename = "limit")]
     pub max_retries: u32,
     /// The timeout for each attempt. If `None`, only the route's timeout applies.
+    #[serde(serialize_with = "readable")]
     pub per_try_timeout: Option<Duration>,
     /// The first backoff is random between 0 and this. Each further retry doubles the range.
+    #[serde(serialize_with = "readable")]
     pub backoff_base: Duration,
     /// The upper bound of the backoff range.
+    #[serde(serialize_with = "readable")]
     pub backoff_max: Duration,
 }
 
@@ -257,10 +169,38 @@ pub struct RetryOn {
     pub internal: bool,
 }
 
+impl RetryOn {
+    /// Returns each condition with its token.
+    pub fn tokens(&mut self) -> [(&'static str, &mut bool); 11] {
+        [
+            ("5xx", &mut self.server_error),
+            ("gateway-error", &mut self.gateway_error),
+            ("connect-failure", &mut self.connect_failure),
+            ("reset", &mut self.reset),
+            ("refused-stream", &mut self.refused_stream),
+            ("retriable-status-codes", &mut self.retriable_status_codes),
+            ("cancelled", &mut self.cancelled),
+            ("deadline-exceeded", &mut self.deadline_exceeded),
+            ("resource-exhausted", &mut self.resource_exhausted),
+            ("unavailable", &mut self.unavailable),
+            ("internal", &mut self.internal),
+        ]
+    }
+}
+
+impl Serialize for RetryOn {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        let mut conditions = *self;
+        let tokens = conditions.tokens().into_iter();
+        out.collect_seq(tokens.filter_map(|(token, on)| on.then_some(token)))
+    }
+}
+
 /// A redirect. URL parts that are `None` stay unchanged.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize)]
 pub struct Redirect {
     /// 301, 302, 303, 307 or 308.
+    #[serde(serialize_with = "readable")]
     pub status: StatusCode,
     /// `http` or `https`.
     pub scheme: Option<Box<str>>,
@@ -273,58 +213,41 @@ pub struct Redirect {
 }
 
 /// The path of a redirect.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub enum RedirectPath {
     /// Replaces the full path, and also the query if the value has one.
+    #[serde(rename = "whole")]
     Full(Box<str>),
     /// Replaces the matched prefix.
     Prefix(Box<str>),
 }
 
 /// A response generated by the proxy.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize)]
 pub struct DirectResponse {
     /// The status code.
+    #[serde(serialize_with = "readable")]
     pub status: StatusCode,
     /// The response body.
+    #[serde(skip)]
     pub body: bytes::Bytes,
 }
 
-/// Header modifications. Removals are applied first.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct HeaderChanges {
-    /// Headers to set or append, in order.
-    pub set: Vec<HeaderChange>,
-    /// Headers to remove.
-    pub remove: Vec<HeaderName>,
+// The released config dump has these keys even for absent filters. New filters need no entry.
+
+fn route_filters<S: Serializer>(filters: &Filters, out: S) -> Result<S::Ok, S::Error> {
+    let absent = json!({"cors": null, "requestHeaders": null, "responseHeaders": null});
+    filters.serialize_over(absent, out)
 }
 
-impl HeaderChanges {
-    /// Returns whether there are no changes.
-    pub fn is_empty(&self) -> bool {
-        self.set.is_empty() && self.remove.is_empty()
-    }
+fn forward_filters<S: Serializer>(filters: &Filters, out: S) -> Result<S::Ok, S::Error> {
+    filters.serialize_over(json!({"rewrite": null, "host": null, "mirrors": []}), out)
 }
 
-/// A header to set or append.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HeaderChange {
-    /// The header name.
-    pub name: HeaderName,
-    /// The header value.
-    pub value: HeaderValue,
-    /// Whether to append to the existing values instead of replacing them.
-    pub append: bool,
-}
-
-impl RouteMatch {
-    /// Matches every request whose path starts with `prefix`.
-    pub fn prefix(prefix: &str) -> Self {
-        Self {
-            path: PathMatch::Prefix(prefix.into()),
-            method: None,
-            headers: Vec::new(),
-            query: Vec::new(),
-        }
-    }
+fn backend_filters<S: Serializer>(filters: &Filters, out: S) -> Result<S::Ok, S::Error> {
+    filters.serialize_over(
+        json!({"requestHeaders": null, "responseHeaders": null}),
+        out,
+    )
 }

@@ -5,16 +5,17 @@ use super::Authority;
 use crate::access_log::AccessLog;
 use crate::config::{ClientAddress, HttpLimits};
 use crate::drain::Drain;
+use crate::filter::Filters;
 use crate::http::SharedSlots;
+use crate::matcher::RouteMatch;
 use crate::metrics::Metrics;
 use crate::net;
 use crate::shared::WorkerContext;
 use crate::snapshot::{
     AccessLogFormat, Backends, Balancing, Cluster, ClusterLimits, DestinationResolver, Endpoint,
-    EndpointHealth, Endpoints, ExplicitListener, Forward, HeaderChanges, InUse, InboundPort,
-    InboundResource, Listener, Locality, MeshAddress, MeshProtocol, MtlsMode, Protocol, Resolution,
-    ResolveFuture, ResourceMap, RetryPolicy, RevalidateFuture, Route, RouteAction, RouteMatch,
-    Routes, Snapshot, Upstreams,
+    EndpointHealth, Endpoints, ExplicitListener, Forward, InUse, InboundPort, InboundResource,
+    Listener, Locality, MeshAddress, MeshProtocol, MtlsMode, Protocol, Resolution, ResolveFuture,
+    ResourceMap, RetryPolicy, RevalidateFuture, Route, RouteAction, Routes, Snapshot, Upstreams,
 };
 use crate::supervise::{self, Tasks};
 use crate::{inbound, outbound};
@@ -365,9 +366,7 @@ pub(crate) fn route(action: RouteAction) -> Route {
         name: "".into(),
         matches: RouteMatch::prefix("/"),
         action,
-        request_headers: HeaderChanges::default(),
-        response_headers: HeaderChanges::default(),
-        cors: None,
+        filters: Filters::default(),
     }
 }
 
@@ -375,10 +374,8 @@ pub(crate) fn forward() -> Forward {
     Forward {
         backends: Arc::new(Backends::single(SERVICE)),
         timeout: None,
-        rewrite: None,
-        host: None,
         retry: RetryPolicy::default(),
-        mirrors: Vec::new(),
+        filters: Filters::default(),
     }
 }
 

@@ -199,7 +199,7 @@ fn clusters_of(routes: &Routes) -> impl Iterator<Item = &Arc<str>> {
             RouteAction::Redirect(_) | RouteAction::Respond(_) => None,
         });
     forwards.flat_map(|forward| {
-        let mirrors = forward.mirrors.iter().map(|mirror| &mirror.cluster);
+        let mirrors = forward.filters.mirrors().map(|mirror| &mirror.cluster);
         cluster_names(&forward.backends).chain(mirrors)
     })
 }

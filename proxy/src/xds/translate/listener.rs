@@ -5,7 +5,8 @@ use super::strict::{
     port, required, unpack,
 };
 use super::unsupported;
-use crate::snapshot::{Backend, Backends, HeaderChanges, Host, Listener, Protocol, SniRoute};
+use crate::filter::Filters;
+use crate::snapshot::{Backend, Backends, Host, Listener, Protocol, SniRoute};
 use bytes::Bytes;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -183,8 +184,7 @@ fn tcp_backends(chain: envoy::FilterChain) -> Result<Backends, ValidationError> 
     let backends = weighted.into_iter().map(|entry| Backend {
         cluster: entry.name.into(),
         weight: entry.weight,
-        request_headers: HeaderChanges::default(),
-        response_headers: HeaderChanges::default(),
+        filters: Filters::default(),
     });
     check_weights(Backends::new(backends.collect())).within("weighted_clusters")
 }

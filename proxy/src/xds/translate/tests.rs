@@ -9,9 +9,10 @@ mod regular_expressions;
 mod route_tables;
 
 use super::{ResourceValue, translate};
+use crate::matcher::{PathMatch, StringMatch};
 use crate::snapshot::{
-    Balancing, EndpointHealth, HashKey, MtlsMode, PathMatch, PathRewrite, Pattern, Protocol,
-    RedirectPath, RouteAction, RuleAction, StringMatch,
+    Balancing, EndpointHealth, HashKey, MtlsMode, Pattern, Protocol, RedirectPath, RouteAction,
+    RuleAction,
 };
 use crate::xds::tests::*;
 use bytes::Bytes;

@@ -1,15 +1,13 @@
-//! Translates route actions: forwarding, retries, rewrites, mirrors, redirects and direct
-//! responses.
+//! Translates route actions: forwarding, retries, redirects and direct responses.
 
 use super::super::listener::check_weights;
 use super::super::strict::{
-    FieldContext, ValidationError, duration, invalid, not_empty, optional_duration, regex, required,
+    FieldContext, ValidationError, duration, invalid, not_empty, optional_duration, required,
 };
 use super::super::unsupported;
-use super::{header_changes, header_value};
+use super::filters;
 use crate::snapshot::{
-    Backend, Backends, DirectResponse, Forward, Mirror, PathRewrite, Redirect, RedirectPath,
-    RetryOn, RetryPolicy,
+    Backend, Backends, DirectResponse, Forward, Redirect, RedirectPath, RetryOn, RetryPolicy,
 };
 use http::StatusCode;
 use std::sync::Arc;
@@ -18,43 +16,24 @@ use xds_api::envoy::config::route::v3 as envoy;
 use xds_api::envoy::config::route::v3::redirect_action::{
     PathRewriteSpecifier, RedirectResponseCode, SchemeRewriteSpecifier,
 };
-use xds_api::envoy::config::route::v3::route_action::{
-    ClusterSpecifier, HostRewriteSpecifier, RequestMirrorPolicy,
-};
+use xds_api::envoy::config::route::v3::route_action::ClusterSpecifier;
 use xds_api::envoy::config::route::v3::weighted_cluster::ClusterWeight;
-use xds_api::envoy::r#type::matcher::v3::RegexMatchAndSubstitute;
-use xds_api::envoy::r#type::v3::fractional_percent::DenominatorType;
 
 /// Envoy's default base interval for retry backoff. The default maximum is ten times the base.
 const DEFAULT_BACKOFF: Duration = Duration::from_millis(25);
 
 pub(super) fn forward(proto: envoy::RouteAction) -> Result<Forward, ValidationError> {
     unsupported::check(&proto)?;
-    let rewrite = match (proto.prefix_rewrite.as_str(), proto.regex_rewrite) {
-        ("", None) => None,
-        (prefix, None) => Some(PathRewrite::Prefix(prefix.into())),
-        ("", Some(rewrite)) => Some(path_rewrite(rewrite).within("regex_rewrite")?),
-        _ => return invalid("regex_rewrite", "cannot be combined with prefix_rewrite"),
-    };
-    let host = match proto.host_rewrite_specifier {
-        None => None,
-        Some(HostRewriteSpecifier::HostRewriteLiteral(host)) => {
-            Some(header_value(&host).within("host_rewrite_literal")?)
-        }
-    };
+    let filters = filters::of_action(&proto)?;
     let timeout = optional_duration("timeout", proto.timeout.as_ref())?;
     let retry = proto
         .retry_policy
         .map_or_else(|| Ok(RetryPolicy::default()), retry);
-    let translate = |(index, proto)| mirror(proto).within_item("request_mirror_policies", index);
-    let mirrors = proto.request_mirror_policies.into_iter().enumerate();
     Ok(Forward {
         backends: Arc::new(backends(proto.cluster_specifier)?),
         timeout: timeout.filter(|timeout| !timeout.is_zero()),
-        rewrite,
-        host,
         retry: retry.within("retry_policy")?,
-        mirrors: mirrors.map(translate).collect::<Result<_, _>>()?,
+        filters,
     })
 }
 
@@ -81,75 +60,10 @@ fn backends(proto: Option<ClusterSpecifier>) -> Result<Backends, ValidationError
 
 fn backend(proto: ClusterWeight) -> Result<Backend, ValidationError> {
     Ok(Backend {
+        filters: filters::of_backend(&proto)?,
         cluster: proto.name.into(),
         weight: required("weight", proto.weight)?.value,
-        request_headers: header_changes(
-            "request_headers",
-            &proto.request_headers_to_add,
-            &proto.request_headers_to_remove,
-        )?,
-        response_headers: header_changes(
-            "response_headers",
-            &proto.response_headers_to_add,
-            &proto.response_headers_to_remove,
-        )?,
     })
-}
-
-fn mirror(proto: RequestMirrorPolicy) -> Result<Mirror, ValidationError> {
-    const MILLION: u32 = 1_000_000;
-    unsupported::check(&proto)?;
-    not_empty("cluster", &proto.cluster)?;
-    let fraction = proto.runtime_fraction.map(|fraction| {
-        let fraction = required("default_value", fraction.default_value)?;
-        if fraction.denominator() != DenominatorType::Million || fraction.numerator > MILLION {
-            return invalid(
-                "default_value",
-                "must be a fraction of at most 1 with the denominator MILLION",
-            );
-        }
-        Ok(fraction.numerator)
-    });
-    Ok(Mirror {
-        cluster: proto.cluster.into(),
-        per_million: fraction
-            .transpose()
-            .within("runtime_fraction")?
-            .unwrap_or(MILLION),
-    })
-}
-
-fn path_rewrite(proto: RegexMatchAndSubstitute) -> Result<PathRewrite, ValidationError> {
-    let pattern = required("pattern", proto.pattern)?;
-    let pattern = regex("pattern.regex", &pattern.regex)?;
-    let substitution = substitution(&proto.substitution).within("substitution")?;
-    Ok(PathRewrite::Regex(pattern, substitution.into()))
-}
-
-/// Converts RE2's `\N` and `\\` to the `regex` crate's syntax, `${N}` and `$$`.
-fn substitution(proto: &str) -> Result<String, ValidationError> {
-    let mut output = String::with_capacity(proto.len());
-    let mut rest = proto.chars();
-    while let Some(next) = rest.next() {
-        match next {
-            '$' => output.push_str("$$"),
-            '\\' => match rest.next() {
-                Some('\\') => output.push('\\'),
-                Some(group) if group.is_ascii_digit() => {
-                    output.push_str("${");
-                    output.push(group);
-                    output.push('}');
-                }
-                _ => {
-                    return Err(ValidationError::new(format!(
-                        "{proto:?}: \\ must be followed by a digit or \\"
-                    )));
-                }
-            },
-            other => output.push(other),
-        }
-    }
-    Ok(output)
 }
 
 fn retry(proto: envoy::RetryPolicy) -> Result<RetryPolicy, ValidationError> {
@@ -167,10 +81,10 @@ fn retry(proto: envoy::RetryPolicy) -> Result<RetryPolicy, ValidationError> {
     }
     let mut on = RetryOn::default();
     for token in proto.retry_on.split(',').map(str::trim) {
-        let flag = retry_flag(&mut on, token);
-        *flag.ok_or_else(|| {
-            ValidationError::new(format!("unknown value {token:?}")).within("retry_on")
-        })? = true;
+        let Some((_, flag)) = on.tokens().into_iter().find(|(name, _)| *name == token) else {
+            return invalid("retry_on", format!("unknown value {token:?}"));
+        };
+        *flag = true;
     }
     let status =
         |(index, code): (usize, u32)| status(code).within_item("retriable_status_codes", index);
@@ -193,23 +107,6 @@ fn retry(proto: envoy::RetryPolicy) -> Result<RetryPolicy, ValidationError> {
         per_try_timeout: per_try,
         backoff_base: base,
         backoff_max: max.unwrap_or(base * 10).max(base),
-    })
-}
-
-fn retry_flag<'a>(on: &'a mut RetryOn, token: &str) -> Option<&'a mut bool> {
-    Some(match token {
-        "5xx" => &mut on.server_error,
-        "gateway-error" => &mut on.gateway_error,
-        "connect-failure" => &mut on.connect_failure,
-        "reset" => &mut on.reset,
-        "refused-stream" => &mut on.refused_stream,
-        "retriable-status-codes" => &mut on.retriable_status_codes,
-        "cancelled" => &mut on.cancelled,
-        "deadline-exceeded" => &mut on.deadline_exceeded,
-        "resource-exhausted" => &mut on.resource_exhausted,
-        "unavailable" => &mut on.unavailable,
-        "internal" => &mut on.internal,
-        _ => return None,
     })
 }
 

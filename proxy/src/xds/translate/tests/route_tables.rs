@@ -1,8 +1,11 @@
 //! Tests of route table translation.
 
 use super::*;
+use crate::filter::Mirror;
+use crate::matcher::{HeaderCondition, HeaderMatch};
 use rds::route::Action as ProtoAction;
 use rds::route_match::PathSpecifier;
+use serde_json::json;
 
 fn translate_route(proto: rds::Route) -> Result<crate::snapshot::Route, String> {
     match read(PORT, &table(PORT, vec![proto]))? {
@@ -105,8 +108,8 @@ fn translates_forwarding() {
         panic!("no forward");
     };
     assert_eq!(forward.timeout, Some(Duration::from_secs(3)));
-    assert!(matches!(forward.rewrite, Some(PathRewrite::Prefix(text)) if &*text == "/b"));
-    assert_eq!(forward.host.unwrap(), "h");
+    assert_eq!(json!(forward)["rewrite"], json!({"prefix": "/b"}));
+    assert_eq!(json!(forward)["host"], "h");
     let retry = &forward.retry;
     assert!(retry.on.server_error && retry.on.reset && retry.on.retriable_status_codes);
     assert!(!retry.on.gateway_error);
@@ -131,10 +134,13 @@ fn a_substitution_is_converted_to_regex_crate_syntax() {
     let RouteAction::Forward(forward) = found.action else {
         panic!("no forward");
     };
-    let Some(PathRewrite::Regex(regex, with)) = forward.rewrite else {
-        panic!("no rewrite");
-    };
-    assert_eq!(regex.replace_all("/ab/c", &*with), r"/ba$\/c");
+    let request = http::Request::get("/ab/c").body(());
+    let (mut request, ()) = request.unwrap().into_parts();
+    let filtered = forward
+        .filters
+        .on_request(&mut request, &mut Default::default());
+    filtered.unwrap();
+    assert_eq!(request.uri.path(), r"/ba$\/c");
 }
 
 #[test]
@@ -163,7 +169,10 @@ fn translates_splits_redirects_and_direct_responses() {
         ),
         (100, 2)
     );
-    assert_eq!(forward.backends.backends[0].request_headers.remove.len(), 1);
+    assert_eq!(
+        json!(forward.backends)[0]["requestHeaders"]["remove"],
+        json!(["x-b"])
+    );
     check(
         split(vec![weight("a", 0)]),
         "route.weighted_clusters.clusters: must have a weight greater than zero",
@@ -215,14 +224,12 @@ fn translates_header_changes() {
     ];
     proto.response_headers_to_remove = vec!["server".into()];
     let found = translate_route(proto.clone()).unwrap();
-    let appends: Vec<_> = found
-        .request_headers
-        .set
-        .iter()
-        .map(|change| change.append)
-        .collect();
-    assert_eq!(appends, [true, false]);
-    assert_eq!(found.response_headers.remove[0], "server");
+    let set = |append| json!({"name": "x-a", "value": "1", "append": append});
+    assert_eq!(
+        json!(found)["requestHeaders"],
+        json!({"set": [set(true), set(false)], "remove": []})
+    );
+    assert_eq!(json!(found)["responseHeaders"]["remove"][0], "server");
     proto.request_headers_to_add[1].append_action = Append::AddIfAbsent.into();
     check(
         proto,
@@ -312,8 +319,8 @@ fn translates_mirrors() {
         };
         let cluster = "shop/copy:80".into();
         assert_eq!(
-            forward.mirrors,
-            [crate::snapshot::Mirror {
+            Vec::from_iter(forward.filters.mirrors()),
+            [&Mirror {
                 cluster,
                 per_million
             }]
@@ -353,13 +360,12 @@ fn translates_cors_policies() {
         forward_not_matching_preflights: Some(BoolValue { value: false }),
         ..Default::default()
     };
-    let found = translate_route(with(filter, &policy))
-        .unwrap()
-        .cors
-        .unwrap();
-    assert_eq!((found.origins.len(), found.credentials), (1, false));
-    assert_eq!(found.methods.unwrap(), "PUT");
-    assert!(found.headers.is_none());
+    let found = translate_route(with(filter, &policy)).unwrap();
+    let expected = json!({
+        "origins": [{"exact": "https://shop.example"}], "credentials": false, "methods": "PUT",
+        "headers": null, "expose": null, "maxAge": null,
+    });
+    assert_eq!(json!(found)["cors"], expected);
     check(
         with("other", &policy),
         "typed_per_filter_config.other: is not supported",
@@ -369,4 +375,52 @@ fn translates_cors_policies() {
         with(filter, &policy),
         "typed_per_filter_config.envoy.filters.http.cors.forward_not_matching_preflights: must be false",
     );
+}
+
+#[test]
+fn the_config_dump_keeps_the_released_keys_of_a_route() {
+    let mut action = to_cluster(PORT);
+    action.regex_rewrite = Some(matcher::RegexMatchAndSubstitute {
+        pattern: Some(matcher::RegexMatcher { regex: "a".into() }),
+        substitution: "b".into(),
+    });
+    action.request_mirror_policies = vec![rds::route_action::RequestMirrorPolicy {
+        cluster: "copy".into(),
+        ..Default::default()
+    }];
+    let found = json!(translate_route(route(prefix("/"), ProtoAction::Route(action))).unwrap());
+    let forward = &found["action"]["forward"];
+    assert_eq!(forward["rewrite"], json!({"regex": "a", "with": "b"}));
+    assert_eq!(
+        forward["mirrors"],
+        json!([{"cluster": "copy", "perMillion": 1_000_000}])
+    );
+    let redirect = rds::RedirectAction {
+        path_rewrite_specifier: Some(rds::redirect_action::PathRewriteSpecifier::PathRedirect(
+            "/b".into(),
+        )),
+        ..Default::default()
+    };
+    let mut found = translate_route(route(prefix("/"), ProtoAction::Redirect(redirect))).unwrap();
+    found.matches.headers = [
+        HeaderCondition::Present(false),
+        HeaderCondition::Value(StringMatch::Exact("1".into())),
+    ]
+    .map(|condition| HeaderMatch {
+        name: http::header::ACCEPT,
+        condition,
+    })
+    .into();
+    let expected = json!({
+        "name": "",
+        "match": {"path": {"prefix": "/"}, "method": null, "query": [], "headers": [
+            {"name": "accept", "test": {"present": false}},
+            {"name": "accept", "test": {"exact": "1"}},
+        ]},
+        "action": {"redirect": {
+            "status": 301, "scheme": null, "host": null, "port": null, "path": {"whole": "/b"},
+        }},
+        "requestHeaders": null, "responseHeaders": null, "cors": null,
+    });
+    assert_eq!(json!(found), expected);
 }

@@ -48,7 +48,7 @@ enum EndpointTransport {
 
 /// The reason why an opaque connection could not be opened.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum OpaqueError {
+pub enum OpaqueError {
     #[error(transparent)]
     Dial(#[from] DialError),
     #[error(transparent)]
@@ -74,7 +74,7 @@ impl EndpointClient {
         }
     }
 
-    /// Sends a request. `login` is its extension, if any. See [`exchange`] for the callbacks.
+    /// Sends a request. `auth` is its extension, if any. See [`exchange`] for the callbacks.
     // The caller looks it up, because borrowing the request here would keep its space in the task.
     pub(super) async fn exchange<Q>(
         &self,

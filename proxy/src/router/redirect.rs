@@ -1,50 +1,15 @@
-//! Path rewrites and redirects. No IO.
+//! Redirect responses. No IO.
 
-use super::body::Body;
-use crate::snapshot::{PathMatch, PathRewrite, Redirect, RedirectPath};
-use bytes::Bytes;
+use crate::filter::replace_prefix;
+use crate::http::Body;
+use crate::matcher::PathMatch;
+use crate::snapshot::{Redirect, RedirectPath};
 use http::header::{HOST, LOCATION};
 use http::request::Parts;
-use http::uri::PathAndQuery;
 use http::{HeaderValue, Response, Uri};
 
-/// Returns the URI with its path rewritten, or `None` if the result is not a valid path.
-pub fn rewrite(uri: &Uri, matched: &PathMatch, rewrite: &PathRewrite) -> Option<Uri> {
-    let path = match rewrite {
-        PathRewrite::Prefix(prefix) => replace_prefix(uri.path(), matched, prefix),
-        PathRewrite::Regex(pattern, replacement) => {
-            pattern.replace_all(uri.path(), &**replacement).into_owned()
-        }
-    };
-    let path = match uri.query() {
-        Some(query) => format!("{path}?{query}"),
-        None => path,
-    };
-    let mut parts = uri.clone().into_parts();
-    parts.path_and_query = Some(PathAndQuery::try_from(path).ok()?);
-    Uri::from_parts(parts).ok()
-}
-
-/// Replaces the matched prefix. In a segment match, replacing `/a` with `/` turns `/a/b` into `/b`,
-/// not `//b` (Gateway API, ReplacePrefixMatch).
-fn replace_prefix(path: &str, matched: &PathMatch, replacement: &str) -> String {
-    let (prefix, segments) = match matched {
-        PathMatch::Segments(prefix) => (&**prefix, true),
-        PathMatch::Prefix(prefix) | PathMatch::Exact(prefix) => (&**prefix, false),
-        PathMatch::Regex(_) => (path, false),
-    };
-    let rest = path.strip_prefix(prefix).unwrap_or_default();
-    if segments && rest.starts_with('/') {
-        return format!("{}{rest}", replacement.trim_end_matches('/'));
-    }
-    match format!("{replacement}{rest}") {
-        full if full.is_empty() => "/".to_owned(),
-        full => full,
-    }
-}
-
 /// Builds a redirect response.
-pub fn redirect(request: &Parts, matched: &PathMatch, config: &Redirect) -> Response<Body> {
+pub(super) fn redirect(request: &Parts, matched: &PathMatch, config: &Redirect) -> Response<Body> {
     let host = request.uri.authority().map(http::uri::Authority::as_str);
     let host = host.or_else(|| {
         request
@@ -70,7 +35,7 @@ pub fn redirect(request: &Parts, matched: &PathMatch, config: &Redirect) -> Resp
     let port = port.map_or_else(String::new, |port| format!(":{port}"));
     let path = redirected_path(&request.uri, matched, config.path.as_ref());
     let location = format!("{scheme}://{host}{port}{path}");
-    let mut response = Response::new(Body::full(Bytes::new()));
+    let mut response = Response::new(Body::empty());
     *response.status_mut() = config.status;
     if let Ok(location) = HeaderValue::try_from(location) {
         response.headers_mut().insert(LOCATION, location);
@@ -111,31 +76,6 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use http::{Request, StatusCode};
-
-    #[track_caller]
-    fn check(uri: &str, matched: PathMatch, replacement: PathRewrite, expected: &str) {
-        let uri: Uri = uri.parse().unwrap();
-        assert_eq!(
-            rewrite(&uri, &matched, &replacement).unwrap().to_string(),
-            expected
-        );
-    }
-
-    #[test]
-    fn rewrites_replace_the_path_and_keep_the_query() {
-        let segments = |prefix: &str| PathMatch::Segments(prefix.into());
-        let prefix = |replacement: &str| PathRewrite::Prefix(replacement.into());
-        check("/a/b?q=1", segments("/a"), prefix("/x"), "/x/b?q=1");
-        check("/a", segments("/a"), prefix("/x"), "/x");
-        check("/a/b", segments("/a"), prefix("/"), "/b");
-        check("/a", segments("/a"), prefix("/"), "/");
-        check("/a/b", PathMatch::Prefix("/a/".into()), prefix("/"), "/b");
-        check("/a/b", segments(""), prefix("/x"), "/x/a/b");
-        let full = PathRewrite::Regex(regex::Regex::new("^/.*$").unwrap(), "/all".into());
-        check("/a/b?q", segments("/a"), full, "/all?q");
-        let group = PathRewrite::Regex(regex::Regex::new("/v([0-9])").unwrap(), "/w${1}".into());
-        check("http://h/v1/v2", segments(""), group, "http://h/w1/w2");
-    }
 
     #[track_caller]
     fn check_redirect(host: &str, config: Redirect, expected: &str) {

@@ -1,11 +1,13 @@
 //! Request mirroring. Copies are sent concurrently, are never waited for, and their responses are
 //! discarded.
 
-use super::connection::OutboundConnection;
-use super::destination::{BoundBackend, ClusterBalancer};
-use super::request::{AttemptLimits, send_attempt};
+use super::attempt::{AttemptLimits, send_attempt};
+use super::clusters::ClusterBalancer;
+use super::destination::{BoundRoute, Destination};
+use super::{Client, Router};
+use crate::filter::FilterContext;
 use crate::http::{Body, BodyCopy, ConnectionAuth, CopyError, Interim, Upgrade};
-use crate::metrics::Metrics;
+use crate::snapshot::Snapshot;
 use http::Request;
 use http::request::Parts;
 use http_body::Body as _;
@@ -18,7 +20,7 @@ use tokio::time::Instant;
 
 /// In-flight copies per mirror and worker, each with a body of up to 64 KiB. Further ones are
 /// skipped.
-pub(super) const MAX_MIRRORED: usize = 64;
+const MAX_MIRRORED: usize = 64;
 /// Timeout from the request head to the end of the mirror's response. It bounds how long a slow
 /// mirror holds a permit.
 const MIRROR_TIMEOUT: Duration = Duration::from_secs(15);
@@ -26,8 +28,9 @@ const MIRROR_TIMEOUT: Duration = Duration::from_secs(15);
 /// A backend that receives copies of a route's requests.
 #[derive(Debug)]
 pub(super) struct BoundMirror {
-    backend: BoundBackend,
-    per_million: u32,
+    pub(super) name: Arc<str>,
+    pub(super) cluster: Option<Arc<ClusterBalancer>>,
+    /// Shared by all routes that mirror to the cluster.
     permits: Arc<Semaphore>,
 }
 
@@ -39,76 +42,69 @@ struct MirrorRequest {
     key: u64,
 }
 
-/// Copies a request to each mirror that samples it. Returns the body that the original must use.
-pub(super) fn mirror_request(
-    connection: &OutboundConnection,
-    service: &Arc<str>,
-    mirrors: &[BoundMirror],
-    parts: &Parts,
-    body: Body,
-) -> Body {
-    // An upgraded connection is bidirectional, so it cannot be mirrored.
-    if mirrors.is_empty() || parts.extensions.get::<Upgrade>().is_some() {
-        return body;
+impl BoundRoute {
+    /// Returns the mirrors that the filters have selected.
+    pub(super) fn selected_mirrors(
+        &self,
+        context: &FilterContext<'_>,
+    ) -> impl Iterator<Item = &BoundMirror> {
+        let selected = context.mirrors.iter();
+        selected.filter_map(|mirror| self.mirrors.iter().find(|it| it.name == mirror.cluster))
     }
-    let sampled = mirrors.iter().filter(|mirror| mirror.sample());
-    sampled.fold(body, |body, mirror| {
-        mirror.send_copy(connection, service, parts, body)
-    })
 }
 
-impl BoundMirror {
-    /// Creates a mirror. All routes that mirror to the same backend share `permits`.
-    pub(super) fn new(backend: BoundBackend, per_million: u32, permits: Arc<Semaphore>) -> Self {
-        Self {
-            backend,
-            per_million,
-            permits,
+impl Router {
+    pub(super) fn bind_mirror(&self, name: &Arc<str>, snapshot: &Snapshot) -> BoundMirror {
+        let cluster = self.balancer(name, snapshot);
+        let mut cache = self.cache();
+        let permits = cache.mirror_permits.entry(name.clone());
+        let permits = permits.or_insert_with(|| Arc::new(Semaphore::new(MAX_MIRRORED)));
+        BoundMirror {
+            name: name.clone(),
+            cluster,
+            permits: permits.clone(),
         }
     }
 
-    pub(super) fn backend(&self) -> &BoundBackend {
-        &self.backend
-    }
-
-    fn sample(&self) -> bool {
-        rand::random_range(0..1_000_000) < self.per_million
-    }
-
-    fn send_copy(
+    /// Sends a copy of a request to `mirror`. Returns the body that the original must use.
+    pub(super) fn mirror(
         &self,
-        connection: &OutboundConnection,
-        service: &Arc<str>,
-        parts: &Parts,
+        mirror: &BoundMirror,
+        destination: &Destination,
+        client: &Client,
+        head: &Parts,
         body: Body,
     ) -> Body {
-        let (metrics, backend) = (
-            &connection.outbound.shared.metrics,
-            self.backend.name.clone(),
-        );
-        let Some(cluster) = self.backend.cluster.clone() else {
-            metrics.mirrored(service, &backend, "failed");
+        // An upgraded connection is bidirectional, so it cannot be mirrored.
+        if head.extensions.get::<Upgrade>().is_some() {
+            return body;
+        }
+        let metrics = self.shared.metrics.clone();
+        let (service, backend) = (destination.name.clone(), mirror.name.clone());
+        let count = move |outcome| metrics.mirrored(&service, &backend, outcome);
+        let Some(cluster) = mirror.cluster.clone() else {
+            count("failed");
             return body;
         };
-        let Ok(permit) = self.permits.clone().try_acquire_owned() else {
-            metrics.mirrored(service, &backend, "overloaded");
+        let Ok(permit) = mirror.permits.clone().try_acquire_owned() else {
+            count("overloaded");
             return body;
         };
-        let mut parts = parts.clone();
+        let mut parts = head.clone();
         Interim::detach(&mut parts);
         // The pinned connection is only for the client's own sequential requests.
         parts.extensions.remove::<ConnectionAuth>();
         let (body, copy) = BodyCopy::tee(body);
+        let key = cluster.hash_key(client.hash, &parts);
         let request = MirrorRequest {
-            key: cluster.hash_key(connection.client_hash, &parts),
             cluster,
             parts,
             copy,
+            key,
         };
-        let (metrics, service): (Metrics, _) = (metrics.clone(), service.clone());
-        connection.outbound.shared.tasks.spawn(async move {
+        self.shared.tasks.spawn(async move {
             let sent = tokio::time::timeout(MIRROR_TIMEOUT, request.run()).await;
-            metrics.mirrored(&service, &backend, sent.unwrap_or("timed_out"));
+            count(sent.unwrap_or("timed_out"));
             drop(permit);
         });
         body

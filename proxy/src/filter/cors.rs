@@ -1,94 +1,103 @@
 //! CORS filter (Fetch standard, "CORS protocol"), with the semantics of Gateway API and Envoy. No
 //! IO.
 
-use super::body::Body;
-use crate::snapshot::Cors;
+use super::{FilterContext, Stop};
+use crate::matcher::StringMatch;
+use crate::serialize::readable;
 use http::header::{
     ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,
     ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE,
     ACCESS_CONTROL_REQUEST_HEADERS, ACCESS_CONTROL_REQUEST_METHOD, ORIGIN,
 };
 use http::request::Parts;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
+use http::{HeaderMap, HeaderValue, Method, Response};
+use serde::Serialize;
 
-/// A cross-origin request from an allowed origin.
-#[derive(Debug)]
-pub struct CorsRequest<'a> {
-    cors: &'a Cors,
-    origin: HeaderValue,
+/// A CORS policy. Fields hold header values, in which `*` echoes the requested value.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Cors {
+    /// Allowed origins. One must match.
+    pub origins: Vec<StringMatch>,
+    /// Whether credentials such as cookies are allowed.
+    pub credentials: bool,
+    /// Allowed request methods.
+    #[serde(serialize_with = "readable")]
+    pub methods: Option<HeaderValue>,
+    /// Allowed request headers.
+    #[serde(serialize_with = "readable")]
+    pub headers: Option<HeaderValue>,
+    /// Response headers exposed to scripts.
+    #[serde(serialize_with = "readable")]
+    pub expose: Option<HeaderValue>,
+    /// How long a browser may cache the preflight result, in seconds.
+    #[serde(serialize_with = "readable")]
+    pub max_age: Option<HeaderValue>,
 }
 
-impl<'a> CorsRequest<'a> {
-    /// Returns `None` if the route has no CORS filter, or `Origin` is missing or not allowed.
-    pub fn from_headers(cors: Option<&'a Cors>, headers: &HeaderMap) -> Option<Self> {
-        let (cors, origin) = (cors?, headers.get(ORIGIN)?);
-        let text = origin.to_str().ok()?;
-        let allowed = cors.origins.iter().any(|matcher| matcher.matches(text));
-        allowed.then(|| Self {
-            cors,
-            origin: origin.clone(),
-        })
+impl Cors {
+    /// Responds to a preflight request, which never reaches the application. The response has no
+    /// CORS headers if the origin is not allowed.
+    pub(super) fn on_request(
+        &self,
+        request: &Parts,
+        context: &mut FilterContext<'_>,
+    ) -> Result<(), Stop> {
+        let Some(origin) = request.headers.get(ORIGIN) else {
+            return Ok(());
+        };
+        let is_allowed = |text| self.origins.iter().any(|matcher| matcher.matches(text));
+        context.allowed_origin = origin
+            .to_str()
+            .is_ok_and(is_allowed)
+            .then(|| origin.clone());
+        if request.method != Method::OPTIONS
+            || !request.headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD)
+        {
+            return Ok(());
+        }
+        let mut response = Response::new(());
+        if context.allowed_origin.is_some() {
+            self.allow_preflight(&request.headers, response.headers_mut());
+        }
+        Err(Stop::Respond(Box::new(response)))
     }
 
-    /// Adds the CORS headers to a response.
-    pub fn add_headers(&self, headers: &mut HeaderMap) {
-        headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, self.origin.clone());
-        if self.cors.credentials {
+    fn allow_preflight(&self, request: &HeaderMap, response: &mut HeaderMap) {
+        // With credentials, browsers treat `*` as a literal name.
+        let echo = |configured: &Option<HeaderValue>, requested| match configured {
+            Some(configured) if configured == "*" => request.get(requested).cloned(),
+            configured => configured.clone(),
+        };
+        let methods = echo(&self.methods, ACCESS_CONTROL_REQUEST_METHOD);
+        let headers = echo(&self.headers, ACCESS_CONTROL_REQUEST_HEADERS);
+        response.extend(methods.map(|value| (ACCESS_CONTROL_ALLOW_METHODS, value)));
+        response.extend(headers.map(|value| (ACCESS_CONTROL_ALLOW_HEADERS, value)));
+        if let Some(age) = &self.max_age {
+            response.insert(ACCESS_CONTROL_MAX_AGE, age.clone());
+        }
+    }
+
+    /// Adds the CORS headers to the response to an allowed origin.
+    pub(super) fn on_response(&self, headers: &mut HeaderMap, context: &FilterContext<'_>) {
+        let Some(origin) = &context.allowed_origin else {
+            return;
+        };
+        headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
+        if self.credentials {
             let value = HeaderValue::from_static("true");
             headers.insert(ACCESS_CONTROL_ALLOW_CREDENTIALS, value);
         }
-        if let Some(exposed) = &self.cors.expose {
+        if let Some(exposed) = &self.expose {
             headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, exposed.clone());
         }
     }
-}
-
-/// Responds to a preflight request, which never reaches the application. The response has no CORS
-/// headers if the origin is not allowed.
-pub fn preflight(cors: Option<&Cors>, request: &Parts) -> Option<Response<Body>> {
-    let (cors, request_headers) = (cors?, &request.headers);
-    let is_preflight = request.method == Method::OPTIONS
-        && request_headers.contains_key(ORIGIN)
-        && request_headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD);
-    if !is_preflight {
-        return None;
-    }
-    let mut response = Response::new(Body::empty());
-    if CorsRequest::from_headers(Some(cors), request_headers).is_some() {
-        let headers = response.headers_mut();
-        let mut allow =
-            |name: HeaderName, configured: &Option<HeaderValue>, requested: HeaderName| {
-                // With credentials, browsers treat `*` as a literal name.
-                let value = match configured {
-                    Some(configured) if configured == "*" => request_headers.get(requested),
-                    configured => configured.as_ref(),
-                };
-                if let Some(value) = value {
-                    headers.insert(name, value.clone());
-                }
-            };
-        allow(
-            ACCESS_CONTROL_ALLOW_METHODS,
-            &cors.methods,
-            ACCESS_CONTROL_REQUEST_METHOD,
-        );
-        allow(
-            ACCESS_CONTROL_ALLOW_HEADERS,
-            &cors.headers,
-            ACCESS_CONTROL_REQUEST_HEADERS,
-        );
-        if let Some(age) = &cors.max_age {
-            headers.insert(ACCESS_CONTROL_MAX_AGE, age.clone());
-        }
-    }
-    Some(response)
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::snapshot::StringMatch;
     use http::Request;
 
     fn cors(allow_all: bool) -> Cors {
@@ -125,18 +134,17 @@ mod tests {
             pairs.join("; ")
         };
         let cors = cors(allow_all);
-        let preflight_line = preflight(Some(&cors), &parts).map(|mut response| {
-            if let Some(cors_request) = CorsRequest::from_headers(Some(&cors), &parts.headers) {
-                cors_request.add_headers(response.headers_mut());
-            }
-            line(response.headers())
+        let mut context = FilterContext::default();
+        let result = cors.on_request(&parts, &mut context);
+        let respond = |mut headers| {
+            cors.on_response(&mut headers, &context);
+            line(&headers)
+        };
+        let preflight_line = result.err().map(|stop| match stop {
+            Stop::Respond(response) => respond(response.headers().clone()),
+            Stop::BadRequest => panic!("{request} is rejected"),
         });
-        let response_line =
-            CorsRequest::from_headers(Some(&cors), &parts.headers).map(|cors_request| {
-                let mut headers = HeaderMap::new();
-                cors_request.add_headers(&mut headers);
-                line(&headers)
-            });
+        let response_line = Some(respond(HeaderMap::new())).filter(|line| !line.is_empty());
         assert_eq!(
             [preflight_line.as_deref(), response_line.as_deref()],
             expected,

@@ -1,48 +1,109 @@
-//! Route matching: a request takes the first route whose conditions all match. No IO.
+//! Request matchers: conditions on the path, method, headers and query. No IO.
 
-use crate::snapshot::{
-    HeaderCondition, HeaderMatch, PathMatch, QueryMatch, Route, RouteMatch, StringMatch,
-};
+use crate::serialize::readable;
+use http::HeaderName;
 use http::header::HOST;
 use http::request::Parts;
-use http::{Method, Uri};
+use regex::Regex;
+use serde::Serialize;
 use std::borrow::Cow;
 
-/// Returns whether the target is valid for the method. CONNECT requires the authority form, and no
-/// other method allows it (RFC 9112 §3.2.3).
-pub fn is_valid_target(target: &Uri, method: &Method) -> bool {
-    match *method {
-        Method::CONNECT => target.path().is_empty() && target.authority().is_some(),
-        _ => !target.path().is_empty(),
+/// The conditions of a route. All must match.
+#[derive(Debug, Clone, Serialize)]
+pub struct RouteMatch {
+    /// Matches the path, without the query.
+    pub path: PathMatch,
+    /// Matches the method. `None` matches any.
+    pub method: Option<StringMatch>,
+    /// Header conditions.
+    pub headers: Vec<HeaderMatch>,
+    /// Query parameter conditions.
+    pub query: Vec<QueryMatch>,
+}
+
+/// A path matcher.
+#[derive(Debug, Clone, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub enum PathMatch {
+    /// Matches the exact path.
+    Exact(Box<str>),
+    /// Matches a byte prefix.
+    Prefix(Box<str>),
+    /// Matches a prefix of complete path segments. Stored without a trailing `/`.
+    Segments(Box<str>),
+    /// Matches the entire path. The caller must anchor the pattern at both ends.
+    Regex(#[serde(serialize_with = "readable")] Regex),
+}
+
+/// A string matcher.
+#[derive(Debug, Clone, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub enum StringMatch {
+    /// Matches the exact string.
+    Exact(Box<str>),
+    /// Matches the entire string. The caller must anchor the pattern at both ends.
+    Regex(#[serde(serialize_with = "readable")] Regex),
+}
+
+/// A header matcher.
+#[derive(Debug, Clone, Serialize)]
+pub struct HeaderMatch {
+    /// The header name. Multiple values are joined with commas before matching.
+    #[serde(serialize_with = "readable")]
+    pub name: HeaderName,
+    /// The condition on the header.
+    #[serde(rename = "test")]
+    pub condition: HeaderCondition,
+}
+
+/// A condition on a header.
+#[derive(Debug, Clone, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub enum HeaderCondition {
+    /// The header is present (true) or absent (false).
+    Present(bool),
+    /// The header's value matches.
+    #[serde(untagged)]
+    Value(StringMatch),
+}
+
+/// A query parameter matcher. Only the first parameter with the name counts.
+#[derive(Debug, Clone, Serialize)]
+pub struct QueryMatch {
+    /// The parameter name, compared without percent-decoding.
+    pub name: Box<str>,
+    /// The condition on the value.
+    #[serde(rename = "test")]
+    pub condition: StringMatch,
+}
+
+impl RouteMatch {
+    /// Matches every request whose path starts with `prefix`.
+    pub fn prefix(prefix: &str) -> Self {
+        Self {
+            path: PathMatch::Prefix(prefix.into()),
+            method: None,
+            headers: Vec::new(),
+            query: Vec::new(),
+        }
     }
-}
 
-/// Returns the index of the first matching route.
-pub fn select_route(routes: &[Route], request: &Parts) -> Option<usize> {
-    routes
-        .iter()
-        .position(|route| matches(&route.matches, request))
-}
-
-fn matches(matcher: &RouteMatch, request: &Parts) -> bool {
-    let path = match request.uri.path() {
-        // CONNECT has no path, and `OPTIONS *` means the server (RFC 9112 §3.2.3, §3.2.4).
-        "" | "*" => "/",
-        path => path,
-    };
-    matcher.path.matches(path)
-        && matcher
-            .method
-            .as_ref()
-            .is_none_or(|test| test.matches(request.method.as_str()))
-        && matcher
-            .headers
-            .iter()
-            .all(|matcher| header_matches(matcher, request))
-        && matcher
-            .query
-            .iter()
-            .all(|matcher| query_matches(matcher, request.uri.query().unwrap_or_default()))
+    /// Returns whether the request meets every condition.
+    pub fn matches(&self, request: &Parts) -> bool {
+        let path = match request.uri.path() {
+            // CONNECT has no path, and `OPTIONS *` means the server (RFC 9112 §3.2.3, §3.2.4).
+            "" | "*" => "/",
+            path => path,
+        };
+        let (method, query) = (request.method.as_str(), request.uri.query().unwrap_or(""));
+        self.path.matches(path)
+            && self.method.iter().all(|test| test.matches(method))
+            && self
+                .headers
+                .iter()
+                .all(|test| header_matches(test, request))
+            && self.query.iter().all(|test| query_matches(test, query))
+    }
 }
 
 impl PathMatch {
@@ -54,23 +115,19 @@ impl PathMatch {
                 let rest = path.strip_prefix(&**prefix);
                 rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
             }
-            Self::Regex(pattern) => full_match(pattern, path),
+            Self::Regex(pattern) => pattern.is_match(path),
         }
     }
 }
 
 impl StringMatch {
-    pub(super) fn matches(&self, text: &str) -> bool {
+    /// Returns whether `text` matches.
+    pub fn matches(&self, text: &str) -> bool {
         match self {
             Self::Exact(exact) => text == &**exact,
-            Self::Regex(pattern) => full_match(pattern, text),
+            Self::Regex(pattern) => pattern.is_match(text),
         }
     }
-}
-
-/// Matches the entire text. Patterns are anchored at both ends when they are compiled.
-fn full_match(pattern: &regex::Regex, text: &str) -> bool {
-    pattern.is_match(text)
 }
 
 fn header_matches(matcher: &HeaderMatch, request: &Parts) -> bool {
@@ -117,8 +174,7 @@ fn query_matches(matcher: &QueryMatch, query: &str) -> bool {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use http::{HeaderName, Request};
-    use regex::Regex;
+    use http::Request;
 
     fn request(method: &str, uri: &str, headers: &[(&str, &str)]) -> Parts {
         let mut request = Request::builder().method(method).uri(uri);
@@ -131,7 +187,7 @@ mod tests {
     #[track_caller]
     fn check(matcher: &RouteMatch, request: Parts, expected: bool) {
         assert_eq!(
-            matches(matcher, &request),
+            matcher.matches(&request),
             expected,
             "{matcher:?} {} {}",
             request.method,

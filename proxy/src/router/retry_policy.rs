@@ -1,19 +1,12 @@
 //! Retry conditions and backoff. No IO.
 
-use super::failure::Failure;
+use crate::http::{Failure, grpc_status};
 use crate::snapshot::{RetryOn, RetryPolicy};
-use http::{HeaderMap, HeaderName, Response, StatusCode};
+use http::{Response, StatusCode};
 use std::time::Duration;
 
-const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
-
-/// Parses the gRPC status in headers or trailers.
-pub fn grpc_status(headers: &HeaderMap) -> Option<u32> {
-    headers.get(GRPC_STATUS)?.to_str().ok()?.parse().ok()
-}
-
 /// Returns whether the policy retries this response or failure.
-pub fn should_retry<B>(policy: &RetryPolicy, result: &Result<Response<B>, Failure>) -> bool {
+pub(super) fn should_retry<B>(policy: &RetryPolicy, result: &Result<Response<B>, Failure>) -> bool {
     match result {
         Ok(response) => is_retriable_response(policy, response),
         Err(failure) => is_retriable_failure(policy, *failure),
@@ -32,7 +25,7 @@ fn is_retriable_response<B>(policy: &RetryPolicy, response: &Response<B>) -> boo
 }
 
 /// Returns whether the conditions retry this gRPC status.
-pub fn is_retriable_grpc_status(on: &RetryOn, status: u32) -> bool {
+pub(super) fn is_retriable_grpc_status(on: &RetryOn, status: u32) -> bool {
     match status {
         1 => on.cancelled,
         4 => on.deadline_exceeded,
@@ -61,13 +54,13 @@ fn is_retriable_failure(policy: &RetryPolicy, failure: Failure) -> bool {
 }
 
 /// Returns whether the status is 502, 503 or 504.
-pub fn is_gateway_error(status: StatusCode) -> bool {
+pub(super) fn is_gateway_error(status: StatusCode) -> bool {
     matches!(status.as_u16(), 502..=504)
 }
 
 /// Returns the exponential backoff with full jitter before a retry. `retry` starts at 1, and
 /// `random` is from 0 to 1.
-pub fn backoff(policy: &RetryPolicy, retry: u32, random: f64) -> Duration {
+pub(super) fn backoff(policy: &RetryPolicy, retry: u32, random: f64) -> Duration {
     let range = policy
         .backoff_base
         .saturating_mul(1_u32.checked_shl(retry - 1).unwrap_or(u32::MAX));
@@ -96,7 +89,7 @@ mod tests {
     fn response(status: u16, grpc: Option<&str>) -> Result<Response<()>, Failure> {
         let mut response = Response::builder().status(status);
         if let Some(grpc) = grpc {
-            response = response.header(GRPC_STATUS, grpc);
+            response = response.header("grpc-status", grpc);
         }
         Ok(response.body(()).unwrap())
     }

@@ -8,18 +8,18 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// A foreign type's form in the config dump.
-pub(super) trait Readable {
+pub(crate) trait Readable {
     fn to_json(&self) -> Value;
 }
 
 /// Serializes a duration (as `"1.5s"`), a header name or value, a regex, a status code, or an
 /// `Option` or `Vec` of one of these.
-pub(super) fn readable<S: Serializer>(value: &impl Readable, out: S) -> Result<S::Ok, S::Error> {
+pub(crate) fn readable<S: Serializer>(value: &impl Readable, out: S) -> Result<S::Ok, S::Error> {
     value.to_json().serialize(out)
 }
 
 /// Serializes a map in key order, so that dumps can be diffed.
-pub(super) fn sorted<S: Serializer, K: Ord + Serialize, V: Serialize>(
+pub(crate) fn sorted<S: Serializer, K: Ord + Serialize, V: Serialize>(
     map: impl IntoIterator<Item = (K, V)>,
     out: S,
 ) -> Result<S::Ok, S::Error> {

@@ -1,0 +1,157 @@
+//! The record of one request or connection, inbound or outbound. The data path fills it in, and
+//! [`crate::recorder`] passes it to every consumer when the request or connection completes.
+
+mod details;
+
+pub use details::{Details, RequestHead};
+
+use crate::metrics::{Direction, is_grpc_server_error};
+use crate::snapshot::Endpoint;
+use http::StatusCode;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// What happened to one request or connection.
+#[derive(Debug)]
+pub struct Record {
+    /// Whether the workload is the server or the client.
+    pub direction: Direction,
+    /// Whether this is a request or a connection.
+    pub kind: RecordKind,
+    /// The destination's label, such as `<namespace>/<name>:<port>`. Empty if it is unknown.
+    pub service: Arc<str>,
+    /// The client.
+    pub client: Party,
+    /// The endpoint of the last attempt, or this workload if the traffic is inbound.
+    pub server: Party,
+    /// The name of the route that matched.
+    pub route: Option<Arc<str>>,
+    /// The cluster of the backend that was selected.
+    pub backend: Option<Arc<str>>,
+    /// The number of attempts, including retries and failovers.
+    pub attempts: u32,
+    /// The authorization policy that decided.
+    pub policy: Option<Box<str>>,
+    /// The audit-mode policy that would have denied.
+    pub audit: Option<Box<str>>,
+    /// The HTTP status. `None` if there was no response.
+    pub status: Option<StatusCode>,
+    /// The gRPC status.
+    pub grpc_status: Option<u32>,
+    /// Why the request or connection did not complete normally.
+    pub reason: Option<Reason>,
+    /// The arrival of the request head, or of the connection.
+    pub started: Instant,
+    /// The time until the server's response head.
+    pub first_byte: Option<Duration>,
+    /// The time until completion.
+    pub duration: Duration,
+    /// The fields that cost too much to collect unless a consumer needs them.
+    pub details: Option<Box<Details>>,
+}
+
+/// The subject of a [`Record`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RecordKind {
+    /// An HTTP request.
+    Http,
+    /// A gRPC request.
+    Grpc,
+    /// An opaque connection, or traffic that was rejected before it was routed or authorized.
+    Connection,
+}
+
+/// One end of a request or connection.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Party {
+    /// The socket address, if it is known.
+    pub address: Option<SocketAddr>,
+    /// The SPIFFE ID, or `None` for a party outside the mesh.
+    pub identity: Option<Arc<str>>,
+}
+
+/// The reason why a request or connection did not complete normally.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reason {
+    /// The proxy failed or rejected it, with this name.
+    Failed(&'static str),
+    /// The client sent plaintext to a port that requires mTLS.
+    Plaintext,
+    /// A policy change denied an open connection.
+    Revoked,
+    /// The response was cut short.
+    Reset,
+    /// The client did not wait for the complete response.
+    Cancelled,
+}
+
+impl Reason {
+    /// Returns the name in the access log.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Failed(name) => name,
+            Self::Plaintext | Self::Revoked => "denied",
+            Self::Reset => "reset",
+            Self::Cancelled => "cancelled",
+        }
+    }
+
+    /// Returns the label in `maille_errors_total`, or `None` if that metric does not count it.
+    pub fn error_label(self) -> Option<&'static str> {
+        match self {
+            Self::Failed(name) => Some(name),
+            Self::Plaintext => Some("plaintext"),
+            Self::Revoked | Self::Reset | Self::Cancelled => None,
+        }
+    }
+}
+
+impl Record {
+    /// Starts a record now.
+    pub fn new(direction: Direction, kind: RecordKind, service: Arc<str>) -> Self {
+        Self {
+            direction,
+            kind,
+            service,
+            client: Party::default(),
+            server: Party::default(),
+            route: None,
+            backend: None,
+            attempts: 0,
+            policy: None,
+            audit: None,
+            status: None,
+            grpc_status: None,
+            reason: None,
+            started: Instant::now(),
+            first_byte: None,
+            duration: Duration::ZERO,
+            details: None,
+        }
+    }
+
+    /// Records an attempt to reach `endpoint`.
+    pub fn attempt(&mut self, endpoint: &Endpoint) {
+        self.attempts += 1;
+        self.server = Party {
+            address: Some(endpoint.address),
+            identity: endpoint.mesh.as_ref().map(|mesh| mesh.identity.clone()),
+        };
+    }
+
+    /// Returns the party at the other end from this workload.
+    pub fn peer(&self) -> &Party {
+        match self.direction {
+            Direction::Inbound => &self.client,
+            Direction::Outbound => &self.server,
+        }
+    }
+
+    /// Returns whether the request failed through no fault of its client, whatever its HTTP status.
+    pub fn failed_after_head(&self) -> bool {
+        matches!(self.reason, Some(Reason::Failed(_) | Reason::Reset))
+            || self.grpc_status.is_some_and(is_grpc_server_error)
+    }
+}

@@ -1,0 +1,138 @@
+//! Completes a [`Record`] and passes it to its consumers: metrics, load reports and the access log.
+//!
+//! Completion is the drop of the [`Recorder`], so it also covers a request whose task is cancelled.
+//! A new consumer is one more call in that `Drop`.
+
+use crate::access_log::AccessLog;
+use crate::metrics::{ConnectionLabels, InFlightGuard, Metrics, OpenConnection, RequestMetrics};
+use crate::record::{Details, Reason, Record, RecordKind, RequestHead};
+use crate::snapshot::AccessLogFormat;
+use std::sync::Arc;
+
+/// The gRPC status of an RPC that its client cancelled.
+pub const GRPC_CANCELLED: u32 = 1;
+/// The gRPC status that clients see for an interrupted RPC.
+pub const GRPC_UNKNOWN: u32 = 2;
+
+/// The owner of a record in flight. Always boxed, so that it takes no space in tasks and bodies.
+#[derive(Debug)]
+pub struct Recorder {
+    /// The record so far.
+    pub record: Record,
+    counters: Counters,
+    /// The load report entry of the attempt that produced the response.
+    load: Option<InFlightGuard>,
+    access_log: Option<(AccessLog, AccessLogFormat)>,
+}
+
+#[derive(Debug)]
+enum Counters {
+    /// Looked up in advance for the route or port.
+    Request(Arc<RequestMetrics>),
+    Connection(Metrics),
+}
+
+impl Recorder {
+    /// Starts recording a request.
+    pub fn request(record: Record, metrics: &Arc<RequestMetrics>) -> Box<Self> {
+        Self::new(record, Counters::Request(metrics.clone()))
+    }
+
+    /// Starts recording a connection.
+    pub fn connection(record: Record, metrics: &Metrics) -> Box<Self> {
+        Self::new(record, Counters::Connection(metrics.clone()))
+    }
+
+    fn new(record: Record, counters: Counters) -> Box<Self> {
+        Box::new(Self {
+            record,
+            counters,
+            load: None,
+            access_log: None,
+        })
+    }
+
+    /// Counts the request under the backend with this name and these metrics.
+    pub fn set_backend(&mut self, name: &Arc<str>, metrics: &Arc<RequestMetrics>) {
+        self.record.backend = Some(name.clone());
+        self.counters = Counters::Request(metrics.clone());
+    }
+
+    /// Keeps the attempt that produced the response in flight until completion.
+    pub fn set_load(&mut self, load: InFlightGuard) {
+        self.load = Some(load);
+    }
+
+    /// Writes the record to the access log at completion, and returns the details that it needs.
+    pub fn log_to(
+        &mut self,
+        log: &AccessLog,
+        format: AccessLogFormat,
+        head: Option<RequestHead>,
+    ) -> &Details {
+        self.access_log = Some((log.clone(), format));
+        self.record.details.insert(Details::new(head))
+    }
+
+    /// Counts the connection as open, and returns its byte counters. These do not wait for
+    /// completion, because a connection can last for days.
+    pub fn open(&self, metrics: &Metrics) -> OpenConnection {
+        let peer = self.record.peer().identity.as_deref();
+        let mut open = metrics.connection(&ConnectionLabels {
+            direction: self.record.direction,
+            service: self.record.service.to_string(),
+            protocol: "tcp",
+            tls: if peer.is_some() { "mesh" } else { "none" },
+            peer: peer.unwrap_or_default().to_owned(),
+        });
+        if let Some(details) = &self.record.details {
+            open.metrics.read.add_counter(&details.received);
+            open.metrics.written.add_counter(&details.sent);
+        }
+        open
+    }
+
+    /// Completes the record of traffic that the proxy failed or rejected.
+    pub fn fail(mut self: Box<Self>, name: &'static str) {
+        self.record.reason = Some(Reason::Failed(name));
+    }
+}
+
+impl Drop for Recorder {
+    fn drop(&mut self) {
+        let record = &mut self.record;
+        record.duration = record.started.elapsed();
+        let has_response = record.status.is_some();
+        if record.kind != RecordKind::Connection && !has_response {
+            record.reason.get_or_insert(Reason::Cancelled);
+        }
+        if let Some(load) = self.load.as_mut().filter(|_| record.failed_after_head()) {
+            load.mark_failed();
+        }
+        if record.kind == RecordKind::Grpc && has_response {
+            record.grpc_status.get_or_insert(GRPC_UNKNOWN);
+        }
+        self.counters.count(record);
+        if let Some((log, format)) = &self.access_log {
+            log.write_record(record, *format);
+        }
+    }
+}
+
+impl Counters {
+    fn count(&self, record: &Record) {
+        let metrics = match self {
+            Self::Request(requests) => {
+                requests.finished(record.status, record.duration);
+                if record.kind == RecordKind::Grpc {
+                    requests.grpc(record.grpc_status.unwrap_or(GRPC_CANCELLED));
+                }
+                requests.metrics()
+            }
+            Self::Connection(metrics) => metrics,
+        };
+        if let Some(label) = record.reason.and_then(Reason::error_label) {
+            metrics.error(record.direction, &record.service, label);
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! The router: selects a route, a backend and an endpoint, and forwards a request or connection.
+//!
+//! It knows nothing about listeners or about how the client connected. A caller binds a route table
+//! to a [`Destination`] under any name, and passes requests to [`Router::route`]. A request goes
+//! through `request` (route and filters), `retry` (retries and failover), `attempt` and `endpoint`.
+
+mod attempt;
+mod clusters;
+mod connect;
+mod destination;
+mod endpoint;
+mod mirror;
+mod redirect;
+mod request;
+mod retry;
+mod retry_policy;
+#[cfg(test)]
+mod tests;
+
+pub use connect::{UpstreamConnection, UpstreamGuard};
+pub use destination::{BoundBackends, Destination};
+pub use endpoint::OpaqueError;
+
+use crate::metrics::Direction;
+use crate::record::Party;
+use crate::shared::WorkerContext;
+use crate::snapshot::Locality;
+use clusters::ClusterCache;
+use std::sync::Mutex;
+use std::time::Duration;
+
+/// Timeout for the control plane to resolve a destination, or to refresh a service whose endpoints
+/// are all unreachable. It covers a failover: two seconds to abandon an unresponsive controller,
+/// plus an election if that was the leader.
+pub const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// One worker's router, with the load balancers that its destinations share.
+#[derive(Debug)]
+pub struct Router {
+    shared: WorkerContext,
+    /// The direction in metrics and records.
+    direction: Direction,
+    /// This workload's locality.
+    locality: Locality,
+    cache: Mutex<ClusterCache>,
+}
+
+/// The client of a request or connection.
+#[derive(Debug, Clone, Default)]
+pub struct Client {
+    /// Its address and identity, for the record.
+    pub party: Party,
+    /// The hash of its address, for session affinity.
+    pub hash: u64,
+}
+
+impl Router {
+    /// Creates a router without destinations.
+    pub fn new(shared: WorkerContext, direction: Direction, locality: Locality) -> Self {
+        Self {
+            shared,
+            direction,
+            locality,
+            cache: Mutex::default(),
+        }
+    }
+}

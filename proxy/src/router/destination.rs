@@ -1,0 +1,166 @@
+//! Binds routes and backends to their load balancers and counters, so that a request needs no
+//! lookups.
+
+use super::Router;
+use super::clusters::ClusterBalancer;
+use super::mirror::BoundMirror;
+use crate::filter::Filters;
+use crate::http::ConnectionAuth;
+use crate::metrics::{ClusterLoad, RequestLabels, RequestMetrics};
+use crate::snapshot::{Backends, Route, RouteAction, Routes, Snapshot};
+use http::request::Parts;
+use std::sync::Arc;
+
+/// A named route table. It need not be a Service.
+#[derive(Debug)]
+pub struct Destination {
+    /// The `service` label in metrics and records.
+    pub name: Arc<str>,
+    /// The xDS resource to revalidate when an endpoint fails, if there is one.
+    pub subscription: Option<Arc<str>>,
+    /// `None` if the destination takes no HTTP.
+    pub routes: Option<Arc<Routes>>,
+    /// One entry for each route.
+    bound: Vec<BoundRoute>,
+    /// Metrics of requests that reach no backend.
+    pub(super) unrouted: Arc<RequestMetrics>,
+}
+
+/// The backends and mirrors of one route.
+#[derive(Debug, Default)]
+pub(super) struct BoundRoute {
+    pub(super) backends: BoundBackends,
+    pub(super) mirrors: Vec<BoundMirror>,
+}
+
+/// Weighted backends, each after the sum of the weights up to and including its own.
+#[derive(Debug, Default)]
+pub struct BoundBackends(Vec<(u64, BoundBackend)>);
+
+/// One backend.
+#[derive(Debug)]
+pub(super) struct BoundBackend {
+    pub(super) name: Arc<str>,
+    /// `None` if the cluster is missing from the snapshot.
+    pub(super) cluster: Option<Arc<ClusterBalancer>>,
+    pub(super) filters: Filters,
+    pub(super) requests: Arc<RequestMetrics>,
+    pub(super) load: Arc<ClusterLoad>,
+}
+
+impl Destination {
+    /// Returns the first route that matches.
+    pub(super) fn select(&self, request: &Parts) -> Option<(&Route, &BoundRoute)> {
+        let mut routes = self.routes.as_ref()?.routes.iter().zip(&self.bound);
+        routes.find(|(route, _)| route.matches.matches(request))
+    }
+}
+
+impl BoundBackends {
+    fn iter(&self) -> impl Iterator<Item = &BoundBackend> {
+        self.0.iter().map(|(_, backend)| backend)
+    }
+
+    /// Chooses a backend at random, by weight. Prefers the one that the client's authenticated
+    /// connection is pinned to.
+    pub(super) fn choose(&self, auth: Option<&ConnectionAuth>) -> Option<&BoundBackend> {
+        if let Some(pinned) = auth.and_then(|auth| self.iter().find(|it| it.is_pinned(auth))) {
+            return Some(pinned);
+        }
+        let draw = match self.0.as_slice() {
+            [] | [.., (0, _)] => return None,
+            [_] => 0,
+            [.., (total, _)] => rand::random_range(0..*total),
+        };
+        let chosen = self.0.iter().find(|(limit, _)| draw < *limit);
+        chosen.map(|(_, backend)| backend)
+    }
+}
+
+impl BoundBackend {
+    fn is_pinned(&self, auth: &ConnectionAuth) -> bool {
+        let pinned =
+            |cluster: &Arc<ClusterBalancer>| cluster.find(|it| it.has_pinned_connection(auth));
+        self.cluster.as_ref().and_then(pinned).is_some()
+    }
+}
+
+impl Router {
+    /// Binds `routes` under `name`.
+    pub fn bind(
+        &self,
+        name: Arc<str>,
+        routes: Option<&Arc<Routes>>,
+        snapshot: &Snapshot,
+    ) -> Destination {
+        let bind_route = |route: &Route| {
+            let RouteAction::Forward(forward) = &route.action else {
+                return BoundRoute::default();
+            };
+            let mirrors = forward.filters.mirrors();
+            BoundRoute {
+                backends: self.bind_backends(&name, &route.name, &forward.backends, snapshot),
+                mirrors: mirrors
+                    .map(|it| self.bind_mirror(&it.cluster, snapshot))
+                    .collect(),
+            }
+        };
+        let all = routes.iter().flat_map(|routes| &routes.routes);
+        Destination {
+            bound: all.map(bind_route).collect(),
+            routes: routes.cloned(),
+            unrouted: self.request_metrics(&name, "", ""),
+            subscription: None,
+            name,
+        }
+    }
+
+    /// Binds the backends of a destination's route. `route` is empty for opaque connections.
+    pub fn bind_backends(
+        &self,
+        destination: &str,
+        route: &str,
+        backends: &Backends,
+        snapshot: &Snapshot,
+    ) -> BoundBackends {
+        let mut total_weight = 0;
+        let bound = backends.backends.iter().map(|backend| {
+            total_weight += u64::from(backend.weight);
+            let name = &backend.cluster;
+            let bound = BoundBackend {
+                name: name.clone(),
+                cluster: self.balancer(name, snapshot),
+                filters: backend.filters.clone(),
+                requests: self.request_metrics(destination, route, name),
+                load: self.shared.metrics.loads().cluster(name),
+            };
+            (total_weight, bound)
+        });
+        BoundBackends(bound.collect())
+    }
+
+    /// Updates the destination's endpoints to `snapshot`. Returns false if it must be bound again.
+    pub fn refresh(&self, destination: &Destination, snapshot: &Snapshot) -> bool {
+        destination.bound.iter().all(|route| {
+            let is_current =
+                |it: &BoundMirror| self.refresh_cluster(&it.name, &it.cluster, snapshot);
+            self.refresh_backends(&route.backends, snapshot) && route.mirrors.iter().all(is_current)
+        })
+    }
+
+    /// Like [`Self::refresh`], for backends that were bound without a route.
+    pub fn refresh_backends(&self, backends: &BoundBackends, snapshot: &Snapshot) -> bool {
+        let mut backends = backends.iter();
+        backends.all(|backend| self.refresh_cluster(&backend.name, &backend.cluster, snapshot))
+    }
+
+    fn request_metrics(&self, service: &str, route: &str, backend: &str) -> Arc<RequestMetrics> {
+        self.shared.metrics.requests(RequestLabels {
+            direction: self.direction,
+            service: service.to_owned(),
+            route: route.to_owned(),
+            backend: backend.to_owned(),
+            peer: String::new(),
+        })
+    }
+}

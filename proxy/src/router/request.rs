@@ -1,0 +1,185 @@
+//! Routes one HTTP request: selects its route and backend, and runs the filters around the action.
+
+use super::attempt::{Attempt, ReplayableRequest};
+use super::destination::{BoundBackend, BoundRoute, Destination};
+use super::redirect::redirect;
+use super::retry::Sender;
+use super::{Client, Router};
+use crate::balance::CircuitPermit;
+use crate::filter::{FilterContext, Stop};
+use crate::http::{
+    Body, Failure, ResponseGuard, ResponseStyle, Upgrade, strip_response_hop_by_hop,
+};
+use crate::record::{Record, RecordKind};
+use crate::recorder::Recorder;
+use crate::snapshot::{DirectResponse, Forward, Route, RouteAction};
+use http::header::CONTENT_LENGTH;
+use http::request::Parts;
+use http::{HeaderValue, Request, Response};
+use tokio::time::Instant;
+
+/// The result of routing, before any IO.
+enum Decision<'a> {
+    Forward(Forwarding<'a>),
+    /// A filter or the route's action has generated the response.
+    Respond(Response<Body>),
+}
+
+/// A request that has passed its filters and the circuit breaker.
+struct Forwarding<'a> {
+    route: &'a Route,
+    bound: &'a BoundRoute,
+    context: FilterContext<'a>,
+    sender: Sender<'a>,
+    permit: CircuitPermit,
+}
+
+impl Router {
+    /// Routes a request, and records it. The route's timeout counts from `started`.
+    pub async fn route(
+        &self,
+        destination: &Destination,
+        client: &Client,
+        request: Request<Body>,
+        started: Instant,
+    ) -> Response<Body> {
+        let style = ResponseStyle::from_request(&request);
+        let mut record = Record::new(
+            self.direction,
+            style.record_kind(),
+            destination.name.clone(),
+        );
+        (record.client, record.started) = (client.party.clone(), started);
+        let mut recorder = Recorder::request(record, &destination.unrouted);
+        let (mut head, body) = request.into_parts();
+        let forwarding = match self.decide(destination, client, &mut head, &mut recorder) {
+            Ok(Decision::Forward(forwarding)) => forwarding,
+            Ok(Decision::Respond(response)) => {
+                // A redirect or a preflight response has no gRPC status to count.
+                recorder.record.kind = RecordKind::Http;
+                return ResponseGuard::new(recorder).attach(style.apply(response));
+            }
+            Err(failure) => return ResponseGuard::new(recorder).fail(failure, style),
+        };
+        let mirrors = forwarding.bound.selected_mirrors(&forwarding.context);
+        let body = mirrors.fold(body, |body, mirror| {
+            self.mirror(mirror, destination, client, &head, body)
+        });
+        let upgrade = head.extensions.get::<Upgrade>().cloned();
+        let request = ReplayableRequest::new(head, body);
+        match forwarding.sender.send(&request, &mut recorder.record).await {
+            Ok((response, attempt)) => forwarding.finish(response, attempt, upgrade, recorder),
+            Err(failure) => ResponseGuard::new(recorder).fail(failure, style),
+        }
+    }
+
+    /// Selects the route and the backend, and runs the request steps of their filters.
+    fn decide<'a>(
+        &'a self,
+        destination: &'a Destination,
+        client: &Client,
+        head: &mut Parts,
+        recorder: &mut Recorder,
+    ) -> Result<Decision<'a>, Failure> {
+        let (route, bound) = destination.select(head).ok_or(Failure::NoRoute)?;
+        recorder.record.route = Some(route.name.clone());
+        let backend = bound.backends.choose(head.extensions.get());
+        let cluster = backend.and_then(|backend| backend.cluster.as_deref());
+        // Session affinity uses the headers that the client sent, not those that filters set.
+        let key = cluster.map_or(0, |cluster| cluster.hash_key(client.hash, head));
+        let mut context = FilterContext::routed(&route.matches.path);
+        let filtered = route.filters.on_request(head, &mut context);
+        let mut response = match (filtered, &route.action) {
+            (Err(stop), _) => stop.try_into()?,
+            (Ok(()), RouteAction::Redirect(to)) => redirect(head, &route.matches.path, to),
+            (Ok(()), RouteAction::Respond(direct)) => direct_response(direct)?,
+            (Ok(()), RouteAction::Forward(forward)) => {
+                let backend = backend.ok_or(Failure::NoBackend)?;
+                recorder.set_backend(&backend.name, &backend.requests);
+                let cluster = cluster.ok_or(Failure::NoBackend)?;
+                let permit = cluster.try_request().map_err(|_| {
+                    backend.load.record_drop();
+                    Failure::Overloaded
+                })?;
+                if let Err(stop) = filter_forwarded(forward, backend, head, &mut context) {
+                    stop.try_into()?
+                } else {
+                    let deadline = forward
+                        .timeout
+                        .map(|timeout| recorder.record.started + timeout);
+                    let sender = Sender {
+                        router: self,
+                        destination,
+                        forward,
+                        backend,
+                        cluster,
+                        key,
+                        deadline,
+                    };
+                    return Ok(Decision::Forward(Forwarding {
+                        route,
+                        bound,
+                        context,
+                        sender,
+                        permit,
+                    }));
+                }
+            }
+        };
+        route.filters.on_response(response.headers_mut(), &context);
+        Ok(Decision::Respond(response))
+    }
+}
+
+impl Forwarding<'_> {
+    /// Runs the response steps of the filters, and ties the request's resources to the body.
+    fn finish(
+        self,
+        mut response: Response<Body>,
+        attempt: Attempt,
+        upgrade: Option<Upgrade>,
+        mut recorder: Box<Recorder>,
+    ) -> Response<Body> {
+        let Sender {
+            forward,
+            backend,
+            deadline,
+            ..
+        } = self.sender;
+        // The timeout covers only the handshake of an upgrade such as WebSocket.
+        let is_upgraded = upgrade.is_some_and(|upgrade| upgrade.is_accepted_by(response.status()));
+        strip_response_hop_by_hop(&mut response);
+        for filters in [&backend.filters, &forward.filters, &self.route.filters] {
+            filters.on_response(response.headers_mut(), &self.context);
+        }
+        recorder.set_load(attempt.load);
+        ResponseGuard::new(recorder)
+            .with_deadline(deadline.filter(|_| !is_upgraded))
+            .with_resources((attempt.lease, self.permit))
+            .attach(response)
+    }
+}
+
+fn filter_forwarded<'a>(
+    forward: &'a Forward,
+    backend: &'a BoundBackend,
+    head: &mut Parts,
+    context: &mut FilterContext<'a>,
+) -> Result<(), Stop> {
+    forward.filters.on_request(head, context)?;
+    backend.filters.on_request(head, context)
+}
+
+fn direct_response(direct: &DirectResponse) -> Result<Response<Body>, Failure> {
+    // This is how the controller configures a rule that cannot be used.
+    if direct.status.is_server_error() {
+        return Err(Failure::InvalidRoute(direct.status));
+    }
+    let mut response = Response::new(Body::full(direct.body.clone()));
+    if !direct.body.is_empty() {
+        let length = HeaderValue::from(direct.body.len());
+        response.headers_mut().insert(CONTENT_LENGTH, length);
+    }
+    *response.status_mut() = direct.status;
+    Ok(response)
+}
