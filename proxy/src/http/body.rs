@@ -1,23 +1,27 @@
 //! The body type of all proxied messages. A single type avoids boxing.
 
+pub(super) mod replay;
+pub(super) mod tee;
+pub(super) mod guard;
+
 use super::failure::Failure;
 use super::h1::{Incoming, ReadError};
 use super::headers::strip_xfcc;
-use super::replay::RetryBody;
-use super::response_guard::{ResponseGuard, data_len};
-use super::tee::TeeBody;
 use crate::filter::FORWARDED_FOR;
 use crate::http1::FIELD_NAMES;
 use crate::transport::{RecvBody, StreamLease};
 use bytes::Bytes;
 use futures_util::FutureExt;
+use guard::{ResponseGuard, data_len};
 use http::HeaderMap;
 use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::BodyExt;
 use prometheus_client::metrics::counter::Counter;
+use replay::RetryBody;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
+use tee::TeeBody;
 use tokio::sync::{mpsc, oneshot};
 
 /// The reason why a body ended early.

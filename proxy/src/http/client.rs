@@ -1,13 +1,14 @@
 //! HTTP client for a server that does not speak `maille/1`: the local application, an endpoint
 //! outside the mesh, or an Envoy or proxyless gRPC application behind mTLS.
 
+pub(super) mod pool;
+pub(super) mod exchange;
+pub(super) mod tunnel;
+
 use super::body::Body;
 use super::connection_auth::ConnectionAuth;
-use super::exchange::{classify_dial_error, exchange};
 use super::failure::{ExchangeError, Failure};
 use super::h1::{self, Connection};
-use super::pool::{Http1Pool, Pooled};
-use super::tunnel::tunnel;
 use super::upgrade::Upgrade;
 use crate::config::HttpLimits;
 use crate::http1::Verbatim;
@@ -16,13 +17,16 @@ use crate::supervise::Tasks;
 use crate::tcp::Stream;
 use crate::tls::TlsContext;
 use crate::transport::{Http2Pool, MtlsConnector};
+use exchange::{classify_dial_error, exchange};
 use http::header::CONTENT_LENGTH;
 use http::{HeaderValue, Method, Request, Response, Version};
+use pool::{Http1Pool, Pooled};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio_rustls::TlsStream;
+use tunnel::tunnel;
 
 /// Idle timeout of connections to an application. A request that races with the server's keep-alive
 /// timeout fails, and is indistinguishable from one that was processed. No common server has a

@@ -1,7 +1,7 @@
 //! Connection pinning for connection-based authentication (NTLM, Negotiate). An upstream connection
 //! that one client has authenticated must not serve another (RFC 4559 §6).
 
-use super::pool::{Http1Pool, Pooled};
+use super::client::pool::{Http1Pool, Pooled};
 use http::header::{AUTHORIZATION, PROXY_AUTHORIZATION};
 use http::{HeaderMap, Request};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};

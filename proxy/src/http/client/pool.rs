@@ -1,6 +1,6 @@
 //! HTTP/1 connection pool: the idle connections to one server.
 
-use super::h1::Connection;
+use crate::http::h1::Connection;
 use crate::supervise::Tasks;
 use crate::tls::TlsContext;
 use std::future::poll_fn;
@@ -13,10 +13,10 @@ use tokio::time::Instant;
 const CAPACITY: usize = 256;
 
 /// A connection, and the certificate that it was opened with.
-pub(super) type Pooled = (Connection, Option<Arc<TlsContext>>);
+pub(in crate::http) type Pooled = (Connection, Option<Arc<TlsContext>>);
 
 #[derive(Debug)]
-pub(super) struct Http1Pool {
+pub(in crate::http) struct Http1Pool {
     /// How long a connection may be idle and still take a request.
     idle_timeout: Duration,
     tasks: Tasks,
@@ -32,7 +32,7 @@ struct PoolState {
 }
 
 impl Http1Pool {
-    pub(super) fn new(idle_timeout: Duration, tasks: Tasks) -> Arc<Self> {
+    pub(in crate::http) fn new(idle_timeout: Duration, tasks: Tasks) -> Arc<Self> {
         Arc::new(Self {
             idle_timeout,
             tasks,
@@ -41,7 +41,7 @@ impl Http1Pool {
     }
 
     /// Takes the most recently used connection that is still open.
-    pub(super) fn take(&self) -> Option<Pooled> {
+    pub(in crate::http) fn take(&self) -> Option<Pooled> {
         loop {
             let (pooled, since) = self.state().idle.pop()?;
             if since.elapsed() < self.idle_timeout && pooled.0.is_usable() {
@@ -50,7 +50,7 @@ impl Http1Pool {
         }
     }
 
-    pub(super) fn put(self: &Arc<Self>, pooled: Pooled) {
+    pub(in crate::http) fn put(self: &Arc<Self>, pooled: Pooled) {
         let mut state = self.state();
         let sweeper = state.sweeper.get_or_insert_with(|| {
             self.tasks.spawn(self.clone().sweep());
@@ -82,7 +82,7 @@ impl Http1Pool {
     }
 
     #[cfg(test)]
-    pub(super) fn is_empty(&self) -> bool {
+    pub(in crate::http) fn is_empty(&self) -> bool {
         self.state().idle.is_empty()
     }
 

@@ -2,14 +2,14 @@
 //!
 //! A request is never sent again here. Only the client's sidecar decides on retries.
 
-use super::body::Body;
-use super::failure::{ExchangeError, Failure};
-use super::handler::is_valid_target;
-use super::interim::Interim;
-use super::large_heads::content_size;
-use super::mesh::{self, FromHttp2};
-use super::upgrade::Upgrade;
 use crate::config::HttpLimits;
+use crate::http::body::Body;
+use crate::http::failure::{ExchangeError, Failure};
+use crate::http::handler::is_valid_target;
+use crate::http::interim::Interim;
+use crate::http::large_heads::content_size;
+use crate::http::mesh::{self, FromHttp2};
+use crate::http::upgrade::Upgrade;
 use crate::supervise::Tasks;
 use crate::tls::Revision;
 use crate::transport::{self, DialError, Http2Pool, SendBodyError, ServerKind, StreamLease};
@@ -187,7 +187,7 @@ async fn acquire_stream<Q>(
 }
 
 /// Classifies a failure to connect.
-pub(super) fn classify_dial_error(error: &DialError) -> Failure {
+pub(in crate::http) fn classify_dial_error(error: &DialError) -> Failure {
     match error {
         DialError::Tls { .. } | DialError::NoCertificate => Failure::Tls,
         // Another endpoint may have capacity.

@@ -1,8 +1,8 @@
 //! Ties a request's record, deadline and resources to its response body, however that ends.
 
-use super::body::{Body, BodyError};
-use super::failure::{Failure, ResponseStyle};
-use super::headers::grpc_status;
+use super::{Body, BodyError};
+use crate::http::failure::{Failure, ResponseStyle};
+use crate::http::headers::grpc_status;
 use crate::record::{Reason, RecordKind};
 use crate::recorder::{GRPC_CANCELLED, GRPC_UNKNOWN, Recorder};
 use bytes::Bytes;
@@ -19,7 +19,7 @@ pub struct ResponseGuard {
     recorder: Box<Recorder>,
     deadline: Option<Pin<Box<Sleep>>>,
     /// Whether the body was read to its end.
-    pub(super) complete: bool,
+    pub(in crate::http) complete: bool,
     /// Leases and permits to release at the end.
     _resources: Option<Box<dyn Any + Send>>,
 }
@@ -67,14 +67,14 @@ impl ResponseGuard {
     }
 
     /// Returns whether the deadline has passed.
-    pub(super) fn poll_deadline(&mut self, context: &mut Context<'_>) -> bool {
+    pub(in crate::http) fn poll_deadline(&mut self, context: &mut Context<'_>) -> bool {
         self.deadline
             .as_mut()
             .is_some_and(|deadline| deadline.as_mut().poll(context).is_ready())
     }
 
     /// Records a frame, an error or the end of the body.
-    pub(super) fn on_frame(&mut self, frame: Option<&Result<Frame<Bytes>, BodyError>>) {
+    pub(in crate::http) fn on_frame(&mut self, frame: Option<&Result<Frame<Bytes>, BodyError>>) {
         self.complete = frame.is_none_or(|frame| frame.as_ref().is_ok_and(Frame::is_trailers));
         let record = &mut self.recorder.record;
         let is_grpc = record.kind == RecordKind::Grpc;
@@ -100,7 +100,7 @@ impl ResponseGuard {
     }
 
     /// Records that the client left before the end of the body.
-    pub(super) fn on_cancel(&mut self) {
+    pub(in crate::http) fn on_cancel(&mut self) {
         let record = &mut self.recorder.record;
         record.reason.get_or_insert(Reason::Cancelled);
         if record.kind == RecordKind::Grpc {
@@ -110,6 +110,6 @@ impl ResponseGuard {
 }
 
 /// Returns the number of data bytes in a frame.
-pub(super) fn data_len(frame: &Frame<Bytes>) -> u64 {
+pub(in crate::http) fn data_len(frame: &Frame<Bytes>) -> u64 {
     frame.data_ref().map_or(0, |data| data.len() as u64)
 }

@@ -1,7 +1,7 @@
 //! TCP tunnels to a peer's application. Each tunnel is one `maille/1` stream.
 
 use super::exchange::classify_dial_error;
-use super::failure::{ERROR_HEADER, Failure};
+use crate::http::failure::{ERROR_HEADER, Failure};
 use crate::transport::{self, DialError, Http2Pool, Tunnel};
 use http::{HeaderValue, Method, Request, StatusCode, Uri};
 use std::future::poll_fn;
@@ -33,7 +33,7 @@ pub enum TunnelError {
 
 impl TunnelError {
     /// Classifies the error for metrics and error responses.
-    pub(super) fn failure(&self) -> Failure {
+    pub(in crate::http) fn failure(&self) -> Failure {
         match self {
             Self::Dial(error) => classify_dial_error(error),
             Self::Denied(_) => Failure::Denied,

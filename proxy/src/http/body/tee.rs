@@ -1,7 +1,7 @@
 //! Tees a body for request mirroring. The copy consists of the frames read, and never delays the
 //! reader.
 
-use super::body::{Body, BodyError};
+use super::{Body, BodyError};
 use bytes::Bytes;
 use http_body::{Body as _, Frame, SizeHint};
 use std::pin::Pin;
@@ -24,7 +24,7 @@ pub enum CopyError {
 
 /// A body that copies its frames as they are read.
 #[derive(Debug)]
-pub(super) struct TeeBody {
+pub(in crate::http) struct TeeBody {
     source: Body,
     sink: Option<CopySender>,
 }
@@ -76,7 +76,7 @@ impl BodyCopy {
 }
 
 impl TeeBody {
-    pub(super) fn poll_frame(
+    pub(in crate::http) fn poll_frame(
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
@@ -119,11 +119,11 @@ impl TeeBody {
         }
     }
 
-    pub(super) fn is_end_stream(&self) -> bool {
+    pub(in crate::http) fn is_end_stream(&self) -> bool {
         self.source.is_end_stream()
     }
 
-    pub(super) fn size_hint(&self) -> SizeHint {
+    pub(in crate::http) fn size_hint(&self) -> SizeHint {
         self.source.size_hint()
     }
 }

@@ -1,6 +1,6 @@
 //! Request body buffering for retries. A small body is retained so that it can be replayed.
 
-use super::body::{Body, BodyError};
+use super::{Body, BodyError};
 use bytes::Bytes;
 use http_body::{Body as _, Frame};
 use std::pin::Pin;
@@ -101,7 +101,7 @@ impl RetryBody {
         })
     }
 
-    pub(super) fn poll_frame(
+    pub(in crate::http) fn poll_frame(
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
@@ -134,7 +134,7 @@ impl RetryBody {
         Poll::Ready(frame)
     }
 
-    pub(super) fn is_end_stream(&self) -> bool {
+    pub(in crate::http) fn is_end_stream(&self) -> bool {
         let shared = self.shared();
         self.position >= shared.frames.len() && (shared.ended || shared.source.is_end_stream())
     }
