@@ -1,5 +1,5 @@
 //! Config snapshots from the control plane: immutable values in the proxy's own types, published
-//! atomically and read without locks.
+//! atomically and read without locks. Their serialized form is the config dump at `/config`.
 
 mod cluster;
 mod resolver;
@@ -7,6 +7,8 @@ mod inbound;
 mod listener;
 mod route;
 mod serialize;
+#[cfg(test)]
+mod tests;
 mod upstreams;
 
 pub use cluster::{
@@ -26,6 +28,8 @@ pub use route::{
 };
 pub use upstreams::{UpstreamWorker, Upstreams};
 
+use serde::Serialize;
+use serialize::sorted;
 use std::sync::Arc;
 
 /// Resources of one kind, by name. Clones share structure, so an update costs only what it changes.
@@ -33,7 +37,7 @@ pub type ResourceMap<T> = imbl::HashMap<Arc<str>, Arc<T>>;
 
 /// The config at one mesh index. An update shares the unchanged parts, so readers can detect
 /// changes by comparing pointers.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, Serialize)]
 pub struct Snapshot {
     /// The number of control plane restores. Indexes of different incarnations are not comparable.
     pub incarnation: u64,
@@ -42,15 +46,21 @@ pub struct Snapshot {
     /// `in/<namespace>/<workload>`. While this is `None`, no inbound traffic is accepted.
     pub inbound: Option<Arc<InboundResource>>,
     /// The `out/…` listeners. Each appears only once all its dependencies have arrived.
+    #[serde(serialize_with = "sorted")]
     pub listeners: ResourceMap<Listener>,
     /// Routes of `<namespace>/<service>:<port>`.
+    #[serde(serialize_with = "sorted")]
     pub routes: ResourceMap<Routes>,
     /// Clusters, by `<namespace>/<service>:<port>`.
+    #[serde(serialize_with = "sorted")]
     pub clusters: ResourceMap<Cluster>,
     /// Endpoints, by `<namespace>/<service>:<port>`.
+    #[serde(serialize_with = "sorted")]
     pub endpoints: ResourceMap<Endpoints>,
     /// DNS records, by `host/<service>.<namespace>`.
+    #[serde(serialize_with = "sorted")]
     pub hosts: ResourceMap<Host>,
     /// Trust roots by trust domain.
+    #[serde(serialize_with = "sorted")]
     pub roots: ResourceMap<Roots>,
 }

@@ -1,7 +1,6 @@
 //! The admin pages. Each is a function of the proxy's state.
 
 use super::certificates::certificates;
-use super::dump::dump;
 use super::envoy::EnvoyScraper;
 use crate::drain::DrainRequest;
 use crate::health::{ContainerProbes, ProbeFailure};
@@ -148,11 +147,7 @@ impl Admin {
             );
         }
         match (path, &head.method) {
-            ("/config", _) if get => json_page(
-                &self
-                    .workloads
-                    .show(|workload| dump(&workload.xds.current())),
-            ),
+            ("/config", _) if get => json_page(&self.workloads.show(AdminWorkload::config_dump)),
             ("/status", _) if get => json_page(&self.status()),
             ("/settings", _) if get => {
                 page(200, "application/yaml", self.configuration.clone().into())
@@ -220,6 +215,10 @@ impl Admin {
 }
 
 impl AdminWorkload {
+    fn config_dump(&self) -> Value {
+        json!(self.xds.current())
+    }
+
     fn status(&self) -> Value {
         let snapshot = self.xds.current();
         json!({

@@ -1,6 +1,9 @@
 //! Clusters and endpoints: load balancing, outlier detection and circuit breakers of one service
 //! port.
 
+use super::serialize::readable;
+use serde::{Serialize, Serializer};
+use serde_json::json;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,6 +24,23 @@ pub enum Balancing {
     Maglev(HashKey),
 }
 
+impl Serialize for Balancing {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        let (balancing, key) = match self {
+            Self::PeakEwma => ("peak ewma", None),
+            Self::LeastRequest => ("least request", None),
+            Self::RoundRobin => ("round robin", None),
+            Self::RingHash(key) => ("ring hash", Some(key)),
+            Self::Maglev(key) => ("maglev", Some(key)),
+        };
+        let key = key.map(|key| match key {
+            HashKey::Client => "client address",
+            HashKey::Header(name) => name.as_str(),
+        });
+        json!({ "balancing": balancing, "hashKey": key }).serialize(out)
+    }
+}
+
 /// The key for consistent hashing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HashKey {
@@ -31,28 +51,34 @@ pub enum HashKey {
 }
 
 /// Outlier detection: when an endpoint is temporarily ejected.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub struct OutlierConfig {
     /// Consecutive 5xx responses or missing responses that eject an endpoint. 0 disables this.
     pub consecutive_5xx: u32,
     /// Consecutive 502, 503, 504 or missing responses that eject an endpoint. 0 disables this.
     pub consecutive_gateway_failure: u32,
     /// How often ejected endpoints are checked.
+    #[serde(serialize_with = "readable")]
     pub interval: Duration,
     /// The duration of the first ejection. The nth lasts n times as long.
+    #[serde(serialize_with = "readable")]
     pub base_ejection_time: Duration,
     /// The maximum duration of an ejection.
+    #[serde(serialize_with = "readable")]
     pub max_ejection_time: Duration,
     /// The maximum share of endpoints ejected at a time. One endpoint can always be ejected.
     pub max_ejection_percent: u32,
 }
 
 /// The limit on concurrent retries.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct RetryBudget {
     /// The limit as a percentage of in-flight requests.
+    #[serde(rename = "retryBudgetPercent")]
     pub percent: f64,
     /// The number of concurrent retries that is always allowed.
+    #[serde(rename = "minRetryConcurrency")]
     pub min_concurrency: u32,
 }
 
@@ -67,7 +93,8 @@ impl Default for RetryBudget {
 }
 
 /// The circuit breakers of one destination, counted per proxy.
-#[derive(Debug, Clone, PartialEq, Default)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub struct ClusterLimits {
     /// Maximum connections, including opaque streams.
     pub max_connections: Option<u32>,
@@ -76,13 +103,16 @@ pub struct ClusterLimits {
     /// Maximum in-flight requests.
     pub max_requests: Option<u32>,
     /// The limit on concurrent retries.
+    #[serde(flatten)]
     pub retry_budget: RetryBudget,
 }
 
 /// How one port of a service is reached (CDS).
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub struct Cluster {
     /// `<namespace>/<service>:<port>`.
+    #[serde(skip)]
     pub name: Arc<str>,
     /// The service's namespace.
     pub namespace: Arc<str>,
@@ -91,8 +121,10 @@ pub struct Cluster {
     /// The service's port.
     pub port: u16,
     /// Applies separately to the TCP connection and the TLS handshake.
+    #[serde(serialize_with = "readable")]
     pub connect_timeout: Duration,
     /// The load balancing algorithm.
+    #[serde(flatten)]
     pub balancing: Balancing,
     /// Outlier detection. `None` disables it.
     pub outlier: Option<OutlierConfig>,
@@ -101,7 +133,8 @@ pub struct Cluster {
 }
 
 /// The health that an endpoint reports.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize)]
+#[serde(rename_all = "lowercase")]
 pub enum EndpointHealth {
     /// The endpoint receives traffic.
     Healthy,
@@ -130,7 +163,7 @@ pub struct MeshAddress {
 }
 
 /// The region and zone of an endpoint. Only compared for equality.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize)]
 pub struct Locality {
     /// The region.
     pub region: Arc<str>,
@@ -139,7 +172,7 @@ pub struct Locality {
 }
 
 /// One serving process.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize)]
 pub struct Endpoint {
     /// The application's address and target port.
     pub address: SocketAddr,
@@ -148,6 +181,7 @@ pub struct Endpoint {
     /// The workload's name.
     pub workload: Arc<str>,
     /// The endpoint's locality.
+    #[serde(flatten)]
     pub locality: Locality,
     /// The locality priority, lowest first. All are 0 unless the control plane ranks localities.
     pub priority: u32,
@@ -156,13 +190,22 @@ pub struct Endpoint {
     /// The weight relative to the other endpoints. At least 1.
     pub weight: u32,
     /// `None` if the endpoint is reached in plaintext.
+    #[serde(flatten, serialize_with = "mesh_fields")]
     pub mesh: Option<MeshAddress>,
 }
 
+fn mesh_fields<S: Serializer>(mesh: &Option<MeshAddress>, out: S) -> Result<S::Ok, S::Error> {
+    let port = mesh.as_ref().map(|mesh| mesh.port);
+    let identity = mesh.as_ref().map(|mesh| &mesh.identity);
+    json!({ "meshPort": port, "identity": identity }).serialize(out)
+}
+
 /// The endpoints of one service port (EDS).
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(transparent)]
 pub struct Endpoints {
     /// `<namespace>/<service>:<port>`.
+    #[serde(skip)]
     pub name: Arc<str>,
     /// In the order received.
     pub endpoints: Vec<Endpoint>,

@@ -1,12 +1,15 @@
 //! The workload's inbound config: mTLS mode, authorization rules and explicit listeners.
 
 use super::listener::Protocol;
+use super::serialize::sorted;
+use serde::{Serialize, Serializer};
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 /// Whether plaintext is accepted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
 pub enum MtlsMode {
     /// Plaintext is accepted, and matches no identity rule.
     Permissive,
@@ -15,7 +18,8 @@ pub enum MtlsMode {
 }
 
 /// The effect of a matching authorization rule.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
 pub enum RuleAction {
     /// Allows. If there are any allow rules, one must match.
     Allow,
@@ -54,9 +58,18 @@ impl Pattern {
     }
 }
 
+impl Serialize for Pattern {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        match self {
+            Self::Exact(text) => out.serialize_str(text),
+            Self::Prefix(prefix) => out.collect_str(&format_args!("{prefix}*")),
+        }
+    }
+}
+
 /// An authorization rule. Every list must match. A list matches if it is empty or any entry
 /// matches.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Rule {
     /// Allow or deny.
     pub action: RuleAction,
@@ -73,7 +86,8 @@ pub struct Rule {
 }
 
 /// The policy of one inbound port.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub struct InboundPort {
     /// The declared protocol.
     pub protocol: Protocol,
@@ -88,7 +102,8 @@ pub struct InboundPort {
 }
 
 /// The format of access log lines.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
 pub enum AccessLogFormat {
     /// Apache's combined log format.
     Apache,
@@ -97,7 +112,8 @@ pub enum AccessLogFormat {
 }
 
 /// The workload's own listener resource.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub struct InboundResource {
     /// The workload's namespace.
     pub namespace: Arc<str>,
@@ -106,12 +122,14 @@ pub struct InboundResource {
     /// The SPIFFE ID that the workload must present.
     pub identity: Arc<str>,
     /// The policies of the declared ports.
+    #[serde(serialize_with = "sorted")]
     pub ports: HashMap<u16, Arc<InboundPort>>,
     /// The policy of all other ports.
     pub default: Arc<InboundPort>,
     /// The workload's explicit outbound listeners.
     pub upstreams: Vec<ExplicitListener>,
     /// The access log format. `None` disables the log.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub access_log: Option<AccessLogFormat>,
 }
 
@@ -123,7 +141,7 @@ impl InboundResource {
 }
 
 /// A local listener that forwards to one service.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize)]
 pub struct ExplicitListener {
     /// The listen address.
     pub listen: SocketAddr,

@@ -1,12 +1,15 @@
 //! Snapshot types for outbound listeners, DNS hosts, trust roots and revocations.
 
 use super::route::Backends;
+use aws_lc_rs::digest::{SHA256, digest};
+use serde::{Serialize, Serializer};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 /// The protocol of a port.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Protocol {
     /// Detected from the first bytes. A server-first protocol is treated as opaque.
     #[default]
@@ -33,9 +36,11 @@ impl Protocol {
 }
 
 /// The outbound listener for one port of a service.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub struct Listener {
     /// `out/<ip>:<port>` or `out/<service>.<namespace>:<port>`.
+    #[serde(skip)]
     pub name: Arc<str>,
     /// The service's namespace.
     pub namespace: Arc<str>,
@@ -50,6 +55,7 @@ pub struct Listener {
     /// The backends for non-HTTP traffic. `None` if the port is always HTTP or routed by SNI.
     pub opaque: Option<Arc<Backends>>,
     /// SNI routes for TLS passthrough. If empty, SNI is not inspected.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub sni_routes: Vec<SniRoute>,
 }
 
@@ -62,7 +68,7 @@ impl Listener {
 }
 
 /// A TLS passthrough route, selected by server name (SNI).
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct SniRoute {
     /// Lowercase server names. A leading `*.` makes a name a suffix wildcard.
     pub names: Vec<Arc<str>>,
@@ -84,7 +90,8 @@ impl SniRoute {
 }
 
 /// The DNS records of one service.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub struct Host {
     /// The service's namespace.
     pub namespace: Arc<str>,
@@ -97,14 +104,23 @@ pub struct Host {
 }
 
 /// The root certificates of one trust domain.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(transparent)]
 pub struct Roots {
     /// The trust domain.
+    #[serde(skip)]
     pub trust_domain: Arc<str>,
     /// DER-encoded certificates.
+    #[serde(serialize_with = "fingerprints")]
     pub certificates: Vec<Vec<u8>>,
     /// Peers to reject even though their chain is valid.
+    #[serde(skip)]
     pub revoked: Arc<Revocations>,
+}
+
+fn fingerprints<S: Serializer>(certificates: &[Vec<u8>], out: S) -> Result<S::Ok, S::Error> {
+    let fingerprint = |der: &Vec<u8>| hex::encode(digest(&SHA256, der));
+    out.collect_seq(certificates.iter().map(fingerprint))
 }
 
 /// The control plane's deny list.
