@@ -13,7 +13,7 @@ SCRIPTS := .ci/run tests/fuzz tests/run tests/setup tests/peers/fetch tests/fixt
 	cli/packaging/man
 
 .PHONY: dev test test-system test-kubernetes test-all build-tests lint lint-scripts conformance \
-	demo-kubernetes bench fuzz release install uninstall deb images order setup setup-system
+	demo-kubernetes bench fuzz release install uninstall deb images setup setup-system
 # Ctrl-C must reach `maille dev`, which cleans up.
 .NOTPARALLEL:
 
@@ -96,11 +96,6 @@ deb: release
 # ARGS: the registry and the tag of the images.
 images: release
 	@cli/packaging/images target/release-bin target/images $(ARGS)
-
-# Rewrites proxy/order.ld. Run it when `make bench ARGS=kubernetes` shows that an idle sidecar maps
-# more of its binary than before.
-order: release
-	tests/order
 
 setup:
 	@tests/setup

@@ -8,7 +8,6 @@ mod workload;
 mod ready;
 mod shutdown;
 mod sidecar;
-mod trim;
 
 pub use join::JoinError;
 pub use ready::{NotReady, Registered, wait_until_ready};

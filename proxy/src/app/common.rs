@@ -1,7 +1,6 @@
 //! The components that sidecar and agent share: identity, xDS, DNS, registration and admin.
 
 use super::shutdown::RunningProxy;
-use super::trim;
 use super::workload::RunningWorkload;
 use crate::admin::{self, Admin, AdminScope, AdminWorkloads, EnvoyScraper};
 use crate::config::{BindAddress, Config};
@@ -182,7 +181,6 @@ impl Components {
         let workloads = self.workloads.iter();
         let registrations = workloads.filter_map(|workload| workload.register(mesh));
         let registrations = registrations.collect();
-        self.tasks.spawn(trim::when_ready(self.readiness.clone()));
         info!(version = env!("CARGO_PKG_VERSION"), "started");
         RunningProxy {
             config: self.config,

@@ -16,25 +16,19 @@ pub(crate) fn usage(pod: &str, name: &str) -> anyhow::Result<[f64; 2]> {
     Ok(kib.map(|kib| kib as f64 * 1024.0 / MEGABYTE))
 }
 
-/// Reports the memory of an idle sidecar, and of a controller in this small cluster.
+/// Reports the private memory of an idle sidecar, and of a controller in this small cluster.
 pub(crate) fn report_idle(side: &Testbed) -> anyhow::Result<()> {
-    let [private, resident] = usage(&side.idle_pod(), "maille-proxy")?;
+    let [private, _] = usage(&side.idle_pod(), "maille-proxy")?;
     let text = |megabytes: f64| format!("{megabytes:.1} MB");
     row(
-        "own memory of an idle sidecar",
+        "private memory of an idle sidecar",
         &text(private),
         "2.5 MB",
         "2.6 to 2.9 MB",
     );
-    row(
-        "  with what is mapped from files",
-        &text(resident),
-        "8 MB",
-        "21 to 23 MB",
-    );
     let [private, _] = usage(CONTROLLERS[0], "maille-controller")?;
     row(
-        "own memory of a controller",
+        "private memory of a controller",
         &text(private),
         "40 MB",
         "73 MB in all",

@@ -85,7 +85,7 @@ pub(crate) async fn run(cluster: &mut Kubernetes) -> anyhow::Result<()> {
     );
     for name in CONTROLLERS {
         let [private, all] = memory::usage(name, "maille-controller")?;
-        let label = format!("  own memory of {name} (resident {all:.0} MB)");
+        let label = format!("  private memory of {name} (resident {all:.0} MB)");
         row(&label, &format!("{private:.0} MB"), "", "");
     }
     Ok(())
