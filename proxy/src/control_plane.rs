@@ -1,11 +1,9 @@
-//! The control plane client: controller selection, TLS connections and backoff.
+//! The control plane client: controller selection and TLS connections.
 
-mod backoff;
 mod connect;
 mod resolve;
 mod discovered;
 
-pub use backoff::Backoff;
 pub use connect::{ChannelError, SocketError, connect, dial};
 pub(crate) use connect::{KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT};
 pub(crate) use resolve::system_lookup;

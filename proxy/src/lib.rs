@@ -4,6 +4,8 @@
 //! Modules are listed leaves first, and a module uses only those above it. This crate does not
 //! depend on Raft, the model or the admin API.
 
+pub mod backoff;
+pub mod rate_limit;
 pub mod supervise;
 pub mod config;
 pub mod telemetry;

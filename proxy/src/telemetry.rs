@@ -1,9 +1,5 @@
 //! Logging, with a level that can be changed at run time.
 
-mod log_throttle;
-
-pub use log_throttle::LogThrottle;
-
 use crate::config::LogFormat;
 use std::io::IsTerminal;
 use tracing_subscriber::layer::SubscriberExt;

@@ -3,8 +3,8 @@
 
 use super::replay::{ReplayBody, ReplayBuffer};
 use super::upstream::{ControllerConnection, RECONNECT_BACKOFF, RelayUpstream};
+use crate::backoff::Backoff;
 use crate::config::HostPort;
-use crate::control_plane::Backoff;
 use crate::identity::Identity;
 use crate::telemetry::describe;
 use ::http::request::Parts;
@@ -73,7 +73,7 @@ impl PendingCall {
             client,
             head,
             replay: ReplayBuffer::new(body),
-            backoff: Backoff::new(RECONNECT_BACKOFF.0, RECONNECT_BACKOFF.1),
+            backoff: RECONNECT_BACKOFF,
             deadline: None,
         }
     }

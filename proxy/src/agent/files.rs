@@ -4,7 +4,7 @@
 //! updates them atomically, as Kubernetes does for a volume.
 
 use super::certificate;
-use crate::control_plane::Backoff;
+use crate::backoff::Backoff;
 use crate::identity::Credentials;
 use crate::supervise::ReadinessGuard;
 use aws_lc_rs::digest::{Context, SHA256};
@@ -20,7 +20,7 @@ use tracing::warn;
 use zeroize::Zeroizing;
 
 /// Backoff between write attempts. The usual cause is a full disk.
-const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 /// The symlink to the current generation.
 const CURRENT: &str = "..current";
 /// The name prefix of generation directories.
@@ -95,7 +95,7 @@ impl CertificateFiles {
         written: ReadinessGuard,
     ) {
         let mut written = Some(written);
-        let mut backoff = Backoff::new(RETRY_BACKOFF.0, RETRY_BACKOFF.1);
+        let mut backoff = RETRY_BACKOFF;
         loop {
             let current = credentials.borrow_and_update().clone();
             // Write on a blocking thread, so that a stalled disk does not block the agent.

@@ -4,14 +4,16 @@
 use super::executor::SupervisedExecutor;
 use super::relay::{CONNECTION_WINDOW, STREAM_WINDOW};
 use super::replay::ReplayBody;
+use crate::backoff::Backoff;
 use crate::config::HostPort;
 use crate::control_plane::{
-    Backoff, Controllers, KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, SocketError, dial,
+    Controllers, KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, SocketError, dial,
 };
 use crate::identity::Credentials;
+use crate::rate_limit::LogThrottle;
 use crate::registration::RegistrationState;
 use crate::supervise::Tasks;
-use crate::telemetry::{LogThrottle, describe};
+use crate::telemetry::describe;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use std::sync::Arc;
@@ -23,8 +25,8 @@ use tracing::{info, warn};
 
 /// Backoff between rounds over all controllers. Meanwhile, callers get an error immediately. Envoy
 /// retries within a second.
-pub(super) const RECONNECT_BACKOFF: (Duration, Duration) =
-    (Duration::from_millis(100), Duration::from_secs(1));
+pub(super) const RECONNECT_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
 
 /// How long registration may take once controllers are reachable: its maximum backoff (5 s) plus
 /// the RPC.
@@ -100,7 +102,7 @@ impl RelayUpstream {
         let state = UpstreamState {
             connection: None,
             last: None,
-            backoff: Backoff::new(RECONNECT_BACKOFF.0, RECONNECT_BACKOFF.1),
+            backoff: RECONNECT_BACKOFF,
             retry_at: None,
         };
         Self {

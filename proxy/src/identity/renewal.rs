@@ -9,7 +9,8 @@ use super::issue::{self, JoinFailure};
 use super::key::{KeyError, PrivateKey};
 use super::requested_id::{requested_id, validate_identity};
 use super::store::{IdentityStore, StoreError};
-use crate::control_plane::{Backoff, Controllers};
+use crate::backoff::Backoff;
+use crate::control_plane::Controllers;
 use crate::snapshot::Snapshot;
 use crate::supervise::Tasks;
 use rustls::pki_types::CertificateDer;
@@ -24,13 +25,13 @@ use xds_api::mesh_version::MeshVersion;
 
 /// Backoff between renewal attempts. A due certificate has hours left, and an election takes a
 /// second.
-const RENEW_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+const RENEW_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 /// Backoff without a valid certificate, while the workload is waiting for one.
-const JOIN_BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+const JOIN_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 /// Bounds a sleep, because timers stop while a host is suspended but certificates still expire.
 const MAX_SLEEP: Duration = Duration::from_secs(30);
 /// Backoff between attempts to persist a certificate, mostly for a full disk.
-const STORE_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+const STORE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 /// How long to wait for the disk before using a new certificate anyway.
 const STORE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -163,9 +164,9 @@ pub fn start(
         snapshots,
         rejected_version: MeshVersion::default(),
         throttled_until: Instant::now(),
-        throttle: Backoff::new(RENEW_BACKOFF.0, RENEW_BACKOFF.1),
+        throttle: RENEW_BACKOFF,
         store_retry_at: None,
-        store_backoff: Backoff::new(STORE_BACKOFF.0, STORE_BACKOFF.1),
+        store_backoff: STORE_BACKOFF,
         store_task: None,
         stopping: tasks.stopping(),
     };
@@ -362,8 +363,8 @@ impl Renewer {
         // All attempts use one key. If a response is lost, the newer certificate on record is for
         // this key, and does not look like another holder's.
         let key = PrivateKey::generate()?;
-        let mut backoff = Backoff::new(RENEW_BACKOFF.0, RENEW_BACKOFF.1);
-        let mut expired_backoff = Backoff::new(JOIN_BACKOFF.0, JOIN_BACKOFF.1);
+        let mut backoff = RENEW_BACKOFF;
+        let mut expired_backoff = JOIN_BACKOFF;
         loop {
             let is_expired = now() >= current.not_after;
             let (mut rejection, mut unauthenticated) = (None, false);

@@ -4,7 +4,7 @@
 use super::uid_map::UidMap;
 use crate::metrics::{Direction, Metrics};
 use crate::net::{SockDiag, SocketOwner};
-use crate::telemetry::LogThrottle;
+use crate::rate_limit::LogThrottle;
 use std::collections::{HashMap, HashSet};
 use std::io;
 use std::net::SocketAddr;

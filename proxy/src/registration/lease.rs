@@ -2,8 +2,9 @@
 
 use super::advertise::{routable_controller, update_address};
 use super::build_instance;
+use crate::backoff::Backoff;
 use crate::config::{Config, HostPort};
-use crate::control_plane::{Backoff, ChannelError, Controllers, connect};
+use crate::control_plane::{ChannelError, Controllers, connect};
 use crate::health::{Health, PortHealth};
 use crate::identity::{Credentials, Identity};
 use crate::net;
@@ -21,7 +22,7 @@ use xds_api::maille::v1::registration_client::RegistrationClient;
 use xds_api::maille::v1::{Mesh, RegisterRequest, RenewRequest, WithdrawRequest};
 
 /// Backoff between attempts. It starts short, because a leader election takes about a second.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 /// Timeout of one RPC. A write waits for a Raft commit and, without a leader, for an election.
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 /// A lease duration outside these bounds is considered an error, and is clamped.
@@ -186,7 +187,7 @@ struct LeaseTask {
 
 impl LeaseTask {
     async fn run(mut self, mut withdrawals: mpsc::Receiver<oneshot::Sender<()>>) {
-        let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
+        let mut backoff = BACKOFF;
         let mut next = LeaseAction::Register;
         let mut at = Instant::now();
         loop {
@@ -354,7 +355,7 @@ impl LeaseTask {
             generation: self.generation,
             sequence: 0,
         };
-        let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
+        let mut backoff = BACKOFF;
         while !done.is_closed() {
             request.sequence = self.next_sequence();
             let attempt = async {

@@ -7,12 +7,14 @@ use super::resolver::{XdsHandle, XdsStatus};
 use super::state::XdsState;
 use super::stream::{IDLE_TIMEOUT, XdsStreamError, open, recv, send};
 use super::workload::WorkloadInfo;
+use crate::backoff::Backoff;
 use crate::config::HostPort;
-use crate::control_plane::{Backoff, Controllers, connect};
+use crate::control_plane::{Controllers, connect};
 use crate::identity::{Credentials, Identity, now};
+use crate::rate_limit::LogThrottle;
 use crate::snapshot::{DestinationResolver, Snapshot};
 use crate::supervise::Tasks;
-use crate::telemetry::{LogThrottle, describe};
+use crate::telemetry::describe;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -27,7 +29,7 @@ use xds_api::type_url::TypeUrl;
 
 /// The backoff range between rounds over all controllers. It starts low, because the others are up
 /// when one dies. It stays low, so that changes arrive within two seconds after a full outage.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_millis(1_500));
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_millis(1_500));
 /// Queued requests: enough for a stream's initial requests and some ACKs.
 const REQUEST_BUFFER: usize = 16;
 /// The timeout for a revalidation that a caller waits for. Both a response and a failover normally
@@ -171,7 +173,7 @@ impl ClientTask {
     /// Opens one stream after another, for the lifetime of the process.
     async fn run_forever(&mut self) {
         self.pin_upstreams();
-        let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
+        let mut backoff = BACKOFF;
         let mut last = None;
         loop {
             let order = self.settings.controllers.shuffled_after(last.as_ref());

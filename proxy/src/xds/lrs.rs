@@ -1,8 +1,9 @@
 //! The load reporting (LRS) client. Uses a separate connection, so that it never delays xDS.
 
 use super::workload::WorkloadInfo;
+use crate::backoff::Backoff;
 use crate::config::HostPort;
-use crate::control_plane::{Backoff, ChannelError, Controllers, connect};
+use crate::control_plane::{ChannelError, Controllers, connect};
 use crate::identity::{Credentials, Identity};
 use crate::metrics::{ClusterCounts, LoadStats, LocalityCounts};
 use crate::snapshot::{Locality, Snapshot};
@@ -26,7 +27,7 @@ use xds_api::google::protobuf;
 use xds_api::load_metrics::{ANSWER_SECONDS, SENDS_ALL};
 
 /// The backoff range between rounds over all controllers. Counts accumulate until reported.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(30));
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
 /// Queued requests: the initial one and one report.
 const REQUEST_BUFFER: usize = 2;
 /// The timeout from the initial request to the first response.
@@ -105,7 +106,7 @@ struct LrsConfig {
 impl LoadReporter {
     /// Opens one stream after another, for the lifetime of the process.
     async fn run(&mut self) {
-        let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
+        let mut backoff = BACKOFF;
         let mut last = None;
         loop {
             for controller in self.controllers.shuffled_after(last.as_ref()).await {

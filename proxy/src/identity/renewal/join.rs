@@ -11,7 +11,6 @@ use super::super::issue::{self, IssueError, JoinFailure, RequestedId};
 use super::super::key::PrivateKey;
 use super::super::requested_id::requested_id;
 use super::{IdentityError, JOIN_BACKOFF, RENEW_BACKOFF, Renewer};
-use crate::control_plane::Backoff;
 
 /// How often a workload without a certificate polls for a new join token. An operator is waiting.
 const TOKEN_POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -47,7 +46,7 @@ impl Renewer {
 
     /// Waits until the token differs from `last`, or it is time to retry the same one.
     pub(super) async fn wait_for_new_token(&self, last: Option<Option<JoinToken>>) {
-        let timeout = tokio::time::sleep(RENEW_BACKOFF.1);
+        let timeout = tokio::time::sleep(RENEW_BACKOFF.max());
         let changed = async {
             loop {
                 tokio::time::sleep(TOKEN_POLL_INTERVAL).await;
@@ -75,7 +74,7 @@ impl Renewer {
         current: Option<&Credentials>,
         key: &PrivateKey,
     ) -> Result<Credentials, IdentityError> {
-        let mut backoff = Backoff::new(JOIN_BACKOFF.0, JOIN_BACKOFF.1);
+        let mut backoff = JOIN_BACKOFF;
         loop {
             match self.join_once(current, key).await? {
                 Some(issued) => return Ok(issued),

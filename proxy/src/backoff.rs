@@ -1,9 +1,8 @@
 //! Exponential backoff with full jitter, so that ten thousand proxies do not reconnect at once.
 
-use rand::RngExt;
 use std::time::Duration;
 
-/// The backoff state of one retried operation.
+/// The backoff state of one retried operation. A constant can hold the initial state.
 #[derive(Debug, Clone)]
 pub struct Backoff {
     base: Duration,
@@ -13,7 +12,7 @@ pub struct Backoff {
 
 impl Backoff {
     /// Creates a backoff whose first delay is up to `base`. The range then doubles, up to `max`.
-    pub fn new(base: Duration, max: Duration) -> Self {
+    pub const fn new(base: Duration, max: Duration) -> Self {
         Self {
             base,
             max,
@@ -23,9 +22,19 @@ impl Backoff {
 
     /// Returns the next delay.
     pub fn next_delay(&mut self) -> Duration {
-        let delay = rand::rng().random_range(Duration::ZERO..=self.range);
-        self.range = (self.range * 2).min(self.max);
+        self.advance(rand::random())
+    }
+
+    /// Returns `fraction` (0 to 1) of the current range, and doubles the range.
+    fn advance(&mut self, fraction: f64) -> Duration {
+        let delay = self.range.mul_f64(fraction);
+        self.range = self.range.saturating_mul(2).min(self.max());
         delay
+    }
+
+    /// Returns the upper bound of all delays.
+    pub fn max(&self) -> Duration {
+        self.max.max(self.base)
     }
 
     /// Resets the delay range after a success.
@@ -37,6 +46,19 @@ impl Backoff {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_range_doubles_up_to_its_maximum() {
+        let check = |base, max, fraction, expected: [u128; 6]| {
+            let mut backoff = Backoff::new(Duration::from_millis(base), Duration::from_millis(max));
+            let delays = expected.map(|_| backoff.advance(fraction).as_millis());
+            assert_eq!(delays, expected);
+        };
+        check(25, 250, 1.0, [25, 50, 100, 200, 250, 250]);
+        check(25, 250, 0.5, [12, 25, 50, 100, 125, 125]);
+        check(25, 10, 1.0, [25; 6]);
+        check(0, 0, 1.0, [0; 6]);
+    }
 
     #[test]
     fn delays_grow_to_the_maximum_and_reset() {
