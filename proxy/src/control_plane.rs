@@ -9,7 +9,7 @@ pub(crate) use connect::{KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT};
 pub(crate) use resolve::system_lookup;
 
 use crate::config::HostPort;
-use crate::dns_upstream::DnsUpstreams;
+use crate::dns_client::DnsUpstreams;
 use discovered::DiscoveredControllers;
 use futures_util::future::join_all;
 use rand::seq::SliceRandom;

@@ -1,10 +1,12 @@
-//! Protocol detection from a connection's first bytes. Pure: `inbound` and `outbound` do the
-//! reading and apply the timeouts.
+//! Protocol detection from a connection's first bytes. This file is pure; `read` does the IO and
+//! applies the timeouts.
 
-mod first_line;
+mod read;
 pub mod sni;
 
-pub use first_line::{FirstLine, HiddenRequest};
+pub use read::{Detection, HEAD_START, detect_protocol, read_client_hello, wait_for_data};
+
+use crate::http1::is_token;
 
 /// The HTTP/2 connection preface (RFC 9113 §3.4).
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -116,11 +118,6 @@ fn detect_http1(bytes: &[u8]) -> Option<DetectedProtocol> {
         true => Some(DetectedProtocol::Http1),
         false => Some(DetectedProtocol::Opaque),
     }
-}
-
-/// `tchar` of RFC 9110 §5.6.2.
-fn is_token(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte)
 }
 
 fn is_line_end(byte: u8) -> bool {

@@ -1,11 +1,12 @@
 //! Fuzz targets for the proxy's own parsers. Each panics if a parser does, or breaks an invariant.
 
 use crate::config::HttpLimits;
-use crate::detect::{self, FirstLine};
+use crate::detect;
 use crate::http1::{
     BodyDecoder, BodyEncoder, Decoded, Framing, SectionReader, SyntaxError, encode_request,
     encode_response, parse_request, parse_response,
 };
+use crate::tcp::FirstLine;
 use crate::transport::PingScanner;
 use bytes::Bytes;
 use http::{HeaderMap, Method, Version};
@@ -145,7 +146,7 @@ fn dns(input: &[u8]) {
         parsed.target();
     }
     let (query, response) = input.split_at(input.len() / 2);
-    crate::dns_upstream::is_response_to(query, response);
+    crate::dns_client::is_response_to(query, response);
 }
 
 fn envoy_stats(input: &[u8]) {

@@ -20,7 +20,7 @@ mod verbatim;
 
 pub use body::{BodyDecoder, BodyEncoder, Decoded, LengthMismatch};
 pub use encode::{encode_request, encode_response};
-pub use fields::{has_token, tokens};
+pub use fields::{has_token, is_token, tokens};
 pub use framing::Framing;
 pub use head::{Head, parse_request, parse_response};
 pub use section::SectionReader;

@@ -42,7 +42,7 @@ pub enum Alpn {
 pub enum Revision {
     /// `maille/1`, as implemented by the first release.
     Original,
-    /// `maille/1.1`. The [`crate::transport`] module lists the differences.
+    /// `maille/1.1`. The `transport` module lists the differences.
     Current,
 }
 
@@ -258,7 +258,7 @@ pub struct PendingHandshake {
 
 impl std::fmt::Debug for PendingHandshake {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.debug_struct("Greeting")
+        out.debug_struct("PendingHandshake")
             .field("port", &self.port)
             .finish_non_exhaustive()
     }

@@ -5,7 +5,7 @@ use super::workload::RunningWorkload;
 use crate::admin::{self, Admin, AdminScope, AdminWorkloads, EnvoyScraper};
 use crate::config::{BindAddress, Config};
 use crate::dns;
-use crate::dns_upstream::DnsUpstreams;
+use crate::dns_client::DnsUpstreams;
 use crate::drain::{Drain, DrainRequest};
 use crate::health::ContainerProbes;
 use crate::metrics::Metrics;

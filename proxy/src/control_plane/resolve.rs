@@ -1,7 +1,7 @@
 //! DNS resolution of controller names. Each address of a name counts as one controller.
 
 use crate::config::HostPort;
-use crate::dns_upstream::DnsUpstreams;
+use crate::dns_client::DnsUpstreams;
 use futures_util::future::join_all;
 use hickory_proto::op::{Message, MessageType, OpCode, Query};
 use hickory_proto::rr::{Name, RecordType};

@@ -3,7 +3,7 @@
 use super::message::{DnsLookup, DnsQuery, QueryTarget, parse_query};
 use super::{DnsMetrics, QueryOutcome};
 use crate::config::BindAddress;
-use crate::dns_upstream::DnsUpstreams;
+use crate::dns_client::DnsUpstreams;
 use crate::metrics::Metrics;
 use crate::net::{self, FdStore};
 use crate::snapshot::{DestinationResolver, Host};

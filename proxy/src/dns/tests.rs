@@ -4,7 +4,7 @@
 use super::message::{DnsLookup, QueryTarget, parse_query};
 use super::start;
 use crate::config::BindAddress;
-use crate::dns_upstream::DnsUpstreams;
+use crate::dns_client::DnsUpstreams;
 use crate::fakes::eventually;
 use crate::metrics::Metrics;
 use crate::net::FdStore;

@@ -3,8 +3,7 @@
 
 use super::port::PortView;
 use super::request::{InboundCaller, PortHandler};
-use crate::detect::DetectedProtocol;
-use crate::detect_io::detect_protocol;
+use crate::detect::{DetectedProtocol, detect_protocol};
 use crate::metrics::Direction;
 use crate::snapshot::Protocol;
 use crate::tcp::{Stream, relay};

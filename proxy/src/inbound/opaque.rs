@@ -3,11 +3,11 @@
 use super::port::PortView;
 use super::request::InboundCaller;
 use crate::access_log::AccessLogEntry;
-use crate::detect::{FirstLine, HiddenRequest};
 use crate::http::Failure;
 use crate::metrics::{ConnectionLabels, ConnectionMetrics, Direction, OpenConnection};
 use crate::snapshot::Protocol;
 use crate::tcp::Stream;
+use crate::tcp::{FirstLine, HiddenRequest};
 use std::io;
 
 /// The reason why a connection does not reach the application.

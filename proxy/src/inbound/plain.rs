@@ -3,7 +3,7 @@
 use super::port::PortView;
 use super::request::InboundCaller;
 use super::{ConnectionAddrs, Inbound, connection};
-use crate::detect_io::{HEAD_START, wait_for_data};
+use crate::detect::{HEAD_START, wait_for_data};
 use crate::http::Failure;
 use crate::metrics::Direction;
 use crate::net;

@@ -4,10 +4,10 @@ use super::destination::{BoundBackend, ClusterBalancer, TriedEndpoints, choose_w
 use super::target::{EndpointClient, OpaqueError};
 use super::{Outbound, destination::Destination};
 use crate::balance::{AttemptOutcome, CircuitPermit, EndpointLease};
-use crate::detect::FirstLine;
 use crate::http::TunnelError;
 use crate::metrics::{ConnectionGuard, ConnectionLabels, Direction};
 use crate::shared::WorkerContext;
+use crate::tcp::FirstLine;
 use crate::tcp::{Stream, Transport, relay};
 use crate::telemetry::describe;
 use std::sync::Arc;

@@ -40,7 +40,7 @@ async fn server_first_on_an_undeclared_port_is_delayed_only_once() {
     half_close(&pair).await;
     let elapsed = started.elapsed();
     println!("time of a server-first exchange once learnt: {elapsed:?}");
-    assert!(elapsed < crate::detect_io::HEAD_START * 100, "{elapsed:?}");
+    assert!(elapsed < crate::detect::HEAD_START * 100, "{elapsed:?}");
 }
 
 #[tokio::test]

@@ -3,8 +3,8 @@
 //! A half-close stays a half-close, and a reset stays a reset. Bytes that a side sent before its
 //! reset are delivered first, as the kernel does on a direct connection.
 
+use super::FirstLine;
 use super::stream::{LINGER, Stream};
-use crate::detect::FirstLine;
 use crate::metrics::{ByteCount, ConnectionMetrics};
 use bytes::Bytes;
 use std::future::poll_fn;

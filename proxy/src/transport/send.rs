@@ -50,7 +50,7 @@ struct BodyFailure {
 
 impl<B> std::fmt::Debug for SendBody<B> {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.debug_tuple("Send").field(&self.sender).finish()
+        out.debug_tuple("SendBody").field(&self.sender).finish()
     }
 }
 

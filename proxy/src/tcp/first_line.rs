@@ -2,7 +2,7 @@
 //! forwarding has begun and turn out to be a request line. An HTTP server would then trust that
 //! request's claims about its caller.
 
-use super::is_token;
+use crate::http1::is_token;
 use std::io;
 
 /// The prefix of a request line's last word (RFC 9112 §3).

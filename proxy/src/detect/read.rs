@@ -1,12 +1,12 @@
-//! Protocol detection at the start of a connection.
+//! Reads the start of a connection for protocol detection.
 //!
 //! Usually the client's first bytes decide. A client that has sent nothing, or nothing conclusive,
 //! may be waiting for the server. So after [`HEAD_START`] the sidecar connects to the server
 //! tentatively and forwards those bytes. If the server then sends first, the connection is opaque.
 //! If the client turns out to speak HTTP, the tentative connection is dropped.
 
-use crate::detect::sni::{SniResult, parse_sni};
-use crate::detect::{DetectedProtocol, detect, guess_incomplete, may_forward};
+use super::sni::{SniResult, parse_sni};
+use super::{DetectedProtocol, detect, guess_incomplete, may_forward};
 use crate::drain::Drain;
 use crate::tcp::Stream;
 use bytes::BytesMut;
