@@ -21,8 +21,8 @@ pub use pod::PodIdentity;
 pub(crate) use renewal::now;
 pub use renewal::{Identity, IdentityError, IdentitySettings, start};
 pub use store::{IdentityStore, StoreError};
-pub(crate) use verify::SpiffeVerifier;
 pub use verify::{LeafError, spiffe_id_of};
+pub(crate) use verify::{SpiffeVerifier, tls13_signature_methods};
 
 /// Returns the SPIFFE ID of the trust domain's controllers.
 pub fn controller_id(trust_domain: &str) -> String {

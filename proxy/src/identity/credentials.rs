@@ -5,7 +5,7 @@ use super::verify::{BootstrapVerifier, SpiffeVerifier};
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::sign::CertifiedKey;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore};
 use std::fmt;
 use std::sync::{Arc, LazyLock};
@@ -162,24 +162,6 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// A resolver that presents the workload's certificate to every server.
-#[derive(Debug)]
-struct ClientCertResolver(Arc<CertifiedKey>);
-
-impl rustls::client::ResolvesClientCert for ClientCertResolver {
-    fn resolve(
-        &self,
-        _hints: &[&[u8]],
-        _schemes: &[rustls::SignatureScheme],
-    ) -> Option<Arc<CertifiedKey>> {
-        Some(Arc::clone(&self.0))
-    }
-
-    fn has_certs(&self) -> bool {
-        true
-    }
-}
-
 fn build_root_store(roots: &[CertificateDer<'static>]) -> RootCertStore {
     let mut store = RootCertStore::empty();
     let (_, unusable) = store.add_parsable_certificates(roots.iter().cloned());
@@ -197,7 +179,7 @@ fn controller_config(
     let expected = super::controller_id(trust_domain).into();
     let verifier = SpiffeVerifier::new(root_store, expected, &PROVIDER);
     let mut config = client_builder(Arc::new(verifier))
-        .with_client_cert_resolver(Arc::new(ClientCertResolver(Arc::new(certified))));
+        .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
     config.alpn_protocols = vec![ALPN.to_vec()];
     config
 }
