@@ -1,9 +1,10 @@
 //! The load reporting (LRS) client. Uses a separate connection, so that it never delays xDS.
 
+use super::stream::{OPEN_TIMEOUT, SEND_TIMEOUT, XdsStreamError};
 use super::workload::WorkloadInfo;
 use crate::backoff::Backoff;
 use crate::config::HostPort;
-use crate::control_plane::{ChannelError, Controllers, connect};
+use crate::control_plane::{Controllers, connect};
 use crate::identity::{Credentials, Identity};
 use crate::metrics::{ClusterCounts, LoadStats, LocalityCounts};
 use crate::snapshot::{Locality, Snapshot};
@@ -30,10 +31,6 @@ use xds_api::load_metrics::{ANSWER_SECONDS, SENDS_ALL};
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
 /// Queued requests: the initial one and one report.
 const REQUEST_BUFFER: usize = 2;
-/// The timeout from the initial request to the first response.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
-/// The timeout for the connection to accept a report.
-const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 /// The bounds on the reporting interval that a controller requests.
 const INTERVAL_BOUNDS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3600));
 /// Small, because a response holds at most some cluster names.
@@ -69,21 +66,6 @@ pub fn start_load_reports(
             () = reporting => {}
         }
     });
-}
-
-/// The reason why a stream closed.
-#[derive(Debug, thiserror::Error)]
-enum LrsError {
-    #[error(transparent)]
-    Connect(#[from] ChannelError),
-    #[error("the controller closed the stream: {} ({:?})", .0.message(), .0.code())]
-    Status(Status),
-    #[error("the controller closed the stream")]
-    Closed,
-    #[error("the controller has not read any load report for {0:?}")]
-    Timeout(Duration),
-    #[error("certificate renewed; reopening the stream")]
-    Renewed,
 }
 
 struct LoadReporter {
@@ -155,7 +137,7 @@ impl LoadReporter {
             Streaming<LoadStatsResponse>,
             LrsConfig,
         ),
-        LrsError,
+        XdsStreamError,
     > {
         let channel = connect(controller, credentials.controller_tls()).await?;
         let (reports, outgoing) = mpsc::channel(REQUEST_BUFFER);
@@ -165,19 +147,21 @@ impl LoadReporter {
             node: Some(node),
             cluster_stats: Vec::new(),
         };
-        reports.try_send(first).map_err(|_| LrsError::Closed)?;
+        reports
+            .try_send(first)
+            .map_err(|_| XdsStreamError::Closed)?;
         let mut client =
             LoadReportingServiceClient::new(channel).max_decoding_message_size(MAX_RESPONSE_SIZE);
         let opening = async {
             let responses = client
                 .stream_load_stats(ReceiverStream::new(outgoing))
                 .await;
-            let mut responses = responses.map_err(LrsError::Status)?.into_inner();
+            let mut responses = responses.map_err(XdsStreamError::Status)?.into_inner();
             let first = expect_response(responses.message().await)?;
-            Ok::<_, LrsError>((responses, first))
+            Ok::<_, XdsStreamError>((responses, first))
         };
         let opened = timeout(OPEN_TIMEOUT, opening).await;
-        let (responses, first) = opened.map_err(|_| LrsError::Timeout(OPEN_TIMEOUT))??;
+        let (responses, first) = opened.map_err(|_| XdsStreamError::Timeout(OPEN_TIMEOUT))??;
         Ok((reports, responses, parse_config(first)))
     }
 
@@ -187,12 +171,12 @@ impl LoadReporter {
         reports: &mpsc::Sender<LoadStatsRequest>,
         mut responses: Streaming<LoadStatsResponse>,
         mut config: LrsConfig,
-    ) -> Result<Infallible, LrsError> {
+    ) -> Result<Infallible, XdsStreamError> {
         let mut due = Instant::now() + config.interval;
         loop {
             tokio::select! {
                 response = responses.message() => {
-                    config = self::parse_config(expect_response(response)?);
+                    config = parse_config(expect_response(response)?);
                     due = due.min(Instant::now() + config.interval);
                 }
                 () = tokio::time::sleep_until(due) => {
@@ -203,7 +187,7 @@ impl LoadReporter {
                     let current = self.credentials.borrow_and_update().clone();
                     // A change of the trust roots alone needs no new stream.
                     if current.is_some_and(|current| current.chain != credentials.chain) {
-                        return Err(LrsError::Renewed);
+                        return Err(XdsStreamError::Renewed);
                     }
                 }
             }
@@ -242,18 +226,20 @@ fn parse_config(response: LoadStatsResponse) -> LrsConfig {
 
 fn expect_response(
     response: Result<Option<LoadStatsResponse>, Status>,
-) -> Result<LoadStatsResponse, LrsError> {
-    response.map_err(LrsError::Status)?.ok_or(LrsError::Closed)
+) -> Result<LoadStatsResponse, XdsStreamError> {
+    response
+        .map_err(XdsStreamError::Status)?
+        .ok_or(XdsStreamError::Closed)
 }
 
 async fn send(
     reports: &mpsc::Sender<LoadStatsRequest>,
     report: LoadStatsRequest,
-) -> Result<(), LrsError> {
+) -> Result<(), XdsStreamError> {
     match timeout(SEND_TIMEOUT, reports.send(report)).await {
         Ok(Ok(())) => Ok(()),
-        Ok(Err(_)) => Err(LrsError::Closed),
-        Err(_) => Err(LrsError::Timeout(SEND_TIMEOUT)),
+        Ok(Err(_)) => Err(XdsStreamError::Closed),
+        Err(_) => Err(XdsStreamError::ReportsUnread(SEND_TIMEOUT)),
     }
 }
 

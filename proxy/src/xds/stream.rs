@@ -12,15 +12,15 @@ use xds_api::envoy::service::discovery::v3::aggregated_discovery_service_client:
 use xds_api::envoy::service::discovery::v3::{DeltaDiscoveryRequest, DeltaDiscoveryResponse};
 
 /// The timeout for the connection to accept a request. Detects a controller that stops reading.
-const SEND_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout from the initial requests to the first response.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Allows for three missed heartbeats, which a controller sends every 10 s.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(35);
 /// The first wildcard response contains all the dependencies of up to 2,048 listeners.
 const MAX_RESPONSE_SIZE: usize = 256 * 1024 * 1024;
 
-/// The reason why a stream closed.
+/// The reason why an ADS or LRS stream closed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum XdsStreamError {
     #[error(transparent)]
@@ -31,6 +31,8 @@ pub(super) enum XdsStreamError {
     Closed,
     #[error("no response from the controller for {0:?}")]
     Timeout(Duration),
+    #[error("the controller has not read any load report for {0:?}")]
+    ReportsUnread(Duration),
     #[error(transparent)]
     Stale(#[from] StaleController),
     #[error("certificate renewed; reopening the stream")]
