@@ -43,7 +43,7 @@ use std::time::Duration;
 /// The default directory for the key, the certificate and the last good snapshot.
 const DATA_DIRECTORY: &str = "/var/lib/maille-proxy";
 /// A sidecar rarely gets more cores than this, and each worker has its own connection pools.
-const WORKERS: RangeInclusive<u64> = 1..=64;
+const WORKERS: RangeInclusive<usize> = 1..=64;
 /// After an hour, the host's supervisor will have killed the process anyway.
 const DRAIN_TIMEOUT: RangeInclusive<Duration> = Duration::ZERO..=Duration::from_secs(3_600);
 /// The delay only has to let peers learn of the withdrawal. More just slows shutdown.
@@ -97,10 +97,10 @@ pub struct Config {
     /// The number of data path threads.
     pub workers: usize,
     /// The time from the end of `drain_delay` until remaining connections are closed.
-    #[serde(serialize_with = "values::span")]
+    #[serde(serialize_with = "values::duration_text")]
     pub drain_timeout: Duration,
     /// The time from withdrawal until the listeners close, so that peers learn of it first.
-    #[serde(serialize_with = "values::span")]
+    #[serde(serialize_with = "values::duration_text")]
     pub drain_delay: Duration,
     /// Log filter directives, such as `info` or `info,maille_proxy::xds=debug`.
     pub log: String,
@@ -205,9 +205,9 @@ fn read_config(mut fields: FieldReader<'_>) -> Option<ProxyConfig> {
     let listed = workloads::read(&mut fields, &data_directory);
     let listen = ListenConfig::read(fields.mapping("listen"));
     let advertise = read_advertise(fields.mapping("advertise"), &listen);
-    let egress = fields.string("egress").unwrap_or_default();
+    let egress = fields.keyword("egress").unwrap_or_default();
     let virtual_ranges = fields.strings("virtualRanges");
-    let redirection = fields.string("redirection").unwrap_or_default();
+    let redirection = fields.keyword("redirection").unwrap_or_default();
     let resolvers = read_resolvers(&mut fields, "resolvers");
     let http = HttpLimits::read(fields.mapping("http"));
     let client_address = ClientAddress::read(fields.mapping("clientAddress"));
@@ -215,7 +215,7 @@ fn read_config(mut fields: FieldReader<'_>) -> Option<ProxyConfig> {
     let drain_timeout = fields.duration("drainTimeout", DRAIN_TIMEOUT);
     let drain_delay = fields.duration("drainDelay", DRAIN_DELAY);
     let log = read_log(&mut fields);
-    let log_format = fields.string("logFormat").unwrap_or_default();
+    let log_format = fields.keyword("logFormat").unwrap_or_default();
     let probes = probes::read(&mut fields);
     if multiple && fields.has("agent") {
         let text = "requires a single workload; remove agent, or use workload instead of workloads";
@@ -234,7 +234,6 @@ fn read_config(mut fields: FieldReader<'_>) -> Option<ProxyConfig> {
         validate_workload(&fields, &path, &entry.workload, &listen, redirection);
     }
     fields.finish();
-    let workers = usize::try_from(workers).ok()?;
     let virtual_ranges = virtual_ranges.unwrap_or_else(default_ranges);
     let drain_timeout = drain_timeout.unwrap_or(Duration::from_secs(30));
     // A pod's peers already know that it is terminating when its sidecar gets the signal.
@@ -280,13 +279,9 @@ fn read_config(mut fields: FieldReader<'_>) -> Option<ProxyConfig> {
 /// Returns whether the file uses `workloads`. It must have either that or `workload`.
 fn has_multiple_workloads(fields: &FieldReader<'_>) -> bool {
     let multiple = fields.has("workloads");
-    match (multiple, fields.has("workload")) {
-        (true, true) => fields.error(
-            "workloads",
-            "cannot be combined with workload; remove one of them",
-        ),
-        (false, false) => fields.error("workload", "is missing"),
-        _ => {}
+    fields.at_most_one_of(&["workloads", "workload"]);
+    if !multiple {
+        fields.require("workload");
     }
     multiple
 }
@@ -296,16 +291,13 @@ fn read_workload(
     multiple: bool,
     is_pod: bool,
 ) -> Option<WorkloadConfig> {
-    let is_present = fields.has("workload") && !multiple;
-    let workload = fields.mapping("workload");
-    let layout = match is_pod {
-        true => workloads::WorkloadLayout::Pod,
-        false => workloads::WorkloadLayout::Single,
+    let workload = fields.optional_mapping("workload").filter(|_| !multiple)?;
+    let layout = if is_pod {
+        workloads::WorkloadLayout::Pod
+    } else {
+        workloads::WorkloadLayout::Single
     };
-    match is_present {
-        true => WorkloadConfig::read(workload, layout).map(|read| read.workload),
-        false => None,
-    }
+    WorkloadConfig::read(workload, layout).map(|read| read.workload)
 }
 
 fn read_log(fields: &mut FieldReader<'_>) -> String {
@@ -320,12 +312,7 @@ fn read_log(fields: &mut FieldReader<'_>) -> String {
 
 fn read_controllers(fields: &mut FieldReader<'_>) -> Vec<HostPort> {
     let controllers: Vec<HostPort> = fields.strings("controllers").unwrap_or_default();
-    if controllers.len() > MAX_CONTROLLERS {
-        fields.error(
-            "controllers",
-            format!("must have at most {MAX_CONTROLLERS} entries"),
-        );
-    }
+    fields.limit_entries("controllers", controllers.len(), MAX_CONTROLLERS);
     controllers
 }
 
@@ -344,12 +331,11 @@ fn read_join_token(fields: &mut FieldReader<'_>) -> Option<JoinTokenSource> {
 }
 
 fn read_advertise(mut fields: FieldReader<'_>, listen: &ListenConfig) -> Advertise {
-    let mesh_port = fields.number("meshPort", 1..=65_535);
+    let mesh_port = fields.number("meshPort", workload::PORT);
     fields.finish();
-    let configured = mesh_port.and_then(|port| u16::try_from(port).ok());
     let bound = listen.mesh.first().map(|bind| bind.address.port());
     Advertise {
-        mesh_port: configured.or(bound).unwrap_or(listen::MESH_PORT),
+        mesh_port: mesh_port.or(bound).unwrap_or(listen::MESH_PORT),
     }
 }
 

@@ -4,9 +4,8 @@ use super::WorkloadConfig;
 use super::fields::FieldReader;
 use super::workload::PORT;
 use aws_lc_rs::digest::{SHA256, digest};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
-use std::str::FromStr;
 
 /// The kernel's limit on a Unix socket path, excluding the trailing NUL.
 const MAX_SOCKET_PATH: usize = 107;
@@ -33,7 +32,7 @@ pub struct AgentConfig {
 }
 
 /// The kind of client that an agent serves.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum AgentKind {
     /// An Envoy, which gets its certificate by SDS.
@@ -41,18 +40,6 @@ pub enum AgentKind {
     Envoy,
     /// A proxyless gRPC app, which reads its certificate from files.
     Grpc,
-}
-
-impl FromStr for AgentKind {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        match text {
-            "envoy" => Ok(Self::Envoy),
-            "grpc" => Ok(Self::Grpc),
-            _ => Err("must be envoy or grpc"),
-        }
-    }
 }
 
 impl AgentConfig {
@@ -71,7 +58,7 @@ impl AgentConfig {
         data_directory: &Path,
         workload: Option<&WorkloadConfig>,
     ) -> Self {
-        let kind: AgentKind = fields.string("kind").unwrap_or_default();
+        let kind: AgentKind = fields.keyword("kind").unwrap_or_default();
         let socket: Option<PathBuf> = fields.string("socket");
         let socket = socket.unwrap_or_else(|| match kind {
             AgentKind::Envoy => data_directory.join(SOCKET_FILE),
@@ -100,7 +87,7 @@ impl AgentConfig {
             socket,
             kind,
             files: files.or_else(default),
-            port: port.and_then(|port| port.try_into().ok()),
+            port,
         }
     }
 

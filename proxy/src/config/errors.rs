@@ -43,6 +43,15 @@ impl fmt::Display for InvalidConfig {
 
 impl std::error::Error for InvalidConfig {}
 
+impl InvalidConfig {
+    pub(super) fn single(path: &str, message: impl Into<String>) -> Self {
+        let (path, message) = (path.to_owned(), message.into());
+        Self {
+            errors: vec![FieldError { path, message }],
+        }
+    }
+}
+
 /// The collector that field readers add errors to.
 #[derive(Debug, Default)]
 pub(super) struct ConfigErrors {

@@ -1,7 +1,9 @@
-//! A typed reader for the fields of a YAML mapping. It reports unknown fields.
+//! The configuration reader: typed access to the fields of a YAML mapping. It reports unknown
+//! fields.
 
 use super::errors::ConfigErrors;
-use super::values::ConfigDuration;
+use super::values::{ConfigDuration, Keyword};
+use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use std::fmt::Display;
 use std::ops::RangeInclusive;
@@ -42,7 +44,7 @@ impl<'a> FieldReader<'a> {
     }
 
     /// Returns the full path of a field of this mapping.
-    pub(super) fn path_of(&self, name: &str) -> String {
+    fn path_of(&self, name: &str) -> String {
         if self.path.is_empty() {
             name.to_owned()
         } else {
@@ -62,6 +64,40 @@ impl<'a> FieldReader<'a> {
     /// Returns whether a field is present and not null.
     pub(super) fn has(&self, name: &str) -> bool {
         self.map.get(name).is_some_and(|value| !value.is_null())
+    }
+
+    /// Reports a field that is absent.
+    pub(super) fn require(&self, name: &str) {
+        if !self.has(name) {
+            self.error(name, "is missing");
+        }
+    }
+
+    /// Reports a conflict if more than one of the fields is present.
+    pub(super) fn at_most_one_of(&self, names: &[&str]) {
+        let present: Vec<_> = names
+            .iter()
+            .copied()
+            .filter(|name| self.has(name))
+            .collect();
+        if present.len() > 1 {
+            let others = present[1..].join(" and ");
+            let text = format!("cannot be combined with {others}; remove one of them");
+            self.error(present[0], text);
+        }
+    }
+
+    /// Reports a list or mapping with more than `max` entries.
+    pub(super) fn limit_entries(&self, name: &str, entries: usize, max: usize) {
+        if entries > max {
+            self.error(name, format!("must have at most {max} entries"));
+        }
+    }
+
+    /// Reads a nested mapping, if it is present.
+    pub(super) fn optional_mapping(&mut self, name: &'static str) -> Option<FieldReader<'a>> {
+        let value = self.take(name)?;
+        Some(Self::new(self.path_of(name), value, self.errors))
     }
 
     /// Reads a nested mapping. An absent one is empty.
@@ -100,16 +136,17 @@ impl<'a> FieldReader<'a> {
         self.parse(self.path_of(name), value)
     }
 
-    /// Like `string`, but accepts `off`, which YAML 1.1 parses as a boolean.
-    pub(super) fn string_or_off<T>(&mut self, name: &'static str) -> Option<T>
-    where
-        T: FromStr,
-        T::Err: Display,
-    {
+    /// Reads an enum by the serde name of a variant.
+    pub(super) fn keyword<T: DeserializeOwned>(&mut self, name: &'static str) -> Option<T> {
+        self.string(name).map(|Keyword(value)| value)
+    }
+
+    /// Like `keyword`, but accepts `off`, which YAML 1.1 parses as a boolean.
+    pub(super) fn keyword_or_off<T: DeserializeOwned>(&mut self, name: &'static str) -> Option<T> {
         if let Some(value @ Value::Bool(false)) = self.map.get_mut(name) {
             *value = "off".into();
         }
-        self.string(name)
+        self.keyword(name)
     }
 
     /// Reads a list of strings, or a single string. Returns `None` if the field is absent.
@@ -180,9 +217,13 @@ impl<'a> FieldReader<'a> {
     }
 
     /// Reads an integer within `range`.
-    pub(super) fn number(&mut self, name: &'static str, range: RangeInclusive<u64>) -> Option<u64> {
+    pub(super) fn number<T>(&mut self, name: &'static str, range: RangeInclusive<T>) -> Option<T>
+    where
+        T: TryFrom<u64> + PartialOrd + Display,
+    {
         let value = self.take(name)?;
-        let number = value.as_u64().filter(|number| range.contains(number));
+        let number = value.as_u64().and_then(|number| number.try_into().ok());
+        let number = number.filter(|number| range.contains(number));
         if number.is_none() {
             let (low, high) = (range.start(), range.end());
             let text = format!("{value}: must be an integer from {low} to {high}");

@@ -1,7 +1,7 @@
 //! Health check configuration for a port.
 
 use super::fields::FieldReader;
-use super::values::span;
+use super::values::duration_text;
 use serde::Serialize;
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use std::time::Duration;
 const INTERVAL: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(300);
 const TIMEOUT: RangeInclusive<Duration> = Duration::from_millis(10)..=Duration::from_secs(60);
 /// A higher threshold would mask failures.
-const THRESHOLD: RangeInclusive<u64> = 1..=20;
+const THRESHOLD: RangeInclusive<u32> = 1..=20;
 /// A longer command belongs in a script.
 const MAX_COMMAND_ARGS: usize = 64;
 /// Longer than any realistic gRPC service name.
@@ -26,10 +26,10 @@ pub struct HealthCheck {
     #[serde(flatten)]
     pub probe: HealthProbe,
     /// The time between checks. Capped at one second while the application is not serving.
-    #[serde(serialize_with = "span")]
+    #[serde(serialize_with = "duration_text")]
     pub interval: Duration,
     /// The timeout of one check.
-    #[serde(serialize_with = "span")]
+    #[serde(serialize_with = "duration_text")]
     pub timeout: Duration,
     /// Consecutive successes needed to become healthy.
     pub healthy_after: u32,
@@ -61,9 +61,7 @@ pub enum HealthProbe {
 }
 
 impl HealthCheck {
-    /// Reads a health check. An absent mapping yields a default TCP check, which the caller
-    /// discards.
-    pub(super) fn read(mut fields: FieldReader<'_>) -> Option<Self> {
+    pub(super) fn read(mut fields: FieldReader<'_>) -> Self {
         let probe = HealthProbe::read(&mut fields);
         let interval = fields.duration("interval", INTERVAL);
         let interval = interval.unwrap_or(Duration::from_secs(5));
@@ -72,42 +70,25 @@ impl HealthCheck {
         let healthy_after = fields.number("healthyAfter", THRESHOLD).unwrap_or(1);
         let unhealthy_after = fields.number("unhealthyAfter", THRESHOLD).unwrap_or(3);
         fields.finish();
-        Some(Self {
+        Self {
             probe,
             interval,
             timeout,
-            healthy_after: u32::try_from(healthy_after).ok()?,
-            unhealthy_after: u32::try_from(unhealthy_after).ok()?,
-        })
+            healthy_after,
+            unhealthy_after,
+        }
     }
 }
 
 impl HealthProbe {
     /// Reads the probe, defaulting to TCP. Parses every kind, so that all errors are reported.
     fn read(fields: &mut FieldReader<'_>) -> Self {
-        let present: Vec<&str> = PROBE_KINDS
-            .into_iter()
-            .filter(|kind| fields.has(kind))
-            .collect();
-        if let [first, others @ ..] = present.as_slice()
-            && !others.is_empty()
-        {
-            let text = format!(
-                "cannot be combined with {}; remove one of them",
-                others.join(" and ")
-            );
-            fields.error(first, text);
-        }
-        let http = read_http(fields.mapping("http"));
-        let grpc = read_grpc(fields.mapping("grpc"));
-        let exec = read_exec(fields.mapping("exec"), present.contains(&"exec"));
+        fields.at_most_one_of(&PROBE_KINDS);
+        let http = fields.optional_mapping("http").map(read_http);
+        let grpc = fields.optional_mapping("grpc").map(read_grpc);
+        let exec = fields.optional_mapping("exec").map(read_exec);
         fields.mapping("tcp").finish();
-        match present.first() {
-            Some(&"http") => http,
-            Some(&"grpc") => grpc,
-            Some(&"exec") => exec,
-            _ => Self::Tcp {},
-        }
+        http.or(grpc).or(exec).unwrap_or(Self::Tcp {})
     }
 }
 
@@ -133,9 +114,9 @@ fn read_grpc(mut fields: FieldReader<'_>) -> HealthProbe {
     HealthProbe::Grpc { service }
 }
 
-fn read_exec(mut fields: FieldReader<'_>, present: bool) -> HealthProbe {
+fn read_exec(mut fields: FieldReader<'_>) -> HealthProbe {
     let command: Vec<String> = fields.strings("command").unwrap_or_default();
-    for text in validate_command(&command).filter(|_| present) {
+    for text in validate_command(&command) {
         fields.error("command", text);
     }
     fields.finish();

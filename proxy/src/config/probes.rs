@@ -2,13 +2,13 @@
 //! kubelet's own plaintext probes.
 
 use super::fields::FieldReader;
-use super::values::{DnsLabel, span};
+use super::values::{DnsLabel, duration_text};
+use super::workload::PORT;
 use http::{HeaderName, HeaderValue};
-use serde::{Serialize, Serializer};
+use serde::{Deserialize, Serialize, Serializer};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::RangeInclusive;
-use std::str::FromStr;
 use std::time::Duration;
 
 /// A pod has few containers, each with at most three probes.
@@ -16,7 +16,6 @@ const MAX_PROBES: usize = 192;
 const MAX_HEADERS: usize = 64;
 /// The useful range of Kubernetes' `timeoutSeconds`.
 const TIMEOUT: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(3_600);
-const PORT: RangeInclusive<u64> = 1..=65_535;
 /// The probe actions, in the order in which a conflict error lists them.
 const ACTION_KINDS: [&str; 3] = ["http", "grpc", "tcp"];
 
@@ -27,15 +26,15 @@ pub struct ContainerProbe {
     pub container: DnsLabel,
     pub kind: ProbeKind,
     /// How long the kubelet waits for the result.
-    #[serde(serialize_with = "span")]
+    #[serde(serialize_with = "duration_text")]
     pub timeout: Duration,
     /// The check to perform.
     #[serde(flatten)]
-    pub question: ProbeAction,
+    pub action: ProbeAction,
 }
 
 /// The purpose of a probe or lifecycle hook in Kubernetes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ProbeKind {
     /// Readiness and liveness probes start after its first success.
@@ -86,7 +85,7 @@ pub struct HttpGetAction {
 }
 
 /// The scheme of an HTTP probe, spelled as in Kubernetes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum ProbeScheme {
     /// Plaintext.
@@ -102,33 +101,6 @@ impl ProbeScheme {
         match self {
             Self::Http => "http",
             Self::Https => "https",
-        }
-    }
-}
-
-impl FromStr for ProbeScheme {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        match text {
-            "HTTP" => Ok(Self::Http),
-            "HTTPS" => Ok(Self::Https),
-            _ => Err("must be HTTP or HTTPS"),
-        }
-    }
-}
-
-impl FromStr for ProbeKind {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        match text {
-            "startup" => Ok(Self::Startup),
-            "readiness" => Ok(Self::Readiness),
-            "liveness" => Ok(Self::Liveness),
-            "post-start" => Ok(Self::PostStart),
-            "pre-stop" => Ok(Self::PreStop),
-            _ => Err("must be startup, readiness, liveness, post-start or pre-stop"),
         }
     }
 }
@@ -152,9 +124,7 @@ pub(super) fn read(fields: &mut FieldReader<'_>) -> Vec<ContainerProbe> {
         .into_iter()
         .filter_map(ContainerProbe::read)
         .collect();
-    if probes.len() > MAX_PROBES {
-        fields.error("probes", format!("must have at most {MAX_PROBES} entries"));
-    }
+    fields.limit_entries("probes", probes.len(), MAX_PROBES);
     let mut seen = BTreeSet::new();
     for ContainerProbe {
         container, kind, ..
@@ -170,48 +140,30 @@ pub(super) fn read(fields: &mut FieldReader<'_>) -> Vec<ContainerProbe> {
 
 impl ContainerProbe {
     fn read(mut fields: FieldReader<'_>) -> Option<Self> {
-        for required in ["container", "kind"] {
-            if !fields.has(required) {
-                fields.error(required, "is missing");
-            }
-        }
+        fields.require("container");
+        fields.require("kind");
         let container = fields.string("container");
-        let kind = fields.string("kind");
+        let kind = fields.keyword("kind");
         let timeout = fields.duration("timeout", TIMEOUT);
-        let question = ProbeAction::read(&mut fields);
+        let action = ProbeAction::read(&mut fields);
         fields.finish();
         Some(Self {
             container: container?,
             kind: kind?,
             // The Kubernetes default.
             timeout: timeout.unwrap_or(Duration::from_secs(1)),
-            question: question?,
+            action: action?,
         })
     }
 }
 
 impl ProbeAction {
     fn read(fields: &mut FieldReader<'_>) -> Option<Self> {
-        let configured: Vec<&str> = ACTION_KINDS
-            .into_iter()
-            .filter(|form| fields.has(form))
-            .collect();
-        match configured.as_slice() {
-            [_] => {}
-            [] => fields.error("http", "is missing; set one of http, grpc and tcp"),
-            [first, others @ ..] => {
-                let text = format!(
-                    "cannot be combined with {}; remove one of them",
-                    others.join(" and ")
-                );
-                fields.error(first, text);
-            }
+        fields.at_most_one_of(&ACTION_KINDS);
+        if !ACTION_KINDS.iter().any(|kind| fields.has(kind)) {
+            fields.error("http", "is missing; set one of http, grpc and tcp");
         }
-        let mut form = |name: &'static str| {
-            let present = fields.has(name);
-            Some(fields.mapping(name)).filter(|_| present)
-        };
-        let (http, grpc, tcp) = (form("http"), form("grpc"), form("tcp"));
+        let [http, grpc, tcp] = ACTION_KINDS.map(|kind| fields.optional_mapping(kind));
         let http = http.and_then(HttpGetAction::read).map(Self::Http);
         let grpc = grpc.and_then(|mut fields| {
             let port = read_port(&mut fields);
@@ -246,15 +198,10 @@ impl HttpGetAction {
         if path.parse::<http::uri::PathAndQuery>().is_err() {
             fields.error("path", format!("{path:?}: is not a valid request path"));
         }
-        let scheme = fields.string("scheme").unwrap_or_default();
+        let scheme = fields.keyword("scheme").unwrap_or_default();
         let host = fields.string("host").unwrap_or_default();
         let headers = fields.labels("headers");
-        if headers.len() > MAX_HEADERS {
-            fields.error(
-                "headers",
-                format!("must have at most {MAX_HEADERS} entries"),
-            );
-        }
+        fields.limit_entries("headers", headers.len(), MAX_HEADERS);
         let header = |(name, value): (String, String)| match (name.parse(), value.parse()) {
             (Ok(name), Ok(value)) => Some((name, value)),
             _ => {
@@ -276,10 +223,8 @@ impl HttpGetAction {
 }
 
 fn read_port(fields: &mut FieldReader<'_>) -> Option<u16> {
-    if !fields.has("port") {
-        fields.error("port", "is missing");
-    }
-    u16::try_from(fields.number("port", PORT)?).ok()
+    fields.require("port");
+    fields.number("port", PORT)
 }
 
 fn as_map<S: Serializer>(

@@ -1,7 +1,7 @@
 //! Settings of the data path: HTTP limits, and how the application learns its client's address.
 
 use super::fields::FieldReader;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::num::NonZeroU16;
 use std::ops::RangeInclusive;
@@ -9,10 +9,10 @@ use std::str::FromStr;
 
 /// From nginx's default up to a size that a peer with default limits can reject without closing
 /// the connection that other requests share.
-const HEADER_BYTES: RangeInclusive<u64> = 8 * 1024..=4 * 1024 * 1024;
+const HEADER_BYTES: RangeInclusive<u32> = 8 * 1024..=4 * 1024 * 1024;
 /// From Apache's default up to what an `http::HeaderMap` holds.
-const HEADERS: RangeInclusive<u64> = 100..=20_000;
-const CONCURRENT_STREAMS: RangeInclusive<u64> = 1..=100_000;
+const HEADERS: RangeInclusive<u32> = 100..=20_000;
+const CONCURRENT_STREAMS: RangeInclusive<u32> = 1..=100_000;
 
 /// Limits on HTTP requests and responses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -42,10 +42,7 @@ impl Default for HttpLimits {
 impl HttpLimits {
     pub(super) fn read(mut fields: FieldReader<'_>) -> Self {
         let default = Self::default();
-        let mut number = |name, range, default| {
-            let number = fields.number(name, range);
-            number.and_then(|n| n.try_into().ok()).unwrap_or(default)
-        };
+        let mut number = |name, range, default| fields.number(name, range).unwrap_or(default);
         let limits = Self {
             max_header_bytes: number("maxHeaderBytes", HEADER_BYTES, default.max_header_bytes),
             max_headers: number("maxHeaders", HEADERS, default.max_headers),
@@ -86,7 +83,7 @@ impl ClientAddress {
         let settings = Self {
             preserve_ports: ports("preservePorts"),
             proxy_protocol_ports: ports("proxyProtocolPorts"),
-            forwarded_for: fields.string_or_off("forwardedFor").unwrap_or_default(),
+            forwarded_for: fields.keyword_or_off("forwardedFor").unwrap_or_default(),
         };
         fields.finish();
         settings
@@ -105,7 +102,7 @@ impl FromStr for PortNumber {
 }
 
 /// The handling of an inbound request's `X-Forwarded-For` header.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum ForwardedFor {
     /// A request without the header gets one.
@@ -115,17 +112,4 @@ pub enum ForwardedFor {
     Append,
     /// The header is never changed.
     Off,
-}
-
-impl FromStr for ForwardedFor {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        match text {
-            "add" => Ok(Self::Add),
-            "append" => Ok(Self::Append),
-            "off" => Ok(Self::Off),
-            _ => Err("must be add, append or off"),
-        }
-    }
 }

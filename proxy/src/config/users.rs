@@ -1,9 +1,7 @@
 //! The host users whose connections belong to a workload, given by UID, UID range or name.
 
 use super::fields::FieldReader;
-use serde::ser::SerializeSeq;
 use serde::{Serialize, Serializer};
-use std::fmt;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
@@ -24,9 +22,7 @@ struct UserEntry(RangeInclusive<u32>);
 impl UidSet {
     pub(super) fn read(fields: &mut FieldReader<'_>) -> Self {
         let users: Vec<UserEntry> = fields.strings_or_numbers("users").unwrap_or_default();
-        if users.len() > MAX_ENTRIES {
-            fields.error("users", format!("must have at most {MAX_ENTRIES} entries"));
-        }
+        fields.limit_entries("users", users.len(), MAX_ENTRIES);
         let mut ranges: Vec<_> = users.into_iter().map(|user| user.0).collect();
         ranges.sort_by_key(|range| *range.start());
         for pair in ranges.windows(2) {
@@ -48,28 +44,20 @@ impl UidSet {
     }
 
     /// Returns the first range of UIDs that both sets contain.
-    pub(super) fn first_overlap(&self, other: &Self) -> Option<DisplayRange> {
+    pub(super) fn first_overlap(&self, other: &Self) -> Option<String> {
         let pairs = self
             .0
             .iter()
             .flat_map(|a| other.0.iter().map(move |b| (a, b)));
         let overlap = |(a, b): (&RangeInclusive<u32>, &RangeInclusive<u32>)| {
             let (first, last) = (a.start().max(b.start()), a.end().min(b.end()));
-            (first <= last).then_some(DisplayRange(*first..=*last))
+            (first <= last).then(|| format_range(&(*first..=*last)))
         };
         pairs.into_iter().find_map(overlap)
     }
 }
 
-/// Displays a range in configuration syntax.
-pub(super) struct DisplayRange(RangeInclusive<u32>);
-
-impl fmt::Display for DisplayRange {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(&format_range(&self.0))
-    }
-}
-
+/// Formats a range in configuration syntax.
 fn format_range(range: &RangeInclusive<u32>) -> String {
     match range.start() == range.end() {
         true => range.start().to_string(),
@@ -79,11 +67,7 @@ fn format_range(range: &RangeInclusive<u32>) -> String {
 
 impl Serialize for UidSet {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut list = serializer.serialize_seq(Some(self.0.len()))?;
-        for range in &self.0 {
-            list.serialize_element(&format_range(range))?;
-        }
-        list.end()
+        serializer.collect_seq(self.0.iter().map(format_range))
     }
 }
 
@@ -113,12 +97,11 @@ fn read_passwd() -> Result<String, String> {
 
 /// Looks up a user's UID in `passwd(5)` text.
 fn lookup_user(name: &str, passwd: &str) -> Result<UserEntry, String> {
-    let uids = passwd.lines().filter_map(|line| {
+    let mut uids = passwd.lines().filter_map(|line| {
         let mut parts = line.split(':');
         let (found, _password, uid) = (parts.next()?, parts.next()?, parts.next()?);
         (found == name).then(|| uid.parse::<u32>().ok())?
     });
-    let mut uids = uids;
     uids.next().map(|uid| UserEntry(uid..=uid)).ok_or_else(|| {
         format!(
             "no such user in {PASSWD}; use the numeric UID for a user that is defined elsewhere"

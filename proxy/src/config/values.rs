@@ -1,6 +1,8 @@
 //! Validated value types for the configuration.
 
-use serde::{Serialize, Serializer};
+use serde::de::value::StrDeserializer;
+use serde::de::{self, DeserializeOwned};
+use serde::{Deserialize, Serialize, Serializer};
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::str::FromStr;
@@ -158,7 +160,7 @@ impl FromStr for ProtocolSetting {
 }
 
 /// The policy for connections to destinations outside the mesh.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Egress {
     /// The connection is passed through.
@@ -168,20 +170,8 @@ pub enum Egress {
     Deny,
 }
 
-impl FromStr for Egress {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        match text {
-            "allow" => Ok(Self::Allow),
-            "deny" => Ok(Self::Deny),
-            _ => Err("must be allow or deny"),
-        }
-    }
-}
-
 /// Whether traffic redirection must be in place before the proxy starts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Redirection {
     /// Redirection is not checked.
@@ -191,20 +181,8 @@ pub enum Redirection {
     Required,
 }
 
-impl FromStr for Redirection {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        match text {
-            "unchecked" => Ok(Self::Unchecked),
-            "required" => Ok(Self::Required),
-            _ => Err("must be unchecked or required"),
-        }
-    }
-}
-
 /// The format of log lines.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
     /// Human-readable text.
@@ -214,15 +192,30 @@ pub enum LogFormat {
     Json,
 }
 
-impl FromStr for LogFormat {
-    type Err = &'static str;
+/// An enum that is written as the serde name of a variant.
+pub(super) struct Keyword<T>(pub(super) T);
 
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        match text {
-            "text" => Ok(Self::Text),
-            "json" => Ok(Self::Json),
-            _ => Err("must be text or json"),
-        }
+impl<T: DeserializeOwned> FromStr for Keyword<T> {
+    type Err = KeywordError;
+
+    fn from_str(text: &str) -> Result<Self, KeywordError> {
+        T::deserialize(StrDeserializer::new(text)).map(Self)
+    }
+}
+
+/// An unknown keyword. The message lists the valid ones.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct KeywordError(String);
+
+impl de::Error for KeywordError {
+    fn custom<T: fmt::Display>(message: T) -> Self {
+        Self(message.to_string())
+    }
+
+    fn unknown_variant(_found: &str, expected: &'static [&'static str]) -> Self {
+        let (last, others) = expected.split_last().unwrap_or((&"", &[]));
+        Self(format!("must be {} or {last}", others.join(", ")))
     }
 }
 
@@ -258,7 +251,10 @@ impl FromStr for ConfigDuration {
 }
 
 /// Serializes a duration in a form that parses back.
-pub(super) fn span<S: Serializer>(duration: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
+pub(super) fn duration_text<S: Serializer>(
+    duration: &Duration,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
     match duration.subsec_nanos() {
         0 => serializer.collect_str(&format_args!("{}s", duration.as_secs())),
         nanos if nanos.is_multiple_of(1_000_000) => {

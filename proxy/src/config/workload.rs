@@ -13,7 +13,7 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::str::FromStr;
 
-pub(super) const PORT: RangeInclusive<u64> = 1..=65_535;
+pub(super) const PORT: RangeInclusive<u16> = 1..=65_535;
 
 /// A workload that this proxy serves.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -81,11 +81,8 @@ impl WorkloadConfig {
         mut fields: FieldReader<'_>,
         layout: WorkloadLayout,
     ) -> Option<ParsedWorkload> {
-        for required in ["namespace", "name"] {
-            if !fields.has(required) {
-                fields.error(required, "is missing");
-            }
-        }
+        fields.require("namespace");
+        fields.require("name");
         let has_addresses = fields.has("addresses");
         if layout == WorkloadLayout::Pod && !has_addresses {
             fields.error(
@@ -117,12 +114,8 @@ impl WorkloadConfig {
         };
         let labels = fields.labels("labels").into_iter().collect();
         let addresses: Option<Vec<Addresses>> = fields.strings("addresses");
-        let addresses = addresses.map(|items| {
-            items
-                .into_iter()
-                .flat_map(|item| item.0)
-                .collect::<Vec<_>>()
-        });
+        let flatten = |items: Vec<Addresses>| items.into_iter().flat_map(|item| item.0).collect();
+        let addresses: Option<Vec<IpAddr>> = addresses.map(flatten);
         if addresses.as_ref().is_some_and(Vec::is_empty) {
             fields.error("addresses", "must contain at least one address");
         }
@@ -175,21 +168,18 @@ fn validate_ports(fields: &FieldReader<'_>, ports: &[PortConfig]) {
 
 impl PortConfig {
     fn read(mut fields: FieldReader<'_>) -> Option<Self> {
-        if !fields.has("port") {
-            fields.error("port", "is missing");
-        }
+        fields.require("port");
         let name = fields.string::<String>("name").unwrap_or_default();
         let port = fields.number("port", PORT);
         let protocol = fields.string("protocol").unwrap_or_default();
         let application = fields
             .string("application")
             .map(|ConfigAddress(address)| address);
-        let health = fields.has("health");
-        let health = HealthCheck::read(fields.mapping("health")).filter(|_| health);
+        let health = fields.optional_mapping("health").map(HealthCheck::read);
         fields.finish();
         Some(Self {
             name,
-            port: u16::try_from(port?).ok()?,
+            port: port?,
             protocol,
             application,
             health,

@@ -3,8 +3,8 @@
 use super::errors::ConfigErrors;
 use super::fields::FieldReader;
 use super::{
-    AgentConfig, Config, FieldError, HostPort, InvalidConfig, JoinTokenSource, PerWorkload,
-    WorkloadConfig, render_yaml,
+    AgentConfig, Config, HostPort, InvalidConfig, JoinTokenSource, PerWorkload, WorkloadConfig,
+    render_yaml,
 };
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -39,11 +39,8 @@ pub enum ProxyConfig {
 impl ProxyConfig {
     /// Reads and validates a file.
     pub fn load(path: &Path) -> Result<Self, InvalidConfig> {
-        let text = xds_api::yaml::read_file(path).map_err(|error| InvalidConfig {
-            errors: vec![FieldError {
-                path: String::new(),
-                message: format!("cannot read {}: {error}", path.display()),
-            }],
+        let text = xds_api::yaml::read_file(path).map_err(|error| {
+            InvalidConfig::single("", format!("cannot read {}: {error}", path.display()))
         })?;
         text.parse()
     }
@@ -52,12 +49,10 @@ impl ProxyConfig {
     pub fn into_single(self) -> Result<Config, InvalidConfig> {
         match self {
             Self::Single(config) => Ok(*config),
-            Self::Multiple(..) => Err(InvalidConfig {
-                errors: vec![FieldError {
-                    path: "workloads".to_owned(),
-                    message: "only a sidecar can serve several workloads; give each agent its own configuration file with a single workload".to_owned(),
-                }],
-            }),
+            Self::Multiple(..) => Err(InvalidConfig::single(
+                "workloads",
+                "only a sidecar can serve several workloads; give each agent its own configuration file with a single workload",
+            )),
         }
     }
 
@@ -85,15 +80,11 @@ impl FromStr for ProxyConfig {
     type Err = InvalidConfig;
 
     fn from_str(text: &str) -> Result<Self, InvalidConfig> {
-        let problems = ConfigErrors::default();
-        let config = match xds_api::yaml::parse_one(text) {
-            Ok(root) => super::read_config(FieldReader::root(root.to_json(), &problems)),
-            Err(error) => {
-                problems.add("", format!("invalid YAML: {error}"));
-                None
-            }
-        };
-        problems.into_result(config)
+        let root = xds_api::yaml::parse_one(text)
+            .map_err(|error| InvalidConfig::single("", format!("invalid YAML: {error}")))?;
+        let errors = ConfigErrors::default();
+        let config = super::read_config(FieldReader::root(root.to_json(), &errors));
+        errors.into_result(config)
     }
 }
 

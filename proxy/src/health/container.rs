@@ -101,7 +101,7 @@ impl ProbeRunner {
 
     async fn run(self: Arc<Self>) -> ProbeResult {
         let limit = self.config.timeout.saturating_sub(TIMEOUT_MARGIN);
-        let checked = check(&self.config.question, &self.targets);
+        let checked = check(&self.config.action, &self.targets);
         let result = tokio::time::timeout(limit, checked).await;
         let result = result.unwrap_or(Err(HealthCheckError::Timeout(limit)));
         let result = result.map_err(ProbeFailure::from);

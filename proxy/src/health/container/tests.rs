@@ -17,7 +17,7 @@ fn probes(action: ProbeAction, timeout: Duration) -> ContainerProbes {
         container: "app".parse().unwrap(),
         kind: ProbeKind::Readiness,
         timeout,
-        question: action,
+        action,
     };
     ContainerProbes::with_targets(ProbeTargets::new(vec![POD.into()], Vec::new()), &[probe])
 }
