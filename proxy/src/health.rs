@@ -54,15 +54,8 @@ pub fn start(
     };
     let (health, receiver) = watch::channel(ports.iter().map(initial).collect());
     for port in ports.iter().filter(|port| port.health.is_some()) {
-        tasks.spawn_vital(
-            "health",
-            monitor(
-                port.clone(),
-                addresses.subscribe(),
-                health.clone(),
-                tasks.stopping(),
-            ),
-        );
+        let monitoring = monitor(port.clone(), addresses.subscribe(), health.clone());
+        tasks.spawn_vital_until_stopped("health", monitoring);
     }
     receiver
 }
@@ -111,17 +104,14 @@ async fn monitor(
     port: PortConfig,
     addresses: watch::Receiver<Vec<IpAddr>>,
     health: watch::Sender<PortHealth>,
-    stopping: tokio_util::sync::CancellationToken,
 ) {
     let Some(settings) = &port.health else { return };
     let mut damping = HealthThresholds::new(settings.healthy_after, settings.unhealthy_after);
     loop {
         // The host may get its address after the sidecar starts.
         let targets = probe_addresses(&port, &addresses.borrow());
-        let outcome = tokio::select! {
-            () = stopping.cancelled() => return,
-            outcome = tokio::time::timeout(settings.timeout, run_probe(&settings.probe, &targets)) => outcome,
-        };
+        let probing = run_probe(&settings.probe, &targets);
+        let outcome = tokio::time::timeout(settings.timeout, probing).await;
         let result = outcome.unwrap_or(Err(HealthCheckError::Timeout(settings.timeout)));
         let delay = match result {
             Ok(()) => settings.interval,
@@ -138,10 +128,7 @@ async fn monitor(
                 ports.insert(port.port, state);
             });
         }
-        tokio::select! {
-            () = stopping.cancelled() => return,
-            () = tokio::time::sleep(delay) => {}
-        }
+        tokio::time::sleep(delay).await;
     }
 }
 

@@ -4,6 +4,7 @@ mod readiness;
 
 pub use readiness::{Readiness, ReadinessGuard};
 
+use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
 use std::error::Error;
 use std::future::Future;
@@ -34,7 +35,6 @@ type VitalFuture = Pin<Box<dyn Future<Output = Result<(), Box<dyn Error + Send +
 #[derive(Debug, Clone)]
 pub struct Tasks {
     vital: TaskTracker,
-    ordinary: TaskTracker,
     stopping: CancellationToken,
     exits: mpsc::UnboundedSender<VitalTaskExited>,
     /// The tracing span of the spawned tasks.
@@ -53,7 +53,6 @@ pub fn tasks() -> (Tasks, TaskExits) {
     let (sender, exits) = mpsc::unbounded_channel();
     let tasks = Tasks {
         vital: TaskTracker::new(),
-        ordinary: TaskTracker::new(),
         stopping: CancellationToken::new(),
         exits: sender,
         span: Span::none(),
@@ -91,6 +90,15 @@ impl Tasks {
         self.spawn_boxed(task, Box::pin(future.map(Ok)));
     }
 
+    /// Spawns a vital task that is cancelled at shutdown.
+    pub fn spawn_vital_until_stopped(
+        &self,
+        task: &'static str,
+        future: impl Future<Output = ()> + Send + 'static,
+    ) {
+        self.spawn_vital(task, until_stopped(self.stopping(), Box::pin(future)));
+    }
+
     /// Spawns a vital task that can return an error.
     pub fn spawn_vital_fallible<E>(
         &self,
@@ -122,17 +130,17 @@ impl Tasks {
     /// Spawns a short-lived task, such as one connection or query. Shutdown does not wait for it:
     /// work that must finish has to hold the drain open.
     pub fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) {
-        self.ordinary.spawn(future.instrument(self.span.clone()));
+        tokio::spawn(future.instrument(self.span.clone()));
+    }
+
+    /// Spawns a short-lived task that is cancelled at shutdown.
+    pub fn spawn_until_stopped(&self, future: impl Future<Output = ()> + Send + 'static) {
+        self.spawn(until_stopped(self.stopping(), Box::pin(future)));
     }
 
     /// Returns the token that is cancelled at shutdown. Tasks watch it and return.
     pub fn stopping(&self) -> CancellationToken {
         self.stopping.clone()
-    }
-
-    /// Returns the number of running tasks.
-    pub fn count(&self) -> usize {
-        self.vital.len() + self.ordinary.len()
     }
 
     /// Signals shutdown and waits for the vital tasks, with a timeout.
@@ -147,6 +155,14 @@ impl Tasks {
                 "tasks did not stop in time; continuing shutdown without them"
             );
         }
+    }
+}
+
+/// Takes a boxed future, because an `async fn` would reserve space for it twice.
+async fn until_stopped(stopping: CancellationToken, future: BoxFuture<'static, ()>) {
+    tokio::select! {
+        () = stopping.cancelled() => {}
+        () = future => {}
     }
 }
 
@@ -204,7 +220,7 @@ mod tests {
         let stopping = tasks.stopping();
         tasks.spawn_vital("admin", async move { stopping.cancelled().await });
         tasks.stop().await;
-        assert_eq!(tasks.count(), 0);
+        assert_eq!(tasks.vital.len(), 0);
         drop(tasks);
         let silence = tokio::time::timeout(Duration::from_millis(1), exits.next());
         assert!(silence.await.is_err());

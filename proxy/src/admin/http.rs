@@ -54,7 +54,7 @@ pub fn bind(
             Ok(listener) => {
                 info!(%address, "listening on {field}");
                 let serving = serve(listener, address, scope, Arc::clone(admin), tasks.clone());
-                tasks.spawn_vital(field, serving);
+                tasks.spawn_vital_until_stopped(field, serving);
             }
             Err(error) if !bind.required => {
                 warn!(%address, %error, "cannot listen on an optional address of {field}; skipping it");
@@ -78,25 +78,18 @@ async fn serve(
     admin: Arc<Admin>,
     tasks: Tasks,
 ) {
-    let stopping = tasks.stopping();
     let connections = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
-        let (stream, caller) = tokio::select! {
-            () = stopping.cancelled() => return,
-            accepted = net::accept(&listener) => accepted,
-        };
+        let (stream, caller) = net::accept(&listener).await;
         // At the limit, close the new connection: the client can retry, and nothing queues
         // invisibly.
         let Ok(permit) = Arc::clone(&connections).try_acquire_owned() else {
             continue;
         };
         let scope = caller_scope(caller, address, scope);
-        let (admin, stopping) = (Arc::clone(&admin), stopping.clone());
-        tasks.spawn(async move {
-            tokio::select! {
-                () = stopping.cancelled() => {}
-                () = serve_request(stream, CLIENT_TIMEOUT, scope, admin) => {}
-            }
+        let admin = Arc::clone(&admin);
+        tasks.spawn_until_stopped(async move {
+            serve_request(stream, CLIENT_TIMEOUT, scope, admin).await;
             drop(permit);
         });
     }

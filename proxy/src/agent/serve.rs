@@ -65,14 +65,13 @@ pub fn start(
     } = settings;
     let credentials = identity.credentials();
     match files {
-        Some(files) => spawn_until_stopped(
-            "agent files",
-            files.run(credentials.clone(), files_written),
-            tasks,
-        ),
+        Some(files) => {
+            let writing = files.run(credentials.clone(), files_written);
+            tasks.spawn_vital_until_stopped("agent files", writing);
+        }
         None => drop(files_written),
     }
-    spawn_until_stopped("agent renewals", relay.clone().follow_renewals(), tasks);
+    tasks.spawn_vital_until_stopped("agent renewals", relay.clone().follow_renewals());
     tasks.spawn(relay.clone().follow_withdrawal());
     let router = AgentRouter {
         secrets: SecretDiscoveryServiceServer::new(SdsService::new(credentials)),
@@ -80,21 +79,7 @@ pub fn start(
     };
     info!(path = %socket.path().display(), "listening on the agent socket");
     let serving = serve(socket, loopback, router, listening, tasks.clone());
-    tasks.spawn_vital("agent socket", serving);
-}
-
-fn spawn_until_stopped(
-    task: &'static str,
-    work: impl Future<Output = ()> + Send + 'static,
-    tasks: &Tasks,
-) {
-    let stopping = tasks.stopping();
-    tasks.spawn_vital(task, async move {
-        tokio::select! {
-            () = stopping.cancelled() => {}
-            () = work => {}
-        }
-    });
+    tasks.spawn_vital_until_stopped("agent socket", serving);
 }
 
 async fn serve(
@@ -104,12 +89,10 @@ async fn serve(
     listening: ReadinessGuard,
     tasks: Tasks,
 ) {
-    let stopping = tasks.stopping();
     let connections = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     drop(listening);
     loop {
         tokio::select! {
-            () = stopping.cancelled() => return,
             stream = socket.accept() => spawn_connection(stream, &connections, &router, &tasks),
             stream = accept(loopback.as_ref()) => spawn_connection(stream, &connections, &router, &tasks),
         }
@@ -132,12 +115,9 @@ where
         warn!(limit = MAX_CONNECTIONS, "too many connections to the agent");
         return;
     };
-    let (router, stopping, inner) = (router.clone(), tasks.stopping(), tasks.clone());
-    tasks.spawn(async move {
-        tokio::select! {
-            () = stopping.cancelled() => {}
-            () = serve_connection(stream, router, inner) => {}
-        }
+    let (router, inner) = (router.clone(), tasks.clone());
+    tasks.spawn_until_stopped(async move {
+        serve_connection(stream, router, inner).await;
         drop(permit);
     });
 }

@@ -77,8 +77,8 @@ impl From<&RunningWorkload> for ServedWorkload {
 fn deny_list(resolver: &impl DestinationResolver, tasks: &Tasks) -> Arc<DenyList> {
     let deny = Arc::new(DenyList::default());
     let mut snapshots = resolver.snapshots().clone();
-    let (stopping, handle) = (tasks.stopping(), deny.clone());
-    tasks.spawn_vital("deny list", async move {
+    let handle = deny.clone();
+    tasks.spawn_vital_until_stopped("deny list", async move {
         loop {
             let roots = snapshots.borrow_and_update().roots.clone();
             let closed = deny.replace(roots.values().map(|root| root.revoked.clone()).collect());
@@ -88,9 +88,8 @@ fn deny_list(resolver: &impl DestinationResolver, tasks: &Tasks) -> Arc<DenyList
                     "closed connections that use revoked certificates"
                 );
             }
-            tokio::select! {
-                () = stopping.cancelled() => return,
-                changed = snapshots.changed() => if changed.is_err() { return },
+            if snapshots.changed().await.is_err() {
+                return;
             }
         }
     });
@@ -105,8 +104,7 @@ fn watch_tls_context(
 ) -> watch::Receiver<Option<Arc<TlsContext>>> {
     let mut credentials = identity.credentials();
     let (publish, receiver) = watch::channel(None);
-    let stopping = tasks.stopping();
-    tasks.spawn_vital("mesh tls", async move {
+    tasks.spawn_vital_until_stopped("mesh tls", async move {
         loop {
             let current = credentials.borrow_and_update().clone();
             match current
@@ -125,9 +123,8 @@ fn watch_tls_context(
                     );
                 }
             }
-            tokio::select! {
-                () = stopping.cancelled() => return,
-                changed = credentials.changed() => if changed.is_err() { return },
+            if credentials.changed().await.is_err() {
+                return;
             }
         }
     });
@@ -351,13 +348,9 @@ impl DataPath {
     /// Spawns an accept loop as a vital task. An inbound loop returns when the drain starts, which
     /// must not stop the process.
     fn accept(&self, name: &'static str, accepting: impl Future<Output = ()> + Send + 'static) {
-        let stopping = self.tasks.stopping();
-        self.tasks.spawn_vital(name, async move {
-            tokio::select! {
-                () = stopping.cancelled() => return,
-                () = accepting => {}
-            }
-            stopping.cancelled().await;
+        self.tasks.spawn_vital_until_stopped(name, async move {
+            accepting.await;
+            std::future::pending().await
         });
     }
 

@@ -80,8 +80,8 @@ pub async fn start(
         match bind_sockets(bind.address, fd_store).await {
             Ok((udp, tcp)) => {
                 info!(address = %bind.address, "listening for DNS queries");
-                tasks.spawn_vital("dns over udp", server.clone().serve_udp(udp));
-                tasks.spawn_vital("dns over tcp", server.clone().serve_tcp(tcp));
+                tasks.spawn_vital_until_stopped("dns over udp", server.clone().serve_udp(udp));
+                tasks.spawn_vital_until_stopped("dns over tcp", server.clone().serve_tcp(tcp));
             }
             Err(error) if !bind.required => {
                 warn!(address = %bind.address, error = %error.source, "cannot listen on an optional DNS address; skipping it");
@@ -125,14 +125,10 @@ struct DnsServer {
 
 impl DnsServer {
     async fn serve_udp(self, socket: UdpSocket) {
-        let stopping = self.tasks.stopping();
         let socket = Arc::new(socket);
         let mut buffer = vec![0; MAX_PACKET_LEN];
         loop {
-            let received = tokio::select! {
-                () = stopping.cancelled() => return,
-                received = socket.recv_from(&mut buffer) => received,
-            };
+            let received = socket.recv_from(&mut buffer).await;
             // An error is an ICMP message about an earlier response, unrelated to any new query.
             let Ok((length, client)) = received else {
                 continue;
@@ -154,23 +150,16 @@ impl DnsServer {
     }
 
     async fn serve_tcp(self, listener: TcpListener) {
-        let stopping = self.tasks.stopping();
         loop {
-            let (stream, _) = tokio::select! {
-                () = stopping.cancelled() => return,
-                accepted = net::accept(&listener) => accepted,
-            };
+            let (stream, _) = net::accept(&listener).await;
             let Ok(permit) = Arc::clone(&self.connections).try_acquire_owned() else {
                 self.counters.count(QueryOutcome::Dropped);
                 continue;
             };
-            let (server, stopping) = (self.clone(), stopping.clone());
-            self.tasks.spawn(async move {
-                tokio::select! {
-                    () = stopping.cancelled() => {}
-                    // Ignore errors: any disconnect just ends the task.
-                    _ = server.serve_connection(stream) => {}
-                }
+            let server = self.clone();
+            self.tasks.spawn_until_stopped(async move {
+                // Ignore errors: any disconnect just ends the task.
+                server.serve_connection(stream).await.ok();
                 drop(permit);
             });
         }

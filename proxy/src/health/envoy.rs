@@ -23,13 +23,8 @@ pub fn behind_envoy(
 ) -> watch::Receiver<PortHealth> {
     let initial = application.borrow_and_update().clone();
     let (health, receiver) = watch::channel(initial);
-    let stopping = tasks.stopping();
-    tasks.spawn_vital("Envoy health check", async move {
-        tokio::select! {
-            () = stopping.cancelled() => {}
-            () = monitor(addresses, application, health) => {}
-        }
-    });
+    let monitoring = monitor(addresses, application, health);
+    tasks.spawn_vital_until_stopped("Envoy health check", monitoring);
     receiver
 }
 

@@ -121,14 +121,7 @@ pub fn start(
         connection: None,
         controller_ip: None,
     };
-    let stopping = tasks.stopping();
-    tasks.spawn_vital("registration", async move {
-        let mut running = Box::pin(lease.run(withdrawals));
-        tokio::select! {
-            () = stopping.cancelled() => {}
-            () = &mut running => {}
-        }
-    });
+    tasks.spawn_vital_until_stopped("registration", lease.run(withdrawals));
     Registration {
         registered: receiver,
         state,

@@ -46,8 +46,7 @@ pub fn start_load_reports(
     loads: LoadStats,
     tasks: &Tasks,
 ) {
-    let stopping = tasks.stopping();
-    let reporting = async move {
+    tasks.spawn_vital_until_stopped("load reports", async move {
         identity.wait_for_credentials().await;
         // An error means that the xDS client is gone, so the process is exiting.
         snapshots.wait_for(|snapshot| snapshot.index > 0).await.ok();
@@ -59,12 +58,6 @@ pub fn start_load_reports(
             last_report: Instant::now(),
         };
         reporter.run().await;
-    };
-    tasks.spawn_vital("load reports", async move {
-        tokio::select! {
-            () = stopping.cancelled() => {}
-            () = reporting => {}
-        }
     });
 }
 
