@@ -21,7 +21,7 @@ mod tests;
 mod upstream;
 mod sotw;
 
-pub use files::{CertificateFiles, CertificateFilesError};
+pub use files::CertificateFiles;
 pub use loopback::{LoopbackError, LoopbackListener};
 pub use relay::Relay;
 pub use serve::{AgentSettings, start};

@@ -4,7 +4,7 @@ mod connect;
 mod resolve;
 mod discovered;
 
-pub use connect::{ChannelError, SocketError, connect, dial};
+pub use connect::{ChannelError, SocketError, call_with_timeout, connect, dial};
 pub(crate) use connect::{KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT};
 pub(crate) use resolve::system_lookup;
 
@@ -78,15 +78,17 @@ impl Controllers {
         let is_routable = reached || discovered.iter().any(|addr| self.configured.contains(addr));
         let (mut order, mut fallback) = (Vec::new(), Vec::new());
         for (seed, addresses) in self.configured.iter().zip(found) {
-            match is_routable && !discovered.contains(seed) {
-                true => fallback.extend(addresses),
-                false => order.extend(addresses),
+            if is_routable && !discovered.contains(seed) {
+                fallback.extend(addresses);
+            } else {
+                order.extend(addresses);
             }
         }
         discovered.retain(|addr| !self.configured.contains(addr));
-        match is_routable {
-            true => order.extend(discovered),
-            false => fallback.extend(discovered),
+        if is_routable {
+            order.extend(discovered);
+        } else {
+            fallback.extend(discovered);
         }
         fallback.retain(|addr| !order.contains(addr));
         order.shuffle(&mut rand::rng());

@@ -68,9 +68,10 @@ pub fn may_forward(bytes: &[u8]) -> bool {
 /// request line than the sidecar does, so anything that begins like a method counts as HTTP.
 pub fn guess_incomplete(bytes: &[u8]) -> DetectedProtocol {
     let begins = |first: &u8| first.is_ascii_uppercase() || is_line_end(*first);
-    match bytes.first().is_some_and(begins) {
-        true => DetectedProtocol::Http1,
-        false => DetectedProtocol::Opaque,
+    if bytes.first().is_some_and(begins) {
+        DetectedProtocol::Http1
+    } else {
+        DetectedProtocol::Opaque
     }
 }
 
@@ -107,16 +108,18 @@ fn detect_http1(bytes: &[u8]) -> Option<DetectedProtocol> {
         }
         // Requests to a forward proxy carry a full URL, which may exceed the limit.
         let is_absolute_form = is_uppercase && bytes[end + 1..].starts_with(b"http://");
-        return (bytes.len() > MAX_REQUEST_LINE).then_some(match is_absolute_form {
-            true => DetectedProtocol::Http1,
-            false => DetectedProtocol::Opaque,
+        return (bytes.len() > MAX_REQUEST_LINE).then_some(if is_absolute_form {
+            DetectedProtocol::Http1
+        } else {
+            DetectedProtocol::Opaque
         });
     };
     let line = bytes[..line].trim_ascii_end();
     let last = line.rsplit(|byte| matches!(byte, b' ' | b'\t')).next();
-    match last.is_some_and(|version| version.starts_with(b"HTTP/")) {
-        true => Some(DetectedProtocol::Http1),
-        false => Some(DetectedProtocol::Opaque),
+    if last.is_some_and(|version| version.starts_with(b"HTTP/")) {
+        Some(DetectedProtocol::Http1)
+    } else {
+        Some(DetectedProtocol::Opaque)
     }
 }
 

@@ -111,9 +111,10 @@ impl DnsUpstreams {
         let mut failure = None;
         for (attempt, &resolver) in resolvers.iter().cycle().take(attempts).enumerate() {
             pending.push(async move {
-                match udp {
-                    true => query_udp(resolver, packet).await,
-                    false => query_tcp(resolver, packet).await,
+                if udp {
+                    query_udp(resolver, packet).await
+                } else {
+                    query_tcp(resolver, packet).await
                 }
             });
             match timeout(ATTEMPT_TIMEOUT, first_answer(&mut pending, &mut failure)).await {
@@ -236,9 +237,10 @@ async fn query_tcp(resolver: SocketAddr, packet: &[u8]) -> io::Result<Vec<u8>> {
     let length = stream.read_u16().await?;
     let mut response = vec![0; usize::from(length)];
     stream.read_exact(&mut response).await?;
-    match is_response_to(&query, &response) {
-        true => Ok(with_id(&response, id(packet))),
-        false => Err(io::ErrorKind::InvalidData.into()),
+    if is_response_to(&query, &response) {
+        Ok(with_id(&response, id(packet)))
+    } else {
+        Err(io::ErrorKind::InvalidData.into())
     }
 }
 

@@ -42,9 +42,10 @@ impl Drain {
 
     /// Creates a guard. One created during a drain is awaited only briefly, at the end.
     pub fn guard(&self) -> DrainGuard {
-        let sender = match *self.started.borrow() {
-            true => &self.late,
-            false => &self.started,
+        let sender = if *self.started.borrow() {
+            &self.late
+        } else {
+            &self.started
         };
         DrainGuard {
             started: sender.subscribe(),

@@ -61,7 +61,8 @@ pub enum FileError {
     },
 }
 
-fn io_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> FileError {
+/// Returns a function that adds the operation and the path to an IO error.
+pub fn io_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> FileError {
     let path = path.to_owned();
     move |source| FileError::Io {
         doing,
@@ -104,13 +105,18 @@ pub fn write(path: &Path, format: FileFormat, body: &[u8]) -> Result<(), FileErr
     bytes.extend_from_slice(&checksum.to_be_bytes());
 
     let temp = path.with_extension("new");
-    let mut options = File::options();
-    options.write(true).create(true).truncate(true).mode(0o600);
-    let mut file = options.open(&temp).map_err(io_error("create", &temp))?;
-    file.write_all(&bytes).map_err(io_error("write", &temp))?;
-    file.sync_all().map_err(io_error("sync", &temp))?;
+    write_private(&temp, &bytes)?;
     fs::rename(&temp, path).map_err(io_error("replace", path))?;
     sync_directory(path)
+}
+
+/// Writes a file with mode 0600 in place, and syncs it.
+pub fn write_private(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
+    let mut options = File::options();
+    options.write(true).create(true).truncate(true).mode(0o600);
+    let mut file = options.open(path).map_err(io_error("create", path))?;
+    file.write_all(bytes).map_err(io_error("write", path))?;
+    file.sync_all().map_err(io_error("sync", path))
 }
 
 /// Removes a file if it exists.

@@ -1,4 +1,4 @@
-//! Rate limiting for repeated log messages.
+//! Rate limiting for repeated log messages. Pure: the time is an argument.
 
 use std::collections::HashMap;
 use std::hash::Hash;

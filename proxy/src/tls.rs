@@ -212,10 +212,8 @@ impl TlsContext {
         let handshake = acceptor.accept_with(AbortableSocket::new(stream), |state| {
             state.set_buffer_limit(Some(TLS_BUFFER))
         });
-        verify_accepted(
-            with_timeout(HANDSHAKE_TIMEOUT, handshake).await?,
-            &self.deny,
-        )
+        let tls = with_timeout(HANDSHAKE_TIMEOUT, handshake).await?;
+        self.verify_accepted(tls)
     }
 
     /// Completes a handshake whose ClientHello has already been read.
@@ -224,29 +222,22 @@ impl TlsContext {
         let handshake = pending
             .start
             .into_stream_with(config, |state| state.set_buffer_limit(Some(TLS_BUFFER)));
-        verify_accepted(
-            with_timeout(HANDSHAKE_TIMEOUT, handshake).await?,
-            &self.deny,
-        )
+        let tls = with_timeout(HANDSHAKE_TIMEOUT, handshake).await?;
+        self.verify_accepted(tls)
     }
-}
 
-fn verify_accepted(
-    tls: tokio_rustls::server::TlsStream<AbortableSocket>,
-    deny: &DenyList,
-) -> Result<AcceptedTls, TlsError> {
-    let (socket, state) = tls.get_ref();
-    let alpn = Alpn::negotiated(state).ok_or(TlsError::Protocol)?;
-    let (peer, port) = (
-        verify_peer(state, socket, deny)?,
-        state.server_name().and_then(sni_port),
-    );
-    Ok(AcceptedTls {
-        tls,
-        peer,
-        alpn,
-        port,
-    })
+    fn verify_accepted(
+        &self,
+        tls: tokio_rustls::server::TlsStream<AbortableSocket>,
+    ) -> Result<AcceptedTls, TlsError> {
+        let (socket, state) = tls.get_ref();
+        Ok(AcceptedTls {
+            alpn: Alpn::negotiated(state).ok_or(TlsError::Protocol)?,
+            peer: verify_peer(state, socket, &self.deny)?,
+            port: state.server_name().and_then(sni_port),
+            tls,
+        })
+    }
 }
 
 /// A handshake paused after the ClientHello, so that the target port can select the certificate.
@@ -374,8 +365,8 @@ fn verify_peer(
 ) -> Result<PeerIdentity, TlsError> {
     let leaf = state.peer_certificates().and_then(<[_]>::first);
     let leaf = leaf.ok_or_else(|| TlsError::Peer("the peer sent no certificate".to_owned()))?;
-    if resumed(state) {
-        verify::check_not_expired(leaf, UnixTime::now()).map_err(TlsError::Peer)?;
+    if resumed(state) && valid_for(state).is_zero() {
+        return Err(TlsError::Peer("the certificate has expired".to_owned()));
     }
     let peer = peer_identity(leaf).map_err(|error| TlsError::Peer(error.to_string()))?;
     deny.admit(leaf, &peer.id, socket)?;

@@ -11,11 +11,6 @@ pub(super) fn certificates(credentials: Option<&Credentials>) -> Value {
     let Some(current) = credentials else {
         return Value::Null;
     };
-    let time = |seconds| {
-        Timestamp::from_second(seconds)
-            .map(|time| time.to_string())
-            .ok()
-    };
     json!({
         "identity": *current.identity,
         "trustDomain": *current.trust_domain,
@@ -32,11 +27,6 @@ fn describe(der: &[u8]) -> Value {
     let Ok((_, parsed)) = X509Certificate::from_der(der) else {
         return json!({ "sha256": fingerprint, "problem": "cannot be read" });
     };
-    let time = |time: i64| {
-        Timestamp::from_second(time)
-            .map(|time| time.to_string())
-            .ok()
-    };
     let validity = parsed.validity();
     json!({
         "sha256": fingerprint,
@@ -46,4 +36,10 @@ fn describe(der: &[u8]) -> Value {
         "notBefore": time(validity.not_before.timestamp()),
         "notAfter": time(validity.not_after.timestamp()),
     })
+}
+
+/// Formats Unix seconds as RFC 3339.
+fn time(seconds: i64) -> Option<String> {
+    let time = Timestamp::from_second(seconds).ok()?;
+    Some(time.to_string())
 }

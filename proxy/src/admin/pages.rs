@@ -166,10 +166,13 @@ impl Admin {
                 self.drain.request_shutdown();
                 text(202, "draining\n")
             }
-            ("/withdraw", &Method::POST) => match self.drain.withdraw() {
-                true => text(200, "withdrawn; send a signal to stop this process\n"),
-                false => text(202, "withdrawing; repeat the request to check progress\n"),
-            },
+            ("/withdraw", &Method::POST) => {
+                if self.drain.withdraw() {
+                    text(200, "withdrawn; send a signal to stop this process\n")
+                } else {
+                    text(202, "withdrawing; repeat the request to check progress\n")
+                }
+            }
             ("/ready" | "/registered" | "/live" | "/metrics" | "/config" | "/status", _)
             | ("/settings" | "/certificates" | "/log-level" | "/drain" | "/withdraw", _) => {
                 text(405, "method not allowed\n")

@@ -32,9 +32,10 @@ pub(super) struct ClientHistory(Arc<AtomicBool>);
 
 impl ClientHistory {
     fn failover_timeout(&self) -> Duration {
-        match self.0.load(Ordering::Relaxed) {
-            true => OUTAGE_TIMEOUT,
-            false => FAILOVER_TIMEOUT,
+        if self.0.load(Ordering::Relaxed) {
+            OUTAGE_TIMEOUT
+        } else {
+            FAILOVER_TIMEOUT
         }
     }
 }

@@ -5,12 +5,13 @@
 
 use super::certificate;
 use crate::backoff::Backoff;
+use crate::files::{FileError, io_error, write_private};
 use crate::identity::Credentials;
 use crate::supervise::ReadinessGuard;
 use aws_lc_rs::digest::{Context, SHA256};
-use std::fs::{self, DirBuilder, File};
-use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, symlink};
+use std::fs::{self, DirBuilder};
+use std::io::ErrorKind;
+use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,31 +30,6 @@ const CERTIFICATE: &str = "certificate.pem";
 const KEY: &str = "key.pem";
 const ROOTS: &str = "roots.pem";
 
-/// A failure to write the certificate files.
-#[derive(Debug, thiserror::Error)]
-pub enum CertificateFilesError {
-    /// The directory belongs to another user, or cannot be created or synced.
-    #[error(transparent)]
-    Directory(#[from] crate::files::FileError),
-    /// A file system operation failed.
-    #[error("cannot {doing} {path}")]
-    Io {
-        /// The operation that failed.
-        doing: &'static str,
-        path: PathBuf,
-        source: io::Error,
-    },
-}
-
-fn io_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> CertificateFilesError {
-    let path = path.to_owned();
-    move |source| CertificateFilesError::Io {
-        doing,
-        path,
-        source,
-    }
-}
-
 /// The directory of certificate files that a gRPC app watches.
 #[derive(Debug, Clone)]
 pub struct CertificateFiles {
@@ -67,7 +43,7 @@ impl CertificateFiles {
     }
 
     /// Writes a generation and switches to it atomically.
-    pub fn write(&self, credentials: &Credentials) -> Result<(), CertificateFilesError> {
+    pub fn write(&self, credentials: &Credentials) -> Result<(), FileError> {
         crate::files::ensure_private_directory(&self.directory)?;
         let chain = certificate::chain(credentials);
         let key = certificate::key(credentials);
@@ -137,11 +113,7 @@ impl CertificateFiles {
 
     /// Writes and syncs a generation. After a crash, the application may read it before the agent
     /// checks it.
-    fn write_generation(
-        &self,
-        name: &str,
-        files: &[(&str, &String)],
-    ) -> Result<(), CertificateFilesError> {
+    fn write_generation(&self, name: &str, files: &[(&str, &String)]) -> Result<(), FileError> {
         let directory = self.path(name);
         match DirBuilder::new().mode(0o700).create(&directory) {
             // Left over from an interrupted run.
@@ -149,20 +121,14 @@ impl CertificateFiles {
             result => result.map_err(io_error("create directory", &directory))?,
         }
         for (file, text) in files {
-            let path = directory.join(file);
-            let mut options = File::options();
-            options.write(true).create(true).truncate(true).mode(0o600);
-            let mut file = options.open(&path).map_err(io_error("create", &path))?;
-            file.write_all(text.as_bytes())
-                .map_err(io_error("write", &path))?;
-            file.sync_all().map_err(io_error("sync", &path))?;
+            write_private(&directory.join(file), text.as_bytes())?;
         }
         crate::files::sync_directory(&directory.join(KEY))?;
-        Ok(crate::files::sync_directory(&directory)?)
+        crate::files::sync_directory(&directory)
     }
 
     /// Atomically points a symlink at `target`, unless it already points there.
-    fn link(&self, name: &str, target: &Path) -> Result<(), CertificateFilesError> {
+    fn link(&self, name: &str, target: &Path) -> Result<(), FileError> {
         let path = self.path(name);
         if fs::read_link(&path).is_ok_and(|found| found == target) {
             return Ok(());
@@ -326,7 +292,7 @@ mod tests {
     fn preexisting_regular_files_are_replaced() {
         let directory = tempfile::tempdir().unwrap();
         for name in [CERTIFICATE, KEY] {
-            fs::write(directory.path().join(name), "of another hand").unwrap();
+            fs::write(directory.path().join(name), "written by another program").unwrap();
         }
         let credentials = TestCa::new().credentials(&spiffe("shop", "web"));
         CertificateFiles::new(directory.path().to_owned())

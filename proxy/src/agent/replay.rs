@@ -129,9 +129,10 @@ impl Body for ReplayBody {
             return Poll::Ready(Some(Ok(Frame::data(bytes))));
         }
         let mut state = self.buffer.state();
-        match state.is_active && state.attempts == self.attempt {
-            true => state.poll_body(context),
-            false => Poll::Ready(None),
+        if state.is_active && state.attempts == self.attempt {
+            state.poll_body(context)
+        } else {
+            Poll::Ready(None)
         }
     }
 }

@@ -173,9 +173,10 @@ impl Body for RelayedBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        match self.status_sent {
-            true => self.source.body.size_hint(),
-            false => SizeHint::default(),
+        if self.status_sent {
+            self.source.body.size_hint()
+        } else {
+            SizeHint::default()
         }
     }
 }

@@ -3,7 +3,7 @@
 use super::common::Components;
 use super::shutdown::Signals;
 use crate::agent::{self, AgentSocket, CertificateFiles, LoopbackListener, Relay};
-use crate::config::{AgentKind, Config};
+use crate::config::{AgentKind, Config, ProxyConfig};
 use crate::drain::Drain;
 use crate::net::FdStore;
 use crate::registration::RegistrationState;
@@ -27,7 +27,8 @@ pub(super) async fn serve(
     let listening = readiness.wait_for("the socket");
     let files_written = readiness.wait_for("the certificate's files");
     let envoy = (config.agent.kind == AgentKind::Envoy).then_some(envoy_admin);
-    let common = Components::start_single(config, envoy, log, readiness)?;
+    let configs = ProxyConfig::Single(Box::new(config));
+    let common = Components::start(configs, envoy, log, readiness)?;
 
     let settings = common.config.agent.clone();
     let workload = common.workloads.first().cloned();

@@ -3,7 +3,7 @@
 use super::shutdown::RunningProxy;
 use super::workload::RunningWorkload;
 use crate::admin::{self, Admin, AdminScope, AdminWorkloads, EnvoyScraper};
-use crate::config::{BindAddress, Config};
+use crate::config::{BindAddress, Config, ProxyConfig};
 use crate::dns;
 use crate::dns_client::DnsUpstreams;
 use crate::drain::{Drain, DrainRequest};
@@ -37,58 +37,35 @@ pub(super) struct Components {
 }
 
 impl Components {
-    /// Starts identity, xDS and the admin server, in that order, for a single workload. Failure to
-    /// obtain an identity is fatal. `envoy` is the admin address of the Envoy that handles the
-    /// traffic.
-    pub(super) fn start_single(
-        config: Config,
+    /// Starts identity, xDS and the admin server, in that order, for each workload. Failure to
+    /// obtain an identity is fatal only for a single workload. `envoy` is the admin address of the
+    /// Envoy that handles the traffic.
+    pub(super) fn start(
+        configs: ProxyConfig,
         envoy: Option<SocketAddr>,
         log: LogLevel,
         readiness: Readiness,
     ) -> anyhow::Result<Self> {
         let (tasks, task_exits) = tasks();
         let metrics = Metrics::new();
-        let configuration = config.to_yaml();
-        let config = Arc::new(config);
-        let workload = RunningWorkload::start(config.clone(), &metrics, &tasks)?;
-        let components = Self {
-            config,
-            workloads: vec![workload.clone()],
-            metrics,
-            tasks,
-            readiness,
-            registration: Readiness::default(),
-            drain_request: DrainRequest::default(),
-            task_exits,
+        let configuration = configs.to_yaml();
+        let (workloads, admin_workloads) = match configs {
+            ProxyConfig::Single(config) => {
+                let workload = RunningWorkload::start(config.into(), &metrics, &tasks)?;
+                let view = AdminWorkloads::Single(workload.admin_view());
+                (vec![workload], view)
+            }
+            ProxyConfig::Multiple(_, configs) => {
+                let start =
+                    |config| RunningWorkload::start_shared(Arc::new(config), &metrics, &tasks);
+                let started = configs.into_iter().map(start);
+                let workloads = started.collect::<anyhow::Result<Vec<_>>>()?;
+                let view = |workload: &RunningWorkload| (workload.node(), workload.admin_view());
+                let views = AdminWorkloads::Multiple(workloads.iter().map(view).collect());
+                (workloads, views)
+            }
         };
-        components.start_admin(
-            AdminWorkloads::Single(workload.admin_view()),
-            envoy,
-            configuration,
-            log,
-        )?;
-        Ok(components)
-    }
-
-    /// Starts multiple workloads. One that fails to obtain an identity does not affect the others.
-    pub(super) fn start_multiple(
-        configs: Vec<Config>,
-        configuration: String,
-        log: LogLevel,
-        readiness: Readiness,
-    ) -> anyhow::Result<Self> {
-        let (tasks, task_exits) = tasks();
-        let metrics = Metrics::new();
-        let start = |config| RunningWorkload::start_shared(Arc::new(config), &metrics, &tasks);
-        let workloads: Vec<RunningWorkload> = configs
-            .into_iter()
-            .map(start)
-            .collect::<anyhow::Result<_>>()?;
         let first = workloads.first().context("no workload is configured")?;
-        let admin_workloads = workloads
-            .iter()
-            .map(|workload| (workload.node(), workload.admin_view()));
-        let admin_workloads = AdminWorkloads::Multiple(admin_workloads.collect());
         let components = Self {
             config: first.config.clone(),
             workloads,
@@ -99,7 +76,7 @@ impl Components {
             drain_request: DrainRequest::default(),
             task_exits,
         };
-        components.start_admin(admin_workloads, None, configuration, log)?;
+        components.start_admin(admin_workloads, envoy, configuration, log)?;
         Ok(components)
     }
 
@@ -153,12 +130,11 @@ impl Components {
     /// Starts the DNS server for mesh names.
     pub(super) async fn start_dns(&self, fd_store: &FdStore) -> anyhow::Result<()> {
         let binds = &self.config.listen.dns;
-        let resolvers = match self.config.resolvers.is_empty() {
-            true => {
-                let own_addresses = binds.iter().map(|bind| bind.address).collect();
-                DnsUpstreams::from_resolv_conf(RESOLV_CONF.into(), own_addresses)
-            }
-            false => DnsUpstreams::from_addresses(self.config.resolvers.clone()),
+        let resolvers = if self.config.resolvers.is_empty() {
+            let own_addresses = binds.iter().map(|bind| bind.address).collect();
+            DnsUpstreams::from_resolv_conf(RESOLV_CONF.into(), own_addresses)
+        } else {
+            DnsUpstreams::from_addresses(self.config.resolvers.clone())
         };
         let clients = self.workloads.iter().map(|workload| workload.xds.clone());
         dns::start(

@@ -29,19 +29,9 @@ pub(super) async fn serve(
 ) -> anyhow::Result<()> {
     let signals = Signals::new().context("cannot install signal handlers")?;
     let readiness = Readiness::default();
-    let configuration = configs.to_yaml();
     let conditions = ReadyConditions::for_workloads(&configs, &readiness);
-    let (components, multiple) = match configs {
-        ProxyConfig::Single(config) => (
-            Components::start_single(*config, None, log, readiness)?,
-            false,
-        ),
-        ProxyConfig::Multiple(_, configs) => (
-            Components::start_multiple(configs, configuration, log, readiness)?,
-            true,
-        ),
-    };
-
+    let multiple = matches!(configs, ProxyConfig::Multiple(..));
+    let components = Components::start(configs, None, log, readiness)?;
     // Pending before `/ready` can succeed, because `await` queries the two in that order.
     let registration = components
         .registration

@@ -24,9 +24,10 @@ impl LocalityTiers {
         let mut tiers: BTreeMap<u32, Vec<usize>> = BTreeMap::new();
         let mut all = Vec::new();
         for (index, endpoint) in endpoints.enumerate() {
-            let distance = match has_priorities {
-                true => endpoint.priority,
-                false => distance(local, &endpoint.locality),
+            let distance = if has_priorities {
+                endpoint.priority
+            } else {
+                distance(local, &endpoint.locality)
             };
             tiers.entry(distance).or_default().push(index);
             all.push(index);

@@ -59,9 +59,10 @@ impl UidSet {
 
 /// Formats a range in configuration syntax.
 fn format_range(range: &RangeInclusive<u32>) -> String {
-    match range.start() == range.end() {
-        true => range.start().to_string(),
-        false => format!("{}-{}", range.start(), range.end()),
+    if range.start() == range.end() {
+        range.start().to_string()
+    } else {
+        format!("{}-{}", range.start(), range.end())
     }
 }
 

@@ -133,9 +133,10 @@ impl WorkloadConfig {
             service_account,
             users,
             labels,
-            addresses: match has_addresses {
-                true => addresses?,
-                false => Vec::new(),
+            addresses: if has_addresses {
+                addresses?
+            } else {
+                Vec::new()
             },
             locality,
             ports,

@@ -15,6 +15,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::transport::{Channel, Endpoint, Uri};
+use tonic::{Response, Status};
 use tower_service::Service;
 
 /// Timeout for TCP and TLS together. Trying another controller is better than waiting longer.
@@ -130,4 +131,15 @@ pub async fn dial(
 fn timed_out(limit: Duration) -> io::Error {
     let text = format!("connection timed out after {limit:?}");
     io::Error::new(io::ErrorKind::TimedOut, text)
+}
+
+/// Runs a unary RPC, which fails with `DEADLINE_EXCEEDED` after `timeout`.
+pub async fn call_with_timeout<T>(
+    timeout: Duration,
+    call: impl Future<Output = Result<Response<T>, Status>>,
+) -> Result<T, Status> {
+    match tokio::time::timeout(timeout, call).await {
+        Ok(response) => response.map(Response::into_inner),
+        Err(_) => Err(Status::deadline_exceeded("the request timed out")),
+    }
 }

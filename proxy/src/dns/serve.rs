@@ -337,9 +337,10 @@ async fn resolve_any(clients: Vec<&XdsHandle>, name: &str) -> XdsLookup<Arc<Host
             XdsLookup::Unavailable => all_missing = false,
         }
     }
-    match all_missing {
-        true => XdsLookup::Missing,
-        false => XdsLookup::Unavailable,
+    if all_missing {
+        XdsLookup::Missing
+    } else {
+        XdsLookup::Unavailable
     }
 }
 

@@ -24,9 +24,10 @@ impl HealthThresholds {
     /// Records a probe result and returns the new state if it changed. An initial success takes
     /// effect immediately, so that a restart loses no traffic.
     pub(super) fn record(&mut self, passed: bool) -> Option<Health> {
-        let (observed, needed) = match passed {
-            true => (Health::Healthy, self.healthy_after),
-            false => (Health::Unhealthy, self.unhealthy_after),
+        let (observed, needed) = if passed {
+            (Health::Healthy, self.healthy_after)
+        } else {
+            (Health::Unhealthy, self.unhealthy_after)
         };
         if observed == self.state {
             self.consecutive = 0;

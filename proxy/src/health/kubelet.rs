@@ -7,7 +7,7 @@ mod tls;
 
 use super::probe::HealthCheckError;
 use super::targets::ProbeTargets;
-use crate::config::{HttpGetAction, ProbeScheme};
+use crate::config::{HostPort, HttpGetAction, ProbeScheme};
 use http::header::{ACCEPT, HOST, LOCATION, USER_AGENT};
 use http::{HeaderValue, Request, Response, StatusCode, Uri};
 use std::io;
@@ -47,10 +47,10 @@ pub(super) async fn http(
         if !(200..=399).contains(&status.as_u16()) {
             return Err(HealthCheckError::Status(status.as_u16()));
         }
-        let next = match is_redirect(status) {
-            true => response.headers().get(LOCATION),
-            false => None,
-        };
+        let next = response
+            .headers()
+            .get(LOCATION)
+            .filter(|_| is_redirect(status));
         // A redirect to another host counts as a success and is not followed.
         match next.and_then(|next| url.redirect_target(next.to_str().ok()?)) {
             Some(next) => url = next,
@@ -103,10 +103,8 @@ impl ProbeUrl {
     }
 
     fn authority(&self) -> String {
-        match self.host.contains(':') {
-            true => format!("[{}]:{}", self.host, self.port),
-            false => format!("{}:{}", self.host, self.port),
-        }
+        let (host, port) = (self.host.clone(), self.port);
+        HostPort { host, port }.to_string()
     }
 
     /// Resolves `location`. Returns `None` if it is invalid or names another host.

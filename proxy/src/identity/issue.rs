@@ -5,7 +5,7 @@ use super::credentials::{self, CredentialError, CredentialParts, Credentials};
 use super::key::{KeyError, PrivateKey};
 use super::verify::check_identity;
 use crate::config::HostPort;
-use crate::control_plane::{ChannelError, connect};
+use crate::control_plane::{ChannelError, call_with_timeout, connect};
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use rustls::ClientConfig;
@@ -184,12 +184,13 @@ pub(super) async fn renew(
     key: &PrivateKey,
 ) -> Result<Credentials, IssueError> {
     let csr = key.csr()?;
-    let (tls, expired) = match is_expired {
-        true => (
+    let (tls, expired) = if is_expired {
+        (
             credentials::anonymous_config(&current.roots, &requested.trust_domain),
             Some(current.sign_expired_renewal(&csr)?),
-        ),
-        false => (current.controller_tls(), None),
+        )
+    } else {
+        (current.controller_tls(), None)
     };
     let request = CertifyRequest {
         csr: csr.into(),
@@ -206,17 +207,14 @@ async fn fetch_roots(
     token: &JoinToken,
 ) -> Result<Vec<CertificateDer<'static>>, IssueError> {
     let channel = connect(controller, credentials::bootstrap_config()).await?;
-    let call = async { IdentityClient::new(channel).bundle(BundleRequest {}).await };
-    let bundle = with_timeout(call).await.map_err(|status| IssueError::Rpc {
-        controller: controller.clone(),
-        status,
-    })?;
+    let mut client = IdentityClient::new(channel);
+    let bundle = call(controller, client.bundle(BundleRequest {})).await?;
     let is_pinned = |root: &Bytes| {
         let hash = digest(&SHA256, root);
         let pinned = |pinned: &[u8; 32]| hash.as_ref() == pinned;
         token.roots_sha256.iter().any(pinned)
     };
-    let roots = bundle.into_inner().roots.into_iter().filter(is_pinned);
+    let roots = bundle.roots.into_iter().filter(is_pinned);
     let roots: Vec<_> = roots.map(certificate).collect();
     if roots.is_empty() {
         let controller = controller.clone();
@@ -234,21 +232,19 @@ async fn certify(
 ) -> Result<Credentials, IssueError> {
     let channel = connect(controller, tls).await?;
     let sent_at = SystemTime::now();
-    let call = async { IdentityClient::new(channel).certify(request).await };
-    let issued = with_timeout(call).await.map_err(|status| IssueError::Rpc {
-        controller: controller.clone(),
-        status,
-    })?;
-    let issued = issued.into_inner();
+    let issued = call(controller, IdentityClient::new(channel).certify(request)).await?;
     warn_on_skew(controller, sent_at, issued.server_time_millis);
     parse_response(controller, issued, requested, key)
 }
 
-async fn with_timeout<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-    match tokio::time::timeout(RPC_TIMEOUT, call).await {
-        Ok(result) => result,
-        Err(_) => Err(Status::deadline_exceeded("the request timed out")),
-    }
+/// Runs an RPC to `controller` with a timeout.
+async fn call<T>(
+    controller: &HostPort,
+    rpc: impl Future<Output = Result<tonic::Response<T>, Status>>,
+) -> Result<T, IssueError> {
+    let result = call_with_timeout(RPC_TIMEOUT, rpc).await;
+    let controller = controller.clone();
+    result.map_err(|status| IssueError::Rpc { controller, status })
 }
 
 fn parse_response(

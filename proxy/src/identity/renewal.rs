@@ -4,7 +4,7 @@
 mod join;
 
 use super::bootstrap::JoinMethod;
-use super::credentials::{CredentialError, Credentials};
+use super::credentials::Credentials;
 use super::issue::{self, JoinFailure};
 use super::key::{KeyError, PrivateKey};
 use super::requested_id::{requested_id, validate_identity};
@@ -255,9 +255,10 @@ impl Renewer {
     /// Backs off if a new certificate is already due, as happens when the host's clock is ahead.
     /// The controllers store a record of every issuance.
     fn throttle_if_due(&mut self, renewed: &Credentials) {
-        match renewed.renew_at > now() {
-            true => self.throttle.reset(),
-            false => self.throttled_until = Instant::now() + self.throttle.next_delay(),
+        if renewed.renew_at > now() {
+            self.throttle.reset();
+        } else {
+            self.throttled_until = Instant::now() + self.throttle.next_delay();
         }
     }
 
@@ -342,18 +343,15 @@ impl Renewer {
                 self.install(changed).await
             }
             Err(error) => {
-                self.log_rejected_roots(&error);
+                let error = &error as &dyn std::error::Error;
+                warn!(
+                    error,
+                    "cannot use the new trust roots; keeping the previous ones"
+                );
                 self.rejected_version = update.version;
                 Arc::clone(current)
             }
         }
-    }
-
-    fn log_rejected_roots(&self, error: &CredentialError) {
-        warn!(
-            error = error as &dyn std::error::Error,
-            "cannot use the new trust roots; keeping the previous ones"
-        );
     }
 
     /// Retries renewal at all controllers. If the certificate has expired, falls back to joining
@@ -402,15 +400,15 @@ impl Renewer {
                     return Ok(joined);
                 }
             }
-            match is_rejected {
+            if is_rejected {
                 // A rejection may clear with time (a restored revocation, a clock fix), but not
                 // with fast retries.
-                true => {
-                    self.wait_for_new_token(self.settings.join_method.token().ok())
-                        .await
-                }
-                false if is_expired => tokio::time::sleep(expired_backoff.next_delay()).await,
-                false => tokio::time::sleep(backoff.next_delay()).await,
+                let token = self.settings.join_method.token().ok();
+                self.wait_for_new_token(token).await;
+            } else if is_expired {
+                tokio::time::sleep(expired_backoff.next_delay()).await;
+            } else {
+                tokio::time::sleep(backoff.next_delay()).await;
             }
         }
     }

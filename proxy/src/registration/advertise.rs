@@ -56,9 +56,12 @@ mod tests {
 
     #[tokio::test]
     async fn remote_controller_is_preferred_over_a_local_one() {
-        let source = |address: IpAddr| match address.is_loopback() {
-            true => Some(address),
-            false => Some([10, 0, 0, 1].into()),
+        let source = |address: IpAddr| {
+            if address.is_loopback() {
+                Some(address)
+            } else {
+                Some([10, 0, 0, 1].into())
+            }
         };
         // Debian maps the host's own name to 127.0.1.1 in /etc/hosts.
         let controllers =

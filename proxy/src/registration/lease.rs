@@ -4,7 +4,7 @@ use super::advertise::{routable_controller, update_address};
 use super::build_instance;
 use crate::backoff::Backoff;
 use crate::config::{Config, HostPort};
-use crate::control_plane::{ChannelError, Controllers, connect};
+use crate::control_plane::{ChannelError, Controllers, call_with_timeout, connect};
 use crate::health::{Health, PortHealth};
 use crate::identity::{Credentials, Identity};
 use crate::net;
@@ -16,7 +16,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 use tonic::transport::Channel;
-use tonic::{Code, Status};
+use tonic::{Code, Response, Status};
 use tracing::{debug, info, warn};
 use xds_api::maille::v1::registration_client::RegistrationClient;
 use xds_api::maille::v1::{Mesh, RegisterRequest, RenewRequest, WithdrawRequest};
@@ -241,9 +241,10 @@ impl LeaseTask {
                 "cannot register the workload's current state; retrying"
             );
         }
-        match self.committed && !expired {
-            true => LeaseAction::Renew,
-            false => LeaseAction::Register,
+        if self.committed && !expired {
+            LeaseAction::Renew
+        } else {
+            LeaseAction::Register
         }
     }
 
@@ -294,7 +295,7 @@ impl LeaseTask {
         };
         // A shutdown before the response must still withdraw the workload.
         self.registered.send_replace(true);
-        let response = with_timeout(client.register(request)).await?.into_inner();
+        let response = call(client.register(request)).await?;
         self.committed = true;
         if health.values().all(|health| *health == Health::Healthy) {
             self.registered_healthy.send_replace(true);
@@ -322,7 +323,7 @@ impl LeaseTask {
         if self.refresh_address() {
             return self.register().await;
         }
-        let response = with_timeout(client.renew(request)).await?.into_inner();
+        let response = call(client.renew(request)).await?;
         self.update_controllers(&response.controllers);
         debug!(
             lease_seconds = response.lease_seconds,
@@ -353,7 +354,7 @@ impl LeaseTask {
             request.sequence = self.next_sequence();
             let attempt = async {
                 let mut client = self.client().await?;
-                with_timeout(client.withdraw(request.clone())).await
+                call(client.withdraw(request.clone())).await
             };
             let outcome = tokio::select! {
                 () = done.closed() => break,
@@ -439,8 +440,7 @@ async fn wait_for_policy(snapshots: &mut Option<watch::Receiver<Arc<Snapshot>>>)
     }
 }
 
-async fn with_timeout<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, RpcError> {
-    let result = timeout(RPC_TIMEOUT, call).await;
-    let result = result.unwrap_or_else(|_| Err(Status::deadline_exceeded("the request timed out")));
+async fn call<T>(rpc: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, RpcError> {
+    let result = call_with_timeout(RPC_TIMEOUT, rpc).await;
     result.map_err(RpcError::Status)
 }

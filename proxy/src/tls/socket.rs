@@ -34,13 +34,11 @@ impl AbortSignal {
     }
 
     fn check(&self) -> io::Result<()> {
-        match self.aborted.load(Ordering::Acquire) {
-            true => Err(io::Error::new(
-                io::ErrorKind::ConnectionAborted,
-                "the peer's certificate was revoked",
-            )),
-            false => Ok(()),
+        if self.aborted.load(Ordering::Acquire) {
+            let reason = "the peer's certificate was revoked";
+            return Err(io::Error::new(io::ErrorKind::ConnectionAborted, reason));
         }
+        Ok(())
     }
 }
 

@@ -49,14 +49,6 @@ pub fn peer_identity(leaf: &CertificateDer<'_>) -> Result<PeerIdentity, Error> {
     })
 }
 
-/// Checks only expiry. For resumed sessions, whose chain was verified in the first handshake.
-pub(super) fn check_not_expired(leaf: &CertificateDer<'_>, now: UnixTime) -> Result<(), String> {
-    match remaining_validity(leaf, now) {
-        Duration::ZERO => Err("the certificate has expired".to_owned()),
-        _ => Ok(()),
-    }
-}
-
 /// Returns the time until the certificate expires, or zero if it is expired or malformed.
 pub(super) fn remaining_validity(leaf: &CertificateDer<'_>, now: UnixTime) -> Duration {
     use x509_parser::prelude::{FromDer, X509Certificate};

@@ -183,9 +183,10 @@ impl SnapshotBuilder<'_> {
     /// listeners and routes that use them, so it does not exist, and the data path handles that.
     fn is_resolved(&self, cluster: &Arc<str>, next: &Snapshot) -> bool {
         let rejected = |kind| self.rejected.contains(&(kind, Arc::clone(cluster)));
-        match next.clusters.contains_key(cluster) {
-            true => next.endpoints.contains_key(cluster),
-            false => !rejected(TypeUrl::Cluster),
+        if next.clusters.contains_key(cluster) {
+            next.endpoints.contains_key(cluster)
+        } else {
+            !rejected(TypeUrl::Cluster)
         }
     }
 }

@@ -242,9 +242,10 @@ impl XdsState {
         for name in &received.removed {
             self.remove(received.kind, name);
         }
-        let outcome = match errors.is_empty() {
-            true => self.accept(received),
-            false => self.reject(received, &accepted, errors.join("; ")),
+        let outcome = if errors.is_empty() {
+            self.accept(received)
+        } else {
+            self.reject(received, &accepted, errors.join("; "))
         };
         self.publish(&touched);
         Ok(outcome)

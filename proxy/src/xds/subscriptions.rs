@@ -123,9 +123,10 @@ impl Subscriptions {
         let last_used = inner.clock;
         if let Some(entry) = inner.entries.get_mut(name) {
             entry.last_used = last_used;
-            return match entry.missing {
-                true => SubscriptionState::Missing,
-                false => SubscriptionState::Pending,
+            return if entry.missing {
+                SubscriptionState::Missing
+            } else {
+                SubscriptionState::Pending
             };
         }
         if inner.entries.len() >= MAX_SUBSCRIPTIONS && !inner.evict_one() {
