@@ -5,7 +5,6 @@
 //! readiness, liveness and metrics.
 
 mod certificates;
-mod dump;
 mod envoy;
 mod http;
 mod pages;

@@ -1,10 +1,12 @@
-//! Protocol detection from a connection's first bytes. Pure: `inbound` and `outbound` do the
-//! reading and apply the timeouts.
+//! Protocol detection from a connection's first bytes. This file is pure; `read` does the IO and
+//! applies the timeouts.
 
-mod first_line;
+mod read;
 pub mod sni;
 
-pub use first_line::{FirstLine, HiddenRequest};
+pub use read::{Detection, HEAD_START, detect_protocol, read_client_hello, wait_for_data};
+
+use crate::http1::is_token;
 
 /// The HTTP/2 connection preface (RFC 9113 §3.4).
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -66,9 +68,10 @@ pub fn may_forward(bytes: &[u8]) -> bool {
 /// request line than the sidecar does, so anything that begins like a method counts as HTTP.
 pub fn guess_incomplete(bytes: &[u8]) -> DetectedProtocol {
     let begins = |first: &u8| first.is_ascii_uppercase() || is_line_end(*first);
-    match bytes.first().is_some_and(begins) {
-        true => DetectedProtocol::Http1,
-        false => DetectedProtocol::Opaque,
+    if bytes.first().is_some_and(begins) {
+        DetectedProtocol::Http1
+    } else {
+        DetectedProtocol::Opaque
     }
 }
 
@@ -105,22 +108,19 @@ fn detect_http1(bytes: &[u8]) -> Option<DetectedProtocol> {
         }
         // Requests to a forward proxy carry a full URL, which may exceed the limit.
         let is_absolute_form = is_uppercase && bytes[end + 1..].starts_with(b"http://");
-        return (bytes.len() > MAX_REQUEST_LINE).then_some(match is_absolute_form {
-            true => DetectedProtocol::Http1,
-            false => DetectedProtocol::Opaque,
+        return (bytes.len() > MAX_REQUEST_LINE).then_some(if is_absolute_form {
+            DetectedProtocol::Http1
+        } else {
+            DetectedProtocol::Opaque
         });
     };
     let line = bytes[..line].trim_ascii_end();
     let last = line.rsplit(|byte| matches!(byte, b' ' | b'\t')).next();
-    match last.is_some_and(|version| version.starts_with(b"HTTP/")) {
-        true => Some(DetectedProtocol::Http1),
-        false => Some(DetectedProtocol::Opaque),
+    if last.is_some_and(|version| version.starts_with(b"HTTP/")) {
+        Some(DetectedProtocol::Http1)
+    } else {
+        Some(DetectedProtocol::Opaque)
     }
-}
-
-/// `tchar` of RFC 9110 §5.6.2.
-fn is_token(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte)
 }
 
 fn is_line_end(byte: u8) -> bool {

@@ -4,12 +4,14 @@
 //! Modules are listed leaves first, and a module uses only those above it. This crate does not
 //! depend on Raft, the model or the admin API.
 
+pub mod backoff;
+pub mod rate_limit;
 pub mod supervise;
 pub mod config;
 pub mod telemetry;
 pub mod drain;
 pub mod files;
-pub mod dns_upstream;
+pub mod dns_client;
 pub mod control_plane;
 mod serialize;
 pub mod matcher;
@@ -21,14 +23,13 @@ pub mod access_log;
 pub mod recorder;
 pub mod identity;
 pub mod net;
-pub mod detect;
 pub mod http1;
 pub mod policy;
 pub mod tls;
 pub mod transport;
 pub mod balance;
 pub mod tcp;
-pub mod detect_io;
+pub mod detect;
 pub mod http;
 pub mod shared;
 pub mod router;

@@ -16,10 +16,10 @@ pub use uid_map::UidMap;
 
 use crate::metrics::Direction;
 use crate::net;
+use crate::rate_limit::LogThrottle;
 use crate::router::{RESOLVE_TIMEOUT, Router};
 use crate::shared::{WorkerContext, accept_all};
 use crate::snapshot::{Locality, Resolution};
-use crate::telemetry::LogThrottle;
 use listeners::BindingCache;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};

@@ -4,12 +4,13 @@
 mod join;
 
 use super::bootstrap::JoinMethod;
-use super::credentials::{CredentialError, Credentials};
+use super::credentials::Credentials;
 use super::issue::{self, JoinFailure};
 use super::key::{KeyError, PrivateKey};
 use super::requested_id::{requested_id, validate_identity};
 use super::store::{IdentityStore, StoreError};
-use crate::control_plane::{Backoff, Controllers};
+use crate::backoff::Backoff;
+use crate::control_plane::Controllers;
 use crate::snapshot::Snapshot;
 use crate::supervise::Tasks;
 use rustls::pki_types::CertificateDer;
@@ -24,13 +25,13 @@ use xds_api::mesh_version::MeshVersion;
 
 /// Backoff between renewal attempts. A due certificate has hours left, and an election takes a
 /// second.
-const RENEW_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+const RENEW_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 /// Backoff without a valid certificate, while the workload is waiting for one.
-const JOIN_BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+const JOIN_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 /// Bounds a sleep, because timers stop while a host is suspended but certificates still expire.
 const MAX_SLEEP: Duration = Duration::from_secs(30);
 /// Backoff between attempts to persist a certificate, mostly for a full disk.
-const STORE_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+const STORE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 /// How long to wait for the disk before using a new certificate anyway.
 const STORE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -163,9 +164,9 @@ pub fn start(
         snapshots,
         rejected_version: MeshVersion::default(),
         throttled_until: Instant::now(),
-        throttle: Backoff::new(RENEW_BACKOFF.0, RENEW_BACKOFF.1),
+        throttle: RENEW_BACKOFF,
         store_retry_at: None,
-        store_backoff: Backoff::new(STORE_BACKOFF.0, STORE_BACKOFF.1),
+        store_backoff: STORE_BACKOFF,
         store_task: None,
         stopping: tasks.stopping(),
     };
@@ -254,9 +255,10 @@ impl Renewer {
     /// Backs off if a new certificate is already due, as happens when the host's clock is ahead.
     /// The controllers store a record of every issuance.
     fn throttle_if_due(&mut self, renewed: &Credentials) {
-        match renewed.renew_at > now() {
-            true => self.throttle.reset(),
-            false => self.throttled_until = Instant::now() + self.throttle.next_delay(),
+        if renewed.renew_at > now() {
+            self.throttle.reset();
+        } else {
+            self.throttled_until = Instant::now() + self.throttle.next_delay();
         }
     }
 
@@ -341,18 +343,15 @@ impl Renewer {
                 self.install(changed).await
             }
             Err(error) => {
-                self.log_rejected_roots(&error);
+                let error = &error as &dyn std::error::Error;
+                warn!(
+                    error,
+                    "cannot use the new trust roots; keeping the previous ones"
+                );
                 self.rejected_version = update.version;
                 Arc::clone(current)
             }
         }
-    }
-
-    fn log_rejected_roots(&self, error: &CredentialError) {
-        warn!(
-            error = error as &dyn std::error::Error,
-            "cannot use the new trust roots; keeping the previous ones"
-        );
     }
 
     /// Retries renewal at all controllers. If the certificate has expired, falls back to joining
@@ -362,8 +361,8 @@ impl Renewer {
         // All attempts use one key. If a response is lost, the newer certificate on record is for
         // this key, and does not look like another holder's.
         let key = PrivateKey::generate()?;
-        let mut backoff = Backoff::new(RENEW_BACKOFF.0, RENEW_BACKOFF.1);
-        let mut expired_backoff = Backoff::new(JOIN_BACKOFF.0, JOIN_BACKOFF.1);
+        let mut backoff = RENEW_BACKOFF;
+        let mut expired_backoff = JOIN_BACKOFF;
         loop {
             let is_expired = now() >= current.not_after;
             let (mut rejection, mut unauthenticated) = (None, false);
@@ -401,15 +400,15 @@ impl Renewer {
                     return Ok(joined);
                 }
             }
-            match is_rejected {
+            if is_rejected {
                 // A rejection may clear with time (a restored revocation, a clock fix), but not
                 // with fast retries.
-                true => {
-                    self.wait_for_new_token(self.settings.join_method.token().ok())
-                        .await
-                }
-                false if is_expired => tokio::time::sleep(expired_backoff.next_delay()).await,
-                false => tokio::time::sleep(backoff.next_delay()).await,
+                let token = self.settings.join_method.token().ok();
+                self.wait_for_new_token(token).await;
+            } else if is_expired {
+                tokio::time::sleep(expired_backoff.next_delay()).await;
+            } else {
+                tokio::time::sleep(backoff.next_delay()).await;
             }
         }
     }

@@ -2,12 +2,11 @@
 
 use super::port::PortView;
 use super::request::InboundCaller;
-use crate::detect::{FirstLine, HiddenRequest};
 use crate::http::Failure;
 use crate::record::{Reason, RecordKind};
 use crate::recorder::Recorder;
 use crate::snapshot::Protocol;
-use crate::tcp::Stream;
+use crate::tcp::{FirstLine, HiddenRequest, Stream};
 use std::io;
 
 /// The reason why a connection does not reach the application.

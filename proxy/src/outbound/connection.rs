@@ -4,8 +4,7 @@
 use super::Outbound;
 use super::listeners::{Binding, BoundListener};
 use crate::balance::hash;
-use crate::detect::DetectedProtocol;
-use crate::detect_io::{HEAD_START, detect_protocol, read_client_hello};
+use crate::detect::{DetectedProtocol, HEAD_START, detect_protocol, read_client_hello};
 use crate::filter::ClientIp;
 use crate::http::{Body, Failure, Handler, ResponseStyle, strip_hop_by_hop, strip_xfcc};
 use crate::metrics::Direction;

@@ -2,11 +2,11 @@
 
 use super::Outbound;
 use super::listeners::BoundListener;
-use crate::detect::FirstLine;
+
 use crate::http::{Failure, reject_connection};
 use crate::recorder::Recorder;
 use crate::router::{Client, OpaqueError, UpstreamConnection};
-use crate::tcp::{Stream, relay};
+use crate::tcp::{FirstLine, Stream, relay};
 use crate::telemetry::describe;
 use std::future::pending;
 

@@ -2,8 +2,9 @@
 
 use super::advertise::{routable_controller, update_address};
 use super::build_instance;
+use crate::backoff::Backoff;
 use crate::config::{Config, HostPort};
-use crate::control_plane::{Backoff, ChannelError, Controllers, connect};
+use crate::control_plane::{ChannelError, Controllers, call_with_timeout, connect};
 use crate::health::{Health, PortHealth};
 use crate::identity::{Credentials, Identity};
 use crate::net;
@@ -15,13 +16,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 use tonic::transport::Channel;
-use tonic::{Code, Status};
+use tonic::{Code, Response, Status};
 use tracing::{debug, info, warn};
 use xds_api::maille::v1::registration_client::RegistrationClient;
 use xds_api::maille::v1::{Mesh, RegisterRequest, RenewRequest, WithdrawRequest};
 
 /// Backoff between attempts. It starts short, because a leader election takes about a second.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 /// Timeout of one RPC. A write waits for a Raft commit and, without a leader, for an election.
 const RPC_TIMEOUT: Duration = Duration::from_secs(5);
 /// A lease duration outside these bounds is considered an error, and is clamped.
@@ -120,14 +121,7 @@ pub fn start(
         connection: None,
         controller_ip: None,
     };
-    let stopping = tasks.stopping();
-    tasks.spawn_vital("registration", async move {
-        let mut running = Box::pin(lease.run(withdrawals));
-        tokio::select! {
-            () = stopping.cancelled() => {}
-            () = &mut running => {}
-        }
-    });
+    tasks.spawn_vital_until_stopped("registration", lease.run(withdrawals));
     Registration {
         registered: receiver,
         state,
@@ -186,7 +180,7 @@ struct LeaseTask {
 
 impl LeaseTask {
     async fn run(mut self, mut withdrawals: mpsc::Receiver<oneshot::Sender<()>>) {
-        let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
+        let mut backoff = BACKOFF;
         let mut next = LeaseAction::Register;
         let mut at = Instant::now();
         loop {
@@ -247,9 +241,10 @@ impl LeaseTask {
                 "cannot register the workload's current state; retrying"
             );
         }
-        match self.committed && !expired {
-            true => LeaseAction::Renew,
-            false => LeaseAction::Register,
+        if self.committed && !expired {
+            LeaseAction::Renew
+        } else {
+            LeaseAction::Register
         }
     }
 
@@ -300,7 +295,7 @@ impl LeaseTask {
         };
         // A shutdown before the response must still withdraw the workload.
         self.registered.send_replace(true);
-        let response = with_timeout(client.register(request)).await?.into_inner();
+        let response = call(client.register(request)).await?;
         self.committed = true;
         if health.values().all(|health| *health == Health::Healthy) {
             self.registered_healthy.send_replace(true);
@@ -328,7 +323,7 @@ impl LeaseTask {
         if self.refresh_address() {
             return self.register().await;
         }
-        let response = with_timeout(client.renew(request)).await?.into_inner();
+        let response = call(client.renew(request)).await?;
         self.update_controllers(&response.controllers);
         debug!(
             lease_seconds = response.lease_seconds,
@@ -354,12 +349,12 @@ impl LeaseTask {
             generation: self.generation,
             sequence: 0,
         };
-        let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
+        let mut backoff = BACKOFF;
         while !done.is_closed() {
             request.sequence = self.next_sequence();
             let attempt = async {
                 let mut client = self.client().await?;
-                with_timeout(client.withdraw(request.clone())).await
+                call(client.withdraw(request.clone())).await
             };
             let outcome = tokio::select! {
                 () = done.closed() => break,
@@ -445,8 +440,7 @@ async fn wait_for_policy(snapshots: &mut Option<watch::Receiver<Arc<Snapshot>>>)
     }
 }
 
-async fn with_timeout<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, RpcError> {
-    let result = timeout(RPC_TIMEOUT, call).await;
-    let result = result.unwrap_or_else(|_| Err(Status::deadline_exceeded("the request timed out")));
+async fn call<T>(rpc: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, RpcError> {
+    let result = call_with_timeout(RPC_TIMEOUT, rpc).await;
     result.map_err(RpcError::Status)
 }

@@ -6,7 +6,8 @@ use super::attempt::{Attempt, AttemptLimits, ReplayableRequest, is_success, send
 use super::clusters::{ClusterBalancer, TriedEndpoints};
 use super::destination::{BoundBackend, Destination};
 use super::endpoint::EndpointClient;
-use super::retry_policy::{backoff, is_retriable_grpc_status, should_retry};
+use super::retry_policy::{is_retriable_grpc_status, should_retry};
+use crate::backoff::Backoff;
 use crate::balance::EndpointLease;
 use crate::http::{Body, ConnectionAuth, ExchangeError, Failure, grpc_status, is_grpc};
 use crate::record::Record;
@@ -72,6 +73,7 @@ impl Sender<'_> {
         let mut tried = TriedEndpoints::new();
         let mut retries = 0;
         let mut permit = None;
+        let mut backoff = Backoff::new(policy.backoff_base, policy.backoff_max);
         let mut request = original.request();
         loop {
             let limits = AttemptLimits {
@@ -110,7 +112,7 @@ impl Sender<'_> {
             // Do this before the backoff, or the old attempt would keep reading the body and
             // overflow the buffer.
             request = original.request();
-            tokio::time::sleep(backoff(policy, retries, rand::random())).await;
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 

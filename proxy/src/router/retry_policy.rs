@@ -1,9 +1,8 @@
-//! Retry conditions and backoff. No IO.
+//! Retry conditions. No IO.
 
 use crate::http::{Failure, grpc_status};
 use crate::snapshot::{RetryOn, RetryPolicy};
 use http::{Response, StatusCode};
-use std::time::Duration;
 
 /// Returns whether the policy retries this response or failure.
 pub(super) fn should_retry<B>(policy: &RetryPolicy, result: &Result<Response<B>, Failure>) -> bool {
@@ -58,21 +57,11 @@ pub(super) fn is_gateway_error(status: StatusCode) -> bool {
     matches!(status.as_u16(), 502..=504)
 }
 
-/// Returns the exponential backoff with full jitter before a retry. `retry` starts at 1, and
-/// `random` is from 0 to 1.
-pub(super) fn backoff(policy: &RetryPolicy, retry: u32, random: f64) -> Duration {
-    let range = policy
-        .backoff_base
-        .saturating_mul(1_u32.checked_shl(retry - 1).unwrap_or(u32::MAX));
-    range
-        .min(policy.backoff_max.max(policy.backoff_base))
-        .mul_f64(random.clamp(0.0, 1.0))
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use std::time::Duration;
 
     fn policy(on: RetryOn) -> RetryPolicy {
         RetryPolicy {
@@ -132,15 +121,5 @@ mod tests {
         check(|on| &mut on.connect_failure, &[9]);
         check(|on| &mut on.reset, &[10]);
         check(|on| &mut on.refused_stream, &[11]);
-    }
-
-    #[test]
-    fn backoff_doubles_up_to_its_maximum() {
-        let policy = policy(RetryOn::default());
-        let delays: Vec<_> = [1, 2, 3, 4, 5, 40]
-            .map(|retry| backoff(&policy, retry, 1.0).as_millis())
-            .into();
-        assert_eq!(delays, [25, 50, 100, 200, 250, 250]);
-        assert_eq!(backoff(&policy, 3, 0.5).as_millis(), 50);
     }
 }
