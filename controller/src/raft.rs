@@ -4,40 +4,19 @@
 //! Only this module names openraft. Raft, its log and its RPCs run on a dedicated runtime, so that
 //! a burst of handshakes elsewhere cannot cause an election.
 
-mod addresses;
+mod storage;
+mod transport;
+mod membership;
+mod leadership;
+mod recovery;
 mod consensus;
-mod issuance_archive;
 mod peer_queries;
-mod clock;
-mod divergence;
-mod check_quorum;
 mod core;
-mod discovery;
-mod bootstrap;
-mod match_index;
-mod maintenance;
-mod decommission;
-mod feature_level;
-mod fencing;
-mod log_store;
-mod state_machine;
-mod members;
-mod static_members;
-mod network;
-mod payload;
 mod propose;
 mod read;
-mod recover;
-mod replacement;
-mod restore;
-mod disk_pressure;
-mod service;
 mod settings;
 mod status;
-mod fast_failover;
-mod compaction;
 mod types;
-mod wire;
 
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -57,16 +36,17 @@ use crate::supervise::Stage;
 use crate::tls::{AcceptLimits, accept};
 
 use self::core::{RaftNode, Stores};
-use match_index::MatchIndexes;
-use network::{LocalIdentity, Network, PeerConnections};
 use propose::{QUEUE_CAPACITY, QueuedProposal};
+use recovery::match_index::MatchIndexes;
+use transport::network::{LocalIdentity, Network, PeerConnections};
+use transport::service;
 
 pub use self::core::Leadership;
-pub use clock::system_clock;
-pub use members::MembershipError;
+pub use leadership::clock::system_clock;
+pub use membership::members::MembershipError;
 pub use read::{Consistency, StateRead};
-pub use recover::RecoverySource;
-pub use restore::{RestoreSummary, SavedSnapshot, restore};
+pub use recovery::recover::RecoverySource;
+pub use recovery::restore::{RestoreSummary, SavedSnapshot, restore};
 pub use settings::{AdvertisedAddresses, OpenLog, OpenLogFn, RaftSettings, Timing};
 pub use status::{MemberStatus, RaftStatus};
 pub use types::NodeId;

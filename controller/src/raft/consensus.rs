@@ -8,7 +8,8 @@ use tokio::time::Instant;
 use xds_api::maille::v1 as proto;
 
 use super::propose::{LeaderError, WRITE_TIMEOUT};
-use super::{Consistency, Raft, issuance_archive};
+use super::storage::issuance_archive;
+use super::{Consistency, Raft};
 use crate::consensus::{Consensus, ConsensusError, LeaderConsensus, PeerQueries, PeerResponses};
 use crate::model::{ApplyResult, Command, IssuanceRecord, Proposal, State};
 

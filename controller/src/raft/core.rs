@@ -9,11 +9,11 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::{Notify, watch};
 
 use super::RaftError;
-use super::divergence::DivergenceCheck;
-use super::log_store::LogStore;
-use super::network::{ChannelKind, Network};
+use super::recovery::divergence::DivergenceCheck;
 use super::settings::RaftSettings;
-use super::state_machine::StateMachine;
+use super::storage::log_store::LogStore;
+use super::storage::state_machine::StateMachine;
+use super::transport::network::{ChannelKind, Network};
 use super::types::{Membership, NodeId, Peer, Types};
 use crate::model::State;
 use crate::store::StoreError;

@@ -9,7 +9,7 @@ use xds_api::maille::v1 as proto;
 
 use super::Raft;
 use super::core::RaftNode;
-use super::network::with_timeout;
+use super::transport::network::with_timeout;
 use super::types::NodeId;
 use crate::consensus::PeerResponses;
 use crate::model::Command;

@@ -15,11 +15,12 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use xds_api::maille::v1 as proto;
 
-use super::clock::LeaderClock;
 use super::core::RaftNode;
-use super::network::with_timeout;
+use super::leadership::clock::LeaderClock;
+use super::storage::payload;
+use super::transport::network::with_timeout;
 use super::types::NodeId;
-use super::{RETRY_DELAY, Raft, payload};
+use super::{RETRY_DELAY, Raft};
 use crate::consensus::ConsensusError;
 use crate::model::limits::MAX_WRITE_BYTES;
 use crate::model::{ApplyResult, Command, Proposal};

@@ -8,10 +8,10 @@ use openraft::errors::{LinearizableReadError, RaftError};
 use tokio::time::Instant;
 use xds_api::maille::v1 as proto;
 
-use super::check_quorum::{NO_QUORUM, current_vote};
 use super::core::RaftNode;
-use super::network::with_timeout;
+use super::leadership::check_quorum::{NO_QUORUM, current_vote};
 use super::propose::LeaderError;
+use super::transport::network::with_timeout;
 use super::types::NodeId;
 use super::{RETRY_DELAY, Raft};
 use crate::consensus::ConsensusError;

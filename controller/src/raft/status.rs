@@ -6,7 +6,7 @@ use openraft::Instant;
 
 use super::Raft;
 use super::core::RaftNode;
-use super::network::with_timeout;
+use super::transport::network::with_timeout;
 use super::types::NodeId;
 use crate::consensus::ConsensusError;
 use crate::model::Member;

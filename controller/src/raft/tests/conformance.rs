@@ -8,8 +8,8 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use tempfile::TempDir;
 use tokio::sync::watch;
 
-use crate::raft::log_store::LogStore;
-use crate::raft::state_machine::StateMachine;
+use crate::raft::storage::log_store::LogStore;
+use crate::raft::storage::state_machine::StateMachine;
 use crate::raft::types::Types;
 use crate::store::commit_hint::CommitHint;
 use crate::store::directory::DirectoryId;

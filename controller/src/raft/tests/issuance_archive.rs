@@ -6,7 +6,7 @@ use prost::Message;
 use super::cluster::{NAMES, TestCluster, wait_until, write_until_compacted};
 use crate::model::command::{Issue, IssueCertificate};
 use crate::model::{Command, IssuanceRecord};
-use crate::raft::issuance_archive::RECORD_BYTES;
+use crate::raft::storage::issuance_archive::RECORD_BYTES;
 use crate::raft::{Raft, system_clock};
 use crate::store::table::Table;
 

@@ -16,10 +16,10 @@ use super::cluster::{
 };
 use crate::model::codec::sha256;
 use crate::model::{Command, Member, Proposal, TokenPurpose, TokenRecord};
-use crate::raft::members::{MAX_TARGET_SILENCE, change_membership};
-use crate::raft::network::ChannelKind;
+use crate::raft::membership::members::{MAX_TARGET_SILENCE, change_membership};
 use crate::raft::status::acked_within;
-use crate::raft::wire::LeaderRequest;
+use crate::raft::transport::network::ChannelKind;
+use crate::raft::transport::wire::LeaderRequest;
 use crate::raft::{MembershipError, Raft};
 use crate::store::directory::DataDirectory;
 use crate::store::file_system::Disk;

@@ -7,7 +7,7 @@ use futures_util::{StreamExt, stream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::cluster::{TEST_TIMEOUT, TestCluster};
-use crate::raft::service::server;
+use crate::raft::transport::service::server;
 
 /// The HTTP/2 client preface, followed by an empty SETTINGS frame.
 const H2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::cluster::{NAMES, TEST_TIMEOUT, TestCluster, has_service, wait_until, write_service};
 use crate::raft::Consistency;
-use crate::raft::check_quorum::current_vote;
+use crate::raft::leadership::check_quorum::current_vote;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_controller_reads_writes_made_through_another() {

@@ -13,10 +13,10 @@ use super::cluster::{
 };
 use crate::model::State;
 use crate::peer_ca::{AdminCertificateSpec, AdminGrant, ClusterSecrets, init};
-use crate::raft::check_quorum::current_vote;
+use crate::raft::leadership::check_quorum::current_vote;
 use crate::raft::restore;
+use crate::raft::transport::wire::encode_snapshot;
 use crate::raft::types::{SnapshotMeta, StoredMembership, from_stored_vote, log_id};
-use crate::raft::wire::encode_snapshot;
 use crate::store::file_system::tests::FullDiskFs;
 use crate::store::log::Position;
 use crate::store::snapshot::inspect;

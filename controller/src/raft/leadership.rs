@@ -1,0 +1,7 @@
+//! Leadership: gaining it, confirming it, giving it up, and the leader's periodic duties.
+
+pub(super) mod fast_failover;
+pub(super) mod check_quorum;
+pub(super) mod clock;
+pub(super) mod maintenance;
+pub(super) mod disk_pressure;

@@ -1,0 +1,97 @@
+//! Detects divergence between the replicas' states.
+//!
+//! Each controller periodically computes a digest of its state. The schedule follows committed
+//! time, so all do so at the same entry. Followers compare their digest with the leader's, because
+//! diverged replicas would otherwise serve different configuration unnoticed. Divergence is only
+//! reported: neither side can know which one is wrong.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use bytes::Bytes;
+use xds_api::maille::v1 as proto;
+
+use crate::model::State;
+use crate::raft::Raft;
+
+/// A digest takes about as long to compute as a snapshot takes to encode.
+const DIGEST_INTERVAL_MILLIS: u64 = 10 * 60 * 1000;
+
+/// Returns whether a digest is due when committed time (Unix ms) moves from `before` to `after`.
+pub(in crate::raft) const fn is_due(before: u64, after: u64) -> bool {
+    before / DIGEST_INTERVAL_MILLIS != after / DIGEST_INTERVAL_MILLIS
+}
+
+/// The latest local digest and the result of comparing it.
+#[derive(Debug, Default)]
+pub(in crate::raft) struct DivergenceCheck {
+    /// The state to digest next.
+    pending: Mutex<Option<Arc<State>>>,
+    digest: Mutex<Option<proto::Digest>>,
+    diverged: AtomicBool,
+}
+
+fn lock<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
+    value.lock().expect("lock is only held to copy")
+}
+
+impl DivergenceCheck {
+    /// Schedules a digest of `state`. Replaces a pending one, as log replay would queue hundreds.
+    pub(in crate::raft) fn schedule(&self, state: Arc<State>) {
+        *lock(&self.pending) = Some(state);
+    }
+
+    /// Computes the pending digest on a blocking thread.
+    pub(in crate::raft) async fn compute_digest(&self) {
+        let Some(state) = lock(&self.pending).take() else {
+            return;
+        };
+        let task = tokio::task::spawn_blocking(move || proto::Digest {
+            entry: state.log_index(),
+            sha256: Bytes::copy_from_slice(&state.digest()),
+        });
+        if let Ok(digest) = task.await {
+            *lock(&self.digest) = Some(digest);
+        }
+    }
+
+    /// Returns the latest digest, if any.
+    pub(in crate::raft) fn digest(&self) -> Option<proto::Digest> {
+        lock(&self.digest).clone()
+    }
+
+    /// Compares the latest digest with the leader's, if both are for the same entry.
+    pub(super) fn compare(&self, leader: &proto::HelloResponse) {
+        let (Some(local), Some(remote)) = (self.digest(), &leader.digest) else {
+            return;
+        };
+        if local.entry != remote.entry {
+            return;
+        }
+        let diverged = local != *remote;
+        let was_diverged = self.diverged.swap(diverged, Ordering::Relaxed);
+        if diverged && !was_diverged {
+            tracing::error!(
+                entry = local.entry,
+                leader = leader.name,
+                "this controller's state has diverged from the leader's at the same log index, so \
+                 their clients may receive different configuration; see \
+                 docs/guides/backup-and-restore.md"
+            );
+        }
+    }
+}
+
+impl Raft {
+    /// Returns this controller's latest digest.
+    pub fn state_digest(&self) -> Option<proto::Digest> {
+        self.core()?.comparison.digest()
+    }
+
+    /// Returns whether this controller is a follower whose state differs from the leader's.
+    pub fn has_diverged(&self) -> bool {
+        let core = self.core();
+        let diverged = core.is_some_and(|core| core.comparison.diverged.load(Ordering::Relaxed));
+        diverged && !*self.0.is_leader.borrow()
+    }
+}

@@ -1,0 +1,7 @@
+//! Raft's persistent state: the log, the state machine and the issuance archive.
+
+pub(super) mod log_store;
+pub(super) mod state_machine;
+pub(super) mod payload;
+pub(super) mod compaction;
+pub(super) mod issuance_archive;

@@ -1,0 +1,433 @@
+//! The Raft transport's client side. Entries, heartbeats, snapshots and other RPCs each use their
+//! own connection, to avoid head-of-line blocking.
+
+use std::collections::HashMap;
+use std::future::Future;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{Stream, StreamExt};
+use openraft::alias::SnapshotOf;
+use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use rustls::pki_types::ServerName;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Request, Response, Status};
+use xds_api::maille::v1 as proto;
+use xds_api::maille::v1::peer_client::PeerClient;
+
+use super::addresses::AddressBook;
+use super::wire::{self, WireError};
+use crate::peer_ca::SERVER_NAME;
+use crate::raft::storage::state_machine::SnapshotData;
+use crate::raft::types::{NodeId, Peer, Types, Vote};
+use crate::store::snapshot::SnapshotFile;
+use crate::tls::Connector;
+
+/// Fits a batch of entries, or one entry of the maximum size, plus framing.
+pub(super) const MAX_MESSAGE_SIZE: usize = 24 << 20;
+/// Snapshot bytes per message.
+const SNAPSHOT_CHUNK_SIZE: usize = 1 << 20;
+/// HTTP/2 keepalive. An unreachable peer is dropped after the interval plus the timeout.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Delay before reconnecting: much shorter than an election, but not a busy loop.
+const RECONNECT_DELAY: Duration = Duration::from_millis(100);
+/// Initial backoff for a peer with no disk space for a snapshot. It doubles up to the maximum,
+/// because the peer receives as much as fits before each rejection.
+const DISK_FULL_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_DISK_FULL_BACKOFF: Duration = Duration::from_secs(30);
+/// HTTP/2 flow-control window, large enough not to throttle replication at high latency.
+const WINDOW_SIZE: u32 = 8 << 20;
+
+/// The kind of traffic that a connection carries.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(in crate::raft) enum ChannelKind {
+    Entries,
+    Heartbeats,
+    Snapshots,
+    Control,
+}
+
+/// This node's identity in peer RPCs.
+#[derive(Debug, Clone)]
+pub(in crate::raft) struct LocalIdentity {
+    pub(in crate::raft) cluster: String,
+    pub(in crate::raft) node: NodeId,
+    pub(in crate::raft) directory: String,
+}
+
+impl LocalIdentity {
+    pub(in crate::raft) fn envelope(&self, to: NodeId, directory: &str) -> proto::Envelope {
+        proto::Envelope {
+            cluster_id: self.cluster.clone(),
+            from_node: self.node,
+            to_node: to,
+            to_directory: directory.to_owned(),
+            from_directory: self.directory.clone(),
+            format: wire::FORMAT,
+        }
+    }
+}
+
+/// Connections to all peers. Cheap to clone. Connects lazily and reconnects after a failure.
+#[derive(Debug, Clone)]
+pub(in crate::raft) struct PeerConnections {
+    connector: Connector,
+    addresses: Arc<Mutex<AddressBook>>,
+    pub(in crate::raft) channels: Arc<Mutex<HashMap<(String, ChannelKind), Channel>>>,
+}
+
+impl PeerConnections {
+    pub(in crate::raft) fn new(tls: Arc<rustls::ClientConfig>) -> Self {
+        let name = ServerName::try_from(SERVER_NAME).expect("the server name is a valid DNS name");
+        Self {
+            connector: Connector::new(tls, name),
+            addresses: Arc::default(),
+            channels: Arc::default(),
+        }
+    }
+
+    /// Returns a client for `address`. Must be called in the runtime that should drive the
+    /// connection.
+    pub(in crate::raft) fn client(
+        &self,
+        address: &str,
+        kind: ChannelKind,
+    ) -> Result<PeerClient<Channel>, String> {
+        let key = (address.to_owned(), kind);
+        let mut channels = self.channels.lock().expect("lock is only held for lookups");
+        let channel = match channels.get(&key) {
+            Some(channel) => channel.clone(),
+            None => {
+                let channel = self.connect(address)?;
+                channels.insert(key, channel.clone());
+                channel
+            }
+        };
+        Ok(PeerClient::new(channel)
+            .max_decoding_message_size(MAX_MESSAGE_SIZE)
+            .max_encoding_message_size(MAX_MESSAGE_SIZE))
+    }
+
+    /// Returns the client for a member's current address. Must be called like `client`.
+    pub(in crate::raft) fn member_client(
+        &self,
+        peer: &Peer,
+        kind: ChannelKind,
+    ) -> Result<PeerClient<Channel>, String> {
+        let address = self.addresses().address_of(peer);
+        self.client(&address, kind)
+    }
+
+    /// Locks the members' addresses.
+    pub(in crate::raft) fn addresses(&self) -> MutexGuard<'_, AddressBook> {
+        self.addresses
+            .lock()
+            .expect("lock is only held for lookups")
+    }
+
+    /// Closes the connections to addresses that no member has.
+    pub(super) fn close_unused(&self) {
+        let used = self.addresses().current();
+        let mut channels = self.channels.lock().expect("lock is only held for lookups");
+        channels.retain(|(address, _), _| used.contains(address));
+    }
+
+    fn connect(&self, address: &str) -> Result<Channel, String> {
+        let endpoint = Endpoint::from_shared(format!("http://{address}"))
+            .map_err(|e| format!("`{address}` is not a valid address: {e}"))?;
+        let endpoint = endpoint
+            .tcp_nodelay(true)
+            .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
+            .keep_alive_timeout(KEEPALIVE_TIMEOUT)
+            .keep_alive_while_idle(true)
+            .initial_stream_window_size(WINDOW_SIZE)
+            .initial_connection_window_size(WINDOW_SIZE);
+        Ok(endpoint.connect_with_connector_lazy(self.connector.clone()))
+    }
+}
+
+/// Awaits an RPC with an overall timeout. tonic's timeout starts only once connected, and RPCs to
+/// an unresponsive host wait for a connection one after another.
+pub(in crate::raft) async fn with_timeout<T>(
+    timeout: Duration,
+    call: impl Future<Output = Result<Response<T>, Status>>,
+) -> Result<T, Status> {
+    match tokio::time::timeout(timeout, call).await {
+        Ok(response) => response.map(Response::into_inner),
+        Err(_) => Err(Status::deadline_exceeded(format!(
+            "no response within {timeout:?}"
+        ))),
+    }
+}
+
+/// Creates openraft's per-peer clients.
+#[derive(Debug, Clone)]
+pub(in crate::raft) struct Network {
+    pub(in crate::raft) connections: PeerConnections,
+    pub(in crate::raft) local: LocalIdentity,
+}
+
+/// openraft's client for one peer.
+#[derive(Debug)]
+pub(in crate::raft) struct PeerNetwork {
+    network: Network,
+    target: NodeId,
+    peer: Peer,
+    kind: ChannelKind,
+    /// The current backoff after the peer rejects a snapshot for lack of disk space.
+    disk_full_backoff: Duration,
+}
+
+impl RaftNetworkFactory<Types> for Network {
+    type Network = PeerNetwork;
+
+    async fn new_client(&mut self, target: NodeId, node: &Peer) -> PeerNetwork {
+        self.client(target, node, ChannelKind::Entries)
+    }
+
+    async fn new_heartbeat_client(&mut self, target: NodeId, node: &Peer) -> PeerNetwork {
+        self.client(target, node, ChannelKind::Heartbeats)
+    }
+
+    async fn new_snapshot_client(&mut self, target: NodeId, node: &Peer) -> PeerNetwork {
+        self.client(target, node, ChannelKind::Snapshots)
+    }
+}
+
+impl Network {
+    fn client(&self, target: NodeId, peer: &Peer, kind: ChannelKind) -> PeerNetwork {
+        PeerNetwork {
+            network: self.clone(),
+            target,
+            peer: peer.clone(),
+            kind,
+            disk_full_backoff: DISK_FULL_BACKOFF,
+        }
+    }
+}
+
+impl PeerNetwork {
+    fn client(&self, kind: ChannelKind) -> Result<PeerClient<Channel>, RPCError<Types>> {
+        let client = self.network.connections.member_client(&self.peer, kind);
+        client.map_err(|text| RPCError::Unreachable(Unreachable::from_string(text)))
+    }
+
+    /// Returns the envelope that identifies the sender and the recipient.
+    fn envelope(&self) -> proto::Envelope {
+        let local = &self.network.local;
+        local.envelope(self.target, &self.peer.directory)
+    }
+
+    fn message(&self, payload: bytes::Bytes) -> proto::RaftMessage {
+        proto::RaftMessage {
+            envelope: Some(self.envelope()),
+            payload,
+        }
+    }
+
+    fn request(&self, payload: bytes::Bytes, option: &RPCOption) -> Request<proto::RaftMessage> {
+        let mut request = Request::new(self.message(payload));
+        request.set_timeout(option.soft_ttl());
+        request
+    }
+}
+
+/// Maps a status so that openraft backs off from an unreachable peer and retries other errors at
+/// once.
+fn to_rpc_error(status: Status) -> RPCError<Types> {
+    match status.code() {
+        Code::Unavailable | Code::FailedPrecondition => {
+            RPCError::Unreachable(Unreachable::new(&status))
+        }
+        _ => RPCError::Network(NetworkError::new(&status)),
+    }
+}
+
+fn decode_error(error: WireError) -> RPCError<Types> {
+    RPCError::Network(NetworkError::new(&error))
+}
+
+impl RaftNetworkV2<Types> for PeerNetwork {
+    type SnapshotData = SnapshotData;
+
+    async fn append_entries(
+        &mut self,
+        rpc: AppendEntriesRequest<Types>,
+        option: RPCOption,
+    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+        let mut responses = self
+            .stream_append(Box::pin(stream::once(async { rpc })), option)
+            .await?;
+        match responses.next().await {
+            Some(response) => Ok(response?.into()),
+            None => Err(RPCError::Network(NetworkError::from_string(
+                "the peer closed the stream without a response",
+            ))),
+        }
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        _option: RPCOption,
+    ) -> BoxFuture<
+        's,
+        Result<BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>, RPCError<Types>>,
+    >
+    where
+        S: Stream<Item = AppendEntriesRequest<Types>> + openraft::OptionalSend + Unpin + 'static,
+    {
+        let mut first = Some(self.envelope());
+        // Only the first message of a stream carries the envelope.
+        let messages = input.map(move |request| proto::RaftMessage {
+            envelope: first.take(),
+            payload: wire::encode_append(request),
+        });
+        Box::pin(async move {
+            let mut client = self.client(self.kind)?;
+            let responses = match client.append(messages).await {
+                Ok(responses) => responses.into_inner(),
+                Err(status) => {
+                    // openraft backs off when it produces the next message, but a failed connect
+                    // never polls for one.
+                    tokio::time::sleep(RECONNECT_DELAY).await;
+                    return Err(to_rpc_error(status));
+                }
+            };
+            let responses = responses.map(|message| {
+                let message = message.map_err(to_rpc_error)?;
+                wire::decode_append_response(message.payload).map_err(decode_error)
+            });
+            Ok(responses.boxed())
+        })
+    }
+
+    async fn vote(
+        &mut self,
+        rpc: VoteRequest<Types>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        let request = self.request(wire::encode_vote(&rpc), &option);
+        let response = self
+            .client(ChannelKind::Control)?
+            .vote(request)
+            .await
+            .map_err(to_rpc_error)?;
+        wire::decode_vote_response(response.into_inner().payload).map_err(decode_error)
+    }
+
+    async fn pre_vote(
+        &mut self,
+        rpc: VoteRequest<Types>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        let request = self.request(wire::encode_vote(&rpc), &option);
+        let response = self
+            .client(ChannelKind::Control)?
+            .pre_vote(request)
+            .await
+            .map_err(to_rpc_error)?;
+        wire::decode_vote_response(response.into_inner().payload).map_err(decode_error)
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: SnapshotOf<Types, SnapshotData>,
+        cancel: impl Future<Output = ReplicationClosed> + openraft::OptionalSend + 'static,
+        option: RPCOption,
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        let SnapshotData::Published(file) = snapshot.snapshot else {
+            let text = "cannot send an unverified snapshot";
+            return Err(StreamingError::Network(NetworkError::from_string(text)));
+        };
+        let first = proto::SnapshotPart {
+            envelope: Some(self.envelope()),
+            header: wire::encode_snapshot(&vote, &snapshot.meta),
+            data: bytes::Bytes::new(),
+        };
+        let parts = stream::once(async { first }).chain(snapshot_chunks(file));
+        let mut client = self.client(ChannelKind::Snapshots)?;
+        let mut request = Request::new(parts);
+        request.set_timeout(option.soft_ttl());
+        let backoff = &mut self.disk_full_backoff;
+        let sending = async {
+            let response = client.install_snapshot(request).await;
+            match &response {
+                Err(status) if status.code() == Code::ResourceExhausted => {
+                    tokio::time::sleep(*backoff).await;
+                    *backoff = (*backoff * 2).min(MAX_DISK_FULL_BACKOFF);
+                }
+                _ => *backoff = DISK_FULL_BACKOFF,
+            }
+            response
+        };
+        tokio::select! {
+            closed = cancel => Err(StreamingError::Closed(closed)),
+            response = sending => {
+                let response = response.map_err(to_rpc_error)?;
+                Ok(wire::decode_snapshot_response(response.into_inner().payload).map_err(decode_error)?)
+            }
+        }
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        rpc: TransferLeaderRequest<Types>,
+        option: RPCOption,
+    ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
+        let request = self.request(wire::encode_transfer(&rpc), &option);
+        let response = self
+            .client(ChannelKind::Control)?
+            .transfer_leader(request)
+            .await
+            .map_err(to_rpc_error)?;
+        wire::decode_transfer_response(response.into_inner().payload).map_err(decode_error)
+    }
+
+    fn backoff(&self) -> Option<Backoff> {
+        None
+    }
+}
+
+/// Streams the file in chunks. A read error truncates the stream, which the receiver's checksums
+/// then reject.
+pub(super) fn snapshot_chunks(
+    file: SnapshotFile,
+) -> impl Stream<Item = proto::SnapshotPart> + Send + 'static {
+    stream::unfold((file, 0u64), |(file, offset)| async move {
+        let reader = file.clone();
+        let read =
+            tokio::task::spawn_blocking(move || reader.read_raw(offset, SNAPSHOT_CHUNK_SIZE)).await;
+        let data = match read {
+            Ok(Ok(data)) if !data.is_empty() => data,
+            Ok(Ok(_)) => return None,
+            Ok(Err(error)) => {
+                tracing::error!(
+                    error = error.full_text(),
+                    "cannot read a snapshot to send to a peer"
+                );
+                return None;
+            }
+            Err(error) => {
+                tracing::error!(%error, "reading a snapshot was interrupted");
+                return None;
+            }
+        };
+        let next = offset + data.len() as u64;
+        let part = proto::SnapshotPart {
+            envelope: None,
+            header: bytes::Bytes::new(),
+            data,
+        };
+        Some((part, (file, next)))
+    })
+}
