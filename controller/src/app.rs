@@ -1,32 +1,19 @@
 //! The controller process: its command line, and the wiring of all components in startup order.
 
-mod arguments;
+mod cli;
+mod start;
 mod clients;
-mod commands;
-mod consensus;
 mod controller;
 mod partition;
 mod shutdown;
-mod raft_options;
-mod failure;
 mod gauges;
-mod hardening;
-mod inspect;
 mod convergence;
 mod loads;
-mod mesh_port;
-mod secrets;
-mod components;
-mod ports;
 mod preview;
 mod readiness;
 mod reads;
-mod recover;
-mod restore;
 mod signals;
 mod rebalance;
-mod webhook;
-mod inject;
 
 use std::error::Error;
 use std::path::Path;
@@ -35,9 +22,10 @@ use std::process::ExitCode;
 use clap::Parser;
 use xds_api::stderr;
 
-use arguments::Arguments;
-pub use failure::{AppError, EXIT_CODES};
-pub use raft_options::RaftOptions;
+use cli::arguments::Arguments;
+use cli::commands;
+pub use cli::failure::{AppError, EXIT_CODES};
+pub use start::raft_options::RaftOptions;
 
 /// Runs the command line and returns the exit code.
 pub fn main() -> ExitCode {

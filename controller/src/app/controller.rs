@@ -7,13 +7,14 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tonic::service::Routes;
 use tracing::{error, info, warn};
 
-use super::components::AppContext;
-use super::consensus;
 use super::gauges::StateGauges;
-use super::ports::Ports;
 use super::shutdown::GracefulShutdown;
 use super::signals::Signals;
-use super::{AppError, RaftOptions, hardening, mesh_port, rebalance, secrets, signals, webhook};
+use super::start::components::AppContext;
+use super::start::consensus;
+use super::start::ports::Ports;
+use super::start::{hardening, mesh_port, secrets, webhook};
+use super::{AppError, RaftOptions, rebalance, signals};
 use crate::audit::Audit;
 use crate::config::Config;
 use crate::health::{self, Readiness};

@@ -5,8 +5,9 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use super::controller::check_trust_domain;
-use super::{AppError, consensus, hardening};
+use crate::app::AppError;
+use crate::app::controller::check_trust_domain;
+use crate::app::start::{consensus, hardening};
 use crate::config::Config;
 use crate::identity::{self, Keyring};
 use crate::model::State;
@@ -14,7 +15,7 @@ use crate::peer_ca::ClusterSecrets;
 
 const STDIN_PATH: &str = "-";
 
-pub(super) fn restore(config: &Config, snapshot: &Path) -> Result<(), AppError> {
+pub(in crate::app) fn restore(config: &Config, snapshot: &Path) -> Result<(), AppError> {
     hardening::apply();
     check_user(&config.secrets, rustix::process::geteuid().as_raw())?;
     if snapshot != Path::new(STDIN_PATH) {

@@ -28,7 +28,7 @@ const HTTP2_LIMITS: Http2Limits = Http2Limits {
 };
 
 /// Serves until the stage stops, at which point the streams close themselves.
-pub(super) fn serve(
+pub(in crate::app) fn serve(
     stage: &Stage,
     listener: TcpListener,
     tls: Arc<ServerConfig>,

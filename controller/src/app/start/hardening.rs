@@ -7,7 +7,7 @@ use rustix::process::{
 use tracing::warn;
 
 /// Applies the hardening. A failure is logged and does not prevent startup.
-pub(super) fn apply() {
+pub(in crate::app) fn apply() {
     // The Raft log holds token hashes and encrypted keys, so only this user may read it.
     umask(Mode::RWXG | Mode::RWXO);
     let zero = Rlimit {

@@ -5,9 +5,9 @@ use std::net::IpAddr;
 use kube::Client;
 use tokio::net::TcpListener;
 
-use super::AppError;
 use super::components::AppContext;
 use crate::admission::{AdmissionMetrics, AdmissionServer, Injector};
+use crate::app::AppError;
 use crate::config::Config;
 use crate::identity::ServerTls;
 use crate::k8s::{self, NamespaceCache, ResourcePolicies};
@@ -17,7 +17,7 @@ use crate::supervise::Stage;
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 
 /// Creates the injector, or returns `None` if this controller does not serve the webhook.
-pub(super) fn injector(config: &Config) -> Result<Option<Injector>, AppError> {
+pub(in crate::app) fn injector(config: &Config) -> Result<Option<Injector>, AppError> {
     let Some(mut injection) = config.injection.clone() else {
         return Ok(None);
     };
@@ -42,7 +42,7 @@ fn resolvers(text: &str) -> Vec<IpAddr> {
 }
 
 impl AppContext {
-    pub(super) fn webhook(
+    pub(in crate::app) fn webhook(
         &self,
         stage: &Stage,
         client: &Client,

@@ -6,23 +6,23 @@ use std::net::{Ipv4Addr, SocketAddr};
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use tokio::net::TcpListener;
 
-use super::AppError;
+use crate::app::AppError;
 use crate::config::Config;
 
 /// The listen backlog, which absorbs bursts of connections.
 const BACKLOG: i32 = 1024;
 
 /// The bound listeners.
-pub(super) struct Ports {
-    pub(super) xds: TcpListener,
-    pub(super) peers: std::net::TcpListener,
-    pub(super) admin: TcpListener,
-    pub(super) health: TcpListener,
-    pub(super) webhook: Option<TcpListener>,
+pub(in crate::app) struct Ports {
+    pub(in crate::app) xds: TcpListener,
+    pub(in crate::app) peers: std::net::TcpListener,
+    pub(in crate::app) admin: TcpListener,
+    pub(in crate::app) health: TcpListener,
+    pub(in crate::app) webhook: Option<TcpListener>,
 }
 
 impl Ports {
-    pub(super) fn bind_all(config: &Config) -> Result<Self, AppError> {
+    pub(in crate::app) fn bind_all(config: &Config) -> Result<Self, AppError> {
         let listen = &config.listen;
         let webhook = config.webhook.as_ref();
         Ok(Self {

@@ -10,7 +10,7 @@ use tonic::Status;
 use tracing::error;
 use xds_api::maille::v1::{LoadsRequest, LoadsResponse, Preview, Proxy};
 
-use super::{AppError, RaftOptions};
+use crate::app::{AppError, RaftOptions};
 use crate::config::Config;
 use crate::consensus::LocalClients;
 use crate::health::Readiness;
@@ -30,8 +30,8 @@ const EXIT_REFUSED: i32 = 3;
 const EXIT_VITAL_PART: i32 = 4;
 
 /// A running Raft node with its peer TLS identity.
-pub(super) struct StartedRaft {
-    pub(super) raft: Raft,
+pub(in crate::app) struct StartedRaft {
+    pub(in crate::app) raft: Raft,
     pub(super) peer_tls: PeerTls,
 }
 
@@ -62,7 +62,7 @@ impl StartedRaft {
     }
 }
 
-pub(super) async fn start(
+pub(in crate::app) async fn start(
     supervisor: &mut Supervisor,
     config: &Config,
     options: RaftOptions,
@@ -81,7 +81,7 @@ pub(super) async fn start(
     Ok(StartedRaft { raft, peer_tls })
 }
 
-pub(super) fn open_directory(
+pub(in crate::app) fn open_directory(
     path: &Path,
     secrets: &ClusterSecrets,
 ) -> Result<DataDirectory, AppError> {
@@ -99,7 +99,7 @@ pub(super) fn open_directory(
     }
 }
 
-pub(super) fn settings(
+pub(in crate::app) fn settings(
     config: &Config,
     options: RaftOptions,
     secrets: &ClusterSecrets,
@@ -175,7 +175,7 @@ fn directory_error(source: StoreError) -> AppError {
     }
 }
 
-pub(super) fn start_error(failure: RaftError) -> AppError {
+pub(in crate::app) fn start_error(failure: RaftError) -> AppError {
     match failure {
         RaftError::Store(source) => directory_error(source),
         RaftError::Rejected(_) => AppError::Refused {

@@ -7,14 +7,14 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 /// Maille's control plane: a Raft cluster that stores the mesh configuration, issues certificates
 /// from an encrypted CA key, and serves xDS
 #[derive(Debug, Parser)]
-#[command(name = "maille-controller", version, after_help = super::EXIT_CODES)]
-pub(super) struct Arguments {
+#[command(name = "maille-controller", version, after_help = crate::app::EXIT_CODES)]
+pub(in crate::app) struct Arguments {
     #[command(subcommand)]
-    pub(super) command: Command,
+    pub(in crate::app) command: Command,
 }
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Command {
+pub(in crate::app) enum Command {
     /// Run a controller
     ///
     /// The controller runs until SIGTERM or SIGINT, and transfers leadership before it exits. A
@@ -67,27 +67,27 @@ pub(super) enum Command {
 }
 
 #[derive(Debug, Args)]
-pub(super) struct ConfigArgs {
+pub(in crate::app) struct ConfigArgs {
     /// Configuration file
     #[arg(long, value_name = "FILE")]
-    pub(super) config: PathBuf,
+    pub(in crate::app) config: PathBuf,
 }
 
 #[derive(Debug, Args)]
-pub(super) struct Init {
+pub(in crate::app) struct Init {
     /// Directory to create for the secrets: the peer CA and the key-encryption key
     #[arg(long, value_name = "DIR")]
-    pub(super) secrets: PathBuf,
+    pub(in crate::app) secrets: PathBuf,
     /// SPIFFE trust domain of the mesh; it is part of every identity and cannot be changed later
     #[arg(long, value_name = "DOMAIN")]
-    pub(super) trust_domain: String,
+    pub(in crate::app) trust_domain: String,
     /// Store the secrets and the administrator certificate in Kubernetes (run this in a pod)
     ///
     /// They are stored as the Secrets `maille-secrets` and `maille-admin` in the pod's namespace.
     /// The first controller to start creates them. Each controller then writes the secrets to its
     /// own directory, replacing its earlier copy.
     #[arg(long)]
-    pub(super) kubernetes: bool,
+    pub(in crate::app) kubernetes: bool,
     /// Directory to create for the administrator's client.crt, client.key, ca.crt and endpoints;
     /// use it with `maille --admin DIR`
     #[arg(
@@ -98,7 +98,7 @@ pub(super) struct Init {
     )]
     pub(super) admin_dir: Option<PathBuf>,
     #[command(flatten)]
-    pub(super) admin: Admin,
+    pub(in crate::app) admin: Admin,
     /// Reuse the key-encryption key from this secrets directory, to restore that cluster's snapshot
     ///
     /// The root key in the snapshot cannot be decrypted without it. On Kubernetes, too, create the
@@ -109,35 +109,35 @@ pub(super) struct Init {
 }
 
 #[derive(Debug, Args)]
-pub(super) struct AdminCertificate {
+pub(in crate::app) struct AdminCertificate {
     /// Secrets directory of the cluster
     #[arg(long, value_name = "DIR")]
-    pub(super) secrets: PathBuf,
+    pub(in crate::app) secrets: PathBuf,
     /// Directory to create for the administrator's client.crt, client.key, ca.crt and endpoints;
     /// use it with `maille --admin DIR`
     #[arg(long, value_name = "DIR")]
     pub(super) admin_dir: PathBuf,
     #[command(flatten)]
-    pub(super) admin: Admin,
+    pub(in crate::app) admin: Admin,
     /// Role of the certificate: `viewer` can read, `editor` can also write mesh objects and create
     /// workload join tokens, and `admin` can do everything
     #[arg(long, value_name = "ROLE", default_value = "admin")]
     pub(super) role: RoleName,
     /// Limit the role to this namespace; can be repeated. Not allowed with the role `admin`
     #[arg(long, value_name = "NAMESPACE")]
-    pub(super) namespace: Vec<String>,
+    pub(in crate::app) namespace: Vec<String>,
 }
 
 /// A role, as it is typed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(super) enum RoleName {
+pub(in crate::app) enum RoleName {
     Viewer,
     Editor,
     Admin,
 }
 
 #[derive(Debug, Args)]
-pub(super) struct Admin {
+pub(in crate::app) struct Admin {
     /// Administrator name, recorded with every write
     #[arg(long, value_name = "NAME", default_value = "admin")]
     pub(super) admin_name: String,
@@ -147,20 +147,20 @@ pub(super) struct Admin {
 }
 
 #[derive(Debug, Args)]
-pub(super) struct Restore {
+pub(in crate::app) struct Restore {
     /// Configuration file of the new cluster; its dataDir must be empty or not exist
     #[arg(long, value_name = "FILE")]
-    pub(super) config: PathBuf,
+    pub(in crate::app) config: PathBuf,
     /// Snapshot file from `maille snapshot save`, or `-` for standard input
     #[arg(long, value_name = "FILE")]
-    pub(super) snapshot: PathBuf,
+    pub(in crate::app) snapshot: PathBuf,
 }
 
 #[derive(Debug, Args)]
-pub(super) struct Recover {
+pub(in crate::app) struct Recover {
     /// Configuration file of the controller
     #[arg(long, value_name = "FILE")]
-    pub(super) config: PathBuf,
+    pub(in crate::app) config: PathBuf,
     /// Perform the recovery instead of only printing the plan. The data directories of the other
     /// members can never rejoin the mesh afterwards
     #[arg(long)]
@@ -168,7 +168,7 @@ pub(super) struct Recover {
 }
 
 #[derive(Debug, Subcommand)]
-pub(super) enum SnapshotCommand {
+pub(in crate::app) enum SnapshotCommand {
     /// Verify a snapshot file and print a summary of its contents
     Inspect {
         /// Snapshot file
@@ -180,7 +180,7 @@ pub(super) enum SnapshotCommand {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(super) enum Output {
+pub(in crate::app) enum Output {
     /// Human-readable table
     Table,
     /// Machine-readable JSON

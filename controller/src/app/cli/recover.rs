@@ -8,8 +8,9 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 
-use super::controller::check_trust_domain;
-use super::{AppError, RaftOptions, consensus, hardening};
+use crate::app::controller::check_trust_domain;
+use crate::app::start::{consensus, hardening};
+use crate::app::{AppError, RaftOptions};
 use crate::config::Config;
 use crate::model::{Kind, State};
 use crate::peer_ca::{ClusterSecrets, PeerTls};
@@ -17,7 +18,7 @@ use crate::raft::RecoverySource;
 use crate::store::log;
 
 /// Describes the recovery, performs it if `yes` is set, and returns the text to print.
-pub(super) fn recover(config: &Config, yes: bool) -> Result<String, AppError> {
+pub(in crate::app) fn recover(config: &Config, yes: bool) -> Result<String, AppError> {
     hardening::apply();
     check_owner(&config.data_dir)?;
     let secrets = ClusterSecrets::load(&config.secrets)?;

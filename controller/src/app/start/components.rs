@@ -7,15 +7,15 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use xds_api::maille::v1::registration_server::RegistrationServer;
 
-use super::clients::ClusterClients;
 use super::consensus::StartedRaft;
-use super::gauges::AlertGauges;
-use super::reads::RaftReader;
-use super::{AppError, partition, readiness};
 use crate::admin::{
     self, AdminBackends, AdminListeners, AdminService, AdminServices, Authenticator,
     ClientStatusService, MeshObjects, RaftClusterBackend,
 };
+use crate::app::clients::ClusterClients;
+use crate::app::gauges::AlertGauges;
+use crate::app::reads::RaftReader;
+use crate::app::{AppError, partition, readiness};
 use crate::audit::Audit;
 use crate::config::Config;
 use crate::consensus::Consensus;
@@ -29,19 +29,19 @@ use crate::telemetry::Metrics;
 use crate::xds::{LoadReportService, XdsServer};
 
 /// The dependencies shared by all components.
-pub(super) struct AppContext {
-    pub(super) config: Config,
-    pub(super) metrics: Metrics,
-    pub(super) ready: Readiness,
-    pub(super) node: StartedRaft,
+pub(in crate::app) struct AppContext {
+    pub(in crate::app) config: Config,
+    pub(in crate::app) metrics: Metrics,
+    pub(in crate::app) ready: Readiness,
+    pub(in crate::app) node: StartedRaft,
     /// The same cluster, for components that do not depend on Raft.
-    pub(super) consensus: Arc<dyn Consensus>,
-    pub(super) kubernetes: Option<kube::Client>,
+    pub(in crate::app) consensus: Arc<dyn Consensus>,
+    pub(in crate::app) kubernetes: Option<kube::Client>,
 }
 
 impl AppContext {
     /// Starts the CA, which supplies `tls` with the mesh's roots and this controller's certificate.
-    pub(super) fn authority(&self, stage: &Stage, kek: Kek, tls: &ServerTls) -> Authority {
+    pub(in crate::app) fn authority(&self, stage: &Stage, kek: Kek, tls: &ServerTls) -> Authority {
         let authority = Authority::start(
             stage,
             authority_settings(&self.config, self.kubernetes.clone()),
@@ -54,7 +54,7 @@ impl AppContext {
     }
 
     /// Starts the readiness checks. Returns a watch of whether this controller is partitioned.
-    pub(super) fn watch_readiness(
+    pub(in crate::app) fn watch_readiness(
         &self,
         stage: &Stage,
         authority: &Authority,
@@ -72,7 +72,7 @@ impl AppContext {
         partitioned
     }
 
-    pub(super) fn registration(
+    pub(in crate::app) fn registration(
         &self,
         stage: &Stage,
     ) -> (Leases, RegistrationServer<RegistrationService>) {
@@ -88,7 +88,7 @@ impl AppContext {
     }
 
     /// Starts the xDS server, and lets peers query its clients and renew `leases`.
-    pub(super) fn xds(
+    pub(in crate::app) fn xds(
         &self,
         stage: &Stage,
         authority: &Authority,
@@ -115,7 +115,11 @@ impl AppContext {
     }
 
     /// The clients of all controllers.
-    pub(super) fn clients(&self, xds: XdsServer, loads: LoadReportService) -> Arc<ClusterClients> {
+    pub(in crate::app) fn clients(
+        &self,
+        xds: XdsServer,
+        loads: LoadReportService,
+    ) -> Arc<ClusterClients> {
         Arc::new(ClusterClients::new(
             xds,
             loads,
@@ -126,7 +130,7 @@ impl AppContext {
     }
 
     /// Creates the sync from Kubernetes into the mesh.
-    pub(super) fn observer(
+    pub(in crate::app) fn observer(
         &self,
         client: &kube::Client,
         clients: Arc<ClusterClients>,
@@ -136,7 +140,7 @@ impl AppContext {
         K8sSyncer::new(client.clone(), log, clients, &self.config.name, metrics)
     }
 
-    pub(super) async fn admin(
+    pub(in crate::app) async fn admin(
         &self,
         stage: &Stage,
         port: TcpListener,

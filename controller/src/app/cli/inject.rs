@@ -3,12 +3,12 @@
 
 use std::io::Write;
 
-use super::AppError;
 use super::arguments::ConfigArgs;
 use crate::admission::{InjectFileError, InjectionReport, Injector, inject_file, uninject_file};
+use crate::app::AppError;
 use crate::config::InjectionConfig;
 
-pub(super) fn inject(arguments: &ConfigArgs) -> Result<(), AppError> {
+pub(in crate::app) fn inject(arguments: &ConfigArgs) -> Result<(), AppError> {
     let (trust_domain, injection) = InjectionConfig::load(&arguments.config)?;
     let injector = Injector::new(&injection, &trust_domain).map_err(AppError::Injection)?;
     filter(|text| inject_file(text, &injector))

@@ -4,12 +4,13 @@
 use tracing::info;
 use xds_api::join_token::JoinToken;
 
-use super::{AppError, consensus};
+use super::consensus;
+use crate::app::AppError;
 use crate::config::Config;
 use crate::identity;
 use crate::peer_ca::{self, ClusterSecrets, SecretsError};
 
-pub(super) async fn load_or_fetch(config: &Config) -> Result<ClusterSecrets, AppError> {
+pub(in crate::app) async fn load_or_fetch(config: &Config) -> Result<ClusterSecrets, AppError> {
     let missing = match (
         ClusterSecrets::load(&config.secrets),
         &config.join_token_file,

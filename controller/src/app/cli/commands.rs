@@ -7,15 +7,16 @@ use clap::CommandFactory;
 use tracing::info;
 
 use super::arguments::{self, Arguments, Command, RoleName, SnapshotCommand};
-use super::signals::Signals;
-use super::{AppError, RaftOptions};
-use super::{controller, inject, inspect, recover, restore};
+use super::{inject, inspect, recover, restore};
+use crate::app::controller;
+use crate::app::signals::Signals;
+use crate::app::{AppError, RaftOptions};
 use crate::config::Config;
 use crate::k8s;
 use crate::peer_ca::{self, AdminCertificateSpec, AdminGrant, Role};
 use crate::telemetry::{self, LogFormat};
 
-pub(super) fn dispatch(command: Command) -> Result<(), AppError> {
+pub(in crate::app) fn dispatch(command: Command) -> Result<(), AppError> {
     match command {
         Command::Run(arguments) => run(&arguments.config, RaftOptions::default()),
         Command::Restore(arguments) => {
@@ -44,7 +45,7 @@ pub(super) fn dispatch(command: Command) -> Result<(), AppError> {
     }
 }
 
-pub(super) fn run(config: &Path, options: RaftOptions) -> Result<(), AppError> {
+pub(in crate::app) fn run(config: &Path, options: RaftOptions) -> Result<(), AppError> {
     controller::run(Config::load(config)?, options)
 }
 

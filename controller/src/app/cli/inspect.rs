@@ -7,8 +7,8 @@ use std::path::Path;
 use bytes::Buf;
 use serde::Serialize;
 
-use super::AppError;
 use super::arguments::Output;
+use crate::app::AppError;
 use crate::model::{Kind, State};
 use crate::store::snapshot::SnapshotFile;
 
@@ -32,7 +32,7 @@ struct SnapshotSummary {
     sealed_secrets: Vec<String>,
 }
 
-pub(super) fn inspect(file: &Path, output: Output) -> Result<String, AppError> {
+pub(in crate::app) fn inspect(file: &Path, output: Output) -> Result<String, AppError> {
     let read_error = |source: Box<dyn std::error::Error + Send + Sync>| AppError::Refused {
         action: "read the snapshot",
         source,
