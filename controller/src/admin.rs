@@ -29,13 +29,11 @@ mod unknown_identity;
 mod validate;
 mod view;
 
-pub use backends::{
-    ChunkStream, ClientsBackend, ClusterBackend, NamespaceFilter, NodeFilter, ObjectBackend,
-};
+pub use backends::{ChunkStream, ClusterBackend, ObjectBackend};
 pub use client_status::ClientStatusService;
 pub use cluster::RaftClusterBackend;
 pub use listen::{AdminListeners, AdminServices, serve};
-pub use objects::{MeshObjects, ReadView, StateReader};
+pub use objects::{MeshObjects, StateReader};
 pub use principal::{Authenticator, Principal};
 pub use server::{AdminBackends, AdminService};
 

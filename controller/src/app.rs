@@ -2,18 +2,11 @@
 
 mod cli;
 mod start;
-mod clients;
 mod controller;
-mod partition;
 mod shutdown;
 mod gauges;
-mod convergence;
-mod loads;
-mod preview;
 mod readiness;
-mod reads;
 mod signals;
-mod rebalance;
 
 use std::error::Error;
 use std::path::Path;

@@ -8,11 +8,9 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tonic::Status;
-use xds_api::maille::v1::{LeaseId, LoadsRequest, LoadsResponse, Preview, Proxy};
+use xds_api::maille::v1::LeaseId;
 
-use crate::model::{
-    ApplyResult, Command, IssuanceRecord, Proposal, Rejection, RejectionCode, State,
-};
+use crate::model::{ApplyResult, IssuanceRecord, Proposal, Rejection, RejectionCode, State};
 
 /// A failed write or read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -70,44 +68,6 @@ pub trait LeaderConsensus: Consensus {
 pub trait LeaseSink: fmt::Debug + Send + Sync + 'static {
     /// Renews the known leases and returns the unknown ones.
     fn renew(&self, leases: &[LeaseId]) -> Vec<LeaseId>;
-}
-
-/// This controller's xDS clients, as queried by its peers.
-pub trait LocalClients: fmt::Debug + Send + Sync + 'static {
-    /// Lists the clients that have a stream at this controller.
-    fn proxies(&self) -> Vec<Proxy>;
-
-    /// Returns the number of streams.
-    fn streams(&self) -> usize;
-
-    /// Returns whether clients can reach this controller. None is routed here before it is first
-    /// ready.
-    fn is_serving(&self) -> bool;
-
-    /// Previews what a command would send to the clients, at this mesh index or later.
-    fn preview(&self, command: Command, index: u64) -> BoxFuture<'static, Result<Preview, Status>>;
-
-    /// Returns the clients' load reports.
-    fn loads(&self, request: &LoadsRequest) -> Result<LoadsResponse, Status>;
-}
-
-/// The response of each peer, by controller name.
-pub type PeerResponses<T> = Vec<(String, Result<T, Status>)>;
-
-/// Queries to the other controllers, for data that is not in the log.
-pub trait PeerQueries: fmt::Debug + Send + Sync + 'static {
-    /// Lists the clients of each peer. A peer that does not respond within a second yields an
-    /// error.
-    fn proxies(&self) -> BoxFuture<'static, PeerResponses<Vec<Proxy>>>;
-
-    /// Returns the stream count of each peer that serves clients and responds within a second.
-    fn streams(&self) -> BoxFuture<'static, Vec<u64>>;
-
-    /// Previews what a command would send to the clients of each peer.
-    fn preview(&self, command: Command, index: u64) -> BoxFuture<'static, PeerResponses<Preview>>;
-
-    /// Returns the load reports of each peer.
-    fn loads(&self, request: LoadsRequest) -> BoxFuture<'static, PeerResponses<LoadsResponse>>;
 }
 
 impl From<ConsensusError> for Status {

@@ -49,6 +49,7 @@ mod watch;
 pub use access_review::AccessReviewer;
 pub use cache::NamespaceCache;
 pub use client::{K8sClientError, connect};
+pub use kube::Client;
 pub use reconcile::{ROOTS_CONFIG_MAP, start_reconcilers};
 pub use replicas::{ControllerStatefulSet, DesiredReplicas};
 pub use resource_policy::{ResourcePolicies, ResourcePolicy};

@@ -26,5 +26,6 @@ pub mod registration;
 pub mod k8s;
 pub mod admission;
 pub mod xds;
+pub mod fleet;
 pub mod admin;
 pub mod app;

@@ -10,7 +10,6 @@ mod membership;
 mod leadership;
 mod recovery;
 mod consensus;
-mod peer_queries;
 mod core;
 mod propose;
 mod read;
@@ -26,7 +25,7 @@ use tokio::runtime::{Handle, Runtime};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-use crate::consensus::{ConsensusError, LeaseSink, LocalClients};
+use crate::consensus::{ConsensusError, LeaseSink};
 use crate::model::State;
 use crate::peer_ca::PeerTls;
 use crate::store::StoreError;
@@ -49,6 +48,7 @@ pub use recovery::recover::RecoverySource;
 pub use recovery::restore::{RestoreSummary, SavedSnapshot, restore};
 pub use settings::{AdvertisedAddresses, OpenLog, OpenLogFn, RaftSettings, Timing};
 pub use status::{MemberStatus, RaftStatus};
+pub use transport::link::{PeerLink, PeerQueryHandler};
 pub use types::NodeId;
 
 /// Worker threads for Raft, its RPCs and its TLS.
@@ -109,7 +109,7 @@ struct Inner {
     proposals: mpsc::Sender<QueuedProposal>,
     queue: Mutex<Option<mpsc::Receiver<QueuedProposal>>>,
     leases: OnceLock<Arc<dyn LeaseSink>>,
-    clients: OnceLock<Arc<dyn LocalClients>>,
+    queries: OnceLock<Arc<dyn PeerQueryHandler>>,
     /// A description of what bootstrap is waiting for.
     waiting_for: watch::Sender<String>,
     /// Whether this controller believes that it is a learner waiting for promotion.
@@ -151,7 +151,7 @@ impl Raft {
         let raft = Self(Arc::new(Inner {
             settings,
             directory,
-            connections: PeerConnections::new(tls.client.clone()),
+            connections: PeerConnections::new(tls.client.clone(), runtime.handle().clone()),
             handle: runtime.handle().clone(),
             runtime: Mutex::new(Some(runtime)),
             stage: stage.clone(),
@@ -163,7 +163,7 @@ impl Raft {
             proposals,
             queue: Mutex::new(Some(queue)),
             leases: OnceLock::new(),
-            clients: OnceLock::new(),
+            queries: OnceLock::new(),
             waiting_for: watch::Sender::new("the store to open".into()),
             is_catching_up: watch::Sender::new(true),
             match_indexes: MatchIndexes::default(),
@@ -226,10 +226,10 @@ impl Raft {
         }
     }
 
-    /// Sets the source of the xDS clients reported to peers. Later calls are ignored.
-    pub fn set_client_source(&self, source: Arc<dyn LocalClients>) {
-        if self.0.clients.set(source).is_err() {
-            tracing::warn!("a source of xDS clients is already registered");
+    /// Sets the handler for peers' queries that do not concern Raft. Later calls are ignored.
+    pub fn set_query_handler(&self, handler: Arc<dyn PeerQueryHandler>) {
+        if self.0.queries.set(handler).is_err() {
+            tracing::warn!("a peer query handler is already registered");
         }
     }
 
@@ -307,12 +307,6 @@ impl Raft {
         })
     }
 
-    /// Runs `work` in the Raft runtime's context, so that this runtime drives new connections.
-    fn in_runtime<T>(&self, work: impl FnOnce() -> T) -> T {
-        let _guard = self.0.handle.enter();
-        work()
-    }
-
     /// Stops the node and closes the store. A leader first transfers leadership, unless `abrupt`.
     pub async fn stop(&self, abrupt: bool) {
         if !abrupt {
@@ -388,4 +382,4 @@ impl Drop for Inner {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

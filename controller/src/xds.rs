@@ -20,6 +20,6 @@ mod loads;
 
 pub use clients::UnhealthyStreams;
 pub use loads::LoadReportService;
-pub use server::{DiscoveryService, ResourceHashes, XdsServer};
+pub use server::{DiscoveryService, NodeFilter, ResourceHashes, XdsServer};
 pub(crate) use translate::native::DEFAULT_TTL_SECONDS;
 pub(crate) use translate::{CONNECT_TIMEOUT, mtls_at};

@@ -12,11 +12,12 @@ use xds_api::envoy::service::status::v3::client_status_discovery_service_server:
 };
 use xds_api::envoy::service::status::v3::{ClientStatusRequest, ClientStatusResponse};
 
-use super::backends::ClientsBackend;
 use super::node_matcher::NodeMatchers;
-use super::{Authenticator, Principal, backends, permissions};
+use super::{Authenticator, Principal, permissions};
+use crate::fleet::ClientsBackend;
 use crate::supervise::Stage;
 use crate::tls::Caller;
+use crate::xds::NodeFilter;
 
 /// The request size limit. A request holds only node matchers.
 const MAX_REQUEST_BYTES: usize = 64 << 10;
@@ -54,7 +55,7 @@ impl ClientStatusService {
     ) -> Result<(ClientStatusResponse, u32), Status> {
         let principal = principal.scoped_to(permissions::VIEW_PROXIES).await?;
         let matchers = NodeMatchers::compile(&request.node_matchers)?;
-        let filter: backends::NodeFilter =
+        let filter: NodeFilter =
             Box::new(move |node| principal.can_view_node(node) && matchers.matches(node));
         let contents = !request.exclude_resource_contents;
         let (config, timed_out) = self.clients.client_status(filter, contents).await?;

@@ -39,13 +39,7 @@ impl RaftClusterBackend {
     /// Returns the locally applied state and its age. These RPCs work without a quorum.
     async fn read_local(&self) -> Result<(ReadState, Arc<State>), Status> {
         let read = self.raft.read(Consistency::Stale).await?;
-        let state = ReadState {
-            index: read.state.mesh().index(),
-            incarnation: read.state.mesh().incarnation(),
-            age_millis: u64::try_from(read.age.as_millis()).unwrap_or(u64::MAX),
-            controller: self.controller.to_string(),
-        };
-        Ok((state, read.state))
+        Ok((read.to_proto(&self.controller), read.state))
     }
 }
 

@@ -6,8 +6,9 @@ use std::time::Duration;
 use tonic::Status;
 use xds_api::maille::v1::{HealthRequest, HealthResponse, StatusResponse};
 
-use super::backends::{ClientsBackend, ClusterBackend};
+use super::backends::ClusterBackend;
 use super::rollouts;
+use crate::fleet::ClientsBackend;
 use crate::identity::{Authority, CaState};
 use crate::model::{Kind, State};
 

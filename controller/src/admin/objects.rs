@@ -1,6 +1,6 @@
 //! The apply, get and delete RPCs for mesh objects.
 
-use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, fmt, sync::Arc};
 
 use futures_util::future::BoxFuture;
 use tonic::{Status, async_trait};
@@ -13,16 +13,9 @@ use super::{
 };
 use crate::{
     consensus::{Consensus, ConsensusError},
-    model::{ApplyResult, State},
+    model::ApplyResult,
+    raft::{Consistency, Raft, StateRead},
 };
-
-/// A state with its staleness.
-#[derive(Clone, Debug)]
-pub struct ReadView {
-    pub state: Arc<State>,
-    /// The time since this controller's last contact with a leader; zero for a confirmed read.
-    pub age: Duration,
-}
 
 /// A source of reads at a requested consistency level.
 pub trait StateReader: fmt::Debug + Send + Sync + 'static {
@@ -30,7 +23,27 @@ pub trait StateReader: fmt::Debug + Send + Sync + 'static {
     fn read(
         &self,
         consistency: api::Consistency,
-    ) -> BoxFuture<'static, Result<ReadView, ConsensusError>>;
+    ) -> BoxFuture<'static, Result<StateRead, ConsensusError>>;
+}
+
+impl StateReader for Raft {
+    fn read(
+        &self,
+        consistency: api::Consistency,
+    ) -> BoxFuture<'static, Result<StateRead, ConsensusError>> {
+        let raft = self.clone();
+        let consistency = match consistency {
+            api::Consistency::Default => Consistency::Default,
+            api::Consistency::Consistent => Consistency::Consistent,
+            api::Consistency::Stale => Consistency::Stale,
+        };
+        Box::pin(async move {
+            if consistency == Consistency::Stale {
+                raft.require_data()?;
+            }
+            raft.read(consistency).await
+        })
+    }
 }
 
 /// The object backend of the admin API.
@@ -141,14 +154,8 @@ impl ObjectBackend for MeshObjects {
         let read = self.reader.read(request.consistency()).await?;
         let mesh = read.state.mesh();
         let objects = view::list(mesh, &request)?;
-        let state = api::ReadState {
-            index: mesh.index(),
-            incarnation: mesh.incarnation(),
-            age_millis: u64::try_from(read.age.as_millis()).unwrap_or(u64::MAX),
-            controller: self.controller.clone(),
-        };
         Ok(api::GetResponse {
-            state: Some(state),
+            state: Some(read.to_proto(&self.controller)),
             objects,
         })
     }

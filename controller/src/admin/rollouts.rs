@@ -9,8 +9,9 @@ use xds_api::maille::v1 as api;
 use xds_api::maille::v1::move_rollout_request::Step;
 
 use super::documents::{self, WritePlan};
-use super::{ClientsBackend, Principal, permissions};
+use super::{Principal, permissions};
 use crate::consensus::{Consensus, rejection_status};
+use crate::fleet::ClientsBackend;
 use crate::model::command::{MoveRollout, RolloutStep, StageObjects, WriteObjects};
 use crate::model::rollout::bucket;
 use crate::model::{ApplyResult, Command, Name, State};

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use tonic::Status;
 use xds_api::maille::v1 as api;
 
+use super::Principal;
 use super::authority::root_view;
-use super::{ClientsBackend, Principal};
 use crate::consensus::rejection_status;
+use crate::fleet::ClientsBackend;
 use crate::identity::{Authority, RootUsage, RotationError, inactive_root, now};
 use crate::model::{Command, RootPhase};
 

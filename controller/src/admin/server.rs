@@ -22,7 +22,7 @@ use xds_api::maille::v1::{
 };
 
 use super::authority::{AuthorityHandler, RecordStream};
-use super::backends::{ChunkStream, ClientsBackend, ClusterBackend, ObjectBackend};
+use super::backends::{ChunkStream, ClusterBackend, ObjectBackend};
 use super::health::HealthHandler;
 use super::permissions::{self, Permission};
 use super::read_batcher::ReadBatcher;
@@ -33,6 +33,7 @@ use super::tokens::TokenHandler;
 use super::unhealthy::UnhealthyServices;
 use super::{Authenticator, Principal, documents, strict_ports, validate, view};
 use crate::consensus::Consensus;
+use crate::fleet::ClientsBackend;
 use crate::identity::Authority;
 use crate::model::kinds::metadata::DEFAULT_NAMESPACE;
 use crate::model::{Kind, Name, ObjectKey};

@@ -23,12 +23,14 @@ use xds_api::maille::v1::*;
 use super::*;
 use crate::consensus::Consensus;
 use crate::consensus::alone::FakeConsensus;
+use crate::fleet::{ClientsBackend, NamespaceFilter};
 use crate::identity::{Authority, AuthoritySettings, CaState, CertifyInput, Keyring, ServerTls};
 use crate::model::{Command, State};
 use crate::peer_ca::{K8sRbac, Kek};
 use crate::pki::{CertificateInfo, P256Key, Validity};
 use crate::supervise::Supervisor;
 use crate::tls::Caller;
+use crate::xds::NodeFilter;
 
 /// Backends that these tests do not exercise.
 #[derive(Debug)]

@@ -14,9 +14,10 @@ use super::start::components::AppContext;
 use super::start::consensus;
 use super::start::ports::Ports;
 use super::start::{hardening, mesh_port, secrets, webhook};
-use super::{AppError, RaftOptions, rebalance, signals};
+use super::{AppError, RaftOptions, signals};
 use crate::audit::Audit;
 use crate::config::Config;
+use crate::fleet::{self, LocalClients};
 use crate::health::{self, Readiness};
 use crate::identity::{IdentityService, ServerTls};
 use crate::k8s;
@@ -147,9 +148,10 @@ async fn start(
 
     let audit = Audit::new(&context.metrics);
     let stage = supervisor.stage("xds");
-    let (xds, loads) = context.xds(&stage, &authority, leases);
+    let clients = context.xds(&stage, &authority, leases);
+    let LocalClients { xds, loads, .. } = &clients.local;
     let slack = config.move_streams_above;
-    rebalance::start(&stage, xds.clone(), raft, slack, partitioned);
+    fleet::start_rebalancing(&stage, xds.clone(), raft, slack, partitioned);
     let identity = IdentityService::server(authority.clone(), config.secrets.clone());
     let others = Routes::new(loads.server()).add_service(identity);
     let services = xds.service(others.add_service(registration));
@@ -163,7 +165,6 @@ async fn start(
         metrics,
         services,
     );
-    let clients = context.clients(xds, loads);
     authority.start_rotation(&stage, Arc::clone(&clients) as _);
 
     if let Some(client) = &context.kubernetes {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tracing::{info, warn};
 
 use crate::config::Config;
-use crate::k8s::{ControllerStatefulSet, DesiredReplicas};
+use crate::k8s::{Client, ControllerStatefulSet, DesiredReplicas};
 use crate::raft::Raft;
 
 /// How long a restarting controller waits for departing ones, which may need its vote to leave.
@@ -21,7 +21,7 @@ pub(super) struct GracefulShutdown {
 }
 
 impl GracefulShutdown {
-    pub(super) fn new(raft: Raft, config: &Config, kubernetes: Option<kube::Client>) -> Self {
+    pub(super) fn new(raft: Raft, config: &Config, kubernetes: Option<Client>) -> Self {
         let client = kubernetes.filter(|_| config.is_pod() && config.peers_are_members);
         Self {
             raft,

@@ -1,4 +1,4 @@
-//! Implements the traits of `crate::agreement` for [`Raft`].
+//! Implements the traits of `crate::consensus` for [`Raft`].
 
 use std::sync::Arc;
 
@@ -10,8 +10,8 @@ use xds_api::maille::v1 as proto;
 use super::propose::{LeaderError, WRITE_TIMEOUT};
 use super::storage::issuance_archive;
 use super::{Consistency, Raft};
-use crate::consensus::{Consensus, ConsensusError, LeaderConsensus, PeerQueries, PeerResponses};
-use crate::model::{ApplyResult, Command, IssuanceRecord, Proposal, State};
+use crate::consensus::{Consensus, ConsensusError, LeaderConsensus};
+use crate::model::{ApplyResult, IssuanceRecord, Proposal, State};
 
 impl LeaderConsensus for Raft {
     fn term(&self) -> watch::Receiver<Option<u64>> {
@@ -73,34 +73,5 @@ impl Consensus for Raft {
             let records = issuance_archive::read_batch(&core, from).await;
             records.map_err(|error| ConsensusError::Unavailable(error.to_string()))
         })
-    }
-}
-
-impl PeerQueries for Raft {
-    fn proxies(&self) -> BoxFuture<'static, PeerResponses<Vec<proto::Proxy>>> {
-        let raft = self.clone();
-        Box::pin(async move { raft.query_clients().await })
-    }
-
-    fn streams(&self) -> BoxFuture<'static, Vec<u64>> {
-        let raft = self.clone();
-        Box::pin(async move { raft.query_stream_counts().await })
-    }
-
-    fn preview(
-        &self,
-        command: Command,
-        index: u64,
-    ) -> BoxFuture<'static, PeerResponses<proto::Preview>> {
-        let raft = self.clone();
-        Box::pin(async move { raft.query_previews(&command, index).await })
-    }
-
-    fn loads(
-        &self,
-        request: proto::LoadsRequest,
-    ) -> BoxFuture<'static, PeerResponses<proto::LoadsResponse>> {
-        let raft = self.clone();
-        Box::pin(async move { raft.query_loads(&request).await })
     }
 }

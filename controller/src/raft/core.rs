@@ -13,7 +13,7 @@ use super::recovery::divergence::DivergenceCheck;
 use super::settings::RaftSettings;
 use super::storage::log_store::LogStore;
 use super::storage::state_machine::StateMachine;
-use super::transport::network::{ChannelKind, Network};
+use super::transport::network::Network;
 use super::types::{Membership, NodeId, Peer, Types};
 use crate::model::State;
 use crate::store::StoreError;
@@ -233,21 +233,9 @@ impl RaftNode {
         is_leader.then_some((metrics.vote.leader_id.term, matched.index))
     }
 
-    /// Returns a client for `node` and the envelope for a request to it.
-    pub(super) fn client_for(
-        &self,
-        node: NodeId,
-    ) -> Option<(
-        xds_api::maille::v1::peer_client::PeerClient<tonic::transport::Channel>,
-        xds_api::maille::v1::Envelope,
-    )> {
-        let peer = self.peer(node)?;
-        let client = self
-            .network
-            .connections
-            .member_client(&peer, ChannelKind::Control)
-            .ok()?;
-        Some((client, self.network.local.envelope(node, &peer.directory)))
+    /// Returns the IDs of all members except this one.
+    pub(super) fn other_members(&self) -> impl Iterator<Item = NodeId> {
+        self.peers().into_keys().filter(|id| *id != self.node)
     }
 }
 

@@ -148,16 +148,16 @@ impl Raft {
         proposal: &Proposal,
         deadline: Instant,
     ) -> Result<ApplyResult, LeaderError> {
-        let Some((mut client, envelope)) = self.in_runtime(|| core.client_for(leader)) else {
+        let Some(mut link) = core.link(leader) else {
             return Err(LeaderError::NotLeader);
         };
         let remaining = deadline.saturating_duration_since(Instant::now());
         let request = proto::ForwardRequest {
-            envelope: Some(envelope),
+            envelope: Some(link.envelope),
             proposal: proposal.encode(),
             timeout_millis: remaining.as_millis() as u32,
         };
-        let outcome = match with_timeout(remaining, client.forward(request)).await {
+        let outcome = match with_timeout(remaining, link.client.forward(request)).await {
             Ok(response) => response.answer,
             Err(status) => return Err(forward_failure(&status)),
         };

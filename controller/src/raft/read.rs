@@ -42,6 +42,18 @@ pub struct StateRead {
     pub age: Duration,
 }
 
+impl StateRead {
+    /// Describes the read for the admin API. `controller` is this controller's name.
+    pub fn to_proto(&self, controller: &str) -> proto::ReadState {
+        proto::ReadState {
+            index: self.state.mesh().index(),
+            incarnation: self.state.mesh().incarnation(),
+            age_millis: u64::try_from(self.age.as_millis()).unwrap_or(u64::MAX),
+            controller: controller.to_owned(),
+        }
+    }
+}
+
 impl Raft {
     /// Reads the state at the given consistency level.
     pub async fn read(&self, consistency: Consistency) -> Result<StateRead, ConsensusError> {
@@ -123,15 +135,15 @@ impl Raft {
         quorum: bool,
         deadline: Instant,
     ) -> Result<u64, LeaderError> {
-        let Some((mut client, envelope)) = self.in_runtime(|| core.client_for(leader)) else {
+        let Some(mut link) = core.link(leader) else {
             return Err(LeaderError::NotLeader);
         };
         let request = proto::ReadIndexRequest {
-            envelope: Some(envelope),
+            envelope: Some(link.envelope),
             quorum,
         };
         let remaining = deadline.saturating_duration_since(Instant::now());
-        let response = with_timeout(remaining, client.read_index(request)).await;
+        let response = with_timeout(remaining, link.client.read_index(request)).await;
         let response = response.map_err(|status| {
             LeaderError::Unavailable(format!(
                 "the request to the leader failed: {}",

@@ -157,14 +157,13 @@ impl Raft {
                 "the leader did not accept the lease renewals: {text}"
             ))
         };
-        let connection = self.in_runtime(|| core.client_for(leader));
-        let (mut client, envelope) =
-            connection.ok_or_else(|| unavailable("it is no longer a member".into()))?;
+        let link = core.link(leader);
+        let mut link = link.ok_or_else(|| unavailable("it is no longer a member".into()))?;
         let request = proto::RenewLeasesRequest {
-            envelope: Some(envelope),
+            envelope: Some(link.envelope),
             leases,
         };
-        let response = with_timeout(RENEWAL_TIMEOUT, client.renew_leases(request))
+        let response = with_timeout(RENEWAL_TIMEOUT, link.client.renew_leases(request))
             .await
             .map_err(|status| unavailable(status.message().to_owned()))?;
         match response.not_leader {

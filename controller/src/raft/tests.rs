@@ -1,9 +1,8 @@
 //! Tests that run in-process clusters over loopback and real TLS.
 
 mod issuance_archive;
-mod peer_queries;
 mod clock;
-mod cluster;
+pub(crate) mod cluster;
 mod divergence;
 mod conformance;
 mod feature_level;

@@ -37,6 +37,7 @@ use xds_api::envoy::service::status::v3::ClientConfig;
 use xds_api::maille::v1::{Preview, Proxy};
 use xds_api::mesh_version::MeshVersion;
 
+pub use self::csds::NodeFilter;
 use self::metrics::XdsMetrics;
 use self::partition::PartitionState;
 use self::query::QueryBroadcaster;
@@ -158,10 +159,10 @@ impl XdsServer {
     /// `filter`, and the number of streams that did not respond. `contents` includes the resources.
     pub async fn client_status(
         &self,
-        filter: impl Fn(&str) -> bool + Send + Sync + 'static,
+        filter: NodeFilter,
         contents: bool,
     ) -> Result<(Vec<ClientConfig>, u32), Status> {
-        csds::client_status(&self.shared, Box::new(filter), contents).await
+        csds::client_status(&self.shared, filter, contents).await
     }
 
     /// Returns the number of open streams.

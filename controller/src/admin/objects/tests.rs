@@ -1,6 +1,8 @@
 //! Tests of the apply, get and delete RPCs.
 #![allow(clippy::unwrap_used)]
 
+use std::time::Duration;
+
 use prost::Message;
 use tonic::Code;
 use xds_api::generated::google::rpc;
@@ -18,8 +20,8 @@ use crate::{
 struct FakeReader(Arc<FakeConsensus>);
 
 impl StateReader for FakeReader {
-    fn read(&self, _: api::Consistency) -> BoxFuture<'static, Result<ReadView, ConsensusError>> {
-        let view = ReadView {
+    fn read(&self, _: api::Consistency) -> BoxFuture<'static, Result<StateRead, ConsensusError>> {
+        let view = StateRead {
             state: self.0.current(),
             age: Duration::from_millis(3),
         };

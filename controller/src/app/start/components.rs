@@ -12,16 +12,15 @@ use crate::admin::{
     self, AdminBackends, AdminListeners, AdminService, AdminServices, Authenticator,
     ClientStatusService, MeshObjects, RaftClusterBackend,
 };
-use crate::app::clients::ClusterClients;
 use crate::app::gauges::AlertGauges;
-use crate::app::reads::RaftReader;
-use crate::app::{AppError, partition, readiness};
+use crate::app::{AppError, readiness};
 use crate::audit::Audit;
 use crate::config::Config;
 use crate::consensus::Consensus;
+use crate::fleet::{self, ClusterClients, LocalClients};
 use crate::health::Readiness;
 use crate::identity::{Authority, AuthoritySettings, Keyring, ServerTls, TokenReviewer};
-use crate::k8s::{AccessReviewer, K8sSyncMetrics, K8sSyncer, K8sTokenReviewer};
+use crate::k8s::{AccessReviewer, Client, K8sSyncMetrics, K8sSyncer, K8sTokenReviewer};
 use crate::peer_ca::{self, K8sRbac, Kek};
 use crate::registration::{Leases, RegistrationService};
 use crate::supervise::Stage;
@@ -36,7 +35,7 @@ pub(in crate::app) struct AppContext {
     pub(in crate::app) node: StartedRaft,
     /// The same cluster, for components that do not depend on Raft.
     pub(in crate::app) consensus: Arc<dyn Consensus>,
-    pub(in crate::app) kubernetes: Option<kube::Client>,
+    pub(in crate::app) kubernetes: Option<Client>,
 }
 
 impl AppContext {
@@ -60,7 +59,7 @@ impl AppContext {
         authority: &Authority,
     ) -> watch::Receiver<bool> {
         let raft = &self.node.raft;
-        let partitioned = partition::watch(stage, raft);
+        let partitioned = fleet::start_partition_detection(stage, raft);
         readiness::watch(
             stage,
             &self.ready,
@@ -93,7 +92,7 @@ impl AppContext {
         stage: &Stage,
         authority: &Authority,
         leases: Leases,
-    ) -> (XdsServer, LoadReportService) {
+    ) -> Arc<ClusterClients> {
         let (config, metrics) = (&self.config, &self.metrics);
         let xds = XdsServer::start(stage, Arc::clone(&self.consensus), &config.name, metrics);
         let alerts = AlertGauges {
@@ -109,30 +108,21 @@ impl AppContext {
             metrics,
         );
         let ready = self.ready.clone();
-        self.node
-            .serve_peer_queries(leases, xds.clone(), loads.clone(), ready);
-        (xds, loads)
-    }
-
-    /// The clients of all controllers.
-    pub(in crate::app) fn clients(
-        &self,
-        xds: XdsServer,
-        loads: LoadReportService,
-    ) -> Arc<ClusterClients> {
-        Arc::new(ClusterClients::new(
-            xds,
-            loads,
-            self.node.raft.clone(),
-            Arc::clone(&self.consensus),
-            &self.config.name,
-        ))
+        let local = LocalClients { xds, loads, ready };
+        let raft = &self.node.raft;
+        raft.set_lease_sink(Arc::new(leases));
+        raft.set_query_handler(Arc::new(local.clone()));
+        Arc::new(ClusterClients {
+            local,
+            raft: raft.clone(),
+            controller: config.name.clone(),
+        })
     }
 
     /// Creates the sync from Kubernetes into the mesh.
     pub(in crate::app) fn observer(
         &self,
-        client: &kube::Client,
+        client: &Client,
         clients: Arc<ClusterClients>,
     ) -> K8sSyncer {
         let log = Arc::new(self.node.raft.clone());
@@ -156,7 +146,7 @@ impl AppContext {
         let backends = AdminBackends {
             objects: Arc::new(MeshObjects::new(
                 Arc::clone(&self.consensus),
-                Arc::new(RaftReader(raft.clone())),
+                Arc::new(raft.clone()),
                 config.name.clone(),
             )),
             cluster: Arc::new(RaftClusterBackend::new(raft.clone(), &config.name)),
@@ -182,7 +172,7 @@ impl AppContext {
     }
 }
 
-fn authority_settings(config: &Config, kubernetes: Option<kube::Client>) -> AuthoritySettings {
+fn authority_settings(config: &Config, kubernetes: Option<Client>) -> AuthoritySettings {
     let accounts =
         kubernetes.map(|client| Arc::new(K8sTokenReviewer::new(client)) as Arc<dyn TokenReviewer>);
     AuthoritySettings {

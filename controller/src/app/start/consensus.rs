@@ -5,25 +5,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
-use tonic::Status;
 use tracing::error;
-use xds_api::maille::v1::{LoadsRequest, LoadsResponse, Preview, Proxy};
 
 use crate::app::{AppError, RaftOptions};
 use crate::config::Config;
-use crate::consensus::LocalClients;
-use crate::health::Readiness;
-use crate::model::Command;
 use crate::peer_ca::{ClusterSecrets, PeerTls};
 use crate::raft::{AdvertisedAddresses, Raft, RaftError, RaftSettings, system_clock};
-use crate::registration::Leases;
 use crate::store::StoreError;
 use crate::store::directory::DataDirectory;
 use crate::store::file_system::Disk;
 use crate::store::log::OnFailure;
 use crate::supervise::Supervisor;
-use crate::xds::{LoadReportService, XdsServer};
 
 /// As documented in `app::EXIT_CODES`.
 const EXIT_REFUSED: i32 = 3;
@@ -45,21 +37,6 @@ struct ForeignDirectory {
     path: PathBuf,
     found: String,
     expected: String,
-}
-
-impl StartedRaft {
-    /// Lets peers query the data that is not in the log.
-    pub(super) fn serve_peer_queries(
-        &self,
-        leases: Leases,
-        xds: XdsServer,
-        loads: LoadReportService,
-        ready: Readiness,
-    ) {
-        self.raft.set_lease_sink(Arc::new(leases));
-        let clients = LocalXdsClients { xds, loads, ready };
-        self.raft.set_client_source(Arc::new(clients));
-    }
 }
 
 pub(in crate::app) async fn start(
@@ -186,37 +163,6 @@ pub(in crate::app) fn start_error(failure: RaftError) -> AppError {
             part: "Raft",
             source: Box::new(failure),
         },
-    }
-}
-
-/// This controller's xDS clients, as exposed to its peers.
-#[derive(Debug)]
-struct LocalXdsClients {
-    xds: XdsServer,
-    loads: LoadReportService,
-    ready: Readiness,
-}
-
-impl LocalClients for LocalXdsClients {
-    fn proxies(&self) -> Vec<Proxy> {
-        self.xds.proxies()
-    }
-
-    fn streams(&self) -> usize {
-        self.xds.streams()
-    }
-
-    fn is_serving(&self) -> bool {
-        self.ready.is_serving()
-    }
-
-    fn preview(&self, command: Command, index: u64) -> BoxFuture<'static, Result<Preview, Status>> {
-        let xds = self.xds.clone();
-        Box::pin(async move { xds.preview(command, index).await })
-    }
-
-    fn loads(&self, request: &LoadsRequest) -> Result<LoadsResponse, Status> {
-        self.loads.query(request)
     }
 }
 

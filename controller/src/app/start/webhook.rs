@@ -2,7 +2,6 @@
 
 use std::net::IpAddr;
 
-use kube::Client;
 use tokio::net::TcpListener;
 
 use super::components::AppContext;
@@ -10,7 +9,7 @@ use crate::admission::{AdmissionMetrics, AdmissionServer, Injector};
 use crate::app::AppError;
 use crate::config::Config;
 use crate::identity::ServerTls;
-use crate::k8s::{self, NamespaceCache, ResourcePolicies};
+use crate::k8s::{self, Client, NamespaceCache, ResourcePolicies};
 use crate::supervise::Stage;
 
 /// A pod's resolver configuration.

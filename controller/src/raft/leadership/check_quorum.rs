@@ -100,13 +100,13 @@ impl Raft {
         node: NodeId,
         vote: Vote,
     ) -> Option<proto::ConfirmResponse> {
-        let (mut client, envelope) = self.in_runtime(|| core.client_for(node))?;
+        let mut link = core.link(node)?;
         let request = proto::ConfirmRequest {
-            envelope: Some(envelope),
+            envelope: Some(link.envelope),
             term: vote.term,
             leader: vote.node,
         };
-        match with_timeout(CONFIRM_TIMEOUT, client.confirm(request)).await {
+        match with_timeout(CONFIRM_TIMEOUT, link.client.confirm(request)).await {
             Ok(response) => Some(response),
             Err(status) => {
                 tracing::debug!(node, %status, "a peer did not confirm leadership");

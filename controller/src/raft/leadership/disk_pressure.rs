@@ -65,14 +65,14 @@ impl Raft {
     }
 
     async fn can_lead(&self, core: &RaftNode, node: NodeId) -> bool {
-        let Some((mut client, envelope)) = self.in_runtime(|| core.client_for(node)) else {
+        let Some(mut link) = core.link(node) else {
             return false;
         };
         let request = proto::RaftMessage {
-            envelope: Some(envelope),
+            envelope: Some(link.envelope),
             payload: encode_leader_request(LeaderRequest::CanLead),
         };
-        with_timeout(PROBE_TIMEOUT, client.transfer_leader(request))
+        with_timeout(PROBE_TIMEOUT, link.client.transfer_leader(request))
             .await
             .is_ok()
     }

@@ -369,8 +369,7 @@ impl Raft {
     }
 }
 
-/// Sends `Hello` to all other configured peers and returns the responses that arrive in time. Must
-/// be called in the runtime that drives the connections.
+/// Sends `Hello` to all other configured peers and returns the responses that arrive in time.
 pub(in crate::raft) async fn broadcast_hello(
     settings: &RaftSettings,
     directory: &DataDirectory,
@@ -386,7 +385,7 @@ pub(in crate::raft) async fn broadcast_hello(
     join_all(requests).await.into_iter().flatten().collect()
 }
 
-/// Sends `Hello` to one address. Has the same runtime requirement as `broadcast_hello`.
+/// Sends `Hello` to one address.
 pub(in crate::raft) async fn send_hello(
     settings: &RaftSettings,
     directory: &DataDirectory,

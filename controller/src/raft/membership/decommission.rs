@@ -96,18 +96,18 @@ impl Raft {
     /// Returns whether a leader, confirmed by a quorum, does not know this controller.
     async fn is_removed(&self, core: &RaftNode) -> bool {
         let probe = async |node: NodeId| {
-            let Some((mut client, envelope)) = self.in_runtime(|| core.client_for(node)) else {
+            let Some(mut link) = core.link(node) else {
                 return false;
             };
             let request = proto::ReadIndexRequest {
-                envelope: Some(envelope),
+                envelope: Some(link.envelope),
                 quorum: true,
             };
-            let response = with_timeout(REMOVAL_CHECK_TIMEOUT, client.read_index(request)).await;
+            let response =
+                with_timeout(REMOVAL_CHECK_TIMEOUT, link.client.read_index(request)).await;
             response.is_err_and(|status| status.code() == Code::NotFound)
         };
-        let peers = core.peers().into_keys();
-        let others = peers.filter(|node| *node != core.node);
+        let others = core.other_members();
         join_all(others.map(probe)).await.contains(&true)
     }
 }

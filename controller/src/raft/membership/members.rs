@@ -135,16 +135,16 @@ impl Raft {
         if leader == core.node {
             return self.handle_leader_request(&core, op).await;
         }
-        let Some((mut client, envelope)) = self.in_runtime(|| core.client_for(leader)) else {
+        let Some(mut link) = core.link(leader) else {
             return Err(MembershipError::Rejected(
                 "the leader is no longer a member; try again".into(),
             ));
         };
         let request = proto::RaftMessage {
-            envelope: Some(envelope),
+            envelope: Some(link.envelope),
             payload: wire::encode_leader_request(op),
         };
-        match with_timeout(CHANGE_TIMEOUT, client.transfer_leader(request)).await {
+        match with_timeout(CHANGE_TIMEOUT, link.client.transfer_leader(request)).await {
             Ok(_) => Ok(()),
             Err(status) if status.code() == tonic::Code::FailedPrecondition => {
                 Err(MembershipError::Rejected(status.message().to_owned()))
@@ -406,10 +406,10 @@ impl Raft {
         else {
             return Ok(not_leader);
         };
-        let Some((mut client, _)) = self.in_runtime(|| core.client_for(leader)) else {
+        let Some(mut link) = core.link(leader) else {
             return Ok(not_leader);
         };
-        let joined = with_timeout(CHANGE_TIMEOUT, client.join(join)).await?;
+        let joined = with_timeout(CHANGE_TIMEOUT, link.client.join(join)).await?;
         Ok(joined.answer.unwrap_or(not_leader))
     }
 

@@ -5,6 +5,8 @@ use std::io::Cursor;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::runtime::Handle;
+
 use super::fencing;
 use super::restore::{new_incarnation, vote_at, write_durably, write_single_member_snapshot};
 use crate::model::State;
@@ -94,7 +96,7 @@ impl RecoverySource {
     /// Fails if another member responds: a quorum may still exist, and recovery would cause split
     /// brain.
     pub async fn ensure_no_live_peers(&self, tls: &PeerTls) -> Result<(), RaftError> {
-        let connections = PeerConnections::new(tls.client.clone());
+        let connections = PeerConnections::new(tls.client.clone(), Handle::current());
         let responses =
             broadcast_hello(&self.settings, &self.directory, &connections, HELLO_TIMEOUT).await;
         let Some(other) = responses.iter().find(|response| response.initialized) else {

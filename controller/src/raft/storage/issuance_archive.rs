@@ -155,7 +155,7 @@ impl Raft {
         core: &RaftNode,
         missing: &Range<u64>,
     ) -> Result<Vec<IssuanceRecord>, Status> {
-        let others = core.peers().into_keys().filter(|id| *id != core.node);
+        let others = core.other_members();
         let requests = others.map(|id| self.fetch_records_from(core, id, missing.start));
         let first_number =
             |records: &[IssuanceRecord]| records.first().map_or(u64::MAX, |first| first.number);
@@ -183,14 +183,14 @@ impl Raft {
         node: NodeId,
         from: u64,
     ) -> Result<Vec<IssuanceRecord>, Status> {
-        let connection = self.in_runtime(|| core.client_for(node));
-        let (mut client, envelope) =
-            connection.ok_or_else(|| Status::not_found("the controller is no longer a member"))?;
+        let link = core.link(node);
+        let mut link =
+            link.ok_or_else(|| Status::not_found("the controller is no longer a member"))?;
         let request = proto::IssuedHereRequest {
-            envelope: Some(envelope),
+            envelope: Some(link.envelope),
             from,
         };
-        let response = with_timeout(RPC_TIMEOUT, client.issued_here(request)).await?;
+        let response = with_timeout(RPC_TIMEOUT, link.client.issued_here(request)).await?;
         let records = response.records.into_iter().map(IssuanceRecord::decode);
         records
             .collect::<Result<_, _>>()

@@ -20,7 +20,7 @@ use crate::store::log::OnFailure;
 use crate::supervise::Supervisor;
 
 /// Timeout for every wait. Generous, because test machines are shared.
-pub(super) const TEST_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The controller names that most tests use.
 pub(super) const NAMES: [&str; 3] = ["c1", "c2", "c3"];
 
@@ -55,19 +55,19 @@ pub(super) fn settings(name: &str, cluster: &str, expect: u32, peers: Vec<String
 }
 
 /// Controllers by name, with their directories and addresses.
-pub(super) struct TestCluster {
+pub(crate) struct TestCluster {
     dir: TempDir,
     secrets: PathBuf,
     pub(super) id: String,
-    pub(super) nodes: BTreeMap<String, TestNode>,
+    pub(crate) nodes: BTreeMap<String, TestNode>,
     pub(super) configure: Box<dyn Fn(&mut RaftSettings) + Send + Sync>,
     pub(super) fs: Arc<dyn FileSystem>,
     pub(super) expect: u32,
     pub(super) supervisor: Supervisor,
 }
 
-pub(super) struct TestNode {
-    pub(super) address: String,
+pub(crate) struct TestNode {
+    pub(crate) address: String,
     listener: Option<TcpListener>,
     pub(super) directory: PathBuf,
     pub(super) raft: Option<Raft>,
@@ -123,7 +123,7 @@ impl TestCluster {
     }
 
     /// Starts three controllers and waits for a leader.
-    pub(super) async fn three_nodes(
+    pub(crate) async fn three_nodes(
         configure: impl Fn(&mut RaftSettings) + Send + Sync + 'static,
     ) -> Self {
         let mut cluster = Self::new(&NAMES);
@@ -207,19 +207,19 @@ impl TestCluster {
     }
 
     /// Stops a controller. With `abrupt`, it does not transfer leadership.
-    pub(super) async fn stop(&mut self, name: &str, abrupt: bool) {
+    pub(crate) async fn stop(&mut self, name: &str, abrupt: bool) {
         let raft = self.nodes.get_mut(name).unwrap().raft.take().unwrap();
         raft.stop(abrupt).await;
     }
 
     /// Kills a controller like `kill -9`, which breaks its connections.
-    pub(super) fn crash(&mut self, name: &str) {
+    pub(crate) fn crash(&mut self, name: &str) {
         let raft = self.nodes.get_mut(name).unwrap().raft.take().unwrap();
         let runtime = raft.0.runtime.lock().unwrap().take();
         runtime.unwrap().shutdown_background();
     }
 
-    pub(super) fn raft(&self, name: &str) -> Raft {
+    pub(crate) fn raft(&self, name: &str) -> Raft {
         self.nodes[name].raft.clone().unwrap()
     }
 
@@ -230,7 +230,7 @@ impl TestCluster {
     }
 
     /// Waits until all running controllers report the same leader, and returns its name.
-    pub(super) async fn leader(&self) -> String {
+    pub(crate) async fn leader(&self) -> String {
         let found = wait_until("one leader", || {
             let names: Vec<String> = self
                 .running()
@@ -306,7 +306,7 @@ impl LastFailure {
 }
 
 /// Returns the first of `NAMES` other than `name`.
-pub(super) fn other_than(name: &str) -> &'static str {
+pub(crate) fn other_than(name: &str) -> &'static str {
     NAMES.into_iter().find(|other| *other != name).unwrap()
 }
 
@@ -345,7 +345,7 @@ pub(super) async fn retry_until_ok<T, E: Debug>(
     }
 }
 
-pub(super) async fn rebind(address: &str) -> TcpListener {
+pub(crate) async fn rebind(address: &str) -> TcpListener {
     wait_until("the port to be free", || TcpListener::bind(address).ok()).await
 }
 

@@ -61,10 +61,10 @@ async fn corrupt_snapshot_does_not_crash_the_receiver() {
         last_log_id: Some(log_id(ahead)),
         last_membership: StoredMembership::clone(&core.metrics().membership_config),
     };
-    let connection = raft.in_runtime(|| core.client_for(other.node().unwrap()));
-    let (mut client, envelope) = connection.unwrap();
+    let link = core.link(other.node().unwrap());
+    let mut link = link.unwrap();
     let first = SnapshotPart {
-        envelope: Some(envelope),
+        envelope: Some(link.envelope),
         header: encode_snapshot(&from_stored_vote(leader_vote), &meta),
         ..Default::default()
     };
@@ -72,7 +72,10 @@ async fn corrupt_snapshot_does_not_crash_the_receiver() {
         data: "no snapshot".into(),
         ..Default::default()
     };
-    let sent = client.install_snapshot(stream::iter([first, rest])).await;
+    let sent = link
+        .client
+        .install_snapshot(stream::iter([first, rest]))
+        .await;
     let error = sent.unwrap_err().to_string();
     assert!(error.contains("cannot read the snapshot"), "{error}");
     let last = write_service(&raft, "after").await.index;

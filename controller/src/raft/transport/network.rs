@@ -17,6 +17,7 @@ use openraft::raft::{
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use rustls::pki_types::ServerName;
+use tokio::runtime::Handle;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status};
 use xds_api::maille::v1 as proto;
@@ -45,6 +46,8 @@ const DISK_FULL_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_DISK_FULL_BACKOFF: Duration = Duration::from_secs(30);
 /// HTTP/2 flow-control window, large enough not to throttle replication at high latency.
 const WINDOW_SIZE: u32 = 8 << 20;
+/// The window of each stream on a `Streams` connection, which 32 unread ones would fill.
+const SLOW_STREAM_WINDOW_SIZE: u32 = WINDOW_SIZE / 32;
 
 /// The kind of traffic that a connection carries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -53,6 +56,8 @@ pub(in crate::raft) enum ChannelKind {
     Heartbeats,
     Snapshots,
     Control,
+    /// Streams of other modules, whose readers may be slow.
+    Streams,
 }
 
 /// This node's identity in peer RPCs.
@@ -80,22 +85,24 @@ impl LocalIdentity {
 #[derive(Debug, Clone)]
 pub(in crate::raft) struct PeerConnections {
     connector: Connector,
+    /// The runtime that drives the connections, whichever one requests them.
+    runtime: Handle,
     addresses: Arc<Mutex<AddressBook>>,
     pub(in crate::raft) channels: Arc<Mutex<HashMap<(String, ChannelKind), Channel>>>,
 }
 
 impl PeerConnections {
-    pub(in crate::raft) fn new(tls: Arc<rustls::ClientConfig>) -> Self {
+    pub(in crate::raft) fn new(tls: Arc<rustls::ClientConfig>, runtime: Handle) -> Self {
         let name = ServerName::try_from(SERVER_NAME).expect("the server name is a valid DNS name");
         Self {
             connector: Connector::new(tls, name),
+            runtime,
             addresses: Arc::default(),
             channels: Arc::default(),
         }
     }
 
-    /// Returns a client for `address`. Must be called in the runtime that should drive the
-    /// connection.
+    /// Returns a client for `address`.
     pub(in crate::raft) fn client(
         &self,
         address: &str,
@@ -106,7 +113,7 @@ impl PeerConnections {
         let channel = match channels.get(&key) {
             Some(channel) => channel.clone(),
             None => {
-                let channel = self.connect(address)?;
+                let channel = self.connect(address, kind)?;
                 channels.insert(key, channel.clone());
                 channel
             }
@@ -116,7 +123,7 @@ impl PeerConnections {
             .max_encoding_message_size(MAX_MESSAGE_SIZE))
     }
 
-    /// Returns the client for a member's current address. Must be called like `client`.
+    /// Returns the client for a member's current address.
     pub(in crate::raft) fn member_client(
         &self,
         peer: &Peer,
@@ -140,7 +147,12 @@ impl PeerConnections {
         channels.retain(|(address, _), _| used.contains(address));
     }
 
-    fn connect(&self, address: &str) -> Result<Channel, String> {
+    fn connect(&self, address: &str, kind: ChannelKind) -> Result<Channel, String> {
+        let _guard = self.runtime.enter();
+        let stream_window = match kind {
+            ChannelKind::Streams => SLOW_STREAM_WINDOW_SIZE,
+            _ => WINDOW_SIZE,
+        };
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|e| format!("`{address}` is not a valid address: {e}"))?;
         let endpoint = endpoint
@@ -148,7 +160,7 @@ impl PeerConnections {
             .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
             .keep_alive_timeout(KEEPALIVE_TIMEOUT)
             .keep_alive_while_idle(true)
-            .initial_stream_window_size(WINDOW_SIZE)
+            .initial_stream_window_size(stream_window)
             .initial_connection_window_size(WINDOW_SIZE);
         Ok(endpoint.connect_with_connector_lazy(self.connector.clone()))
     }

@@ -16,10 +16,10 @@ use tonic::{Extensions, Request, Response, Status, Streaming};
 use xds_api::maille::v1 as proto;
 use xds_api::maille::v1::peer_server::{Peer, PeerServer};
 
+use super::link::PeerQueryHandler;
 use super::network::MAX_MESSAGE_SIZE;
 use super::wire::{self, WireError};
-use crate::consensus::LocalClients;
-use crate::model::{Command, Proposal};
+use crate::model::Proposal;
 use crate::peer_ca::PeerIdentity;
 use crate::raft::Raft;
 use crate::raft::core::RaftNode;
@@ -66,6 +66,11 @@ impl PeerService {
         self.raft
             .core()
             .ok_or_else(|| Status::unavailable("this controller is not a cluster member yet"))
+    }
+
+    fn query_handler(&self) -> Result<&Arc<dyn PeerQueryHandler>, Status> {
+        let handler = self.raft.0.queries.get();
+        handler.ok_or_else(|| Status::unavailable("this controller is starting"))
     }
 
     /// Returns the running node, after checking the request's recipient and authenticating its
@@ -388,25 +393,8 @@ impl Peer for PeerService {
         request: Request<proto::RosterRequest>,
     ) -> Result<Response<proto::RosterResponse>, Status> {
         self.check_envelope(request.get_ref().envelope.as_ref(), request.extensions())?;
-        let clients = self.clients()?;
-        // Otherwise rebalancing would move clients here, only for them to be turned away.
-        if request.get_ref().count_only && !clients.is_serving() {
-            return Err(Status::unavailable(
-                "this controller is not serving clients yet",
-            ));
-        }
-        let proxies = match request.get_ref().count_only {
-            true => Vec::new(),
-            false => clients.proxies(),
-        };
-        let proxies = proxies
-            .iter()
-            .map(|proxy| prost::Message::encode_to_vec(proxy).into())
-            .collect();
-        Ok(Response::new(proto::RosterResponse {
-            proxies,
-            streams: clients.streams() as u64,
-        }))
+        let response = self.query_handler()?.roster(request.into_inner());
+        response.await.map(Response::new)
     }
 
     async fn preview_here(
@@ -414,13 +402,8 @@ impl Peer for PeerService {
         request: Request<proto::PreviewHereRequest>,
     ) -> Result<Response<proto::PreviewHereResponse>, Status> {
         self.check_envelope(request.get_ref().envelope.as_ref(), request.extensions())?;
-        let request = request.into_inner();
-        let command = Command::decode(request.command)
-            .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let preview = self.clients()?.preview(command, request.index).await?;
-        Ok(Response::new(proto::PreviewHereResponse {
-            preview: prost::Message::encode_to_vec(&preview).into(),
-        }))
+        let response = self.query_handler()?.preview(request.into_inner());
+        response.await.map(Response::new)
     }
 
     async fn loads_here(
@@ -428,12 +411,8 @@ impl Peer for PeerService {
         request: Request<proto::LoadsHereRequest>,
     ) -> Result<Response<proto::LoadsHereResponse>, Status> {
         self.check_envelope(request.get_ref().envelope.as_ref(), request.extensions())?;
-        let query = <proto::LoadsRequest as prost::Message>::decode(request.into_inner().request)
-            .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let loads = self.clients()?.loads(&query)?;
-        Ok(Response::new(proto::LoadsHereResponse {
-            loads: prost::Message::encode_to_vec(&loads).into(),
-        }))
+        let response = self.query_handler()?.loads(request.into_inner());
+        response.await.map(Response::new)
     }
 
     async fn issued_here(
@@ -447,14 +426,6 @@ impl Peer for PeerService {
         Ok(Response::new(proto::IssuedHereResponse {
             records: issuance_archive::encode_records(&records),
         }))
-    }
-}
-
-impl PeerService {
-    /// Returns the source of this controller's xDS clients.
-    fn clients(&self) -> Result<&Arc<dyn LocalClients>, Status> {
-        let clients = self.raft.0.clients.get();
-        clients.ok_or_else(|| Status::unavailable("this controller is starting"))
     }
 }
 

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
 use tracing::info;
 
-use crate::consensus::PeerQueries;
+use super::peer_queries;
 use crate::raft::Raft;
 use crate::supervise::Stage;
 use crate::xds::XdsServer;
@@ -21,7 +21,7 @@ const SHED_DIVISOR: u64 = 50;
 
 /// Rebalances until the stage stops. Up to `slack` streams above the mean also stay, because moving
 /// them costs more than it gains.
-pub(super) fn start(
+pub fn start_rebalancing(
     stage: &Stage,
     xds: XdsServer,
     raft: Raft,
@@ -30,7 +30,7 @@ pub(super) fn start(
 ) {
     let slack = u64::from(slack);
     let stopping = stage.stopping();
-    stage.spawn_critical("xds spread", async move {
+    stage.spawn_critical("xds rebalancing", async move {
         let mut ticks = interval(POLL_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -55,7 +55,7 @@ pub(super) fn start(
             if own <= slack {
                 continue;
             }
-            let others = PeerQueries::streams(&raft).await;
+            let others = peer_queries::stream_counts(&raft).await;
             let leaving = surplus(own, &others, slack);
             if leaving > 0 {
                 info!(

@@ -16,8 +16,8 @@ const SILENCE_THRESHOLD: Duration = Duration::from_secs(30);
 /// Consecutive polls that must exceed the threshold. A stalled process regains contact at once.
 const REQUIRED_POLLS: u32 = 3;
 
-/// Starts detection, which runs until the stage stops.
-pub(super) fn watch(stage: &Stage, raft: &Raft) -> watch::Receiver<bool> {
+/// Returns a watch of whether this controller is partitioned, updated until the stage stops.
+pub fn start_partition_detection(stage: &Stage, raft: &Raft) -> watch::Receiver<bool> {
     let (sender, partitioned) = watch::channel(false);
     stage.spawn_critical(
         "partition detection",

@@ -4,21 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join};
 use tonic::{Status, async_trait};
 use xds_api::envoy::service::status::v3::ClientConfig;
 use xds_api::maille::v1::{
-    AwaitLiveResponse, LoadsRequest, LoadsResponse, Preview, ProxiesResponse, Proxy, ReadState,
+    AwaitLiveResponse, LoadsRequest, LoadsResponse, Preview, ProxiesResponse, Proxy,
 };
 
-use super::{convergence, loads, preview};
-use crate::admin::{ClientsBackend, NamespaceFilter, NodeFilter};
-use crate::consensus::{Consensus, PeerQueries};
+use super::{
+    ClientsBackend, LocalClients, NamespaceFilter, convergence, loads, peer_queries, preview,
+};
 use crate::identity::{TrustProgress, now};
 use crate::k8s::AckSource;
 use crate::model::{Command, State};
-use crate::raft::Raft;
-use crate::xds::{LoadReportService, ResourceHashes, XdsServer};
+use crate::raft::{Raft, StateRead};
+use crate::xds::{NodeFilter, ResourceHashes};
 
 /// How long the xDS server may take to catch up with a state. It publishes every 10 ms.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -27,31 +27,13 @@ const CATCH_UP_INTERVAL: Duration = Duration::from_millis(20);
 /// The poll interval over the clients of all controllers.
 const CONVERGENCE_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The xDS clients of this controller and of its peers.
 #[derive(Debug)]
-pub(super) struct ClusterClients {
-    xds: XdsServer,
-    loads: LoadReportService,
-    raft: Raft,
-    consensus: Arc<dyn Consensus>,
-    controller: String,
-}
-
-impl ClusterClients {
-    pub(super) fn new(
-        xds: XdsServer,
-        loads: LoadReportService,
-        raft: Raft,
-        consensus: Arc<dyn Consensus>,
-        controller: &str,
-    ) -> Self {
-        Self {
-            xds,
-            loads,
-            raft,
-            consensus,
-            controller: controller.to_owned(),
-        }
-    }
+pub struct ClusterClients {
+    pub local: LocalClients,
+    pub raft: Raft,
+    /// This controller's name.
+    pub controller: String,
 }
 
 /// The xDS streams of all controllers.
@@ -65,10 +47,10 @@ struct ClusterStreams {
 impl ClusterClients {
     async fn all(&self) -> ClusterStreams {
         let mut streams = ClusterStreams {
-            proxies: self.xds.proxies(),
+            proxies: self.local.xds.proxies(),
             unreachable: Vec::new(),
         };
-        for (controller, response) in self.raft.proxies().await {
+        for (controller, response) in peer_queries::proxies(&self.raft).await {
             match response {
                 Ok(proxies) => streams.proxies.extend(proxies),
                 Err(_) => streams.unreachable.push(controller),
@@ -100,8 +82,8 @@ fn certificate_expiries(state: &State, proxies: &[Proxy]) -> BTreeMap<String, i6
 impl AckSource for ClusterClients {
     fn proxies(&self) -> BoxFuture<'_, Vec<Proxy>> {
         Box::pin(async {
-            let mut proxies = ClusterClients::all(self).await.proxies;
-            let state = self.consensus.state().borrow().clone();
+            let mut proxies = self.all().await.proxies;
+            let state = self.raft.state().borrow().clone();
             proxies.extend(convergence::disconnected(state.mesh(), &proxies));
             proxies
         })
@@ -117,7 +99,7 @@ impl TrustProgress for ClusterClients {
 #[async_trait]
 impl ClientsBackend for ClusterClients {
     async fn proxies(&self) -> Result<ProxiesResponse, Status> {
-        let state = self.consensus.state().borrow().clone();
+        let state = self.raft.state().borrow().clone();
         let ClusterStreams {
             mut proxies,
             unreachable,
@@ -130,14 +112,9 @@ impl ClientsBackend for ClusterClients {
         }
         proxies.extend(absent);
         proxies.sort_by(|a, b| a.node.cmp(&b.node));
-        let read = ReadState {
-            index: state.mesh().index(),
-            incarnation: state.mesh().incarnation(),
-            age_millis: u64::try_from(self.raft.staleness().as_millis()).unwrap_or(u64::MAX),
-            controller: self.controller.clone(),
-        };
+        let age = self.raft.staleness();
         Ok(ProxiesResponse {
-            state: Some(read),
+            state: Some(StateRead { state, age }.to_proto(&self.controller)),
             proxies,
             silent_controllers: unreachable,
         })
@@ -152,7 +129,7 @@ impl ClientsBackend for ClusterClients {
         let deadline = tokio::time::Instant::now() + timeout;
         loop {
             let streams = self.all().await;
-            let state = self.consensus.state().borrow().clone();
+            let state = self.raft.state().borrow().clone();
             let mut response =
                 convergence::evaluate(state.mesh(), streams.proxies, index, &visible);
             response.silent_controllers = streams.unreachable;
@@ -166,16 +143,16 @@ impl ClientsBackend for ClusterClients {
 
     async fn trust_progress(&self, visible: NodeFilter) -> AwaitLiveResponse {
         let streams = self.all().await;
-        let state = self.consensus.state().borrow().clone();
+        let state = self.raft.state().borrow().clone();
         let mut response = convergence::evaluate_trust(&state, streams.proxies, &visible, now());
         response.silent_controllers = streams.unreachable;
         response
     }
 
     async fn preview(&self, command: Command, index: u64) -> Result<Preview, Status> {
-        let (local, others) = futures_util::future::join(
-            self.xds.preview(command.clone(), index),
-            self.raft.preview(command, index),
+        let (local, others) = join(
+            self.local.xds.preview(command.clone(), index),
+            peer_queries::previews(&self.raft, &command, index),
         )
         .await;
         let mut merged = preview::MergedPreview::new(local?);
@@ -193,7 +170,7 @@ impl ClientsBackend for ClusterClients {
         filter: NodeFilter,
         contents: bool,
     ) -> Result<(Vec<ClientConfig>, u32), Status> {
-        self.xds.client_status(filter, contents).await
+        self.local.xds.client_status(filter, contents).await
     }
 
     async fn loads(
@@ -201,10 +178,8 @@ impl ClientsBackend for ClusterClients {
         request: LoadsRequest,
         visible: NamespaceFilter,
     ) -> Result<LoadsResponse, Status> {
-        let mut merged = loads::MergedLoads::new(self.loads.query(&request)?);
-        let (others, streams) =
-            futures_util::future::join(PeerQueries::loads(&self.raft, request.clone()), self.all())
-                .await;
+        let mut merged = loads::MergedLoads::new(self.local.loads.query(&request)?);
+        let (others, streams) = join(peer_queries::loads(&self.raft, &request), self.all()).await;
         for (controller, response) in others {
             match response {
                 Ok(loads) => merged.add(loads),
@@ -216,7 +191,7 @@ impl ClientsBackend for ClusterClients {
     }
 
     fn streams(&self) -> u32 {
-        u32::try_from(self.xds.streams()).unwrap_or(u32::MAX)
+        u32::try_from(self.local.xds.streams()).unwrap_or(u32::MAX)
     }
 
     /// Returns nothing if the xDS server has moved past the state: other hashes would mislead.
@@ -226,7 +201,7 @@ impl ClientsBackend for ClusterClients {
             tokio::time::Instant::now() + CATCH_UP_TIMEOUT,
         );
         loop {
-            let xds = self.xds.clone();
+            let xds = self.local.xds.clone();
             // This translates resources that no client has requested yet, which would block the
             // runtime.
             let found = tokio::task::spawn_blocking(move || xds.resource_hashes(index)).await;

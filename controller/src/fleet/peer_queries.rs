@@ -1,0 +1,146 @@
+//! Both ends of the queries between controllers: their xDS clients, previews and load reports.
+
+use std::fmt::Display;
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message;
+use tonic::{Status, async_trait};
+use xds_api::maille::v1::{
+    LoadsHereRequest, LoadsHereResponse, LoadsRequest, LoadsResponse, Preview, PreviewHereRequest,
+    PreviewHereResponse, Proxy, RosterRequest, RosterResponse,
+};
+
+use super::fan_out::{self, PeerResult};
+use crate::health::Readiness;
+use crate::model::Command;
+use crate::raft::{PeerLink, PeerQueryHandler, Raft};
+use crate::xds::{LoadReportService, XdsServer};
+
+/// Timeout for listing a peer's clients.
+const CLIENTS_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for a peer's load reports, which it has in memory.
+const LOADS_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for a preview. The peer waits up to two seconds each for its state and its streams.
+const PREVIEW_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Returns each peer's xDS clients.
+pub(super) async fn proxies(raft: &Raft) -> Vec<PeerResult<Vec<Proxy>>> {
+    let call = |link| async {
+        let response = fetch_roster(link, false).await?;
+        response.proxies.into_iter().map(decode).collect()
+    };
+    fan_out::unary(raft, CLIENTS_TIMEOUT, call).await
+}
+
+/// Returns the xDS stream count of each peer that responds and accepts clients.
+pub(super) async fn stream_counts(raft: &Raft) -> Vec<u64> {
+    let results = fan_out::unary(raft, CLIENTS_TIMEOUT, |link| fetch_roster(link, true)).await;
+    let responses = results.into_iter().filter_map(|(_, result)| result.ok());
+    responses.map(|response| response.streams).collect()
+}
+
+async fn fetch_roster(mut link: PeerLink, count_only: bool) -> Result<RosterResponse, Status> {
+    let request = RosterRequest {
+        envelope: Some(link.envelope),
+        count_only,
+    };
+    Ok(link.client.roster(request).await?.into_inner())
+}
+
+/// Returns the updates that `command` would send to each peer's clients, at `index` or later.
+pub(super) async fn previews(
+    raft: &Raft,
+    command: &Command,
+    index: u64,
+) -> Vec<PeerResult<Preview>> {
+    let command = &command.encode();
+    let call = |mut link: PeerLink| async move {
+        let request = PreviewHereRequest {
+            envelope: Some(link.envelope),
+            command: command.clone(),
+            index,
+        };
+        decode(
+            link.client
+                .preview_here(request)
+                .await?
+                .into_inner()
+                .preview,
+        )
+    };
+    fan_out::unary(raft, PREVIEW_TIMEOUT, call).await
+}
+
+/// Returns the load reports that each peer has received.
+pub(super) async fn loads(raft: &Raft, query: &LoadsRequest) -> Vec<PeerResult<LoadsResponse>> {
+    let call = |mut link: PeerLink| async move {
+        let request = LoadsHereRequest {
+            envelope: Some(link.envelope),
+            request: encode(query),
+        };
+        decode(link.client.loads_here(request).await?.into_inner().loads)
+    };
+    fan_out::unary(raft, LOADS_TIMEOUT, call).await
+}
+
+/// This controller's xDS clients. Serves the queries of its peers.
+#[derive(Debug, Clone)]
+pub struct LocalClients {
+    pub xds: XdsServer,
+    pub loads: LoadReportService,
+    /// No client is routed to this controller before it is first ready.
+    pub ready: Readiness,
+}
+
+#[async_trait]
+impl PeerQueryHandler for LocalClients {
+    async fn roster(&self, request: RosterRequest) -> Result<RosterResponse, Status> {
+        if request.count_only {
+            return count_response(self.xds.streams(), self.ready.is_serving());
+        }
+        Ok(RosterResponse {
+            proxies: self.xds.proxies().iter().map(encode).collect(),
+            streams: self.xds.streams() as u64,
+        })
+    }
+
+    async fn preview(&self, request: PreviewHereRequest) -> Result<PreviewHereResponse, Status> {
+        let command = Command::decode(request.command).map_err(invalid_argument)?;
+        let preview = encode(&self.xds.preview(command, request.index).await?);
+        Ok(PreviewHereResponse { preview })
+    }
+
+    async fn loads(&self, request: LoadsHereRequest) -> Result<LoadsHereResponse, Status> {
+        let query = LoadsRequest::decode(request.request).map_err(invalid_argument)?;
+        let loads = encode(&self.loads.query(&query)?);
+        Ok(LoadsHereResponse { loads })
+    }
+}
+
+/// Reports the stream count, but only once clients can connect. Otherwise rebalancing would move
+/// clients here, only for them to be turned away.
+pub(super) fn count_response(streams: usize, is_serving: bool) -> Result<RosterResponse, Status> {
+    if !is_serving {
+        let text = "this controller is not serving clients yet";
+        return Err(Status::unavailable(text));
+    }
+    Ok(RosterResponse {
+        proxies: Vec::new(),
+        streams: streams as u64,
+    })
+}
+
+fn encode(message: &impl Message) -> Bytes {
+    message.encode_to_vec().into()
+}
+
+fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
+    M::decode(bytes).map_err(|error| {
+        Status::internal(format!("cannot decode the controller's response: {error}"))
+    })
+}
+
+fn invalid_argument(error: impl Display) -> Status {
+    Status::invalid_argument(error.to_string())
+}
