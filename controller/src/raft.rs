@@ -307,11 +307,8 @@ impl Raft {
         })
     }
 
-    /// Stops the node and closes the store. A leader first transfers leadership, unless `abrupt`.
-    pub async fn stop(&self, abrupt: bool) {
-        if !abrupt {
-            self.transfer_before_shutdown().await;
-        }
+    /// Stops the node and closes the store. A leader should transfer leadership first.
+    pub async fn stop(&self) {
         let core = self.0.core.send_replace(None);
         // Stop both concurrently: peer streams close with the engine, and its exit must not be
         // reported as a failure.

@@ -102,7 +102,7 @@ async fn stop(supervisor: Supervisor, shutdown: Option<&GracefulShutdown>) {
     }
     supervisor.stop().await;
     if let Some(shutdown) = shutdown {
-        shutdown.raft.stop(true).await;
+        shutdown.raft.stop().await;
     }
 }
 

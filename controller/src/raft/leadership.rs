@@ -4,4 +4,5 @@ pub(super) mod fast_failover;
 pub(super) mod check_quorum;
 pub(super) mod clock;
 pub(super) mod maintenance;
-pub(super) mod disk_pressure;
+mod disk_pressure;
+pub(super) mod transfer;

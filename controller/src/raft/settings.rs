@@ -138,7 +138,7 @@ impl RaftSettings {
             // Enabled once any lease granted to an earlier leader has expired. See `core`.
             enable_elect: false,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_every),
-            // `trimming` purges the log instead.
+            // `storage::compaction` purges the log instead.
             max_in_snapshot_log_to_keep: u64::MAX,
             replication_lag_threshold: self.snapshot_every
                 + self.log_retention

@@ -137,6 +137,6 @@ async fn no_plaintext_key_on_disk_or_in_a_backup_unless_sealing_is_bypassed() {
     .await;
     let disk = read_all_files(&dir.path().join("data"));
     assert!(contains_secret(&disk, &root) && contains_secret(&disk, &data_key));
-    raft.stop(true).await;
+    raft.stop().await;
     supervisor.stop().await;
 }

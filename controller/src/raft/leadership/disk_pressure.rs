@@ -1,5 +1,5 @@
-//! Leader transfer under disk pressure. A leader with a nearly full disk rejects all writes, so it
-//! transfers leadership to a voter that has space.
+//! Disk pressure. A leader with a nearly full disk rejects all writes, so it transfers leadership
+//! to a voter that has space.
 
 use std::time::Duration;
 
@@ -55,7 +55,7 @@ impl Raft {
         for candidate in candidates {
             if self.can_lead(core, candidate.id).await {
                 tracing::warn!(
-                    heir = candidate.member.name,
+                    to = candidate.member.name,
                     "this controller's disk is nearly full; transferring leadership. Free up disk space"
                 );
                 return self.start_leader_transfer(core, Some(candidate.id)).await;

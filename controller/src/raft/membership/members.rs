@@ -1,4 +1,4 @@
-//! Membership changes: joining by token, removing members and transferring leadership.
+//! Membership changes: joining by token and removing members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,7 +16,6 @@ use crate::model::command::{RemoveMember, UseToken};
 use crate::model::{Command, Member, Proposal, TokenPurpose};
 use crate::raft::core::RaftNode;
 use crate::raft::leadership::maintenance::MAX_PROMOTION_LAG;
-use crate::raft::status::acked_within;
 use crate::raft::transport::network::with_timeout;
 use crate::raft::transport::wire::{self, LeaderRequest};
 use crate::raft::types::{NodeId, Peer};
@@ -29,12 +28,6 @@ const MAX_BACKOFF: Duration = Duration::from_millis(500);
 /// How long a removal waits for the remaining voters to catch up. A new leader learns their
 /// progress within a heartbeat.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
-/// The target's log is nearly complete, so a leader transfer takes about one election.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout for the leader transfer during a graceful shutdown.
-const SHUTDOWN_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
-/// A voter that has been unresponsive for longer cannot be the target of a transfer.
-pub(in crate::raft) const MAX_TARGET_SILENCE: Duration = Duration::from_secs(2);
 
 /// The error message of a controller that has just lost leadership.
 const NO_LONGER_LEADER: &str = "this controller is no longer the leader; try again";
@@ -66,37 +59,7 @@ impl Raft {
         Ok(node)
     }
 
-    /// Transfers leadership to a member, by ID or name, or to the most up-to-date voter if `None`.
-    /// Waits for the transfer and returns the new leader's name.
-    pub async fn transfer_leadership(
-        &self,
-        member: Option<&str>,
-    ) -> Result<String, MembershipError> {
-        let to = member.map(|member| self.find_member(member)).transpose()?;
-        let deadline = Instant::now() + TRANSFER_TIMEOUT;
-        let old_leader = self.wait_for_leader(deadline).await?;
-        if to == Some(old_leader) {
-            return Ok(self.name_of(old_leader));
-        }
-        self.send_to_leader(LeaderRequest::Transfer(to)).await?;
-        let is_done = |leader: Option<NodeId>| {
-            leader.is_some() && leader != Some(old_leader) && (to.is_none() || leader == to)
-        };
-        let mut leadership = self.leadership();
-        let transferred = tokio::time::timeout_at(
-            deadline,
-            leadership.wait_for(|current| is_done(current.leader)),
-        )
-        .await;
-        match transferred {
-            Ok(Ok(current)) => Ok(self.name_of(current.leader.unwrap_or(old_leader))),
-            _ => Err(MembershipError::Rejected(
-                "the leadership transfer timed out; see `maille members`".into(),
-            )),
-        }
-    }
-
-    fn find_member(&self, name: &str) -> Result<NodeId, MembershipError> {
+    pub(in crate::raft) fn find_member(&self, name: &str) -> Result<NodeId, MembershipError> {
         let members = self.members();
         let is_match =
             |id: NodeId, member_name: &str| member_name == name || id.to_string() == name;
@@ -127,7 +90,10 @@ impl Raft {
     }
 
     /// Executes `op` on the leader, forwarding it if necessary.
-    pub(super) async fn send_to_leader(&self, op: LeaderRequest) -> Result<(), MembershipError> {
+    pub(in crate::raft) async fn send_to_leader(
+        &self,
+        op: LeaderRequest,
+    ) -> Result<(), MembershipError> {
         let core = self.require_core()?;
         let leader = self
             .wait_for_leader(Instant::now() + CHANGE_TIMEOUT)
@@ -175,41 +141,6 @@ impl Raft {
                 "this controller's disk is nearly full".into(),
             )),
         }
-    }
-
-    pub(in crate::raft) async fn start_leader_transfer(
-        &self,
-        core: &RaftNode,
-        to: Option<NodeId>,
-    ) -> Result<(), MembershipError> {
-        let voters: BTreeSet<NodeId> = core.membership().voter_ids().collect();
-        let to = match to {
-            Some(to) => to,
-            None => most_up_to_date(core, &voters)
-                .ok_or_else(|| MembershipError::Rejected("no other voter is reachable".into()))?,
-        };
-        if !voters.contains(&to) {
-            let text = format!(
-                "{} is not a voter, so it cannot become the leader",
-                self.name_of(to)
-            );
-            return Err(MembershipError::Rejected(text));
-        }
-        // The target became the leader after the request was sent. openraft would block writes
-        // while it waits for a transfer to itself.
-        if to == core.node {
-            return Ok(());
-        }
-        // Otherwise there would be no leader until the next election.
-        if !acked_within(&core.metrics(), to, MAX_TARGET_SILENCE) {
-            let text = format!(
-                "{} is unreachable, so it cannot become the leader",
-                self.name_of(to)
-            );
-            return Err(MembershipError::Rejected(text));
-        }
-        let result = core.engine.trigger().transfer_leader(to).await;
-        result.map_err(|fatal| MembershipError::Rejected(fatal.to_string()))
     }
 
     pub(in crate::raft) async fn remove(
@@ -286,29 +217,6 @@ impl Raft {
                 return Err(MembershipError::Rejected(text));
             }
             tokio::time::sleep(RETRY_DELAY).await;
-        }
-    }
-
-    /// Transfers leadership before a graceful shutdown, if this controller is the leader.
-    pub(in crate::raft) async fn transfer_before_shutdown(&self) {
-        let Some(core) = self.core() else { return };
-        if !core.engine.is_leader() {
-            return;
-        }
-        if let Err(error) = self.start_leader_transfer(&core, None).await {
-            tracing::info!(%error, "shutting down without transferring leadership");
-            return;
-        }
-        let mut leadership = self.leadership();
-        let transferred =
-            leadership.wait_for(|current| current.leader.is_some() && !current.is_leader);
-        if tokio::time::timeout(SHUTDOWN_TRANSFER_TIMEOUT, transferred)
-            .await
-            .is_err()
-        {
-            tracing::warn!(
-                "the leadership transfer timed out; the other controllers will elect a leader"
-            );
         }
     }
 
@@ -479,19 +387,6 @@ fn member_record(join: &proto::JoinRequest, node: NodeId) -> Member {
         min_level: join.min_level,
         max_level: join.max_level,
     }
-}
-
-/// Returns the responsive voter with the longest log, other than this one.
-fn most_up_to_date(core: &RaftNode, voters: &BTreeSet<NodeId>) -> Option<NodeId> {
-    let metrics = core.metrics();
-    let is_responsive = |id: &NodeId| acked_within(&metrics, *id, MAX_TARGET_SILENCE);
-    let replication = metrics.replication.as_ref()?;
-    let others = replication
-        .iter()
-        .filter(|(id, _)| voters.contains(id) && **id != core.node && is_responsive(id));
-    others
-        .max_by_key(|(_, matched)| **matched)
-        .map(|(id, _)| *id)
 }
 
 /// Changes the membership, waiting while another change is in progress.

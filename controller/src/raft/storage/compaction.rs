@@ -1,4 +1,4 @@
-//! Log compaction policy.
+//! Log compaction: decides how far to purge the Raft log behind a snapshot, and purges it.
 //!
 //! Every member purges its own log during maintenance. openraft's policy considers only the
 //! snapshot, which can starve a lagging peer: while it installs one snapshot, the following entries

@@ -209,7 +209,12 @@ impl TestCluster {
     /// Stops a controller. With `abrupt`, it does not transfer leadership.
     pub(crate) async fn stop(&mut self, name: &str, abrupt: bool) {
         let raft = self.nodes.get_mut(name).unwrap().raft.take().unwrap();
-        raft.stop(abrupt).await;
+        let is_leader = raft.leadership().borrow().is_leader;
+        if is_leader && !abrupt {
+            // As in a graceful shutdown, this fails if there is no other voter.
+            raft.transfer_leadership(None).await.ok();
+        }
+        raft.stop().await;
     }
 
     /// Kills a controller like `kill -9`, which breaks its connections.

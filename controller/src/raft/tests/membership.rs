@@ -16,7 +16,8 @@ use super::cluster::{
 };
 use crate::model::codec::sha256;
 use crate::model::{Command, Member, Proposal, TokenPurpose, TokenRecord};
-use crate::raft::membership::members::{MAX_TARGET_SILENCE, change_membership};
+use crate::raft::leadership::transfer::MAX_TARGET_SILENCE;
+use crate::raft::membership::members::change_membership;
 use crate::raft::status::acked_within;
 use crate::raft::transport::network::ChannelKind;
 use crate::raft::transport::wire::LeaderRequest;
