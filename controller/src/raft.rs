@@ -29,7 +29,7 @@ use crate::consensus::{ConsensusError, LeaseSink};
 use crate::model::State;
 use crate::peer_ca::PeerTls;
 use crate::store::StoreError;
-use crate::store::directory::{DataDirectory, DirectoryId};
+use crate::store::directory::DataDirectory;
 use crate::store::disk_space::DiskMonitor;
 use crate::supervise::Stage;
 use crate::tls::{AcceptLimits, accept};
@@ -45,7 +45,7 @@ pub use leadership::clock::system_clock;
 pub use membership::members::MembershipError;
 pub use read::{Consistency, StateRead};
 pub use recovery::recover::RecoverySource;
-pub use recovery::restore::{RestoreSummary, SavedSnapshot, restore};
+pub use recovery::restore::{RestoreSummary, SavedSnapshot, read_snapshot_chunks, restore};
 pub use settings::{AdvertisedAddresses, OpenLog, OpenLogFn, RaftSettings, Timing};
 pub use status::{MemberStatus, RaftStatus};
 pub use transport::link::{PeerLink, PeerQueryHandler};
@@ -132,9 +132,7 @@ impl Raft {
         tls: &PeerTls,
         stage: Stage,
     ) -> Result<Self, RaftError> {
-        settings
-            .config()
-            .map_err(|e| RaftError::Settings(e.to_string()))?;
+        settings.config()?;
         let stores = {
             let (settings, directory) = (settings.clone(), directory.clone());
             let task = tokio::task::spawn_blocking(move || Stores::open(&settings, &directory));
@@ -154,7 +152,7 @@ impl Raft {
             connections: PeerConnections::new(tls.client.clone(), runtime.handle().clone()),
             handle: runtime.handle().clone(),
             runtime: Mutex::new(Some(runtime)),
-            stage: stage.clone(),
+            stage,
             core: watch::Sender::new(None),
             state: watch::Sender::new(Arc::default()),
             leadership: watch::Sender::default(),
@@ -170,10 +168,7 @@ impl Raft {
             removal_lock: tokio::sync::Mutex::default(),
         }));
         raft.serve(listener, tls)?;
-        let this = raft.clone();
-        stage.spawn_critical_on(&raft.0.handle, "formation", async move {
-            this.bootstrap(stores).await
-        });
+        raft.spawn("bootstrap", raft.clone().bootstrap(stores));
         Ok(raft)
     }
 
@@ -203,9 +198,7 @@ impl Raft {
                 }
             }
         };
-        self.0
-            .stage
-            .spawn_critical_on(&self.0.handle, "peer server", serving);
+        self.spawn("peer server", serving);
         Ok(())
     }
 
@@ -233,16 +226,6 @@ impl Raft {
         }
     }
 
-    /// Returns this controller's node ID, once it is a member.
-    pub fn node(&self) -> Option<NodeId> {
-        self.core().map(|core| core.node)
-    }
-
-    /// Returns the ID of this controller's data directory.
-    pub fn directory(&self) -> DirectoryId {
-        self.0.directory.id()
-    }
-
     /// Subscribes to a description of what bootstrap is waiting for. Empty once this is a member.
     pub fn waiting_for(&self) -> watch::Receiver<String> {
         self.0.waiting_for.subscribe()
@@ -251,20 +234,6 @@ impl Raft {
     /// Subscribes to whether this controller is a learner whose log lags too far for promotion.
     pub fn catching_up(&self) -> watch::Receiver<bool> {
         self.0.is_catching_up.subscribe()
-    }
-
-    /// Waits until this controller is a member, knows a leader, and has reapplied everything that
-    /// it had applied before it last stopped.
-    pub async fn ready(&self) {
-        let mut cores = self.0.core.subscribe();
-        let core = match cores.wait_for(Option::is_some).await {
-            Ok(core) => core.clone(),
-            Err(_) => return,
-        };
-        let Some(core) = core else { return };
-        if let Err(error) = core.engine.wait_for_recovery(None).await {
-            tracing::warn!(%error, "Raft stopped before it was ready");
-        }
     }
 
     fn core(&self) -> Option<Arc<RaftNode>> {
@@ -289,12 +258,8 @@ impl Raft {
     async fn wait_for_leader(&self, deadline: Instant) -> Result<NodeId, ConsensusError> {
         let until = deadline.min(Instant::now() + LEADER_TIMEOUT);
         let mut leadership = self.leadership();
-        let result = tokio::time::timeout_at(
-            until,
-            leadership.wait_for(|current| current.leader.is_some()),
-        )
-        .await;
-        let leader = match result {
+        let elected = leadership.wait_for(|current| current.leader.is_some());
+        let leader = match tokio::time::timeout_at(until, elected).await {
             Ok(Ok(current)) => current.leader,
             Ok(Err(_)) | Err(_) => None,
         };
@@ -323,19 +288,8 @@ impl Raft {
             }
         };
         tokio::join!(self.0.stage.stop(), engine);
-        drop(
-            self.0
-                .queue
-                .lock()
-                .expect("lock is only held to take the queue")
-                .take(),
-        );
-        let runtime = self
-            .0
-            .runtime
-            .lock()
-            .expect("lock is only held to take the runtime")
-            .take();
+        drop(take(&self.0.queue));
+        let runtime = take(&self.0.runtime);
         let directory = self.0.directory.clone();
         let task = tokio::task::spawn_blocking(move || {
             if let Some(runtime) = runtime {
@@ -348,6 +302,16 @@ impl Raft {
         if let Err(error) = task.await {
             tracing::warn!(%error, "the store did not close cleanly");
         }
+    }
+
+    /// Spawns a critical task on the Raft runtime.
+    fn spawn(&self, name: &str, task: impl Future<Output = ()> + Send + 'static) {
+        self.0.stage.spawn_critical_on(&self.0.handle, name, task);
+    }
+
+    /// Reports that this controller cannot continue as a member, which ends the process.
+    fn fail(&self, reason: String) {
+        (self.0.settings.on_failure.0)(&StoreError::Rejected(reason));
     }
 
     fn disk_monitor(&self) -> DiskMonitor {
@@ -364,6 +328,10 @@ impl Raft {
             },
         }
     }
+}
+
+fn take<T>(slot: &Mutex<Option<T>>) -> Option<T> {
+    slot.lock().expect("lock is only held to take").take()
 }
 
 impl Drop for Inner {

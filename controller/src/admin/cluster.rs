@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use futures_util::StreamExt;
+use futures_util::{StreamExt, TryStreamExt};
 use tonic::metadata::MetadataValue;
 use tonic::{Status, async_trait};
 use xds_api::maille::v1::{
@@ -15,8 +15,7 @@ use xds_api::mesh_version::STALE_HEADER;
 use super::Principal;
 use super::backends::{ChunkStream, ClusterBackend};
 use crate::model::State;
-use crate::raft::{Consistency, MemberStatus, MembershipError, Raft};
-use crate::store::snapshot::SnapshotFile;
+use crate::raft::{Consistency, MemberStatus, MembershipError, Raft, read_snapshot_chunks};
 
 const SNAPSHOT_CHUNK_BYTES: usize = 256 << 10;
 
@@ -121,7 +120,10 @@ impl ClusterBackend for RaftClusterBackend {
 
     async fn save_snapshot(&self) -> Result<tonic::Response<ChunkStream>, Status> {
         let saved = self.raft.save_snapshot().await?;
-        let mut response = tonic::Response::new(snapshot_chunks(saved.file).boxed());
+        let chunks = read_snapshot_chunks(saved.file, SNAPSHOT_CHUNK_BYTES)
+            .map_ok(|data| SnapshotChunk { data })
+            .map_err(Status::internal);
+        let mut response = tonic::Response::new(chunks.boxed());
         if saved.is_stale {
             let value = MetadataValue::from_static("true");
             response.metadata_mut().insert(STALE_HEADER, value);
@@ -155,20 +157,4 @@ fn to_status(error: MembershipError) -> Status {
         MembershipError::Rejected(_) => Status::failed_precondition(text),
         MembershipError::Consensus(error) => error.into(),
     }
-}
-
-/// Streams a snapshot file in chunks. A read error ends the stream with its message.
-fn snapshot_chunks(
-    file: SnapshotFile,
-) -> impl futures_util::Stream<Item = Result<SnapshotChunk, Status>> + Send + 'static {
-    futures_util::stream::try_unfold((file, 0u64), |(file, offset)| async move {
-        let reader = file.clone();
-        let read =
-            tokio::task::spawn_blocking(move || reader.read_raw(offset, SNAPSHOT_CHUNK_BYTES))
-                .await;
-        let data = read.map_err(|error| Status::internal(error.to_string()))?;
-        let data = data.map_err(|error| Status::internal(error.full_text()))?;
-        let next = offset + data.len() as u64;
-        Ok((!data.is_empty()).then(|| (SnapshotChunk { data }, (file, next))))
-    })
 }

@@ -1,7 +1,7 @@
 //! The running Raft node: the openraft engine, its stores, its timers and its published status.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use openraft::ServerState;
@@ -58,7 +58,7 @@ pub(super) struct RaftNode {
     pub(super) may_vote_at: Instant,
     /// The committed voter set, which determines the cluster's fault tolerance.
     pub(super) voters: watch::Sender<BTreeSet<NodeId>>,
-    pub(super) comparison: Arc<DivergenceCheck>,
+    pub(super) divergence: Arc<DivergenceCheck>,
     /// When a leader last contacted this node.
     leader_contact: Mutex<Instant>,
     /// Notified when a replication stream from the leader closes abruptly.
@@ -96,19 +96,18 @@ impl Stores {
     /// Returns the last stored position. A snapshot installed just before exit may be ahead of the
     /// log.
     pub(super) fn last_position(&self) -> Position {
-        let snapshot = self.snapshots.current();
-        let covered = snapshot.and_then(|snapshot| snapshot.header().position);
+        let covered = self.snapshot_position();
         self.log.state().last.max(covered).unwrap_or_default()
+    }
+
+    fn snapshot_position(&self) -> Option<Position> {
+        self.snapshots.current()?.header().position
     }
 
     /// Checks that a snapshot covers all purged entries.
     fn validate(&self, path: &std::path::Path) -> Result<(), StoreError> {
         let purged = self.log.state().purged.map_or(0, |purged| purged.index);
-        let covered = self
-            .snapshots
-            .current()
-            .and_then(|snapshot| snapshot.header().position);
-        if purged > covered.map_or(0, |covered| covered.index) {
+        if purged > self.snapshot_position().map_or(0, |covered| covered.index) {
             let message = format!(
                 "the log starts after entry {purged}, but no readable snapshot covers the entries up to it"
             );
@@ -127,9 +126,7 @@ impl RaftNode {
         network: Network,
         state: watch::Sender<Arc<State>>,
     ) -> Result<Self, RaftError> {
-        let config = settings
-            .config()
-            .map_err(|e| RaftError::Settings(e.to_string()))?;
+        let config = settings.config()?;
         let had_voted = stores.log.state().vote.is_some();
         let log = LogStore::new(
             stores.log.clone(),
@@ -138,14 +135,14 @@ impl RaftNode {
             Some(stores.snapshots.clone()),
         );
         let voters = watch::Sender::default();
-        let comparison = Arc::<DivergenceCheck>::default();
+        let divergence = Arc::<DivergenceCheck>::default();
         let machine = StateMachine::new(
             settings.cluster.clone(),
             stores.snapshots.clone(),
             stores.tables.clone(),
             state,
             voters.clone(),
-            comparison.clone(),
+            divergence.clone(),
         );
         let engine = Engine::new(node, Arc::new(config), network.clone(), log, machine)
             .await
@@ -163,7 +160,7 @@ impl RaftNode {
             stores,
             may_vote_at: Instant::now() + wait,
             voters,
-            comparison,
+            divergence,
             leader_contact: Mutex::new(Instant::now()),
             leader_stream_broken: Notify::new(),
         })
@@ -173,11 +170,13 @@ impl RaftNode {
         Instant::now() >= self.may_vote_at
     }
 
+    fn leader_contact(&self) -> MutexGuard<'_, Instant> {
+        let contact = self.leader_contact.lock();
+        contact.expect("lock is only held to copy")
+    }
+
     pub(super) fn record_leader_contact(&self) {
-        *self
-            .leader_contact
-            .lock()
-            .expect("lock is only held to copy") = Instant::now();
+        *self.leader_contact() = Instant::now();
     }
 
     /// Handles an abruptly closed stream from `node`.
@@ -188,10 +187,7 @@ impl RaftNode {
     }
 
     pub(super) fn last_leader_contact(&self) -> Instant {
-        *self
-            .leader_contact
-            .lock()
-            .expect("lock is only held to copy")
+        *self.leader_contact()
     }
 
     pub(super) fn since_leader_contact(&self) -> Duration {

@@ -104,12 +104,28 @@ impl Raft {
         }
     }
 
+    /// Commits a command of this controller's own.
+    pub(super) async fn commit(&self, command: Command) -> Result<ApplyResult, ConsensusError> {
+        self.propose(self.internal_proposal(command)).await
+    }
+
+    /// Builds a proposal authored by this controller.
+    pub(super) fn internal_proposal(&self, command: Command) -> Proposal {
+        Proposal {
+            author: format!("controller {}", self.0.settings.name),
+            client: String::new(),
+            sequence: 0,
+            time_millis: 0,
+            command,
+        }
+    }
+
     /// Rejects a command above the cluster's feature level. This is checked locally, because an
     /// older leader would append the command to the log.
     fn reject_unsupported(&self, command: &Command) -> Option<ApplyResult> {
         let state = self.0.state.borrow().clone();
-        let refusal = state.check_level(command).err()?;
-        Some(ApplyResult::rejected(state.mesh().index(), refusal))
+        let rejection = state.check_level(command).err()?;
+        Some(ApplyResult::rejected(state.mesh().index(), rejection))
     }
 
     pub(super) async fn propose_as_leader(

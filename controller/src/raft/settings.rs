@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use openraft::{Config, SnapshotPolicy};
 
+use super::RaftError;
 use crate::store::StoreError;
 use crate::store::log::{LogEngine, LogOptions, OnFailure, SEGMENT_BYTES, SegmentLog};
 
@@ -122,7 +123,13 @@ impl RaftSettings {
     /// The default size of a log segment.
     pub const SEGMENT_BYTES: u64 = SEGMENT_BYTES;
 
-    pub(super) fn config(&self) -> Result<Config, openraft::ConfigError> {
+    /// Returns the configured peer addresses, except this controller's.
+    pub(super) fn other_peers(&self) -> impl Iterator<Item = &String> {
+        let peers = self.peers.iter();
+        peers.filter(|address| **address != self.advertise.peers)
+    }
+
+    pub(super) fn config(&self) -> Result<Config, RaftError> {
         let millis = |time: Duration| time.as_millis() as u64;
         Config {
             cluster_name: self.cluster.clone(),
@@ -149,5 +156,6 @@ impl RaftSettings {
             ..Config::default()
         }
         .validate()
+        .map_err(|error| RaftError::Settings(error.to_string()))
     }
 }

@@ -5,9 +5,9 @@ use std::time::Duration;
 use openraft::Instant;
 
 use super::Raft;
-use super::core::RaftNode;
+use super::core::{EngineMetrics, RaftNode};
 use super::transport::network::with_timeout;
-use super::types::NodeId;
+use super::types::{LogId, NodeId, Peer};
 use crate::consensus::ConsensusError;
 use crate::model::Member;
 use xds_api::maille::v1 as proto;
@@ -61,7 +61,7 @@ impl Raft {
             return RaftStatus::default();
         };
         let metrics = core.metrics();
-        let index = |id: &Option<super::types::LogId>| id.as_ref().map_or(0, |id| id.index);
+        let index = |id: &Option<LogId>| id.as_ref().map_or(0, |id| id.index);
         let snapshot_bytes = core
             .stores
             .snapshots
@@ -94,7 +94,7 @@ impl Raft {
         let membership = metrics.membership_config.membership();
         let voters = core.voters.borrow().clone();
         let last = metrics.last_log_index.unwrap_or_default();
-        let describe = |(id, peer): (&NodeId, &super::types::Peer)| {
+        let describe = |(id, peer): (&NodeId, &Peer)| {
             let member = state.members().get(id).map(|member| Member::clone(member));
             let member = member.unwrap_or_else(|| Member {
                 id: *id,
@@ -125,7 +125,7 @@ impl Raft {
         membership.nodes().map(describe).collect()
     }
 
-    fn is_reachable(&self, metrics: &super::core::EngineMetrics, node: NodeId) -> bool {
+    fn is_reachable(&self, metrics: &EngineMetrics, node: NodeId) -> bool {
         acked_within(metrics, node, self.0.settings.timing.election_max)
     }
 
@@ -166,10 +166,10 @@ impl Raft {
         let response = with_timeout(RENEWAL_TIMEOUT, link.client.renew_leases(request))
             .await
             .map_err(|status| unavailable(status.message().to_owned()))?;
-        match response.not_leader {
-            true => Err(unavailable("it is no longer the leader".into())),
-            false => Ok(()),
+        if response.not_leader {
+            return Err(unavailable("it is no longer the leader".into()));
         }
+        Ok(())
     }
 }
 
@@ -183,11 +183,7 @@ pub(super) fn require_quorum(core: &RaftNode) -> Result<(), ConsensusError> {
 }
 
 /// Returns whether `node` acknowledged this leader within `window`.
-pub(super) fn acked_within(
-    metrics: &super::core::EngineMetrics,
-    node: NodeId,
-    window: Duration,
-) -> bool {
+pub(super) fn acked_within(metrics: &EngineMetrics, node: NodeId, window: Duration) -> bool {
     let heartbeat = metrics
         .heartbeat
         .as_ref()

@@ -59,7 +59,7 @@ pub(in crate::raft) async fn run(raft: Raft, core: Arc<RaftNode>) {
         }
         let round = async {
             raft.compact_log(&core, &mut compaction).await;
-            core.comparison.compute_digest().await;
+            core.divergence.compute_digest().await;
             raft.probe_lost_peers(&core, &mut probe_timers).await;
             if core.engine.is_leader() {
                 raft.maintain_as_leader(&core, &mut timers).await
@@ -112,13 +112,11 @@ impl Raft {
         {
             return Ok(());
         }
-        let applied = self
-            .propose(self.internal_proposal(Command::PutMember(record)))
-            .await?;
-        if let Some(refusal) = applied.rejection {
+        let applied = self.commit(Command::PutMember(record)).await?;
+        if let Some(rejection) = applied.rejection {
             tracing::error!(
                 "cannot write this controller's member record: {}",
-                refusal.message
+                rejection.message
             );
         }
         Ok(())
@@ -146,14 +144,14 @@ impl Raft {
             .last_tick
             .is_none_or(|last_tick| last_tick.elapsed() >= TICK_INTERVAL)
         {
-            self.propose(self.internal_proposal(Command::Tick)).await?;
+            self.commit(Command::Tick).await?;
             timers.last_tick = Some(Instant::now());
         }
         // This comes last, because it may keep failing and must not block the other steps.
         self.remove_unlisted(core, &mut timers.unlisted).await
     }
 
-    /// Initialises a new cluster. It has no older release to roll back to, so it starts at the
+    /// Initializes a new cluster. It has no older release to roll back to, so it starts at the
     /// highest feature level.
     async fn initialize_cluster(&self) -> Result<(), MembershipError> {
         let command = Command::Initialize(Initialize {
@@ -161,22 +159,18 @@ impl Raft {
             trust_domain: self.0.settings.trust_domain.clone(),
             incarnation: new_incarnation(),
         });
-        self.propose(self.internal_proposal(command)).await?;
+        self.commit(command).await?;
         let level = *LEVELS.end();
-        self.propose(self.internal_proposal(Command::SetLevel(SetLevel { level })))
-            .await?;
+        self.commit(Command::SetLevel(SetLevel { level })).await?;
         Ok(())
     }
 
     /// Completes a joint-consensus change that an earlier leader left unfinished.
     async fn finish_joint_consensus(&self, core: &RaftNode) -> Result<(), MembershipError> {
         let membership = core.membership();
-        let [.., newest] = &membership.get_joint_config()[..] else {
+        let [_, .., newest] = &membership.get_joint_config()[..] else {
             return Ok(());
         };
-        if membership.get_joint_config().len() < 2 {
-            return Ok(());
-        }
         change_membership(core, ChangeMembers::ReplaceAllVoters(newest.clone()), false).await
     }
 
@@ -231,7 +225,7 @@ impl Raft {
         for id in orphans {
             let since = *timers.orphans.entry(id).or_insert_with(Instant::now);
             if since.elapsed() >= ORPHAN_TIMEOUT {
-                self.propose(self.internal_proposal(Command::RemoveMember(RemoveMember { id })))
+                self.commit(Command::RemoveMember(RemoveMember { id }))
                     .await?;
             }
         }
@@ -261,8 +255,7 @@ impl Raft {
             .level_upgrade
             .is_due(level, all_reachable, Instant::now())
         {
-            self.propose(self.internal_proposal(Command::SetLevel(SetLevel { level })))
-                .await?;
+            self.commit(Command::SetLevel(SetLevel { level })).await?;
             tracing::info!(level, "raised the feature level");
         }
         Ok(())

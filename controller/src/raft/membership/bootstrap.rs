@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
+use tokio::sync::watch;
 use tonic::Code;
 use xds_api::maille::v1 as proto;
 
@@ -23,7 +24,7 @@ use crate::raft::storage::{issuance_archive, payload};
 use crate::raft::transport::discovery;
 use crate::raft::transport::network::{ChannelKind, PeerConnections, with_timeout};
 use crate::raft::types::{NodeId, Payload, Peer};
-use crate::raft::{Raft, RaftError, RaftSettings, propose};
+use crate::raft::{Raft, RaftError, RaftSettings, propose, take};
 use crate::store::directory::{DataDirectory, DirectoryMembership};
 use crate::telemetry::error_chain;
 
@@ -52,7 +53,7 @@ impl Raft {
                     "this controller cannot participate in the cluster"
                 );
                 self.0.waiting_for.send_replace(text.clone());
-                (self.0.settings.on_failure.0)(&crate::store::StoreError::Rejected(text));
+                self.fail(text);
                 stopping.cancelled().await;
             }
         }
@@ -80,11 +81,7 @@ impl Raft {
                 self.start_core(stores, node, None).await
             }
             BootstrapStep::Initialize(members) => {
-                let directory_id = self.0.directory.id().to_string();
-                let node = members
-                    .iter()
-                    .find(|(_, peer)| peer.directory == directory_id)
-                    .map(|(id, _)| *id);
+                let node = self.find_local(members.iter());
                 let node = node.ok_or_else(|| {
                     RaftError::Rejected(
                         "this controller is not one of the bootstrap members".into(),
@@ -128,15 +125,21 @@ impl Raft {
         let Payload::Membership(founders) = entry.payload else {
             return Ok(None);
         };
-        let directory_id = self.0.directory.id().to_string();
-        let node = founders
-            .nodes()
-            .find(|(_, peer)| peer.directory == directory_id)
-            .map(|(id, _)| *id);
+        let node = self.find_local(founders.nodes());
         if let Some(node) = node {
             self.persist_node_id(node)?;
         }
         Ok(node)
+    }
+
+    /// Returns the member that has this controller's data directory.
+    fn find_local<'a>(
+        &self,
+        mut members: impl Iterator<Item = (&'a NodeId, &'a Peer)>,
+    ) -> Option<NodeId> {
+        let directory = self.0.directory.id().to_string();
+        let local = members.find(|(_, peer)| peer.directory == directory);
+        local.map(|(id, _)| *id)
     }
 
     fn persist_node_id(&self, node: NodeId) -> Result<(), RaftError> {
@@ -171,43 +174,17 @@ impl Raft {
         }
         self.0.core.send_replace(Some(core.clone()));
         self.0.waiting_for.send_replace(String::new());
-        let queue = self
-            .0
-            .queue
-            .lock()
-            .expect("lock is only held to take the queue")
-            .take();
-        if let Some(queue) = queue {
-            let stopping = self.0.stage.stopping();
-            let batcher = propose::run(self.clone(), core.clone(), queue, stopping);
-            self.0
-                .stage
-                .spawn_critical_on(&self.0.handle, "proposals", batcher);
+        let stopping = self.0.stage.stopping();
+        if let Some(queue) = take(&self.0.queue) {
+            let batcher = propose::run(self.clone(), core.clone(), queue, stopping.clone());
+            self.spawn("proposals", batcher);
         }
-        self.0.stage.spawn_critical_on(
-            &self.0.handle,
-            "succession",
-            fast_failover::run(
-                core.clone(),
-                settings.timing.election_max,
-                self.0.stage.stopping(),
-            ),
-        );
-        self.0.stage.spawn_critical_on(
-            &self.0.handle,
-            "issuance records",
-            issuance_archive::run(self.clone(), core.clone()),
-        );
-        self.0.stage.spawn_critical_on(
-            &self.0.handle,
-            "peer discovery",
-            discovery::run(self.clone(), core.clone()),
-        );
-        self.0.stage.spawn_critical_on(
-            &self.0.handle,
-            "leader duties",
-            maintenance::run(self.clone(), core.clone()),
-        );
+        let failover = fast_failover::run(core.clone(), settings.timing.election_max, stopping);
+        self.spawn("fast failover", failover);
+        let archive = issuance_archive::run(self.clone(), core.clone());
+        self.spawn("issuance archive", archive);
+        self.spawn("peer discovery", discovery::run(self.clone(), core.clone()));
+        self.spawn("maintenance", maintenance::run(self.clone(), core.clone()));
         Ok(core)
     }
 
@@ -231,26 +208,15 @@ impl Raft {
             if let Some(fatal) = stopped {
                 if !stopping.is_cancelled() {
                     let text = format!("Raft has stopped: {fatal}");
-                    (self.0.settings.on_failure.0)(&crate::store::StoreError::Rejected(text));
+                    self.fail(text);
                 }
                 stopping.cancelled().await;
                 return;
             }
-            self.0.is_leader.send_if_modified(|current| {
-                std::mem::replace(current, latest.is_leader) != latest.is_leader
-            });
-            self.0
-                .is_catching_up
-                .send_if_modified(|current| std::mem::replace(current, catching_up) != catching_up);
-            let term = latest.is_leader.then_some(latest.term);
-            self.0
-                .term
-                .send_if_modified(|current| std::mem::replace(current, term) != term);
-            self.0.leadership.send_if_modified(|current| {
-                let is_new = *current != latest;
-                *current = latest.clone();
-                is_new
-            });
+            publish(&self.0.is_leader, latest.is_leader);
+            publish(&self.0.is_catching_up, catching_up);
+            publish(&self.0.term, latest.is_leader.then_some(latest.term));
+            publish(&self.0.leadership, latest);
             tokio::select! {
                 () = stopping.cancelled() => return,
                 () = tokio::time::sleep_until(may_vote_at), if !elections_enabled => {
@@ -326,11 +292,7 @@ impl Raft {
             "a leader to accept the join request; if there is no leader for a long time, see docs/guides/backup-and-restore.md".into(),
         );
         loop {
-            for address in settings
-                .peers
-                .iter()
-                .filter(|address| **address != settings.advertise.peers)
-            {
+            for address in settings.other_peers() {
                 if let Some(node) = self.join_via(address, request.clone()).await? {
                     return Ok(node);
                 }
@@ -369,6 +331,11 @@ impl Raft {
     }
 }
 
+/// Updates a watch, and notifies its receivers only if the value has changed.
+fn publish<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
+    sender.send_if_modified(|current| std::mem::replace(current, value) != *current);
+}
+
 /// Sends `Hello` to all other configured peers and returns the responses that arrive in time.
 pub(in crate::raft) async fn broadcast_hello(
     settings: &RaftSettings,
@@ -376,10 +343,7 @@ pub(in crate::raft) async fn broadcast_hello(
     connections: &PeerConnections,
     timeout: Duration,
 ) -> Vec<proto::HelloResponse> {
-    let others = settings
-        .peers
-        .iter()
-        .filter(|address| **address != settings.advertise.peers);
+    let others = settings.other_peers();
     let requests =
         others.map(|address| send_hello(settings, directory, connections, address, timeout));
     join_all(requests).await.into_iter().flatten().collect()

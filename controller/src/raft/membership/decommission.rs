@@ -17,7 +17,6 @@ use crate::raft::status::time_since_contact;
 use crate::raft::transport::network::with_timeout;
 use crate::raft::transport::wire::LeaderRequest;
 use crate::raft::types::NodeId;
-use crate::store::StoreError;
 
 /// Kubernetes kills the pod after 30 s, and streams must also drain within that time.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -89,7 +88,7 @@ impl Raft {
         if should_check && self.is_removed(core).await {
             self.mark_directory_removed();
             let text = "this controller was removed from the cluster; restart it to rejoin as a new member";
-            (settings.on_failure.0)(&StoreError::Rejected(text.into()));
+            self.fail(text.into());
         }
     }
 

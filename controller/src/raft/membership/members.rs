@@ -10,10 +10,11 @@ use tokio::time::Instant;
 use tonic::Status;
 use xds_api::join_token::JoinToken;
 use xds_api::maille::v1 as proto;
+use xds_api::maille::v1::join_response::Answer;
 
 use crate::consensus::ConsensusError;
 use crate::model::command::{RemoveMember, UseToken};
-use crate::model::{Command, Member, Proposal, TokenPurpose};
+use crate::model::{Command, Member, TokenPurpose};
 use crate::raft::core::RaftNode;
 use crate::raft::leadership::maintenance::MAX_PROMOTION_LAG;
 use crate::raft::transport::network::with_timeout;
@@ -178,9 +179,9 @@ impl Raft {
         if members.iter().any(|status| status.id == node) {
             change_membership(core, change, false).await?;
         }
-        let proposal = self.internal_proposal(Command::RemoveMember(RemoveMember { id: node }));
+        let command = Command::RemoveMember(RemoveMember { id: node });
         // Ignore the result: the record is gone either way.
-        self.propose(proposal).await?;
+        self.commit(command).await?;
         Ok(())
     }
 
@@ -227,21 +228,19 @@ impl Raft {
         core: &Arc<RaftNode>,
         join: proto::JoinRequest,
         forward: bool,
-    ) -> Result<proto::join_response::Answer, Status> {
+    ) -> Result<Answer, Status> {
         if !core.engine.is_leader() {
-            return match forward {
-                true => self.forward_join(core, join).await,
-                false => Ok(proto::join_response::Answer::NotLeader(
-                    proto::NotLeader::default(),
-                )),
-            };
+            if forward {
+                return self.forward_join(core, join).await;
+            }
+            return Ok(Answer::NotLeader(proto::NotLeader::default()));
         }
         let existing = core
             .peers()
             .into_iter()
             .find(|(_, peer)| peer.directory == join.directory);
         if let Some((node, _)) = existing {
-            return Ok(proto::join_response::Answer::Joined(proto::Joined { node }));
+            return Ok(Answer::Joined(proto::Joined { node }));
         }
         if join.token.is_empty() {
             self.check_listed(&join)?;
@@ -265,16 +264,14 @@ impl Raft {
                     .index
             }
         };
-        let applied = self
-            .propose(self.internal_proposal(Command::PutMember(member_record(&join, node))))
-            .await;
-        let applied = applied.map_err(|error| Status::unavailable(error.to_string()))?;
-        if let Some(refusal) = applied.rejection {
+        let record = member_record(&join, node);
+        let applied = self.commit(Command::PutMember(record)).await?;
+        if let Some(rejection) = applied.rejection {
             return Err(match self.node_id_for_directory(&join.directory) {
                 Some(_) => Status::unavailable(
                     "an earlier join request of this controller has succeeded in the meantime",
                 ),
-                None => Status::already_exists(refusal.message),
+                None => Status::already_exists(rejection.message),
             });
         }
         let peer = Peer {
@@ -289,7 +286,7 @@ impl Raft {
             name = join.name,
             "added a controller as a learner; it becomes a voter once it has caught up"
         );
-        Ok(proto::join_response::Answer::Joined(proto::Joined { node }))
+        Ok(Answer::Joined(proto::Joined { node }))
     }
 
     /// Returns the node ID recorded for a data directory, even if its join is incomplete.
@@ -305,16 +302,10 @@ impl Raft {
         &self,
         core: &RaftNode,
         join: proto::JoinRequest,
-    ) -> Result<proto::join_response::Answer, Status> {
-        let not_leader = proto::join_response::Answer::NotLeader(proto::NotLeader::default());
-        let Some(leader) = core
-            .metrics()
-            .current_leader
-            .filter(|leader| *leader != core.node)
-        else {
-            return Ok(not_leader);
-        };
-        let Some(mut link) = core.link(leader) else {
+    ) -> Result<Answer, Status> {
+        let not_leader = Answer::NotLeader(proto::NotLeader::default());
+        let leader = core.metrics().current_leader.filter(|id| *id != core.node);
+        let Some(mut link) = leader.and_then(|leader| core.link(leader)) else {
             return Ok(not_leader);
         };
         let joined = with_timeout(CHANGE_TIMEOUT, link.client.join(join)).await?;
@@ -353,24 +344,11 @@ impl Raft {
             id: token.id.clone(),
             used_by: user.clone(),
         });
-        let applied = self.propose(self.internal_proposal(command)).await;
-        let applied = applied.map_err(|error| Status::unavailable(error.to_string()))?;
-        match applied.rejection {
+        match self.commit(command).await?.rejection {
             // An earlier request from the same controller has succeeded in the meantime.
             Some(_) if is_redeemed()? => Ok(()),
-            Some(refusal) => Err(Status::permission_denied(refusal.message)),
+            Some(rejection) => Err(Status::permission_denied(rejection.message)),
             None => Ok(()),
-        }
-    }
-
-    /// Builds a proposal authored by this controller.
-    pub(in crate::raft) fn internal_proposal(&self, command: Command) -> Proposal {
-        Proposal {
-            author: format!("controller {}", self.0.settings.name),
-            client: String::new(),
-            sequence: 0,
-            time_millis: 0,
-            command,
         }
     }
 }

@@ -85,13 +85,13 @@ impl DivergenceCheck {
 impl Raft {
     /// Returns this controller's latest digest.
     pub fn state_digest(&self) -> Option<proto::Digest> {
-        self.core()?.comparison.digest()
+        self.core()?.divergence.digest()
     }
 
     /// Returns whether this controller is a follower whose state differs from the leader's.
     pub fn has_diverged(&self) -> bool {
         let core = self.core();
-        let diverged = core.is_some_and(|core| core.comparison.diverged.load(Ordering::Relaxed));
+        let diverged = core.is_some_and(|core| core.divergence.diverged.load(Ordering::Relaxed));
         diverged && !*self.0.is_leader.borrow()
     }
 }

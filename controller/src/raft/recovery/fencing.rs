@@ -16,7 +16,6 @@ use crate::raft::leadership::check_quorum::confirms;
 use crate::raft::status::time_since_contact;
 use crate::raft::types::NodeId;
 use crate::raft::{Raft, RaftError};
-use crate::store::StoreError;
 use crate::store::log::Vote;
 
 /// Log entries per epoch: 30 years at 1,000 a second.
@@ -126,7 +125,7 @@ impl Raft {
         let last = core.metrics().last_log_index.unwrap_or_default();
         let responses = self.hello_peers(HELLO_TIMEOUT).await;
         if let Err(error) = self.check_epoch(core.node, last, &responses) {
-            (self.0.settings.on_failure.0)(&StoreError::Rejected(error.to_string()));
+            self.fail(error.to_string());
         }
     }
 }

@@ -96,7 +96,7 @@ impl Raft {
         if let Some(response) = response.await {
             inner.match_indexes.merge(&response);
             inner.match_indexes.retain_members(&members);
-            core.comparison.compare(&response);
+            core.divergence.compare(&response);
         }
     }
 }

@@ -6,6 +6,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use bytes::Bytes;
+use futures_util::{Stream, stream};
+
 use crate::consensus::ConsensusError;
 use crate::model::State;
 use crate::raft::storage::state_machine::{
@@ -95,6 +98,21 @@ impl Raft {
             is_stale: confirmed.is_err(),
         })
     }
+}
+
+/// Streams a snapshot file in chunks of `size` bytes. A read error ends the stream with its text.
+pub fn read_snapshot_chunks(
+    file: SnapshotFile,
+    size: usize,
+) -> impl Stream<Item = Result<Bytes, String>> + Send + 'static {
+    stream::try_unfold((file, 0u64), move |(file, offset)| async move {
+        let reader = file.clone();
+        let read = tokio::task::spawn_blocking(move || reader.read_raw(offset, size)).await;
+        let data = read.map_err(|error| error.to_string())?;
+        let data = data.map_err(|error| error.full_text())?;
+        let next = offset + data.len() as u64;
+        Ok((!data.is_empty()).then_some((data, (file, next))))
+    })
 }
 
 /// Restores a snapshot into an empty data directory, as the first member of a new cluster. Other

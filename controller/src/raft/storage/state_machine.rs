@@ -9,11 +9,13 @@ use futures_util::{Stream, StreamExt};
 use openraft::alias::SnapshotOf;
 use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
+use prost::Message;
 use tokio::sync::watch;
 
 use super::payload;
 use crate::model::{ApplyResult, IssuanceRecord, State};
 use crate::raft::recovery::divergence::{DivergenceCheck, is_due};
+use crate::raft::transport::wire;
 use crate::raft::types::{
     BatchResults, Entry, LogId, NodeId, Payload, SnapshotMeta, StoredMembership, Types, log_id,
     position,
@@ -21,7 +23,6 @@ use crate::raft::types::{
 use crate::store::StoreError;
 use crate::store::snapshot::{PendingSnapshot, SnapshotFile, SnapshotHeader, SnapshotStore};
 use crate::store::table::{Row, Table, Tables};
-use prost::Message;
 
 /// A snapshot as passed through openraft.
 #[derive(Debug)]
@@ -301,16 +302,14 @@ pub(in crate::raft) fn snapshot_header(
         cluster: cluster.to_owned(),
         level: state.mesh().level(),
         position: applied.as_ref().map(position),
-        membership: crate::raft::transport::wire::encode_stored_membership(membership),
+        membership: wire::encode_stored_membership(membership),
     }
 }
 
 pub(in crate::raft) fn snapshot_meta(header: &SnapshotHeader) -> io::Result<SnapshotMeta> {
     Ok(SnapshotMeta {
         last_log_id: header.position.map(log_id),
-        last_membership: crate::raft::transport::wire::decode_stored_membership(
-            header.membership.clone(),
-        )?,
+        last_membership: wire::decode_stored_membership(header.membership.clone())?,
     })
 }
 

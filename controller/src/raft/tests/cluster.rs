@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use crate::model::command::{PutObject, WriteObjects};
 use crate::model::{ApplyResult, Command, Kind, Name, ObjectKey, Proposal, State};
 use crate::peer_ca::{AdminCertificateSpec, AdminGrant, ClusterSecrets, PeerTls, init};
-use crate::raft::{AdvertisedAddresses, OpenLog, Raft, RaftSettings, Timing, system_clock};
+use crate::raft::{AdvertisedAddresses, NodeId, OpenLog, Raft, RaftSettings, Timing, system_clock};
 use crate::store::directory::DataDirectory;
 use crate::store::file_system::{Disk, FileSystem};
 use crate::store::log::OnFailure;
@@ -51,6 +51,27 @@ pub(super) fn settings(name: &str, cluster: &str, expect: u32, peers: Vec<String
         on_failure: OnFailure(Arc::new(|error| {
             eprintln!("raft failed: {}", error.full_text())
         })),
+    }
+}
+
+impl Raft {
+    /// Returns this controller's node ID, once it is a member.
+    pub(super) fn node(&self) -> Option<NodeId> {
+        self.core().map(|core| core.node)
+    }
+
+    /// Waits until this controller is a member, knows a leader, and has reapplied everything that
+    /// it had applied before it last stopped.
+    pub(super) async fn ready(&self) {
+        let mut cores = self.0.core.subscribe();
+        let core = match cores.wait_for(Option::is_some).await {
+            Ok(core) => core.clone(),
+            Err(_) => return,
+        };
+        let Some(core) = core else { return };
+        if let Err(error) = core.engine.wait_for_recovery(None).await {
+            tracing::warn!(%error, "Raft stopped before it was ready");
+        }
     }
 }
 

@@ -12,7 +12,7 @@ use crate::model::State;
 fn digests(cluster: &TestCluster) -> Option<Vec<proto::Digest>> {
     let latest = cluster
         .running()
-        .map(|(_, raft)| raft.core()?.comparison.digest());
+        .map(|(_, raft)| raft.core()?.divergence.digest());
     let latest: Vec<_> = latest.collect::<Option<_>>()?;
     let entry = latest.first()?.entry;
     latest
@@ -35,8 +35,8 @@ async fn diverged_state_is_detected() {
     let healthy = cluster.raft("c2").core().unwrap();
     wait_until("the divergence to be reported", || {
         let mut state = State::default();
-        state.skip(healthy.comparison.digest()?.entry);
-        diverged.comparison.schedule(Arc::new(state));
+        state.skip(healthy.divergence.digest()?.entry);
+        diverged.divergence.schedule(Arc::new(state));
         let mut running = cluster.running();
         running.any(|(_, raft)| raft.has_diverged()).then_some(())
     })

@@ -1,12 +1,12 @@
 //! The Raft transport's client side. Entries, heartbeats, snapshots and other RPCs each use their
 //! own connection, to avoid head-of-line blocking.
 
-use std::collections::HashMap;
-use std::future::Future;
+use std::collections::hash_map::{Entry, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, ready};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt};
 use openraft::alias::SnapshotOf;
@@ -26,6 +26,7 @@ use xds_api::maille::v1::peer_client::PeerClient;
 use super::addresses::AddressBook;
 use super::wire::{self, WireError};
 use crate::peer_ca::SERVER_NAME;
+use crate::raft::read_snapshot_chunks;
 use crate::raft::storage::state_machine::SnapshotData;
 use crate::raft::types::{NodeId, Peer, Types, Vote};
 use crate::store::snapshot::SnapshotFile;
@@ -48,6 +49,15 @@ const MAX_DISK_FULL_BACKOFF: Duration = Duration::from_secs(30);
 const WINDOW_SIZE: u32 = 8 << 20;
 /// The window of each stream on a `Streams` connection, which 32 unread ones would fill.
 const SLOW_STREAM_WINDOW_SIZE: u32 = WINDOW_SIZE / 32;
+
+type RpcResult<T> = Result<T, RPCError<Types>>;
+
+/// The phase of an election. A pre-vote has the messages of a vote, but changes no state.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum VoteKind {
+    Vote,
+    PreVote,
+}
 
 /// The kind of traffic that a connection carries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -110,13 +120,9 @@ impl PeerConnections {
     ) -> Result<PeerClient<Channel>, String> {
         let key = (address.to_owned(), kind);
         let mut channels = self.channels.lock().expect("lock is only held for lookups");
-        let channel = match channels.get(&key) {
-            Some(channel) => channel.clone(),
-            None => {
-                let channel = self.connect(address, kind)?;
-                channels.insert(key, channel.clone());
-                channel
-            }
+        let channel = match channels.entry(key) {
+            Entry::Occupied(entry) => entry.get().clone(),
+            Entry::Vacant(entry) => entry.insert(self.connect(address, kind)?).clone(),
         };
         Ok(PeerClient::new(channel)
             .max_decoding_message_size(MAX_MESSAGE_SIZE)
@@ -227,7 +233,7 @@ impl Network {
 }
 
 impl PeerNetwork {
-    fn client(&self, kind: ChannelKind) -> Result<PeerClient<Channel>, RPCError<Types>> {
+    fn client(&self, kind: ChannelKind) -> RpcResult<PeerClient<Channel>> {
         let client = self.network.connections.member_client(&self.peer, kind);
         client.map_err(|text| RPCError::Unreachable(Unreachable::from_string(text)))
     }
@@ -238,17 +244,27 @@ impl PeerNetwork {
         local.envelope(self.target, &self.peer.directory)
     }
 
-    fn message(&self, payload: bytes::Bytes) -> proto::RaftMessage {
-        proto::RaftMessage {
-            envelope: Some(self.envelope()),
-            payload,
-        }
-    }
-
-    fn request(&self, payload: bytes::Bytes, option: &RPCOption) -> Request<proto::RaftMessage> {
-        let mut request = Request::new(self.message(payload));
+    fn request(&self, payload: Bytes, option: &RPCOption) -> Request<proto::RaftMessage> {
+        let envelope = Some(self.envelope());
+        let mut request = Request::new(proto::RaftMessage { envelope, payload });
         request.set_timeout(option.soft_ttl());
         request
+    }
+
+    async fn request_vote(
+        &self,
+        kind: VoteKind,
+        rpc: &VoteRequest<Types>,
+        option: &RPCOption,
+    ) -> RpcResult<VoteResponse<Types>> {
+        let request = self.request(wire::encode_vote(rpc), option);
+        let mut client = self.client(ChannelKind::Control)?;
+        let response = match kind {
+            VoteKind::Vote => client.vote(request).await,
+            VoteKind::PreVote => client.pre_vote(request).await,
+        };
+        let response = response.map_err(to_rpc_error)?.into_inner();
+        wire::decode_vote_response(response.payload).map_err(decode_error)
     }
 }
 
@@ -274,7 +290,7 @@ impl RaftNetworkV2<Types> for PeerNetwork {
         &mut self,
         rpc: AppendEntriesRequest<Types>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> RpcResult<AppendEntriesResponse<Types>> {
         let mut responses = self
             .stream_append(Box::pin(stream::once(async { rpc })), option)
             .await?;
@@ -290,10 +306,7 @@ impl RaftNetworkV2<Types> for PeerNetwork {
         &'s mut self,
         input: S,
         _option: RPCOption,
-    ) -> BoxFuture<
-        's,
-        Result<BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>, RPCError<Types>>,
-    >
+    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<StreamAppendResult<Types>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + openraft::OptionalSend + Unpin + 'static,
     {
@@ -326,28 +339,16 @@ impl RaftNetworkV2<Types> for PeerNetwork {
         &mut self,
         rpc: VoteRequest<Types>,
         option: RPCOption,
-    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let request = self.request(wire::encode_vote(&rpc), &option);
-        let response = self
-            .client(ChannelKind::Control)?
-            .vote(request)
-            .await
-            .map_err(to_rpc_error)?;
-        wire::decode_vote_response(response.into_inner().payload).map_err(decode_error)
+    ) -> RpcResult<VoteResponse<Types>> {
+        self.request_vote(VoteKind::Vote, &rpc, &option).await
     }
 
     async fn pre_vote(
         &mut self,
         rpc: VoteRequest<Types>,
         option: RPCOption,
-    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let request = self.request(wire::encode_vote(&rpc), &option);
-        let response = self
-            .client(ChannelKind::Control)?
-            .pre_vote(request)
-            .await
-            .map_err(to_rpc_error)?;
-        wire::decode_vote_response(response.into_inner().payload).map_err(decode_error)
+    ) -> RpcResult<VoteResponse<Types>> {
+        self.request_vote(VoteKind::PreVote, &rpc, &option).await
     }
 
     async fn full_snapshot(
@@ -364,9 +365,9 @@ impl RaftNetworkV2<Types> for PeerNetwork {
         let first = proto::SnapshotPart {
             envelope: Some(self.envelope()),
             header: wire::encode_snapshot(&vote, &snapshot.meta),
-            data: bytes::Bytes::new(),
+            data: Bytes::new(),
         };
-        let parts = stream::once(async { first }).chain(snapshot_chunks(file));
+        let parts = stream::once(async { first }).chain(snapshot_parts(file));
         let mut client = self.client(ChannelKind::Snapshots)?;
         let mut request = Request::new(parts);
         request.set_timeout(option.soft_ttl());
@@ -395,7 +396,7 @@ impl RaftNetworkV2<Types> for PeerNetwork {
         &mut self,
         rpc: TransferLeaderRequest<Types>,
         option: RPCOption,
-    ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
+    ) -> RpcResult<TransferLeaderResponse<Types>> {
         let request = self.request(wire::encode_transfer(&rpc), &option);
         let response = self
             .client(ChannelKind::Control)?
@@ -412,34 +413,14 @@ impl RaftNetworkV2<Types> for PeerNetwork {
 
 /// Streams the file in chunks. A read error truncates the stream, which the receiver's checksums
 /// then reject.
-pub(super) fn snapshot_chunks(
-    file: SnapshotFile,
-) -> impl Stream<Item = proto::SnapshotPart> + Send + 'static {
-    stream::unfold((file, 0u64), |(file, offset)| async move {
-        let reader = file.clone();
-        let read =
-            tokio::task::spawn_blocking(move || reader.read_raw(offset, SNAPSHOT_CHUNK_SIZE)).await;
-        let data = match read {
-            Ok(Ok(data)) if !data.is_empty() => data,
-            Ok(Ok(_)) => return None,
-            Ok(Err(error)) => {
-                tracing::error!(
-                    error = error.full_text(),
-                    "cannot read a snapshot to send to a peer"
-                );
-                return None;
-            }
-            Err(error) => {
-                tracing::error!(%error, "reading a snapshot was interrupted");
-                return None;
-            }
-        };
-        let next = offset + data.len() as u64;
-        let part = proto::SnapshotPart {
-            envelope: None,
-            header: bytes::Bytes::new(),
+fn snapshot_parts(file: SnapshotFile) -> impl Stream<Item = proto::SnapshotPart> + Send + 'static {
+    read_snapshot_chunks(file, SNAPSHOT_CHUNK_SIZE).filter_map(|chunk| {
+        if let Err(error) = &chunk {
+            tracing::error!(error, "cannot read a snapshot to send to a peer");
+        }
+        ready(chunk.ok().map(|data| proto::SnapshotPart {
             data,
-        };
-        Some((part, (file, next)))
+            ..Default::default()
+        }))
     })
 }

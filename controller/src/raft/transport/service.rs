@@ -3,6 +3,7 @@
 mod envelope;
 mod snapshot;
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,12 +14,12 @@ use openraft::raft::AppendEntriesRequest;
 use openraft::storage::Snapshot;
 use tonic::transport::server::Router;
 use tonic::{Extensions, Request, Response, Status, Streaming};
-use xds_api::maille::v1 as proto;
 use xds_api::maille::v1::peer_server::{Peer, PeerServer};
+use xds_api::maille::v1::{self as proto, RaftMessage};
 
 use super::link::PeerQueryHandler;
-use super::network::MAX_MESSAGE_SIZE;
-use super::wire::{self, WireError};
+use super::network::{MAX_MESSAGE_SIZE, VoteKind};
+use super::wire;
 use crate::model::Proposal;
 use crate::peer_ca::PeerIdentity;
 use crate::raft::Raft;
@@ -31,8 +32,10 @@ use crate::raft::storage::state_machine::SnapshotData;
 use crate::raft::types::{NodeId, Types};
 use crate::tls::Caller;
 
+type RpcResult<T> = Result<Response<T>, Status>;
+
 #[derive(Debug, Clone)]
-pub(in crate::raft) struct PeerService {
+struct PeerService {
     raft: Raft,
 }
 
@@ -50,12 +53,21 @@ pub(in crate::raft) fn server(raft: Raft, keepalive: Duration) -> Router {
         .add_service(service)
 }
 
-fn decode_error(error: WireError) -> Status {
+async fn first_message<T>(messages: &mut Streaming<T>) -> Result<T, Status> {
+    let first = messages.message().await?;
+    first.ok_or_else(|| Status::invalid_argument("the request stream is empty"))
+}
+
+fn unavailable(error: impl Display) -> Status {
+    Status::unavailable(error.to_string())
+}
+
+fn decode_error(error: impl Display) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-fn message(payload: Bytes) -> Response<proto::RaftMessage> {
-    Response::new(proto::RaftMessage {
+fn message(payload: Bytes) -> Response<RaftMessage> {
+    Response::new(RaftMessage {
         envelope: None,
         payload,
     })
@@ -77,46 +89,49 @@ impl PeerService {
     /// sender.
     fn check_envelope(
         &self,
-        envelope: Option<&proto::Envelope>,
+        envelope: &Option<proto::Envelope>,
         extensions: &Extensions,
     ) -> Result<Arc<RaftNode>, Status> {
         let core = self.core()?;
-        let envelope =
-            envelope.ok_or_else(|| Status::invalid_argument("the request has no envelope"))?;
+        let Some(envelope) = envelope else {
+            return Err(Status::invalid_argument("the request has no envelope"));
+        };
         envelope::validate(envelope, &core, extensions.get())
             .map_err(Status::failed_precondition)?;
         Ok(core)
     }
 
-    fn check_vote_request(
+    async fn handle_vote(
         &self,
-        request: &Request<proto::RaftMessage>,
-    ) -> Result<Arc<RaftNode>, Status> {
-        let core =
-            self.check_envelope(request.get_ref().envelope.as_ref(), request.extensions())?;
+        kind: VoteKind,
+        request: Request<RaftMessage>,
+    ) -> RpcResult<RaftMessage> {
+        let core = self.check_envelope(&request.get_ref().envelope, request.extensions())?;
         if !core.may_vote() {
             return Err(Status::unavailable(
                 "this controller has just restarted and cannot vote until an earlier leader lease has expired",
             ));
         }
-        Ok(core)
+        let vote = wire::decode_vote(request.into_inner().payload).map_err(decode_error)?;
+        let response = match kind {
+            VoteKind::Vote => core.engine.vote(vote).await.map_err(unavailable)?,
+            VoteKind::PreVote => core.engine.pre_vote(vote).await.map_err(unavailable)?,
+        };
+        Ok(message(wire::encode_vote_response(&response)))
     }
 }
 
 #[tonic::async_trait]
 impl Peer for PeerService {
-    type AppendStream = BoxStream<'static, Result<proto::RaftMessage, Status>>;
+    type AppendStream = BoxStream<'static, Result<RaftMessage, Status>>;
 
     async fn append(
         &self,
-        request: Request<Streaming<proto::RaftMessage>>,
-    ) -> Result<Response<Self::AppendStream>, Status> {
+        request: Request<Streaming<RaftMessage>>,
+    ) -> RpcResult<Self::AppendStream> {
         let (_, extensions, mut messages) = request.into_parts();
-        let first = messages
-            .message()
-            .await?
-            .ok_or_else(|| Status::invalid_argument("the request stream is empty"))?;
-        let core = self.check_envelope(first.envelope.as_ref(), &extensions)?;
+        let first = first_message(&mut messages).await?;
+        let core = self.check_envelope(&first.envelope, &extensions)?;
         let from = first.envelope.map_or(0, |envelope| envelope.from_node);
         let first = wire::decode_append(first.payload).map_err(decode_error)?;
         let contacted = core.clone();
@@ -125,49 +140,25 @@ impl Peer for PeerService {
             .inspect(move |_| contacted.record_leader_contact());
         let responses = core.engine.stream_append(entries);
         let responses = responses.map(|response| match response {
-            Ok(response) => Ok(proto::RaftMessage {
+            Ok(response) => Ok(RaftMessage {
                 envelope: None,
                 payload: wire::encode_append_response(&response),
             }),
-            Err(fatal) => Err(Status::unavailable(fatal.to_string())),
+            Err(fatal) => Err(unavailable(fatal)),
         });
         Ok(Response::new(responses.boxed()))
     }
 
-    async fn vote(
-        &self,
-        request: Request<proto::RaftMessage>,
-    ) -> Result<Response<proto::RaftMessage>, Status> {
-        let core = self.check_vote_request(&request)?;
-        let vote = wire::decode_vote(request.into_inner().payload).map_err(decode_error)?;
-        let response = core
-            .engine
-            .vote(vote)
-            .await
-            .map_err(|error| Status::unavailable(error.to_string()))?;
-        Ok(message(wire::encode_vote_response(&response)))
+    async fn vote(&self, request: Request<RaftMessage>) -> RpcResult<RaftMessage> {
+        self.handle_vote(VoteKind::Vote, request).await
     }
 
-    async fn pre_vote(
-        &self,
-        request: Request<proto::RaftMessage>,
-    ) -> Result<Response<proto::RaftMessage>, Status> {
-        let core = self.check_vote_request(&request)?;
-        let vote = wire::decode_vote(request.into_inner().payload).map_err(decode_error)?;
-        let response = core
-            .engine
-            .pre_vote(vote)
-            .await
-            .map_err(|error| Status::unavailable(error.to_string()))?;
-        Ok(message(wire::encode_vote_response(&response)))
+    async fn pre_vote(&self, request: Request<RaftMessage>) -> RpcResult<RaftMessage> {
+        self.handle_vote(VoteKind::PreVote, request).await
     }
 
-    async fn transfer_leader(
-        &self,
-        request: Request<proto::RaftMessage>,
-    ) -> Result<Response<proto::RaftMessage>, Status> {
-        let core =
-            self.check_envelope(request.get_ref().envelope.as_ref(), request.extensions())?;
+    async fn transfer_leader(&self, request: Request<RaftMessage>) -> RpcResult<RaftMessage> {
+        let core = self.check_envelope(&request.get_ref().envelope, request.extensions())?;
         let payload = request.into_inner().payload;
         if wire::kind_of(&payload) == Some(wire::kind::LEADER_REQUEST) {
             let op = wire::decode_leader_request(payload.clone()).map_err(decode_error)?;
@@ -177,20 +168,17 @@ impl Peer for PeerService {
         }
         let transfer = wire::decode_transfer(payload).map_err(decode_error)?;
         let response = core.engine.handle_transfer_leader(transfer).await;
-        let response = response.map_err(|fatal| Status::unavailable(fatal.to_string()))?;
+        let response = response.map_err(unavailable)?;
         Ok(message(wire::encode_transfer_response(&response)))
     }
 
     async fn install_snapshot(
         &self,
         request: Request<Streaming<proto::SnapshotPart>>,
-    ) -> Result<Response<proto::RaftMessage>, Status> {
+    ) -> RpcResult<RaftMessage> {
         let (_, extensions, mut parts) = request.into_parts();
-        let first = parts
-            .message()
-            .await?
-            .ok_or_else(|| Status::invalid_argument("the request stream is empty"))?;
-        let core = self.check_envelope(first.envelope.as_ref(), &extensions)?;
+        let first = first_message(&mut parts).await?;
+        let core = self.check_envelope(&first.envelope, &extensions)?;
         let (vote, meta) = wire::decode_snapshot(first.header).map_err(decode_error)?;
         let received = snapshot::receive(&core.stores.snapshots, parts).await?;
         let snapshot = Snapshot {
@@ -198,28 +186,23 @@ impl Peer for PeerService {
             snapshot: SnapshotData::Received(received),
         };
         let response = core.engine.install_full_snapshot(vote, snapshot).await;
-        let response = response.map_err(|fatal| Status::unavailable(fatal.to_string()))?;
+        let response = response.map_err(unavailable)?;
         Ok(message(wire::encode_snapshot_response(&response)))
     }
 
     async fn forward(
         &self,
         request: Request<proto::ForwardRequest>,
-    ) -> Result<Response<proto::ForwardResponse>, Status> {
-        let core =
-            self.check_envelope(request.get_ref().envelope.as_ref(), request.extensions())?;
+    ) -> RpcResult<proto::ForwardResponse> {
+        let core = self.check_envelope(&request.get_ref().envelope, request.extensions())?;
         let forwarded = request.into_inner();
-        let from = forwarded
-            .envelope
-            .as_ref()
-            .map_or(0, |envelope| envelope.from_node);
+        let from = forwarded.envelope.map_or(0, |envelope| envelope.from_node);
         if core.peer(from).is_none() {
             return Err(Status::failed_precondition(format!(
                 "node {from} is no longer a member of this cluster"
             )));
         }
-        let proposal = Proposal::decode(forwarded.proposal)
-            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let proposal = Proposal::decode(forwarded.proposal).map_err(decode_error)?;
         let timeout = WRITE_TIMEOUT.min(Duration::from_millis(forwarded.timeout_millis.into()));
         let deadline = tokio::time::Instant::now() + timeout;
         let response = match core.engine.is_leader() {
@@ -242,9 +225,8 @@ impl Peer for PeerService {
     async fn read_index(
         &self,
         request: Request<proto::ReadIndexRequest>,
-    ) -> Result<Response<proto::ReadIndexResponse>, Status> {
-        let core =
-            self.check_envelope(request.get_ref().envelope.as_ref(), request.extensions())?;
+    ) -> RpcResult<proto::ReadIndexResponse> {
+        let core = self.check_envelope(&request.get_ref().envelope, request.extensions())?;
         let envelope = request.get_ref().envelope.as_ref();
         let from = envelope.map_or(0, |envelope| envelope.from_node);
         let response = match self.raft.read_index(&core, request.get_ref().quorum).await {
@@ -269,9 +251,8 @@ impl Peer for PeerService {
     async fn confirm(
         &self,
         request: Request<proto::ConfirmRequest>,
-    ) -> Result<Response<proto::ConfirmResponse>, Status> {
-        let core =
-            self.check_envelope(request.get_ref().envelope.as_ref(), request.extensions())?;
+    ) -> RpcResult<proto::ConfirmResponse> {
+        let core = self.check_envelope(&request.get_ref().envelope, request.extensions())?;
         let vote = check_quorum::current_vote(&core).await;
         let vote = vote.map_err(|_| Status::unavailable("this controller is shutting down"))?;
         let (term, leader) = (request.get_ref().term, request.get_ref().leader);
@@ -284,7 +265,7 @@ impl Peer for PeerService {
     async fn hello(
         &self,
         request: Request<proto::HelloRequest>,
-    ) -> Result<Response<proto::HelloResponse>, Status> {
+    ) -> RpcResult<proto::HelloResponse> {
         let hello = request.into_inner();
         let settings = &self.raft.0.settings;
         if hello.cluster_id != settings.cluster {
@@ -312,7 +293,7 @@ impl Peer for PeerService {
             .iter()
             .find(|(_, peer)| peer.directory == hello.directory)
             .map(|(id, _)| *id);
-        let digest = core.as_ref().and_then(|core| core.comparison.digest());
+        let digest = core.as_ref().and_then(|core| core.divergence.digest());
         let progress = core
             .zip(your_node)
             .and_then(|(core, id)| core.match_index(id));
@@ -335,10 +316,7 @@ impl Peer for PeerService {
         }))
     }
 
-    async fn join(
-        &self,
-        request: Request<proto::JoinRequest>,
-    ) -> Result<Response<proto::JoinResponse>, Status> {
+    async fn join(&self, request: Request<proto::JoinRequest>) -> RpcResult<proto::JoinResponse> {
         let core = self.core()?;
         let authenticated = Caller::leaf_from(request.extensions());
         let authenticated = authenticated
@@ -370,9 +348,8 @@ impl Peer for PeerService {
     async fn renew_leases(
         &self,
         request: Request<proto::RenewLeasesRequest>,
-    ) -> Result<Response<proto::RenewLeasesResponse>, Status> {
-        let core =
-            self.check_envelope(request.get_ref().envelope.as_ref(), request.extensions())?;
+    ) -> RpcResult<proto::RenewLeasesResponse> {
+        let core = self.check_envelope(&request.get_ref().envelope, request.extensions())?;
         let not_leader = !core.engine.is_leader();
         let unknown = match self.raft.0.leases.get() {
             Some(sink) if !not_leader => sink.renew(&request.get_ref().leases),
@@ -391,8 +368,8 @@ impl Peer for PeerService {
     async fn roster(
         &self,
         request: Request<proto::RosterRequest>,
-    ) -> Result<Response<proto::RosterResponse>, Status> {
-        self.check_envelope(request.get_ref().envelope.as_ref(), request.extensions())?;
+    ) -> RpcResult<proto::RosterResponse> {
+        self.check_envelope(&request.get_ref().envelope, request.extensions())?;
         let response = self.query_handler()?.roster(request.into_inner());
         response.await.map(Response::new)
     }
@@ -400,8 +377,8 @@ impl Peer for PeerService {
     async fn preview_here(
         &self,
         request: Request<proto::PreviewHereRequest>,
-    ) -> Result<Response<proto::PreviewHereResponse>, Status> {
-        self.check_envelope(request.get_ref().envelope.as_ref(), request.extensions())?;
+    ) -> RpcResult<proto::PreviewHereResponse> {
+        self.check_envelope(&request.get_ref().envelope, request.extensions())?;
         let response = self.query_handler()?.preview(request.into_inner());
         response.await.map(Response::new)
     }
@@ -409,8 +386,8 @@ impl Peer for PeerService {
     async fn loads_here(
         &self,
         request: Request<proto::LoadsHereRequest>,
-    ) -> Result<Response<proto::LoadsHereResponse>, Status> {
-        self.check_envelope(request.get_ref().envelope.as_ref(), request.extensions())?;
+    ) -> RpcResult<proto::LoadsHereResponse> {
+        self.check_envelope(&request.get_ref().envelope, request.extensions())?;
         let response = self.query_handler()?.loads(request.into_inner());
         response.await.map(Response::new)
     }
@@ -418,9 +395,8 @@ impl Peer for PeerService {
     async fn issued_here(
         &self,
         request: Request<proto::IssuedHereRequest>,
-    ) -> Result<Response<proto::IssuedHereResponse>, Status> {
-        let core =
-            self.check_envelope(request.get_ref().envelope.as_ref(), request.extensions())?;
+    ) -> RpcResult<proto::IssuedHereResponse> {
+        let core = self.check_envelope(&request.get_ref().envelope, request.extensions())?;
         let records = issuance_archive::read_batch(&core, request.get_ref().from).await;
         let records = records.map_err(|error| Status::internal(error.to_string()))?;
         Ok(Response::new(proto::IssuedHereResponse {
@@ -437,7 +413,7 @@ fn not_leader(core: &RaftNode) -> proto::NotLeader {
 
 /// Decodes a replication stream. Stops at the first bad message, as later ones must not be applied.
 fn decode_appends(
-    messages: Streaming<proto::RaftMessage>,
+    messages: Streaming<RaftMessage>,
     core: Arc<RaftNode>,
     from: NodeId,
 ) -> impl Stream<Item = AppendEntriesRequest<Types>> + Send + 'static {
