@@ -92,6 +92,12 @@ pub fn rejection_status(rejection: &Rejection) -> Status {
     }
 }
 
+/// Returns the result of an accepted command, or the gRPC status of its rejection.
+pub fn accepted(applied: ApplyResult) -> Result<ApplyResult, Status> {
+    let result = applied.into_result();
+    result.map_err(|rejection| rejection_status(&rejection))
+}
+
 #[cfg(test)]
 pub(crate) mod alone {
     //! A fake single-node cluster that commits immediately.

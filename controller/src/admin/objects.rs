@@ -75,32 +75,26 @@ impl MeshObjects {
     async fn write(
         &self,
         plan: &WritePlan,
-        options: WriteOptions<'_>,
+        principal: &Principal,
+        idempotency_key: (String, u64),
+        dry_run: bool,
     ) -> Result<ApplyResult, Status> {
-        plan.authorize(options.principal).await?;
-        let applied = if options.dry_run {
+        plan.authorize(principal).await?;
+        let applied = if dry_run {
             let state = self.consensus.read().await?;
             // Nothing takes effect, so report the index at which it was evaluated.
             ApplyResult {
                 index: state.mesh().index(),
-                ..plan.dry_run(&state, options.principal.as_str())
+                ..plan.dry_run(&state, principal.as_str())
             }
         } else {
-            let caller = (options.client.to_owned(), options.sequence);
-            let proposal = options.principal.proposal(caller, plan.command());
+            let proposal = principal.proposal(idempotency_key, plan.command());
             self.consensus.propose(proposal).await?
         };
         applied
             .into_result()
             .map_err(|rejection| plan.to_status(&rejection))
     }
-}
-
-struct WriteOptions<'a> {
-    principal: &'a Principal,
-    client: &'a str,
-    sequence: u64,
-    dry_run: bool,
 }
 
 #[async_trait]
@@ -111,19 +105,8 @@ impl ObjectBackend for MeshObjects {
         request: api::ApplyRequest,
     ) -> Result<api::ApplyResponse, Status> {
         let plan = budget::plan_puts(request.documents, request.namespace).await?;
-        let (client, sequence, dry_run) =
-            (request.client.as_str(), request.sequence, request.dry_run);
-        let applied = self
-            .write(
-                &plan,
-                WriteOptions {
-                    principal,
-                    client,
-                    sequence,
-                    dry_run,
-                },
-            )
-            .await?;
+        let (key, dry_run) = ((request.client, request.sequence), request.dry_run);
+        let applied = self.write(&plan, principal, key, dry_run).await?;
         let mut state = self.consensus.state().borrow().clone();
         // The local state lacks a dry run's changes, and may lag behind a forwarded write.
         if dry_run || state.mesh().index() < applied.index {
@@ -165,7 +148,7 @@ impl ObjectBackend for MeshObjects {
         principal: &Principal,
         request: api::DeleteRequest,
     ) -> Result<api::DeleteResponse, Status> {
-        let (client, sequence) = (request.client.clone(), request.sequence);
+        let key = (request.client.clone(), request.sequence);
         let (dry_run, ignore_not_found) = (request.dry_run, request.ignore_not_found);
         let memory = budget::reserve(&request.documents).await?;
         let mut plan = memory
@@ -181,17 +164,7 @@ impl ObjectBackend for MeshObjects {
                 !is_optional || state.mesh().stored(&delete.key).is_some()
             });
         }
-        let applied = self
-            .write(
-                &plan,
-                WriteOptions {
-                    principal,
-                    client: &client,
-                    sequence,
-                    dry_run,
-                },
-            )
-            .await?;
+        let applied = self.write(&plan, principal, key, dry_run).await?;
         Ok(api::DeleteResponse {
             index: applied.index,
             results: documents::results(&applied),

@@ -9,7 +9,7 @@ use xds_api::maille::v1 as api;
 use xds_api::spiffe::SpiffeId;
 
 use super::{Principal, unknown_identity};
-use crate::consensus::{Consensus, rejection_status};
+use crate::consensus::{Consensus, accepted};
 use crate::identity::{Authority, controller_identity, now};
 use crate::model::command::Unrevoke;
 use crate::model::{Command, IssuanceRecord, MeshMode, Revocation, State, TokenRecord};
@@ -100,13 +100,8 @@ impl RevocationHandler {
         }
         requested.reason = request.reason.trim().to_owned();
         let idempotency_key = (request.client, request.sequence);
-        let index = self
-            .propose(
-                principal,
-                idempotency_key,
-                Command::Revoke(requested.clone()),
-            )
-            .await?;
+        let proposal = principal.proposal(idempotency_key, Command::Revoke(requested.clone()));
+        let index = accepted(self.consensus.propose(proposal).await?)?.index;
         let state = self.consensus.state().borrow().clone();
         // If this repeats an earlier revocation, that one stays in effect.
         let committed = state.mesh().revocations().get(&requested.subject);
@@ -141,8 +136,8 @@ impl RevocationHandler {
         let command = Command::Unrevoke(Unrevoke {
             subject: subject.clone(),
         });
-        let idempotency_key = (request.client, request.sequence);
-        let index = self.propose(principal, idempotency_key, command).await?;
+        let proposal = principal.proposal((request.client, request.sequence), command);
+        let index = accepted(self.consensus.propose(proposal).await?)?.index;
         Ok(api::UnrevokeResponse { index, subject })
     }
 
@@ -169,19 +164,6 @@ impl RevocationHandler {
             expires_at: record.not_after + renewable + CLOCK_SKEW_SECONDS,
             ..Revocation::default()
         })
-    }
-
-    async fn propose(
-        &self,
-        principal: &Principal,
-        idempotency_key: (String, u64),
-        command: Command,
-    ) -> Result<u64, Status> {
-        let proposal = principal.proposal(idempotency_key, command);
-        let applied = self.consensus.propose(proposal).await?.into_result();
-        Ok(applied
-            .map_err(|rejection| rejection_status(&rejection))?
-            .index)
     }
 }
 

@@ -10,7 +10,7 @@ use xds_api::maille::v1::move_rollout_request::Step;
 
 use super::documents::{self, WritePlan};
 use super::{Principal, permissions};
-use crate::consensus::{Consensus, rejection_status};
+use crate::consensus::{Consensus, accepted};
 use crate::fleet::ClientsBackend;
 use crate::model::command::{MoveRollout, RolloutStep, StageObjects, WriteObjects};
 use crate::model::rollout::bucket;
@@ -144,8 +144,7 @@ impl RolloutHandler {
         let state = self.consensus.read().await?;
         if let Some(applied) = principal.cached_response(&state, &request.client, request.sequence)
         {
-            let applied = applied.clone().into_result();
-            let applied = applied.map_err(|rejection| rejection_status(&rejection))?;
+            let applied = accepted(applied.clone())?;
             return Ok(api::MoveRolloutResponse {
                 index: applied.index,
                 id: request.id,
@@ -195,8 +194,7 @@ impl RolloutHandler {
         }
         let idempotency_key = (request.client, request.sequence);
         let proposal = principal.proposal(idempotency_key, Command::MoveRollout(command));
-        let applied = self.consensus.propose(proposal).await?.into_result();
-        let applied = applied.map_err(|rejection| rejection_status(&rejection))?;
+        let applied = accepted(self.consensus.propose(proposal).await?)?;
         Ok(api::MoveRolloutResponse {
             index: applied.index,
             id,

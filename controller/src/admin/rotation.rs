@@ -7,7 +7,7 @@ use xds_api::maille::v1 as api;
 
 use super::Principal;
 use super::authority::root_view;
-use crate::consensus::rejection_status;
+use crate::consensus::accepted;
 use crate::fleet::ClientsBackend;
 use crate::identity::{Authority, RootUsage, RotationError, inactive_root, now};
 use crate::model::{Command, RootPhase};
@@ -35,9 +35,10 @@ impl RotationHandler {
         let applied = match cached.cloned() {
             Some(cached) => cached,
             None => {
-                let trust = match request.abort {
-                    false => self.authority.prepare_root(&state),
-                    true => self.authority.cancel_rotation(&state),
+                let trust = if request.abort {
+                    self.authority.cancel_rotation(&state)
+                } else {
+                    self.authority.prepare_root(&state)
                 };
                 let command = Command::SetTrust(trust.map_err(|error| to_status(&error))?);
                 let idempotency_key = (request.client, request.sequence);
@@ -46,10 +47,7 @@ impl RotationHandler {
                     .await?
             }
         };
-        let applied = applied.into_result();
-        let index = applied
-            .map_err(|rejection| rejection_status(&rejection))?
-            .index;
+        let index = accepted(applied)?.index;
         Ok(api::RotateResponse { index })
     }
 

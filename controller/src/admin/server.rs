@@ -45,6 +45,8 @@ const MAX_REQUEST_BYTES: usize = 32 << 20;
 /// The longest wait of one RPC, which bounds how long a vanished caller goes unnoticed.
 const MAX_WAIT: Duration = Duration::from_secs(30);
 
+type RpcResult<T> = Result<Response<T>, Status>;
+
 /// The backends of the admin API.
 #[derive(Debug, Clone)]
 pub struct AdminBackends {
@@ -142,9 +144,10 @@ impl AdminService {
         permission: Permission,
     ) -> Result<Principal, Status> {
         // Saving a snapshot must also work after the quorum is lost.
-        let principal = match permission.role == Role::Admin && permission.resource != "snapshots" {
-            true => self.authenticate_writer(request).await?,
-            false => self.authenticator.authenticate(request)?,
+        let principal = if permission.role == Role::Admin && permission.resource != "snapshots" {
+            self.authenticate_writer(request).await?
+        } else {
+            self.authenticator.authenticate(request)?
         };
         principal.require(permission).await?;
         Ok(principal)
@@ -153,18 +156,13 @@ impl AdminService {
 
 #[async_trait]
 impl Admin for AdminService {
-    async fn apply(
-        &self,
-        request: Request<ApplyRequest>,
-    ) -> Result<Response<ApplyResponse>, Status> {
+    async fn apply(&self, request: Request<ApplyRequest>) -> RpcResult<ApplyResponse> {
         let principal = self.require_editor(&request).await?;
-        self.objects
-            .apply(&principal, request.into_inner())
-            .await
-            .map(Response::new)
+        let response = self.objects.apply(&principal, request.into_inner());
+        response.await.map(Response::new)
     }
 
-    async fn get(&self, request: Request<GetRequest>) -> Result<Response<GetResponse>, Status> {
+    async fn get(&self, request: Request<GetRequest>) -> RpcResult<GetResponse> {
         let principal = self.authenticator.authenticate(&request)?;
         let query = request.get_ref();
         let namespace = match (query.all_namespaces, query.namespace.as_str()) {
@@ -178,27 +176,20 @@ impl Admin for AdminService {
                 .require_on_object(&key, permissions::view(kind))
                 .await?;
         }
-        self.objects
-            .get(request.into_inner())
-            .await
-            .map(Response::new)
+        let response = self.objects.get(request.into_inner());
+        response.await.map(Response::new)
     }
 
-    async fn delete(
-        &self,
-        request: Request<DeleteRequest>,
-    ) -> Result<Response<DeleteResponse>, Status> {
+    async fn delete(&self, request: Request<DeleteRequest>) -> RpcResult<DeleteResponse> {
         let principal = self.require_editor(&request).await?;
-        self.objects
-            .delete(&principal, request.into_inner())
-            .await
-            .map(Response::new)
+        let response = self.objects.delete(&principal, request.into_inner());
+        response.await.map(Response::new)
     }
 
     async fn validate(
         &self,
         request: Request<api::ValidateRequest>,
-    ) -> Result<Response<api::ValidateResponse>, Status> {
+    ) -> RpcResult<api::ValidateResponse> {
         let principal = self.authenticator.authenticate(&request)?;
         let response = validate::validate(&principal, &*self.consensus, request.into_inner()).await;
         response.map(Response::new)
@@ -207,7 +198,7 @@ impl Admin for AdminService {
     async fn explain(
         &self,
         request: Request<api::ExplainRequest>,
-    ) -> Result<Response<api::ExplainResponse>, Status> {
+    ) -> RpcResult<api::ExplainResponse> {
         self.authenticator.authenticate(&request)?;
         let kind = documents::parse_kind(&request.get_ref().kind)?;
         Ok(Response::new(view::explain(kind)))
@@ -216,7 +207,7 @@ impl Admin for AdminService {
     async fn await_change(
         &self,
         request: Request<api::AwaitChangeRequest>,
-    ) -> Result<Response<api::AwaitChangeResponse>, Status> {
+    ) -> RpcResult<api::AwaitChangeResponse> {
         self.authenticator.authenticate(&request)?;
         let request = request.into_inner();
         let timeout = Duration::from_millis(request.limit_millis.into()).min(MAX_WAIT);
@@ -230,19 +221,13 @@ impl Admin for AdminService {
         Ok(Response::new(api::AwaitChangeResponse { index }))
     }
 
-    async fn preview(
-        &self,
-        request: Request<PreviewRequest>,
-    ) -> Result<Response<PreviewResponse>, Status> {
+    async fn preview(&self, request: Request<PreviewRequest>) -> RpcResult<PreviewResponse> {
         let principal = self.require_editor(&request).await?;
         let response = self.rollouts.preview(&principal, request.get_ref()).await;
         response.map(Response::new)
     }
 
-    async fn stage(
-        &self,
-        request: Request<StageRequest>,
-    ) -> Result<Response<StageResponse>, Status> {
+    async fn stage(&self, request: Request<StageRequest>) -> RpcResult<StageResponse> {
         let principal = self.require_editor(&request).await?;
         let response = self.rollouts.stage(&principal, request.into_inner()).await;
         response.map(Response::new)
@@ -251,28 +236,19 @@ impl Admin for AdminService {
     async fn move_rollout(
         &self,
         request: Request<MoveRolloutRequest>,
-    ) -> Result<Response<MoveRolloutResponse>, Status> {
+    ) -> RpcResult<MoveRolloutResponse> {
         let principal = self.require_editor(&request).await?;
-        let response = self
-            .rollouts
-            .advance(&principal, request.into_inner())
-            .await;
-        response.map(Response::new)
+        let response = self.rollouts.advance(&principal, request.into_inner());
+        response.await.map(Response::new)
     }
 
-    async fn status(
-        &self,
-        request: Request<StatusRequest>,
-    ) -> Result<Response<StatusResponse>, Status> {
+    async fn status(&self, request: Request<StatusRequest>) -> RpcResult<StatusResponse> {
         self.authorize(&request, permissions::VIEW_CONTROLLERS)
             .await?;
         self.health.status().await.map(Response::new)
     }
 
-    async fn health(
-        &self,
-        request: Request<HealthRequest>,
-    ) -> Result<Response<HealthResponse>, Status> {
+    async fn health(&self, request: Request<HealthRequest>) -> RpcResult<HealthResponse> {
         self.authorize(&request, permissions::VIEW_CONTROLLERS)
             .await?;
         let health = self.health.health(request.into_inner()).await;
@@ -282,7 +258,7 @@ impl Admin for AdminService {
     async fn unhealthy_services(
         &self,
         request: Request<UnhealthyServicesRequest>,
-    ) -> Result<Response<UnhealthyServicesResponse>, Status> {
+    ) -> RpcResult<UnhealthyServicesResponse> {
         let permission = permissions::view(Kind::Service);
         let principal = self.authenticator.authenticate(&request)?;
         let wanted_namespace = request.into_inner().namespace;
@@ -303,7 +279,7 @@ impl Admin for AdminService {
     async fn strict_ports(
         &self,
         request: Request<StrictPortsRequest>,
-    ) -> Result<Response<StrictPortsResponse>, Status> {
+    ) -> RpcResult<StrictPortsResponse> {
         let permission = permissions::view(Kind::Service);
         let principal = self
             .authenticator
@@ -320,10 +296,7 @@ impl Admin for AdminService {
         strict_ports::find(state.mesh(), request).map(Response::new)
     }
 
-    async fn members(
-        &self,
-        request: Request<MembersRequest>,
-    ) -> Result<Response<MembersResponse>, Status> {
+    async fn members(&self, request: Request<MembersRequest>) -> RpcResult<MembersResponse> {
         self.authorize(&request, permissions::VIEW_CONTROLLERS)
             .await?;
         self.cluster.members().await.map(Response::new)
@@ -332,33 +305,31 @@ impl Admin for AdminService {
     async fn remove_member(
         &self,
         request: Request<RemoveMemberRequest>,
-    ) -> Result<Response<RemoveMemberResponse>, Status> {
+    ) -> RpcResult<RemoveMemberResponse> {
         let principal = self
             .authorize(&request, permissions::REMOVE_CONTROLLER)
             .await?;
-        self.cluster
-            .remove_member(&principal, request.into_inner())
-            .await
-            .map(Response::new)
+        let response = self.cluster.remove_member(&principal, request.into_inner());
+        response.await.map(Response::new)
     }
 
     async fn transfer_leadership(
         &self,
         request: Request<TransferLeadershipRequest>,
-    ) -> Result<Response<TransferLeadershipResponse>, Status> {
+    ) -> RpcResult<TransferLeadershipResponse> {
         let principal = self
             .authorize(&request, permissions::TRANSFER_LEADERSHIP)
             .await?;
-        self.cluster
-            .transfer_leadership(&principal, request.into_inner())
-            .await
-            .map(Response::new)
+        let response = self
+            .cluster
+            .transfer_leadership(&principal, request.into_inner());
+        response.await.map(Response::new)
     }
 
     async fn create_token(
         &self,
         request: Request<CreateTokenRequest>,
-    ) -> Result<Response<CreateTokenResponse>, Status> {
+    ) -> RpcResult<CreateTokenResponse> {
         let principal = self.authenticate_writer(&request).await?;
         match request.get_ref().purpose() {
             Purpose::Workload => {
@@ -369,16 +340,14 @@ impl Admin for AdminService {
             }
             _ => principal.require(permissions::ADD_CONTROLLER).await?,
         }
-        self.tokens
-            .create(&principal, request.into_inner())
-            .await
-            .map(Response::new)
+        let response = self.tokens.create(&principal, request.into_inner());
+        response.await.map(Response::new)
     }
 
     async fn list_tokens(
         &self,
         request: Request<ListTokensRequest>,
-    ) -> Result<Response<ListTokensResponse>, Status> {
+    ) -> RpcResult<ListTokensResponse> {
         let principal = self.authenticator.authenticate(&request)?;
         principal
             .require_in_namespace("", permissions::VIEW_TOKENS)
@@ -389,18 +358,13 @@ impl Admin for AdminService {
     async fn revoke_token(
         &self,
         request: Request<RevokeTokenRequest>,
-    ) -> Result<Response<RevokeTokenResponse>, Status> {
+    ) -> RpcResult<RevokeTokenResponse> {
         let principal = self.authorize(&request, permissions::REVOKE_TOKEN).await?;
-        self.tokens
-            .revoke(&principal, request.into_inner())
-            .await
-            .map(Response::new)
+        let response = self.tokens.revoke(&principal, request.into_inner());
+        response.await.map(Response::new)
     }
 
-    async fn authority(
-        &self,
-        request: Request<AuthorityRequest>,
-    ) -> Result<Response<AuthorityResponse>, Status> {
+    async fn authority(&self, request: Request<AuthorityRequest>) -> RpcResult<AuthorityResponse> {
         self.authorize(&request, permissions::VIEW_AUTHORITY)
             .await?;
         self.authority.describe().map(Response::new)
@@ -408,36 +372,22 @@ impl Admin for AdminService {
 
     type IssuanceLogStream = RecordStream;
 
-    async fn issuance_log(
-        &self,
-        request: Request<IssuanceLogRequest>,
-    ) -> Result<Response<RecordStream>, Status> {
+    async fn issuance_log(&self, request: Request<IssuanceLogRequest>) -> RpcResult<RecordStream> {
         let principal = self.authenticator.authenticate(&request)?;
         principal
             .require_in_namespace("", permissions::VIEW_CERTIFICATES)
             .await?;
-        self.authority
-            .issuance_log(request.into_inner())
-            .await
-            .map(Response::new)
+        let response = self.authority.issuance_log(request.into_inner());
+        response.await.map(Response::new)
     }
 
-    async fn revoke(
-        &self,
-        request: Request<RevokeRequest>,
-    ) -> Result<Response<RevokeResponse>, Status> {
+    async fn revoke(&self, request: Request<RevokeRequest>) -> RpcResult<RevokeResponse> {
         let principal = self.authorize(&request, permissions::REVOKE).await?;
-        let response = self
-            .revocations
-            .revoke(&principal, request.into_inner())
-            .await;
-        response.map(Response::new)
+        let response = self.revocations.revoke(&principal, request.into_inner());
+        response.await.map(Response::new)
     }
 
-    async fn unrevoke(
-        &self,
-        request: Request<UnrevokeRequest>,
-    ) -> Result<Response<UnrevokeResponse>, Status> {
+    async fn unrevoke(&self, request: Request<UnrevokeRequest>) -> RpcResult<UnrevokeResponse> {
         let principal = self.authorize(&request, permissions::UNREVOKE).await?;
         let response = self.revocations.unrevoke(&principal, request.into_inner());
         response.await.map(Response::new)
@@ -446,7 +396,7 @@ impl Admin for AdminService {
     async fn revocations(
         &self,
         request: Request<RevocationsRequest>,
-    ) -> Result<Response<RevocationsResponse>, Status> {
+    ) -> RpcResult<RevocationsResponse> {
         let principal = self.authenticator.authenticate(&request)?;
         principal
             .require_in_namespace("", permissions::VIEW_REVOCATIONS)
@@ -454,19 +404,13 @@ impl Admin for AdminService {
         self.revocations.list().await.map(Response::new)
     }
 
-    async fn rotate(
-        &self,
-        request: Request<RotateRequest>,
-    ) -> Result<Response<RotateResponse>, Status> {
+    async fn rotate(&self, request: Request<RotateRequest>) -> RpcResult<RotateResponse> {
         let principal = self.authorize(&request, permissions::ROTATE).await?;
         let response = self.rotation.rotate(&principal, request.into_inner()).await;
         response.map(Response::new)
     }
 
-    async fn rotation(
-        &self,
-        request: Request<RotationRequest>,
-    ) -> Result<Response<RotationResponse>, Status> {
+    async fn rotation(&self, request: Request<RotationRequest>) -> RpcResult<RotationResponse> {
         let principal = self
             .authorize(&request, permissions::VIEW_AUTHORITY)
             .await?;
@@ -474,10 +418,7 @@ impl Admin for AdminService {
         self.rotation.describe(principal).await.map(Response::new)
     }
 
-    async fn proxies(
-        &self,
-        request: Request<ProxiesRequest>,
-    ) -> Result<Response<ProxiesResponse>, Status> {
+    async fn proxies(&self, request: Request<ProxiesRequest>) -> RpcResult<ProxiesResponse> {
         let principal = self.authenticator.authenticate(&request)?;
         let principal = principal.scoped_to(permissions::VIEW_PROXIES).await?;
         let mut response = self.clients.proxies().await?;
@@ -487,26 +428,17 @@ impl Admin for AdminService {
         Ok(Response::new(response))
     }
 
-    async fn await_live(
-        &self,
-        request: Request<AwaitLiveRequest>,
-    ) -> Result<Response<AwaitLiveResponse>, Status> {
+    async fn await_live(&self, request: Request<AwaitLiveRequest>) -> RpcResult<AwaitLiveResponse> {
         let principal = self.authenticator.authenticate(&request)?;
         let principal = principal.scoped_to(permissions::VIEW_PROXIES).await?;
         let request = request.into_inner();
         let timeout = Duration::from_millis(u64::from(request.limit_millis)).min(MAX_WAIT);
         let visible = Box::new(move |node: &str| principal.can_view_node(node));
-        let response = self
-            .clients
-            .await_live(request.index, timeout, visible)
-            .await;
-        response.map(Response::new)
+        let response = self.clients.await_live(request.index, timeout, visible);
+        response.await.map(Response::new)
     }
 
-    async fn loads(
-        &self,
-        request: Request<LoadsRequest>,
-    ) -> Result<Response<LoadsResponse>, Status> {
+    async fn loads(&self, request: Request<LoadsRequest>) -> RpcResult<LoadsResponse> {
         let principal = self.authenticator.authenticate(&request)?;
         let principal = principal.scoped_to(permissions::VIEW_LOADS).await?;
         let visible = Box::new(move |namespace: &str| principal.can_view(namespace));
@@ -516,10 +448,7 @@ impl Admin for AdminService {
 
     type SaveSnapshotStream = ChunkStream;
 
-    async fn save_snapshot(
-        &self,
-        request: Request<SaveSnapshotRequest>,
-    ) -> Result<Response<ChunkStream>, Status> {
+    async fn save_snapshot(&self, request: Request<SaveSnapshotRequest>) -> RpcResult<ChunkStream> {
         self.authorize(&request, permissions::SAVE_SNAPSHOT).await?;
         self.cluster.save_snapshot().await
     }

@@ -10,7 +10,7 @@ use xds_api::maille::v1::{
 };
 
 use super::Principal;
-use crate::consensus::{Consensus, rejection_status};
+use crate::consensus::{Consensus, accepted};
 use crate::identity::{TokenError, TokenSpec, new_token};
 use crate::model::command::RevokeToken;
 use crate::model::{Command, TokenPurpose};
@@ -53,8 +53,7 @@ impl TokenHandler {
         // Not idempotent: the secret is never stored, so a retry cannot return the first token. It
         // creates another, and the first expires unused.
         let proposal = principal.proposal((String::new(), 0), Command::CreateToken(token));
-        let applied = self.consensus.propose(proposal).await?.into_result();
-        let applied = applied.map_err(|rejection| rejection_status(&rejection))?;
+        let applied = accepted(self.consensus.propose(proposal).await?)?;
         Ok(CreateTokenResponse {
             id,
             token: join_token.to_string(),
@@ -93,8 +92,7 @@ impl TokenHandler {
         let idempotency_key = (request.client, request.sequence);
         let command = Command::RevokeToken(RevokeToken { id: request.id });
         let proposal = principal.proposal(idempotency_key, command);
-        let applied = self.consensus.propose(proposal).await?.into_result();
-        let applied = applied.map_err(|rejection| rejection_status(&rejection))?;
+        let applied = accepted(self.consensus.propose(proposal).await?)?;
         Ok(RevokeTokenResponse {
             index: applied.index,
         })

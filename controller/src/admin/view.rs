@@ -305,9 +305,10 @@ fn authorization_policy_view(
             ("target", target),
             (
                 "action",
-                match spec.audit {
-                    true => format!("{:?} (audit)", spec.action),
-                    false => format!("{:?}", spec.action),
+                if spec.audit {
+                    format!("{:?} (audit)", spec.action)
+                } else {
+                    format!("{:?}", spec.action)
                 },
             ),
             ("rules", spec.rules.len().to_string()),

@@ -7,3 +7,12 @@ pub(super) mod inject;
 pub(super) mod inspect;
 pub(super) mod recover;
 pub(super) mod restore;
+
+use super::AppError;
+
+/// Runs a subcommand's async work on the current thread.
+fn block_on<T>(work: impl Future<Output = Result<T, AppError>>) -> Result<T, AppError> {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let runtime = builder.enable_all().build().map_err(AppError::Runtime)?;
+    runtime.block_on(work)
+}

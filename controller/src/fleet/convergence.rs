@@ -177,9 +177,10 @@ fn expected_agent(instance: &Instance) -> &'static str {
 
 /// Normalizes a user agent. gRPC libraries include their language in it.
 fn agent_family(agent: &str) -> &str {
-    match agent.starts_with(GRPC_AGENTS) {
-        true => GRPC_AGENTS,
-        false => agent,
+    if agent.starts_with(GRPC_AGENTS) {
+        GRPC_AGENTS
+    } else {
+        agent
     }
 }
 

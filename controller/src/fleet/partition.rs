@@ -44,9 +44,10 @@ async fn poll(raft: Raft, sender: watch::Sender<bool>, stopping: CancellationTok
 
 /// Returns the number of consecutive polls over the threshold, including this one.
 fn next_streak(before: u32, silence: Duration) -> u32 {
-    match silence >= SILENCE_THRESHOLD {
-        true => before + 1,
-        false => 0,
+    if silence >= SILENCE_THRESHOLD {
+        before + 1
+    } else {
+        0
     }
 }
 

@@ -85,9 +85,10 @@ impl Raft {
         let is_idempotent = !proposal.client.is_empty();
         loop {
             let leader = self.wait_for_leader(deadline).await?;
-            let result = match leader == core.node {
-                true => self.propose_as_leader(proposal.clone(), deadline).await,
-                false => self.forward(&core, leader, &proposal, deadline).await,
+            let result = if leader == core.node {
+                self.propose_as_leader(proposal.clone(), deadline).await
+            } else {
+                self.forward(&core, leader, &proposal, deadline).await
             };
             let failure = match result {
                 Ok(applied) => return Ok(applied),

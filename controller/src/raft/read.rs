@@ -68,18 +68,15 @@ impl Raft {
         let by_quorum = consistency == Consistency::Consistent;
         loop {
             let leader = self.wait_for_leader(deadline).await?;
-            let index = match leader == core.node {
-                true => {
-                    let request = self.read_index(&core, by_quorum);
-                    // Not bounded by the deadline, so that even a late attempt can report a missing
-                    // quorum.
-                    let result = tokio::time::timeout(READ_TIMEOUT, request).await;
-                    result.unwrap_or_else(|_| Err(LeaderError::Unavailable(STALLED.into())))
-                }
-                false => {
-                    self.request_read_index(&core, leader, by_quorum, deadline)
-                        .await
-                }
+            let index = if leader == core.node {
+                let request = self.read_index(&core, by_quorum);
+                // Not bounded by the deadline, so that even a late attempt can report a missing
+                // quorum.
+                let result = tokio::time::timeout(READ_TIMEOUT, request).await;
+                result.unwrap_or_else(|_| Err(LeaderError::Unavailable(STALLED.into())))
+            } else {
+                self.request_read_index(&core, leader, by_quorum, deadline)
+                    .await
             };
             match index {
                 Ok(index) => return self.wait_applied(index, deadline).await,

@@ -116,9 +116,10 @@ impl Raft {
                 is_voter: voters.contains(id),
                 is_leader: metrics.current_leader == Some(*id),
                 is_reachable: is_self || self.is_reachable(&metrics, *id),
-                lag: match is_self {
-                    true => 0,
-                    false => match_index.map_or(0, |match_index| last.saturating_sub(match_index)),
+                lag: if is_self {
+                    0
+                } else {
+                    match_index.map_or(0, |match_index| last.saturating_sub(match_index))
                 },
             }
         };

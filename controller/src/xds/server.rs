@@ -16,7 +16,7 @@ mod preview;
 mod query;
 mod request;
 mod service;
-mod stream;
+pub(super) mod stream;
 mod csds;
 
 #[cfg(test)]

@@ -232,9 +232,10 @@ impl Cluster {
             let is_voter = members
                 .iter()
                 .any(|node| node.name == name && node.voter && node.reachable);
-            match is_voter {
-                true => Ok(tonic::Response::new(())),
-                false => Err(tonic::Status::unavailable(format!("{members:?}"))),
+            if is_voter {
+                Ok(tonic::Response::new(()))
+            } else {
+                Err(tonic::Status::unavailable(format!("{members:?}")))
             }
         })
         .await

@@ -77,11 +77,12 @@ impl<'a> StoreUnderTest<'a> {
         let disk = cut.mount()?;
         let violations = self.verify(&disk.data());
         self.disk = Some(disk);
-        Ok(match violations.is_empty() {
-            true => Outcome::Intact {
+        Ok(if violations.is_empty() {
+            Outcome::Intact {
                 promises: self.expected.acknowledged - before,
-            },
-            false => Outcome::Violated(violations),
+            }
+        } else {
+            Outcome::Violated(violations)
         })
     }
 

@@ -46,9 +46,10 @@ impl SyncFault {
 
 impl FileSystem for SyncFault {
     fn sync_data(&self, file: &File) -> io::Result<()> {
-        match self.affects(&path_of(file)?) {
-            true => Ok(()),
-            false => Disk.sync_data(file),
+        if self.affects(&path_of(file)?) {
+            Ok(())
+        } else {
+            Disk.sync_data(file)
         }
     }
 

@@ -84,9 +84,10 @@ fn rule_text(backends: &[BackendRef], kind: Kind) -> String {
 /// Formats a parent, with its namespace only if it differs and its port only if specified.
 fn parent_text(parent: &ParentRef, route: &Name) -> String {
     let service = parent.service(route);
-    let mut text = match service.namespace == route.namespace {
-        true => service.name,
-        false => service.to_string(),
+    let mut text = if service.namespace == route.namespace {
+        service.name
+    } else {
+        service.to_string()
     };
     if let Some(port) = parent.port {
         text = format!("{text}:{port}");

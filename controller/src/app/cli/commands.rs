@@ -7,7 +7,7 @@ use clap::CommandFactory;
 use tracing::info;
 
 use super::arguments::{self, Arguments, Command, RoleName, SnapshotCommand};
-use super::{inject, inspect, recover, restore};
+use super::{block_on, inject, inspect, recover, restore};
 use crate::app::controller;
 use crate::app::signals::Signals;
 use crate::app::{AppError, RaftOptions};
@@ -50,11 +50,7 @@ pub(in crate::app) fn run(config: &Path, options: RaftOptions) -> Result<(), App
 }
 
 fn idle() -> Result<(), AppError> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(AppError::Runtime)?;
-    runtime.block_on(async {
+    block_on(async {
         Signals::listen()?.recv().await;
         Ok(())
     })
@@ -86,11 +82,7 @@ fn init(arguments: arguments::Init) -> Result<(), AppError> {
 /// Runs `init` in Kubernetes. The first controller creates the secrets that all of them share.
 fn init_in_pod(arguments: &arguments::Init) -> Result<(), AppError> {
     telemetry::init_logging("info", LogFormat::Text)?;
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(AppError::Runtime)?;
-    let cluster = runtime.block_on(async {
+    let cluster = block_on(async {
         let client = k8s::connect(None).await?;
         let endpoints = &arguments.admin.endpoint;
         let secrets = k8s::ensure_secrets(

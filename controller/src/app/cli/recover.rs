@@ -29,13 +29,10 @@ pub(in crate::app) fn recover(config: &Config, yes: bool) -> Result<String, AppE
     let settings = consensus::settings(config, RaftOptions::default(), &secrets, &directory)?;
     let survivor =
         RecoverySource::open(settings, Arc::new(directory)).map_err(consensus::start_error)?;
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(AppError::Runtime)?;
-    runtime
-        .block_on(survivor.ensure_no_live_peers(&tls))
-        .map_err(consensus::start_error)?;
+    super::block_on(async {
+        let probed = survivor.ensure_no_live_peers(&tls).await;
+        probed.map_err(consensus::start_error)
+    })?;
     let mut text = plan(config, survivor.state(), &survivor.other_members());
     if !yes {
         text.push_str("Nothing was changed. Run the command again with `--yes` to recover.\n");

@@ -11,14 +11,11 @@ use crate::identity;
 use crate::peer_ca::{self, ClusterSecrets, SecretsError};
 
 pub(in crate::app) async fn load_or_fetch(config: &Config) -> Result<ClusterSecrets, AppError> {
-    let missing = match (
-        ClusterSecrets::load(&config.secrets),
-        &config.join_token_file,
-    ) {
+    let loaded = ClusterSecrets::load(&config.secrets);
+    let (directory, file) = match (loaded, &config.join_token_file) {
         (Err(SecretsError::Missing { path }), Some(token)) => (path, token),
         (loaded, _) => return Ok(loaded?),
     };
-    let (directory, file) = missing;
     let token: JoinToken =
         consensus::read_token(file)?
             .parse()

@@ -37,9 +37,10 @@ impl LeaderClock {
     pub(in crate::raft) async fn now(&mut self, raft: &Raft, core: &RaftNode) -> Option<u64> {
         let committed = self.last.max(raft.0.state.borrow().time_millis());
         let local = (raft.0.settings.clock)();
-        let now = match local.abs_diff(committed) > MAX_DRIFT_MILLIS {
-            true => self.quorum_time(raft, core, local).await,
-            false => Some(local),
+        let now = if local.abs_diff(committed) > MAX_DRIFT_MILLIS {
+            self.quorum_time(raft, core, local).await
+        } else {
+            Some(local)
         };
         self.last = committed.max(now.unwrap_or_default());
         (self.last != 0).then_some(self.last)

@@ -172,9 +172,10 @@ impl Raft {
         if is_voter {
             self.wait_for_catch_up(core, node).await?;
         }
-        let change = match is_voter {
-            true => ChangeMembers::RemoveVoters(BTreeSet::from([node])),
-            false => ChangeMembers::RemoveNodes(BTreeSet::from([node])),
+        let change = if is_voter {
+            ChangeMembers::RemoveVoters(BTreeSet::from([node]))
+        } else {
+            ChangeMembers::RemoveNodes(BTreeSet::from([node]))
         };
         if members.iter().any(|status| status.id == node) {
             change_membership(core, change, false).await?;

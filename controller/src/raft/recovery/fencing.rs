@@ -114,9 +114,10 @@ impl Raft {
                  have permanently lost their disks, see docs/guides/backup-and-restore.md"
             );
         }
-        let has_lost_contact = match core.engine.is_leader() {
-            true => self.members().iter().any(|member| !member.is_reachable),
-            false => leaderless_for >= PROBE_INTERVAL,
+        let has_lost_contact = if core.engine.is_leader() {
+            self.members().iter().any(|member| !member.is_reachable)
+        } else {
+            leaderless_for >= PROBE_INTERVAL
         };
         if !has_lost_contact || !is_due(timers.last_probe, PROBE_INTERVAL) {
             return;

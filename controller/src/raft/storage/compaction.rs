@@ -81,12 +81,13 @@ impl Compaction {
             let mut lagging = followers.iter().filter(|follower| needs_snapshot(follower));
             lagging.any(|follower| follower.id == *id)
         });
-        let needed = followers
-            .iter()
-            .map(|follower| match needs_snapshot(follower) {
-                true => *self.pinned.entry(follower.id).or_insert(snapshot),
-                false => follower.match_index,
-            });
+        let needed = followers.iter().map(|follower| {
+            if needs_snapshot(follower) {
+                *self.pinned.entry(follower.id).or_insert(snapshot)
+            } else {
+                follower.match_index
+            }
+        });
         needed
             .min()
             .unwrap_or(u64::MAX)
@@ -101,14 +102,13 @@ impl Raft {
         let index = |id: &Option<crate::raft::types::LogId>| id.as_ref().map_or(0, |id| id.index);
         let (snapshot, purged) = (index(&metrics.snapshot), index(&metrics.purged));
         let trigger = core.engine.trigger();
-        let step = match core.stores.log.disk_bytes() >= MAX_LOG_BYTES {
-            true => shrink_step(index(&metrics.last_applied), snapshot, purged),
-            false => {
-                let keep = self.0.settings.log_retention;
-                match compaction.purge_limit(snapshot, purged, keep, &self.active_followers()) {
-                    limit if limit > purged => CompactionStep::Purge(limit),
-                    _ => CompactionStep::Idle,
-                }
+        let step = if core.stores.log.disk_bytes() >= MAX_LOG_BYTES {
+            shrink_step(index(&metrics.last_applied), snapshot, purged)
+        } else {
+            let keep = self.0.settings.log_retention;
+            match compaction.purge_limit(snapshot, purged, keep, &self.active_followers()) {
+                limit if limit > purged => CompactionStep::Purge(limit),
+                _ => CompactionStep::Idle,
             }
         };
         let result = match adjust_for_space(step, core.stores.snapshots.deferred_fits()) {

@@ -55,9 +55,10 @@ async fn time_advances_under_a_leader_with_a_slow_clock() {
         let ticked = raft.propose(raft.internal_proposal(Command::Tick)).await;
         ticked.map_err(|error| error.to_string())?;
         let now = raft.state().borrow().time_millis();
-        match now > before {
-            true => Ok(now),
-            false => Err(format!("it is {now} still")),
+        if now > before {
+            Ok(now)
+        } else {
+            Err(format!("it is {now} still"))
         }
     });
     let skew = later.await.abs_diff(system_clock());
@@ -68,9 +69,10 @@ static CLOCK_UNAVAILABLE: AtomicBool = AtomicBool::new(true);
 
 /// A time of 0 counts as not reported.
 fn initially_unavailable() -> u64 {
-    match CLOCK_UNAVAILABLE.load(Ordering::Relaxed) {
-        true => 0,
-        false => system_clock(),
+    if CLOCK_UNAVAILABLE.load(Ordering::Relaxed) {
+        0
+    } else {
+        system_clock()
     }
 }
 

@@ -177,12 +177,13 @@ async fn writes_are_rejected_before_the_disk_fills_and_resume_afterwards() {
         let result = raft
             .propose(super::cluster::service_proposal("another"))
             .await;
-        match full {
-            true => assert!(
+        if full {
+            assert!(
                 matches!(&result, Err(ConsensusError::Unavailable(text)) if text.contains("nearly full")),
                 "{result:?}"
-            ),
-            false => assert!(result.is_ok(), "{result:?}"),
+            )
+        } else {
+            assert!(result.is_ok(), "{result:?}")
         }
     }
 }

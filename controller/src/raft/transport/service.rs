@@ -205,9 +205,10 @@ impl Peer for PeerService {
         let proposal = Proposal::decode(forwarded.proposal).map_err(decode_error)?;
         let timeout = WRITE_TIMEOUT.min(Duration::from_millis(forwarded.timeout_millis.into()));
         let deadline = tokio::time::Instant::now() + timeout;
-        let response = match core.engine.is_leader() {
-            true => self.raft.propose_as_leader(proposal, deadline).await,
-            false => Err(LeaderError::NotLeader),
+        let response = if core.engine.is_leader() {
+            self.raft.propose_as_leader(proposal, deadline).await
+        } else {
+            Err(LeaderError::NotLeader)
         };
         let response = match response {
             Ok(applied) => proto::forward_response::Answer::Applied(applied.encode()),

@@ -16,6 +16,7 @@ use super::service::LrsShared;
 use crate::tls::DrainHandle;
 use crate::xds::scope::ClientIdentity;
 use crate::xds::server::auth::check_not_revoked;
+use crate::xds::server::stream::CloseReason;
 
 /// Reports allowed ahead of schedule: the initial one, and some queued before the connection.
 const REPORT_BURST: u32 = 8;
@@ -34,14 +35,6 @@ pub(super) struct LrsStream {
     drain: DrainHandle,
     started: Instant,
     received: u32,
-}
-
-/// Why a stream closed.
-enum LrsClose {
-    /// The client disconnected, so no status is sent.
-    ByClient,
-    /// The server closes the stream with this status.
-    WithStatus(Status),
 }
 
 /// Builds the response that requests reports. Per-endpoint detail is not needed.
@@ -95,8 +88,8 @@ impl LrsStream {
     ) {
         let node = self.node.clone();
         match self.receive(first, reports, expires).await {
-            LrsClose::ByClient => debug!(node, "load reporting stream closed by the client"),
-            LrsClose::WithStatus(status) => {
+            CloseReason::ByClient => debug!(node, "load reporting stream closed by the client"),
+            CloseReason::WithStatus(status) => {
                 info!(node, code = ?status.code(), reason = status.message(), "closing load reporting stream");
                 // A client that is not reading sees only the connection close.
                 drop(responses.try_send(Err(status)));
@@ -109,28 +102,28 @@ impl LrsStream {
         first: LoadStatsRequest,
         mut reports: Streaming<LoadStatsRequest>,
         expires: Instant,
-    ) -> LrsClose {
+    ) -> CloseReason {
         let mut next = first;
         loop {
             if let Err(status) = self.handle_report(&next) {
                 self.shared.metrics.rejected.inc();
-                return LrsClose::WithStatus(status);
+                return CloseReason::WithStatus(status);
             }
             next = tokio::select! {
                 report = reports.message() => match report {
                     Ok(Some(report)) => report,
-                    Ok(None) => return LrsClose::ByClient,
+                    Ok(None) => return CloseReason::ByClient,
                     Err(status) if status.code() == tonic::Code::OutOfRange => {
                         self.shared.metrics.rejected.inc();
-                        return LrsClose::WithStatus(status);
+                        return CloseReason::WithStatus(status);
                     }
-                    Err(_) => return LrsClose::ByClient,
+                    Err(_) => return CloseReason::ByClient,
                 },
                 () = tokio::time::sleep_until(expires) => {
                     let text = "the client certificate of this stream has expired; renew it and reconnect";
-                    return LrsClose::WithStatus(Status::unauthenticated(text));
+                    return CloseReason::WithStatus(Status::unauthenticated(text));
                 }
-                () = self.drain.draining() => return LrsClose::WithStatus(draining_status()),
+                () = self.drain.draining() => return CloseReason::WithStatus(draining_status()),
             };
         }
     }

@@ -11,7 +11,7 @@ use xds_api::maille::v1 as api;
 
 use super::XdsShared;
 use super::query::{StreamContext, StreamQuery};
-use crate::consensus::rejection_status;
+use crate::consensus::accepted;
 use crate::model::{Command, State};
 use crate::xds::cache::{MeshSnapshot, ResourceCache};
 use crate::xds::scope::Dialect;
@@ -71,9 +71,7 @@ pub(super) async fn preview(
     let permit = shared.broadcaster.acquire().await;
     let (state, current) = wait_for_index(shared, index).await?;
     let (next, applied) = state.dry_run("", command);
-    applied
-        .into_result()
-        .map_err(|refusal| rejection_status(&refusal))?;
+    accepted(applied)?;
     let Some(next) = current.successor(next.mesh()) else {
         return Ok(api::Preview::default());
     };

@@ -77,7 +77,7 @@ pub(super) struct LoggedAnomalies {
 
 /// Why a stream closed.
 #[derive(Debug)]
-pub(super) enum CloseReason {
+pub(in crate::xds) enum CloseReason {
     /// The client disconnected, so no status is sent.
     ByClient,
     /// The server closes the stream with this status.
@@ -289,23 +289,23 @@ impl XdsStream {
         }
         self.next_heartbeat = now + HEARTBEAT_INTERVAL;
         let partition = self.shared.partition();
-        match partition
+        if partition
             .as_ref()
             .is_some_and(PartitionState::peers_are_healthier)
         {
             // Without heartbeats, the client fails over to another controller.
-            true => Ok(None),
-            false => Ok(self.session.heartbeat()),
+            return Ok(None);
         }
+        Ok(self.session.heartbeat())
     }
 
     fn draining_status(&self) -> Status {
-        let reason = match self.shared.stopping.is_cancelled() {
-            true => "is shutting down",
-            false if self.shared.partition().is_some() => {
-                "is partitioned from the other controllers"
-            }
-            false => "has more than its share of clients",
+        let reason = if self.shared.stopping.is_cancelled() {
+            "is shutting down"
+        } else if self.shared.partition().is_some() {
+            "is partitioned from the other controllers"
+        } else {
+            "has more than its share of clients"
         };
         Status::unavailable(format!(
             "this controller {reason}; connect to another controller"
