@@ -4,40 +4,18 @@
 //! Only this module names openraft. Raft, its log and its RPCs run on a dedicated runtime, so that
 //! a burst of handshakes elsewhere cannot cause an election.
 
-mod addresses;
+mod storage;
+mod transport;
+mod membership;
+mod leadership;
+mod recovery;
 mod consensus;
-mod issuance_archive;
-mod peer_queries;
-mod clock;
-mod divergence;
-mod check_quorum;
 mod core;
-mod discovery;
-mod bootstrap;
-mod match_index;
-mod maintenance;
-mod decommission;
-mod feature_level;
-mod fencing;
-mod log_store;
-mod state_machine;
-mod members;
-mod static_members;
-mod network;
-mod payload;
 mod propose;
 mod read;
-mod recover;
-mod replacement;
-mod restore;
-mod disk_pressure;
-mod service;
 mod settings;
 mod status;
-mod fast_failover;
-mod compaction;
 mod types;
-mod wire;
 
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -47,28 +25,30 @@ use tokio::runtime::{Handle, Runtime};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-use crate::consensus::{ConsensusError, LeaseSink, LocalClients};
+use crate::consensus::{ConsensusError, LeaseSink};
 use crate::model::State;
 use crate::peer_ca::PeerTls;
 use crate::store::StoreError;
-use crate::store::directory::{DataDirectory, DirectoryId};
+use crate::store::directory::DataDirectory;
 use crate::store::disk_space::DiskMonitor;
 use crate::supervise::Stage;
 use crate::tls::{AcceptLimits, accept};
 
 use self::core::{RaftNode, Stores};
-use match_index::MatchIndexes;
-use network::{LocalIdentity, Network, PeerConnections};
 use propose::{QUEUE_CAPACITY, QueuedProposal};
+use recovery::match_index::MatchIndexes;
+use transport::network::{LocalIdentity, Network, PeerConnections};
+use transport::service;
 
 pub use self::core::Leadership;
-pub use clock::system_clock;
-pub use members::MembershipError;
+pub use leadership::clock::system_clock;
+pub use membership::members::MembershipError;
 pub use read::{Consistency, StateRead};
-pub use recover::RecoverySource;
-pub use restore::{RestoreSummary, SavedSnapshot, restore};
+pub use recovery::recover::RecoverySource;
+pub use recovery::restore::{RestoreSummary, SavedSnapshot, read_snapshot_chunks, restore};
 pub use settings::{AdvertisedAddresses, OpenLog, OpenLogFn, RaftSettings, Timing};
 pub use status::{MemberStatus, RaftStatus};
+pub use transport::link::{PeerLink, PeerQueryHandler};
 pub use types::NodeId;
 
 /// Worker threads for Raft, its RPCs and its TLS.
@@ -129,7 +109,7 @@ struct Inner {
     proposals: mpsc::Sender<QueuedProposal>,
     queue: Mutex<Option<mpsc::Receiver<QueuedProposal>>>,
     leases: OnceLock<Arc<dyn LeaseSink>>,
-    clients: OnceLock<Arc<dyn LocalClients>>,
+    queries: OnceLock<Arc<dyn PeerQueryHandler>>,
     /// A description of what bootstrap is waiting for.
     waiting_for: watch::Sender<String>,
     /// Whether this controller believes that it is a learner waiting for promotion.
@@ -152,9 +132,7 @@ impl Raft {
         tls: &PeerTls,
         stage: Stage,
     ) -> Result<Self, RaftError> {
-        settings
-            .config()
-            .map_err(|e| RaftError::Settings(e.to_string()))?;
+        settings.config()?;
         let stores = {
             let (settings, directory) = (settings.clone(), directory.clone());
             let task = tokio::task::spawn_blocking(move || Stores::open(&settings, &directory));
@@ -171,10 +149,10 @@ impl Raft {
         let raft = Self(Arc::new(Inner {
             settings,
             directory,
-            connections: PeerConnections::new(tls.client.clone()),
+            connections: PeerConnections::new(tls.client.clone(), runtime.handle().clone()),
             handle: runtime.handle().clone(),
             runtime: Mutex::new(Some(runtime)),
-            stage: stage.clone(),
+            stage,
             core: watch::Sender::new(None),
             state: watch::Sender::new(Arc::default()),
             leadership: watch::Sender::default(),
@@ -183,17 +161,14 @@ impl Raft {
             proposals,
             queue: Mutex::new(Some(queue)),
             leases: OnceLock::new(),
-            clients: OnceLock::new(),
+            queries: OnceLock::new(),
             waiting_for: watch::Sender::new("the store to open".into()),
             is_catching_up: watch::Sender::new(true),
             match_indexes: MatchIndexes::default(),
             removal_lock: tokio::sync::Mutex::default(),
         }));
         raft.serve(listener, tls)?;
-        let this = raft.clone();
-        stage.spawn_critical_on(&raft.0.handle, "formation", async move {
-            this.bootstrap(stores).await
-        });
+        raft.spawn("bootstrap", raft.clone().bootstrap(stores));
         Ok(raft)
     }
 
@@ -223,9 +198,7 @@ impl Raft {
                 }
             }
         };
-        self.0
-            .stage
-            .spawn_critical_on(&self.0.handle, "peer server", serving);
+        self.spawn("peer server", serving);
         Ok(())
     }
 
@@ -246,21 +219,11 @@ impl Raft {
         }
     }
 
-    /// Sets the source of the xDS clients reported to peers. Later calls are ignored.
-    pub fn set_client_source(&self, source: Arc<dyn LocalClients>) {
-        if self.0.clients.set(source).is_err() {
-            tracing::warn!("a source of xDS clients is already registered");
+    /// Sets the handler for peers' queries that do not concern Raft. Later calls are ignored.
+    pub fn set_query_handler(&self, handler: Arc<dyn PeerQueryHandler>) {
+        if self.0.queries.set(handler).is_err() {
+            tracing::warn!("a peer query handler is already registered");
         }
-    }
-
-    /// Returns this controller's node ID, once it is a member.
-    pub fn node(&self) -> Option<NodeId> {
-        self.core().map(|core| core.node)
-    }
-
-    /// Returns the ID of this controller's data directory.
-    pub fn directory(&self) -> DirectoryId {
-        self.0.directory.id()
     }
 
     /// Subscribes to a description of what bootstrap is waiting for. Empty once this is a member.
@@ -271,20 +234,6 @@ impl Raft {
     /// Subscribes to whether this controller is a learner whose log lags too far for promotion.
     pub fn catching_up(&self) -> watch::Receiver<bool> {
         self.0.is_catching_up.subscribe()
-    }
-
-    /// Waits until this controller is a member, knows a leader, and has reapplied everything that
-    /// it had applied before it last stopped.
-    pub async fn ready(&self) {
-        let mut cores = self.0.core.subscribe();
-        let core = match cores.wait_for(Option::is_some).await {
-            Ok(core) => core.clone(),
-            Err(_) => return,
-        };
-        let Some(core) = core else { return };
-        if let Err(error) = core.engine.wait_for_recovery(None).await {
-            tracing::warn!(%error, "Raft stopped before it was ready");
-        }
     }
 
     fn core(&self) -> Option<Arc<RaftNode>> {
@@ -309,12 +258,8 @@ impl Raft {
     async fn wait_for_leader(&self, deadline: Instant) -> Result<NodeId, ConsensusError> {
         let until = deadline.min(Instant::now() + LEADER_TIMEOUT);
         let mut leadership = self.leadership();
-        let result = tokio::time::timeout_at(
-            until,
-            leadership.wait_for(|current| current.leader.is_some()),
-        )
-        .await;
-        let leader = match result {
+        let elected = leadership.wait_for(|current| current.leader.is_some());
+        let leader = match tokio::time::timeout_at(until, elected).await {
             Ok(Ok(current)) => current.leader,
             Ok(Err(_)) | Err(_) => None,
         };
@@ -327,17 +272,8 @@ impl Raft {
         })
     }
 
-    /// Runs `work` in the Raft runtime's context, so that this runtime drives new connections.
-    fn in_runtime<T>(&self, work: impl FnOnce() -> T) -> T {
-        let _guard = self.0.handle.enter();
-        work()
-    }
-
-    /// Stops the node and closes the store. A leader first transfers leadership, unless `abrupt`.
-    pub async fn stop(&self, abrupt: bool) {
-        if !abrupt {
-            self.transfer_before_shutdown().await;
-        }
+    /// Stops the node and closes the store. A leader should transfer leadership first.
+    pub async fn stop(&self) {
         let core = self.0.core.send_replace(None);
         // Stop both concurrently: peer streams close with the engine, and its exit must not be
         // reported as a failure.
@@ -352,19 +288,8 @@ impl Raft {
             }
         };
         tokio::join!(self.0.stage.stop(), engine);
-        drop(
-            self.0
-                .queue
-                .lock()
-                .expect("lock is only held to take the queue")
-                .take(),
-        );
-        let runtime = self
-            .0
-            .runtime
-            .lock()
-            .expect("lock is only held to take the runtime")
-            .take();
+        drop(take(&self.0.queue));
+        let runtime = take(&self.0.runtime);
         let directory = self.0.directory.clone();
         let task = tokio::task::spawn_blocking(move || {
             if let Some(runtime) = runtime {
@@ -377,6 +302,16 @@ impl Raft {
         if let Err(error) = task.await {
             tracing::warn!(%error, "the store did not close cleanly");
         }
+    }
+
+    /// Spawns a critical task on the Raft runtime.
+    fn spawn(&self, name: &str, task: impl Future<Output = ()> + Send + 'static) {
+        self.0.stage.spawn_critical_on(&self.0.handle, name, task);
+    }
+
+    /// Reports that this controller cannot continue as a member, which ends the process.
+    fn fail(&self, reason: String) {
+        (self.0.settings.on_failure.0)(&StoreError::Rejected(reason));
     }
 
     fn disk_monitor(&self) -> DiskMonitor {
@@ -395,6 +330,10 @@ impl Raft {
     }
 }
 
+fn take<T>(slot: &Mutex<Option<T>>) -> Option<T> {
+    slot.lock().expect("lock is only held to take").take()
+}
+
 impl Drop for Inner {
     /// Shuts down in the background if `stop` was not called: a runtime must not be dropped in an
     /// async context.
@@ -408,4 +347,4 @@ impl Drop for Inner {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

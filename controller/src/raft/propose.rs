@@ -15,11 +15,12 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use xds_api::maille::v1 as proto;
 
-use super::clock::LeaderClock;
 use super::core::RaftNode;
-use super::network::with_timeout;
+use super::leadership::clock::LeaderClock;
+use super::storage::payload;
+use super::transport::network::with_timeout;
 use super::types::NodeId;
-use super::{RETRY_DELAY, Raft, payload};
+use super::{RETRY_DELAY, Raft};
 use crate::consensus::ConsensusError;
 use crate::model::limits::MAX_WRITE_BYTES;
 use crate::model::{ApplyResult, Command, Proposal};
@@ -84,9 +85,10 @@ impl Raft {
         let is_idempotent = !proposal.client.is_empty();
         loop {
             let leader = self.wait_for_leader(deadline).await?;
-            let result = match leader == core.node {
-                true => self.propose_as_leader(proposal.clone(), deadline).await,
-                false => self.forward(&core, leader, &proposal, deadline).await,
+            let result = if leader == core.node {
+                self.propose_as_leader(proposal.clone(), deadline).await
+            } else {
+                self.forward(&core, leader, &proposal, deadline).await
             };
             let failure = match result {
                 Ok(applied) => return Ok(applied),
@@ -103,12 +105,28 @@ impl Raft {
         }
     }
 
+    /// Commits a command of this controller's own.
+    pub(super) async fn commit(&self, command: Command) -> Result<ApplyResult, ConsensusError> {
+        self.propose(self.internal_proposal(command)).await
+    }
+
+    /// Builds a proposal authored by this controller.
+    pub(super) fn internal_proposal(&self, command: Command) -> Proposal {
+        Proposal {
+            author: format!("controller {}", self.0.settings.name),
+            client: String::new(),
+            sequence: 0,
+            time_millis: 0,
+            command,
+        }
+    }
+
     /// Rejects a command above the cluster's feature level. This is checked locally, because an
     /// older leader would append the command to the log.
     fn reject_unsupported(&self, command: &Command) -> Option<ApplyResult> {
         let state = self.0.state.borrow().clone();
-        let refusal = state.check_level(command).err()?;
-        Some(ApplyResult::rejected(state.mesh().index(), refusal))
+        let rejection = state.check_level(command).err()?;
+        Some(ApplyResult::rejected(state.mesh().index(), rejection))
     }
 
     pub(super) async fn propose_as_leader(
@@ -147,16 +165,16 @@ impl Raft {
         proposal: &Proposal,
         deadline: Instant,
     ) -> Result<ApplyResult, LeaderError> {
-        let Some((mut client, envelope)) = self.in_runtime(|| core.client_for(leader)) else {
+        let Some(mut link) = core.link(leader) else {
             return Err(LeaderError::NotLeader);
         };
         let remaining = deadline.saturating_duration_since(Instant::now());
         let request = proto::ForwardRequest {
-            envelope: Some(envelope),
+            envelope: Some(link.envelope),
             proposal: proposal.encode(),
             timeout_millis: remaining.as_millis() as u32,
         };
-        let outcome = match with_timeout(remaining, client.forward(request)).await {
+        let outcome = match with_timeout(remaining, link.client.forward(request)).await {
             Ok(response) => response.answer,
             Err(status) => return Err(forward_failure(&status)),
         };

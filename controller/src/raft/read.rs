@@ -8,10 +8,10 @@ use openraft::errors::{LinearizableReadError, RaftError};
 use tokio::time::Instant;
 use xds_api::maille::v1 as proto;
 
-use super::check_quorum::{NO_QUORUM, current_vote};
 use super::core::RaftNode;
-use super::network::with_timeout;
+use super::leadership::check_quorum::{NO_QUORUM, current_vote};
 use super::propose::LeaderError;
+use super::transport::network::with_timeout;
 use super::types::NodeId;
 use super::{RETRY_DELAY, Raft};
 use crate::consensus::ConsensusError;
@@ -42,6 +42,18 @@ pub struct StateRead {
     pub age: Duration,
 }
 
+impl StateRead {
+    /// Describes the read for the admin API. `controller` is this controller's name.
+    pub fn to_proto(&self, controller: &str) -> proto::ReadState {
+        proto::ReadState {
+            index: self.state.mesh().index(),
+            incarnation: self.state.mesh().incarnation(),
+            age_millis: u64::try_from(self.age.as_millis()).unwrap_or(u64::MAX),
+            controller: controller.to_owned(),
+        }
+    }
+}
+
 impl Raft {
     /// Reads the state at the given consistency level.
     pub async fn read(&self, consistency: Consistency) -> Result<StateRead, ConsensusError> {
@@ -56,18 +68,15 @@ impl Raft {
         let by_quorum = consistency == Consistency::Consistent;
         loop {
             let leader = self.wait_for_leader(deadline).await?;
-            let index = match leader == core.node {
-                true => {
-                    let request = self.read_index(&core, by_quorum);
-                    // Not bounded by the deadline, so that even a late attempt can report a missing
-                    // quorum.
-                    let result = tokio::time::timeout(READ_TIMEOUT, request).await;
-                    result.unwrap_or_else(|_| Err(LeaderError::Unavailable(STALLED.into())))
-                }
-                false => {
-                    self.request_read_index(&core, leader, by_quorum, deadline)
-                        .await
-                }
+            let index = if leader == core.node {
+                let request = self.read_index(&core, by_quorum);
+                // Not bounded by the deadline, so that even a late attempt can report a missing
+                // quorum.
+                let result = tokio::time::timeout(READ_TIMEOUT, request).await;
+                result.unwrap_or_else(|_| Err(LeaderError::Unavailable(STALLED.into())))
+            } else {
+                self.request_read_index(&core, leader, by_quorum, deadline)
+                    .await
             };
             match index {
                 Ok(index) => return self.wait_applied(index, deadline).await,
@@ -123,15 +132,15 @@ impl Raft {
         quorum: bool,
         deadline: Instant,
     ) -> Result<u64, LeaderError> {
-        let Some((mut client, envelope)) = self.in_runtime(|| core.client_for(leader)) else {
+        let Some(mut link) = core.link(leader) else {
             return Err(LeaderError::NotLeader);
         };
         let request = proto::ReadIndexRequest {
-            envelope: Some(envelope),
+            envelope: Some(link.envelope),
             quorum,
         };
         let remaining = deadline.saturating_duration_since(Instant::now());
-        let response = with_timeout(remaining, client.read_index(request)).await;
+        let response = with_timeout(remaining, link.client.read_index(request)).await;
         let response = response.map_err(|status| {
             LeaderError::Unavailable(format!(
                 "the request to the leader failed: {}",

@@ -5,9 +5,9 @@ use std::time::Duration;
 use openraft::Instant;
 
 use super::Raft;
-use super::core::RaftNode;
-use super::network::with_timeout;
-use super::types::NodeId;
+use super::core::{EngineMetrics, RaftNode};
+use super::transport::network::with_timeout;
+use super::types::{LogId, NodeId, Peer};
 use crate::consensus::ConsensusError;
 use crate::model::Member;
 use xds_api::maille::v1 as proto;
@@ -61,7 +61,7 @@ impl Raft {
             return RaftStatus::default();
         };
         let metrics = core.metrics();
-        let index = |id: &Option<super::types::LogId>| id.as_ref().map_or(0, |id| id.index);
+        let index = |id: &Option<LogId>| id.as_ref().map_or(0, |id| id.index);
         let snapshot_bytes = core
             .stores
             .snapshots
@@ -94,7 +94,7 @@ impl Raft {
         let membership = metrics.membership_config.membership();
         let voters = core.voters.borrow().clone();
         let last = metrics.last_log_index.unwrap_or_default();
-        let describe = |(id, peer): (&NodeId, &super::types::Peer)| {
+        let describe = |(id, peer): (&NodeId, &Peer)| {
             let member = state.members().get(id).map(|member| Member::clone(member));
             let member = member.unwrap_or_else(|| Member {
                 id: *id,
@@ -116,16 +116,17 @@ impl Raft {
                 is_voter: voters.contains(id),
                 is_leader: metrics.current_leader == Some(*id),
                 is_reachable: is_self || self.is_reachable(&metrics, *id),
-                lag: match is_self {
-                    true => 0,
-                    false => match_index.map_or(0, |match_index| last.saturating_sub(match_index)),
+                lag: if is_self {
+                    0
+                } else {
+                    match_index.map_or(0, |match_index| last.saturating_sub(match_index))
                 },
             }
         };
         membership.nodes().map(describe).collect()
     }
 
-    fn is_reachable(&self, metrics: &super::core::EngineMetrics, node: NodeId) -> bool {
+    fn is_reachable(&self, metrics: &EngineMetrics, node: NodeId) -> bool {
         acked_within(metrics, node, self.0.settings.timing.election_max)
     }
 
@@ -157,20 +158,19 @@ impl Raft {
                 "the leader did not accept the lease renewals: {text}"
             ))
         };
-        let connection = self.in_runtime(|| core.client_for(leader));
-        let (mut client, envelope) =
-            connection.ok_or_else(|| unavailable("it is no longer a member".into()))?;
+        let link = core.link(leader);
+        let mut link = link.ok_or_else(|| unavailable("it is no longer a member".into()))?;
         let request = proto::RenewLeasesRequest {
-            envelope: Some(envelope),
+            envelope: Some(link.envelope),
             leases,
         };
-        let response = with_timeout(RENEWAL_TIMEOUT, client.renew_leases(request))
+        let response = with_timeout(RENEWAL_TIMEOUT, link.client.renew_leases(request))
             .await
             .map_err(|status| unavailable(status.message().to_owned()))?;
-        match response.not_leader {
-            true => Err(unavailable("it is no longer the leader".into())),
-            false => Ok(()),
+        if response.not_leader {
+            return Err(unavailable("it is no longer the leader".into()));
         }
+        Ok(())
     }
 }
 
@@ -184,11 +184,7 @@ pub(super) fn require_quorum(core: &RaftNode) -> Result<(), ConsensusError> {
 }
 
 /// Returns whether `node` acknowledged this leader within `window`.
-pub(super) fn acked_within(
-    metrics: &super::core::EngineMetrics,
-    node: NodeId,
-    window: Duration,
-) -> bool {
+pub(super) fn acked_within(metrics: &EngineMetrics, node: NodeId, window: Duration) -> bool {
     let heartbeat = metrics
         .heartbeat
         .as_ref()

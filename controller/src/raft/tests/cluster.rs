@@ -13,14 +13,14 @@ use tempfile::TempDir;
 use crate::model::command::{PutObject, WriteObjects};
 use crate::model::{ApplyResult, Command, Kind, Name, ObjectKey, Proposal, State};
 use crate::peer_ca::{AdminCertificateSpec, AdminGrant, ClusterSecrets, PeerTls, init};
-use crate::raft::{AdvertisedAddresses, OpenLog, Raft, RaftSettings, Timing, system_clock};
+use crate::raft::{AdvertisedAddresses, NodeId, OpenLog, Raft, RaftSettings, Timing, system_clock};
 use crate::store::directory::DataDirectory;
 use crate::store::file_system::{Disk, FileSystem};
 use crate::store::log::OnFailure;
 use crate::supervise::Supervisor;
 
 /// Timeout for every wait. Generous, because test machines are shared.
-pub(super) const TEST_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The controller names that most tests use.
 pub(super) const NAMES: [&str; 3] = ["c1", "c2", "c3"];
 
@@ -54,20 +54,41 @@ pub(super) fn settings(name: &str, cluster: &str, expect: u32, peers: Vec<String
     }
 }
 
+impl Raft {
+    /// Returns this controller's node ID, once it is a member.
+    pub(super) fn node(&self) -> Option<NodeId> {
+        self.core().map(|core| core.node)
+    }
+
+    /// Waits until this controller is a member, knows a leader, and has reapplied everything that
+    /// it had applied before it last stopped.
+    pub(super) async fn ready(&self) {
+        let mut cores = self.0.core.subscribe();
+        let core = match cores.wait_for(Option::is_some).await {
+            Ok(core) => core.clone(),
+            Err(_) => return,
+        };
+        let Some(core) = core else { return };
+        if let Err(error) = core.engine.wait_for_recovery(None).await {
+            tracing::warn!(%error, "Raft stopped before it was ready");
+        }
+    }
+}
+
 /// Controllers by name, with their directories and addresses.
-pub(super) struct TestCluster {
+pub(crate) struct TestCluster {
     dir: TempDir,
     secrets: PathBuf,
     pub(super) id: String,
-    pub(super) nodes: BTreeMap<String, TestNode>,
+    pub(crate) nodes: BTreeMap<String, TestNode>,
     pub(super) configure: Box<dyn Fn(&mut RaftSettings) + Send + Sync>,
     pub(super) fs: Arc<dyn FileSystem>,
     pub(super) expect: u32,
     pub(super) supervisor: Supervisor,
 }
 
-pub(super) struct TestNode {
-    pub(super) address: String,
+pub(crate) struct TestNode {
+    pub(crate) address: String,
     listener: Option<TcpListener>,
     pub(super) directory: PathBuf,
     pub(super) raft: Option<Raft>,
@@ -123,7 +144,7 @@ impl TestCluster {
     }
 
     /// Starts three controllers and waits for a leader.
-    pub(super) async fn three_nodes(
+    pub(crate) async fn three_nodes(
         configure: impl Fn(&mut RaftSettings) + Send + Sync + 'static,
     ) -> Self {
         let mut cluster = Self::new(&NAMES);
@@ -207,19 +228,24 @@ impl TestCluster {
     }
 
     /// Stops a controller. With `abrupt`, it does not transfer leadership.
-    pub(super) async fn stop(&mut self, name: &str, abrupt: bool) {
+    pub(crate) async fn stop(&mut self, name: &str, abrupt: bool) {
         let raft = self.nodes.get_mut(name).unwrap().raft.take().unwrap();
-        raft.stop(abrupt).await;
+        let is_leader = raft.leadership().borrow().is_leader;
+        if is_leader && !abrupt {
+            // As in a graceful shutdown, this fails if there is no other voter.
+            raft.transfer_leadership(None).await.ok();
+        }
+        raft.stop().await;
     }
 
     /// Kills a controller like `kill -9`, which breaks its connections.
-    pub(super) fn crash(&mut self, name: &str) {
+    pub(crate) fn crash(&mut self, name: &str) {
         let raft = self.nodes.get_mut(name).unwrap().raft.take().unwrap();
         let runtime = raft.0.runtime.lock().unwrap().take();
         runtime.unwrap().shutdown_background();
     }
 
-    pub(super) fn raft(&self, name: &str) -> Raft {
+    pub(crate) fn raft(&self, name: &str) -> Raft {
         self.nodes[name].raft.clone().unwrap()
     }
 
@@ -230,7 +256,7 @@ impl TestCluster {
     }
 
     /// Waits until all running controllers report the same leader, and returns its name.
-    pub(super) async fn leader(&self) -> String {
+    pub(crate) async fn leader(&self) -> String {
         let found = wait_until("one leader", || {
             let names: Vec<String> = self
                 .running()
@@ -306,7 +332,7 @@ impl LastFailure {
 }
 
 /// Returns the first of `NAMES` other than `name`.
-pub(super) fn other_than(name: &str) -> &'static str {
+pub(crate) fn other_than(name: &str) -> &'static str {
     NAMES.into_iter().find(|other| *other != name).unwrap()
 }
 
@@ -345,7 +371,7 @@ pub(super) async fn retry_until_ok<T, E: Debug>(
     }
 }
 
-pub(super) async fn rebind(address: &str) -> TcpListener {
+pub(crate) async fn rebind(address: &str) -> TcpListener {
     wait_until("the port to be free", || TcpListener::bind(address).ok()).await
 }
 

@@ -1,0 +1,36 @@
+//! The `inject` and `uninject` subcommands: filter manifests from stdin to stdout, and report on
+//! stderr.
+
+use std::io::Write;
+
+use super::arguments::ConfigArgs;
+use crate::admission::{InjectFileError, InjectionReport, Injector, inject_file, uninject_file};
+use crate::app::AppError;
+use crate::config::InjectionConfig;
+
+pub(in crate::app) fn inject(arguments: &ConfigArgs) -> Result<(), AppError> {
+    let (trust_domain, injection) = InjectionConfig::load(&arguments.config)?;
+    let injector = Injector::new(&injection, &trust_domain).map_err(AppError::Injection)?;
+    filter(|text| inject_file(text, &injector))
+}
+
+pub(super) fn uninject() -> Result<(), AppError> {
+    filter(uninject_file)
+}
+
+fn filter(
+    transform: impl FnOnce(&str) -> Result<(String, Vec<InjectionReport>), InjectFileError>,
+) -> Result<(), AppError> {
+    let text = xds_api::yaml::read(std::io::stdin()).map_err(|source| AppError::Read {
+        path: "-".into(),
+        remedy: "pass workload manifests as YAML or JSON on standard input",
+        source,
+    })?;
+    let (text, reports) = transform(&text)?;
+    for report in reports {
+        eprintln!("{report}");
+    }
+    std::io::stdout()
+        .write_all(text.as_bytes())
+        .map_err(AppError::Output)
+}

@@ -1,0 +1,190 @@
+//! Constructs and starts the components that depend on a running Raft node.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use xds_api::maille::v1::registration_server::RegistrationServer;
+
+use super::consensus::StartedRaft;
+use crate::admin::{
+    self, AdminBackends, AdminListeners, AdminService, AdminServices, Authenticator,
+    ClientStatusService, MeshObjects, RaftClusterBackend,
+};
+use crate::app::gauges::AlertGauges;
+use crate::app::{AppError, readiness};
+use crate::audit::Audit;
+use crate::config::Config;
+use crate::consensus::Consensus;
+use crate::fleet::{self, ClusterClients, LocalClients};
+use crate::health::Readiness;
+use crate::identity::{Authority, AuthoritySettings, Keyring, ServerTls, TokenReviewer};
+use crate::k8s::{AccessReviewer, Client, K8sSyncMetrics, K8sSyncer, K8sTokenReviewer};
+use crate::peer_ca::{self, K8sRbac, Kek};
+use crate::registration::{Leases, RegistrationService};
+use crate::supervise::Stage;
+use crate::telemetry::Metrics;
+use crate::xds::{LoadReportService, XdsServer};
+
+/// The dependencies shared by all components.
+pub(in crate::app) struct AppContext {
+    pub(in crate::app) config: Config,
+    pub(in crate::app) metrics: Metrics,
+    pub(in crate::app) ready: Readiness,
+    pub(in crate::app) node: StartedRaft,
+    /// The same cluster, for components that do not depend on Raft.
+    pub(in crate::app) consensus: Arc<dyn Consensus>,
+    pub(in crate::app) kubernetes: Option<Client>,
+}
+
+impl AppContext {
+    /// Starts the CA, which supplies `tls` with the mesh's roots and this controller's certificate.
+    pub(in crate::app) fn authority(&self, stage: &Stage, kek: Kek, tls: &ServerTls) -> Authority {
+        let authority = Authority::start(
+            stage,
+            authority_settings(&self.config, self.kubernetes.clone()),
+            Keyring::new(kek),
+            Arc::clone(&self.consensus),
+            tls.clone(),
+        );
+        authority.register_metrics(&self.metrics);
+        authority
+    }
+
+    /// Starts the readiness checks. Returns a watch of whether this controller is partitioned.
+    pub(in crate::app) fn watch_readiness(
+        &self,
+        stage: &Stage,
+        authority: &Authority,
+    ) -> watch::Receiver<bool> {
+        let raft = &self.node.raft;
+        let partitioned = fleet::start_partition_detection(stage, raft);
+        readiness::watch(
+            stage,
+            &self.ready,
+            raft,
+            authority,
+            &self.config.name,
+            partitioned.clone(),
+        );
+        partitioned
+    }
+
+    pub(in crate::app) fn registration(
+        &self,
+        stage: &Stage,
+    ) -> (Leases, RegistrationServer<RegistrationService>) {
+        let leases = Leases::new(&self.metrics);
+        leases.start(stage, Arc::clone(&self.consensus), &self.config.name);
+        let service = RegistrationService::server(
+            stage,
+            Arc::clone(&self.consensus),
+            self.config.is_pod(),
+            &self.metrics,
+        );
+        (leases, service)
+    }
+
+    /// Starts the xDS server, and lets peers query its clients and renew `leases`.
+    pub(in crate::app) fn xds(
+        &self,
+        stage: &Stage,
+        authority: &Authority,
+        leases: Leases,
+    ) -> Arc<ClusterClients> {
+        let (config, metrics) = (&self.config, &self.metrics);
+        let xds = XdsServer::start(stage, Arc::clone(&self.consensus), &config.name, metrics);
+        let alerts = AlertGauges {
+            authority: authority.clone(),
+            xds: xds.clone(),
+        };
+        metrics.register(|registry| registry.register_collector(Box::new(alerts)));
+        let loads = LoadReportService::new(
+            stage,
+            self.consensus.state(),
+            &config.name,
+            Duration::from_secs(config.load_report_seconds),
+            metrics,
+        );
+        let ready = self.ready.clone();
+        let local = LocalClients { xds, loads, ready };
+        let raft = &self.node.raft;
+        raft.set_lease_sink(Arc::new(leases));
+        raft.set_query_handler(Arc::new(local.clone()));
+        Arc::new(ClusterClients {
+            local,
+            raft: raft.clone(),
+            controller: config.name.clone(),
+        })
+    }
+
+    /// Creates the sync from Kubernetes into the mesh.
+    pub(in crate::app) fn observer(
+        &self,
+        client: &Client,
+        clients: Arc<ClusterClients>,
+    ) -> K8sSyncer {
+        let log = Arc::new(self.node.raft.clone());
+        let metrics = K8sSyncMetrics::new(&self.metrics);
+        K8sSyncer::new(client.clone(), log, clients, &self.config.name, metrics)
+    }
+
+    pub(in crate::app) async fn admin(
+        &self,
+        stage: &Stage,
+        port: TcpListener,
+        audit: &Audit,
+        clients: Arc<ClusterClients>,
+        authority: Authority,
+    ) -> Result<(), AppError> {
+        let (config, raft) = (&self.config, &self.node.raft);
+        let reviewer = self.kubernetes.clone().map(AccessReviewer::new);
+        let reviewer = reviewer.map(|reviewer| Arc::new(reviewer) as Arc<dyn K8sRbac>);
+        let authenticator =
+            Authenticator::new(&config.trust_domain, self.consensus.state(), reviewer);
+        let backends = AdminBackends {
+            objects: Arc::new(MeshObjects::new(
+                Arc::clone(&self.consensus),
+                Arc::new(raft.clone()),
+                config.name.clone(),
+            )),
+            cluster: Arc::new(RaftClusterBackend::new(raft.clone(), &config.name)),
+            clients: clients.clone(),
+            authority,
+        };
+        let status = ClientStatusService::server(stage, authenticator.clone(), clients);
+        let service = AdminService::server(stage, authenticator, backends);
+        let services = AdminServices {
+            admin: audit.wrap("admin", service),
+            client_status: audit.wrap("admin", status),
+        };
+        let listeners = AdminListeners {
+            port,
+            tls: peer_ca::admin_server_config(&self.node.peer_tls),
+            socket: config.admin_socket.clone(),
+        };
+        let served = admin::serve(stage, listeners, services).await;
+        served.map_err(|source| AppError::Refused {
+            action: "use the local admin socket",
+            source,
+        })
+    }
+}
+
+fn authority_settings(config: &Config, kubernetes: Option<Client>) -> AuthoritySettings {
+    let accounts =
+        kubernetes.map(|client| Arc::new(K8sTokenReviewer::new(client)) as Arc<dyn TokenReviewer>);
+    AuthoritySettings {
+        controller: config.name.clone(),
+        leaf_lifetime: Duration::from_secs(config.leaf_lifetime_seconds),
+        renew_expired_for: Duration::from_secs(config.renew_expired_for_seconds),
+        root: config.root.clone(),
+        dns_names: config
+            .webhook
+            .iter()
+            .map(|webhook| webhook.service.clone())
+            .collect(),
+        token_reviewer: accounts,
+    }
+}

@@ -1,0 +1,194 @@
+//! Starts Raft on the data directory and the peer TLS.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tracing::error;
+
+use crate::app::{AppError, RaftOptions};
+use crate::config::Config;
+use crate::peer_ca::{ClusterSecrets, PeerTls};
+use crate::raft::{AdvertisedAddresses, Raft, RaftError, RaftSettings, system_clock};
+use crate::store::StoreError;
+use crate::store::directory::DataDirectory;
+use crate::store::file_system::Disk;
+use crate::store::log::OnFailure;
+use crate::supervise::Supervisor;
+
+/// As documented in `app::EXIT_CODES`.
+const EXIT_REFUSED: i32 = 3;
+const EXIT_VITAL_PART: i32 = 4;
+
+/// A running Raft node with its peer TLS identity.
+pub(in crate::app) struct StartedRaft {
+    pub(in crate::app) raft: Raft,
+    pub(super) peer_tls: PeerTls,
+}
+
+/// The data directory belongs to another cluster.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the data directory {path} belongs to cluster {found}, but the secrets belong to cluster \
+     {expected}; set dataDir to this cluster's directory, or to an empty one"
+)]
+struct ForeignDirectory {
+    path: PathBuf,
+    found: String,
+    expected: String,
+}
+
+pub(in crate::app) async fn start(
+    supervisor: &mut Supervisor,
+    config: &Config,
+    options: RaftOptions,
+    secrets: &ClusterSecrets,
+    listener: std::net::TcpListener,
+) -> Result<StartedRaft, AppError> {
+    let directory = Arc::new(open_directory(&config.data_dir, secrets)?);
+    let id = directory.id().to_string();
+    let peer_tls = PeerTls::new(secrets, &config.secrets, &config.name, &id)?;
+    let stage = supervisor.stage("raft");
+    peer_tls.start_renewal(&stage);
+    let settings = settings(config, options, secrets, &directory)?;
+    let raft = Raft::start(settings, directory, listener, &peer_tls, stage)
+        .await
+        .map_err(start_error)?;
+    Ok(StartedRaft { raft, peer_tls })
+}
+
+pub(in crate::app) fn open_directory(
+    path: &Path,
+    secrets: &ClusterSecrets,
+) -> Result<DataDirectory, AppError> {
+    let directory = DataDirectory::open(path, Arc::new(Disk)).map_err(directory_error)?;
+    match directory.identity().membership {
+        Some(membership) if membership.cluster != secrets.cluster_id() => Err(AppError::Refused {
+            action: "use the data directory",
+            source: Box::new(ForeignDirectory {
+                path: path.to_owned(),
+                found: membership.cluster,
+                expected: secrets.cluster_id().to_owned(),
+            }),
+        }),
+        _ => Ok(directory),
+    }
+}
+
+pub(in crate::app) fn settings(
+    config: &Config,
+    options: RaftOptions,
+    secrets: &ClusterSecrets,
+    directory: &DataDirectory,
+) -> Result<RaftSettings, AppError> {
+    Ok(RaftSettings {
+        name: config.name.clone(),
+        cluster: secrets.cluster_id().to_owned(),
+        trust_domain: config.trust_domain.clone(),
+        advertise: AdvertisedAddresses {
+            peers: config.advertise.peers.clone(),
+            xds: config.advertise.xds.clone(),
+            admin: config.advertise.admin.clone(),
+        },
+        peers: config.peers.clone(),
+        bootstrap_expect: config.bootstrap_expect,
+        peers_are_members: config.peers_are_members,
+        join_token: join_token(config.join_token_file.as_deref(), directory)?,
+        snapshot_every: config.snapshot_every,
+        log_retention: config.keep_log,
+        issuance_retention: Duration::from_secs(config.keep_issuance_seconds),
+        issuance_max_bytes: None,
+        reserve: None,
+        segment_bytes: RaftSettings::SEGMENT_BYTES,
+        timing: options.timing,
+        clock: system_clock,
+        open_log: options.open_log,
+        on_failure: OnFailure(Arc::new(exit_process)),
+    })
+}
+
+/// Reads the join token, unless this is already a member: its token is spent and the file may be
+/// gone.
+fn join_token(file: Option<&Path>, directory: &DataDirectory) -> Result<Option<String>, AppError> {
+    match file {
+        Some(file) if directory.identity().membership.is_none() => read_token(file).map(Some),
+        _ => Ok(None),
+    }
+}
+
+pub(super) fn read_token(path: &Path) -> Result<String, AppError> {
+    let text = std::fs::read_to_string(path).map_err(|source| AppError::Read {
+        path: path.to_owned(),
+        remedy: match source.kind() {
+            io::ErrorKind::PermissionDenied => {
+                "make the controller's user the owner of the file (with the Debian packages: `chown maille:`)"
+            }
+            _ => "write the token from `maille token create --controller` to this file",
+        },
+        source,
+    })?;
+    Ok(text.trim().to_owned())
+}
+
+/// Exits at once. The kernel may have dropped data that it could not write, so the disk cannot be
+/// trusted. Also called when the cluster rejects this controller.
+fn exit_process(failure: &StoreError) {
+    let text = failure.full_text();
+    error!(failure = text, "fatal error; exiting immediately");
+    xds_api::stderr::say_last(&format!("error: {text}\n"));
+    std::process::exit(match failure {
+        StoreError::Rejected(_) | StoreError::Foreign { .. } | StoreError::Corrupt { .. } => {
+            EXIT_REFUSED
+        }
+        _ => EXIT_VITAL_PART,
+    });
+}
+
+fn directory_error(source: StoreError) -> AppError {
+    AppError::Refused {
+        action: "use the data directory",
+        source: Box::new(source),
+    }
+}
+
+pub(in crate::app) fn start_error(failure: RaftError) -> AppError {
+    match failure {
+        RaftError::Store(source) => directory_error(source),
+        RaftError::Rejected(_) => AppError::Refused {
+            action: "set up this cluster member",
+            source: Box::new(failure),
+        },
+        _ => AppError::Start {
+            part: "Raft",
+            source: Box::new(failure),
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::store::directory::DirectoryMembership;
+
+    #[test]
+    fn member_starts_without_its_join_token() {
+        let temporary = tempfile::tempdir().unwrap();
+        let directory =
+            DataDirectory::open(&temporary.path().join("data"), Arc::new(Disk)).unwrap();
+        let file = temporary.path().join("token");
+        let token = || join_token(Some(file.as_path()), &directory);
+        let error = token().unwrap_err().to_string();
+        assert!(error.contains("write the token from"), "{error}");
+        std::fs::write(&file, "t1\n").unwrap();
+        assert_eq!(token().unwrap().as_deref(), Some("t1"));
+
+        std::fs::remove_file(&file).unwrap();
+        let cluster = "one".to_owned();
+        directory
+            .join(DirectoryMembership { cluster, node: 4 })
+            .unwrap();
+        assert_eq!(token().unwrap(), None);
+    }
+}

@@ -1,0 +1,53 @@
+//! The mesh port: xDS, identity and registration over mesh TLS.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::ServerConfig;
+use tokio::net::TcpListener;
+
+use crate::audit::Audit;
+use crate::config::Config;
+use crate::quota::Quota;
+use crate::supervise::Stage;
+use crate::telemetry::Metrics;
+use crate::tls::{self, AcceptLimits, Http2Limits};
+use crate::xds::DiscoveryService;
+
+/// The limit on concurrent handshakes. A whole mesh reconnects after a controller dies.
+const MAX_HANDSHAKES: usize = 64;
+/// The limit per workload. A sidecar has one or two connections; a load generator has ten thousand.
+const MAX_CONNECTIONS: usize = 16_384;
+/// A sidecar has one stream and one or two concurrent RPCs; the agent of a proxyless gRPC app
+/// relays two per target. A client without a certificate needs only a moment to get its first.
+const HTTP2_LIMITS: Http2Limits = Http2Limits {
+    keepalive: Duration::from_secs(15),
+    keepalive_timeout: Duration::from_secs(10),
+    max_streams: 1_024,
+    anonymous_lifetime: Duration::from_secs(30),
+};
+
+/// Serves until the stage stops, at which point the streams close themselves.
+pub(in crate::app) fn serve(
+    stage: &Stage,
+    listener: TcpListener,
+    tls: Arc<ServerConfig>,
+    config: &Config,
+    audit: &Audit,
+    metrics: &Metrics,
+    services: DiscoveryService,
+) {
+    let limits = AcceptLimits {
+        handshakes: MAX_HANDSHAKES,
+        per_second: config.accept_per_second,
+        burst: config.accept_burst,
+    };
+    let connections = tls::accept(stage, "xds", listener, tls, limits);
+    let quota = Quota::new("connections", MAX_CONNECTIONS);
+    quota.register_metrics(metrics, "connections_over_limit");
+    let serving = stage.clone();
+    let service = audit.wrap("xds", services);
+    stage.spawn_critical("xds port", async move {
+        tls::serve(&serving, connections, HTTP2_LIMITS, &quota, service).await;
+    });
+}

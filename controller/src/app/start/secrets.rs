@@ -1,0 +1,30 @@
+//! Loads a controller's secrets at startup, or fetches the cluster's with a join token if it has
+//! none.
+
+use tracing::info;
+use xds_api::join_token::JoinToken;
+
+use super::consensus;
+use crate::app::AppError;
+use crate::config::Config;
+use crate::identity;
+use crate::peer_ca::{self, ClusterSecrets, SecretsError};
+
+pub(in crate::app) async fn load_or_fetch(config: &Config) -> Result<ClusterSecrets, AppError> {
+    let loaded = ClusterSecrets::load(&config.secrets);
+    let (directory, file) = match (loaded, &config.join_token_file) {
+        (Err(SecretsError::Missing { path }), Some(token)) => (path, token),
+        (loaded, _) => return Ok(loaded?),
+    };
+    let token: JoinToken =
+        consensus::read_token(file)?
+            .parse()
+            .map_err(|source| AppError::Token {
+                path: file.clone(),
+                source,
+            })?;
+    let fetched = identity::fetch_secrets(&token).await?;
+    peer_ca::write_bundle(&directory, &fetched)?;
+    info!(directory = %directory.display(), "fetched the cluster's secrets with the join token");
+    Ok(ClusterSecrets::load(&directory)?)
+}

@@ -1,0 +1,84 @@
+//! Starts the admission webhook and the reconcilers that register it with the API server.
+
+use std::net::IpAddr;
+
+use tokio::net::TcpListener;
+
+use super::components::AppContext;
+use crate::admission::{AdmissionMetrics, AdmissionServer, Injector};
+use crate::app::AppError;
+use crate::config::Config;
+use crate::identity::ServerTls;
+use crate::k8s::{self, Client, NamespaceCache, ResourcePolicies};
+use crate::supervise::Stage;
+
+/// A pod's resolver configuration.
+const RESOLV_CONF: &str = "/etc/resolv.conf";
+
+/// Creates the injector, or returns `None` if this controller does not serve the webhook.
+pub(in crate::app) fn injector(config: &Config) -> Result<Option<Injector>, AppError> {
+    let Some(mut injection) = config.injection.clone() else {
+        return Ok(None);
+    };
+    if config.is_pod() && injection.resolvers.is_empty() {
+        let text = std::fs::read_to_string(RESOLV_CONF).unwrap_or_default();
+        injection.resolvers = resolvers(&text);
+    }
+    let injector = Injector::new(&injection, &config.trust_domain);
+    injector.map(Some).map_err(AppError::Injection)
+}
+
+/// Returns the name servers of a `resolv.conf`, except loopback ones, which other pods cannot
+/// reach.
+fn resolvers(text: &str) -> Vec<IpAddr> {
+    let addresses = text.lines().filter_map(|line| {
+        let address = line.trim().strip_prefix("nameserver")?;
+        address.trim().parse().ok()
+    });
+    addresses
+        .filter(|address: &IpAddr| !address.is_loopback())
+        .collect()
+}
+
+impl AppContext {
+    pub(in crate::app) fn webhook(
+        &self,
+        stage: &Stage,
+        client: &Client,
+        listener: TcpListener,
+        injector: Injector,
+        tls: &ServerTls,
+    ) {
+        let namespaces = NamespaceCache::start(stage, client.clone());
+        k8s::start_reconcilers(
+            stage,
+            client,
+            &self.consensus,
+            &namespaces,
+            &self.config.secrets,
+            self.config.injection.as_ref(),
+        );
+        let admission = AdmissionServer::new(
+            stage,
+            client.clone(),
+            injector,
+            namespaces,
+            ResourcePolicies::start(stage, client),
+            self.consensus.state(),
+            AdmissionMetrics::new(&self.metrics),
+        );
+        admission.serve(stage, listener, tls.webhook_config());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn loopback_name_servers_are_not_passed_to_other_pods() {
+        let text = "search svc.cluster.local\nnameserver 127.0.0.1\nnameserver 10.96.0.10\n nameserver\tfd00::a\noptions ndots:5\n";
+        let actual: Vec<String> = resolvers(text).iter().map(ToString::to_string).collect();
+        assert_eq!(actual, ["10.96.0.10", "fd00::a"]);
+    }
+}

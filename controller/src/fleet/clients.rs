@@ -1,0 +1,218 @@
+//! xDS clients of all controllers, for the admin API.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, join};
+use tonic::{Status, async_trait};
+use xds_api::envoy::service::status::v3::ClientConfig;
+use xds_api::maille::v1::{
+    AwaitLiveResponse, LoadsRequest, LoadsResponse, Preview, ProxiesResponse, Proxy,
+};
+
+use super::{
+    ClientsBackend, LocalClients, NamespaceFilter, convergence, loads, peer_queries, preview,
+};
+use crate::identity::{TrustProgress, now};
+use crate::k8s::AckSource;
+use crate::model::{Command, State};
+use crate::raft::{Raft, StateRead};
+use crate::xds::{NodeFilter, ResourceHashes};
+
+/// How long the xDS server may take to catch up with a state. It publishes every 10 ms.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+/// The poll interval while it catches up.
+const CATCH_UP_INTERVAL: Duration = Duration::from_millis(20);
+/// The poll interval over the clients of all controllers.
+const CONVERGENCE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The xDS clients of this controller and of its peers.
+#[derive(Debug)]
+pub struct ClusterClients {
+    pub local: LocalClients,
+    pub raft: Raft,
+    /// This controller's name.
+    pub controller: String,
+}
+
+/// The xDS streams of all controllers.
+struct ClusterStreams {
+    /// Sorted by node.
+    proxies: Vec<Proxy>,
+    /// Controllers that did not respond.
+    unreachable: Vec<String>,
+}
+
+impl ClusterClients {
+    async fn all(&self) -> ClusterStreams {
+        let mut streams = ClusterStreams {
+            proxies: self.local.xds.proxies(),
+            unreachable: Vec::new(),
+        };
+        for (controller, response) in peer_queries::proxies(&self.raft).await {
+            match response {
+                Ok(proxies) => streams.proxies.extend(proxies),
+                Err(_) => streams.unreachable.push(controller),
+            }
+        }
+        streams
+            .proxies
+            .sort_by(|a, b| (&a.node, a.connected_at).cmp(&(&b.node, b.connected_at)));
+        streams
+    }
+}
+
+/// Returns the latest recorded certificate expiry of each workload, in Unix seconds.
+fn certificate_expiries(state: &State, proxies: &[Proxy]) -> BTreeMap<String, i64> {
+    let nodes: BTreeSet<&str> = proxies.iter().map(|proxy| proxy.node.as_str()).collect();
+    let mut expiries = BTreeMap::new();
+    if nodes.is_empty() {
+        return expiries;
+    }
+    for record in state.issuance().records_from(0) {
+        if nodes.contains(record.workload.as_str()) {
+            let expiry = expiries.entry(record.workload.clone()).or_insert(0);
+            *expiry = record.not_after.max(*expiry);
+        }
+    }
+    expiries
+}
+
+impl AckSource for ClusterClients {
+    fn proxies(&self) -> BoxFuture<'_, Vec<Proxy>> {
+        Box::pin(async {
+            let mut proxies = self.all().await.proxies;
+            let state = self.raft.state().borrow().clone();
+            proxies.extend(convergence::disconnected(state.mesh(), &proxies));
+            proxies
+        })
+    }
+}
+
+impl TrustProgress for ClusterClients {
+    fn lagging(&self) -> BoxFuture<'_, u32> {
+        Box::pin(async { self.trust_progress(Box::new(|_| true)).await.behind })
+    }
+}
+
+#[async_trait]
+impl ClientsBackend for ClusterClients {
+    async fn proxies(&self) -> Result<ProxiesResponse, Status> {
+        let state = self.raft.state().borrow().clone();
+        let ClusterStreams {
+            mut proxies,
+            unreachable,
+        } = self.all().await;
+        let mut absent = convergence::disconnected(state.mesh(), &proxies);
+        let expiries = certificate_expiries(&state, &absent);
+        for proxy in &mut absent {
+            let expiry = expiries.get(proxy.node.as_str()).copied();
+            proxy.certificate_not_after = expiry.unwrap_or_default();
+        }
+        proxies.extend(absent);
+        proxies.sort_by(|a, b| a.node.cmp(&b.node));
+        let age = self.raft.staleness();
+        Ok(ProxiesResponse {
+            state: Some(StateRead { state, age }.to_proto(&self.controller)),
+            proxies,
+            silent_controllers: unreachable,
+        })
+    }
+
+    async fn await_live(
+        &self,
+        index: u64,
+        timeout: Duration,
+        visible: NodeFilter,
+    ) -> Result<AwaitLiveResponse, Status> {
+        let deadline = tokio::time::Instant::now() + timeout;
+        loop {
+            let streams = self.all().await;
+            let state = self.raft.state().borrow().clone();
+            let mut response =
+                convergence::evaluate(state.mesh(), streams.proxies, index, &visible);
+            response.silent_controllers = streams.unreachable;
+            let rejected = convergence::is_rejected(&response, index);
+            if response.behind == 0 || rejected || tokio::time::Instant::now() >= deadline {
+                return Ok(response);
+            }
+            tokio::time::sleep(CONVERGENCE_INTERVAL).await;
+        }
+    }
+
+    async fn trust_progress(&self, visible: NodeFilter) -> AwaitLiveResponse {
+        let streams = self.all().await;
+        let state = self.raft.state().borrow().clone();
+        let mut response = convergence::evaluate_trust(&state, streams.proxies, &visible, now());
+        response.silent_controllers = streams.unreachable;
+        response
+    }
+
+    async fn preview(&self, command: Command, index: u64) -> Result<Preview, Status> {
+        let (local, others) = join(
+            self.local.xds.preview(command.clone(), index),
+            peer_queries::previews(&self.raft, &command, index),
+        )
+        .await;
+        let mut merged = preview::MergedPreview::new(local?);
+        for (controller, response) in others {
+            match response {
+                Ok(preview) => merged.add(preview),
+                Err(status) => merged.add_unreachable(controller, &status),
+            }
+        }
+        Ok(merged.finish())
+    }
+
+    async fn client_status(
+        &self,
+        filter: NodeFilter,
+        contents: bool,
+    ) -> Result<(Vec<ClientConfig>, u32), Status> {
+        self.local.xds.client_status(filter, contents).await
+    }
+
+    async fn loads(
+        &self,
+        request: LoadsRequest,
+        visible: NamespaceFilter,
+    ) -> Result<LoadsResponse, Status> {
+        let mut merged = loads::MergedLoads::new(self.local.loads.query(&request)?);
+        let (others, streams) = join(peer_queries::loads(&self.raft, &request), self.all()).await;
+        for (controller, response) in others {
+            match response {
+                Ok(loads) => merged.add(loads),
+                Err(status) => merged.add_unreachable(controller, &status),
+            }
+        }
+        merged.add_connected(&request, streams.proxies);
+        merged.finish(visible)
+    }
+
+    fn streams(&self) -> u32 {
+        u32::try_from(self.local.xds.streams()).unwrap_or(u32::MAX)
+    }
+
+    /// Returns nothing if the xDS server has moved past the state: other hashes would mislead.
+    async fn resource_hashes(&self, state: &Arc<State>) -> BTreeMap<String, String> {
+        let (index, deadline) = (
+            state.mesh().index(),
+            tokio::time::Instant::now() + CATCH_UP_TIMEOUT,
+        );
+        loop {
+            let xds = self.local.xds.clone();
+            // This translates resources that no client has requested yet, which would block the
+            // runtime.
+            let found = tokio::task::spawn_blocking(move || xds.resource_hashes(index)).await;
+            match found {
+                Ok(ResourceHashes::Ready(hashes)) => return hashes,
+                Ok(ResourceHashes::Behind) if tokio::time::Instant::now() < deadline => {}
+                Ok(ResourceHashes::Behind | ResourceHashes::Ahead) | Err(_) => {
+                    return BTreeMap::new();
+                }
+            }
+            tokio::time::sleep(CATCH_UP_INTERVAL).await;
+        }
+    }
+}

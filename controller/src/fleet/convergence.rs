@@ -1,0 +1,391 @@
+//! Config convergence: whether every client has ACKed a mesh index. A registered workload without a
+//! stream counts as lagging.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use xds_api::maille::v1::{AwaitLiveResponse, Proxy};
+use xds_api::node::{ENVOY_AGENT, GRPC_AGENTS, NATIVE_AGENT};
+
+use crate::identity::controller_identity;
+use crate::model::{Health, Instance, InstanceEntry, Mesh, MeshMode, Name, State};
+
+/// The limit on lagging clients listed in a response.
+const MAX_LISTED: usize = 100;
+
+/// Evaluates the streams of all controllers and the registered workloads. Lists only the clients
+/// that the caller may view.
+pub(super) fn evaluate(
+    mesh: &Mesh,
+    streams: Vec<Proxy>,
+    index: u64,
+    visible: &dyn Fn(&str) -> bool,
+) -> AwaitLiveResponse {
+    let missing = disconnected(mesh, &streams);
+    summarize(streams, missing, index, visible)
+}
+
+/// Evaluates convergence on the current roots at `now` (Unix seconds). Offline holders of a valid
+/// certificate count too, because they can reconnect.
+pub(super) fn evaluate_trust(
+    state: &State,
+    streams: Vec<Proxy>,
+    visible: &dyn Fn(&str) -> bool,
+    now: i64,
+) -> AwaitLiveResponse {
+    let mut offline = disconnected(state.mesh(), &streams);
+    let known = streams.iter().chain(&offline);
+    let known: BTreeSet<&str> = known.map(|client| client.node.as_str()).collect();
+    let holders = certificate_holders(state, &known, now);
+    offline.extend(holders);
+    summarize(streams, offline, state.mesh().roots_changed_at(), visible)
+}
+
+/// Counts the proxies and lists those that lag. A proxy and its agent count as one.
+fn summarize(
+    streams: Vec<Proxy>,
+    missing: Vec<Proxy>,
+    index: u64,
+    visible: &dyn Fn(&str) -> bool,
+) -> AwaitLiveResponse {
+    let with_agent = nodes_with_agent(streams.iter().chain(&missing));
+    let is_agent =
+        |client: &Proxy| client.kind == NATIVE_AGENT && with_agent.contains(&client.node);
+    let clients = streams.iter().filter(|client| !is_agent(client)).count() + missing.len();
+    let lagging = streams
+        .into_iter()
+        .filter(|client| !client.has_taken(index));
+    let mut behind: Vec<Proxy> = lagging.chain(missing).collect();
+    let listed = nodes_with_agent(behind.iter());
+    // An agent's own rejection must stay visible, because it ends the wait.
+    behind.retain(|client| {
+        !is_agent(client) || !listed.contains(&client.node) || client.refuses(index)
+    });
+    let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
+    let total = count(behind.len());
+    let (mut laggards, unseen): (Vec<Proxy>, Vec<Proxy>) =
+        behind.into_iter().partition(|client| visible(&client.node));
+    laggards.sort_by_key(|client| !client.refuses(index));
+    laggards.truncate(MAX_LISTED);
+    let nacks = unseen.iter().filter(|client| client.refuses(index)).count();
+    AwaitLiveResponse {
+        clients: count(clients),
+        behind: total,
+        laggards,
+        unseen: count(unseen.len()),
+        unseen_refusals: count(nacks),
+        silent_controllers: Vec::new(),
+    }
+}
+
+/// Returns the nodes of the Envoys and gRPC applications, whose agents have their own streams.
+fn nodes_with_agent<'a>(proxies: impl Iterator<Item = &'a Proxy>) -> BTreeSet<String> {
+    let foreign =
+        proxies.filter(|client| matches!(agent_family(&client.kind), ENVOY_AGENT | GRPC_AGENTS));
+    foreign.map(|client| client.node.clone()).collect()
+}
+
+/// Returns whether a client has NACKed the index, so that waiting is pointless.
+pub(super) fn is_rejected(response: &AwaitLiveResponse, index: u64) -> bool {
+    response.unseen_refusals > 0 || response.laggards.iter().any(|client| client.refuses(index))
+}
+
+/// Returns the registered workloads whose proxy has no stream at a reachable controller. The stream
+/// of its agent does not count.
+pub(super) fn disconnected(mesh: &Mesh, streams: &[Proxy]) -> Vec<Proxy> {
+    let connected: BTreeSet<(&str, &str)> = streams
+        .iter()
+        .map(|client| (client.node.as_str(), agent_family(&client.kind)))
+        .collect();
+    let proxy = |(name, entry): (&Name, &Arc<InstanceEntry>)| Proxy {
+        node: name.to_string(),
+        kind: expected_agent(&entry.instance).to_owned(),
+        spiffe_id: entry.instance.identity.clone(),
+        ..Default::default()
+    };
+    let registered = mesh.instances().iter();
+    registered
+        .filter(|(_, entry)| expects_stream(&entry.instance))
+        // A revoked identity is not allowed a stream.
+        .filter(|(_, entry)| !mesh.revocations().contains_key(&entry.instance.identity))
+        .map(proxy)
+        .filter(|client| !connected.contains(&(client.node.as_str(), &client.kind)))
+        .collect()
+}
+
+/// Returns the holders of a valid certificate that are not `known`, such as sleeping or partitioned
+/// hosts that have not received the newest root.
+fn certificate_holders(state: &State, known: &BTreeSet<&str>, now: i64) -> Vec<Proxy> {
+    let mesh = state.mesh();
+    let changed = mesh.roots().iter().map(|root| root.since).max();
+    let controller = controller_identity(mesh.trust_domain());
+    let mut holders = BTreeMap::new();
+    for record in state.valid_certificates(now) {
+        // A certificate comes with the roots at issuance, and is backdated by five minutes.
+        if record.spiffe_id == controller || Some(record.not_before) > changed {
+            continue;
+        }
+        let node = match record.workload.as_str() {
+            "" => record.spiffe_id.as_str(),
+            workload => workload,
+        };
+        if known.contains(node) || is_deleted_pod(mesh, node) {
+            continue;
+        }
+        let holder = holders.entry(node).or_insert_with(|| Proxy {
+            node: node.to_owned(),
+            spiffe_id: record.spiffe_id.clone(),
+            ..Default::default()
+        });
+        holder.certificate_not_after = record.not_after.max(holder.certificate_not_after);
+    }
+    holders.into_values().collect()
+}
+
+/// Returns whether a node was a pod that is gone, along with its key.
+fn is_deleted_pod(mesh: &Mesh, node: &str) -> bool {
+    let Some((namespace, name)) = node.split_once('/') else {
+        return false;
+    };
+    let name = Name::new(namespace, name);
+    !mesh.accepts_host(&name) && !mesh.instances().contains_key(&name)
+}
+
+/// Returns whether a healthy instance should have a stream. A client-only proxyless gRPC app
+/// connects only while it makes calls. A pod that is starting, terminating or on a lost node may
+/// have no sidecar.
+fn expects_stream(instance: &Instance) -> bool {
+    let is_up = match (&instance.source, instance.other_ports()) {
+        (Some(_), health) => health == Health::Healthy,
+        (None, _) => true,
+    };
+    match instance.mesh() {
+        MeshMode::None => false,
+        MeshMode::Grpc => is_up && !instance.ports.is_empty(),
+        MeshMode::Native | MeshMode::Envoy => is_up,
+    }
+}
+
+/// Returns the user agent that the instance's stream should have.
+fn expected_agent(instance: &Instance) -> &'static str {
+    match instance.mesh() {
+        MeshMode::Envoy => ENVOY_AGENT,
+        MeshMode::Grpc => GRPC_AGENTS,
+        MeshMode::Native | MeshMode::None => NATIVE_AGENT,
+    }
+}
+
+/// Normalizes a user agent. gRPC libraries include their language in it.
+fn agent_family(agent: &str) -> &str {
+    if agent.starts_with(GRPC_AGENTS) {
+        GRPC_AGENTS
+    } else {
+        agent
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+    use crate::model::command::{Issue, IssueCertificate, SetTrust};
+    use crate::model::tests::{TestLog, instance};
+    use crate::model::{Command, IssuanceRecord, K8sSource, Observe, Root};
+    use prost::Message;
+
+    fn stream(node: &str, clean_through: u64, nack: &str) -> Proxy {
+        Proxy {
+            node: node.to_owned(),
+            kind: NATIVE_AGENT.to_owned(),
+            controller: "c1".to_owned(),
+            clean_through,
+            last_nack: nack.to_owned(),
+            answered_through: if nack.is_empty() { clean_through } else { 9 },
+            refused_through: if nack.is_empty() { 0 } else { 9 },
+            ..Default::default()
+        }
+    }
+
+    /// Returns the client count and the nodes that lag behind index 9, those with a NACK first.
+    fn lagging_nodes(streams: Vec<Proxy>) -> (u32, Vec<String>) {
+        let mut log = TestLog::new();
+        log.run(Command::Register(instance("web-1", 1)))
+            .into_result()
+            .unwrap();
+        let response = evaluate(log.state.mesh(), streams, 9, &|_| true);
+        assert_eq!((response.unseen, response.unseen_refusals), (0, 0));
+        let names = response
+            .laggards
+            .into_iter()
+            .map(|client| client.node)
+            .collect();
+        (response.clients, names)
+    }
+
+    #[test]
+    fn client_without_an_ack_or_a_stream_is_lagging() {
+        assert_eq!(
+            lagging_nodes(vec![stream("default/web-1", 9, "")]),
+            (1, vec![])
+        );
+        let missing = vec!["default/web-1".to_owned()];
+        assert_eq!(lagging_nodes(vec![]), (1, missing.clone()));
+        assert_eq!(lagging_nodes(vec![stream("x/y", 12, "")]), (2, missing));
+        let several = vec![
+            stream("default/web-1", 8, ""),
+            stream("x/y", 9, ""),
+            stream("x/z", 3, "no such thing"),
+        ];
+        let expected = vec!["x/z".to_owned(), "default/web-1".to_owned()];
+        assert_eq!(lagging_nodes(several), (3, expected));
+    }
+
+    #[test]
+    fn an_envoy_and_its_agent_count_as_one_proxy() {
+        let check = |envoy: u64, agent: u64, lagging: &[&str]| {
+            let envoy = Proxy {
+                kind: ENVOY_AGENT.to_owned(),
+                ..stream("x/y", envoy, "")
+            };
+            let streams = vec![stream("x/y", agent, ""), envoy];
+            let response = summarize(streams, Vec::new(), 9, &|_| true);
+            let kinds: Vec<&str> = response
+                .laggards
+                .iter()
+                .map(|client| &*client.kind)
+                .collect();
+            assert_eq!(
+                (response.clients, response.behind as usize),
+                (1, lagging.len())
+            );
+            assert_eq!(kinds, lagging);
+        };
+        check(9, 9, &[]);
+        check(8, 8, &[ENVOY_AGENT]);
+        check(9, 8, &[NATIVE_AGENT]);
+    }
+
+    #[test]
+    fn clients_in_hidden_namespaces_are_counted_but_not_listed() {
+        let log = TestLog::new();
+        let mut streams = vec![stream("shop/web-1", 8, "")];
+        streams.extend((0..MAX_LISTED).map(|index| stream(&format!("bank/db-{index}"), 3, "")));
+        let check = |streams: &[Proxy]| {
+            let visible = |node: &str| node.starts_with("shop/");
+            let response = evaluate(log.state.mesh(), streams.to_vec(), 9, &visible);
+            let names: Vec<String> = response
+                .laggards
+                .iter()
+                .map(|client| client.node.clone())
+                .collect();
+            let counts = (response.behind, response.unseen, response.unseen_refusals);
+            (names, counts, is_rejected(&response, 9))
+        };
+        let shop = vec!["shop/web-1".to_owned()];
+        assert_eq!(check(&streams), (shop.clone(), (101, 100, 0), false));
+        // A hidden client's NACK ends the wait, but its message is not disclosed.
+        streams.push(stream("bank/db-x", 3, "no such thing"));
+        assert_eq!(check(&streams), (shop, (102, 101, 1), true));
+    }
+
+    #[test]
+    fn offline_certificate_holders_must_learn_the_newest_root() {
+        let mut log = TestLog::new();
+        let since = 1_800_000_000;
+        let root = Root {
+            certificate: vec![1].into(),
+            since,
+            ..Root::default()
+        };
+        let trust = SetTrust {
+            roots: vec![root.clone()],
+            ..SetTrust::default()
+        };
+        log.run(Command::SetTrust(trust)).into_result().unwrap();
+        let observe = Observe {
+            term: 1,
+            namespaces: vec!["pods".to_owned()],
+            ..Observe::default()
+        };
+        log.run(Command::Observe(observe)).into_result().unwrap();
+        log.put("apiVersion: maille.dev/v1alpha1\nkind: Workload\nmetadata: {name: host, namespace: pods}\nspec: {serviceAccount: web}\n")
+            .into_result()
+            .unwrap();
+        let controller = controller_identity("test.mesh");
+        let web = "spiffe://test.mesh/ns/default/sa/web".to_owned();
+        let certificates = [
+            ("default/asleep", &web, since - 300),
+            ("default/connected", &web, since - 300),
+            // This one received the root with its certificate.
+            ("default/late", &web, since + 1),
+            ("pods/gone", &web, since - 300),
+            ("pods/host", &web, since - 300),
+            ("maille-system/c1", &controller, since - 300),
+        ];
+        let certificates = certificates.map(|(workload, spiffe_id, not_before)| {
+            let record = IssuanceRecord {
+                spiffe_id: spiffe_id.clone(),
+                workload: workload.to_owned(),
+                not_before,
+                not_after: since + 60,
+                ..IssuanceRecord::default()
+            };
+            IssueCertificate {
+                record: record.encode_to_vec().into(),
+                ..IssueCertificate::default()
+            }
+        });
+        let certificates = certificates.to_vec();
+        log.run(Command::Issue(Issue { certificates }))
+            .into_result()
+            .unwrap();
+        let behind = |now: i64| {
+            let index = log.state.mesh().roots_changed_at();
+            let streams = vec![stream("default/connected", index, "")];
+            let response = evaluate_trust(&log.state, streams, &|_| true, now);
+            let names = response.laggards.into_iter().map(|client| client.node);
+            (response.clients, names.collect::<Vec<_>>())
+        };
+        let offline = ["default/asleep", "pods/host"].map(str::to_owned);
+        assert_eq!(behind(since), (3, offline.to_vec()));
+        assert_eq!(behind(since + 61), (1, vec![]));
+    }
+
+    #[test]
+    fn agent_stream_does_not_count_for_its_envoy_or_grpc_app() {
+        let mut log = TestLog::new();
+        for (name, mesh) in [("envoy-1", MeshMode::Envoy), ("grpc-1", MeshMode::Grpc)] {
+            let instance = Instance {
+                mesh: mesh as i32,
+                ..instance(name, 1)
+            };
+            log.run(Command::Register(instance)).into_result().unwrap();
+        }
+        let nodes = ["default/envoy-1", "default/grpc-1"];
+        let mut streams = nodes.map(|node| stream(node, 9, "")).to_vec();
+        let missing = |streams: &[Proxy]| {
+            let missing = disconnected(log.state.mesh(), streams).into_iter();
+            missing.map(|client| client.node).collect::<Vec<_>>()
+        };
+        assert_eq!(missing(&streams), nodes);
+        for (node, kind) in nodes.into_iter().zip(["envoy", "gRPC C-core Python"]) {
+            streams.push(Proxy {
+                kind: kind.to_owned(),
+                ..stream(node, 9, "")
+            });
+        }
+        assert_eq!(missing(&streams), [""; 0]);
+    }
+
+    #[test]
+    fn a_pod_that_is_not_ready_is_not_waited_for() {
+        let pod = |health: Health| Instance {
+            source: Some(K8sSource::default()),
+            other_ports: Some(health as i32),
+            ..instance("web-1", 0)
+        };
+        assert!(expects_stream(&pod(Health::Healthy)));
+        assert!(!expects_stream(&pod(Health::Unhealthy)));
+    }
+}

@@ -1,0 +1,8 @@
+//! Leadership: gaining it, confirming it, giving it up, and the leader's periodic duties.
+
+pub(super) mod fast_failover;
+pub(super) mod check_quorum;
+pub(super) mod clock;
+pub(super) mod maintenance;
+mod disk_pressure;
+pub(super) mod transfer;
