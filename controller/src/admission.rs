@@ -9,7 +9,6 @@ mod conflicts;
 mod containers;
 mod patch;
 mod envoy;
-mod events;
 mod files;
 mod inject;
 mod annotations;

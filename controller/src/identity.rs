@@ -4,7 +4,7 @@
 //! The root key and the data key are decrypted only while signing. Authorization policies (`model`)
 //! and the peer CA are elsewhere.
 
-mod token_review;
+mod service_account;
 mod authority;
 mod bootstrap_client;
 mod bootstrap_server;
@@ -32,7 +32,7 @@ pub use rotation::{RootUsage, RotationError, inactive_root};
 pub use seal::{Keyring, SealError};
 pub use server_tls::ServerTls;
 pub use service::IdentityService;
-pub use token_review::{AUDIENCE, ServiceAccount, TokenReviewError, TokenReviewer};
+pub use service_account::{AUDIENCE, ServiceAccount, TokenReviewError, TokenReviewer};
 pub use tokens::{TokenError, TokenSpec, new_token};
 
 pub(crate) use crate::pki::now;

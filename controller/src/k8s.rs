@@ -1,59 +1,40 @@
-//! Kubernetes integration. The leader lists and watches the cluster, and proposes the differences
-//! from the committed state.
+//! Kubernetes integration, and the only module that names `kube` or `k8s_openapi`. The leader lists
+//! and watches the cluster, and proposes the differences from the committed state.
 //!
-//! - `translate` (pure) converts built-in objects; `topology` (pure) resolves topology-aware
-//!   routing.
-//! - `resource_index` (pure) indexes custom resources. `routes` reads Gateway API routes, as
-//!   `reference_grant` permit, in the API version that `versions` (pure) selects.
-//! - `pending` (pure) diffs observed objects against the committed state.
-//! - `watch` lists and watches; `etcd_restore` detects an etcd restore; `timeout` adds request
-//!   timeouts.
-//! - `sync` runs this sync loop, on the leader only.
-//! - `token_review` reviews tokens, and `access_review` checks a user's RBAC permissions.
-//! - `cache` caches small kinds on every controller.
-//! - `reconcile` reconciles the objects that the leader maintains; `secrets` stores the cluster's
-//!   secrets; `replicas` reads the desired number of controllers.
-//! - `status` (pure) computes the status of an object, and `writer` writes it.
+//! - `client` connects to the API server, and lists, watches and caches objects.
+//! - `translate` (pure) converts Kubernetes objects into the mesh's model.
+//! - `sync` runs the sync loop, on the leader only.
+//! - `status` computes and writes the status of custom resources.
+//! - `auth` does token review (TokenReview) and access review (SubjectAccessReview).
+//! - `reconcile` maintains the objects that the controllers own.
+//! - `validate` (pure) and `injection_events` serve the admission webhook.
 //!
 //! Only a complete list or a delete event removes an object, and a mass deletion needs a second
 //! list to confirm it. An unreachable or failing API server only pauses updates. Certificates
 //! (`identity`) and sidecar injection (`admission`) are elsewhere.
 
-mod token_review;
-mod pending;
-mod timeout;
-mod resource_index;
+mod auth;
 mod client;
-mod exposure;
-mod reference_grant;
-mod cache;
-mod sync;
-mod replicas;
-mod writer;
-mod resource_policy;
-mod routes;
-mod access_review;
-mod secrets;
-mod endpoint_slices;
+mod injection_events;
+mod reconcile;
 mod status;
-mod etcd_restore;
 #[cfg(test)]
 pub(crate) mod stub;
-mod topology;
+mod sync;
 mod translate;
-mod reconcile;
 mod validate;
-mod versions;
-mod watch;
 
-pub use access_review::AccessReviewer;
-pub use cache::NamespaceCache;
+pub use auth::access_review::AccessReviewer;
+pub use auth::token_review::K8sTokenReviewer;
+pub use client::cache::NamespaceCache;
+pub(crate) use client::resource_policy::ResourceList;
+pub use client::resource_policy::{ResourcePolicies, ResourcePolicy};
 pub use client::{K8sClientError, connect};
+pub(crate) use injection_events::{EventPublisher, InjectionEventKind};
+pub use kube::Client;
+pub use reconcile::replicas::{ControllerStatefulSet, DesiredReplicas};
+pub use reconcile::secrets::{EnsureSecretsError, ensure_secrets};
 pub use reconcile::{ROOTS_CONFIG_MAP, start_reconcilers};
-pub use replicas::{ControllerStatefulSet, DesiredReplicas};
-pub use resource_policy::{ResourcePolicies, ResourcePolicy};
-pub use secrets::{EnsureSecretsError, ensure_secrets};
+pub use status::writer::AckSource;
 pub use sync::{K8sSyncMetrics, K8sSyncer};
-pub use token_review::K8sTokenReviewer;
 pub use validate::{ValidationResult, validate};
-pub use writer::AckSource;

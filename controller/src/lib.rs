@@ -2,18 +2,19 @@
 //! and serves xDS.
 //!
 //! Modules are listed leaves first, and each uses only those above it. `model` is independent of
-//! xDS and Raft. openraft appears only under `raft`, and sled only under `store`.
+//! xDS and Raft. openraft appears only under `raft`, sled only under `store`, and kube only under
+//! `k8s`.
 
 pub mod supervise;
 mod connection_limit;
 pub mod telemetry;
 pub mod rate_limit;
 pub mod quota;
-pub mod config;
 pub mod health;
 pub mod model;
 pub mod manifest;
 mod capabilities;
+pub mod config;
 pub mod store;
 pub mod consensus;
 pub mod pki;

@@ -13,7 +13,6 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use kube::Client;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -27,7 +26,6 @@ use tokio_stream::StreamExt;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
-use super::events::{EventPublisher, InjectionEventKind};
 use super::inject::{InjectOutcome, InjectionContext, Injector};
 use super::limits::{BODY_TIMEOUT, HttpError, RequestLimiter};
 use super::review::{self, AdmissionResponse};
@@ -35,7 +33,10 @@ use super::settings::SettingError;
 use super::skip::SkipReason;
 use super::update::keep_injected;
 use crate::connection_limit::ConnectionLimiter;
-use crate::k8s::{self, NamespaceCache, ResourcePolicies, ResourcePolicy, ValidationResult};
+use crate::k8s::{
+    self, Client, EventPublisher, InjectionEventKind, NamespaceCache, ResourcePolicies,
+    ResourcePolicy, ValidationResult,
+};
 use crate::model::State;
 use crate::model::kinds::mesh_settings::VipRange;
 use crate::supervise::Stage;

@@ -15,7 +15,7 @@ use super::issuance_writer::IssuanceWriter;
 use super::issue::IssuingCa;
 use super::seal::Keyring;
 use super::server_tls::ServerTls;
-use super::token_review::TokenReviewer;
+use super::service_account::TokenReviewer;
 use crate::config::RootFiles;
 use crate::consensus::{Consensus, ConsensusError};
 use crate::model::{ApplyResult, Command, Mesh, Proposal};

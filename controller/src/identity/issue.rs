@@ -8,7 +8,7 @@ use super::authority::ISSUER_LIFETIME;
 use super::csr::CsrError;
 use super::expired::ExpiredRenewalError;
 use super::seal::SealError;
-use super::token_review::TokenReviewError;
+use super::service_account::TokenReviewError;
 use super::tokens::TokenError;
 use crate::consensus::ConsensusError;
 use crate::model::{IssuanceRecord, State};

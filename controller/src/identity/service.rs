@@ -15,7 +15,7 @@ use xds_api::maille::v1::{
 use super::authority::{Authority, CertifyInput};
 use super::bootstrap_server::{SecretsRequestError, secrets_for_token};
 use super::issue::IssueError;
-use super::token_review::TokenReviewError;
+use super::service_account::TokenReviewError;
 use crate::consensus::ConsensusError;
 use crate::model::State;
 use crate::tls::Caller;

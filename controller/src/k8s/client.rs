@@ -1,6 +1,12 @@
-//! Kubernetes client setup, from the pod's service account or a kubeconfig.
+//! The Kubernetes client: setup from the pod's service account or a kubeconfig, timeouts, watches
+//! and caches.
 
+pub(super) mod cache;
 mod proxy;
+pub(super) mod resource_policy;
+pub(super) mod timeout;
+pub(super) mod versions;
+pub(super) mod watch;
 
 use std::path::Path;
 use std::time::Duration;
@@ -8,7 +14,7 @@ use std::time::Duration;
 use kube::config::Kubeconfig;
 use kube::{Client, Config};
 
-use super::timeout::with_headers_timeout;
+use timeout::with_headers_timeout;
 
 /// Also covers a server that accepts the connection but never responds.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -6,7 +6,9 @@ mod labels;
 mod csr_signer;
 mod cni_repair;
 mod backoff;
+pub(super) mod replicas;
 mod roots;
+pub(super) mod secrets;
 mod webhooks;
 
 use std::path::Path;
@@ -25,10 +27,10 @@ use tokio_stream::wrappers::WatchStream;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use super::cache::{NamespaceCache, WatchCache};
-use super::timeout::with_request_timeout;
 use crate::config::InjectionConfig;
 use crate::consensus::Consensus;
+use crate::k8s::client::cache::{NamespaceCache, WatchCache};
+use crate::k8s::client::timeout::with_request_timeout;
 use crate::model::State;
 use crate::peer_ca::InitError;
 use crate::pki;

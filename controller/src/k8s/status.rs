@@ -1,7 +1,9 @@
-//! Computes the desired `status` of a custom resource. Pure.
+//! Computes the desired `status` of a custom resource. Pure; `writer` writes it.
 //!
 //! A route has conditions for each parent Service, next to other controllers' entries for their
 //! parents. Maille's own kinds have one list of conditions for the whole object.
+
+pub(super) mod writer;
 
 use std::collections::BTreeMap;
 
@@ -9,9 +11,9 @@ use kube::api::ObjectMeta;
 use serde_json::{Value, json};
 use xds_api::maille::v1::Proxy;
 
-use super::resource_index::{ParseOutcome, ResourceEntry, managed_elsewhere};
-use super::routes::{self, CONTROLLER_NAME};
 use crate::capabilities::Audience;
+use crate::k8s::sync::resource_index::{ParseOutcome, ResourceEntry, managed_elsewhere};
+use crate::k8s::translate::routes::{self, CONTROLLER_NAME};
 use crate::manifest::ManifestProblem;
 use crate::model::references::{self, conditions};
 use crate::model::{AnyObject, Kind, ManagedBy, ObjectKey, State};

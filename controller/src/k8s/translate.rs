@@ -1,6 +1,12 @@
 //! Translation of Services and Pods into the mesh's model. Omits what the mesh cannot carry:
 //! non-TCP ports and ExternalName Services.
 
+pub(super) mod endpoint_slices;
+mod exposure;
+pub(super) mod reference_grant;
+pub(super) mod routes;
+pub(super) mod topology;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -11,7 +17,6 @@ use serde::Deserialize;
 use serde::de::IntoDeserializer;
 use serde::de::value::{Error as ValueError, StrDeserializer};
 
-use super::exposure::{exposure, node_addresses};
 use crate::model::kinds::{
     AccessLog, Metadata, Object, PortRef, ServicePort, ServiceSpec, ServiceType, TransportProtocol,
 };
@@ -21,6 +26,7 @@ use crate::model::{
     EnvoyListeners, Health, Instance, InstancePort, K8sSource, Kind, MeshMode, Name, ObjectKey,
     ObservedObject, Protocol,
 };
+use exposure::{exposure, node_addresses};
 
 /// The annotation in which the injector records the kind of a pod's sidecar.
 const INJECTED: &str = "maille.dev/injected";

@@ -9,11 +9,11 @@ use kube::api::DynamicObject;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::reference_grant::ReferenceGrants;
-use super::resource_index;
-use super::routes::{self, RouteOutcome};
-use super::versions;
 use crate::capabilities;
+use crate::k8s::client::versions;
+use crate::k8s::sync::resource_index;
+use crate::k8s::translate::reference_grant::ReferenceGrants;
+use crate::k8s::translate::routes::{self, RouteOutcome};
 use crate::manifest::{ManifestProblem, value};
 use crate::model::limits::MAX_OBJECT_BYTES;
 use crate::model::{AnyObject, Kind, ManagedBy, State};

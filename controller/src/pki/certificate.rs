@@ -406,7 +406,7 @@ mod tests {
         roots.add(old_root).unwrap();
         let verifier = rustls::server::WebPkiClientVerifier::builder_with_provider(
             roots.into(),
-            crate::tls::provider(),
+            rustls::crypto::aws_lc_rs::default_provider().into(),
         );
         let verifier = verifier.build().unwrap();
         let is_trusted = |chain: &[CertificateDer<'_>]| {

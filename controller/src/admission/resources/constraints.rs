@@ -1,13 +1,9 @@
 //! The conditions under which the API server's LimitRanger and ResourceQuota plugins admit one more
 //! container.
 
-use std::collections::BTreeMap;
-
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-
 use super::pod::PodResources;
 use super::resource::{Resource, ResourceField, parse};
-use crate::k8s::ResourcePolicy;
+use crate::k8s::{ResourceList, ResourcePolicy};
 
 /// The strictest of a namespace's rules for one resource.
 #[derive(Debug)]
@@ -32,8 +28,7 @@ impl Constraints {
         resource: Resource,
     ) -> Self {
         let name = resource.name();
-        let read =
-            |amounts: &Option<BTreeMap<String, Quantity>>| parse(&amounts.as_ref()?.get(name)?.0);
+        let read = |amounts: &Option<ResourceList>| parse(&amounts.as_ref()?.get(name)?.0);
         let of_type = |kind: &'static str| {
             let items = policy.into_iter().flat_map(|policy| &policy.limit_ranges);
             items.filter(move |item| item.type_ == kind)

@@ -12,7 +12,7 @@ use super::{Authority, CaState};
 use crate::identity::csr::VerifiedCsr;
 use crate::identity::expired::{self, RenewalClaim};
 use crate::identity::issue::{self, IssueError, IssuingCa, LeafGrant};
-use crate::identity::token_review::{ServiceAccount, TokenReviewError};
+use crate::identity::service_account::{ServiceAccount, TokenReviewError};
 use crate::identity::tokens::{self, TokenError};
 use crate::identity::{controller_identity, now};
 use crate::model::{InvalidToken, Mesh, Name, State, TokenPurpose};

@@ -8,9 +8,9 @@ use kube::{Api, Client};
 use serde_json::json;
 use tracing::info;
 
+use super::secrets::{ADMIN_SECRET, admin_secret_data};
 use super::{FIELD_MANAGER, K8sReconcileError};
 use crate::identity::now;
-use crate::k8s::secrets::{ADMIN_SECRET, admin_secret_data};
 use crate::peer_ca::{ClusterSecrets, InitError};
 use crate::pki::{self, CertificateError, Validity};
 

@@ -16,7 +16,7 @@ use kube::{Api, Client, Resource, ResourceExt};
 use serde_json::{Value, json};
 use tracing::{debug, info};
 
-use crate::k8s::cache::CachedObjects;
+use crate::k8s::client::cache::CachedObjects;
 
 /// The annotation with which a pod requests redirection by the CNI plugin.
 const REDIRECTION: &str = "maille.dev/redirection";

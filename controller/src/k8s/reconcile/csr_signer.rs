@@ -20,7 +20,7 @@ use tracing::info;
 
 use super::K8sReconcileError;
 use crate::identity::VerifiedCsr;
-use crate::k8s::cache::CachedObjects;
+use crate::k8s::client::cache::CachedObjects;
 use crate::peer_ca::{ClusterSecrets, InitError, K8sUser, user_certificate};
 
 /// The `signerName` of these requests.

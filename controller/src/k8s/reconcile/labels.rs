@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::backoff::NamespaceBackoff;
 use super::webhooks;
-use crate::k8s::cache::CachedObjects;
+use crate::k8s::client::cache::CachedObjects;
 
 const INJECT: &str = "maille.dev/inject";
 const LINKERD_INJECT: &str = "linkerd.io/inject";

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::FIELD_MANAGER;
 use super::backoff::NamespaceBackoff;
-use crate::k8s::cache::CachedObjects;
+use crate::k8s::client::cache::CachedObjects;
 
 /// Name of the ConfigMap.
 pub const ROOTS_CONFIG_MAP: &str = "maille-roots";

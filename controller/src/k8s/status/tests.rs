@@ -3,8 +3,8 @@
 use kube::api::DynamicObject;
 
 use super::*;
-use crate::k8s::pending::{ItemKey, ObservedItem, PendingChanges};
-use crate::k8s::resource_index::ResourceIndex;
+use crate::k8s::sync::pending::{ItemKey, ObservedItem, PendingChanges};
+use crate::k8s::sync::resource_index::ResourceIndex;
 use crate::model::tests::observe::too_many_services;
 use crate::model::tests::{TestLog, instance};
 use crate::model::{Command, MeshMode, Name, ObservedObject};

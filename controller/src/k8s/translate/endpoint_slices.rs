@@ -6,28 +6,28 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointPort, EndpointSlice};
 
-use super::translate;
+use crate::k8s::translate;
 use crate::model::limits::{MAX_INSTANCE_ADDRESSES, MAX_INSTANCE_PORTS};
 use crate::model::slices::SERVICE_NAME_LABEL as SERVICE;
 use crate::model::{Health, Instance, InstancePort, MeshMode, Name, Protocol};
 
 /// Label selector that excludes the slices generated from pods, because the pods are watched
 /// directly.
-pub(super) const MANUAL_SLICES: &str =
+pub(crate) const MANUAL_SLICES: &str =
     "endpointslice.kubernetes.io/managed-by!=endpointslice-controller.k8s.io";
 
 /// Whether an instance came from an EndpointSlice.
-pub(super) fn is_from_slice(instance: &Instance) -> bool {
+pub(crate) fn is_from_slice(instance: &Instance) -> bool {
     instance.source.is_some() && instance.labels.contains_key(SERVICE)
 }
 
 /// The instance names of each slice, because an update does not say which endpoints were removed.
 #[derive(Debug, Default)]
-pub(super) struct SliceIndex(BTreeMap<Name, BTreeSet<Name>>);
+pub(crate) struct SliceIndex(BTreeMap<Name, BTreeSet<Name>>);
 
 impl SliceIndex {
     /// Stores a slice. Returns its endpoints and the names of the removed ones.
-    pub(super) fn put(&mut self, slice: &EndpointSlice) -> (Vec<Instance>, BTreeSet<Name>) {
+    pub(crate) fn put(&mut self, slice: &EndpointSlice) -> (Vec<Instance>, BTreeSet<Name>) {
         let Some(name) = translate::name(&slice.metadata) else {
             return Default::default();
         };
@@ -38,7 +38,7 @@ impl SliceIndex {
     }
 
     /// Removes a deleted slice and returns the names of its endpoints.
-    pub(super) fn remove(&mut self, slice: &EndpointSlice) -> BTreeSet<Name> {
+    pub(crate) fn remove(&mut self, slice: &EndpointSlice) -> BTreeSet<Name> {
         let name = translate::name(&slice.metadata);
         let names = name.and_then(|name| self.0.remove(&name));
         names.unwrap_or_default()

@@ -18,13 +18,13 @@ use crate::model::kinds::{AnyObject, Metadata};
 use crate::model::{Kind, Name};
 
 /// The `controllerName` in a route's status.
-pub(super) const CONTROLLER_NAME: &str = "maille.dev/mesh";
+pub(crate) const CONTROLLER_NAME: &str = "maille.dev/mesh";
 /// Name that the manifest parser sees in place of a parent or backend that this module parses.
 const PLACEHOLDER: &str = "read-elsewhere";
 
 /// The result of parsing a route.
 #[derive(Debug)]
-pub(super) enum RouteOutcome {
+pub(crate) enum RouteOutcome {
     /// None of its parents is a Service.
     Foreign,
     /// The route as the mesh stores it.
@@ -36,7 +36,7 @@ pub(super) enum RouteOutcome {
 }
 
 /// Parses a route.
-pub(super) fn parse(
+pub(crate) fn parse(
     kind: Kind,
     metadata: &Metadata,
     spec: &Value,
@@ -65,7 +65,7 @@ pub(super) fn parse(
 }
 
 /// Applies the current ReferenceGrants to a parsed route, rejecting backends that none permits.
-pub(super) fn apply_grants(mut object: AnyObject, grants: &ReferenceGrants) -> RouteOutcome {
+pub(crate) fn apply_grants(mut object: AnyObject, grants: &ReferenceGrants) -> RouteOutcome {
     let (kind, metadata) = (object.kind(), object.metadata());
     let name = Name::new(metadata.namespace.as_str(), metadata.name.as_str());
     let Some(route) = object.route_mut() else {
@@ -97,7 +97,7 @@ pub(super) fn apply_grants(mut object: AnyObject, grants: &ReferenceGrants) -> R
 }
 
 /// Returns a message for each unsupported part of a route.
-pub(super) fn rejections(object: &AnyObject) -> Vec<String> {
+pub(crate) fn rejections(object: &AnyObject) -> Vec<String> {
     let mut found = Vec::new();
     edit_route(&mut object.clone(), Vec::new(), |rule, reason, backends| {
         found.extend(reason.take());
@@ -112,7 +112,7 @@ pub(super) fn rejections(object: &AnyObject) -> Vec<String> {
 
 /// Returns the `parentRefs` that are Services. An omitted group defaults to Gateway API's, which
 /// has no Service kind, so it is treated as the core group.
-pub(super) fn service_parents(spec: &Value) -> impl Iterator<Item = &Value> {
+pub(crate) fn service_parents(spec: &Value) -> impl Iterator<Item = &Value> {
     let parents = spec["parentRefs"].as_array().into_iter().flatten();
     parents.filter(|parent| {
         let group = parent["group"].as_str().unwrap_or(GATEWAY_API);
@@ -121,7 +121,7 @@ pub(super) fn service_parents(spec: &Value) -> impl Iterator<Item = &Value> {
 }
 
 /// Splits `status.parents` into the mesh's entries and those of other controllers.
-pub(super) fn partition_parent_statuses(data: &Value) -> (Vec<&Value>, Vec<&Value>) {
+pub(crate) fn partition_parent_statuses(data: &Value) -> (Vec<&Value>, Vec<&Value>) {
     let statuses = data["status"]["parents"].as_array();
     let statuses = statuses.into_iter().flatten();
     statuses.partition(|parent| parent["controllerName"] == CONTROLLER_NAME)

@@ -9,9 +9,9 @@ use kube::api::{DynamicObject, TypeMeta};
 use serde_json::Value;
 
 use super::pending::{ItemKey, ObservedItem};
-use super::reference_grant::ReferenceGrants;
-use super::routes::{self, RouteOutcome};
-use super::translate;
+use crate::k8s::translate;
+use crate::k8s::translate::reference_grant::ReferenceGrants;
+use crate::k8s::translate::routes::{self, RouteOutcome};
 use crate::manifest::node::Position;
 use crate::manifest::{ManifestProblem, value};
 use crate::model::kinds::Metadata;
@@ -20,22 +20,22 @@ use crate::model::limits::MAX_OBJECT_BYTES;
 use crate::model::{AnyObject, Kind, Name, ObjectKey, ObservedObject};
 
 /// All resources, by their key in the mesh. Cheap to clone.
-pub(super) type ResourceEntries = OrdMap<ObjectKey, Arc<ResourceEntry>>;
+pub(crate) type ResourceEntries = OrdMap<ObjectKey, Arc<ResourceEntry>>;
 
 /// A resource as Kubernetes stores it.
 #[derive(Debug)]
-pub(super) struct ResourceEntry {
+pub(crate) struct ResourceEntry {
     /// The API version in which it was read.
-    pub(super) types: Option<TypeMeta>,
-    pub(super) metadata: ObjectMeta,
+    pub(crate) types: Option<TypeMeta>,
+    pub(crate) metadata: ObjectMeta,
     /// `spec`, `status` and all other fields.
-    pub(super) data: Value,
-    pub(super) outcome: ParseOutcome,
+    pub(crate) data: Value,
+    pub(crate) outcome: ParseOutcome,
 }
 
 /// The result of parsing a resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum ParseOutcome {
+pub(crate) enum ParseOutcome {
     /// Accepted, as this JSON.
     Accepted(Arc<str>),
     /// Invalid. The last accepted version stays in effect.
@@ -48,7 +48,7 @@ pub(super) enum ParseOutcome {
 
 /// The resources and the ReferenceGrants that apply to them.
 #[derive(Debug, Default)]
-pub(super) struct ResourceIndex {
+pub(crate) struct ResourceIndex {
     entries: ResourceEntries,
     grants: ReferenceGrants,
     /// Whether the grants have changed since the routes were last evaluated.
@@ -56,12 +56,12 @@ pub(super) struct ResourceIndex {
 }
 
 impl ResourceIndex {
-    pub(super) fn entries(&self) -> &ResourceEntries {
+    pub(crate) fn entries(&self) -> &ResourceEntries {
         &self.entries
     }
 
     /// Replaces all resources of a kind. Returns those that concern the mesh.
-    pub(super) fn apply_list(
+    pub(crate) fn apply_list(
         &mut self,
         kind: Kind,
         objects: Vec<DynamicObject>,
@@ -76,7 +76,7 @@ impl ResourceIndex {
 
     /// Stores a new or changed resource. Returns its key as the error if it does not concern the
     /// mesh.
-    pub(super) fn put(
+    pub(crate) fn put(
         &mut self,
         kind: Kind,
         object: DynamicObject,
@@ -107,21 +107,21 @@ impl ResourceIndex {
     }
 
     /// Removes a deleted resource.
-    pub(super) fn remove(&mut self, kind: Kind, object: &DynamicObject) -> ItemKey {
+    pub(crate) fn remove(&mut self, kind: Kind, object: &DynamicObject) -> ItemKey {
         let key = object_key(kind, &object.metadata);
         self.entries.remove(&key);
         ItemKey::Object(key)
     }
 
     /// Updates the grants. Call `reevaluate_routes` for the effect on routes.
-    pub(super) fn update_grants(&mut self, change: impl FnOnce(&mut ReferenceGrants)) {
+    pub(crate) fn update_grants(&mut self, change: impl FnOnce(&mut ReferenceGrants)) {
         change(&mut self.grants);
         self.grants_changed = true;
     }
 
     /// Re-parses and returns only the routes that changed grants affect, because any user with
     /// write access to one namespace can change grants constantly.
-    pub(super) fn reevaluate_routes(&mut self) -> Vec<ObservedItem> {
+    pub(crate) fn reevaluate_routes(&mut self) -> Vec<ObservedItem> {
         if !std::mem::take(&mut self.grants_changed) {
             return Vec::new();
         }
@@ -208,7 +208,7 @@ impl ResourceIndex {
 }
 
 /// Returns a resource's key in the mesh. The single `MeshSettings` is cluster-scoped in Kubernetes.
-pub(super) fn object_key(kind: Kind, metadata: &ObjectMeta) -> ObjectKey {
+pub(crate) fn object_key(kind: Kind, metadata: &ObjectMeta) -> ObjectKey {
     let namespace = match kind {
         Kind::MeshSettings => SETTINGS_NAMESPACE.to_owned(),
         _ => metadata.namespace.clone().unwrap_or_default(),
@@ -218,7 +218,7 @@ pub(super) fn object_key(kind: Kind, metadata: &ObjectMeta) -> ObjectKey {
 }
 
 /// Converts metadata. Drops annotations, which are large and unused.
-pub(super) fn mesh_metadata(key: &ObjectKey, metadata: &ObjectMeta) -> Metadata {
+pub(crate) fn mesh_metadata(key: &ObjectKey, metadata: &ObjectMeta) -> Metadata {
     let created = metadata.creation_timestamp.as_ref();
     let created = created.map(|time| time.0.to_string());
     Metadata {
@@ -232,14 +232,14 @@ pub(super) fn mesh_metadata(key: &ObjectKey, metadata: &ObjectMeta) -> Metadata 
 }
 
 /// Returns the rejection message for an oversized object.
-pub(super) fn too_large(bytes: usize) -> String {
+pub(crate) fn too_large(bytes: usize) -> String {
     format!(
         "the object has {bytes} bytes, but the limit is {MAX_OBJECT_BYTES}; split it into smaller objects"
     )
 }
 
 /// Returns the rejection message for an object whose kind is managed with `maille apply`.
-pub(super) fn managed_elsewhere(kind: Kind) -> String {
+pub(crate) fn managed_elsewhere(kind: Kind) -> String {
     let subject = match kind {
         Kind::MeshSettings => "MeshSettings are".to_owned(),
         _ => format!("each {kind} in this namespace is"),
@@ -256,7 +256,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::k8s::reference_grant::GATEWAY_API;
+    use crate::k8s::translate::reference_grant::GATEWAY_API;
 
     #[test]
     fn only_routes_affected_by_a_grant_are_reevaluated() {

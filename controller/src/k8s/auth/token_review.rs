@@ -1,4 +1,4 @@
-//! Verifies service account tokens with the Kubernetes TokenReview API.
+//! Token review: verifies service account tokens with the Kubernetes TokenReview API.
 
 use std::sync::Arc;
 use std::time::Duration;

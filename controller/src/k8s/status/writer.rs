@@ -17,12 +17,11 @@ use tokio::time::Instant;
 use tracing::{debug, warn};
 use xds_api::maille::v1::Proxy;
 
-use super::pending::WatchedKind;
-use super::resource_index::{ResourceEntries, ResourceEntry};
-use super::status::{self, StatusContext};
-use super::timeout::with_request_timeout;
-use super::watch::api_resource;
+use super::{StatusContext, awaits_acks, desired_status};
 use crate::capabilities::Audience;
+use crate::k8s::client::timeout::with_request_timeout;
+use crate::k8s::client::watch::{WatchedKind, api_resource};
+use crate::k8s::sync::resource_index::{ResourceEntries, ResourceEntry};
 use crate::model::{Kind, Mesh, MeshChange, MeshMode, ObjectKey, State};
 use crate::telemetry::error_chain;
 
@@ -59,25 +58,25 @@ enum PatchResult {
 }
 
 /// Status writer for one term.
-pub(super) struct StatusWriter {
-    pub(super) client: Client,
-    pub(super) acks: Arc<dyn AckSource>,
-    pub(super) entries: watch::Receiver<ResourceEntries>,
-    pub(super) states: watch::Receiver<Arc<State>>,
+pub(crate) struct StatusWriter {
+    pub(crate) client: Client,
+    pub(crate) acks: Arc<dyn AckSource>,
+    pub(crate) entries: watch::Receiver<ResourceEntries>,
+    pub(crate) states: watch::Receiver<Arc<State>>,
 }
 
 impl StatusWriter {
     /// Writes statuses until the future is dropped.
-    pub(super) async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         self.client = with_request_timeout(&self.client);
         let mut no_ops = NoOpWrites::new();
         loop {
             let entries = self.entries.borrow_and_update().clone();
             let state = self.states.borrow_and_update().clone();
-            let awaits_acks = entries
+            let needs_acks = entries
                 .iter()
-                .any(|(key, entry)| status::awaits_acks(key, entry, &state));
-            let clients = match awaits_acks {
+                .any(|(key, entry)| awaits_acks(key, entry, &state));
+            let clients = match needs_acks {
                 true => Some(self.acks.proxies().await),
                 false => None,
             };
@@ -85,7 +84,7 @@ impl StatusWriter {
                 .write_all(entries, Arc::clone(&state), clients, &mut no_ops)
                 .await;
             tokio::time::sleep(DEBOUNCE).await;
-            let needs_poll = awaits_acks || !all_written;
+            let needs_poll = needs_acks || !all_written;
             let poll_at = needs_poll.then(|| Instant::now() + POLL_INTERVAL);
             if self.wait(state, poll_at).await.is_err() {
                 return;
@@ -222,7 +221,7 @@ fn status_updates(
         audience: Audience::new(state.mesh()),
     };
     let updates = entries.iter().filter_map(|(key, entry)| {
-        let status = status::desired_status(key, entry, &context)?;
+        let status = desired_status(key, entry, &context)?;
         Some((key.clone(), Arc::clone(entry), status))
     });
     updates.collect()
@@ -253,8 +252,8 @@ mod tests {
     use http::StatusCode;
 
     use super::*;
-    use crate::k8s::resource_index::ResourceIndex;
     use crate::k8s::stub;
+    use crate::k8s::sync::resource_index::ResourceIndex;
     use crate::model::tests::TestLog;
     use crate::model::tests::observe::{pod, shop, source};
     use crate::model::{Command, Observe};
@@ -279,9 +278,9 @@ mod tests {
             "status": {"conditions": conditions},
         });
         let object = serde_json::from_value(object).unwrap();
-        let mut catalogue = ResourceIndex::default();
-        catalogue.put(Kind::TrafficPolicy, object).unwrap();
-        catalogue.entries().clone()
+        let mut index = ResourceIndex::default();
+        index.put(Kind::TrafficPolicy, object).unwrap();
+        index.entries().clone()
     }
 
     /// Counts the writes in two rounds per resource version, given the API server's response

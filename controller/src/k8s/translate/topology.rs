@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::runtime::watcher::Event;
 
-use super::translate::{self, ZONE};
+use crate::k8s::translate::{self, ZONE};
 use crate::model::{Health, Mesh, ObservedObject, ServiceEndpoint};
 
 /// The older annotation takes precedence, as in Kubernetes.
@@ -31,10 +31,10 @@ const EXCLUDED_NODE_LABELS: [&str; 2] = [
 ];
 
 /// Allocatable CPU of each zone, in millicores. Empty if any node lacks its CPU or zone.
-pub(super) type ZoneCapacity = BTreeMap<String, u64>;
+pub(crate) type ZoneCapacity = BTreeMap<String, u64>;
 
 /// Whether a Service has the `Auto` topology mode, which overrides its `trafficDistribution`.
-pub(super) fn is_auto(metadata: &ObjectMeta) -> bool {
+pub(crate) fn is_auto(metadata: &ObjectMeta) -> bool {
     let annotations = metadata.annotations.as_ref();
     let mut values = ANNOTATIONS
         .iter()
@@ -45,7 +45,7 @@ pub(super) fn is_auto(metadata: &ObjectMeta) -> bool {
 }
 
 /// Translates such a Service twice: with cluster-wide routing, and with same-zone routing.
-pub(super) fn variants(service: &core::Service) -> Option<Box<[ObservedObject; 2]>> {
+pub(crate) fn variants(service: &core::Service) -> Option<Box<[ObservedObject; 2]>> {
     let with = |distribution: Option<&str>| {
         let mut service = service.clone();
         service.spec.as_mut()?.traffic_distribution = distribution.map(str::to_owned);
@@ -55,7 +55,7 @@ pub(super) fn variants(service: &core::Service) -> Option<Box<[ObservedObject; 2
 }
 
 /// Selects the variant that applies. Keeps the current one until the nodes are known.
-pub(super) fn select_variant<'a>(
+pub(crate) fn select_variant<'a>(
     [any_zone, same_zone]: &'a [ObservedObject; 2],
     zones: Option<&ZoneCapacity>,
     mesh: &Mesh,
@@ -95,14 +95,14 @@ fn is_balanced(zones: &ZoneCapacity, endpoints: &[ServiceEndpoint]) -> bool {
 
 /// The zone and CPU of each counted node.
 #[derive(Debug, Default)]
-pub(super) struct NodeCapacities {
+pub(crate) struct NodeCapacities {
     by_name: BTreeMap<String, (String, u64)>,
     reported: Option<ZoneCapacity>,
 }
 
 impl NodeCapacities {
     /// Applies a watch event. Returns the zone capacities if they are complete and have changed.
-    pub(super) fn handle_event(&mut self, event: &Event<core::Node>) -> Option<ZoneCapacity> {
+    pub(crate) fn handle_event(&mut self, event: &Event<core::Node>) -> Option<ZoneCapacity> {
         match event {
             Event::Init => self.by_name.clear(),
             Event::Apply(node) | Event::InitApply(node) => self.put(node),

@@ -1,4 +1,5 @@
-//! Token review: verifies a service account token with its issuer.
+//! The interface through which the CA verifies a service account token. `k8s::auth::token_review`
+//! implements it with the Kubernetes TokenReview API.
 
 use std::fmt;
 

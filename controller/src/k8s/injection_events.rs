@@ -27,7 +27,7 @@ const PUBLISH_TIMEOUT: Duration = Duration::from_secs(5);
 const REPORTER: &str = "maille.dev/injector";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum InjectionEventKind {
+pub(crate) enum InjectionEventKind {
     Injected,
     Skipped,
 }
@@ -40,14 +40,14 @@ struct InjectionEvent {
 
 /// A handle to the background task that publishes events.
 #[derive(Debug, Clone)]
-pub(super) struct EventPublisher {
+pub(crate) struct EventPublisher {
     queue: mpsc::Sender<InjectionEvent>,
     dropped: Counter,
 }
 
 impl EventPublisher {
     /// Starts the task, which runs until the stage stops.
-    pub(super) fn start(stage: &Stage, client: Client, dropped: Counter) -> Self {
+    pub(crate) fn start(stage: &Stage, client: Client, dropped: Counter) -> Self {
         let (queue, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let stopping = stage.stopping();
         let publishing = publish_loop(client, receiver, dropped.clone());
@@ -62,7 +62,7 @@ impl EventPublisher {
 
     /// Queues an event for the pod's owner. Skips a pod without one, whose creator sees the
     /// warning.
-    pub(super) fn publish(
+    pub(crate) fn publish(
         &self,
         namespace: &str,
         pod: &Value,

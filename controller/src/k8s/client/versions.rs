@@ -2,13 +2,13 @@
 //! serves. Pure.
 //!
 //! The fields that the mesh reads have the same names in all versions. Before v1, a `TLSRoute` may
-//! have no hostnames, and L4 routes may have several rules. `language` rejects whatever v1 would
+//! have no hostnames, and L4 routes may have several rules. `manifest` rejects whatever v1 would
 //! reject, and the route's status reports why.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::pending::WatchedKind;
-use super::reference_grant::GATEWAY_API;
+use super::watch::WatchedKind;
+use crate::k8s::translate::reference_grant::GATEWAY_API;
 use crate::model::Kind;
 
 /// Consecutive polls without a kind after which it counts as removed. An API server omits a kind
@@ -18,11 +18,11 @@ const REMOVED_AFTER_POLLS: u32 = 10;
 const SUPPORTED: [&str; 4] = ["v1", "v1beta1", "v1alpha3", "v1alpha2"];
 
 /// The Gateway API versions that a cluster serves, each with the plural names of its kinds.
-pub(super) type ServedVersions = BTreeMap<String, BTreeSet<String>>;
+pub(crate) type ServedVersions = BTreeMap<String, BTreeSet<String>>;
 
 /// The selected API version of each kind.
 #[derive(Debug, Default)]
-pub(super) struct ApiVersions {
+pub(crate) struct ApiVersions {
     /// The version in which each kind is watched. Kinds without an entry are not watched yet.
     chosen: BTreeMap<WatchedKind, &'static str>,
     /// Number of consecutive polls in which no version had the kind.
@@ -31,13 +31,13 @@ pub(super) struct ApiVersions {
 
 impl ApiVersions {
     /// Selects versions from those served. Returns the kinds whose version changed.
-    pub(super) fn choose(&mut self, served: &ServedVersions) -> Vec<WatchedKind> {
+    pub(crate) fn choose(&mut self, served: &ServedVersions) -> Vec<WatchedKind> {
         let routes = Kind::ALL.into_iter().filter(|kind| kind.is_route());
         let kinds = routes
             .map(WatchedKind::Objects)
             .chain([WatchedKind::Grants]);
         let changed = kinds.filter(|kind| {
-            let (_, plural) = kind_and_plural(*kind);
+            let plural = kind.name();
             let has = |version: &str| {
                 served
                     .get(version)
@@ -54,7 +54,7 @@ impl ApiVersions {
 
     /// Counts a poll and returns the route kinds that were removed. Deleting a CRD deletes all its
     /// objects, which only a running watch reports.
-    pub(super) fn removed_kinds(&mut self, served: &ServedVersions) -> Vec<Kind> {
+    pub(crate) fn removed_kinds(&mut self, served: &ServedVersions) -> Vec<Kind> {
         let routes = Kind::ALL.into_iter().filter(|kind| kind.is_route());
         let removed = routes.filter(|kind| {
             let is_served = served.values().any(|kinds| kinds.contains(kind.plural()));
@@ -66,7 +66,7 @@ impl ApiVersions {
     }
 
     /// Returns the `apiVersion` in which to request a kind.
-    pub(super) fn api_version(&self, kind: WatchedKind) -> String {
+    pub(crate) fn api_version(&self, kind: WatchedKind) -> String {
         match (self.chosen.get(&kind), kind) {
             (None, WatchedKind::Objects(kind)) => kind.api_version().to_owned(),
             (version, _) => format!("{GATEWAY_API}/{}", version.unwrap_or(&SUPPORTED[0])),
@@ -74,17 +74,8 @@ impl ApiVersions {
     }
 }
 
-/// Returns the `kind` and the plural name of a mesh kind or of ReferenceGrant.
-pub(super) const fn kind_and_plural(watched: WatchedKind) -> (&'static str, &'static str) {
-    let kind = match watched {
-        WatchedKind::Objects(kind) => kind.name(),
-        _ => "ReferenceGrant",
-    };
-    (kind, watched.name())
-}
-
 /// Whether this `apiVersion` of the kind is supported.
-pub(super) fn is_supported(kind: Kind, api_version: &str) -> bool {
+pub(crate) fn is_supported(kind: Kind, api_version: &str) -> bool {
     match api_version.split_once('/') {
         Some((GATEWAY_API, version)) => kind.is_route() && SUPPORTED.contains(&version),
         _ => api_version == kind.api_version(),

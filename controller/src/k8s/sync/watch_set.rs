@@ -8,8 +8,8 @@ use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt};
 use tokio_stream::StreamMap;
 
-use crate::k8s::pending::WatchedKind;
-use crate::k8s::watch::WatchEvent;
+use super::sources::WatchEvent;
+use crate::k8s::client::watch::WatchedKind;
 
 /// Buffered events: changes to several thousand pods, at about 1 KB each. While proposals fail,
 /// further events wait at the API server.

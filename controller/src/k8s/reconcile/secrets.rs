@@ -19,7 +19,7 @@ use crate::telemetry::error_chain;
 /// Holds the files that `maille-controller init` creates, one per key.
 const CLUSTER_SECRET: &str = "maille-secrets";
 /// Holds an administrator's credentials. Read access to it grants full control of the mesh.
-pub(super) const ADMIN_SECRET: &str = "maille-admin";
+pub(crate) const ADMIN_SECRET: &str = "maille-admin";
 const ADMIN_NAME: &str = "admin";
 /// Covers an API server restart or RBAC propagation, which take seconds. After that, the kubelet
 /// restarts the pod and reports it.
@@ -28,7 +28,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// File contents by name.
-pub(super) type SecretData = BTreeMap<String, ByteString>;
+pub(crate) type SecretData = BTreeMap<String, ByteString>;
 
 /// A failure to obtain the cluster's secrets.
 #[derive(Debug, thiserror::Error)]
@@ -84,7 +84,7 @@ pub async fn ensure_secrets(
 }
 
 /// Issues the credentials of an administrator with all permissions, for `ADMIN_SECRET`.
-pub(super) fn admin_secret_data(
+pub(crate) fn admin_secret_data(
     secrets: &ClusterSecrets,
     endpoints: &[String],
 ) -> Result<SecretData, InitError> {

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message;
 
-use super::endpoint_slices::is_from_slice;
-use super::reference_grant::GATEWAY_API;
-use super::topology::{self, ZoneCapacity};
+use crate::k8s::client::watch::WatchedKind;
+use crate::k8s::translate::endpoint_slices::is_from_slice;
+use crate::k8s::translate::topology::{self, ZoneCapacity};
 use crate::model::kinds::feature_levels;
 use crate::model::{Instance, K8sSource, Kind, Name, ObjectKey, Observe, ObservedObject, State};
 
@@ -20,40 +20,9 @@ const MAX_MISSING_PERCENT: usize = 30;
 /// Number of objects that a list may always delete, so that a small namespace is removed at once.
 const MIN_MISSING_LIMIT: usize = 10;
 
-/// A kind that has its own watch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) enum WatchedKind {
-    Namespaces,
-    Objects(Kind),
-    Pods,
-    /// Manually managed EndpointSlices. The mesh treats their endpoints as pods without a sidecar.
-    Slices,
-    /// Not committed. Nodes determine the locality of their pods.
-    Nodes,
-    /// Not committed. ReferenceGrants determine how routes are translated.
-    Grants,
-    /// The API versions in which the Gateway API kinds can be watched.
-    Versions,
-}
-
-impl WatchedKind {
-    /// Returns the name that the API server uses in URL paths.
-    pub(super) const fn name(self) -> &'static str {
-        match self {
-            Self::Namespaces => "namespaces",
-            Self::Objects(kind) => kind.plural(),
-            Self::Pods => "pods",
-            Self::Slices => "endpointslices",
-            Self::Nodes => "nodes",
-            Self::Grants => "referencegrants",
-            Self::Versions => GATEWAY_API,
-        }
-    }
-}
-
 /// The key of a watched object.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum ItemKey {
+pub(crate) enum ItemKey {
     Namespace(String),
     Object(ObjectKey),
     Pod(Name),
@@ -72,7 +41,7 @@ impl ItemKey {
 
 /// The observed state of one object.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum ObservedItem {
+pub(crate) enum ObservedItem {
     Namespace(String),
     Object(ObservedObject),
     /// A Service with automatic topology-aware routing. Zones and endpoints decide which variant
@@ -136,7 +105,7 @@ impl ObservedItem {
 
 /// The outcome of applying a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ListOutcome {
+pub(crate) enum ListOutcome {
     Accepted,
     /// The list lacks so many objects that none is deleted until a second list confirms it.
     Unconfirmed {
@@ -147,7 +116,7 @@ pub(super) enum ListOutcome {
 
 /// Changes observed since the last committed batch, and deletions that await confirmation.
 #[derive(Debug, Default)]
-pub(super) struct PendingChanges {
+pub(crate) struct PendingChanges {
     /// `None` marks a deletion.
     pending: BTreeMap<ItemKey, Option<ObservedItem>>,
     unconfirmed: BTreeMap<WatchedKind, BTreeSet<ItemKey>>,
@@ -160,7 +129,7 @@ pub(super) struct PendingChanges {
 impl PendingChanges {
     /// Creates the set for use after an etcd restore: observed objects take effect although
     /// versions up to `newest` are already committed.
-    pub(super) fn after_restore(newest: u64) -> Self {
+    pub(crate) fn after_restore(newest: u64) -> Self {
         Self {
             min_version: newest,
             ..Self::default()
@@ -168,29 +137,29 @@ impl PendingChanges {
     }
 
     /// Whether nothing is pending.
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.pending.is_empty()
     }
 
     /// Records a new or changed object.
-    pub(super) fn upsert(&mut self, mut seen: ObservedItem) {
+    pub(crate) fn upsert(&mut self, mut seen: ObservedItem) {
         seen.raise_version(self.min_version);
         self.pending.insert(seen.key(), Some(seen));
     }
 
     /// Records the capacity of each zone.
-    pub(super) fn set_zones(&mut self, zones: ZoneCapacity) {
+    pub(crate) fn set_zones(&mut self, zones: ZoneCapacity) {
         self.zones = Some(zones);
     }
 
     /// Records a deletion that the API server reported.
-    pub(super) fn delete(&mut self, key: ItemKey) {
+    pub(crate) fn delete(&mut self, key: ItemKey) {
         self.pending.insert(key, None);
     }
 
     /// Applies a complete list of one kind. Objects that it lacks are deleted, whether committed or
     /// pending.
-    pub(super) fn apply_list(
+    pub(crate) fn apply_list(
         &mut self,
         kind: WatchedKind,
         seen: Vec<ObservedItem>,
@@ -224,7 +193,7 @@ impl PendingChanges {
     }
 
     /// Returns a pod's pending state, or else its committed state.
-    pub(super) fn pod(&self, name: &Name, state: &State) -> Option<Instance> {
+    pub(crate) fn pod(&self, name: &Name, state: &State) -> Option<Instance> {
         match self.pending.get(&ItemKey::Pod(name.clone())) {
             Some(Some(ObservedItem::Pod(pod))) => Some(Instance::clone(pod)),
             Some(_) => None,
@@ -238,7 +207,7 @@ impl PendingChanges {
 
     /// Builds the next batch of differences from the committed state. Drops items that change
     /// nothing, except `Auto` Services, whose variant can change with their endpoints.
-    pub(super) fn next_batch(&mut self, term: u64, state: &State) -> Observe {
+    pub(crate) fn next_batch(&mut self, term: u64, state: &State) -> Observe {
         let mut observe = Observe {
             term,
             ..Observe::default()
@@ -278,7 +247,7 @@ impl PendingChanges {
 
     /// Drops the items of a committed batch, unless they have changed since. Settings are checked
     /// again, because Services in the same batch may have left too few addresses.
-    pub(super) fn mark_committed(&mut self, observe: &Observe) {
+    pub(crate) fn mark_committed(&mut self, observe: &Observe) {
         let objects = observe.objects.iter();
         let objects = objects.filter(|object| object.key.kind() != Kind::MeshSettings);
         let objects = objects.cloned().map(ObservedItem::Object);
@@ -311,7 +280,7 @@ impl PendingChanges {
 
     /// Drops the objects of a batch that was skipped entirely. Otherwise an `Auto` Service would be
     /// proposed in an endless loop.
-    pub(super) fn mark_skipped(&mut self, observe: &Observe) {
+    pub(crate) fn mark_skipped(&mut self, observe: &Observe) {
         for object in &observe.objects {
             self.pending.remove(&ItemKey::Object(object.key.clone()));
         }

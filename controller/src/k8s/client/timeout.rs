@@ -19,12 +19,12 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const HEADERS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Wraps a client for all requests but watches, whose responses never end.
-pub(super) fn with_request_timeout(client: &Client) -> Client {
+pub(crate) fn with_request_timeout(client: &Client) -> Client {
     with_timeout(REQUEST_TIMEOUT, true, client)
 }
 
 /// Wraps a client that can also watch: only the response headers have a timeout.
-pub(super) fn with_headers_timeout(client: &Client) -> Client {
+pub(crate) fn with_headers_timeout(client: &Client) -> Client {
     with_timeout(HEADERS_TIMEOUT, false, client)
 }
 

@@ -9,11 +9,11 @@ use serde_json::Value;
 use crate::model::{Kind, Name};
 
 /// The API group of Gateway API.
-pub(super) const GATEWAY_API: &str = "gateway.networking.k8s.io";
+pub(crate) const GATEWAY_API: &str = "gateway.networking.k8s.io";
 
 /// All ReferenceGrants.
 #[derive(Debug, Default)]
-pub(super) struct ReferenceGrants {
+pub(crate) struct ReferenceGrants {
     /// Whether the grants have been listed, or the kind is known to be absent.
     is_synced: bool,
     by_name: BTreeMap<Name, Value>,
@@ -21,7 +21,7 @@ pub(super) struct ReferenceGrants {
 
 impl ReferenceGrants {
     /// Replaces all grants.
-    pub(super) fn apply_list(&mut self, grants: Vec<DynamicObject>) {
+    pub(crate) fn apply_list(&mut self, grants: Vec<DynamicObject>) {
         self.is_synced = true;
         self.by_name.clear();
         for grant in grants {
@@ -31,27 +31,27 @@ impl ReferenceGrants {
 
     /// Records that the cluster does not serve this kind. Known grants stay; without any, all
     /// references are denied.
-    pub(super) fn mark_unavailable(&mut self) {
+    pub(crate) fn mark_unavailable(&mut self) {
         self.is_synced = true;
     }
 
     /// Stores a new or changed grant.
-    pub(super) fn put(&mut self, grant: DynamicObject) {
-        if let Some(name) = super::translate::name(&grant.metadata) {
+    pub(crate) fn put(&mut self, grant: DynamicObject) {
+        if let Some(name) = super::name(&grant.metadata) {
             self.by_name.insert(name, grant.data);
         }
     }
 
     /// Removes a deleted grant.
-    pub(super) fn remove(&mut self, grant: &DynamicObject) {
-        if let Some(name) = super::translate::name(&grant.metadata) {
+    pub(crate) fn remove(&mut self, grant: &DynamicObject) {
+        if let Some(name) = super::name(&grant.metadata) {
             self.by_name.remove(&name);
         }
     }
 
     /// Whether routes in namespace `from` may reference `service`. `None` until the grants are
     /// synced.
-    pub(super) fn permits(&self, kind: Kind, from: &str, service: &Name) -> Option<bool> {
+    pub(crate) fn permits(&self, kind: Kind, from: &str, service: &Name) -> Option<bool> {
         let local = self.by_name.iter();
         let mut local = local.filter(|(name, _)| name.namespace == service.namespace);
         let permits = local.any(|(_, grant)| {

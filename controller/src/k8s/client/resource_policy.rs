@@ -1,14 +1,18 @@
 //! The LimitRanges and ResourceQuotas of every namespace, cached for the injector.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use k8s_openapi::api::core::v1::{LimitRange, LimitRangeItem, ResourceQuota};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::runtime::watcher;
 use kube::{Client, ResourceExt};
 
 use super::cache::{CachedObjects, WatchCache};
 use crate::supervise::Stage;
+
+/// Quantities by resource name, such as the `max` of a LimitRange item.
+pub(crate) type ResourceList = BTreeMap<String, Quantity>;
 
 /// The rules that a namespace sets for the requests and limits of its pods.
 #[derive(Debug, Clone, Default, PartialEq)]

@@ -25,11 +25,11 @@ use crate::telemetry::error_chain;
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Objects by the key that the watch derives from each.
-pub(super) type CachedObjects<K> = OrdMap<String, Arc<K>>;
+pub(crate) type CachedObjects<K> = OrdMap<String, Arc<K>>;
 
 /// Cache of the objects of one kind.
 #[derive(Debug)]
-pub(super) struct WatchCache<K: Clone>(watch::Receiver<CachedObjects<K>>);
+pub(crate) struct WatchCache<K: Clone>(watch::Receiver<CachedObjects<K>>);
 
 impl<K: Clone> Clone for WatchCache<K> {
     fn clone(&self) -> Self {
@@ -43,7 +43,7 @@ where
 {
     /// Watches until the stage stops. `key_fn` returns an object's key, or `None` to skip the
     /// object.
-    pub(super) fn start(
+    pub(crate) fn start(
         stage: &Stage,
         client: Client,
         config: watcher::Config,
@@ -61,12 +61,12 @@ where
     }
 
     /// Returns the cached objects.
-    pub(super) fn snapshot(&self) -> CachedObjects<K> {
+    pub(crate) fn snapshot(&self) -> CachedObjects<K> {
         self.0.borrow().clone()
     }
 
     /// Returns a stream that yields on every change.
-    pub(super) fn changes(&self) -> impl Stream<Item = ()> + Send + use<K> {
+    pub(crate) fn changes(&self) -> impl Stream<Item = ()> + Send + use<K> {
         WatchStream::from_changes(self.0.clone()).map(drop)
     }
 }
@@ -122,7 +122,7 @@ async fn reflect<K>(
 #[derive(Clone)]
 pub struct NamespaceCache {
     client: Client,
-    pub(super) cache: WatchCache<Namespace>,
+    pub(crate) cache: WatchCache<Namespace>,
 }
 
 impl std::fmt::Debug for NamespaceCache {

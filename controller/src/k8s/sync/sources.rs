@@ -1,34 +1,31 @@
-//! List and watch: one stream of events per kind. kube's watcher restarts a watch that breaks.
+//! The event sources of the sync loop: one stream of translated watch events per kind.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
-use futures_util::{Stream, StreamExt};
 use http::StatusCode;
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
-use kube::runtime::WatchStreamExt;
+use kube::api::DynamicObject;
 use kube::runtime::watcher::{self, Event};
 use kube::{Api, Client, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 
-use super::endpoint_slices::{self, SliceIndex};
-use super::pending::{ItemKey, ObservedItem, WatchedKind};
-use super::reference_grant::GATEWAY_API;
-use super::topology::{self, ZoneCapacity};
-use super::translate;
-use super::versions::{ServedVersions, kind_and_plural};
+use super::pending::{ItemKey, ObservedItem};
+use crate::k8s::client::versions::ServedVersions;
+use crate::k8s::client::watch::{WatchedKind, api_resource, has_status, list_and_watch};
+use crate::k8s::translate;
+use crate::k8s::translate::endpoint_slices::{self, SliceIndex};
+use crate::k8s::translate::reference_grant::GATEWAY_API;
+use crate::k8s::translate::topology::{self, ZoneCapacity};
 use crate::model::{Instance, Kind, Name, ObjectKey};
 use crate::telemetry::error_chain;
 
 const PAGE_SIZE: u32 = 500;
-/// Duration of one watch request; the next resumes where it ended. Bounds how long a dead API
-/// server, which looks like an idle one, can hide changes.
-const WATCH_TIMEOUT_SECS: u32 = 30;
 /// Interval of API version discovery. CRDs can be upgraded while the controller is watching.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(30);
 /// Delay after a failed discovery.
@@ -51,7 +48,7 @@ pub(super) enum WatchEvent {
     NodeLocality(String, String),
     /// The capacity of each zone.
     Zones(ZoneCapacity),
-    /// A complete list of a custom resource kind, for `catalogue`.
+    /// A complete list of a custom resource kind, for the `ResourceIndex`.
     ResourceList(WatchedKind, Vec<DynamicObject>),
     /// A new or changed custom resource.
     ResourceUpserted(WatchedKind, Box<DynamicObject>),
@@ -280,13 +277,6 @@ pub(super) fn custom_resources(
     watch_all(objects, watched, convert)
 }
 
-/// Returns the API resource of a kind.
-pub(super) fn api_resource(watched: WatchedKind, api_version: &str) -> ApiResource {
-    let (kind, plural) = kind_and_plural(watched);
-    let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
-    ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(group, version, kind), plural)
-}
-
 /// Watches a kind in all namespaces and converts its events. Errors are logged and retried.
 fn watch_all<K>(
     api: Api<K>,
@@ -328,48 +318,6 @@ where
         }
     });
     out.boxed()
-}
-
-/// Lists and watches forever, with backoff after errors. When the resource version has expired,
-/// kube's watcher lists again only if the 410 arrives as an event. On an HTTP 410 it would retry
-/// forever, so it is restarted.
-pub(super) fn list_and_watch<K>(
-    api: Api<K>,
-    config: watcher::Config,
-) -> impl Stream<Item = watcher::Result<Event<K>>> + Send
-where
-    K: Resource + Clone + DeserializeOwned + Debug + Send + 'static,
-{
-    type EventStream<K> = BoxStream<'static, watcher::Result<Event<K>>>;
-    let config = config.timeout(WATCH_TIMEOUT_SECS);
-    let events = stream::unfold(None, move |current: Option<EventStream<K>>| {
-        let start = || watcher::watcher(api.clone(), config.clone()).boxed();
-        let mut events = current.unwrap_or_else(start);
-        async move {
-            let event = events.next().await?;
-            let is_gone = |error| has_status(error, StatusCode::GONE);
-            let must_restart = event.as_ref().is_err_and(is_gone);
-            Some((event, (!must_restart).then_some(events)))
-        }
-    });
-    // kube emits `Init` before it sends the list request. Defer it until the first response, so
-    // that a rejected list is not mistaken for a recovery.
-    let mut init_pending = false;
-    events.default_backoff().flat_map(move |event| {
-        let is_first = std::mem::replace(&mut init_pending, matches!(event, Ok(Event::Init)));
-        let first = (is_first && event.is_ok()).then_some(Ok(Event::Init));
-        let event = Some(event).filter(|event| !matches!(event, Ok(Event::Init)));
-        stream::iter(first.into_iter().chain(event))
-    })
-}
-
-/// Whether the error is an API response with this status.
-fn has_status(error: &watcher::Error, code: StatusCode) -> bool {
-    use watcher::Error::{InitialListFailed, WatchFailed, WatchStartFailed};
-    let (InitialListFailed(error) | WatchStartFailed(error) | WatchFailed(error)) = error else {
-        return false;
-    };
-    matches!(error, kube::Error::Api(status) if status.code == code.as_u16())
 }
 
 /// Collects the pages of a list until it is complete.
@@ -561,15 +509,15 @@ mod tests {
         let services = Api::<core::Service>::all(client);
         let events = list_and_watch(services, watcher::Config::default()).take(3);
         let events = events.map(|event| match event {
-            Ok(Event::Init) => "begins",
-            Ok(Event::InitDone) => "is whole",
+            Ok(Event::Init) => "init",
+            Ok(Event::InitDone) => "init done",
             Ok(other) => panic!("{other:?}"),
-            Err(_) => "is refused",
+            Err(_) => "error",
         });
         let limit = Duration::from_secs(30);
         let events = tokio::time::timeout(limit, events.collect::<Vec<_>>());
         let events = events.await.unwrap();
-        assert_eq!(events, ["is refused", "begins", "is whole"]);
+        assert_eq!(events, ["error", "init", "init done"]);
     }
 
     #[tokio::test]
