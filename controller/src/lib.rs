@@ -8,6 +8,7 @@
 pub mod supervise;
 mod connection_limit;
 pub mod telemetry;
+mod backoff;
 pub mod rate_limit;
 pub mod quota;
 pub mod health;

@@ -1,5 +1,7 @@
-//! Per-caller rate limit (burst, then a steady rate) for requests that write to the Raft log. Each
-//! controller tracks its own callers in memory.
+//! Rate limiting: the token bucket that every rate limit uses, a per-caller rate limiter built on
+//! it, and a filter for repeated log messages. All state is in this controller's memory.
+
+mod token_bucket;
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -10,6 +12,8 @@ use tonic::Status;
 use tracing::warn;
 
 use crate::telemetry::Metrics;
+
+pub(crate) use token_bucket::{Rate, TokenBucket};
 
 /// The limit on tracked callers, a few megabytes. Each is tracked until its bucket is full again.
 /// Beyond the limit, all are reset, so that no caller is rejected because of others.
@@ -29,20 +33,18 @@ impl From<RateLimited> for Status {
     }
 }
 
-/// A token bucket per caller. It rejects with a retry delay, whereas the accept limit in `tls`
-/// waits.
+/// Per-caller rate limit (burst, then a steady rate) for requests that write to the Raft log.
 #[derive(Debug)]
 pub struct RateLimiter {
     resource: &'static str,
     burst: u32,
-    callers: Mutex<HashMap<String, Bucket>>,
+    callers: Mutex<HashMap<String, CallerBucket>>,
     rejected: Counter,
 }
 
-#[derive(Debug)]
-struct Bucket {
-    /// When the bucket is full again.
-    full_at: Instant,
+#[derive(Debug, Default)]
+struct CallerBucket {
+    tokens: TokenBucket,
     /// Whether the violation was logged. It is logged once until the bucket is full again.
     is_logged: bool,
 }
@@ -77,27 +79,21 @@ impl RateLimiter {
         interval: Duration,
         now: Instant,
     ) -> Result<(), RateLimited> {
+        let rate = Rate::new(self.burst, interval);
         let mut callers = self.callers();
         if callers.len() >= MAX_CALLERS {
-            callers.retain(|_, bucket| bucket.full_at > now);
+            callers.retain(|_, bucket| !bucket.tokens.is_full(rate, now));
             if callers.len() > MAX_CALLERS / 2 {
                 callers.clear();
             }
         }
-        let full = Bucket {
-            full_at: now,
-            is_logged: false,
-        };
-        let bucket = callers.entry(who.to_owned()).or_insert(full);
-        if bucket.full_at <= now {
-            (bucket.full_at, bucket.is_logged) = (now, false);
+        let bucket = callers.entry(who.to_owned()).or_default();
+        if bucket.tokens.is_full(rate, now) {
+            bucket.is_logged = false;
         }
-        let full_at = bucket.full_at + interval;
-        let wait = full_at.saturating_duration_since(now + interval * self.burst);
-        if wait.is_zero() {
-            bucket.full_at = full_at;
+        let Err(wait) = bucket.tokens.try_acquire(rate, now) else {
             return Ok(());
-        }
+        };
         self.rejected.inc();
         if !bucket.is_logged {
             bucket.is_logged = true;
@@ -110,14 +106,30 @@ impl RateLimiter {
     }
 
     /// Refunds a token that was not used.
-    pub fn refund(&self, caller: &str, interval: Duration) {
+    pub fn refund(&self, caller: &str) {
         if let Some(bucket) = self.callers().get_mut(caller) {
-            bucket.full_at -= interval;
+            bucket.tokens.refund();
         }
     }
 
-    fn callers(&self) -> MutexGuard<'_, HashMap<String, Bucket>> {
+    fn callers(&self) -> MutexGuard<'_, HashMap<String, CallerBucket>> {
         self.callers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Log throttle for a retry loop: lets an error through only if it differs from the previous one.
+#[derive(Debug, Default)]
+pub(crate) struct RepeatFilter(Option<String>);
+
+impl RepeatFilter {
+    /// Records an error message, and returns whether to log it.
+    pub(crate) fn should_log(&mut self, message: &str) -> bool {
+        self.0.replace(message.to_owned()).as_deref() != Some(message)
+    }
+
+    /// Records a success, after which any error is logged.
+    pub(crate) fn reset(&mut self) {
+        self.0 = None;
     }
 }
 
@@ -150,9 +162,18 @@ mod tests {
         assert_eq!(Ok(()), acquire("other", 40));
         assert_eq!(Ok(()), acquire("one", 60));
         assert_eq!(limited(61), acquire("one", 60));
-        limiter.refund("one", INTERVAL);
+        limiter.refund("one");
         assert_eq!(Ok(()), acquire("one", 60));
         assert_eq!(3, limiter.rejected.get());
+    }
+
+    #[test]
+    fn repeated_error_is_logged_again_only_after_a_success() {
+        let mut filter = RepeatFilter::default();
+        let logged = ["a", "a", "b", "a"].map(|message| filter.should_log(message));
+        assert_eq!([true, false, true, true], logged);
+        filter.reset();
+        assert!(filter.should_log("a"));
     }
 
     #[test]

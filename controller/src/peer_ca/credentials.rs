@@ -12,6 +12,7 @@ use tracing::{debug, warn};
 use super::secrets::{ClusterSecrets, SecretsError};
 use super::verify::{AcceptPolicy, PeerIdentity, PeerVerifier};
 use crate::pki::{self, BACKDATE_SECS, CertificatePurpose, P256Key, SubjectNames, Validity, now};
+use crate::rate_limit::RepeatFilter;
 use crate::supervise::Stage;
 use crate::telemetry::error_chain;
 use crate::tls::{self, ALPN_H2, RotatingCertificate};
@@ -95,23 +96,23 @@ impl PeerTls {
     pub fn start_renewal(&self, stage: &Stage) {
         let (peer_tls, stopping) = (self.clone(), stage.stopping());
         stage.spawn_critical("peer certificate", async move {
-            let mut last_error = String::new();
+            let mut repeats = RepeatFilter::default();
             loop {
                 tokio::select! {
                     () = stopping.cancelled() => return,
                     () = tokio::time::sleep(POLL_INTERVAL) => {}
                 }
-                let error = match peer_tls.renew_if_due(now()) {
-                    Ok(()) => String::new(),
-                    Err(error) => error_chain(&error),
-                };
-                if !error.is_empty() && error != last_error {
-                    warn!(
-                        failure = error,
+                match peer_tls
+                    .renew_if_due(now())
+                    .map_err(|error| error_chain(&error))
+                {
+                    Ok(()) => repeats.reset(),
+                    Err(failure) if repeats.should_log(&failure) => warn!(
+                        failure,
                         "cannot renew the peer certificate; keeping the current one"
-                    );
+                    ),
+                    Err(_) => {}
                 }
-                last_error = error;
             }
         });
     }

@@ -5,9 +5,8 @@
 //! A node that starts from a rolled-back disk also exits: it has lost votes and entries that the
 //! others rely on.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use tokio::time::Instant;
 use xds_api::maille::v1 as proto;
 
 use super::check_quorum::confirms;
@@ -16,6 +15,7 @@ use super::match_index::find_lost_entry;
 use super::status::time_since_contact;
 use super::types::NodeId;
 use super::{Raft, RaftError};
+use crate::rate_limit::{Rate, TokenBucket};
 use crate::store::StoreError;
 use crate::store::log::Vote;
 
@@ -28,11 +28,11 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 const OUTAGE_WARN_AFTER: Duration = Duration::from_secs(30);
 const OUTAGE_WARN_INTERVAL: Duration = Duration::from_secs(300);
 
-/// When a member that has lost contact last probed its peers and last logged a warning.
+/// The rate limits on the probes and warnings of a member that has lost contact.
 #[derive(Debug, Default)]
 pub(super) struct PeerProbeTimers {
-    last_probe: Option<Instant>,
-    last_warning: Option<Instant>,
+    probes: TokenBucket,
+    warnings: TokenBucket,
 }
 
 /// Returns the first index of the epoch after that of `index`.
@@ -99,11 +99,12 @@ impl Raft {
     /// Warns about a long outage, and exits if the cluster was recovered without this member.
     pub(super) async fn probe_lost_peers(&self, core: &RaftNode, timers: &mut PeerProbeTimers) {
         let leaderless_for = time_since_contact(core);
-        let is_due =
-            |last: Option<Instant>, interval| last.is_none_or(|last| last.elapsed() >= interval);
-        if leaderless_for >= OUTAGE_WARN_AFTER && is_due(timers.last_warning, OUTAGE_WARN_INTERVAL)
+        let is_due = |bucket: &mut TokenBucket, interval| {
+            let rate = Rate::new(1, interval);
+            bucket.try_acquire(rate, Instant::now()).is_ok()
+        };
+        if leaderless_for >= OUTAGE_WARN_AFTER && is_due(&mut timers.warnings, OUTAGE_WARN_INTERVAL)
         {
-            timers.last_warning = Some(Instant::now());
             tracing::warn!(
                 seconds = leaderless_for.as_secs(),
                 "there is no leader: too few controllers can reach each other. Writes and \
@@ -115,10 +116,9 @@ impl Raft {
             true => self.members().iter().any(|member| !member.is_reachable),
             false => leaderless_for >= PROBE_INTERVAL,
         };
-        if !has_lost_contact || !is_due(timers.last_probe, PROBE_INTERVAL) {
+        if !has_lost_contact || !is_due(&mut timers.probes, PROBE_INTERVAL) {
             return;
         }
-        timers.last_probe = Some(Instant::now());
         let last = core.metrics().last_log_index.unwrap_or_default();
         let responses = self.hello_peers(HELLO_TIMEOUT).await;
         if let Err(error) = self.check_epoch(core.node, last, &responses) {

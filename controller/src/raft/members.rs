@@ -18,6 +18,7 @@ use super::status::acked_within;
 use super::types::{NodeId, Peer};
 use super::wire::{self, LeaderRequest};
 use super::{RETRY_DELAY, Raft};
+use crate::backoff::ExponentialBackoff;
 use crate::consensus::ConsensusError;
 use crate::model::command::{RemoveMember, UseToken};
 use crate::model::{Command, Member, Proposal, TokenPurpose};
@@ -501,7 +502,8 @@ pub(super) async fn change_membership(
     retain: bool,
 ) -> Result<(), MembershipError> {
     let deadline = Instant::now() + CHANGE_TIMEOUT;
-    let mut backoff = RETRY_DELAY;
+    // Back off: without a quorum the other change takes long, and openraft logs each rejection.
+    let mut backoff = ExponentialBackoff::new(RETRY_DELAY, MAX_BACKOFF);
     loop {
         let changing = core.engine.change_membership(change.clone(), retain);
         let error = match tokio::time::timeout_at(deadline, changing).await {
@@ -523,7 +525,8 @@ pub(super) async fn change_membership(
                     | ClientWriteError::PreconditionFailed(_)
             )
         );
-        if !is_busy || Instant::now() + backoff >= deadline {
+        let delay = backoff.next_delay();
+        if !is_busy || Instant::now() + delay >= deadline {
             let text = match error.api_error() {
                 Some(ClientWriteError::ForwardToLeader(_)) => NO_LONGER_LEADER.to_owned(),
                 _ if is_busy => "an earlier membership change is not committed yet; run `maille members` to see which members are unreachable".to_owned(),
@@ -531,8 +534,6 @@ pub(super) async fn change_membership(
             };
             return Err(MembershipError::Rejected(text));
         }
-        tokio::time::sleep(backoff).await;
-        // Back off: without a quorum the other change takes long, and openraft logs each rejection.
-        backoff = (backoff * 2).min(MAX_BACKOFF);
+        tokio::time::sleep(delay).await;
     }
 }

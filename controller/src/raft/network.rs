@@ -26,6 +26,7 @@ use super::addresses::AddressBook;
 use super::state_machine::SnapshotData;
 use super::types::{NodeId, Peer, Types, Vote};
 use super::wire::{self, WireError};
+use crate::backoff::ExponentialBackoff;
 use crate::peer_ca::SERVER_NAME;
 use crate::store::snapshot::SnapshotFile;
 use crate::tls::Connector;
@@ -41,8 +42,8 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(1);
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 /// Initial backoff for a peer with no disk space for a snapshot. It doubles up to the maximum,
 /// because the peer receives as much as fits before each rejection.
-const DISK_FULL_BACKOFF: Duration = Duration::from_secs(1);
-const MAX_DISK_FULL_BACKOFF: Duration = Duration::from_secs(30);
+const DISK_FULL_BACKOFF: ExponentialBackoff =
+    ExponentialBackoff::new(Duration::from_secs(1), Duration::from_secs(30));
 /// HTTP/2 flow-control window, large enough not to throttle replication at high latency.
 const WINDOW_SIZE: u32 = 8 << 20;
 
@@ -183,7 +184,7 @@ pub(super) struct PeerNetwork {
     peer: Peer,
     kind: ChannelKind,
     /// The current backoff after the peer rejects a snapshot for lack of disk space.
-    disk_full_backoff: Duration,
+    disk_full_backoff: ExponentialBackoff,
 }
 
 impl RaftNetworkFactory<Types> for Network {
@@ -363,8 +364,7 @@ impl RaftNetworkV2<Types> for PeerNetwork {
             let response = client.install_snapshot(request).await;
             match &response {
                 Err(status) if status.code() == Code::ResourceExhausted => {
-                    tokio::time::sleep(*backoff).await;
-                    *backoff = (*backoff * 2).min(MAX_DISK_FULL_BACKOFF);
+                    tokio::time::sleep(backoff.next_delay()).await;
                 }
                 _ => *backoff = DISK_FULL_BACKOFF,
             }

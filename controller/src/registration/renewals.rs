@@ -9,6 +9,7 @@ use tracing::debug;
 use xds_api::maille::v1::LeaseId;
 
 use crate::consensus::Consensus;
+use crate::rate_limit::{Rate, TokenBucket};
 use crate::supervise::Stage;
 
 /// How long renewals are batched: far shorter than a lease, and one RPC instead of thousands.
@@ -23,7 +24,11 @@ const MAX_PENDING: usize = 100_000;
 const SHED_AFTER: Duration = Duration::from_secs(3);
 /// Limit on shedding. Without a leader no other controller is better, and each move costs a
 /// handshake.
-const MAX_SHED_PER_SEC: u32 = 100;
+const SHED_RATE: Rate = Rate {
+    burst: 100,
+    tokens_per_fill: 100,
+    interval: Duration::from_secs(1),
+};
 
 /// The renewals waiting to be forwarded. Cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -37,21 +42,14 @@ pub(super) struct RenewalBatcher {
 struct LoadShedder {
     /// When the first undelivered batch was sent.
     blocked_since: Option<Instant>,
-    /// The start of the current one-second shedding window, and the renewals seen in it.
-    window: Option<(Instant, u32)>,
+    bucket: TokenBucket,
 }
 
 impl LoadShedder {
     fn should_shed(&mut self, now: Instant) -> bool {
         let blocked = self.blocked_since.map(|since| now.duration_since(since));
-        if blocked.is_none_or(|blocked| blocked < SHED_AFTER) {
-            return false;
-        }
-        let window = self.window;
-        let window = window.filter(|(start, _)| now.duration_since(*start).as_secs() == 0);
-        let (start, count) = window.unwrap_or((now, 0));
-        self.window = Some((start, count.saturating_add(1)));
-        count < MAX_SHED_PER_SEC
+        blocked.is_some_and(|blocked| blocked >= SHED_AFTER)
+            && self.bucket.try_acquire(SHED_RATE, now).is_ok()
     }
 }
 
@@ -150,7 +148,7 @@ mod tests {
         for second in 0..2 {
             let now = start + SHED_AFTER + Duration::from_secs(second);
             let shed = (0..1_000).filter(|_| shedder.should_shed(now)).count();
-            assert_eq!(shed, MAX_SHED_PER_SEC as usize);
+            assert_eq!(shed, SHED_RATE.burst as usize);
         }
     }
 }

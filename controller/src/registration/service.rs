@@ -223,7 +223,7 @@ impl Registration for RegistrationService {
         if is_new && applied.is_err() {
             // Refund the token, so that retries while there is no leader do not delay the
             // registration.
-            self.instance_limiter.refund(&limit_key, INSTANCE_REFILL);
+            self.instance_limiter.refund(&limit_key);
         }
         let applied = applied?;
         info!(instance = %name, identity = %caller, generation, index = applied.index, "registered");

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use http::Extensions;
 use rustls::ServerConfig;
@@ -14,7 +14,6 @@ use rustls_pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc};
-use tokio::time::Instant;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
@@ -23,6 +22,7 @@ use tracing::{debug, warn};
 
 use super::handshake_limit::{HandshakeLimiter, HandshakePermit};
 use crate::pki::{self, CertificateInfo};
+use crate::rate_limit::{Rate, TokenBucket};
 use crate::supervise::Stage;
 
 /// Timeout from accept to the end of the handshake, including the wait for a slot. Even an
@@ -150,11 +150,16 @@ async fn run(
 ) {
     let limiter = HandshakeLimiter::new(name);
     let slots = Arc::new(Semaphore::new(limits.handshakes));
-    let mut bucket = TokenBucket::new(limits);
+    let interval = Duration::from_secs(1) / limits.per_second.max(1);
+    let rate = Rate::new(limits.burst.max(1), interval);
+    let mut bucket = TokenBucket::default();
     let stopping = stage.stopping();
     loop {
         let next = async {
-            bucket.acquire().await;
+            let delay = bucket.reserve(rate, Instant::now());
+            if !delay.is_zero() {
+                tokio::time::sleep(delay).await;
+            }
             (limiter.reserve().await, listener.accept().await)
         };
         let (reservation, accepted) = tokio::select! {
@@ -236,41 +241,6 @@ async fn handshake(
             local_user: None,
         },
     })
-}
-
-/// A token-bucket rate limiter.
-struct TokenBucket {
-    per_second: f64,
-    burst: f64,
-    tokens: f64,
-    updated_at: Instant,
-}
-
-impl TokenBucket {
-    fn new(limits: AcceptLimits) -> Self {
-        let burst = f64::from(limits.burst.max(1));
-        Self {
-            per_second: f64::from(limits.per_second.max(1)),
-            burst,
-            tokens: burst,
-            updated_at: Instant::now(),
-        }
-    }
-
-    /// Takes a token and returns how long to wait for it.
-    fn delay(&mut self, now: Instant) -> Duration {
-        let elapsed = now.duration_since(self.updated_at).as_secs_f64();
-        self.tokens = (self.tokens + elapsed * self.per_second).min(self.burst) - 1.0;
-        self.updated_at = now;
-        Duration::from_secs_f64((-self.tokens / self.per_second).max(0.0))
-    }
-
-    async fn acquire(&mut self) {
-        let delay = self.delay(Instant::now());
-        if !delay.is_zero() {
-            tokio::time::sleep(delay).await;
-        }
-    }
 }
 
 impl AsyncRead for TlsConnection {
@@ -410,18 +380,5 @@ pub(super) mod tests {
     async fn stalled_handshakes_release_their_slot() {
         // The first byte of every TLS handshake.
         check(b"\x16").await;
-    }
-
-    #[tokio::test]
-    async fn token_bucket_allows_a_burst_then_the_rate() {
-        let mut bucket = TokenBucket::new(AcceptLimits {
-            handshakes: 1,
-            per_second: 10,
-            burst: 3,
-        });
-        let now = bucket.updated_at;
-        let delays: Vec<u128> = (0..5).map(|_| bucket.delay(now).as_millis()).collect();
-        assert_eq!(vec![0, 0, 0, 100, 200], delays);
-        assert_eq!(0, bucket.delay(now + Duration::from_secs(1)).as_millis());
     }
 }

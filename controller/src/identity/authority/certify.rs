@@ -146,7 +146,7 @@ impl Authority {
         // Clients retry while there is no leader. Those retries must not count against their rate
         // limit.
         if let Err(IssueError::Busy | IssueError::Consensus(_)) = recorded {
-            limiter.refund(&entitlement.rate_limit_key, interval);
+            limiter.refund(&entitlement.rate_limit_key);
         }
         recorded?;
         Ok(IssuedCertificate {

@@ -17,6 +17,7 @@ use crate::identity::root::{self, RootError};
 use crate::identity::{controller_identity, now};
 use crate::model::{Command, Issuer, Mesh, Root, State};
 use crate::pki::{self, CertificatePurpose, P256Key, Validity};
+use crate::rate_limit::RepeatFilter;
 use crate::telemetry::error_chain;
 
 /// Maximum interval between checks, because the wall clock may jump.
@@ -72,7 +73,7 @@ pub(super) async fn run(inner: Arc<Inner>, stopping: CancellationToken) {
     let mut states = inner.consensus.state();
     let mut leader_rx = inner.consensus.leader_watch();
     let mut progress = ReconcileState::default();
-    let mut last_error = String::new();
+    let mut repeats = RepeatFilter::default();
     loop {
         let state = states.borrow_and_update().clone();
         let is_leader = *leader_rx.borrow_and_update();
@@ -81,11 +82,11 @@ pub(super) async fn run(inner: Arc<Inner>, stopping: CancellationToken) {
             .await
         {
             Ok(()) => {
-                last_error.clear();
+                repeats.reset();
                 progress.next_delay()
             }
             Err(error) => {
-                inner.log_once(&error, &mut last_error);
+                inner.log_once(&error, &mut repeats);
                 RETRY_INTERVAL
             }
         };
@@ -258,9 +259,9 @@ impl Inner {
 
     /// Logs an error unless it repeats the last one, because a failed step is retried twice a
     /// second.
-    fn log_once(&self, error: &ReconcileError, last: &mut String) {
+    fn log_once(&self, error: &ReconcileError, repeats: &mut RepeatFilter) {
         let text = error_chain(error);
-        if text == *last {
+        if !repeats.should_log(&text) {
             return;
         }
         match error {
@@ -270,7 +271,7 @@ impl Inner {
                     "this controller cannot sign certificates; it remains a cluster member and keeps serving configuration"
                 );
                 if self.issuing.load().is_none() {
-                    self.state.send_replace(CaState::Sealed(text.clone()));
+                    self.state.send_replace(CaState::Sealed(text));
                 }
             }
             _ => info!(
@@ -278,7 +279,6 @@ impl Inner {
                 "the certificate authority is waiting and will retry"
             ),
         }
-        *last = text;
     }
 }
 

@@ -16,6 +16,7 @@ use crate::identity::now;
 use crate::identity::rotation::{self, RotationError, RotationStep};
 use crate::model::command::SetTrust;
 use crate::model::{Command, State};
+use crate::rate_limit::RepeatFilter;
 use crate::supervise::Stage;
 use crate::telemetry::error_chain;
 
@@ -73,16 +74,15 @@ impl Authority {
 async fn run(inner: Arc<Inner>, progress: Arc<dyn TrustProgress>, stopping: CancellationToken) {
     let mut is_leader = inner.consensus.leader_watch();
     let work = async {
-        let (mut trusted, mut last_error) = (None, String::new());
+        let (mut trusted, mut repeats) = (None, RepeatFilter::default());
         while is_leader.wait_for(|is_leader| *is_leader).await.is_ok() {
             match inner.rotation_step(&*progress, &mut trusted).await {
-                Ok(()) => last_error.clear(),
+                Ok(()) => repeats.reset(),
                 Err(error) => {
                     let text = error_chain(&error);
-                    if text != last_error {
+                    if repeats.should_log(&text) {
                         warn!(reason = text, "root CA rotation cannot proceed yet");
                     }
-                    last_error = text;
                 }
             }
             tokio::time::sleep(POLL_INTERVAL).await;

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use crate::peer_ca::{self, AdminGrant, ClusterSecrets, InitError, SecretsError};
+use crate::rate_limit::RepeatFilter;
 use crate::telemetry::error_chain;
 
 /// Holds the files that `maille-controller init` creates, one per key.
@@ -107,7 +108,7 @@ impl SecretStore {
         generate: impl Fn() -> Result<SecretData, InitError>,
     ) -> Result<SecretData, EnsureSecretsError> {
         let deadline = Instant::now() + TOTAL_TIMEOUT;
-        let mut last_reason = String::new();
+        let mut repeats = RepeatFilter::default();
         loop {
             let reason =
                 match tokio::time::timeout(REQUEST_TIMEOUT, self.read_or_create(name, &generate))
@@ -126,13 +127,12 @@ impl SecretStore {
                     reason,
                 });
             }
-            if reason != last_reason {
+            if repeats.should_log(&reason) {
                 warn!(
                     secret = name,
                     why = reason,
                     "cannot read or create the Secret; retrying"
                 );
-                last_reason = reason;
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         }

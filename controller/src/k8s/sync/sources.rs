@@ -23,6 +23,7 @@ use crate::k8s::translate::endpoint_slices::{self, SliceIndex};
 use crate::k8s::translate::reference_grant::GATEWAY_API;
 use crate::k8s::translate::topology::{self, ZoneCapacity};
 use crate::model::{Instance, Kind, Name, ObjectKey};
+use crate::rate_limit::{Rate, TokenBucket};
 use crate::telemetry::error_chain;
 
 const PAGE_SIZE: u32 = 500;
@@ -30,8 +31,8 @@ const PAGE_SIZE: u32 = 500;
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(30);
 /// Delay after a failed discovery.
 const DISCOVERY_RETRY: Duration = Duration::from_secs(1);
-/// Minimum interval between error logs for one kind.
-const LOG_INTERVAL: Duration = Duration::from_secs(30);
+/// Rate limit for the error logs of one kind.
+const LOG_RATE: Rate = Rate::new(1, Duration::from_secs(30));
 
 /// An event from a watch.
 #[derive(Debug)]
@@ -373,15 +374,15 @@ impl<F> ListCollector<F> {
 /// Rate-limited logging of a watch's errors and its recovery.
 #[derive(Default)]
 struct WatchErrorLog {
-    last: Option<Instant>,
+    /// `None` unless the watch is failing.
+    errors: Option<TokenBucket>,
     is_missing: bool,
 }
 
 impl WatchErrorLog {
     fn on_error(&mut self, plural: &str, error: &dyn std::error::Error) {
-        let due = self.last.is_none_or(|last| last.elapsed() >= LOG_INTERVAL);
-        if due {
-            self.last = Some(Instant::now());
+        let errors = self.errors.get_or_insert_default();
+        if errors.try_acquire(LOG_RATE, Instant::now()).is_ok() {
             let error = error_chain(error);
             tracing::warn!(kind = plural, %error, "cannot watch this kind in Kubernetes; keeping the cached objects");
         }
@@ -398,7 +399,7 @@ impl WatchErrorLog {
 
     fn on_success(&mut self, plural: &str) {
         let was_missing = std::mem::take(&mut self.is_missing);
-        if self.last.take().is_some() || was_missing {
+        if self.errors.take().is_some() || was_missing {
             tracing::info!(kind = plural, "watch resumed");
         }
     }

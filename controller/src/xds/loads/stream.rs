@@ -13,6 +13,7 @@ use xds_api::node::Claim;
 
 use super::report;
 use super::service::LrsShared;
+use crate::rate_limit::{Rate, TokenBucket};
 use crate::tls::DrainHandle;
 use crate::xds::scope::ClientIdentity;
 use crate::xds::server::auth::check_not_revoked;
@@ -32,8 +33,7 @@ pub(super) struct LrsStream {
     /// The node ID.
     node: String,
     drain: DrainHandle,
-    started: Instant,
-    received: u32,
+    reports: TokenBucket,
 }
 
 /// Why a stream closed.
@@ -74,14 +74,14 @@ impl LrsStream {
             .open_stream(&client.workload, &claim.agent, started);
         let stream = registered.map_err(|error| Status::resource_exhausted(error.to_string()))?;
         shared.metrics.streams.inc();
+        let rate = report_rate(shared.interval);
         Ok(Self {
             stream,
             node: claim.id(),
             shared,
             client,
             drain,
-            started,
-            received: 0,
+            reports: TokenBucket::with_tokens(REPORT_BURST, rate, started.into_std()),
         })
     }
 
@@ -137,8 +137,8 @@ impl LrsStream {
 
     /// Validates and stores one report.
     fn handle_report(&mut self, request: &LoadStatsRequest) -> Result<(), Status> {
-        self.received = self.received.saturating_add(1);
-        if self.received > max_reports(self.started.elapsed(), self.shared.interval) {
+        let (rate, now) = (report_rate(self.shared.interval), Instant::now().into_std());
+        if self.reports.try_acquire(rate, now).is_err() {
             return Err(Status::resource_exhausted(format!(
                 "load reports arrive more than {MAX_RATE_FACTOR} times as often as the requested interval of {:?}",
                 self.shared.interval
@@ -177,14 +177,13 @@ impl Drop for LrsStream {
     }
 }
 
-/// Returns how many reports are allowed after `elapsed`.
-fn max_reports(elapsed: Duration, interval: Duration) -> u32 {
-    let due = elapsed.as_secs() / interval.as_secs().max(1);
-    REPORT_BURST.saturating_add(
-        u32::try_from(due)
-            .unwrap_or(u32::MAX)
-            .saturating_mul(MAX_RATE_FACTOR),
-    )
+/// Returns the rate limit for reports. Unused tokens accumulate, so delayed reports can catch up.
+fn report_rate(interval: Duration) -> Rate {
+    Rate {
+        burst: u32::MAX,
+        tokens_per_fill: MAX_RATE_FACTOR,
+        interval: Duration::from_secs(interval.as_secs().max(1)),
+    }
 }
 
 #[cfg(test)]
@@ -193,8 +192,17 @@ mod tests {
 
     #[test]
     fn report_rate_limit_allows_a_burst_then_twice_the_interval_rate() {
-        let max_reports =
-            |seconds| max_reports(Duration::from_secs(seconds), Duration::from_secs(10));
+        let (rate, start) = (
+            report_rate(Duration::from_secs(10)),
+            Instant::now().into_std(),
+        );
+        let max_reports = |seconds| {
+            let mut bucket = TokenBucket::with_tokens(REPORT_BURST, rate, start);
+            let now = start + Duration::from_secs(seconds);
+            (0..100)
+                .filter(|_| bucket.try_acquire(rate, now).is_ok())
+                .count()
+        };
         assert_eq!(
             (
                 max_reports(0),
