@@ -13,6 +13,7 @@ mod reader;
 mod resolve;
 
 pub use admission::{InjectionConfig, PullPolicy, WebhookConfig};
+pub(crate) use naming::parse_trust_domain;
 pub use naming::split_ordinal;
 pub use resolve::resolve;
 
@@ -135,15 +136,7 @@ pub struct LogConfig {
     /// A level, or directives such as `info,maille_controller::raft=debug`.
     pub level: String,
     /// Text or JSON.
-    #[serde(serialize_with = "format_name")]
     pub format: LogFormat,
-}
-
-fn format_name<S: serde::Serializer>(format: &LogFormat, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.serialize_str(match format {
-        LogFormat::Text => "text",
-        LogFormat::Json => "json",
-    })
 }
 
 /// A validation error in a configuration file.
@@ -208,14 +201,7 @@ fn lines(errors: &[FieldError]) -> String {
 impl Config {
     /// Reads and validates a configuration file.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        let text = xds_api::yaml::read_file(path).map_err(|source| ConfigError::Read {
-            path: path.to_owned(),
-            source,
-        })?;
-        resolve(&text).map_err(|errors| ConfigError::Invalid {
-            path: path.to_owned(),
-            errors,
-        })
+        reader::load(path, resolve)
     }
 
     /// Whether this controller runs in a pod of the cluster that it watches.

@@ -12,7 +12,8 @@ use xds_api::log_filter::{self, LogFilterError};
 use xds_api::stderr::{self, Stderr};
 
 /// The log output format.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
+#[serde(rename_all = "lowercase")]
 pub enum LogFormat {
     /// Human-readable text.
     Text,

@@ -6,9 +6,9 @@ use std::path::Path;
 
 use serde::Serialize;
 
-use super::naming::validate_host_port;
-use super::reader::{ConfigErrors, FieldReader, Spanned};
-use super::resolve::{overlaps, resolve_with, socket_address, validate_trust_domain};
+use super::naming::{parse_host_port, parse_trust_domain};
+use super::reader::{self, FieldReader};
+use super::resolve::{check_overlaps, read_socket_address};
 use super::{ConfigError, ListenAddresses, ports};
 
 /// The Helm chart's default name of the webhook Service.
@@ -99,22 +99,13 @@ impl InjectionConfig {
     ///
     /// Fails if the file cannot be read, or if either setting is missing or invalid.
     pub fn load(path: &Path) -> Result<(String, Self), ConfigError> {
-        let text = xds_api::yaml::read_file(path).map_err(|source| ConfigError::Read {
-            path: path.to_owned(),
-            source,
-        })?;
-        let read = |mut file: FieldReader, errors: &mut ConfigErrors| {
+        let read = |mut file: FieldReader| {
             let hint = "set it to the mesh's trust domain, as in the controllers' configuration";
-            let trust_domain = file.required("trustDomain", hint, errors);
-            let trust_domain =
-                trust_domain.and_then(|spanned| validate_trust_domain(spanned, errors));
-            let injection = read_injection(&mut file, true, errors);
-            Some((trust_domain?, injection?))
+            let trust_domain = file.required("trustDomain", hint);
+            let trust_domain = trust_domain.and_then(|field| field.parse(parse_trust_domain));
+            trust_domain.zip(read_injection(&mut file, true))
         };
-        resolve_with(&text, read).map_err(|errors| ConfigError::Invalid {
-            path: path.to_owned(),
-            errors,
-        })
+        reader::load(path, |text| reader::read_document(text, read))
     }
 }
 
@@ -122,20 +113,12 @@ pub(super) fn read_webhook(
     file: &mut FieldReader,
     other_ports: &ListenAddresses,
     has_kubernetes: bool,
-    errors: &mut ConfigErrors,
 ) -> Option<WebhookConfig> {
-    let mut fields = file.section("webhook", errors);
-    if fields.is_empty() {
-        return None;
-    }
-    let listen = fields.string("listen", errors);
-    let line = listen.as_ref().map_or(0, |spanned| spanned.line);
-    let listen = socket_address(listen, ports::WEBHOOK, errors);
-    let service = fields.string("service", errors);
-    fields.finish(&["listen", "service"], errors);
+    let mut fields = file.optional_section("webhook")?;
+    let (listen, line) = read_socket_address(&mut fields, "listen", ports::WEBHOOK);
     if !has_kubernetes {
         let text = "requires `kubernetes`, because the Kubernetes API server calls the webhook";
-        errors.add("webhook", line, text);
+        file.reject("webhook", line, text);
     }
     let used = [
         ("xds", other_ports.xds),
@@ -143,122 +126,72 @@ pub(super) fn read_webhook(
         ("admin", other_ports.admin),
         ("health", other_ports.health),
     ];
-    for (name, address) in used {
-        if overlaps(listen, address) {
-            let text =
-                format!("is {listen}, which listen.{name} already uses; give each its own port");
-            errors.add("webhook.listen", line, text);
-        }
-    }
+    check_overlaps(listen, &used, |text| fields.reject("listen", line, text));
+    let service = fields.string("service");
+    fields.finish();
     let service = match service {
         None => DEFAULT_SERVICE.to_owned(),
-        Some(spanned) => validate_service(spanned, errors)?,
+        Some(field) => field.parse(parse_service)?,
     };
     Some(WebhookConfig { listen, service })
 }
 
-fn validate_service(
-    Spanned { field, line, value }: Spanned<String>,
-    errors: &mut ConfigErrors,
-) -> Option<String> {
-    let parts: Vec<&str> = value.split('.').collect();
-    if matches!(parts.as_slice(), [name, namespace, "svc"] if !name.is_empty() && !namespace.is_empty())
-    {
-        return Some(value);
+fn parse_service(text: &str) -> Result<String, String> {
+    match text.split('.').collect::<Vec<_>>()[..] {
+        [name, namespace, "svc"] if !name.is_empty() && !namespace.is_empty() => {
+            Ok(text.to_owned())
+        }
+        _ => Err(format!(
+            "`{text}` is not a Kubernetes Service DNS name; use `{DEFAULT_SERVICE}`"
+        )),
     }
-    let text = format!("`{value}` is not a Kubernetes Service DNS name; use `{DEFAULT_SERVICE}`");
-    errors.add(field, line, text);
-    None
 }
 
 /// Reads the `injection` section. Its absence is an error if `required` is set.
-pub(super) fn read_injection(
-    file: &mut FieldReader,
-    required: bool,
-    errors: &mut ConfigErrors,
-) -> Option<InjectionConfig> {
-    let mut fields = file.section("injection", errors);
-    if fields.is_empty() {
+pub(super) fn read_injection(file: &mut FieldReader, required: bool) -> Option<InjectionConfig> {
+    let Some(mut fields) = file.optional_section("injection") else {
         if required {
             let text =
                 "is missing: configure sidecar injection (proxyImage, initImage, controllers)";
-            errors.add("injection", 0, text);
+            file.reject("injection", 0, text);
         }
         return None;
-    }
-    let proxy_image = fields.required("proxyImage", "set it to the sidecar image", errors);
+    };
+    let proxy_image = fields.required("proxyImage", "set it to the sidecar image");
     let hint = "set it to the image of maille-init, which redirects traffic";
-    let init_image = fields.required("initImage", hint, errors);
-    let envoy_image = fields.string("envoyImage", errors);
-    let policy = fields.string("imagePullPolicy", errors);
-    let controllers = read_controllers(&mut fields, errors);
-    let resolvers = read_resolvers(&mut fields, errors);
-    let native_sidecars = fields.boolean("nativeSidecars", errors);
-    let cni = fields.boolean("cni", errors);
-    let linkerd_compat = fields.boolean("linkerdCompat", errors);
-    let defaults = fields.string_map("defaults", errors);
-    let known = [
-        "proxyImage",
-        "initImage",
-        "envoyImage",
-        "imagePullPolicy",
-        "controllers",
-        "resolvers",
-        "nativeSidecars",
-        "cni",
-        "linkerdCompat",
-        "defaults",
-    ];
-    fields.finish(&known, errors);
-    let image_pull_policy = policy.map_or(Ok(PullPolicy::default()), |spanned| {
-        let parsed = spanned.value.parse();
-        parsed.map_err(|text: String| errors.add(spanned.field, spanned.line, text))
-    });
-    Some(InjectionConfig {
-        proxy_image: proxy_image?.value,
-        init_image: init_image?.value,
-        envoy_image: envoy_image.map(|spanned| spanned.value),
-        image_pull_policy: image_pull_policy.ok()?,
-        controllers,
-        resolvers,
-        native_sidecars: native_sidecars.unwrap_or(true),
-        cni: cni.unwrap_or(false),
-        linkerd_compat: linkerd_compat.unwrap_or(false),
-        defaults,
-    })
+    let init_image = fields.required("initImage", hint);
+    let injection = InjectionConfig {
+        proxy_image: proxy_image.map(|field| field.value).unwrap_or_default(),
+        init_image: init_image.map(|field| field.value).unwrap_or_default(),
+        envoy_image: fields.string("envoyImage").map(|field| field.value),
+        image_pull_policy: fields
+            .parse("imagePullPolicy", str::parse)
+            .unwrap_or_default(),
+        controllers: read_controllers(&mut fields),
+        resolvers: read_resolvers(&mut fields).unwrap_or_default(),
+        native_sidecars: fields.boolean("nativeSidecars").unwrap_or(true),
+        cni: fields.boolean("cni").unwrap_or(false),
+        linkerd_compat: fields.boolean("linkerdCompat").unwrap_or(false),
+        defaults: fields.string_map("defaults"),
+    };
+    fields.finish();
+    Some(injection)
 }
 
-fn read_controllers(fields: &mut FieldReader, errors: &mut ConfigErrors) -> Vec<String> {
-    let Some(Spanned { field, line, value }) = fields.strings("controllers", errors) else {
+fn read_controllers(fields: &mut FieldReader) -> Vec<String> {
+    let Some(list) = fields.strings("controllers") else {
         let text = "is missing: list the `host:port` addresses at which pods reach the controllers";
-        errors.add("injection.controllers", 0, text);
+        fields.reject("controllers", 0, text);
         return Vec::new();
     };
-    if value.is_empty() {
-        errors.add(field.clone(), line, "must list at least one controller");
+    if list.value.is_empty() {
+        list.reject("must list at least one controller");
     }
-    let mut addresses = Vec::new();
-    for (index, value) in value.into_iter().enumerate() {
-        let field = format!("{field}[{index}]");
-        addresses.extend(validate_host_port(Spanned { field, line, value }, errors));
-    }
-    addresses
+    list.parse_each(|text| parse_host_port(text))
 }
 
-fn read_resolvers(fields: &mut FieldReader, errors: &mut ConfigErrors) -> Vec<IpAddr> {
-    let configured = fields.strings("resolvers", errors);
-    let Some(Spanned { field, line, value }) = configured else {
-        return Vec::new();
-    };
-    let mut addresses = Vec::new();
-    for (index, text) in value.iter().enumerate() {
-        match text.parse() {
-            Ok(address) => addresses.push(address),
-            Err(_) => {
-                let text = format!("`{text}` is not an IP address");
-                errors.add(format!("{field}[{index}]"), line, text);
-            }
-        }
-    }
-    addresses
+fn read_resolvers(fields: &mut FieldReader) -> Option<Vec<IpAddr>> {
+    let invalid = |text: &str| format!("`{text}` is not an IP address");
+    let list = fields.strings("resolvers")?;
+    Some(list.parse_each(|text| text.parse().map_err(|_| invalid(text))))
 }

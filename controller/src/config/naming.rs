@@ -3,13 +3,15 @@
 
 use std::net::SocketAddr;
 
-use super::reader::{ConfigErrors, FieldReader, Spanned};
+use super::reader::FieldReader;
 use super::{AdvertiseAddresses, ListenAddresses};
 
 /// Names appear in certificates and on the wire.
 const MAX_NAME_LEN: usize = 63;
 /// RFC 1035, section 2.3.4.
 const MAX_DOMAIN_LEN: usize = 253;
+/// SPIFFE-ID, section 2.1.
+const MAX_TRUST_DOMAIN_LEN: usize = 255;
 /// Maximum number of controllers that bootstrap a cluster.
 const MAX_BOOTSTRAP_EXPECT: u64 = 9;
 /// The naming rule, for error messages.
@@ -34,30 +36,19 @@ pub(super) fn host_name() -> String {
     label.unwrap_or_default().to_owned()
 }
 
-pub(super) fn read_name(
-    file: &mut FieldReader,
-    host: &str,
-    errors: &mut ConfigErrors,
-) -> Option<String> {
-    match file.string("name", errors) {
-        Some(Spanned { value, .. }) if is_valid_name(&value) => Some(value),
-        Some(Spanned { field, line, value }) => {
-            errors.add(
-                field,
-                line,
-                format!("`{value}` is not a valid name: {NAME_RULE}"),
-            );
-            None
-        }
-        None if is_valid_name(host) => Some(host.to_owned()),
+pub(super) fn read_name(file: &mut FieldReader, host: &str) -> Option<String> {
+    match file.string("name") {
+        Some(name) if is_valid_name(&name.value) => return Some(name.value),
+        Some(name) => name.reject(format!("`{}` is not a valid name: {NAME_RULE}", name.value)),
+        None if is_valid_name(host) => return Some(host.to_owned()),
         None => {
             let text = format!(
                 "is missing, and the host name `{host}` is not a valid default: {NAME_RULE}"
             );
-            errors.add("name", 0, text);
-            None
+            file.reject("name", 0, text);
         }
     }
+    None
 }
 
 fn is_valid_name(text: &str) -> bool {
@@ -72,40 +63,35 @@ pub(super) fn read_advertise(
     file: &mut FieldReader,
     name: Option<&str>,
     listen: &ListenAddresses,
-    errors: &mut ConfigErrors,
 ) -> Option<Advertised> {
-    let mut fields = file.section("advertise", errors);
-    let configured = fields.string("domain", errors);
-    let has_domain = configured.is_some();
-    let domain = configured.and_then(|domain| validate_domain(domain, errors));
+    let mut fields = file.section("advertise");
+    let configured = fields.string("domain");
+    let domain = configured
+        .as_ref()
+        .and_then(|field| field.parse(parse_domain));
     let host = domain
         .as_deref()
         .zip(name)
         .map(|(domain, name)| format!("{name}.{domain}"));
-    let mut read_address = |name: &str, listening: SocketAddr| match (
-        fields.string(name, errors),
-        &host,
-    ) {
-        (Some(address), _) => validate_host_port(address, errors),
+    let mut read_address = |name: &str, listening: SocketAddr| match (fields.string(name), &host) {
+        (Some(address), _) => address.parse(parse_host_port),
         (None, Some(host)) if listening.port() != 0 => Some(format!("{host}:{}", listening.port())),
         // The invalid domain or name has already been reported.
-        (None, None) if has_domain => None,
+        (None, None) if configured.is_some() => None,
         (None, _) if listening.ip().is_unspecified() || listening.port() == 0 => {
-            errors.add(
-                format!("advertise.{name}"),
-                0,
-                format!("is missing: listen.{name} is {listening}, which others cannot connect to; set a `host:port`"),
+            let text = format!(
+                "is missing: listen.{name} is {listening}, which others cannot connect to; set a \
+                 `host:port`"
             );
+            fields.reject(name, 0, text);
             None
         }
         (None, _) => Some(listening.to_string()),
     };
-    let (xds, peers, admin) = (
-        read_address("xds", listen.xds),
-        read_address("peers", listen.peers),
-        read_address("admin", listen.admin),
-    );
-    fields.finish(&["domain", "xds", "peers", "admin"], errors);
+    let xds = read_address("xds", listen.xds);
+    let peers = read_address("peers", listen.peers);
+    let admin = read_address("admin", listen.admin);
+    fields.finish();
     let advertise = AdvertiseAddresses {
         xds: xds?,
         peers: peers?,
@@ -114,18 +100,27 @@ pub(super) fn read_advertise(
     Some(Advertised { advertise, domain })
 }
 
-fn validate_domain(
-    Spanned { field, line, value }: Spanned<String>,
-    errors: &mut ConfigErrors,
-) -> Option<String> {
-    if value.len() <= MAX_DOMAIN_LEN && value.split('.').all(is_valid_name) {
-        return Some(value);
+fn parse_domain(text: &str) -> Result<String, String> {
+    if text.len() <= MAX_DOMAIN_LEN && text.split('.').all(is_valid_name) {
+        return Ok(text.to_owned());
     }
-    let text = format!(
-        "`{value}` is not a valid domain; use one without leading or trailing dots, for example `peers.mesh.example.com`"
-    );
-    errors.add(field, line, text);
-    None
+    Err(format!(
+        "`{text}` is not a valid domain; use one without leading or trailing dots, for example \
+         `peers.mesh.example.com`"
+    ))
+}
+
+/// Validates a SPIFFE trust domain.
+pub(crate) fn parse_trust_domain(text: &str) -> Result<String, String> {
+    let is_allowed =
+        |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '.' | '-' | '_');
+    if (1..=MAX_TRUST_DOMAIN_LEN).contains(&text.len()) && text.chars().all(is_allowed) {
+        return Ok(text.to_owned());
+    }
+    Err(format!(
+        "`{text}` is not a valid trust domain: use a–z, 0–9, `.`, `-` and `_`, for example \
+         `mesh.example.com`"
+    ))
 }
 
 /// Splits a StatefulSet-style name into stem and ordinal: `c-2` gives `("c", 2)`.
@@ -151,27 +146,15 @@ pub(super) fn numbered_peers(
     )
 }
 
-pub(super) fn validate_host_port(
-    Spanned { field, line, value }: Spanned<String>,
-    errors: &mut ConfigErrors,
-) -> Option<String> {
-    let is_valid = match value.rsplit_once(':') {
-        Some((host, port)) => {
-            let bracketed = host.starts_with('[') && host.ends_with(']');
-            let host_is_valid = !host.is_empty()
-                && !host.contains([' ', '/'])
-                && (bracketed || !host.contains(':'));
-            host_is_valid && port.parse::<u16>().is_ok_and(|port| port != 0)
-        }
-        None => false,
-    };
-    if is_valid {
-        return Some(value);
+pub(super) fn parse_host_port(text: &str) -> Result<String, String> {
+    let (host, port) = text.rsplit_once(':').unwrap_or_default();
+    let bracketed = host.starts_with('[') && host.ends_with(']');
+    let host_is_valid =
+        !host.is_empty() && !host.contains([' ', '/']) && (bracketed || !host.contains(':'));
+    if host_is_valid && port.parse::<u16>().is_ok_and(|port| port != 0) {
+        return Ok(text.to_owned());
     }
-    errors.add(
-        field,
-        line,
-        format!("`{value}` is not a valid `host:port`; put an IPv6 address in brackets"),
-    );
-    None
+    Err(format!(
+        "`{text}` is not a valid `host:port`; put an IPv6 address in brackets"
+    ))
 }

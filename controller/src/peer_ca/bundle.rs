@@ -7,16 +7,15 @@ use std::str;
 use bytes::Bytes;
 use xds_api::maille::v1::SecretsResponse;
 
-use super::init::{
-    InitError, PEER_CA_LIFETIME, check_unused, validate_trust_domain, validity_for, write,
-};
+use super::init::{InitError, PEER_CA_LIFETIME, check_unused, validity_for, write};
 use super::names;
 use super::secrets::{ClusterSecrets, SecretsError, read, read_secret, read_text};
+use crate::config::parse_trust_domain;
 use crate::pki::{self, P256Key, SubjectNames};
 
 /// Generates the secrets of a new cluster, with the given key-encryption key.
 pub fn new_secrets(trust_domain: &str, kek: &[u8; 32]) -> Result<SecretsResponse, InitError> {
-    validate_trust_domain(trust_domain)?;
+    parse_trust_domain(trust_domain).map_err(InitError::TrustDomain)?;
     let cluster_id = uuid::Uuid::new_v4().to_string();
     let key = P256Key::generate()?;
     let names = SubjectNames {

@@ -35,10 +35,8 @@ pub enum InitError {
     #[error("`{name}` is not a valid administrator name: use a–z, A–Z, 0–9, `.`, `-` and `_`")]
     AdminName { name: String },
     /// The trust domain is not valid in a SPIFFE id.
-    #[error(
-        "`{domain}` is not a valid trust domain: use a–z, 0–9, `.`, `-` and `_`, for example `mesh.example.com`"
-    )]
-    TrustDomain { domain: String },
+    #[error("{0}")]
+    TrustDomain(String),
     /// A key could not be generated.
     #[error(transparent)]
     Key(#[from] KeyError),
@@ -188,17 +186,6 @@ pub(super) fn check_unused(path: &Path) -> Result<(), InitError> {
             source,
         }),
     }
-}
-
-pub(super) fn validate_trust_domain(domain: &str) -> Result<(), InitError> {
-    let is_allowed =
-        |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '.' | '-' | '_');
-    if domain.is_empty() || domain.len() > 255 || !domain.chars().all(is_allowed) {
-        return Err(InitError::TrustDomain {
-            domain: domain.to_owned(),
-        });
-    }
-    Ok(())
 }
 
 fn validate_admin_name(name: &str) -> Result<(), InitError> {
