@@ -1,6 +1,7 @@
 //! TLS for the controller: TLS 1.3 only, hot certificate rotation, and caller identification.
 
 mod accept;
+mod config;
 mod connect;
 mod rotating;
 mod serve;
@@ -11,6 +12,9 @@ use std::sync::Arc;
 use rustls::crypto::CryptoProvider;
 
 pub use accept::{AcceptLimits, Caller, TlsConnection, accept};
+pub(crate) use config::{
+    ALGORITHMS, client_builder, client_verifier, root_store, server_config, signature_methods,
+};
 pub use connect::Connector;
 pub use rotating::RotatingCertificate;
 pub use serve::{DrainHandle, Http2Limits, serve};

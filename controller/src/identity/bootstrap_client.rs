@@ -5,14 +5,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
-};
+use rustls::{CertificateError, Error, RootCertStore};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 use xds_api::join_token::JoinToken;
@@ -27,6 +24,8 @@ use crate::tls::{self, ALPN_H2, Connector};
 const PLACEHOLDER_NAME: &str = "controller.maille";
 /// Longer than a read takes to fail without a leader. On timeout, the next controller is tried.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// A failure to fetch the cluster's secrets.
 #[derive(Debug, thiserror::Error)]
@@ -44,7 +43,7 @@ pub enum TrustBootstrapError {
     Unreachable {
         /// The last controller tried, as `host:port`.
         controller: String,
-        source: Box<dyn std::error::Error + Send + Sync>,
+        source: BoxError,
     },
 }
 
@@ -60,38 +59,23 @@ struct RootHashMismatch;
 pub async fn fetch_secrets(token: &JoinToken) -> Result<SecretsResponse, TrustBootstrapError> {
     let mut last = Err(TrustBootstrapError::NoControllers);
     for controller in &token.controllers {
-        match fetch_from(controller, token).await {
+        let source = match fetch_from(controller, token).await {
             Ok(secrets) => return Ok(secrets),
-            Err(AttemptError::Rejected(status)) => {
-                return Err(TrustBootstrapError::Rejected(status));
-            }
-            Err(AttemptError::Other(source)) => {
-                last = Err(TrustBootstrapError::Unreachable {
-                    controller: controller.clone(),
-                    source,
-                });
-            }
+            Err(error) => error,
+        };
+        // Every controller would reject the token.
+        if let Some(status) = source.downcast_ref::<Status>()
+            && status.code() == Code::Unauthenticated
+        {
+            return Err(TrustBootstrapError::Rejected(status.clone()));
         }
+        let controller = controller.clone();
+        last = Err(TrustBootstrapError::Unreachable { controller, source });
     }
     last
 }
 
-enum AttemptError {
-    /// Not retried: every controller would reject the token.
-    Rejected(Status),
-    Other(Box<dyn std::error::Error + Send + Sync>),
-}
-
-impl From<Status> for AttemptError {
-    fn from(status: Status) -> Self {
-        match status.code() {
-            Code::Unauthenticated => Self::Rejected(status),
-            _ => Self::Other(Box::new(status)),
-        }
-    }
-}
-
-async fn fetch_from(controller: &str, token: &JoinToken) -> Result<SecretsResponse, AttemptError> {
+async fn fetch_from(controller: &str, token: &JoinToken) -> Result<SecretsResponse, BoxError> {
     let unverified = connect(controller, ServerTrust::Unverified)?;
     let bundle = IdentityClient::new(unverified)
         .bundle(BundleRequest {})
@@ -100,13 +84,11 @@ async fn fetch_from(controller: &str, token: &JoinToken) -> Result<SecretsRespon
     let mut roots = RootCertStore::empty();
     for root in bundle.roots {
         if token.roots_sha256.contains(&pki::fingerprint(&root)) {
-            roots
-                .add(CertificateDer::from(root.to_vec()))
-                .map_err(|error| AttemptError::Other(Box::new(error)))?;
+            roots.add(CertificateDer::from(root.to_vec()))?;
         }
     }
     if roots.is_empty() {
-        return Err(AttemptError::Other(Box::new(RootHashMismatch)));
+        return Err(RootHashMismatch.into());
     }
     let identity = controller_identity(&bundle.trust_domain);
     let trusted = connect(controller, ServerTrust::Controller { roots, identity })?;
@@ -119,23 +101,14 @@ async fn fetch_from(controller: &str, token: &JoinToken) -> Result<SecretsRespon
         .into_inner())
 }
 
-fn connect(controller: &str, trust: ServerTrust) -> Result<Channel, AttemptError> {
-    let provider = tls::provider();
-    let verifier = BootstrapVerifier {
-        trust,
-        algorithms: provider.signature_verification_algorithms,
-    };
-    let mut config = ClientConfig::builder_with_provider(provider)
-        .with_protocol_versions(tls::VERSIONS)
-        .expect("aws-lc supports TLS 1.3")
+fn connect(controller: &str, trust: ServerTrust) -> Result<Channel, BoxError> {
+    let mut config = tls::client_builder()
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verifier))
+        .with_custom_certificate_verifier(Arc::new(trust))
         .with_no_client_auth();
     config.alpn_protocols = vec![ALPN_H2.to_vec()];
     let name = ServerName::try_from(PLACEHOLDER_NAME).expect("a constant DNS name");
-    let endpoint = Endpoint::from_shared(format!("http://{controller}"))
-        .map_err(|error| AttemptError::Other(Box::new(error)))?
-        .timeout(REQUEST_TIMEOUT);
+    let endpoint = Endpoint::from_shared(format!("http://{controller}"))?.timeout(REQUEST_TIMEOUT);
     Ok(endpoint.connect_with_connector_lazy(Connector::new(Arc::new(config), name)))
 }
 
@@ -151,13 +124,7 @@ enum ServerTrust {
     },
 }
 
-#[derive(Debug)]
-struct BootstrapVerifier {
-    trust: ServerTrust,
-    algorithms: WebPkiSupportedAlgorithms,
-}
-
-impl ServerCertVerifier for BootstrapVerifier {
+impl ServerCertVerifier for ServerTrust {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
@@ -166,17 +133,12 @@ impl ServerCertVerifier for BootstrapVerifier {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let ServerTrust::Controller { roots, identity } = &self.trust else {
+        let Self::Controller { roots, identity } = self else {
             return Ok(ServerCertVerified::assertion());
         };
         let parsed = ParsedCertificate::try_from(leaf)?;
-        verify_server_cert_signed_by_trust_anchor(
-            &parsed,
-            roots,
-            intermediates,
-            now,
-            self.algorithms.all,
-        )?;
+        let algorithms = tls::ALGORITHMS.all;
+        verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, algorithms)?;
         let info = pki::parse(leaf)
             .map_err(|_| Error::InvalidCertificate(CertificateError::BadEncoding))?;
         match info.uris.as_slice() {
@@ -185,25 +147,5 @@ impl ServerCertVerifier for BootstrapVerifier {
         }
     }
 
-    fn verify_tls12_signature(
-        &self,
-        _message: &[u8],
-        _certificate: &CertificateDer<'_>,
-        _signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        Err(Error::InvalidCertificate(CertificateError::BadSignature))
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
-    }
+    tls::signature_methods!();
 }

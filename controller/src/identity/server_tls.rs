@@ -5,14 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, ServerConfig,
-    SignatureScheme,
-};
+use rustls::{CertificateError, DistinguishedName, Error, ServerConfig};
 
 use crate::tls::{self, ALPN_H2, RotatingCertificate};
 
@@ -34,17 +30,10 @@ impl ServerTls {
     /// Creates the state without a certificate or roots.
     pub fn new() -> Self {
         let certificate = RotatingCertificate::empty();
-        let client_verifier = Arc::new(MeshClientVerifier::new());
-        let mut config = ServerConfig::builder_with_provider(tls::provider())
-            .with_protocol_versions(tls::VERSIONS)
-            .expect("aws-lc supports TLS 1.3")
-            .with_client_cert_verifier(Arc::clone(&client_verifier) as _)
-            .with_cert_resolver(Arc::clone(&certificate) as _);
-        config.alpn_protocols = vec![ALPN_H2.to_vec()];
-        // A resumed session could outlive its certificate or a root rotation.
-        config.send_tls13_tickets = 0;
+        let client_verifier = Arc::new(MeshClientVerifier::default());
+        let config = tls::server_config(client_verifier.clone(), certificate.clone(), ALPN_H2);
         Self {
-            config: Arc::new(config),
+            config,
             certificate,
             client_verifier,
         }
@@ -58,14 +47,8 @@ impl ServerTls {
     /// Returns the admission webhook's config: the same certificate, no client authentication, and
     /// HTTP/1.1, which API servers use.
     pub fn webhook_config(&self) -> Arc<ServerConfig> {
-        let mut config = ServerConfig::builder_with_provider(tls::provider())
-            .with_protocol_versions(tls::VERSIONS)
-            .expect("aws-lc supports TLS 1.3")
-            .with_no_client_auth()
-            .with_cert_resolver(Arc::clone(&self.certificate) as _);
-        config.alpn_protocols = vec![tls::ALPN_HTTP1.to_vec()];
-        config.send_tls13_tickets = 0;
-        Arc::new(config)
+        let clients = WebPkiClientVerifier::no_client_auth();
+        tls::server_config(clients, self.certificate.clone(), tls::ALPN_HTTP1)
     }
 
     /// Returns the server certificate.
@@ -80,17 +63,8 @@ impl ServerTls {
 
     /// Replaces the roots against which clients are verified.
     pub(super) fn set_roots(&self, roots: &[CertificateDer<'static>]) -> Result<(), String> {
-        let mut store = RootCertStore::empty();
-        for root in roots {
-            store.add(root.clone()).map_err(|error| error.to_string())?;
-        }
-        let verifier =
-            WebPkiClientVerifier::builder_with_provider(Arc::new(store), tls::provider())
-                .build()
-                .map_err(|error| error.to_string())?;
-        self.client_verifier
-            .verifier
-            .store(Some(Arc::new(verifier)));
+        let verifier = tls::client_verifier(tls::root_store(roots)?)?;
+        self.client_verifier.0.store(Some(Arc::new(verifier)));
         Ok(())
     }
 
@@ -110,30 +84,8 @@ impl ServerTls {
 }
 
 /// Optional client authentication: a certificate, if presented, must chain to the mesh's roots.
-#[derive(Debug)]
-struct MeshClientVerifier {
-    verifier: ArcSwapOption<Arc<dyn ClientCertVerifier>>,
-    schemes: Vec<SignatureScheme>,
-}
-
-impl MeshClientVerifier {
-    fn new() -> Self {
-        let schemes = tls::provider()
-            .signature_verification_algorithms
-            .supported_schemes();
-        Self {
-            verifier: ArcSwapOption::empty(),
-            schemes,
-        }
-    }
-
-    fn verifier(&self) -> Result<Arc<dyn ClientCertVerifier>, Error> {
-        match self.verifier.load().as_deref() {
-            Some(verifier) => Ok(Arc::clone(verifier)),
-            None => Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)),
-        }
-    }
-}
+#[derive(Debug, Default)]
+struct MeshClientVerifier(ArcSwapOption<Arc<dyn ClientCertVerifier>>);
 
 impl ClientCertVerifier for MeshClientVerifier {
     fn client_auth_mandatory(&self) -> bool {
@@ -150,31 +102,9 @@ impl ClientCertVerifier for MeshClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.verifier()?
-            .verify_client_cert(leaf, intermediates, now)
+        let verifier = self.0.load_full().ok_or(CertificateError::UnknownIssuer)?;
+        verifier.verify_client_cert(leaf, intermediates, now)
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.verifier()?
-            .verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.verifier()?
-            .verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.schemes.clone()
-    }
+    tls::signature_methods!();
 }

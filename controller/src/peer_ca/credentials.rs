@@ -81,7 +81,7 @@ impl PeerTls {
         });
         inner.renew(secrets, now())?;
         Ok(Self {
-            server: Arc::new(inner.server_config(&inner.peers)),
+            server: inner.server_config(&inner.peers),
             client: Arc::new(inner.client_config()),
             inner,
         })
@@ -134,7 +134,7 @@ impl PeerTls {
 /// Returns the admin port's config: the same certificate and roots, accepting any client that
 /// chains to them. Each call is authorized separately.
 pub fn admin_server_config(peer_tls: &PeerTls) -> Arc<ServerConfig> {
-    Arc::new(peer_tls.inner.server_config(&peer_tls.inner.admins))
+    peer_tls.inner.server_config(&peer_tls.inner.admins)
 }
 
 impl Inner {
@@ -171,22 +171,12 @@ impl Inner {
         Ok(())
     }
 
-    fn server_config(&self, verifier: &Arc<PeerVerifier>) -> ServerConfig {
-        let mut config = ServerConfig::builder_with_provider(tls::provider())
-            .with_protocol_versions(tls::VERSIONS)
-            .expect("aws-lc supports TLS 1.3")
-            .with_client_cert_verifier(Arc::clone(verifier) as _)
-            .with_cert_resolver(Arc::clone(&self.certificate) as _);
-        config.alpn_protocols = vec![ALPN_H2.to_vec()];
-        // A resumed session could outlive its certificate or a root rotation.
-        config.send_tls13_tickets = 0;
-        config
+    fn server_config(&self, verifier: &Arc<PeerVerifier>) -> Arc<ServerConfig> {
+        tls::server_config(verifier.clone(), self.certificate.clone(), ALPN_H2)
     }
 
     fn client_config(&self) -> ClientConfig {
-        let mut config = ClientConfig::builder_with_provider(tls::provider())
-            .with_protocol_versions(tls::VERSIONS)
-            .expect("aws-lc supports TLS 1.3")
+        let mut config = tls::client_builder()
             .dangerous()
             .with_custom_certificate_verifier(Arc::clone(&self.peers) as _)
             .with_client_cert_resolver(Arc::clone(&self.certificate) as _);

@@ -5,14 +5,10 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
-    SignatureScheme,
-};
+use rustls::{CertificateError, DistinguishedName, Error};
 
 use crate::pki::CertificateInfo;
 use crate::{pki, tls};
@@ -77,19 +73,11 @@ struct RootVerifiers {
 
 impl RootVerifiers {
     fn new(certificates: &[CertificateDer<'static>]) -> Result<Self, String> {
-        let mut store = RootCertStore::empty();
-        for certificate in certificates {
-            store
-                .add(certificate.clone())
-                .map_err(|error| error.to_string())?;
-        }
-        let store = Arc::new(store);
-        let clients =
-            WebPkiClientVerifier::builder_with_provider(Arc::clone(&store), tls::provider())
-                .build();
+        let store = tls::root_store(certificates)?;
+        let clients = tls::client_verifier(Arc::clone(&store))?;
         let servers = WebPkiServerVerifier::builder_with_provider(store, tls::provider()).build();
         Ok(Self {
-            clients: clients.map_err(|error| error.to_string())?,
+            clients,
             servers: servers.map_err(|error| error.to_string())?,
         })
     }
@@ -137,42 +125,13 @@ impl ClientCertVerifier for PeerVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verified = self
-            .roots
-            .load()
-            .clients
-            .verify_client_cert(leaf, intermediates, now)?;
+        let clients = &self.roots.load().clients;
+        let verified = clients.verify_client_cert(leaf, intermediates, now)?;
         self.check_identity(leaf)?;
         Ok(verified)
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.roots
-            .load()
-            .clients
-            .verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.roots
-            .load()
-            .clients
-            .verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.roots.load().clients.supported_verify_schemes()
-    }
+    tls::signature_methods!();
 }
 
 impl ServerCertVerifier for PeerVerifier {
@@ -184,40 +143,11 @@ impl ServerCertVerifier for PeerVerifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let verified =
-            self.roots
-                .load()
-                .servers
-                .verify_server_cert(leaf, intermediates, name, ocsp, now)?;
+        let servers = &self.roots.load().servers;
+        let verified = servers.verify_server_cert(leaf, intermediates, name, ocsp, now)?;
         self.check_identity(leaf)?;
         Ok(verified)
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.roots
-            .load()
-            .servers
-            .verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.roots
-            .load()
-            .servers
-            .verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.roots.load().servers.supported_verify_schemes()
-    }
+    tls::signature_methods!();
 }
