@@ -11,6 +11,7 @@
 //! <dataDir>/snapshots/       one file per snapshot
 //! ```
 
+mod codec;
 pub mod commit_hint;
 pub mod directory;
 pub mod error;

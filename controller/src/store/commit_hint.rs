@@ -11,9 +11,10 @@ use std::sync::mpsc::{self, SyncSender};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 
-use bytes::{Buf, BufMut};
+use bytes::BufMut;
 
 use super::StoreError;
+use super::codec::{get_position, put_position};
 use super::log::Position;
 
 const FILE_NAME: &str = "committed";
@@ -92,20 +93,13 @@ impl Drop for CommitHint {
 fn encode(position: Position) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(FILE_BYTES);
     bytes.put_u32_le(FORMAT);
-    bytes.put_u64_le(position.term);
-    bytes.put_u64_le(position.leader);
-    bytes.put_u64_le(position.index);
+    put_position(&mut bytes, position);
     bytes.put_u32_le(crc32c::crc32c(&bytes));
     bytes
 }
 
 fn decode(bytes: &[u8]) -> Option<Position> {
-    let mut fields = bytes.get(size_of_val(&FORMAT)..FILE_BYTES)?;
-    let position = Position {
-        term: fields.get_u64_le(),
-        leader: fields.get_u64_le(),
-        index: fields.get_u64_le(),
-    };
+    let position = get_position(&mut bytes.get(size_of_val(&FORMAT)..)?)?;
     // Compares the format and the checksum.
     (encode(position) == bytes).then_some(position)
 }

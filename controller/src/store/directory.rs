@@ -286,13 +286,7 @@ fn parse(path: &Path, text: &str) -> Result<DirectoryIdentity, StoreError> {
     let format: u32 = format
         .parse()
         .map_err(|_| corrupt("its format version is not a number"))?;
-    if format != FORMAT {
-        return Err(StoreError::Format {
-            path: path.to_path_buf(),
-            found: format,
-            supported: FORMAT,
-        });
-    }
+    StoreError::check_format(path, format, FORMAT)?;
     let (mut directory, mut cluster, mut node) = (None, None, None);
     for (key, value) in lines {
         match key {

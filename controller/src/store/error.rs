@@ -90,6 +90,18 @@ impl StoreError {
         }
     }
 
+    /// Fails unless a file has the format that this version supports.
+    pub(super) fn check_format(path: &Path, found: u32, supported: u32) -> Result<(), Self> {
+        if found == supported {
+            return Ok(());
+        }
+        Err(Self::Format {
+            path: path.to_path_buf(),
+            found,
+            supported,
+        })
+    }
+
     /// Adapts the error to a backup file: the advice for a corrupt data directory does not apply.
     #[must_use]
     pub fn for_backup(self) -> Self {

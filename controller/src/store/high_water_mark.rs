@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use bytes::{Buf, BufMut};
 
 use super::StoreError;
+use super::codec::{get_option, get_position, put_option, put_position};
 use super::file_system::{FileSystem, replace_file};
 use super::log::Position;
 
@@ -108,11 +109,7 @@ fn encode(value: HighWaterMark) -> Vec<u8> {
     out.put_slice(MAGIC);
     out.put_u32_le(FORMAT);
     out.put_u64_le(value.sequence);
-    let last = value.last.unwrap_or_default();
-    out.put_u8(u8::from(value.last.is_some()));
-    out.put_u64_le(last.term);
-    out.put_u64_le(last.leader);
-    out.put_u64_le(last.index);
+    put_option(&mut out, value.last, put_position);
     let checksum = crc32c::crc32c(&out);
     out.put_u32_le(checksum);
     out.resize(SLOT_BYTES, 0);
@@ -129,25 +126,12 @@ fn decode(path: &Path, bytes: &[u8]) -> Result<Option<HighWaterMark>, StoreError
     let mut rest = &content[8..];
     let format = rest.get_u32_le();
     // Check the format first, because another format may store its checksum elsewhere.
-    if format != FORMAT {
-        return Err(StoreError::Format {
-            path: path.to_path_buf(),
-            found: format,
-            supported: FORMAT,
-        });
-    }
+    StoreError::check_format(path, format, FORMAT)?;
     if crc32c::crc32c(content) != checksum.get_u32_le() {
         return Ok(None);
     }
-    let sequence = rest.get_u64_le();
-    let present = rest.get_u8() != 0;
-    let last = Position {
-        term: rest.get_u64_le(),
-        leader: rest.get_u64_le(),
-        index: rest.get_u64_le(),
-    };
     Ok(Some(HighWaterMark {
-        sequence,
-        last: present.then_some(last),
+        sequence: rest.get_u64_le(),
+        last: get_option(&mut rest, get_position).flatten(),
     }))
 }

@@ -45,7 +45,7 @@ pub struct Position {
 }
 
 /// This node's latest vote.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Vote {
     /// The election term.
     pub term: u64,

@@ -15,6 +15,7 @@
 use bytes::{Buf, BufMut, Bytes};
 
 use super::{Entry, Position, Vote};
+use crate::store::codec::{get_position, get_vote, put_position, put_vote};
 
 /// The format that this version writes.
 pub(super) const FORMAT: u8 = 1;
@@ -78,11 +79,7 @@ pub(super) fn put_entry(out: &mut Vec<u8>, sequence: u64, synced: u64, entry: &E
 pub(super) fn put_op(out: &mut Vec<u8>, sequence: u64, synced: u64, op: &LogOp) {
     match op {
         LogOp::Entry(entry) => put_entry(out, sequence, synced, entry),
-        LogOp::Vote(vote) => put_record(out, sequence, synced, 2, |out| {
-            out.put_u64_le(vote.term);
-            out.put_u64_le(vote.node);
-            out.put_u8(u8::from(vote.committed));
-        }),
+        LogOp::Vote(vote) => put_record(out, sequence, synced, 2, |out| put_vote(out, *vote)),
         LogOp::Truncate { from } => {
             put_record(out, sequence, synced, 3, |out| out.put_u64_le(*from))
         }
@@ -116,12 +113,6 @@ fn put_record(
     // A record fits in a segment, far below 4 GiB.
     out[start..start + 4].copy_from_slice(&(length as u32).to_le_bytes());
     out[start + 4..start + 8].copy_from_slice(&checksum.to_le_bytes());
-}
-
-fn put_position(out: &mut Vec<u8>, position: Position) {
-    out.put_u64_le(position.term);
-    out.put_u64_le(position.leader);
-    out.put_u64_le(position.index);
 }
 
 /// Parses the record at the start of `bytes`, which extend to the end of the segment.
@@ -162,19 +153,15 @@ fn parse_body(mut body: &[u8]) -> Option<Record> {
     let kind = body.get_u8();
     let op = match (kind, body.len()) {
         (1, n) if n > POSITION_BYTES => LogOp::Entry(Entry {
-            position: get_position(&mut body),
+            position: get_position(&mut body)?,
             kind: body.get_u8(),
             payload: Bytes::copy_from_slice(body),
         }),
-        (2, 17) => LogOp::Vote(Vote {
-            term: body.get_u64_le(),
-            node: body.get_u64_le(),
-            committed: body.get_u8() != 0,
-        }),
+        (2, 17) => LogOp::Vote(get_vote(&mut body)?),
         (3, 8) => LogOp::Truncate {
             from: body.get_u64_le(),
         },
-        (4, POSITION_BYTES) => LogOp::Purge(get_position(&mut body)),
+        (4, POSITION_BYTES) => LogOp::Purge(get_position(&mut body)?),
         _ => return None,
     };
     Some(Record {
@@ -182,14 +169,6 @@ fn parse_body(mut body: &[u8]) -> Option<Record> {
         synced,
         op,
     })
-}
-
-fn get_position(body: &mut &[u8]) -> Position {
-    Position {
-        term: body.get_u64_le(),
-        leader: body.get_u64_le(),
-        index: body.get_u64_le(),
-    }
 }
 
 #[cfg(test)]

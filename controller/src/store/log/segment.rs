@@ -14,6 +14,7 @@ use bytes::{Buf, BufMut};
 use super::record::{self, ParsedRecord};
 use super::{Entry, LogOptions, Position, Vote};
 use crate::store::StoreError;
+use crate::store::codec::{get_option, get_position, get_vote, put_option, put_position, put_vote};
 use crate::store::directory::DirectoryId;
 use crate::store::file_system::{self, FileSystem};
 
@@ -234,17 +235,9 @@ fn encode_header(header: &SegmentHeader) -> Vec<u8> {
     out.put_u64_le(header.number);
     out.put_slice(header.directory.as_bytes());
     out.put_u64_le(header.first_sequence);
-    put_position(&mut out, header.purged);
-    put_position(&mut out, header.last);
-    let vote = header.vote.unwrap_or(Vote {
-        term: 0,
-        node: 0,
-        committed: false,
-    });
-    out.put_u8(u8::from(header.vote.is_some()));
-    out.put_u64_le(vote.term);
-    out.put_u64_le(vote.node);
-    out.put_u8(u8::from(vote.committed));
+    put_option(&mut out, header.purged, put_position);
+    put_option(&mut out, header.last, put_position);
+    put_option(&mut out, header.vote, put_vote);
     let checksum = crc32c::crc32c(&out);
     out.put_u32_le(checksum);
     out
@@ -258,54 +251,21 @@ fn decode_header(path: &Path, bytes: &[u8]) -> Result<SegmentHeader, StoreError>
     let mut rest = &content[8..];
     let format = rest.get_u32_le();
     // Check the format first, because another format may store its checksum elsewhere.
-    if format != FORMAT {
-        return Err(StoreError::Format {
-            path: path.to_path_buf(),
-            found: format,
-            supported: FORMAT,
-        });
-    }
+    StoreError::check_format(path, format, FORMAT)?;
     if crc32c::crc32c(content) != checksum.get_u32_le() {
         return Err(StoreError::corrupt(path, "header checksum mismatch"));
     }
     let number = rest.get_u64_le();
     let mut directory = [0; 16];
     rest.copy_to_slice(&mut directory);
-    let first_sequence = rest.get_u64_le();
-    let purged = get_position(&mut rest);
-    let last = get_position(&mut rest);
-    let present = rest.get_u8() != 0;
-    let vote = Vote {
-        term: rest.get_u64_le(),
-        node: rest.get_u64_le(),
-        committed: rest.get_u8() != 0,
-    };
     Ok(SegmentHeader {
         number,
         directory: DirectoryId::from_bytes(directory),
-        first_sequence,
-        purged,
-        last,
-        vote: present.then_some(vote),
+        first_sequence: rest.get_u64_le(),
+        purged: get_option(&mut rest, get_position).flatten(),
+        last: get_option(&mut rest, get_position).flatten(),
+        vote: get_option(&mut rest, get_vote).flatten(),
     })
-}
-
-fn put_position(out: &mut Vec<u8>, position: Option<Position>) {
-    let value = position.unwrap_or_default();
-    out.put_u8(u8::from(position.is_some()));
-    out.put_u64_le(value.term);
-    out.put_u64_le(value.leader);
-    out.put_u64_le(value.index);
-}
-
-fn get_position(bytes: &mut &[u8]) -> Option<Position> {
-    let present = bytes.get_u8() != 0;
-    let position = Position {
-        term: bytes.get_u64_le(),
-        leader: bytes.get_u64_le(),
-        index: bytes.get_u64_le(),
-    };
-    present.then_some(position)
 }
 
 #[cfg(test)]

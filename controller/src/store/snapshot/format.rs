@@ -5,6 +5,7 @@ use std::path::Path;
 use bytes::{Buf, BufMut, Bytes};
 
 use crate::store::StoreError;
+use crate::store::codec::{get_option, get_position, put_option, put_position};
 use crate::store::log::Position;
 
 /// The format that this version writes.
@@ -34,11 +35,7 @@ pub(super) fn encode(header: &SnapshotHeader) -> Vec<u8> {
     let mut body = Vec::new();
     put_bytes(&mut body, header.cluster.as_bytes());
     body.put_u32_le(header.level);
-    let position = header.position.unwrap_or_default();
-    body.put_u8(u8::from(header.position.is_some()));
-    body.put_u64_le(position.term);
-    body.put_u64_le(position.leader);
-    body.put_u64_le(position.index);
+    put_option(&mut body, header.position, put_position);
     put_bytes(&mut body, &header.membership);
     let mut out = Vec::with_capacity(PREAMBLE_BYTES + body.len() + 4);
     out.put_slice(MAGIC);
@@ -62,13 +59,7 @@ pub(super) fn body_length(
     }
     let mut rest = &preamble[8..];
     let format = rest.get_u32_le();
-    if format != FORMAT {
-        return Err(StoreError::Format {
-            path: path.to_path_buf(),
-            found: format,
-            supported: FORMAT,
-        });
-    }
+    StoreError::check_format(path, format, FORMAT)?;
     match rest.get_u32_le() as usize {
         length if length <= MAX_HEADER_BYTES => Ok(length),
         _ => Err(StoreError::corrupt(
@@ -91,20 +82,11 @@ pub(super) fn decode(
 }
 
 fn decode_body(mut body: &[u8]) -> Option<SnapshotHeader> {
-    let cluster = String::from_utf8(take_bytes(&mut body)?.to_vec()).ok()?;
-    let level = body.try_get_u32_le().ok()?;
-    let present = body.try_get_u8().ok()? != 0;
-    let position = Position {
-        term: body.try_get_u64_le().ok()?,
-        leader: body.try_get_u64_le().ok()?,
-        index: body.try_get_u64_le().ok()?,
-    };
-    let membership = take_bytes(&mut body)?;
     Some(SnapshotHeader {
-        cluster,
-        level,
-        position: present.then_some(position),
-        membership,
+        cluster: String::from_utf8(take_bytes(&mut body)?.to_vec()).ok()?,
+        level: body.try_get_u32_le().ok()?,
+        position: get_option(&mut body, get_position)?,
+        membership: take_bytes(&mut body)?,
     })
 }
 

@@ -1,6 +1,5 @@
 //! Reading and verifying a snapshot file.
 
-use std::fmt;
 use std::fs::File;
 use std::io::{BufReader, Read};
 use std::os::unix::fs::FileExt;
@@ -15,7 +14,7 @@ use super::writer::checksum;
 use crate::store::StoreError;
 
 /// A verified snapshot. The file stays open, so it remains readable after a newer one replaces it.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub struct SnapshotFile {
     path: PathBuf,
     file: Arc<File>,
@@ -32,14 +31,6 @@ pub struct SnapshotInfo {
     pub bytes: u64,
     /// SHA-256 of everything before the digest itself.
     pub sha256: [u8; 32],
-}
-
-impl fmt::Debug for SnapshotFile {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SnapshotFile")
-            .field("path", &self.path)
-            .finish_non_exhaustive()
-    }
 }
 
 /// Verifies a whole snapshot file and returns its summary.

@@ -20,12 +20,14 @@ pub struct SnapshotWriter {
 }
 
 /// A snapshot file being received.
+#[derive(Debug)]
 pub struct SnapshotReceiver {
     file: BufWriter<File>,
     pending: PendingSnapshot,
 }
 
 /// A snapshot file that is not published yet. Deleted on drop.
+#[derive(Debug)]
 pub struct PendingSnapshot {
     path: PathBuf,
     is_published: bool,
@@ -33,24 +35,8 @@ pub struct PendingSnapshot {
 
 impl std::fmt::Debug for SnapshotWriter {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Writer")
+        f.debug_struct("SnapshotWriter")
             .field("path", &self.pending.path)
-            .finish_non_exhaustive()
-    }
-}
-
-impl std::fmt::Debug for SnapshotReceiver {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Receiver")
-            .field("path", &self.pending.path)
-            .finish_non_exhaustive()
-    }
-}
-
-impl std::fmt::Debug for PendingSnapshot {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Unpublished")
-            .field("path", &self.path)
             .finish_non_exhaustive()
     }
 }

@@ -37,13 +37,7 @@ pub(super) fn decode(
     if bytes.len() < HEADER_BYTES {
         return Err(corrupt("is truncated"));
     }
-    if bytes[0] != FORMAT {
-        return Err(StoreError::Format {
-            path: path.to_path_buf(),
-            found: bytes[0].into(),
-            supported: FORMAT.into(),
-        });
-    }
+    StoreError::check_format(path, bytes[0].into(), FORMAT.into())?;
     let (head, value) = bytes.split_at(HEADER_BYTES);
     if head[1..] != checksum(table, key, value).to_le_bytes() {
         return Err(corrupt("has a checksum mismatch"));
