@@ -68,7 +68,7 @@ impl Readiness {
 
 /// Guard that keeps the process unready until it is dropped.
 #[derive(Debug)]
-#[must_use = "dropping it at once says that the process is ready"]
+#[must_use = "dropping the guard marks the process ready"]
 pub struct NotReadyGuard {
     readiness: Readiness,
     id: u64,
@@ -87,7 +87,7 @@ impl Drop for NotReadyGuard {
 /// Serves the health endpoints until the stage stops.
 pub fn serve(stage: &Stage, listener: TcpListener, readiness: Readiness, metrics: Metrics) {
     let accept = accept(stage.clone(), listener, ProbeHandler { readiness, metrics });
-    stage.spawn_critical("health", accept);
+    stage.spawn_until_stopped("health", accept);
 }
 
 #[derive(Debug, Clone)]
@@ -100,17 +100,14 @@ async fn accept(stage: Stage, listener: TcpListener, handler: ProbeHandler) {
     let mut limiter = ConnectionLimiter::new(MAX_CONNECTIONS);
     let stopping = stage.stopping();
     loop {
-        let (socket, from) = tokio::select! {
-            () = stopping.cancelled() => return,
-            accepted = listener.accept() => match accepted {
-                Ok(accepted) => accepted,
-                Err(error) => {
-                    // Most likely out of file descriptors. Sleep to avoid a busy loop.
-                    warn!(failure = %error, "cannot accept a connection on the health port");
-                    tokio::time::sleep(Duration::from_millis(100)).await;
-                    continue;
-                }
-            },
+        let (socket, from) = match listener.accept().await {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                // Most likely out of file descriptors. Sleep to avoid a busy loop.
+                warn!(failure = %error, "cannot accept a connection on the health port");
+                tokio::time::sleep(Duration::from_millis(100)).await;
+                continue;
+            }
         };
         let (handler, cancel) = (handler.clone(), limiter.admit(&stopping));
         stage.spawn("health connection", async move {
@@ -143,15 +140,15 @@ impl ProbeHandler {
         if method != Method::GET && method != Method::HEAD {
             return text_response(
                 StatusCode::METHOD_NOT_ALLOWED,
-                "method not allowed; use GET or HEAD\n".to_owned(),
+                "method not allowed; use GET or HEAD\n",
             );
         }
         match path {
-            "/live" => text_response(StatusCode::OK, "live\n".to_owned()),
+            "/live" => text_response(StatusCode::OK, "live\n"),
             "/ready" => {
                 let reasons = self.readiness.pending_reasons();
                 if reasons.is_empty() {
-                    text_response(StatusCode::OK, "ready\n".to_owned())
+                    text_response(StatusCode::OK, "ready\n")
                 } else {
                     text_response(
                         StatusCode::SERVICE_UNAVAILABLE,
@@ -159,12 +156,10 @@ impl ProbeHandler {
                     )
                 }
             }
-            "/serving" if self.readiness.is_serving() => {
-                text_response(StatusCode::OK, "serving\n".to_owned())
-            }
+            "/serving" if self.readiness.is_serving() => text_response(StatusCode::OK, "serving\n"),
             "/serving" => text_response(
                 StatusCode::SERVICE_UNAVAILABLE,
-                "not serving: the controller has not been ready yet; see /ready\n".to_owned(),
+                "not serving: the controller has not been ready yet; see /ready\n",
             ),
             "/metrics" => match self.metrics.encode() {
                 Ok(body) => {
@@ -184,14 +179,14 @@ impl ProbeHandler {
             },
             _ => text_response(
                 StatusCode::NOT_FOUND,
-                "not found; use /live, /ready, /serving or /metrics\n".to_owned(),
+                "not found; use /live, /ready, /serving or /metrics\n",
             ),
         }
     }
 }
 
-fn text_response(status: StatusCode, body: String) -> Response<Full<Bytes>> {
-    let mut response = Response::new(Full::new(Bytes::from(body)));
+fn text_response(status: StatusCode, body: impl Into<Bytes>) -> Response<Full<Bytes>> {
+    let mut response = Response::new(Full::new(body.into()));
     *response.status_mut() = status;
     response.headers_mut().insert(
         header::CONTENT_TYPE,

@@ -105,6 +105,18 @@ impl Stage {
         self.spawn_critical_on(&Handle::current(), name, task);
     }
 
+    /// Like `spawn_critical`, but drops the task when the stage stops. For a loop that needs no
+    /// cleanup.
+    pub fn spawn_until_stopped(&self, name: &str, task: impl Future<Output = ()> + Send + 'static) {
+        let stopping = self.stopping();
+        self.spawn_critical(name, async move {
+            tokio::select! {
+                () = stopping.cancelled() => {}
+                () = task => {}
+            }
+        });
+    }
+
     /// Like `spawn_critical`, on another runtime.
     pub fn spawn_critical_on(
         &self,
@@ -137,16 +149,6 @@ impl Stage {
 
     /// Spawns a task that may finish, such as one for a connection or a stream.
     pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        self.spawn_on(&Handle::current(), name, task);
-    }
-
-    /// Like `task`, on another runtime.
-    fn spawn_on(
-        &self,
-        runtime: &Handle,
-        name: &'static str,
-        task: impl Future<Output = ()> + Send + 'static,
-    ) {
         let stage = self.name.clone();
         // There are tens of thousands of these tasks, so avoid a watcher task, and avoid a wrapping
         // async block, which would double the future's size.
@@ -155,17 +157,7 @@ impl Stage {
                 error!(stage = &*stage, task = name, "panicked");
             }
         });
-        self.tasks.spawn_on(task, runtime);
-    }
-
-    /// Returns the number of running tasks.
-    pub fn len(&self) -> usize {
-        self.tasks.len()
-    }
-
-    /// Returns whether no tasks are running.
-    pub fn is_empty(&self) -> bool {
-        self.tasks.is_empty()
+        self.tasks.spawn(task);
     }
 
     /// Cancels the stage and waits up to `STAGE_STOP_TIMEOUT` for its tasks.

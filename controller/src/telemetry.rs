@@ -2,7 +2,7 @@
 
 use std::error::Error;
 use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use prometheus_client::registry::Registry;
 use tracing_subscriber::EnvFilter;
@@ -142,25 +142,19 @@ impl Metrics {
 
     /// Runs `register` on the registry, to add a component's metrics.
     pub fn register(&self, register: impl FnOnce(&mut Registry)) {
-        register(
-            &mut self
-                .registry
-                .lock()
-                .expect("no code panics while it holds the registry"),
-        );
+        register(&mut self.registry());
     }
 
     /// Encodes the metrics in the Prometheus text format (OpenMetrics 1.0).
     pub fn encode(&self) -> Result<String, fmt::Error> {
         let mut text = String::new();
-        prometheus_client::encoding::text::encode(
-            &mut text,
-            &self
-                .registry
-                .lock()
-                .expect("no code panics while it holds the registry"),
-        )?;
+        prometheus_client::encoding::text::encode(&mut text, &self.registry())?;
         Ok(text)
+    }
+
+    fn registry(&self) -> MutexGuard<'_, Registry> {
+        let registry = self.registry.lock();
+        registry.expect("no code panics while it holds the registry")
     }
 }
 

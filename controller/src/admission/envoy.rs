@@ -30,7 +30,7 @@ fn socket_path() -> String {
     format!("{DATA_PATH}/agent.sock")
 }
 
-/// Returns the `agent_config` section of the proxy's configuration.
+/// Returns the `agent` section of the proxy's configuration.
 pub(super) fn agent_config() -> Value {
     json!({"kind": "envoy", "socket": socket_path()})
 }

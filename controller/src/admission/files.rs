@@ -58,7 +58,7 @@ pub fn inject_file(
     let documents = parse_documents(text)?;
     let namespaces = namespaces(&documents);
     let mut rejected = Vec::new();
-    let rewritten = rewrite(text, documents, |namespace, pod| {
+    let (output, mut reports) = rewrite(text, documents, |namespace, pod| {
         let context = InjectionContext {
             namespace: namespaces.get(namespace).unwrap_or(&Value::Null),
             is_file: true,
@@ -78,16 +78,11 @@ pub fn inject_file(
             }
         }
     });
-    match rejected.is_empty() {
-        true => Ok(rewritten),
-        false => Err(InjectFileError::Rejected(
-            rewritten
-                .1
-                .into_iter()
-                .filter(|report| rejected.contains(&report.text))
-                .collect(),
-        )),
+    if rejected.is_empty() {
+        return Ok((output, reports));
     }
+    reports.retain(|report| rejected.contains(&report.text));
+    Err(InjectFileError::Rejected(reports))
 }
 
 /// Removes injected sidecars. Fails if the text cannot be parsed.

@@ -137,9 +137,9 @@ impl Injector {
         let opt_in = self.skip_reason(&Value::Null, context);
         let mut problems: Vec<SettingError> = opt_in.err().into_iter().collect();
         let annotations = &namespace["annotations"];
-        let place = "the namespace";
+        let location = "the namespace";
         let mut settings = self.settings.clone();
-        settings.apply_annotations(annotations, place, self.linkerd, &mut problems);
+        settings.apply_annotations(annotations, location, self.linkerd, &mut problems);
         problems
     }
 
@@ -194,11 +194,8 @@ impl Injector {
             settings.proxy.insert("redirection", json!("required"));
         }
         // A pod that runs to completion would never finish with a classic sidecar.
-        let runs_to_completion = pod["spec"]["restartPolicy"]
-            .as_str()
-            .is_some_and(|policy| policy != "Always");
         settings.native_sidecar =
-            self.native_sidecars && (settings.native_sidecar || runs_to_completion);
+            self.native_sidecars && (settings.native_sidecar || runs_to_completion(pod));
         // The kubelet already stops a native sidecar after the other containers.
         if settings.native_sidecar || pre_stop::grace_period(pod) <= 0 {
             settings.wait_before_exit = 0;
@@ -239,10 +236,7 @@ impl Injector {
             let text = "the pod's dnsPolicy bypasses the cluster's DNS servers, so the pod starts only if its own servers can resolve the controllers; list the cluster's DNS servers in `injection.resolvers`";
             warnings.push(text.to_owned());
         }
-        let runs_to_completion = pod["spec"]["restartPolicy"]
-            .as_str()
-            .is_some_and(|policy| policy != "Always");
-        if runs_to_completion && !settings.native_sidecar {
+        if runs_to_completion(pod) && !settings.native_sidecar {
             let text = "the pod will not terminate by itself because native sidecars are disabled in this cluster; run `curl -X POST http://127.0.0.1:4790/drain` as its last command to stop the sidecar";
             warnings.push(text.to_owned());
         }
@@ -324,6 +318,11 @@ fn reorder(pod: &Value) -> InjectOutcome {
     }
 }
 
+fn runs_to_completion(pod: &Value) -> bool {
+    let policy = pod["spec"]["restartPolicy"].as_str();
+    policy.is_some_and(|policy| policy != "Always")
+}
+
 fn with_resources(mut container: Value, resources: &Value) -> Value {
     if !resources.is_null() {
         container["resources"] = resources.clone();
@@ -335,9 +334,10 @@ fn with_resources(mut container: Value, resources: &Value) -> Value {
 /// could verify the redirection itself, but cannot block the pod: the kubelet proceeds once it has
 /// seen it running, even if it has exited since.
 fn select_init_container(settings: &SidecarSettings) -> Value {
-    match settings.use_cni {
-        true => parts::verify_container(settings),
-        false => parts::init_container(settings, settings.native_sidecar && settings.await_proxy),
+    if settings.use_cni {
+        parts::verify_container(settings)
+    } else {
+        parts::init_container(settings, settings.native_sidecar && settings.await_proxy)
     }
 }
 
@@ -352,9 +352,10 @@ fn insert_native(
     // The redirecting container follows the sidecar, which gets ready while the kubelet is still
     // noticing that container's exit. The verifying container listens on the sidecar's port, so it
     // must exit first.
-    let first = match settings.use_cni {
-        true => [init, proxy],
-        false => [proxy, init],
+    let first = if settings.use_cni {
+        [init, proxy]
+    } else {
+        [proxy, init]
     };
     for (index, container) in first.into_iter().chain(envoy).enumerate() {
         pod.insert(&["spec", "initContainers"], index, container);
@@ -371,9 +372,10 @@ fn insert_classic(
 ) {
     // The redirecting container goes last, because no sidecar would serve the other init containers
     // yet. The verifying container goes first.
-    let index = match settings.use_cni {
-        true => 0,
-        false => count(&pod.value()["spec"], "initContainers"),
+    let index = if settings.use_cni {
+        0
+    } else {
+        count(&pod.value()["spec"], "initContainers")
     };
     pod.insert(&["spec", "initContainers"], index, init);
     let first = pod.value()["spec"]["containers"][0]["name"].clone();

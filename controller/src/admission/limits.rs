@@ -52,14 +52,11 @@ impl RequestLimiter {
         B::Error: Into<Box<dyn Error + Send + Sync>>,
     {
         let size = body.size_hint().upper();
-        let _large_permit = match size.is_some_and(|size| size <= SMALL_BODY_BYTES) {
-            true => None,
-            false => Some(
-                self.large
-                    .acquire()
-                    .await
-                    .expect("the semaphore is never closed"),
-            ),
+        let _large_permit = if size.is_some_and(|size| size <= SMALL_BODY_BYTES) {
+            None
+        } else {
+            let permit = self.large.acquire().await;
+            Some(permit.expect("the semaphore is never closed"))
         };
         let body = Limited::new(body, MAX_BODY_BYTES).collect();
         let body = tokio::time::timeout(BODY_TIMEOUT, body).await;

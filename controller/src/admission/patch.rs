@@ -36,9 +36,10 @@ impl PatchBuilder {
     pub(super) fn set(&mut self, path: &[&str], value: Value) {
         let exists = self.get(path).is_some();
         let path = PointerBuf::from_tokens(path.iter().copied());
-        self.apply(match exists {
-            true => PatchOperation::Replace(ReplaceOperation { path, value }),
-            false => PatchOperation::Add(AddOperation { path, value }),
+        self.apply(if exists {
+            PatchOperation::Replace(ReplaceOperation { path, value })
+        } else {
+            PatchOperation::Add(AddOperation { path, value })
         });
     }
 

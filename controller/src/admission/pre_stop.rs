@@ -43,9 +43,10 @@ pub(super) fn add(
         settings.wait_before_exit = seconds;
     }
     let sidecar = settings.wait_before_exit;
-    let longest = match has_sleep {
-        false => sidecar,
-        true => seconds.max(sidecar),
+    let longest = if has_sleep {
+        seconds.max(sidecar)
+    } else {
+        sidecar
     };
     if longest > 0 {
         let extended = json!(grace.saturating_add(i64::from(longest)));

@@ -186,9 +186,10 @@ fn parse_action(
 
 fn http_action(handler: &Value, port: u16) -> Option<Value> {
     let path = handler["path"].as_str().unwrap_or("/");
-    let path = match path.starts_with('/') {
-        true => path.to_owned(),
-        false => format!("/{path}"),
+    let path = if path.starts_with('/') {
+        path.to_owned()
+    } else {
+        format!("/{path}")
     };
     path.parse::<PathAndQuery>().ok()?;
     let mut action = json!({"port": port, "path": path});

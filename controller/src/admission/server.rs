@@ -210,9 +210,10 @@ impl AdmissionServer {
             }
         };
         let ValidationResult { errors, warnings } = validation;
-        match errors.is_empty() {
-            true => review.allow().warn(warnings),
-            false => review.deny(errors.join("; ")).warn(warnings),
+        if errors.is_empty() {
+            review.allow().warn(warnings)
+        } else {
+            review.deny(errors.join("; ")).warn(warnings)
         }
     }
 

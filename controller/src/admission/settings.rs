@@ -125,9 +125,10 @@ impl SidecarSettings {
                 });
             }
         }
-        match problems.is_empty() {
-            true => Ok(settings),
-            false => Err(problems),
+        if problems.is_empty() {
+            Ok(settings)
+        } else {
+            Err(problems)
         }
     }
 

@@ -10,9 +10,10 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::issue::IssueError;
+use super::tokens::TokenError;
 use crate::consensus::{Consensus, ConsensusError};
 use crate::model::command::{Issue, IssueCertificate};
-use crate::model::{ApplyResult, Command, IssuanceRecord, Proposal, Rejection, RejectionCode};
+use crate::model::{ApplyResult, Command, IssuanceRecord, Proposal, RejectionCode};
 use crate::supervise::Stage;
 
 /// Enough for a whole mesh that starts at once. Further callers get a retryable error.
@@ -47,7 +48,7 @@ impl IssuanceWriter {
             sequence: 0,
         };
         let stopping = stage.stopping();
-        stage.spawn_critical("issuance ledger", async move {
+        stage.spawn_critical("issuance log", async move {
             let mut batch = Vec::new();
             loop {
                 let received = tokio::select! {
@@ -95,43 +96,21 @@ struct BatchProposer {
 
 impl BatchProposer {
     async fn record(&mut self, batch: Vec<PendingRecord>) {
-        let certificates = batch
-            .iter()
-            .map(|pending| pending.certificate.clone())
-            .collect();
-        match self.propose(certificates).await {
-            Ok(applied) => match applied.into_result() {
-                Ok(_) => batch
-                    .into_iter()
-                    .for_each(|pending| respond(pending, Ok(()))),
-                Err(rejection) => self.record_each(batch, rejection).await,
-            },
-            Err(error) => {
-                batch
-                    .into_iter()
-                    .for_each(|pending| respond(pending, Err(error.clone().into())));
-            }
-        }
-    }
-
-    /// Proposes each record of a rejected batch separately, because one bad token rejects the whole
-    /// batch.
-    async fn record_each(&mut self, batch: Vec<PendingRecord>, rejection: Rejection) {
-        if batch.len() == 1 {
-            batch
-                .into_iter()
-                .for_each(|pending| respond(pending, Err(to_issue_error(&rejection))));
-            return;
-        }
+        let certificates = batch.iter().map(|pending| pending.certificate.clone());
+        let applied = self.propose(certificates.collect()).await;
+        // One bad token rejects the whole batch, so each record is then proposed separately.
+        let is_rejected = applied
+            .clone()
+            .is_ok_and(|applied| applied.into_result().is_err());
+        let retries_each = is_rejected && batch.len() > 1;
         for pending in batch {
-            let result = match self.propose(vec![pending.certificate.clone()]).await {
-                Ok(applied) => applied
-                    .into_result()
-                    .map(drop)
-                    .map_err(|rejection| to_issue_error(&rejection)),
-                Err(error) => Err(error.into()),
+            let applied = if retries_each {
+                self.propose(vec![pending.certificate]).await
+            } else {
+                applied.clone()
             };
-            respond(pending, result);
+            // If the caller has stopped waiting, the record remains in the log.
+            pending.reply.send(to_result(applied)).ok();
         }
     }
 
@@ -163,20 +142,16 @@ impl BatchProposer {
     }
 }
 
-/// Sends the result. If the caller has stopped waiting, the record remains in the log.
-fn respond(pending: PendingRecord, result: Result<(), IssueError>) {
-    pending.reply.send(result).ok();
-}
-
-fn to_issue_error(rejection: &Rejection) -> IssueError {
-    match rejection.code() {
+fn to_result(applied: Result<ApplyResult, ConsensusError>) -> Result<(), IssueError> {
+    let Err(rejection) = applied?.into_result() else {
+        return Ok(());
+    };
+    Err(match rejection.code() {
         RejectionCode::TokenUsed | RejectionCode::TokenExpired | RejectionCode::NotFound => {
-            IssueError::Token(super::tokens::TokenError::Request(
-                rejection.message.clone(),
-            ))
+            TokenError::Request(rejection.message).into()
         }
-        RejectionCode::Revoked => IssueError::Revoked(rejection.message.clone()),
-        RejectionCode::Conflict => IssueError::NotIssuing(rejection.message.clone()),
-        _ => IssueError::Rejected(rejection.message.clone()),
-    }
+        RejectionCode::Revoked => IssueError::Revoked(rejection.message),
+        RejectionCode::Conflict => IssueError::NotIssuing(rejection.message),
+        _ => IssueError::Rejected(rejection.message),
+    })
 }

@@ -104,11 +104,9 @@ pub(super) fn import_or_generate(
     extra_dns: &[String],
 ) -> Result<UnsealedRoot, RootError> {
     let Some(files) = files else {
-        let (certificate, key) = generate(trust_domain)?;
-        return Ok(UnsealedRoot { certificate, key });
+        return generate(trust_domain);
     };
-    let (certificate, key) = import(files)?;
-    let root = UnsealedRoot { certificate, key };
+    let root = import(files)?;
     trial::verify(&root, trust_domain, extra_dns).map_err(|error| RootError::Unusable {
         path: files.certificate.clone(),
         reason: error.to_string(),
@@ -116,7 +114,7 @@ pub(super) fn import_or_generate(
     Ok(root)
 }
 
-fn generate(trust_domain: &str) -> Result<(CertificateDer<'static>, P256Key), RootError> {
+fn generate(trust_domain: &str) -> Result<UnsealedRoot, RootError> {
     let key = P256Key::generate()?;
     // Give each root a unique name, because some clients look up issuers by name.
     let suffix = hex::encode(&pki::fingerprint(key.spki())[..4]);
@@ -125,14 +123,12 @@ fn generate(trust_domain: &str) -> Result<(CertificateDer<'static>, P256Key), Ro
         uris: vec![format!("spiffe://{trust_domain}")],
         ..SubjectNames::default()
     };
-    let validity = Validity {
-        not_before: now() - pki::BACKDATE_SECS,
-        not_after: now() + ROOT_LIFETIME,
-    };
-    Ok((pki::self_signed(&names, validity, &key)?, key))
+    let validity = Validity::starting_at(now(), ROOT_LIFETIME);
+    let certificate = pki::self_signed(&names, validity, &key)?;
+    Ok(UnsealedRoot { certificate, key })
 }
 
-fn import(files: &RootFiles) -> Result<(CertificateDer<'static>, P256Key), RootError> {
+fn import(files: &RootFiles) -> Result<UnsealedRoot, RootError> {
     let read = |path: &PathBuf| {
         std::fs::read(path).map_err(|source| RootError::Read {
             path: path.clone(),
@@ -167,7 +163,7 @@ fn import(files: &RootFiles) -> Result<(CertificateDer<'static>, P256Key), RootE
             "it expires within three days".to_owned(),
         ));
     }
-    Ok((certificate, key))
+    Ok(UnsealedRoot { certificate, key })
 }
 
 /// Checks that the key-encryption key can unseal the root key, if there is a root.

@@ -7,7 +7,7 @@
 
 use aws_lc_rs::aead::{AES_256_GCM_SIV, Aad, LessSafeKey, Nonce, UnboundKey};
 use aws_lc_rs::hkdf::{HKDF_SHA256, KeyType, Salt};
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, BytesMut};
 use zeroize::Zeroizing;
 
 use crate::model::{SealedSecret, State};
@@ -84,29 +84,19 @@ impl Keyring {
             id: key_id("data-key", &bytes),
             bytes,
         };
-        let blob = encrypt(
+        let wrapped = encrypt(
             self.kek.bytes(),
             cluster_id,
             DATA_KEY,
             &self.id,
-            key.bytes.as_slice(),
+            &*key.bytes,
         )?;
-        Ok((
-            key,
-            SealedSecret {
-                name: DATA_KEY.to_owned(),
-                sealed_by: self.id.clone(),
-                blob,
-            },
-        ))
+        Ok((key, wrapped))
     }
 
     /// Unwraps the cluster's data key.
     pub(super) fn data_key(&self, state: &State) -> Result<DataKey, SealError> {
-        let sealed = state
-            .sealed()
-            .get(DATA_KEY)
-            .ok_or_else(|| SealError::Missing(DATA_KEY.to_owned()))?;
+        let sealed = find(state, DATA_KEY)?;
         if sealed.sealed_by != self.id {
             return Err(SealError::KekMismatch {
                 theirs: sealed.sealed_by.clone(),
@@ -140,12 +130,7 @@ impl DataKey {
         name: &str,
         plaintext: &[u8],
     ) -> Result<SealedSecret, SealError> {
-        let blob = encrypt(&self.bytes, cluster_id, name, &self.id, plaintext)?;
-        Ok(SealedSecret {
-            name: name.to_owned(),
-            sealed_by: self.id.clone(),
-            blob,
-        })
+        encrypt(&self.bytes, cluster_id, name, &self.id, plaintext)
     }
 
     /// Decrypts the named secret of the state.
@@ -154,15 +139,17 @@ impl DataKey {
         state: &State,
         name: &str,
     ) -> Result<Zeroizing<Vec<u8>>, SealError> {
-        let sealed = state
-            .sealed()
-            .get(name)
-            .ok_or_else(|| SealError::Missing(name.to_owned()))?;
+        let sealed = find(state, name)?;
         if sealed.sealed_by != self.id {
             return Err(SealError::Decrypt(name.to_owned()));
         }
         decrypt(&self.bytes, sealed)
     }
+}
+
+fn find<'a>(state: &'a State, name: &str) -> Result<&'a SealedSecret, SealError> {
+    let sealed = state.sealed().get(name);
+    Ok(sealed.ok_or_else(|| SealError::Missing(name.to_owned()))?)
 }
 
 /// Derives a key's public id with a one-way function.
@@ -208,7 +195,7 @@ fn encrypt(
     name: &str,
     sealed_by: &str,
     plaintext: &[u8],
-) -> Result<Bytes, SealError> {
+) -> Result<SealedSecret, SealError> {
     let failed = || SealError::Encrypt(name.to_owned());
     let scope = *uuid::Uuid::parse_str(cluster_id)
         .map_err(|_| failed())?
@@ -231,7 +218,11 @@ fn encrypt(
     blob.put_slice(&scope);
     blob.put_slice(&nonce);
     blob.put_slice(&sealed);
-    Ok(blob.freeze())
+    Ok(SealedSecret {
+        name: name.to_owned(),
+        sealed_by: sealed_by.to_owned(),
+        blob: blob.freeze(),
+    })
 }
 
 fn decrypt(key: &[u8; KEY_LEN], sealed: &SealedSecret) -> Result<Zeroizing<Vec<u8>>, SealError> {
@@ -261,6 +252,8 @@ fn decrypt(key: &[u8; KEY_LEN], sealed: &SealedSecret) -> Result<Zeroizing<Vec<u
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use bytes::Bytes;
+
     use super::*;
 
     const CLUSTER: &str = "0c6a3a3e-6b0c-4b8f-9a54-000000000001";
@@ -273,7 +266,9 @@ mod tests {
             sealed_by: sealed_by.to_owned(),
             blob,
         };
-        let blob = encrypt(&key, CLUSTER, "root/1", "data-key/1", b"the secret").unwrap();
+        let blob = encrypt(&key, CLUSTER, "root/1", "data-key/1", b"the secret")
+            .unwrap()
+            .blob;
         let opened = decrypt(&key, &sealed(blob.clone(), "root/1", "data-key/1")).unwrap();
         assert_eq!(b"the secret", opened.as_slice());
 

@@ -65,10 +65,7 @@ fn issue_chain(
     trust_domain: &str,
     names: &SubjectNames,
 ) -> Result<(CertificateDer<'static>, CertificateDer<'static>), TrialError> {
-    let validity = Validity {
-        not_before: now() - pki::BACKDATE_SECS,
-        not_after: now() + pki::BACKDATE_SECS,
-    };
+    let validity = Validity::starting_at(now(), pki::BACKDATE_SECS);
     let (issuer_key, leaf_key) = (P256Key::generate()?, P256Key::generate()?);
     let issuer = pki::issue(
         &issuer_names("trial", trust_domain),

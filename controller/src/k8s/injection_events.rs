@@ -49,14 +49,8 @@ impl EventPublisher {
     /// Starts the task, which runs until the stage stops.
     pub(crate) fn start(stage: &Stage, client: Client, dropped: Counter) -> Self {
         let (queue, receiver) = mpsc::channel(QUEUE_CAPACITY);
-        let stopping = stage.stopping();
         let publishing = publish_loop(client, receiver, dropped.clone());
-        stage.spawn_critical("injection events", async move {
-            tokio::select! {
-                () = stopping.cancelled() => {}
-                () = publishing => {}
-            }
-        });
+        stage.spawn_until_stopped("injection events", publishing);
         Self { queue, dropped }
     }
 
@@ -86,15 +80,12 @@ impl EventPublisher {
             namespace: Some(namespace.to_owned()),
             ..ObjectReference::default()
         };
-        if self
-            .queue
-            .try_send(InjectionEvent {
-                owner,
-                outcome,
-                text,
-            })
-            .is_err()
-        {
+        let event = InjectionEvent {
+            owner,
+            outcome,
+            text,
+        };
+        if self.queue.try_send(event).is_err() {
             self.dropped.inc();
         }
     }
@@ -111,12 +102,8 @@ async fn publish_loop(
     };
     let recorder = Recorder::new(client, reporter);
     let mut recent: BTreeMap<(String, InjectionEventKind), Instant> = BTreeMap::new();
-    while let Some(InjectionEvent {
-        owner,
-        outcome,
-        text,
-    }) = receiver.recv().await
-    {
+    while let Some(pending) = receiver.recv().await {
+        let (owner, outcome) = (pending.owner, pending.outcome);
         let key = (owner.uid.clone().unwrap_or_default(), outcome);
         if recent.get(&key).is_some_and(is_recent) {
             continue;
@@ -132,7 +119,7 @@ async fn publish_loop(
         let event = Event {
             type_,
             reason: reason.to_owned(),
-            note: Some(text),
+            note: Some(pending.text),
             action: "Inject".to_owned(),
             secondary: None,
         };

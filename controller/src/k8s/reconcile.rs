@@ -24,7 +24,6 @@ use kube::runtime::watcher;
 use kube::{Client, ResourceExt};
 use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
-use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::config::InjectionConfig;
@@ -104,10 +103,7 @@ pub fn start_reconcilers(
     ];
     let cni_repair = waiting.map(|waiting| pod_repair(client, waiting));
     for reconciler in reconcilers.into_iter().chain(cni_repair) {
-        stage.spawn_critical(
-            reconciler.name,
-            reconciler.run(consensus.leader_watch(), stage.stopping()),
-        );
+        stage.spawn_until_stopped(reconciler.name, reconciler.run(consensus.leader_watch()));
     }
 }
 
@@ -200,34 +196,28 @@ impl Reconciler {
         }
     }
 
-    async fn run(mut self, mut is_leader: watch::Receiver<bool>, stopping: CancellationToken) {
-        let work = async {
-            let mut is_failing = false;
-            while is_leader.wait_for(|is_leader| *is_leader).await.is_ok() {
-                let delay = match (self.reconcile)().await {
-                    Ok(()) => {
-                        if std::mem::take(&mut is_failing) {
-                            info!(what = self.name, "reconciliation recovered");
-                        }
-                        RESYNC_INTERVAL
+    async fn run(mut self, mut is_leader: watch::Receiver<bool>) {
+        let mut is_failing = false;
+        while is_leader.wait_for(|is_leader| *is_leader).await.is_ok() {
+            let delay = match (self.reconcile)().await {
+                Ok(()) => {
+                    if std::mem::take(&mut is_failing) {
+                        info!(what = self.name, "reconciliation recovered");
                     }
-                    Err(error) => {
-                        if !std::mem::replace(&mut is_failing, true) {
-                            let error = error_chain(&error);
-                            warn!(what = self.name, %error, "cannot reconcile with Kubernetes; retrying");
-                        }
-                        RETRY_INTERVAL
-                    }
-                };
-                tokio::select! {
-                    () = tokio::time::sleep(delay) => {}
-                    Some(()) = self.triggers.next() => tokio::time::sleep(DEBOUNCE).await,
+                    RESYNC_INTERVAL
                 }
+                Err(error) => {
+                    if !std::mem::replace(&mut is_failing, true) {
+                        let error = error_chain(&error);
+                        warn!(what = self.name, %error, "cannot reconcile with Kubernetes; retrying");
+                    }
+                    RETRY_INTERVAL
+                }
+            };
+            tokio::select! {
+                () = tokio::time::sleep(delay) => {}
+                Some(()) = self.triggers.next() => tokio::time::sleep(DEBOUNCE).await,
             }
-        };
-        tokio::select! {
-            () = stopping.cancelled() => {}
-            () = work => {}
         }
     }
 }

@@ -12,9 +12,9 @@ use serde_json::{Value, json};
 use xds_api::maille::v1::Proxy;
 
 use crate::capabilities::Audience;
-use crate::k8s::sync::resource_index::{ParseOutcome, ResourceEntry, managed_elsewhere};
+use crate::k8s::sync::resource_index::{ParseOutcome, ResourceEntry, managed_elsewhere, messages};
 use crate::k8s::translate::routes::{self, CONTROLLER_NAME};
-use crate::manifest::ManifestProblem;
+use crate::model::references::conditions::RouteCondition as Condition;
 use crate::model::references::{self, conditions};
 use crate::model::{AnyObject, Kind, ManagedBy, ObjectKey, State};
 
@@ -38,36 +38,6 @@ pub(super) struct StatusContext<'a> {
     pub(super) clients: Option<&'a [Proxy]>,
     /// The kinds of client in the mesh that may not support a feature.
     pub(super) audience: Audience<'a>,
-}
-
-/// A condition before it is merged with the existing status.
-struct DesiredCondition {
-    kind: &'static str,
-    is_true: bool,
-    reason: &'static str,
-    message: String,
-}
-
-impl DesiredCondition {
-    fn failed(kind: &'static str, reason: &'static str, message: String) -> Self {
-        Self {
-            kind,
-            is_true: false,
-            reason,
-            message,
-        }
-    }
-}
-
-impl From<conditions::RouteCondition> for DesiredCondition {
-    fn from(item: conditions::RouteCondition) -> Self {
-        Self {
-            kind: item.kind,
-            is_true: item.is_true,
-            reason: item.reason,
-            message: item.message,
-        }
-    }
 }
 
 /// Returns an object's desired `status`, or `None` if it is up to date or not known yet.
@@ -109,23 +79,16 @@ fn route_status(
     context: &StatusContext<'_>,
 ) -> Option<Value> {
     let parents: Vec<&Value> = routes::service_parents(&entry.data["spec"]).collect();
-    let by_parent: Vec<Vec<DesiredCondition>> = match object_status(key, entry, context.state)? {
+    let by_parent: Vec<Vec<Condition>> = match object_status(key, entry, context.state)? {
         ObjectStatus::Committed => {
             let all = conditions::route_conditions(context.state.mesh(), key).into_iter();
             let partial = partial_support(key, context);
-            all.map(|item| item.into_iter().chain(partial.clone()))
-                .map(|item| item.map(DesiredCondition::from).collect())
+            all.map(|item| item.into_iter().chain(partial.clone()).collect())
                 .collect()
         }
         ObjectStatus::Rejected(reason, message) => {
-            let accepted = || {
-                vec![DesiredCondition::failed(
-                    "Accepted",
-                    reason,
-                    message.clone(),
-                )]
-            };
-            parents.iter().map(|_| accepted()).collect()
+            let rejected = Condition::failed("Accepted", reason, message);
+            vec![vec![rejected]; parents.len()]
         }
     };
     let (ours, others) = routes::partition_parent_statuses(&entry.data);
@@ -165,7 +128,7 @@ fn resource_status(
     match object_status(key, entry, context.state)? {
         ObjectStatus::Committed => {
             conditions.push(accepted_condition(key, context.state));
-            conditions.extend(partial_support(key, context).map(DesiredCondition::from));
+            conditions.extend(partial_support(key, context));
             let changed_at = context.state.mesh().stored(key)?.changed_at;
             // Keep `Live` once set: clients may be queried for other objects, and one is always
             // just starting.
@@ -179,7 +142,7 @@ fn resource_status(
             }
         }
         ObjectStatus::Rejected(reason, message) => {
-            conditions.push(DesiredCondition::failed("Accepted", reason, message));
+            conditions.push(Condition::failed("Accepted", reason, message));
         }
     }
     let before = &entry.data["status"]["conditions"];
@@ -190,51 +153,39 @@ fn resource_status(
 }
 
 /// Returns the `Accepted` condition of a committed object, from its references to other objects.
-fn accepted_condition(key: &ObjectKey, state: &State) -> DesiredCondition {
+fn accepted_condition(key: &ObjectKey, state: &State) -> Condition {
     let mesh = state.mesh();
     let problems = references::check(mesh, mesh, std::slice::from_ref(key));
     let messages = problems.iter();
     let messages = messages.map(|problem| format!("{}: {}", problem.path, problem.message));
-    match problems.is_empty() {
-        true => DesiredCondition {
-            kind: "Accepted",
-            is_true: true,
-            reason: "Accepted",
-            message: String::new(),
-        },
-        false => {
-            let message = messages.collect::<Vec<_>>().join("; ");
-            DesiredCondition::failed("Accepted", "Unfitting", message)
-        }
+    if problems.is_empty() {
+        return Condition::ok("Accepted");
     }
+    Condition::failed(
+        "Accepted",
+        "Unfitting",
+        messages.collect::<Vec<_>>().join("; "),
+    )
 }
 
 /// Returns the `PartiallyKept` condition if some clients in the mesh do not fully support the
 /// object.
-fn partial_support(
-    key: &ObjectKey,
-    context: &StatusContext<'_>,
-) -> Option<conditions::RouteCondition> {
+fn partial_support(key: &ObjectKey, context: &StatusContext<'_>) -> Option<Condition> {
     let stored = context.state.mesh().stored(key)?;
     let object = AnyObject::from_json(key.kind(), stored.json).ok()?;
     context.audience.condition(&object)
 }
 
-fn live(is_live: bool) -> DesiredCondition {
-    match is_live {
-        true => DesiredCondition {
-            kind: "Live",
-            is_true: true,
+fn live(is_live: bool) -> Condition {
+    if is_live {
+        return Condition {
             reason: "Acknowledged",
-            message: String::new(),
-        },
-        false => DesiredCondition::failed(
-            "Live",
-            "Behind",
-            "some proxies have not acknowledged this change; run `maille proxies` to see which"
-                .to_owned(),
-        ),
+            ..Condition::ok("Live")
+        };
     }
+    let message =
+        "some proxies have not acknowledged this change; run `maille proxies` to see which";
+    Condition::failed("Live", "Behind", message.to_owned())
 }
 
 /// Whether an object was committed.
@@ -252,9 +203,10 @@ fn object_status(key: &ObjectKey, entry: &ResourceEntry, state: &State) -> Optio
         return Some(ObjectStatus::Rejected("WrittenElsewhere", message));
     }
     let rejected = |reason, message: String| {
-        let suffix = match state.observed().contains_key(key) {
-            true => "; the last accepted version remains in effect",
-            false => "",
+        let suffix = if state.observed().contains_key(key) {
+            "; the last accepted version remains in effect"
+        } else {
+            ""
         };
         Some(ObjectStatus::Rejected(reason, format!("{message}{suffix}")))
     };
@@ -276,19 +228,15 @@ fn object_status(key: &ObjectKey, entry: &ResourceEntry, state: &State) -> Optio
                 "spec.vipRange: the range has too few free addresses for all services; widen it";
             rejected("AddressesExhausted", message.to_owned())
         }
-        ParseOutcome::Rejected(problems) => rejected("UnsupportedValue", join_problems(problems)),
+        ParseOutcome::Rejected(problems) => {
+            rejected("UnsupportedValue", messages(problems).join("; "))
+        }
     }
-}
-
-fn join_problems(problems: &[ManifestProblem]) -> String {
-    let messages = problems.iter();
-    let messages = messages.map(|problem| format!("{}: {}", problem.path, problem.message));
-    messages.collect::<Vec<_>>().join("; ")
 }
 
 /// Converts conditions to the API's format. An unchanged one keeps its `lastTransitionTime`.
 fn to_json(
-    conditions: Vec<DesiredCondition>,
+    conditions: Vec<Condition>,
     before: &Value,
     metadata: &ObjectMeta,
     now: &str,

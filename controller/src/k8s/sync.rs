@@ -16,7 +16,6 @@ use std::time::Duration;
 
 use kube::Client;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
 use super::status::writer::{AckSource, StatusWriter};
@@ -68,28 +67,21 @@ impl K8sSyncer {
 
     /// Runs until the stage stops.
     pub fn start(self, stage: &Stage) {
-        let stopping = stage.stopping();
-        stage.spawn_critical("kubernetes", self.run(stopping));
+        stage.spawn_until_stopped("kubernetes", self.run());
     }
 
-    async fn run(self, stopping: CancellationToken) {
+    async fn run(self) {
         let mut terms = self.log.term();
         loop {
             self.metrics.observing.set(0);
             self.metrics.unconfirmed.clear();
             self.metrics.set_unaddressed(0);
-            let term = tokio::select! {
-                () = stopping.cancelled() => return,
-                result = terms.wait_for(Option::is_some) => match result {
-                    Ok(term) => *term,
-                    Err(_) => return,
-                },
+            let Ok(Some(term)) = terms.wait_for(Option::is_some).await.map(|term| *term) else {
+                return;
             };
-            let Some(term) = term else { continue };
             self.metrics.observing.set(1);
             info!(term, "watching Kubernetes");
             tokio::select! {
-                () = stopping.cancelled() => return,
                 lost = terms.wait_for(|now| *now != Some(term)) => if lost.is_err() { return },
                 () = self.run_term(term) => {}
             }

@@ -11,10 +11,10 @@ use serde_json::Value;
 
 use crate::capabilities;
 use crate::k8s::client::versions;
-use crate::k8s::sync::resource_index;
+use crate::k8s::sync::resource_index::{self, messages};
 use crate::k8s::translate::reference_grant::ReferenceGrants;
 use crate::k8s::translate::routes::{self, RouteOutcome};
-use crate::manifest::{ManifestProblem, value};
+use crate::manifest::value;
 use crate::model::limits::MAX_OBJECT_BYTES;
 use crate::model::{AnyObject, Kind, ManagedBy, State};
 
@@ -44,48 +44,34 @@ pub fn validate(object: &Value, state: &State) -> ValidationResult {
     let spec = &object.data["spec"];
     let is_for_mesh = !kind.is_route() || routes::service_parents(spec).next().is_some();
     let size = spec.to_string().len();
+    let mut result = ValidationResult::default();
     if is_for_mesh && size > MAX_OBJECT_BYTES {
-        return ValidationResult {
-            warnings: vec![format!("spec: {}", resource_index::too_large(size))],
-            ..ValidationResult::default()
-        };
+        result.warnings = vec![format!("spec: {}", resource_index::too_large(size))];
+        return result;
     }
-    let mut result = match kind {
-        kind if kind.is_route() => {
-            match routes::parse(kind, &metadata, spec, &ReferenceGrants::default()) {
-                RouteOutcome::Foreign => return ValidationResult::default(),
-                RouteOutcome::AwaitingGrants => ValidationResult::default(),
-                RouteOutcome::Accepted(object) => {
-                    let mut warnings = routes::rejections(&object);
-                    warnings.extend(support_warnings(state, &object));
-                    ValidationResult {
-                        warnings,
-                        ..ValidationResult::default()
-                    }
-                }
-                RouteOutcome::Rejected(problems) if has_only_service_parents(spec) => {
-                    ValidationResult {
-                        errors: messages(&problems),
-                        ..ValidationResult::default()
-                    }
-                }
-                RouteOutcome::Rejected(problems) => ValidationResult {
-                    warnings: messages(&problems),
-                    ..ValidationResult::default()
-                },
+    if kind.is_route() {
+        match routes::parse(kind, &metadata, spec, &ReferenceGrants::default()) {
+            RouteOutcome::Foreign => return result,
+            RouteOutcome::AwaitingGrants => {}
+            RouteOutcome::Accepted(object) => {
+                result.warnings = routes::rejections(&object);
+                result.warnings.extend(support_warnings(state, &object));
             }
-        }
-        _ => {
-            let parsed = value::read(kind, &metadata, spec);
-            let mut warnings = messages(&parsed.warnings);
-            let objects = parsed.objects.iter();
-            warnings.extend(objects.flat_map(|item| support_warnings(state, &item.object)));
-            ValidationResult {
-                errors: messages(&parsed.problems),
-                warnings,
+            RouteOutcome::Rejected(problems) if has_only_service_parents(spec) => {
+                result.errors = messages(&problems);
             }
+            RouteOutcome::Rejected(problems) => result.warnings = messages(&problems),
         }
-    };
+    } else {
+        let parsed = value::read(kind, &metadata, spec);
+        result.errors = messages(&parsed.problems);
+        result.warnings = messages(&parsed.warnings);
+        for item in &parsed.objects {
+            result
+                .warnings
+                .extend(support_warnings(state, &item.object));
+        }
+    }
     if state.managed_by(kind, &key.name.namespace) == Some(ManagedBy::Cli) {
         result
             .warnings
@@ -107,13 +93,6 @@ fn support_warnings(state: &State, object: &AnyObject) -> Vec<String> {
 fn has_only_service_parents(spec: &Value) -> bool {
     let parents = spec["parentRefs"].as_array();
     parents.is_some_and(|parents| parents.len() == routes::service_parents(spec).count())
-}
-
-fn messages(problems: &[ManifestProblem]) -> Vec<String> {
-    let texts = problems.iter();
-    texts
-        .map(|problem| format!("{}: {}", problem.path, problem.message))
-        .collect()
 }
 
 #[cfg(test)]

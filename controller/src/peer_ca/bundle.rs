@@ -7,11 +7,11 @@ use std::str;
 use bytes::Bytes;
 use xds_api::maille::v1::SecretsResponse;
 
-use super::init::{InitError, PEER_CA_LIFETIME, check_unused, validity_for, write};
+use super::init::{InitError, PEER_CA_LIFETIME, check_unused, write};
 use super::names;
 use super::secrets::{ClusterSecrets, SecretsError, read, read_secret, read_text};
 use crate::config::parse_trust_domain;
-use crate::pki::{self, P256Key, SubjectNames};
+use crate::pki::{self, P256Key, SubjectNames, Validity};
 
 /// Generates the secrets of a new cluster, with the given key-encryption key.
 pub fn new_secrets(trust_domain: &str, kek: &[u8; 32]) -> Result<SecretsResponse, InitError> {
@@ -22,7 +22,8 @@ pub fn new_secrets(trust_domain: &str, kek: &[u8; 32]) -> Result<SecretsResponse
         common_name: format!("Maille peer CA {cluster_id}"),
         ..SubjectNames::default()
     };
-    let ca = pki::self_signed(&names, validity_for(PEER_CA_LIFETIME), &key)?;
+    let validity = Validity::starting_at(pki::now(), PEER_CA_LIFETIME);
+    let ca = pki::self_signed(&names, validity, &key)?;
     Ok(SecretsResponse {
         cluster_id,
         trust_domain: trust_domain.to_owned(),

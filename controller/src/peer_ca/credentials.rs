@@ -9,9 +9,10 @@ use std::time::Duration;
 use rustls::{ClientConfig, ServerConfig};
 use tracing::{debug, warn};
 
-use super::secrets::{ClusterSecrets, SecretsError};
+use super::names;
+use super::secrets::{ClusterSecrets, SecretsError, corrupt};
 use super::verify::{AcceptPolicy, PeerIdentity, PeerVerifier};
-use crate::pki::{self, BACKDATE_SECS, CertificatePurpose, P256Key, SubjectNames, Validity, now};
+use crate::pki::{BACKDATE_SECS, P256Key, SubjectNames, Validity, now};
 use crate::rate_limit::RepeatFilter;
 use crate::supervise::Stage;
 use crate::telemetry::error_chain;
@@ -63,13 +64,10 @@ impl PeerTls {
             directory: data_directory_id.to_owned(),
         };
         let allowed = AcceptPolicy::Peers(identity.cluster_id.clone());
-        let corrupt = |reason| SecretsError::Corrupt {
-            path: directory.join(super::names::CA_CERTIFICATE),
-            reason,
-        };
-        let peers = PeerVerifier::new(secrets.roots(), allowed).map_err(corrupt)?;
+        let invalid = |reason| corrupt(&directory.join(names::CA_CERTIFICATE), reason);
+        let peers = PeerVerifier::new(secrets.roots(), allowed).map_err(invalid)?;
         let admins =
-            PeerVerifier::new(secrets.roots(), AcceptPolicy::AnyIdentity).map_err(corrupt)?;
+            PeerVerifier::new(secrets.roots(), AcceptPolicy::AnyIdentity).map_err(invalid)?;
         let certificate = RotatingCertificate::empty();
         let inner = Arc::new(Inner {
             directory: directory.to_owned(),
@@ -94,14 +92,11 @@ impl PeerTls {
 
     /// Renews the certificate until the stage stops.
     pub fn start_renewal(&self, stage: &Stage) {
-        let (peer_tls, stopping) = (self.clone(), stage.stopping());
-        stage.spawn_critical("peer certificate", async move {
+        let peer_tls = self.clone();
+        stage.spawn_until_stopped("peer certificate", async move {
             let mut repeats = RepeatFilter::default();
             loop {
-                tokio::select! {
-                    () = stopping.cancelled() => return,
-                    () = tokio::time::sleep(POLL_INTERVAL) => {}
-                }
+                tokio::time::sleep(POLL_INTERVAL).await;
                 match peer_tls
                     .renew_if_due(now())
                     .map_err(|error| error_chain(&error))
@@ -139,32 +134,20 @@ pub fn admin_server_config(peer_tls: &PeerTls) -> Arc<ServerConfig> {
 
 impl Inner {
     fn renew(&self, secrets: &ClusterSecrets, now: i64) -> Result<(), SecretsError> {
-        let corrupt = |path: &str, reason: String| SecretsError::Corrupt {
-            path: self.directory.join(path),
-            reason,
-        };
-        let (ca, ca_key) = secrets.signer();
         let names = SubjectNames {
             common_name: self.identity.name.clone(),
             uris: vec![self.identity.uri()],
             dns: vec![SERVER_NAME.to_owned()],
             ..SubjectNames::default()
         };
-        let validity = Validity {
-            not_before: now - BACKDATE_SECS,
-            not_after: now + LIFETIME,
-        };
-        let issue = || -> Result<_, Box<dyn std::error::Error>> {
-            let key = P256Key::generate()?;
-            let leaf = pki::issue(&names, CertificatePurpose::Leaf, validity, &key, ca, ca_key)?;
-            Ok((leaf, key))
-        };
-        let (leaf, key) =
-            issue().map_err(|error| corrupt(super::names::CA_KEY, error.to_string()))?;
+        let key_path = self.directory.join(names::CA_KEY);
+        let key = P256Key::generate().map_err(|error| corrupt(&key_path, error))?;
+        let leaf = secrets.issue(&names, Validity::starting_at(now, LIFETIME), &key);
+        let leaf = leaf.map_err(|error| corrupt(&key_path, error))?;
         for verifier in [&self.peers, &self.admins] {
             verifier
                 .replace_roots(secrets.roots())
-                .map_err(|reason| corrupt(super::names::CA_CERTIFICATE, reason))?;
+                .map_err(|reason| corrupt(&self.directory.join(names::CA_CERTIFICATE), reason))?;
         }
         self.certificate.set(vec![leaf], key);
         self.issued_at.store(now, Ordering::Relaxed);

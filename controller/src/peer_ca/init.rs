@@ -10,9 +10,7 @@ use super::bundle::{new_secrets, write_bundle};
 use super::files::{AtomicDirectory, is_absent_or_empty};
 use super::grant::AdminGrant;
 use super::secrets::{ClusterSecrets, SecretsError};
-use crate::pki::{
-    self, CertificateError, CertificatePurpose, KeyError, P256Key, SubjectNames, Validity,
-};
+use crate::pki::{self, CertificateError, KeyError, P256Key, SubjectNames, Validity};
 
 /// Outlives several generations of hosts. The CA rotates by adding a second certificate to its
 /// list.
@@ -152,15 +150,8 @@ pub fn admin_files(
         uris: vec![id.clone()],
         dns: Vec::new(),
     };
-    let (ca, ca_key) = secrets.signer();
-    let leaf = pki::issue(
-        &names,
-        CertificatePurpose::Leaf,
-        validity_for(ADMIN_LIFETIME),
-        &key,
-        ca,
-        ca_key,
-    )?;
+    let validity = Validity::starting_at(pki::now(), ADMIN_LIFETIME);
+    let leaf = secrets.issue(&names, validity, &key)?;
     let text = |text: &str| Zeroizing::new(text.as_bytes().to_vec());
     let endpoints = endpoints.join("\n") + "\n";
     let files = [
@@ -214,12 +205,4 @@ pub(super) fn write<'a>(
         path: path.to_owned(),
         source,
     })
-}
-
-pub(super) fn validity_for(lifetime: i64) -> Validity {
-    let now = pki::now();
-    Validity {
-        not_before: now - pki::BACKDATE_SECS,
-        not_after: now + lifetime,
-    }
 }

@@ -9,9 +9,9 @@ use futures_util::future::BoxFuture;
 use rcgen::PublicKeyData;
 use serde::{Deserialize, Serialize};
 
-use super::init::{InitError, validity_for};
+use super::init::InitError;
 use super::secrets::ClusterSecrets;
-use crate::pki::{self, CertificateInfo, CertificatePurpose, SubjectNames};
+use crate::pki::{self, CertificateInfo, SubjectNames, Validity};
 
 /// The subject organization of a user certificate. The organizational unit holds the user as JSON.
 const ORGANIZATION: &str = "kubernetes";
@@ -65,15 +65,7 @@ pub fn user_certificate(
         unit: json,
         ..SubjectNames::default()
     };
-    let (ca, ca_key) = secrets.signer();
-    let leaf = pki::issue(
-        &names,
-        CertificatePurpose::Leaf,
-        validity_for(LIFETIME),
-        key,
-        ca,
-        ca_key,
-    )?;
+    let leaf = secrets.issue(&names, Validity::starting_at(pki::now(), LIFETIME), key)?;
     Ok(pki::to_pem(&[leaf]) + &pki::to_pem(secrets.roots()))
 }
 

@@ -6,11 +6,12 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use rcgen::PublicKeyData;
 use rustls_pki_types::CertificateDer;
 use zeroize::{Zeroize, Zeroizing};
 
 use super::names;
-use crate::pki::{self, P256Key};
+use crate::pki::{self, CertificateError, CertificatePurpose, P256Key, SubjectNames, Validity};
 
 /// A failure to load the secrets directory.
 #[derive(Debug, thiserror::Error)]
@@ -155,9 +156,15 @@ impl ClusterSecrets {
         self.kek.0.clone()
     }
 
-    /// Returns the signing certificate and its key.
-    pub(super) fn signer(&self) -> (&CertificateDer<'static>, &P256Key) {
-        (&self.roots[0], &self.key)
+    /// Issues a leaf for `key` under the peer CA.
+    pub(super) fn issue(
+        &self,
+        names: &SubjectNames,
+        validity: Validity,
+        key: &impl PublicKeyData,
+    ) -> Result<CertificateDer<'static>, CertificateError> {
+        let purpose = CertificatePurpose::Leaf;
+        pki::issue(names, purpose, validity, key, &self.roots[0], &self.key)
     }
 }
 
@@ -195,7 +202,7 @@ pub(super) fn read_secret(path: &Path) -> Result<Zeroizing<Vec<u8>>, SecretsErro
     Ok(Zeroizing::new(read(path)?))
 }
 
-fn corrupt(path: &Path, reason: impl fmt::Display) -> SecretsError {
+pub(super) fn corrupt(path: &Path, reason: impl fmt::Display) -> SecretsError {
     SecretsError::Corrupt {
         path: path.to_owned(),
         reason: reason.to_string(),

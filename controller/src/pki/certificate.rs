@@ -83,6 +83,14 @@ pub struct Validity {
 }
 
 impl Validity {
+    /// Returns the period of a certificate that is issued at `now` for `lifetime` seconds.
+    pub const fn starting_at(now: i64, lifetime: i64) -> Self {
+        Self {
+            not_before: now - BACKDATE_SECS,
+            not_after: now + lifetime,
+        }
+    }
+
     /// Returns whether at most a third of the period remains.
     pub const fn needs_renewal(self, now: i64) -> bool {
         3 * (self.not_after - now) < self.not_after - self.not_before

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
-use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 use xds_api::maille::v1::LeaseId;
 
@@ -60,13 +59,8 @@ impl Leases {
 
     /// Spawns the expiry task, which runs until the stage stops.
     pub fn start(&self, stage: &Stage, consensus: Arc<dyn Consensus>, controller: &str) {
-        let task = run(
-            self.clone(),
-            consensus,
-            format!("controller {controller}"),
-            stage.stopping(),
-        );
-        stage.spawn_critical("leases", task);
+        let author = format!("controller {controller}");
+        stage.spawn_until_stopped("leases", run(self.clone(), consensus, author));
     }
 
     fn table(&self) -> MutexGuard<'_, LeaseTable> {
@@ -82,7 +76,7 @@ impl Leases {
         let expiry = self.table().expire(state.mesh(), now);
         let retained = i64::try_from(expiry.retained).unwrap_or(i64::MAX);
         log_mass_expiry(self.inner.retained.set(retained), retained);
-        let ends: Vec<InstanceRemoval> = expiry
+        let removals: Vec<InstanceRemoval> = expiry
             .expired
             .into_iter()
             .map(|lease| InstanceRemoval {
@@ -90,9 +84,10 @@ impl Leases {
                 generation: lease.generation,
             })
             .collect();
-        ends.chunks(BATCH_SIZE)
-            .map(|ends| RemoveInstances {
-                removals: ends.to_vec(),
+        removals
+            .chunks(BATCH_SIZE)
+            .map(|removals| RemoveInstances {
+                removals: removals.to_vec(),
             })
             .collect()
     }
@@ -133,22 +128,15 @@ impl LeaseSink for Leases {
     }
 }
 
-async fn run(
-    leases: Leases,
-    consensus: Arc<dyn Consensus>,
-    author: String,
-    stopping: CancellationToken,
-) {
+async fn run(leases: Leases, consensus: Arc<dyn Consensus>, author: String) {
     let mut is_leader = consensus.leader_watch();
     loop {
         leases.table().clear();
         leases.inner.retained.set(0);
-        tokio::select! {
-            () = stopping.cancelled() => return,
-            elected = is_leader.wait_for(|is_leader| *is_leader) => if elected.is_err() { return },
+        if is_leader.wait_for(|is_leader| *is_leader).await.is_err() {
+            return;
         }
         tokio::select! {
-            () = stopping.cancelled() => return,
             lost = is_leader.wait_for(|is_leader| !*is_leader) => if lost.is_err() { return },
             () = expire_loop(&leases, consensus.as_ref(), &author) => {}
         }
@@ -165,7 +153,7 @@ async fn expire_loop(leases: &Leases, consensus: &dyn Consensus, author: &str) {
             let names: Vec<String> = batch
                 .removals
                 .iter()
-                .map(|end| end.name.to_string())
+                .map(|removal| removal.name.to_string())
                 .collect();
             let proposal = Proposal {
                 author: author.to_owned(),

@@ -66,10 +66,7 @@ impl RenewalBatcher {
 
     /// Queues a renewal. Returns `false` if the queue is full.
     pub(super) fn add(&self, namespace: &str, name: &str, generation: u64) -> bool {
-        let mut pending = self
-            .pending
-            .lock()
-            .expect("no code panics while it holds the renewals");
+        let mut pending = self.pending();
         let key = (namespace.to_owned(), name.to_owned());
         if pending.len() >= MAX_PENDING && !pending.contains_key(&key) {
             return false;
@@ -85,6 +82,11 @@ impl RenewalBatcher {
         self.shedder().should_shed(now)
     }
 
+    fn pending(&self) -> MutexGuard<'_, HashMap<(String, String), u64>> {
+        let pending = self.pending.lock();
+        pending.expect("no code panics while it holds the renewals")
+    }
+
     fn shedder(&self) -> MutexGuard<'_, LoadShedder> {
         self.shedder
             .lock()
@@ -92,11 +94,7 @@ impl RenewalBatcher {
     }
 
     fn drain(&self) -> Vec<LeaseId> {
-        let mut pending = self
-            .pending
-            .lock()
-            .expect("no code panics while it holds the renewals");
-        let taken = std::mem::take(&mut *pending);
+        let taken = std::mem::take(&mut *self.pending());
         taken
             .into_iter()
             .map(|((namespace, name), generation)| LeaseId {

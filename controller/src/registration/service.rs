@@ -86,9 +86,10 @@ impl RegistrationService {
     /// Returns the controllers' current addresses. Empty if they are pods: hosts cannot use pod
     /// addresses, and connect through a Service that outlives the pods.
     fn controllers(&self) -> Vec<String> {
-        match self.in_pod {
-            true => Vec::new(),
-            false => self.state().xds_addresses(),
+        if self.in_pod {
+            Vec::new()
+        } else {
+            self.state().xds_addresses()
         }
     }
 
@@ -116,7 +117,7 @@ impl RegistrationService {
         let applied = self.consensus.propose(proposal).await?;
         applied
             .into_result()
-            .map_err(|refusal| rejection_status(&refusal))
+            .map_err(|rejection| rejection_status(&rejection))
     }
 
     /// Returns whether the instance is registered with this identity and generation. Confirms a
@@ -296,14 +297,14 @@ impl Registration for RegistrationService {
             sequence,
         };
         // Write even if the instance is absent, because a registration may still be in flight.
-        let ends = vec![InstanceRemoval {
+        let removals = vec![InstanceRemoval {
             name: name.clone(),
             generation,
         }];
         let applied = self
             .propose(
                 context,
-                Command::RemoveInstances(RemoveInstances { removals: ends }),
+                Command::RemoveInstances(RemoveInstances { removals }),
             )
             .await?;
         info!(instance = %name, identity = %caller, generation, index = applied.index, "withdrawn");

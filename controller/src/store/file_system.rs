@@ -117,9 +117,10 @@ pub(crate) mod tests {
             if path.ends_with("snapshots") {
                 self.space_checks.fetch_add(1, Ordering::SeqCst);
             }
-            Ok(match self.has_space.load(Ordering::SeqCst) {
-                true => u64::MAX,
-                false => 0,
+            Ok(if self.has_space.load(Ordering::SeqCst) {
+                u64::MAX
+            } else {
+                0
             })
         }
     }

@@ -128,15 +128,9 @@ pub fn accept(
     limits: AcceptLimits,
 ) -> ReceiverStream<io::Result<TlsConnection>> {
     let (ready, connections) = mpsc::channel(READY_QUEUE);
-    let task = run(
-        stage.clone(),
-        name,
-        listener,
-        TlsAcceptor::from(config),
-        limits,
-        ready,
-    );
-    stage.spawn_critical(&format!("{name} accept"), task);
+    let acceptor = TlsAcceptor::from(config);
+    let task = run(stage.clone(), name, listener, acceptor, limits, ready);
+    stage.spawn_until_stopped(&format!("{name} accept"), task);
     ReceiverStream::new(connections)
 }
 
@@ -155,18 +149,12 @@ async fn run(
     let mut bucket = TokenBucket::default();
     let stopping = stage.stopping();
     loop {
-        let next = async {
-            let delay = bucket.reserve(rate, Instant::now());
-            if !delay.is_zero() {
-                tokio::time::sleep(delay).await;
-            }
-            (limiter.reserve().await, listener.accept().await)
-        };
-        let (reservation, accepted) = tokio::select! {
-            () = stopping.cancelled() => return,
-            next = next => next,
-        };
-        let (socket, remote) = match accepted {
+        let delay = bucket.reserve(rate, Instant::now());
+        if !delay.is_zero() {
+            tokio::time::sleep(delay).await;
+        }
+        let reservation = limiter.reserve().await;
+        let (socket, remote) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(failure) => {
                 warn!(port = name, %failure, "cannot accept a connection");

@@ -94,10 +94,8 @@ pub async fn serve<S, B>(
                 Err(_) => continue,
             },
             None => {
-                stage.spawn(
-                    "stranger",
-                    drain_after(drain.clone(), limits.anonymous_lifetime),
-                );
+                let expiry = drain_after(drain.clone(), limits.anonymous_lifetime);
+                stage.spawn("anonymous client", expiry);
                 None
             }
         };

@@ -231,9 +231,7 @@ impl Authority {
         expired::check_not_superseded(&state, &leaf, &claim, now())?;
         Ok((entitlement, state))
     }
-}
 
-impl Authority {
     /// Authenticates a pod, which is entitled only to its own service account's identity.
     async fn authenticate_pod(
         &self,

@@ -32,7 +32,7 @@ enum ReconcileError {
     #[error(transparent)]
     Root(#[from] RootError),
     #[error(transparent)]
-    Agreement(#[from] ConsensusError),
+    Consensus(#[from] ConsensusError),
     #[error(transparent)]
     Issue(#[from] IssueError),
     #[error("cannot use the mesh's trust roots: {0}")]

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::{Authority, Inner};
@@ -38,7 +37,7 @@ enum RotationStepError {
     #[error(transparent)]
     Rotation(#[from] RotationError),
     #[error(transparent)]
-    Agreement(#[from] ConsensusError),
+    Consensus(#[from] ConsensusError),
 }
 
 /// When all clients were first known to trust a revision's roots. Clients that connect later
@@ -52,8 +51,8 @@ struct TrustedSince {
 impl Authority {
     /// Starts the task that completes rotations, and begins one when the root nears expiry.
     pub fn start_rotation(&self, stage: &Stage, progress: Arc<dyn TrustProgress>) {
-        let task = run(Arc::clone(&self.inner), progress, stage.stopping());
-        stage.spawn_critical("roots", task);
+        let task = run(Arc::clone(&self.inner), progress);
+        stage.spawn_until_stopped("roots", task);
     }
 
     /// Builds the command that adds a new root, generated or imported, to the trust bundle.
@@ -71,26 +70,20 @@ impl Authority {
     }
 }
 
-async fn run(inner: Arc<Inner>, progress: Arc<dyn TrustProgress>, stopping: CancellationToken) {
+async fn run(inner: Arc<Inner>, progress: Arc<dyn TrustProgress>) {
     let mut is_leader = inner.consensus.leader_watch();
-    let work = async {
-        let (mut trusted, mut repeats) = (None, RepeatFilter::default());
-        while is_leader.wait_for(|is_leader| *is_leader).await.is_ok() {
-            match inner.rotation_step(&*progress, &mut trusted).await {
-                Ok(()) => repeats.reset(),
-                Err(error) => {
-                    let text = error_chain(&error);
-                    if repeats.should_log(&text) {
-                        warn!(reason = text, "root CA rotation cannot proceed yet");
-                    }
+    let (mut trusted, mut repeats) = (None, RepeatFilter::default());
+    while is_leader.wait_for(|is_leader| *is_leader).await.is_ok() {
+        match inner.rotation_step(&*progress, &mut trusted).await {
+            Ok(()) => repeats.reset(),
+            Err(error) => {
+                let text = error_chain(&error);
+                if repeats.should_log(&text) {
+                    warn!(reason = text, "root CA rotation cannot proceed yet");
                 }
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
         }
-    };
-    tokio::select! {
-        () = stopping.cancelled() => {}
-        () = work => {}
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

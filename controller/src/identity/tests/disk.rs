@@ -16,9 +16,10 @@ fn read_all_files(dir: &Path) -> Vec<u8> {
     let mut bytes = Vec::new();
     for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
-        match path.is_dir() {
-            true => bytes.extend(read_all_files(&path)),
-            false => bytes.extend(std::fs::read(&path).unwrap()),
+        if path.is_dir() {
+            bytes.extend(read_all_files(&path))
+        } else {
+            bytes.extend(std::fs::read(&path).unwrap())
         }
     }
     bytes

@@ -104,9 +104,10 @@ async fn rotation_can_be_cancelled_only_before_activation() {
     let before = ca.cluster.current();
     let error = |cancel: bool| {
         let state = ca.cluster.current();
-        let step = match cancel {
-            true => ca.authority.cancel_rotation(&state),
-            false => ca.authority.prepare_root(&state),
+        let step = if cancel {
+            ca.authority.cancel_rotation(&state)
+        } else {
+            ca.authority.prepare_root(&state)
         };
         step.unwrap_err().to_string()
     };

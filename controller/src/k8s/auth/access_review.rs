@@ -31,7 +31,7 @@ const MAX_CONCURRENT: usize = 16;
 type DecisionCache = HashMap<(Arc<K8sUser>, AccessRequest), (bool, Instant)>;
 
 /// RBAC authorizer that queries the API server and caches its decisions for a few seconds.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub struct AccessReviewer {
     reviews: Api<SubjectAccessReview>,
     permits: Arc<Semaphore>,
@@ -62,12 +62,6 @@ impl AccessReviewer {
         if cache.len() < CACHE_CAPACITY {
             cache.insert(key, (allowed, Instant::now()));
         }
-    }
-}
-
-impl std::fmt::Debug for AccessReviewer {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("ClusterRules").finish_non_exhaustive()
     }
 }
 

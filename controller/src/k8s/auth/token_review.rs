@@ -28,9 +28,9 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(4);
 const MAX_CONCURRENT: usize = 16;
 
 /// Token reviewer backed by the API server.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub struct K8sTokenReviewer {
-    client: Client,
+    reviews: Api<TokenReview>,
     permits: Arc<Semaphore>,
 }
 
@@ -38,15 +38,9 @@ impl K8sTokenReviewer {
     /// Creates a reviewer that uses `client`.
     pub fn new(client: Client) -> Self {
         Self {
-            client,
+            reviews: Api::all(client),
             permits: Arc::new(Semaphore::new(MAX_CONCURRENT)),
         }
-    }
-}
-
-impl std::fmt::Debug for K8sTokenReviewer {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Reviewer").finish_non_exhaustive()
     }
 }
 
@@ -55,8 +49,7 @@ impl TokenReviewer for K8sTokenReviewer {
         &self,
         token: String,
     ) -> BoxFuture<'static, Result<ServiceAccount, TokenReviewError>> {
-        let reviews: Api<TokenReview> = Api::all(self.client.clone());
-        let permits = Arc::clone(&self.permits);
+        let Self { reviews, permits } = self.clone();
         Box::pin(async move {
             let review = TokenReview {
                 spec: TokenReviewSpec {
@@ -170,8 +163,9 @@ mod tests {
         fn call(&mut self, _: Request<Body>) -> Self::Future {
             let counts = Arc::clone(&self.0);
             Box::pin(async move {
-                let change =
-                    |change: fn(&mut RequestCounts)| change(&mut counts.lock().expect("whole"));
+                let change = |change: fn(&mut RequestCounts)| {
+                    change(&mut counts.lock().expect("not poisoned"))
+                };
                 change(|counts| {
                     counts.in_flight += 1;
                     counts.total += 1;
@@ -203,7 +197,7 @@ mod tests {
             peak: MAX_CONCURRENT,
             total: 3 * MAX_CONCURRENT,
         };
-        assert_eq!(*server.0.lock().expect("whole"), expected);
+        assert_eq!(*server.0.lock().expect("not poisoned"), expected);
     }
 
     #[tokio::test]

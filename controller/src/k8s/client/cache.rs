@@ -28,14 +28,8 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) type CachedObjects<K> = OrdMap<String, Arc<K>>;
 
 /// Cache of the objects of one kind.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct WatchCache<K: Clone>(watch::Receiver<CachedObjects<K>>);
-
-impl<K: Clone> Clone for WatchCache<K> {
-    fn clone(&self) -> Self {
-        Self(self.0.clone())
-    }
-}
 
 impl<K> WatchCache<K>
 where
@@ -50,13 +44,8 @@ where
         key_fn: fn(&K) -> Option<String>,
     ) -> Self {
         let (sender, receiver) = watch::channel(CachedObjects::new());
-        let stopping = stage.stopping();
-        stage.spawn_critical(&format!("kubernetes: {}", K::plural(&())), async move {
-            tokio::select! {
-                () = stopping.cancelled() => {}
-                () = reflect(Api::all(client), config, key_fn, sender) => {}
-            }
-        });
+        let name = format!("kubernetes: {}", K::plural(&()));
+        stage.spawn_until_stopped(&name, reflect(Api::all(client), config, key_fn, sender));
         Self(receiver)
     }
 
@@ -106,12 +95,12 @@ async fn reflect<K>(
             Event::InitDone => drop(sender.send_replace(std::mem::take(&mut listed))),
             Event::Apply(object) => {
                 if let Some(key) = key_fn(&object) {
-                    sender.send_modify(|sender| drop(sender.insert(key, Arc::new(object))));
+                    sender.send_modify(|objects| drop(objects.insert(key, Arc::new(object))));
                 }
             }
             Event::Delete(object) => {
                 if let Some(key) = key_fn(&object) {
-                    sender.send_modify(|sender| drop(sender.remove(&key)));
+                    sender.send_modify(|objects| drop(objects.remove(&key)));
                 }
             }
         }
@@ -119,16 +108,10 @@ async fn reflect<K>(
 }
 
 /// Cache of the cluster's namespaces. Cheap to clone.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub struct NamespaceCache {
-    client: Client,
+    api: Api<Namespace>,
     pub(crate) cache: WatchCache<Namespace>,
-}
-
-impl std::fmt::Debug for NamespaceCache {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Namespaces")
-    }
 }
 
 impl NamespaceCache {
@@ -136,10 +119,9 @@ impl NamespaceCache {
     pub fn start(stage: &Stage, client: Client) -> Self {
         let config = watcher::Config::default();
         let key_fn = |namespace: &Namespace| Some(namespace.name_any());
-        let sender = WatchCache::start(stage, client.clone(), config, key_fn);
         Self {
-            client,
-            cache: sender,
+            api: Api::all(client.clone()),
+            cache: WatchCache::start(stage, client, config, key_fn),
         }
     }
 
@@ -160,8 +142,7 @@ impl NamespaceCache {
         // controllers may read `maille-system/secrets/…`, for example. kube also panics on an
         // overlong name if the server's URL has a path.
         StringFormat::Label.check(name)?;
-        let api: Api<Namespace> = Api::all(self.client.clone());
-        let result = tokio::time::timeout(LOOKUP_TIMEOUT, api.get(name)).await;
+        let result = tokio::time::timeout(LOOKUP_TIMEOUT, self.api.get(name)).await;
         let result = result.map_err(|_| "the request to the API server timed out".to_owned())?;
         metadata_json(&result.map_err(|error| error_chain(&error))?)
     }
@@ -193,7 +174,10 @@ mod tests {
         });
         let (_, receiver) = watch::channel(CachedObjects::new());
         let cache = WatchCache(receiver);
-        let namespaces = NamespaceCache { client, cache };
+        let namespaces = NamespaceCache {
+            api: Api::all(client),
+            cache,
+        };
         assert!(namespaces.metadata("shop").await.is_ok());
         for other in [
             "maille-system/secrets/maille-secrets",

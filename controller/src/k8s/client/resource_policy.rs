@@ -1,7 +1,6 @@
 //! The LimitRanges and ResourceQuotas of every namespace, cached for the injector.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use k8s_openapi::api::core::v1::{LimitRange, LimitRangeItem, ResourceQuota};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
@@ -24,15 +23,10 @@ pub struct ResourcePolicy {
 }
 
 /// The resource policies of all namespaces, kept current by watches.
+#[derive(Debug)]
 pub struct ResourcePolicies {
     limit_ranges: WatchCache<LimitRange>,
     quotas: WatchCache<ResourceQuota>,
-}
-
-impl fmt::Debug for ResourcePolicies {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ResourcePolicies")
-    }
 }
 
 impl ResourcePolicies {

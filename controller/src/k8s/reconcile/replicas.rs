@@ -14,9 +14,9 @@ use crate::telemetry::error_chain;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The StatefulSet that runs the controllers.
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub struct ControllerStatefulSet {
-    client: Client,
+    api: Api<StatefulSet>,
     set: String,
 }
 
@@ -27,24 +27,17 @@ pub struct DesiredReplicas {
     count: u32,
 }
 
-impl std::fmt::Debug for ControllerStatefulSet {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let mut f = f.debug_struct("Replicas");
-        f.field("set", &self.set).finish_non_exhaustive()
-    }
-}
-
 impl ControllerStatefulSet {
     /// Returns the StatefulSet of the named controller, or `None` if the name has no ordinal.
     pub fn for_controller(client: Client, controller: &str) -> Option<Self> {
         let set = split_ordinal(controller)?.0.to_owned();
-        Some(Self { client, set })
+        let api = Api::default_namespaced(client);
+        Some(Self { api, set })
     }
 
     /// Returns the pods that remain, or `None` if no pod is known to be removed permanently.
     pub async fn desired_replicas(&self) -> Option<DesiredReplicas> {
-        let sets: Api<StatefulSet> = Api::default_namespaced(self.client.clone());
-        let why = match tokio::time::timeout(REQUEST_TIMEOUT, sets.get_opt(&self.set)).await {
+        let why = match tokio::time::timeout(REQUEST_TIMEOUT, self.api.get_opt(&self.set)).await {
             Ok(Ok(set)) => return desired_replicas(&set?),
             Ok(Err(error)) => error_chain(&error),
             Err(_) => format!("no response within {REQUEST_TIMEOUT:?}"),

@@ -76,9 +76,10 @@ impl StatusWriter {
             let needs_acks = entries
                 .iter()
                 .any(|(key, entry)| awaits_acks(key, entry, &state));
-            let clients = match needs_acks {
-                true => Some(self.acks.proxies().await),
-                false => None,
+            let clients = if needs_acks {
+                Some(self.acks.proxies().await)
+            } else {
+                None
             };
             let all_written = self
                 .write_all(entries, Arc::clone(&state), clients, &mut no_ops)

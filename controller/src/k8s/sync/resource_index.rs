@@ -231,6 +231,14 @@ pub(crate) fn mesh_metadata(key: &ObjectKey, metadata: &ObjectMeta) -> Metadata 
     }
 }
 
+/// Formats each problem as `<path>: <message>`.
+pub(crate) fn messages(problems: &[ManifestProblem]) -> Vec<String> {
+    let texts = problems.iter();
+    texts
+        .map(|problem| format!("{}: {}", problem.path, problem.message))
+        .collect()
+}
+
 /// Returns the rejection message for an oversized object.
 pub(crate) fn too_large(bytes: usize) -> String {
     format!(

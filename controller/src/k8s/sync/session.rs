@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use futures_util::stream::BoxStream;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{error, info, warn};
@@ -13,8 +12,8 @@ use tracing::{error, info, warn};
 use super::pending::{ListOutcome, ObservedItem, PendingChanges};
 use super::resource_index::{ResourceEntries, ResourceIndex};
 use super::sources::{
-    Localities, WatchEvent, custom_resources, namespaces, nodes, pods, poll_versions, services,
-    slices,
+    EventStream, Localities, WatchEvent, custom_resources, namespaces, nodes, pods, poll_versions,
+    services, slices,
 };
 use super::watch_set::WatchSet;
 use super::{K8sSyncer, RETRY_INTERVAL, committed_state};
@@ -131,7 +130,7 @@ impl<'a> SyncSession<'a> {
         }
     }
 
-    fn watch(&self, kind: WatchedKind) -> BoxStream<'static, Vec<WatchEvent>> {
+    fn watch(&self, kind: WatchedKind) -> EventStream {
         let client = self.syncer.client.clone();
         match kind {
             WatchedKind::Namespaces => namespaces(client),

@@ -11,7 +11,7 @@ use http::StatusCode;
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::api::DynamicObject;
-use kube::runtime::watcher::{self, Event};
+use kube::runtime::watcher::{Config, Event};
 use kube::{Api, Client, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 
@@ -61,16 +61,19 @@ pub(super) enum WatchEvent {
     ServedVersions(ServedVersions),
 }
 
+/// The events of one watch, in batches.
+pub(super) type EventStream = BoxStream<'static, Vec<WatchEvent>>;
+
 /// Each node's `<region>/<zone>`, for translating pods.
 pub(super) type Localities = Arc<Mutex<BTreeMap<String, String>>>;
 
 /// Watches nodes. If pods are listed first, known ones keep their locality and new ones get it
 /// later.
-pub(super) fn nodes(client: Client, localities: Localities) -> BoxStream<'static, Vec<WatchEvent>> {
+pub(super) fn nodes(client: Client, localities: Localities) -> EventStream {
     let api = Api::<core::Node>::all(client);
     let mut nodes = topology::NodeCapacities::default();
     let mut listed = BTreeSet::<String>::new();
-    watch_all(api, WatchedKind::Nodes, move |event| {
+    watch(api, Config::default(), WatchedKind::Nodes, move |event| {
         let zones = nodes.handle_event(&event).map(WatchEvent::Zones);
         let mut out: Vec<WatchEvent> = zones.into_iter().collect();
         let mut by_node = localities.lock().unwrap_or_else(PoisonError::into_inner);
@@ -97,39 +100,41 @@ pub(super) fn nodes(client: Client, localities: Localities) -> BoxStream<'static
 }
 
 /// Watches namespaces.
-pub(super) fn namespaces(client: Client) -> BoxStream<'static, Vec<WatchEvent>> {
-    watch_builtin::<core::Namespace>(client, WatchedKind::Namespaces, |namespace| {
+pub(super) fn namespaces(client: Client) -> EventStream {
+    let handler = translate_events(WatchedKind::Namespaces, |namespace: &core::Namespace| {
         let name = namespace.metadata.name.clone()?;
-        Some((
-            ItemKey::Namespace(name.clone()),
-            Some(ObservedItem::Namespace(name)),
-        ))
-    })
+        let item = ObservedItem::Namespace(name.clone());
+        Some((ItemKey::Namespace(name), Some(item)))
+    });
+    watch(
+        Api::all(client),
+        Config::default(),
+        WatchedKind::Namespaces,
+        handler,
+    )
 }
 
 /// Watches Services.
-pub(super) fn services(client: Client) -> BoxStream<'static, Vec<WatchEvent>> {
+pub(super) fn services(client: Client) -> EventStream {
     let watched = WatchedKind::Objects(Kind::Service);
-    watch_builtin::<core::Service>(client, watched, |service| {
+    let handler = translate_events(watched, |service: &core::Service| {
         let name = translate::name(&service.metadata)?;
         let dropped = translate::dropped_ports(service);
         if dropped > 0 {
             tracing::warn!(service = %name, left_out = dropped, "a Service has more ports than the mesh supports; traffic to its last ports is sent in plaintext. Split the Service");
         }
-        let item = match topology::is_auto(&service.metadata) {
-            true => topology::variants(service).map(ObservedItem::Auto),
-            false => translate::service(service).map(ObservedItem::Object),
+        let item = if topology::is_auto(&service.metadata) {
+            topology::variants(service).map(ObservedItem::Auto)
+        } else {
+            translate::service(service).map(ObservedItem::Object)
         };
         Some((ItemKey::Object(ObjectKey::new(Kind::Service, name)), item))
-    })
+    });
+    watch(Api::all(client), Config::default(), watched, handler)
 }
 
 /// Watches pods.
-pub(super) fn pods(
-    client: Client,
-    trust_domain: String,
-    localities: Localities,
-) -> BoxStream<'static, Vec<WatchEvent>> {
+pub(super) fn pods(client: Client, trust_domain: String, localities: Localities) -> EventStream {
     let convert = move |pod: &core::Pod| {
         let name = translate::name(&pod.metadata)?;
         let by_node = localities.lock().unwrap_or_else(PoisonError::into_inner);
@@ -141,9 +146,9 @@ pub(super) fn pods(
             item.map(|pod| ObservedItem::Pod(Box::new(pod))),
         ))
     };
-    let mut collector = ListCollector::new(WatchedKind::Pods, convert);
+    let mut handler = translate_events(WatchedKind::Pods, convert);
     let api = Api::<core::Pod>::all(client);
-    watch_all(api, WatchedKind::Pods, move |event| {
+    watch(api, Config::default(), WatchedKind::Pods, move |event| {
         let pod_node = match &event {
             Event::Apply(pod) => {
                 let name = translate::name(&pod.metadata);
@@ -155,21 +160,21 @@ pub(super) fn pods(
             // The complete list carries this.
             Event::Init | Event::InitApply(_) | Event::InitDone => None,
         };
-        let mut out = collector.handle_event(event);
+        let mut out = handler(event);
         out.extend(pod_node);
         out
     })
 }
 
 /// Watches manually managed EndpointSlices.
-pub(super) fn slices(client: Client) -> BoxStream<'static, Vec<WatchEvent>> {
+pub(super) fn slices(client: Client) -> EventStream {
     let mut index = SliceIndex::default();
-    let mut list = None;
+    let mut list = Vec::new();
     let to_item = |pod: Instance| ObservedItem::Pod(Box::new(pod));
     let api = Api::<EndpointSlice>::all(client);
-    let config = watcher::Config::default().labels(endpoint_slices::MANUAL_SLICES);
+    let config = Config::default().labels(endpoint_slices::MANUAL_SLICES);
     let watched = WatchedKind::Slices;
-    watch_with(api, config, watched, move |event| {
+    watch(api, config, watched, move |event| {
         let deletions = |names: BTreeSet<Name>| {
             names
                 .into_iter()
@@ -178,16 +183,15 @@ pub(super) fn slices(client: Client) -> BoxStream<'static, Vec<WatchEvent>> {
         match event {
             Event::Init => {
                 index = SliceIndex::default();
-                list = Some(Vec::new());
+                list.clear();
                 Vec::new()
             }
             Event::InitApply(slice) => {
                 let (endpoints, _) = index.put(&slice);
-                list.get_or_insert_default()
-                    .extend(endpoints.into_iter().map(to_item));
+                list.extend(endpoints.into_iter().map(to_item));
                 Vec::new()
             }
-            Event::InitDone => vec![WatchEvent::List(watched, list.take().unwrap_or_default())],
+            Event::InitDone => vec![WatchEvent::List(watched, std::mem::take(&mut list))],
             Event::Apply(slice) => {
                 let (endpoints, removed) = index.put(&slice);
                 let endpoints = endpoints
@@ -200,21 +204,8 @@ pub(super) fn slices(client: Client) -> BoxStream<'static, Vec<WatchEvent>> {
     })
 }
 
-fn watch_builtin<K>(
-    client: Client,
-    kind: WatchedKind,
-    convert: impl FnMut(&K) -> Option<(ItemKey, Option<ObservedItem>)> + Send + 'static,
-) -> BoxStream<'static, Vec<WatchEvent>>
-where
-    K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + 'static,
-{
-    let mut collector = ListCollector::new(kind, convert);
-    let api = Api::<K>::all(client);
-    watch_all(api, kind, move |event| collector.handle_event(event))
-}
-
 /// Polls the Gateway API versions that the cluster serves.
-pub(super) fn poll_versions(client: Client) -> BoxStream<'static, Vec<WatchEvent>> {
+pub(super) fn poll_versions(client: Client) -> EventStream {
     let mut error_log = WatchErrorLog::default();
     let polls = stream::unfold((client, Duration::ZERO), |(client, delay)| async move {
         tokio::time::sleep(delay).await;
@@ -259,7 +250,7 @@ pub(super) fn custom_resources(
     client: Client,
     watched: WatchedKind,
     api_version: &str,
-) -> BoxStream<'static, Vec<WatchEvent>> {
+) -> EventStream {
     let objects = Api::<DynamicObject>::all_with(client, &api_resource(watched, api_version));
     let mut list = Vec::new();
     let convert = move |event| match event {
@@ -275,28 +266,17 @@ pub(super) fn custom_resources(
         Event::Apply(object) => vec![WatchEvent::ResourceUpserted(watched, Box::new(object))],
         Event::Delete(object) => vec![WatchEvent::ResourceDeleted(watched, Box::new(object))],
     };
-    watch_all(objects, watched, convert)
+    watch(objects, Config::default(), watched, convert)
 }
 
-/// Watches a kind in all namespaces and converts its events. Errors are logged and retried.
-fn watch_all<K>(
+/// Watches the objects that `config` selects and converts their events. Errors are logged and
+/// retried.
+fn watch<K>(
     api: Api<K>,
-    watched: WatchedKind,
-    convert: impl FnMut(Event<K>) -> Vec<WatchEvent> + Send + 'static,
-) -> BoxStream<'static, Vec<WatchEvent>>
-where
-    K: Resource + Clone + DeserializeOwned + Debug + Send + 'static,
-{
-    watch_with(api, watcher::Config::default(), watched, convert)
-}
-
-/// Like [`watch_all`], with a watcher config that selects objects.
-fn watch_with<K>(
-    api: Api<K>,
-    config: watcher::Config,
+    config: Config,
     watched: WatchedKind,
     mut convert: impl FnMut(Event<K>) -> Vec<WatchEvent> + Send + 'static,
-) -> BoxStream<'static, Vec<WatchEvent>>
+) -> EventStream
 where
     K: Resource + Clone + DeserializeOwned + Debug + Send + 'static,
 {
@@ -321,53 +301,29 @@ where
     out.boxed()
 }
 
-/// Collects the pages of a list until it is complete.
-struct ListCollector<F> {
+/// Returns a handler that translates each object with `convert`, and collects the pages of a list
+/// until it is complete.
+fn translate_events<K>(
     kind: WatchedKind,
-    convert: F,
-    list: Option<Vec<ObservedItem>>,
-}
-
-impl<F> ListCollector<F> {
-    const fn new(kind: WatchedKind, convert: F) -> Self {
-        Self {
-            kind,
-            convert,
-            list: None,
-        }
-    }
-
-    fn handle_event<K>(&mut self, event: Event<K>) -> Vec<WatchEvent>
-    where
-        F: FnMut(&K) -> Option<(ItemKey, Option<ObservedItem>)>,
-    {
-        match event {
+    convert: impl Fn(&K) -> Option<(ItemKey, Option<ObservedItem>)>,
+) -> impl FnMut(Event<K>) -> Vec<WatchEvent> {
+    let mut list = Vec::new();
+    move |event| {
+        let translated = match event {
             Event::Init => {
-                self.list = Some(Vec::new());
-                Vec::new()
+                list.clear();
+                None
             }
             Event::InitApply(object) => {
-                let item = (self.convert)(&object).and_then(|(_, item)| item);
-                self.list.get_or_insert_default().extend(item);
-                Vec::new()
+                list.extend(convert(&object).and_then(|(_, item)| item));
+                None
             }
-            Event::InitDone => {
-                let list = self.list.take().unwrap_or_default();
-                vec![WatchEvent::List(self.kind, list)]
-            }
-            Event::Apply(object) => match (self.convert)(&object) {
-                Some((_, Some(item))) => vec![WatchEvent::Upserted(item)],
-                Some((key, None)) => vec![WatchEvent::Deleted(key)],
-                None => Vec::new(),
-            },
-            Event::Delete(object) => {
-                let convert = (self.convert)(&object);
-                convert
-                    .map(|(key, _)| WatchEvent::Deleted(key))
-                    .into_iter()
-                    .collect()
-            }
-        }
+            Event::InitDone => Some(WatchEvent::List(kind, std::mem::take(&mut list))),
+            Event::Apply(object) => convert(&object)
+                .map(|(key, item)| item.map_or(WatchEvent::Deleted(key), WatchEvent::Upserted)),
+            Event::Delete(object) => convert(&object).map(|(key, _)| WatchEvent::Deleted(key)),
+        };
+        translated.into_iter().collect()
     }
 }
 
@@ -508,7 +464,7 @@ mod tests {
             _ => None,
         });
         let services = Api::<core::Service>::all(client);
-        let events = list_and_watch(services, watcher::Config::default()).take(3);
+        let events = list_and_watch(services, Config::default()).take(3);
         let events = events.map(|event| match event {
             Ok(Event::Init) => "init",
             Ok(Event::InitDone) => "init done",

@@ -4,11 +4,10 @@
 
 use std::pin::pin;
 
-use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt};
 use tokio_stream::StreamMap;
 
-use super::sources::WatchEvent;
+use super::sources::{EventStream, WatchEvent};
 use crate::k8s::client::watch::WatchedKind;
 
 /// Buffered events: changes to several thousand pods, at about 1 KB each. While proposals fail,
@@ -18,14 +17,14 @@ const MAX_READ_AHEAD: usize = 8_192;
 /// One watch for each kind.
 #[derive(Default)]
 pub(super) struct WatchSet {
-    streams: StreamMap<WatchedKind, BoxStream<'static, Vec<WatchEvent>>>,
+    streams: StreamMap<WatchedKind, EventStream>,
     /// Events in the order received.
     buffer: Vec<WatchEvent>,
 }
 
 impl WatchSet {
     /// Starts watching a kind, replacing its previous watch.
-    pub(super) fn insert(&mut self, kind: WatchedKind, watch: BoxStream<'static, Vec<WatchEvent>>) {
+    pub(super) fn insert(&mut self, kind: WatchedKind, watch: EventStream) {
         self.streams.insert(kind, watch);
     }
 

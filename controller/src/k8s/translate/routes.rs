@@ -90,9 +90,10 @@ pub(crate) fn apply_grants(mut object: AnyObject, grants: &ReferenceGrants) -> R
             backend.refused = (granted == Some(false)).then_some(BackendRefusal::RefNotPermitted);
         }
     }
-    match is_known {
-        true => RouteOutcome::Accepted(object),
-        false => RouteOutcome::AwaitingGrants,
+    if is_known {
+        RouteOutcome::Accepted(object)
+    } else {
+        RouteOutcome::AwaitingGrants
     }
 }
 
@@ -244,9 +245,10 @@ fn parse_lenient(
     let rejected = rejected
         .into_iter()
         .map(|(rule, reason)| (rule, reason.join("; ")));
-    let result = match first.problems.is_empty() {
-        true => first,
-        false => value::read(kind, metadata, &spec),
+    let result = if first.problems.is_empty() {
+        first
+    } else {
+        value::read(kind, metadata, &spec)
     };
     let ParsedManifests {
         objects, problems, ..

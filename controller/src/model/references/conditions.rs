@@ -17,7 +17,7 @@ pub struct RouteCondition {
 }
 
 impl RouteCondition {
-    fn ok(kind: &'static str) -> Self {
+    pub(crate) fn ok(kind: &'static str) -> Self {
         Self {
             kind,
             is_true: true,
@@ -26,7 +26,7 @@ impl RouteCondition {
         }
     }
 
-    fn failed(kind: &'static str, reason: &'static str, message: String) -> Self {
+    pub(crate) fn failed(kind: &'static str, reason: &'static str, message: String) -> Self {
         Self {
             kind,
             is_true: false,

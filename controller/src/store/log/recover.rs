@@ -135,9 +135,10 @@ impl<'a> Replay<'a> {
         let path = segment::file_path(&self.options.path, header.number);
         if !is_first {
             let state = self.index.state();
-            let last = match self.index.is_empty() {
-                true => self.purged,
-                false => state.last,
+            let last = if self.index.is_empty() {
+                self.purged
+            } else {
+                state.last
             };
             if header.first_sequence != self.next_sequence
                 || header.vote != state.vote

@@ -576,9 +576,10 @@ impl FileSystem for FullDisk {
     fn sync_data(&self, file: &fs::File) -> std::io::Result<()> {
         let path = fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
         let is_spare = path.ends_with("spare.tmp");
-        match is_spare && self.attempts.fetch_add(1, Ordering::SeqCst) < self.times {
-            true => Err(std::io::ErrorKind::StorageFull.into()),
-            false => file.sync_data(),
+        if is_spare && self.attempts.fetch_add(1, Ordering::SeqCst) < self.times {
+            Err(std::io::ErrorKind::StorageFull.into())
+        } else {
+            file.sync_data()
         }
     }
 

@@ -146,9 +146,10 @@ impl LogWriter {
             } else if let Err(error) = self.buffer_job(job) {
                 self.fail(error);
             }
-            next = match self.buffer.len() < MAX_GROUP_BYTES {
-                true => self.queue.try_recv().ok(),
-                false => None,
+            next = if self.buffer.len() < MAX_GROUP_BYTES {
+                self.queue.try_recv().ok()
+            } else {
+                None
             };
         }
         if self.failed.is_none()

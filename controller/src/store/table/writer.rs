@@ -93,9 +93,10 @@ impl TableWriter {
         if self.failed.is_some() {
             return false;
         }
-        let written = match self.completions.is_empty() {
-            true => self.apply().map(|_| false),
-            false => self.commit(),
+        let written = if self.completions.is_empty() {
+            self.apply().map(|_| false)
+        } else {
+            self.commit()
         };
         self.remains_dirty(written)
     }
@@ -104,10 +105,7 @@ impl TableWriter {
         if self.failed.is_some() {
             return false;
         }
-        let result = match is_dirty {
-            true => self.commit(),
-            false => Ok(true),
-        };
+        let result = if is_dirty { self.commit() } else { Ok(true) };
         let result = result.and_then(|is_durable| self.write_mark().map(|()| is_durable));
         self.remains_dirty(result)
     }

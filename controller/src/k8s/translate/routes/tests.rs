@@ -49,9 +49,10 @@ fn summarize(object: &mut AnyObject) -> String {
         });
         summary.extend(rejected);
     });
-    match summary.is_empty() {
-        true => "as written".to_owned(),
-        false => summary.join("; "),
+    if summary.is_empty() {
+        "as written".to_owned()
+    } else {
+        summary.join("; ")
     }
 }
 
