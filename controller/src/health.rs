@@ -28,6 +28,8 @@ const MAX_CONNECTIONS: usize = 64;
 /// Timeout for reading request headers.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
+const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
 /// The conditions that the process waits for before it is ready. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct Readiness {
@@ -162,16 +164,7 @@ impl ProbeHandler {
                 "not serving: the controller has not been ready yet; see /ready\n",
             ),
             "/metrics" => match self.metrics.encode() {
-                Ok(body) => {
-                    let mut response = text_response(StatusCode::OK, body);
-                    response.headers_mut().insert(
-                        header::CONTENT_TYPE,
-                        header::HeaderValue::from_static(
-                            "application/openmetrics-text; version=1.0.0; charset=utf-8",
-                        ),
-                    );
-                    response
-                }
+                Ok(body) => response(StatusCode::OK, OPENMETRICS, body),
                 Err(error) => text_response(
                     StatusCode::INTERNAL_SERVER_ERROR,
                     format!("cannot encode the metrics: {error}\n"),
@@ -185,13 +178,22 @@ impl ProbeHandler {
     }
 }
 
-fn text_response(status: StatusCode, body: impl Into<Bytes>) -> Response<Full<Bytes>> {
+pub(crate) fn text_response(status: StatusCode, body: impl Into<Bytes>) -> Response<Full<Bytes>> {
+    response(status, "text/plain; charset=utf-8", body)
+}
+
+/// Builds an HTTP response with a complete body.
+pub(crate) fn response(
+    status: StatusCode,
+    content_type: &'static str,
+    body: impl Into<Bytes>,
+) -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::new(body.into()));
     *response.status_mut() = status;
-    response.headers_mut().insert(
-        header::CONTENT_TYPE,
-        header::HeaderValue::from_static("text/plain; charset=utf-8"),
-    );
+    let content_type = header::HeaderValue::from_static(content_type);
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, content_type);
     response
 }
 

@@ -38,7 +38,7 @@ pub(super) struct ProxiedProbe {
     kind: &'static str,
     timeout: String,
     #[serde(flatten)]
-    question: BTreeMap<&'static str, Value>,
+    action: BTreeMap<&'static str, Value>,
 }
 
 impl ProxiedProbe {
@@ -53,7 +53,7 @@ impl ProxiedProbe {
             container: container.to_owned(),
             kind,
             timeout: "1s".to_owned(),
-            question: BTreeMap::from([(handler_type, handler)]),
+            action: BTreeMap::from([(handler_type, handler)]),
         }
     }
 }
@@ -71,14 +71,8 @@ struct ProbeLocation {
 pub(super) fn rewrite(pod: &mut PatchBuilder, original: &mut UndoRecord) -> Vec<ProxiedProbe> {
     let mut probes = Vec::new();
     for found in find(&pod.value()["spec"]) {
-        let ProbeLocation {
-            list,
-            index,
-            field,
-            handler_type,
-            probe,
-        } = found;
-        let index = index.to_string();
+        let (list, field, handler_type) = (found.list, found.field, found.handler_type);
+        let (index, probe) = (found.index.to_string(), found.probe);
         let probe_path: Vec<&str> = ["spec", list, &index]
             .into_iter()
             .chain(field.split('/'))
@@ -121,7 +115,7 @@ fn find(spec: &Value) -> Vec<ProbeLocation> {
             let locate =
                 |(field, kind, handler_types): (&'static str, &'static str, &[&'static str])| {
                     let probe = container.pointer(&format!("/{field}"))?;
-                    let (handler_type, question) = parse_action(container, probe, handler_types)?;
+                    let (handler_type, action) = parse_action(container, probe, handler_types)?;
                     // Kubernetes waits for a hook as long as the pod's grace period allows.
                     let default = if field.contains('/') {
                         MAX_TIMEOUT_SECONDS
@@ -133,7 +127,7 @@ fn find(spec: &Value) -> Vec<ProbeLocation> {
                         container: name.to_owned(),
                         kind,
                         timeout: format!("{}s", timeout.clamp(1, MAX_TIMEOUT_SECONDS)),
-                        question,
+                        action,
                     };
                     Some(ProbeLocation {
                         list,

@@ -33,6 +33,7 @@ use super::settings::SettingError;
 use super::skip::SkipReason;
 use super::update::keep_injected;
 use crate::connection_limit::ConnectionLimiter;
+use crate::health::{response, text_response};
 use crate::k8s::{
     self, Client, EventPublisher, InjectionEventKind, NamespaceCache, ResourcePolicies,
     ResourcePolicy, ValidationResult,
@@ -153,22 +154,13 @@ impl AdmissionServer {
     }
 
     async fn respond(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
-        let (status, kind, body) = match self.handle(request).await {
-            Ok(reply) => (StatusCode::OK, "application/json", reply.into_json()),
+        match self.handle(request).await {
+            Ok(reply) => response(StatusCode::OK, "application/json", reply.into_json()),
             Err((status, text)) => {
                 warn!(%status, text, "cannot process an admission request");
-                (
-                    status,
-                    "text/plain; charset=utf-8",
-                    format!("{text}\n").into(),
-                )
+                text_response(status, format!("{text}\n"))
             }
-        };
-        let mut response = Response::new(Full::new(Bytes::from(body)));
-        *response.status_mut() = status;
-        let kind = header::HeaderValue::from_static(kind);
-        response.headers_mut().insert(header::CONTENT_TYPE, kind);
-        response
+        }
     }
 
     async fn handle(&self, request: Request<Incoming>) -> Result<AdmissionResponse, HttpError> {

@@ -156,16 +156,14 @@ fn resource_status(
 fn accepted_condition(key: &ObjectKey, state: &State) -> Condition {
     let mesh = state.mesh();
     let problems = references::check(mesh, mesh, std::slice::from_ref(key));
-    let messages = problems.iter();
-    let messages = messages.map(|problem| format!("{}: {}", problem.path, problem.message));
     if problems.is_empty() {
         return Condition::ok("Accepted");
     }
-    Condition::failed(
-        "Accepted",
-        "Unfitting",
-        messages.collect::<Vec<_>>().join("; "),
-    )
+    let messages = problems
+        .iter()
+        .map(|problem| format!("{}: {}", problem.path, problem.message));
+    let message = messages.collect::<Vec<_>>().join("; ");
+    Condition::failed("Accepted", "Unfitting", message)
 }
 
 /// Returns the `PartiallyKept` condition if some clients in the mesh do not fully support the

@@ -261,12 +261,11 @@ pub(super) const SETTINGS: &[Setting] = &[
         form: "1 to 64",
         default: "1",
         meaning: "The number of worker threads in the sidecar.",
-        read: |settings, text| match text.parse() {
-            Ok(workers @ 1..=MAX_WORKERS) => {
-                settings.proxy.insert("workers", json!(workers));
-                Ok(())
-            }
-            _ => Err(format!("`{text}` is not a number from 1 to {MAX_WORKERS}")),
+        read: |settings, text| {
+            settings
+                .proxy
+                .insert("workers", number(text, 1..=MAX_WORKERS)?);
+            Ok(())
         },
     },
     Setting {

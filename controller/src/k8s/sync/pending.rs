@@ -405,9 +405,9 @@ fn add_object(observe: &mut Observe, object: &ObservedObject, state: &State) -> 
         _ => None,
     };
     let json = older.as_ref().unwrap_or(json);
-    let stored = mesh.stored(key);
+    let (stored, committed) = (mesh.stored(key), state.observed().get(key));
     let unchanged = stored.is_some_and(|stored| **stored.json == **json)
-        && same_uid(state.observed().get(key), source);
+        && committed.is_some_and(|committed| committed.uid == source.uid);
     // Hold back settings that leave too few addresses for the Services, and fields that not every
     // controller supports yet.
     let can_commit = || {
@@ -432,11 +432,6 @@ fn has_observed_objects(namespace: &str, state: &State) -> bool {
     let mut objects = state.observed().keys();
     instances.any(|(_, entry)| entry.instance.source.is_some())
         || objects.any(|key| key.kind() != Kind::MeshSettings && in_namespace(&key.name))
-}
-
-/// Whether both are the same object, in any version. The caller compares the contents.
-fn same_uid(committed: Option<&K8sSource>, seen: &K8sSource) -> bool {
-    committed.is_some_and(|committed| committed.uid == seen.uid)
 }
 
 /// Whether a pod is unchanged apart from its resource version.
