@@ -13,7 +13,6 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use kube::Client;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -27,7 +26,6 @@ use tokio_stream::StreamExt;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
-use super::events::{EventPublisher, InjectionEventKind};
 use super::inject::{InjectOutcome, InjectionContext, Injector};
 use super::limits::{BODY_TIMEOUT, HttpError, RequestLimiter};
 use super::review::{self, AdmissionResponse};
@@ -35,7 +33,11 @@ use super::settings::SettingError;
 use super::skip::SkipReason;
 use super::update::keep_injected;
 use crate::connection_limit::ConnectionLimiter;
-use crate::k8s::{self, NamespaceCache, ResourcePolicies, ResourcePolicy, ValidationResult};
+use crate::health::{response, text_response};
+use crate::k8s::{
+    self, Client, EventPublisher, InjectionEventKind, NamespaceCache, ResourcePolicies,
+    ResourcePolicy, ValidationResult,
+};
 use crate::model::State;
 use crate::model::kinds::mesh_settings::VipRange;
 use crate::supervise::Stage;
@@ -152,22 +154,13 @@ impl AdmissionServer {
     }
 
     async fn respond(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
-        let (status, kind, body) = match self.handle(request).await {
-            Ok(reply) => (StatusCode::OK, "application/json", reply.into_json()),
+        match self.handle(request).await {
+            Ok(reply) => response(StatusCode::OK, "application/json", reply.into_json()),
             Err((status, text)) => {
                 warn!(%status, text, "cannot process an admission request");
-                (
-                    status,
-                    "text/plain; charset=utf-8",
-                    format!("{text}\n").into(),
-                )
+                text_response(status, format!("{text}\n"))
             }
-        };
-        let mut response = Response::new(Full::new(Bytes::from(body)));
-        *response.status_mut() = status;
-        let kind = header::HeaderValue::from_static(kind);
-        response.headers_mut().insert(header::CONTENT_TYPE, kind);
-        response
+        }
     }
 
     async fn handle(&self, request: Request<Incoming>) -> Result<AdmissionResponse, HttpError> {
@@ -209,9 +202,10 @@ impl AdmissionServer {
             }
         };
         let ValidationResult { errors, warnings } = validation;
-        match errors.is_empty() {
-            true => review.allow().warn(warnings),
-            false => review.deny(errors.join("; ")).warn(warnings),
+        if errors.is_empty() {
+            review.allow().warn(warnings)
+        } else {
+            review.deny(errors.join("; ")).warn(warnings)
         }
     }
 

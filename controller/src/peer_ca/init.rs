@@ -10,9 +10,7 @@ use super::bundle::{new_secrets, write_bundle};
 use super::files::{AtomicDirectory, is_absent_or_empty};
 use super::grant::AdminGrant;
 use super::secrets::{ClusterSecrets, SecretsError};
-use crate::pki::{
-    self, CertificateError, CertificatePurpose, KeyError, P256Key, SubjectNames, Validity,
-};
+use crate::pki::{self, CertificateError, KeyError, P256Key, SubjectNames, Validity};
 
 /// Outlives several generations of hosts. The CA rotates by adding a second certificate to its
 /// list.
@@ -35,10 +33,8 @@ pub enum InitError {
     #[error("`{name}` is not a valid administrator name: use a–z, A–Z, 0–9, `.`, `-` and `_`")]
     AdminName { name: String },
     /// The trust domain is not valid in a SPIFFE id.
-    #[error(
-        "`{domain}` is not a valid trust domain: use a–z, 0–9, `.`, `-` and `_`, for example `mesh.example.com`"
-    )]
-    TrustDomain { domain: String },
+    #[error("{0}")]
+    TrustDomain(String),
     /// A key could not be generated.
     #[error(transparent)]
     Key(#[from] KeyError),
@@ -154,15 +150,8 @@ pub fn admin_files(
         uris: vec![id.clone()],
         dns: Vec::new(),
     };
-    let (ca, ca_key) = secrets.signer();
-    let leaf = pki::issue(
-        &names,
-        CertificatePurpose::Leaf,
-        validity_for(ADMIN_LIFETIME),
-        &key,
-        ca,
-        ca_key,
-    )?;
+    let validity = Validity::starting_at(pki::now(), ADMIN_LIFETIME);
+    let leaf = secrets.issue(&names, validity, &key)?;
     let text = |text: &str| Zeroizing::new(text.as_bytes().to_vec());
     let endpoints = endpoints.join("\n") + "\n";
     let files = [
@@ -188,17 +177,6 @@ pub(super) fn check_unused(path: &Path) -> Result<(), InitError> {
             source,
         }),
     }
-}
-
-pub(super) fn validate_trust_domain(domain: &str) -> Result<(), InitError> {
-    let is_allowed =
-        |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '.' | '-' | '_');
-    if domain.is_empty() || domain.len() > 255 || !domain.chars().all(is_allowed) {
-        return Err(InitError::TrustDomain {
-            domain: domain.to_owned(),
-        });
-    }
-    Ok(())
 }
 
 fn validate_admin_name(name: &str) -> Result<(), InitError> {
@@ -227,12 +205,4 @@ pub(super) fn write<'a>(
         path: path.to_owned(),
         source,
     })
-}
-
-pub(super) fn validity_for(lifetime: i64) -> Validity {
-    let now = pki::now();
-    Validity {
-        not_before: now - pki::BACKDATE_SECS,
-        not_after: now + lifetime,
-    }
 }

@@ -12,7 +12,7 @@ use super::{Authority, CaState};
 use crate::identity::csr::VerifiedCsr;
 use crate::identity::expired::{self, RenewalClaim};
 use crate::identity::issue::{self, IssueError, IssuingCa, LeafGrant};
-use crate::identity::token_review::{ServiceAccount, TokenReviewError};
+use crate::identity::service_account::{ServiceAccount, TokenReviewError};
 use crate::identity::tokens::{self, TokenError};
 use crate::identity::{controller_identity, now};
 use crate::model::{InvalidToken, Mesh, Name, State, TokenPurpose};
@@ -146,7 +146,7 @@ impl Authority {
         // Clients retry while there is no leader. Those retries must not count against their rate
         // limit.
         if let Err(IssueError::Busy | IssueError::Consensus(_)) = recorded {
-            limiter.refund(&entitlement.rate_limit_key, interval);
+            limiter.refund(&entitlement.rate_limit_key);
         }
         recorded?;
         Ok(IssuedCertificate {
@@ -231,9 +231,7 @@ impl Authority {
         expired::check_not_superseded(&state, &leaf, &claim, now())?;
         Ok((entitlement, state))
     }
-}
 
-impl Authority {
     /// Authenticates a pod, which is entitled only to its own service account's identity.
     async fn authenticate_pod(
         &self,

@@ -12,6 +12,7 @@ use xds_api::join_token::JoinToken;
 use xds_api::maille::v1 as proto;
 use xds_api::maille::v1::join_response::Answer;
 
+use crate::backoff::ExponentialBackoff;
 use crate::consensus::ConsensusError;
 use crate::model::command::{RemoveMember, UseToken};
 use crate::model::{Command, Member, TokenPurpose};
@@ -375,7 +376,8 @@ pub(in crate::raft) async fn change_membership(
     retain: bool,
 ) -> Result<(), MembershipError> {
     let deadline = Instant::now() + CHANGE_TIMEOUT;
-    let mut backoff = RETRY_DELAY;
+    // Back off: without a quorum the other change takes long, and openraft logs each rejection.
+    let mut backoff = ExponentialBackoff::new(RETRY_DELAY, MAX_BACKOFF);
     loop {
         let changing = core.engine.change_membership(change.clone(), retain);
         let error = match tokio::time::timeout_at(deadline, changing).await {
@@ -397,7 +399,8 @@ pub(in crate::raft) async fn change_membership(
                     | ClientWriteError::PreconditionFailed(_)
             )
         );
-        if !is_busy || Instant::now() + backoff >= deadline {
+        let delay = backoff.next_delay();
+        if !is_busy || Instant::now() + delay >= deadline {
             let text = match error.api_error() {
                 Some(ClientWriteError::ForwardToLeader(_)) => NO_LONGER_LEADER.to_owned(),
                 _ if is_busy => "an earlier membership change is not committed yet; run `maille members` to see which members are unreachable".to_owned(),
@@ -405,8 +408,6 @@ pub(in crate::raft) async fn change_membership(
             };
             return Err(MembershipError::Rejected(text));
         }
-        tokio::time::sleep(backoff).await;
-        // Back off: without a quorum the other change takes long, and openraft logs each rejection.
-        backoff = (backoff * 2).min(MAX_BACKOFF);
+        tokio::time::sleep(delay).await;
     }
 }

@@ -14,12 +14,13 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use crate::peer_ca::{self, AdminGrant, ClusterSecrets, InitError, SecretsError};
+use crate::rate_limit::RepeatFilter;
 use crate::telemetry::error_chain;
 
 /// Holds the files that `maille-controller init` creates, one per key.
 const CLUSTER_SECRET: &str = "maille-secrets";
 /// Holds an administrator's credentials. Read access to it grants full control of the mesh.
-pub(super) const ADMIN_SECRET: &str = "maille-admin";
+pub(crate) const ADMIN_SECRET: &str = "maille-admin";
 const ADMIN_NAME: &str = "admin";
 /// Covers an API server restart or RBAC propagation, which take seconds. After that, the kubelet
 /// restarts the pod and reports it.
@@ -28,7 +29,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// File contents by name.
-pub(super) type SecretData = BTreeMap<String, ByteString>;
+pub(crate) type SecretData = BTreeMap<String, ByteString>;
 
 /// A failure to obtain the cluster's secrets.
 #[derive(Debug, thiserror::Error)]
@@ -84,7 +85,7 @@ pub async fn ensure_secrets(
 }
 
 /// Issues the credentials of an administrator with all permissions, for `ADMIN_SECRET`.
-pub(super) fn admin_secret_data(
+pub(crate) fn admin_secret_data(
     secrets: &ClusterSecrets,
     endpoints: &[String],
 ) -> Result<SecretData, InitError> {
@@ -107,7 +108,7 @@ impl SecretStore {
         generate: impl Fn() -> Result<SecretData, InitError>,
     ) -> Result<SecretData, EnsureSecretsError> {
         let deadline = Instant::now() + TOTAL_TIMEOUT;
-        let mut last_reason = String::new();
+        let mut repeats = RepeatFilter::default();
         loop {
             let reason =
                 match tokio::time::timeout(REQUEST_TIMEOUT, self.read_or_create(name, &generate))
@@ -126,13 +127,12 @@ impl SecretStore {
                     reason,
                 });
             }
-            if reason != last_reason {
+            if repeats.should_log(&reason) {
                 warn!(
                     secret = name,
                     why = reason,
                     "cannot read or create the Secret; retrying"
                 );
-                last_reason = reason;
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         }

@@ -1,14 +1,17 @@
 //! The LimitRanges and ResourceQuotas of every namespace, cached for the injector.
 
-use std::collections::BTreeSet;
-use std::fmt;
+use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{LimitRange, LimitRangeItem, ResourceQuota};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::runtime::watcher;
 use kube::{Client, ResourceExt};
 
 use super::cache::{CachedObjects, WatchCache};
 use crate::supervise::Stage;
+
+/// Quantities by resource name, such as the `max` of a LimitRange item.
+pub(crate) type ResourceList = BTreeMap<String, Quantity>;
 
 /// The rules that a namespace sets for the requests and limits of its pods.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -20,15 +23,10 @@ pub struct ResourcePolicy {
 }
 
 /// The resource policies of all namespaces, kept current by watches.
+#[derive(Debug)]
 pub struct ResourcePolicies {
     limit_ranges: WatchCache<LimitRange>,
     quotas: WatchCache<ResourceQuota>,
-}
-
-impl fmt::Debug for ResourcePolicies {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ResourcePolicies")
-    }
 }
 
 impl ResourcePolicies {

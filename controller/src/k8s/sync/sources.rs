@@ -1,40 +1,38 @@
-//! List and watch: one stream of events per kind. kube's watcher restarts a watch that breaks.
+//! The event sources of the sync loop: one stream of translated watch events per kind.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
-use futures_util::{Stream, StreamExt};
 use http::StatusCode;
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
-use kube::runtime::WatchStreamExt;
-use kube::runtime::watcher::{self, Event};
+use kube::api::DynamicObject;
+use kube::runtime::watcher::{Config, Event};
 use kube::{Api, Client, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 
-use super::endpoint_slices::{self, SliceIndex};
-use super::pending::{ItemKey, ObservedItem, WatchedKind};
-use super::reference_grant::GATEWAY_API;
-use super::topology::{self, ZoneCapacity};
-use super::translate;
-use super::versions::{ServedVersions, kind_and_plural};
+use super::pending::{ItemKey, ObservedItem};
+use crate::k8s::client::versions::ServedVersions;
+use crate::k8s::client::watch::{WatchedKind, api_resource, has_status, list_and_watch};
+use crate::k8s::translate;
+use crate::k8s::translate::endpoint_slices::{self, SliceIndex};
+use crate::k8s::translate::reference_grant::GATEWAY_API;
+use crate::k8s::translate::topology::{self, ZoneCapacity};
 use crate::model::{Instance, Kind, Name, ObjectKey};
+use crate::rate_limit::{Rate, TokenBucket};
 use crate::telemetry::error_chain;
 
 const PAGE_SIZE: u32 = 500;
-/// Duration of one watch request; the next resumes where it ended. Bounds how long a dead API
-/// server, which looks like an idle one, can hide changes.
-const WATCH_TIMEOUT_SECS: u32 = 30;
 /// Interval of API version discovery. CRDs can be upgraded while the controller is watching.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(30);
 /// Delay after a failed discovery.
 const DISCOVERY_RETRY: Duration = Duration::from_secs(1);
-/// Minimum interval between error logs for one kind.
-const LOG_INTERVAL: Duration = Duration::from_secs(30);
+/// Rate limit for the error logs of one kind.
+const LOG_RATE: Rate = Rate::new(1, Duration::from_secs(30));
 
 /// An event from a watch.
 #[derive(Debug)]
@@ -51,7 +49,7 @@ pub(super) enum WatchEvent {
     NodeLocality(String, String),
     /// The capacity of each zone.
     Zones(ZoneCapacity),
-    /// A complete list of a custom resource kind, for `catalogue`.
+    /// A complete list of a custom resource kind, for the `ResourceIndex`.
     ResourceList(WatchedKind, Vec<DynamicObject>),
     /// A new or changed custom resource.
     ResourceUpserted(WatchedKind, Box<DynamicObject>),
@@ -63,16 +61,19 @@ pub(super) enum WatchEvent {
     ServedVersions(ServedVersions),
 }
 
+/// The events of one watch, in batches.
+pub(super) type EventStream = BoxStream<'static, Vec<WatchEvent>>;
+
 /// Each node's `<region>/<zone>`, for translating pods.
 pub(super) type Localities = Arc<Mutex<BTreeMap<String, String>>>;
 
 /// Watches nodes. If pods are listed first, known ones keep their locality and new ones get it
 /// later.
-pub(super) fn nodes(client: Client, localities: Localities) -> BoxStream<'static, Vec<WatchEvent>> {
+pub(super) fn nodes(client: Client, localities: Localities) -> EventStream {
     let api = Api::<core::Node>::all(client);
     let mut nodes = topology::NodeCapacities::default();
     let mut listed = BTreeSet::<String>::new();
-    watch_all(api, WatchedKind::Nodes, move |event| {
+    watch(api, Config::default(), WatchedKind::Nodes, move |event| {
         let zones = nodes.handle_event(&event).map(WatchEvent::Zones);
         let mut out: Vec<WatchEvent> = zones.into_iter().collect();
         let mut by_node = localities.lock().unwrap_or_else(PoisonError::into_inner);
@@ -99,39 +100,41 @@ pub(super) fn nodes(client: Client, localities: Localities) -> BoxStream<'static
 }
 
 /// Watches namespaces.
-pub(super) fn namespaces(client: Client) -> BoxStream<'static, Vec<WatchEvent>> {
-    watch_builtin::<core::Namespace>(client, WatchedKind::Namespaces, |namespace| {
+pub(super) fn namespaces(client: Client) -> EventStream {
+    let handler = translate_events(WatchedKind::Namespaces, |namespace: &core::Namespace| {
         let name = namespace.metadata.name.clone()?;
-        Some((
-            ItemKey::Namespace(name.clone()),
-            Some(ObservedItem::Namespace(name)),
-        ))
-    })
+        let item = ObservedItem::Namespace(name.clone());
+        Some((ItemKey::Namespace(name), Some(item)))
+    });
+    watch(
+        Api::all(client),
+        Config::default(),
+        WatchedKind::Namespaces,
+        handler,
+    )
 }
 
 /// Watches Services.
-pub(super) fn services(client: Client) -> BoxStream<'static, Vec<WatchEvent>> {
+pub(super) fn services(client: Client) -> EventStream {
     let watched = WatchedKind::Objects(Kind::Service);
-    watch_builtin::<core::Service>(client, watched, |service| {
+    let handler = translate_events(watched, |service: &core::Service| {
         let name = translate::name(&service.metadata)?;
         let dropped = translate::dropped_ports(service);
         if dropped > 0 {
             tracing::warn!(service = %name, left_out = dropped, "a Service has more ports than the mesh supports; traffic to its last ports is sent in plaintext. Split the Service");
         }
-        let item = match topology::is_auto(&service.metadata) {
-            true => topology::variants(service).map(ObservedItem::Auto),
-            false => translate::service(service).map(ObservedItem::Object),
+        let item = if topology::is_auto(&service.metadata) {
+            topology::variants(service).map(ObservedItem::Auto)
+        } else {
+            translate::service(service).map(ObservedItem::Object)
         };
         Some((ItemKey::Object(ObjectKey::new(Kind::Service, name)), item))
-    })
+    });
+    watch(Api::all(client), Config::default(), watched, handler)
 }
 
 /// Watches pods.
-pub(super) fn pods(
-    client: Client,
-    trust_domain: String,
-    localities: Localities,
-) -> BoxStream<'static, Vec<WatchEvent>> {
+pub(super) fn pods(client: Client, trust_domain: String, localities: Localities) -> EventStream {
     let convert = move |pod: &core::Pod| {
         let name = translate::name(&pod.metadata)?;
         let by_node = localities.lock().unwrap_or_else(PoisonError::into_inner);
@@ -143,9 +146,9 @@ pub(super) fn pods(
             item.map(|pod| ObservedItem::Pod(Box::new(pod))),
         ))
     };
-    let mut collector = ListCollector::new(WatchedKind::Pods, convert);
+    let mut handler = translate_events(WatchedKind::Pods, convert);
     let api = Api::<core::Pod>::all(client);
-    watch_all(api, WatchedKind::Pods, move |event| {
+    watch(api, Config::default(), WatchedKind::Pods, move |event| {
         let pod_node = match &event {
             Event::Apply(pod) => {
                 let name = translate::name(&pod.metadata);
@@ -157,21 +160,21 @@ pub(super) fn pods(
             // The complete list carries this.
             Event::Init | Event::InitApply(_) | Event::InitDone => None,
         };
-        let mut out = collector.handle_event(event);
+        let mut out = handler(event);
         out.extend(pod_node);
         out
     })
 }
 
 /// Watches manually managed EndpointSlices.
-pub(super) fn slices(client: Client) -> BoxStream<'static, Vec<WatchEvent>> {
+pub(super) fn slices(client: Client) -> EventStream {
     let mut index = SliceIndex::default();
-    let mut list = None;
+    let mut list = Vec::new();
     let to_item = |pod: Instance| ObservedItem::Pod(Box::new(pod));
     let api = Api::<EndpointSlice>::all(client);
-    let config = watcher::Config::default().labels(endpoint_slices::MANUAL_SLICES);
+    let config = Config::default().labels(endpoint_slices::MANUAL_SLICES);
     let watched = WatchedKind::Slices;
-    watch_with(api, config, watched, move |event| {
+    watch(api, config, watched, move |event| {
         let deletions = |names: BTreeSet<Name>| {
             names
                 .into_iter()
@@ -180,16 +183,15 @@ pub(super) fn slices(client: Client) -> BoxStream<'static, Vec<WatchEvent>> {
         match event {
             Event::Init => {
                 index = SliceIndex::default();
-                list = Some(Vec::new());
+                list.clear();
                 Vec::new()
             }
             Event::InitApply(slice) => {
                 let (endpoints, _) = index.put(&slice);
-                list.get_or_insert_default()
-                    .extend(endpoints.into_iter().map(to_item));
+                list.extend(endpoints.into_iter().map(to_item));
                 Vec::new()
             }
-            Event::InitDone => vec![WatchEvent::List(watched, list.take().unwrap_or_default())],
+            Event::InitDone => vec![WatchEvent::List(watched, std::mem::take(&mut list))],
             Event::Apply(slice) => {
                 let (endpoints, removed) = index.put(&slice);
                 let endpoints = endpoints
@@ -202,21 +204,8 @@ pub(super) fn slices(client: Client) -> BoxStream<'static, Vec<WatchEvent>> {
     })
 }
 
-fn watch_builtin<K>(
-    client: Client,
-    kind: WatchedKind,
-    convert: impl FnMut(&K) -> Option<(ItemKey, Option<ObservedItem>)> + Send + 'static,
-) -> BoxStream<'static, Vec<WatchEvent>>
-where
-    K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + 'static,
-{
-    let mut collector = ListCollector::new(kind, convert);
-    let api = Api::<K>::all(client);
-    watch_all(api, kind, move |event| collector.handle_event(event))
-}
-
 /// Polls the Gateway API versions that the cluster serves.
-pub(super) fn poll_versions(client: Client) -> BoxStream<'static, Vec<WatchEvent>> {
+pub(super) fn poll_versions(client: Client) -> EventStream {
     let mut error_log = WatchErrorLog::default();
     let polls = stream::unfold((client, Duration::ZERO), |(client, delay)| async move {
         tokio::time::sleep(delay).await;
@@ -261,7 +250,7 @@ pub(super) fn custom_resources(
     client: Client,
     watched: WatchedKind,
     api_version: &str,
-) -> BoxStream<'static, Vec<WatchEvent>> {
+) -> EventStream {
     let objects = Api::<DynamicObject>::all_with(client, &api_resource(watched, api_version));
     let mut list = Vec::new();
     let convert = move |event| match event {
@@ -277,35 +266,17 @@ pub(super) fn custom_resources(
         Event::Apply(object) => vec![WatchEvent::ResourceUpserted(watched, Box::new(object))],
         Event::Delete(object) => vec![WatchEvent::ResourceDeleted(watched, Box::new(object))],
     };
-    watch_all(objects, watched, convert)
+    watch(objects, Config::default(), watched, convert)
 }
 
-/// Returns the API resource of a kind.
-pub(super) fn api_resource(watched: WatchedKind, api_version: &str) -> ApiResource {
-    let (kind, plural) = kind_and_plural(watched);
-    let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
-    ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(group, version, kind), plural)
-}
-
-/// Watches a kind in all namespaces and converts its events. Errors are logged and retried.
-fn watch_all<K>(
+/// Watches the objects that `config` selects and converts their events. Errors are logged and
+/// retried.
+fn watch<K>(
     api: Api<K>,
-    watched: WatchedKind,
-    convert: impl FnMut(Event<K>) -> Vec<WatchEvent> + Send + 'static,
-) -> BoxStream<'static, Vec<WatchEvent>>
-where
-    K: Resource + Clone + DeserializeOwned + Debug + Send + 'static,
-{
-    watch_with(api, watcher::Config::default(), watched, convert)
-}
-
-/// Like [`watch_all`], with a watcher config that selects objects.
-fn watch_with<K>(
-    api: Api<K>,
-    config: watcher::Config,
+    config: Config,
     watched: WatchedKind,
     mut convert: impl FnMut(Event<K>) -> Vec<WatchEvent> + Send + 'static,
-) -> BoxStream<'static, Vec<WatchEvent>>
+) -> EventStream
 where
     K: Resource + Clone + DeserializeOwned + Debug + Send + 'static,
 {
@@ -330,110 +301,44 @@ where
     out.boxed()
 }
 
-/// Lists and watches forever, with backoff after errors. When the resource version has expired,
-/// kube's watcher lists again only if the 410 arrives as an event. On an HTTP 410 it would retry
-/// forever, so it is restarted.
-pub(super) fn list_and_watch<K>(
-    api: Api<K>,
-    config: watcher::Config,
-) -> impl Stream<Item = watcher::Result<Event<K>>> + Send
-where
-    K: Resource + Clone + DeserializeOwned + Debug + Send + 'static,
-{
-    type EventStream<K> = BoxStream<'static, watcher::Result<Event<K>>>;
-    let config = config.timeout(WATCH_TIMEOUT_SECS);
-    let events = stream::unfold(None, move |current: Option<EventStream<K>>| {
-        let start = || watcher::watcher(api.clone(), config.clone()).boxed();
-        let mut events = current.unwrap_or_else(start);
-        async move {
-            let event = events.next().await?;
-            let is_gone = |error| has_status(error, StatusCode::GONE);
-            let must_restart = event.as_ref().is_err_and(is_gone);
-            Some((event, (!must_restart).then_some(events)))
-        }
-    });
-    // kube emits `Init` before it sends the list request. Defer it until the first response, so
-    // that a rejected list is not mistaken for a recovery.
-    let mut init_pending = false;
-    events.default_backoff().flat_map(move |event| {
-        let is_first = std::mem::replace(&mut init_pending, matches!(event, Ok(Event::Init)));
-        let first = (is_first && event.is_ok()).then_some(Ok(Event::Init));
-        let event = Some(event).filter(|event| !matches!(event, Ok(Event::Init)));
-        stream::iter(first.into_iter().chain(event))
-    })
-}
-
-/// Whether the error is an API response with this status.
-fn has_status(error: &watcher::Error, code: StatusCode) -> bool {
-    use watcher::Error::{InitialListFailed, WatchFailed, WatchStartFailed};
-    let (InitialListFailed(error) | WatchStartFailed(error) | WatchFailed(error)) = error else {
-        return false;
-    };
-    matches!(error, kube::Error::Api(status) if status.code == code.as_u16())
-}
-
-/// Collects the pages of a list until it is complete.
-struct ListCollector<F> {
+/// Returns a handler that translates each object with `convert`, and collects the pages of a list
+/// until it is complete.
+fn translate_events<K>(
     kind: WatchedKind,
-    convert: F,
-    list: Option<Vec<ObservedItem>>,
-}
-
-impl<F> ListCollector<F> {
-    const fn new(kind: WatchedKind, convert: F) -> Self {
-        Self {
-            kind,
-            convert,
-            list: None,
-        }
-    }
-
-    fn handle_event<K>(&mut self, event: Event<K>) -> Vec<WatchEvent>
-    where
-        F: FnMut(&K) -> Option<(ItemKey, Option<ObservedItem>)>,
-    {
-        match event {
+    convert: impl Fn(&K) -> Option<(ItemKey, Option<ObservedItem>)>,
+) -> impl FnMut(Event<K>) -> Vec<WatchEvent> {
+    let mut list = Vec::new();
+    move |event| {
+        let translated = match event {
             Event::Init => {
-                self.list = Some(Vec::new());
-                Vec::new()
+                list.clear();
+                None
             }
             Event::InitApply(object) => {
-                let item = (self.convert)(&object).and_then(|(_, item)| item);
-                self.list.get_or_insert_default().extend(item);
-                Vec::new()
+                list.extend(convert(&object).and_then(|(_, item)| item));
+                None
             }
-            Event::InitDone => {
-                let list = self.list.take().unwrap_or_default();
-                vec![WatchEvent::List(self.kind, list)]
-            }
-            Event::Apply(object) => match (self.convert)(&object) {
-                Some((_, Some(item))) => vec![WatchEvent::Upserted(item)],
-                Some((key, None)) => vec![WatchEvent::Deleted(key)],
-                None => Vec::new(),
-            },
-            Event::Delete(object) => {
-                let convert = (self.convert)(&object);
-                convert
-                    .map(|(key, _)| WatchEvent::Deleted(key))
-                    .into_iter()
-                    .collect()
-            }
-        }
+            Event::InitDone => Some(WatchEvent::List(kind, std::mem::take(&mut list))),
+            Event::Apply(object) => convert(&object)
+                .map(|(key, item)| item.map_or(WatchEvent::Deleted(key), WatchEvent::Upserted)),
+            Event::Delete(object) => convert(&object).map(|(key, _)| WatchEvent::Deleted(key)),
+        };
+        translated.into_iter().collect()
     }
 }
 
 /// Rate-limited logging of a watch's errors and its recovery.
 #[derive(Default)]
 struct WatchErrorLog {
-    last: Option<Instant>,
+    /// `None` unless the watch is failing.
+    errors: Option<TokenBucket>,
     is_missing: bool,
 }
 
 impl WatchErrorLog {
     fn on_error(&mut self, plural: &str, error: &dyn std::error::Error) {
-        let due = self.last.is_none_or(|last| last.elapsed() >= LOG_INTERVAL);
-        if due {
-            self.last = Some(Instant::now());
+        let errors = self.errors.get_or_insert_default();
+        if errors.try_acquire(LOG_RATE, Instant::now()).is_ok() {
             let error = error_chain(error);
             tracing::warn!(kind = plural, %error, "cannot watch this kind in Kubernetes; keeping the cached objects");
         }
@@ -450,7 +355,7 @@ impl WatchErrorLog {
 
     fn on_success(&mut self, plural: &str) {
         let was_missing = std::mem::take(&mut self.is_missing);
-        if self.last.take().is_some() || was_missing {
+        if self.errors.take().is_some() || was_missing {
             tracing::info!(kind = plural, "watch resumed");
         }
     }
@@ -559,17 +464,17 @@ mod tests {
             _ => None,
         });
         let services = Api::<core::Service>::all(client);
-        let events = list_and_watch(services, watcher::Config::default()).take(3);
+        let events = list_and_watch(services, Config::default()).take(3);
         let events = events.map(|event| match event {
-            Ok(Event::Init) => "begins",
-            Ok(Event::InitDone) => "is whole",
+            Ok(Event::Init) => "init",
+            Ok(Event::InitDone) => "init done",
             Ok(other) => panic!("{other:?}"),
-            Err(_) => "is refused",
+            Err(_) => "error",
         });
         let limit = Duration::from_secs(30);
         let events = tokio::time::timeout(limit, events.collect::<Vec<_>>());
         let events = events.await.unwrap();
-        assert_eq!(events, ["is refused", "begins", "is whole"]);
+        assert_eq!(events, ["error", "init", "init done"]);
     }
 
     #[tokio::test]
