@@ -1,8 +1,8 @@
 //! HTTP filters: steps that inspect or change a request and its response. No IO.
 //!
-//! A route, its action, each backend and each inbound port have a list of [`Filters`]. Request
-//! steps run in order and response steps in reverse, so the first filter is the outermost. A filter
-//! that needs IO, such as mirroring, leaves an instruction in the [`FilterContext`] for its caller.
+//! A route, its action, each backend and each inbound connection have a list of [`Filters`].
+//! Request steps run in order and response steps in reverse, so the first filter is the outermost.
+//! A filter that needs IO, such as mirroring, leaves an instruction in the [`FilterContext`].
 
 mod cors;
 mod forwarded_for;
@@ -11,7 +11,7 @@ mod mirror;
 mod rewrite;
 
 pub use cors::Cors;
-pub use forwarded_for::{ClientIp, FORWARDED_FOR, ForwardedFor};
+pub use forwarded_for::{ClientIp, FORWARDED_FOR, ForwardedForFilter};
 pub use headers::{HeaderChange, HeaderChanges};
 pub use mirror::Mirror;
 pub use rewrite::{HostRewrite, PathRewrite, replace_prefix};
@@ -40,7 +40,7 @@ pub enum Filter {
     /// Selects the mirrors that receive a copy of the request.
     Mirrors(Vec<Mirror>),
     /// Reports the client's address to the application.
-    ForwardedFor(ForwardedFor),
+    ForwardedFor(ForwardedForFilter),
 }
 
 impl Filter {
@@ -48,7 +48,7 @@ impl Filter {
         &'a self,
         request: &mut Parts,
         context: &mut FilterContext<'a>,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), FilterStop> {
         match self {
             Self::Cors(cors) => cors.on_request(request, context)?,
             Self::RequestHeaders(changes) => changes.apply(&mut request.headers),
@@ -72,7 +72,7 @@ impl Filter {
 
 /// The reason why a filter does not let a request continue.
 #[derive(Debug)]
-pub enum Stop {
+pub enum FilterStop {
     /// The filter has generated the response.
     Respond(Box<Response<()>>),
     /// The filter cannot be applied to the request.
@@ -86,7 +86,7 @@ pub struct FilterContext<'a> {
     matched: Option<&'a PathMatch>,
     /// The request's `Origin`, if the CORS filter allows it.
     allowed_origin: Option<HeaderValue>,
-    /// The mirrors to which the caller must copy the filtered request.
+    /// The mirrors of the route's action to which the router must copy the filtered request.
     pub mirrors: Vec<&'a Mirror>,
 }
 
@@ -110,7 +110,7 @@ impl Filters {
         &'a self,
         request: &mut Parts,
         context: &mut FilterContext<'a>,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), FilterStop> {
         let mut filters = self.0.iter();
         filters.try_for_each(|filter| filter.on_request(request, context))
     }
@@ -198,7 +198,7 @@ mod tests {
         ]);
         let (mut request, ()) = Request::new(()).into_parts();
         let result = filters.on_request(&mut request, &mut FilterContext::default());
-        assert!(matches!(result, Err(Stop::BadRequest)), "{result:?}");
+        assert!(matches!(result, Err(FilterStop::BadRequest)), "{result:?}");
         assert_eq!(order(&request.headers), ["1"]);
     }
 }

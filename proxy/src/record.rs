@@ -3,7 +3,7 @@
 
 mod details;
 
-pub use details::{Details, RequestHead};
+pub use details::{RecordDetails, RequestHead};
 
 use crate::metrics::{Direction, is_grpc_server_error};
 use crate::snapshot::Endpoint;
@@ -41,7 +41,7 @@ pub struct Record {
     /// The gRPC status.
     pub grpc_status: Option<u32>,
     /// Why the request or connection did not complete normally.
-    pub reason: Option<Reason>,
+    pub reason: Option<EndReason>,
     /// The arrival of the request head, or of the connection.
     pub started: Instant,
     /// The time until the server's response head.
@@ -49,7 +49,7 @@ pub struct Record {
     /// The time until completion.
     pub duration: Duration,
     /// The fields that cost too much to collect unless a consumer needs them.
-    pub details: Option<Box<Details>>,
+    pub details: Option<Box<RecordDetails>>,
 }
 
 /// The subject of a [`Record`].
@@ -74,7 +74,7 @@ pub struct Party {
 
 /// The reason why a request or connection did not complete normally.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reason {
+pub enum EndReason {
     /// The proxy failed or rejected it, with this name.
     Failed(&'static str),
     /// The client sent plaintext to a port that requires mTLS.
@@ -87,7 +87,7 @@ pub enum Reason {
     Cancelled,
 }
 
-impl Reason {
+impl EndReason {
     /// Returns the name in the access log.
     pub fn name(self) -> &'static str {
         match self {
@@ -149,9 +149,9 @@ impl Record {
         }
     }
 
-    /// Returns whether the request failed through no fault of its client, whatever its HTTP status.
-    pub fn failed_after_head(&self) -> bool {
-        matches!(self.reason, Some(Reason::Failed(_) | Reason::Reset))
+    /// Returns whether the proxy failed the request, or its body or gRPC status reports a failure.
+    pub fn has_failed(&self) -> bool {
+        matches!(self.reason, Some(EndReason::Failed(_) | EndReason::Reset))
             || self.grpc_status.is_some_and(is_grpc_server_error)
     }
 }

@@ -5,7 +5,7 @@
 
 use crate::access_log::AccessLog;
 use crate::metrics::{ConnectionLabels, InFlightGuard, Metrics, OpenConnection, RequestMetrics};
-use crate::record::{Details, Reason, Record, RecordKind, RequestHead};
+use crate::record::{EndReason, Record, RecordDetails, RecordKind, RequestHead};
 use crate::snapshot::AccessLogFormat;
 use std::sync::Arc;
 
@@ -69,9 +69,9 @@ impl Recorder {
         log: &AccessLog,
         format: AccessLogFormat,
         head: Option<RequestHead>,
-    ) -> &Details {
+    ) -> &RecordDetails {
         self.access_log = Some((log.clone(), format));
-        self.record.details.insert(Details::new(head))
+        self.record.details.insert(RecordDetails::new(head))
     }
 
     /// Counts the connection as open, and returns its byte counters. These do not wait for
@@ -94,7 +94,7 @@ impl Recorder {
 
     /// Completes the record of traffic that the proxy failed or rejected.
     pub fn fail(mut self: Box<Self>, name: &'static str) {
-        self.record.reason = Some(Reason::Failed(name));
+        self.record.reason = Some(EndReason::Failed(name));
     }
 }
 
@@ -104,9 +104,9 @@ impl Drop for Recorder {
         record.duration = record.started.elapsed();
         let has_response = record.status.is_some();
         if record.kind != RecordKind::Connection && !has_response {
-            record.reason.get_or_insert(Reason::Cancelled);
+            record.reason.get_or_insert(EndReason::Cancelled);
         }
-        if let Some(load) = self.load.as_mut().filter(|_| record.failed_after_head()) {
+        if let Some(load) = self.load.as_mut().filter(|_| record.has_failed()) {
             load.mark_failed();
         }
         if record.kind == RecordKind::Grpc && has_response {
@@ -131,7 +131,7 @@ impl Counters {
             }
             Self::Connection(metrics) => metrics,
         };
-        if let Some(label) = record.reason.and_then(Reason::error_label) {
+        if let Some(label) = record.reason.and_then(EndReason::error_label) {
             metrics.error(record.direction, &record.service, label);
         }
     }

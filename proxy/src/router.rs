@@ -47,7 +47,7 @@ pub struct Router {
 
 /// The client of a request or connection.
 #[derive(Debug, Clone, Default)]
-pub struct Client {
+pub struct ClientInfo {
     /// Its address and identity, for the record.
     pub party: Party,
     /// The hash of its address, for session affinity.

@@ -1,4 +1,4 @@
-//! `serialize_with` helpers for the config dump, which is derived from the snapshot and filter types.
+//! `serialize_with` helpers for the config dump, which is derived from the config types.
 
 use http::{HeaderName, HeaderValue, StatusCode};
 use regex::Regex;

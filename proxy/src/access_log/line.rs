@@ -1,6 +1,6 @@
 //! Access log line formats. Client input is escaped, so it cannot leave its field or line.
 
-use crate::record::{Details, Reason, Record, RequestHead};
+use crate::record::{EndReason, Record, RecordDetails, RequestHead};
 use serde::Serialize;
 use std::io::Write;
 
@@ -29,7 +29,7 @@ impl JsonObject {
 }
 
 /// Formats a record as one JSON object.
-pub(super) fn json(record: &Record, details: &Details) -> Vec<u8> {
+pub(super) fn json(record: &Record, details: &RecordDetails) -> Vec<u8> {
     let (client, request) = (&record.client, details.head.as_ref());
     let request_field =
         |field: fn(&RequestHead) -> &Option<Box<str>>| request.and_then(|r| field(r).as_ref());
@@ -42,7 +42,7 @@ pub(super) fn json(record: &Record, details: &Details) -> Vec<u8> {
     line.put_optional("host", request_field(|r| &r.host));
     line.put_optional("status", record.status.map(u16::from));
     line.put_optional("grpc_status", record.grpc_status);
-    line.put_optional("reason", record.reason.map(Reason::name));
+    line.put_optional("reason", record.reason.map(EndReason::name));
     line.put_optional("policy", record.policy.as_ref());
     line.put_optional("audit", record.audit.as_ref());
     line.put_optional("client", client.address);
@@ -63,7 +63,7 @@ pub(super) fn json(record: &Record, details: &Details) -> Vec<u8> {
 }
 
 /// Formats a record in Apache's combined log format, with the client's identity as the user.
-pub(super) fn apache(record: &Record, details: &Details) -> Vec<u8> {
+pub(super) fn apache(record: &Record, details: &RecordDetails) -> Vec<u8> {
     let (client, request) = (&record.client, details.head.as_ref());
     let mut line = Vec::with_capacity(LINE_CAPACITY);
     let peer = client.identity.as_deref().unwrap_or(MISSING);

@@ -1,7 +1,7 @@
 //! CORS filter (Fetch standard, "CORS protocol"), with the semantics of Gateway API and Envoy. No
 //! IO.
 
-use super::{FilterContext, Stop};
+use super::{FilterContext, FilterStop};
 use crate::matcher::StringMatch;
 use crate::serialize::readable;
 use http::header::{
@@ -42,7 +42,7 @@ impl Cors {
         &self,
         request: &Parts,
         context: &mut FilterContext<'_>,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), FilterStop> {
         let Some(origin) = request.headers.get(ORIGIN) else {
             return Ok(());
         };
@@ -60,7 +60,7 @@ impl Cors {
         if context.allowed_origin.is_some() {
             self.allow_preflight(&request.headers, response.headers_mut());
         }
-        Err(Stop::Respond(Box::new(response)))
+        Err(FilterStop::Respond(Box::new(response)))
     }
 
     fn allow_preflight(&self, request: &HeaderMap, response: &mut HeaderMap) {
@@ -141,8 +141,8 @@ mod tests {
             line(&headers)
         };
         let preflight_line = result.err().map(|stop| match stop {
-            Stop::Respond(response) => respond(response.headers().clone()),
-            Stop::BadRequest => panic!("{request} is rejected"),
+            FilterStop::Respond(response) => respond(response.headers().clone()),
+            FilterStop::BadRequest => panic!("{request} is rejected"),
         });
         let response_line = Some(respond(HeaderMap::new())).filter(|line| !line.is_empty());
         assert_eq!(

@@ -15,7 +15,7 @@ pub struct ClientIp(pub IpAddr);
 
 /// The filter for the requests of one connection.
 #[derive(Debug, Serialize)]
-pub struct ForwardedFor {
+pub struct ForwardedForFilter {
     /// Whether a request that has the header gets the address too.
     append: bool,
     /// The connection's source address.
@@ -25,7 +25,7 @@ pub struct ForwardedFor {
     source_text: HeaderValue,
 }
 
-impl ForwardedFor {
+impl ForwardedForFilter {
     /// Creates the filter for a connection from `source`, unless `mode` turns it off.
     pub fn new(mode: config::ForwardedFor, source: IpAddr) -> Option<Self> {
         (mode != config::ForwardedFor::Off).then(|| Self {

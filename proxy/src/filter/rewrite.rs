@@ -1,6 +1,6 @@
 //! URL rewrite filters, for the path and the host.
 
-use super::{FilterContext, Stop};
+use super::{FilterContext, FilterStop};
 use crate::matcher::PathMatch;
 use crate::serialize::readable;
 use http::header::HOST;
@@ -32,10 +32,10 @@ impl PathRewrite {
         &self,
         request: &mut Parts,
         context: &FilterContext<'_>,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), FilterStop> {
         let nothing = PathMatch::Prefix(Box::default());
         let uri = self.apply(&request.uri, context.matched.unwrap_or(&nothing));
-        request.uri = uri.ok_or(Stop::BadRequest)?;
+        request.uri = uri.ok_or(FilterStop::BadRequest)?;
         Ok(())
     }
 
@@ -60,9 +60,9 @@ impl PathRewrite {
 pub struct HostRewrite(#[serde(serialize_with = "readable")] pub HeaderValue);
 
 impl HostRewrite {
-    pub(super) fn on_request(&self, request: &mut Parts) -> Result<(), Stop> {
+    pub(super) fn on_request(&self, request: &mut Parts) -> Result<(), FilterStop> {
         if request.uri.authority().is_some() {
-            request.uri = self.apply(&request.uri).ok_or(Stop::BadRequest)?;
+            request.uri = self.apply(&request.uri).ok_or(FilterStop::BadRequest)?;
         }
         if request.headers.contains_key(HOST) || request.uri.authority().is_none() {
             request.headers.insert(HOST, self.0.clone());

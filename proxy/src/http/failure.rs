@@ -2,7 +2,7 @@
 
 use super::body::Body;
 use super::headers::{GRPC_STATUS, is_grpc};
-use crate::filter::Stop;
+use crate::filter::FilterStop;
 use crate::http1::SyntaxError;
 use crate::record::RecordKind;
 use crate::transport;
@@ -94,14 +94,14 @@ impl ResponseStyle {
     }
 }
 
-impl TryFrom<Stop> for Response<Body> {
+impl TryFrom<FilterStop> for Response<Body> {
     type Error = Failure;
 
     /// Converts a filter's decision into its response, or into the failure to report.
-    fn try_from(stop: Stop) -> Result<Self, Failure> {
+    fn try_from(stop: FilterStop) -> Result<Self, Failure> {
         match stop {
-            Stop::Respond(response) => Ok(response.map(|()| Body::empty())),
-            Stop::BadRequest => Err(Failure::BadRequest),
+            FilterStop::Respond(response) => Ok(response.map(|()| Body::empty())),
+            FilterStop::BadRequest => Err(Failure::BadRequest),
         }
     }
 }

@@ -3,7 +3,7 @@
 use super::port::PortView;
 use super::request::InboundCaller;
 use crate::http::Failure;
-use crate::record::{Reason, RecordKind};
+use crate::record::{EndReason, RecordKind};
 use crate::recorder::Recorder;
 use crate::snapshot::Protocol;
 use crate::tcp::{FirstLine, HiddenRequest, Stream};
@@ -60,14 +60,14 @@ impl PortView {
 }
 
 /// Returns the reason to record for a relay that ended with `error`, if the proxy ended it.
-pub(super) fn relay_reason(error: &io::Error) -> Option<Reason> {
+pub(super) fn relay_reason(error: &io::Error) -> Option<EndReason> {
     if error
         .get_ref()
         .is_some_and(|cause| cause.is::<HiddenRequest>())
     {
-        return Some(Reason::Failed(Failure::NotHttp.name()));
+        return Some(EndReason::Failed(Failure::NotHttp.name()));
     }
-    (error.kind() == io::ErrorKind::PermissionDenied).then_some(Reason::Revoked)
+    (error.kind() == io::ErrorKind::PermissionDenied).then_some(EndReason::Revoked)
 }
 
 impl InboundCaller {

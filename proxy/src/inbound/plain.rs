@@ -6,7 +6,7 @@ use super::{ConnectionAddrs, Inbound, connection};
 use crate::detect::{HEAD_START, wait_for_data};
 use crate::metrics::Direction;
 use crate::net;
-use crate::record::Reason;
+use crate::record::EndReason;
 use crate::snapshot::{MtlsMode, Protocol};
 use crate::tcp::Stream;
 use std::net::SocketAddr;
@@ -44,7 +44,7 @@ fn reject_plaintext(caller: &InboundCaller, view: &PortView) {
     // This counts the denial.
     view.allows(None);
     let mut recorder = caller.record_connection(view);
-    recorder.record.reason = Some(Reason::Plaintext);
+    recorder.record.reason = Some(EndReason::Plaintext);
     let throttle = &caller.inbound.settings.log_throttle;
     if throttle.should_log(view.log_key(), Instant::now()) {
         tracing::info!(

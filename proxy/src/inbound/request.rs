@@ -3,7 +3,9 @@
 use super::authorize::authorize;
 use super::port::PortView;
 use super::{ConnectionAddrs, Inbound};
-use crate::filter::{Filter, FilterContext, Filters, ForwardedFor, HeaderChange, HeaderChanges};
+use crate::filter::{
+    Filter, FilterContext, Filters, ForwardedForFilter, HeaderChange, HeaderChanges,
+};
 use crate::http::{
     Body, ConnectionAuth, FORWARDED_CLIENT_CERT, Failure, Handler, HttpClient, ResponseGuard,
     ResponseStyle, strip_hop_by_hop, strip_response_hop_by_hop, strip_xfcc,
@@ -52,7 +54,7 @@ impl InboundCaller {
         let filters = [
             peer.as_ref()
                 .and_then(|peer| xfcc_filter(local_id.as_deref(), peer)),
-            ForwardedFor::new(mode, addrs.client.ip()).map(Filter::ForwardedFor),
+            ForwardedForFilter::new(mode, addrs.client.ip()).map(Filter::ForwardedFor),
         ];
         Arc::new(Self {
             inbound,

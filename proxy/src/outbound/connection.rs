@@ -9,7 +9,7 @@ use crate::filter::ClientIp;
 use crate::http::{Body, Failure, Handler, ResponseStyle, strip_hop_by_hop, strip_xfcc};
 use crate::metrics::Direction;
 use crate::record::Party;
-use crate::router::{Client, OpaqueError, UpstreamConnection};
+use crate::router::{ClientInfo, OpaqueError, UpstreamConnection};
 use crate::snapshot::{InUse, Protocol};
 use crate::tcp::Stream;
 use crate::transport;
@@ -32,7 +32,7 @@ struct OutboundConnection {
     last: Mutex<Arc<Binding>>,
     /// Keeps the destination subscribed while the connection is open.
     _subscription: InUse,
-    client: Client,
+    client: ClientInfo,
     /// The client's address, if it says more than the address from which this sidecar connects.
     distinct_address: Option<IpAddr>,
 }
@@ -120,17 +120,24 @@ pub(super) async fn serve(outbound: Arc<Outbound>, stream: TcpStream, name: Arc<
     let address = stream.peer_addr().ok();
     let ip = address.map(|address| address.ip());
     let identity = shared.identity();
-    let client = Client {
+    let client = ClientInfo {
         party: Party { address, identity },
         hash: hash_client(&outbound, ip),
     };
-    let mut recorder = shared.record_connection(Direction::Outbound, &listener.destination.name);
-    recorder.record.client = client.party.clone();
+    let start_record = || {
+        let mut recorder =
+            shared.record_connection(Direction::Outbound, &listener.destination.name);
+        recorder.record.client = client.party.clone();
+        recorder
+    };
+    // Started late, because a silent client must stay cheap and each HTTP request has its own.
+    let mut recorder = None;
     let mut stream = Stream::new(stream);
     let mut tentative = None;
     let connect = async || {
         let none = OpaqueError::Unavailable("the service does not exist");
-        let (backends, record) = (listener.backends(&[]).ok_or(none)?, &mut recorder.record);
+        let backends = listener.backends(&[]).ok_or(none)?;
+        let record = &mut recorder.insert(start_record()).record;
         let connecting = outbound
             .router
             .connect(&listener.destination, backends, &client, record);
@@ -150,7 +157,10 @@ pub(super) async fn serve(outbound: Arc<Outbound>, stream: TcpStream, name: Arc<
         Err(OpaqueError::Client(error)) => {
             return tracing::debug!(%error, "client disconnected before sending data");
         }
-        Err(error) => return outbound.reject_unreachable(stream, &error, recorder),
+        Err(error) => {
+            let recorder = recorder.unwrap_or_else(start_record);
+            return outbound.reject_unreachable(stream, &error, recorder);
+        }
     };
     let protocol = detection.detected;
     shared
@@ -164,10 +174,10 @@ pub(super) async fn serve(outbound: Arc<Outbound>, stream: TcpStream, name: Arc<
     let is_http = matches!(protocol, DetectedProtocol::Http1 | DetectedProtocol::Http2);
     if !is_http || listener.destination.routes.is_none() {
         let ready = ready.map(|(upstream, guard)| UpstreamConnection { upstream, guard });
+        let recorder = recorder.unwrap_or_else(start_record);
         // Boxed, so that the task of a silent client stays small.
         return Box::pin(outbound.serve_opaque(&listener, &client, stream, ready, recorder)).await;
     }
-    // Each request has a record of its own.
     drop(recorder);
     let handler = OutboundConnection {
         outbound: outbound.clone(),

@@ -9,7 +9,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, PoisonError, Weak};
 
 /// The number of cached listeners below which removed ones are not swept.
-const MIN_SWEEP_SIZE: usize = 128;
+const MIN_SWEEP_SIZE: usize = 64;
 
 /// A listener, bound for one snapshot.
 #[derive(Debug)]

@@ -2,10 +2,9 @@
 
 use super::Outbound;
 use super::listeners::BoundListener;
-
 use crate::http::{Failure, reject_connection};
 use crate::recorder::Recorder;
-use crate::router::{Client, OpaqueError, UpstreamConnection};
+use crate::router::{ClientInfo, OpaqueError, UpstreamConnection};
 use crate::tcp::{FirstLine, Stream, relay};
 use crate::telemetry::describe;
 use std::future::pending;
@@ -15,7 +14,7 @@ impl Outbound {
     pub(super) async fn serve_opaque(
         &self,
         listener: &BoundListener,
-        client: &Client,
+        client: &ClientInfo,
         mut stream: Stream,
         ready: Option<UpstreamConnection>,
         mut recorder: Box<Recorder>,

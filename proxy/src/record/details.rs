@@ -7,7 +7,7 @@ use prometheus_client::metrics::counter::Counter;
 
 /// The wall-clock time, request head and byte counts of a request or connection.
 #[derive(Debug)]
-pub struct Details {
+pub struct RecordDetails {
     /// When the record was started.
     pub time: Timestamp,
     /// `None` for a connection.
@@ -18,7 +18,7 @@ pub struct Details {
     pub sent: Counter,
 }
 
-impl Details {
+impl RecordDetails {
     /// Starts the details now.
     pub fn new(head: Option<RequestHead>) -> Box<Self> {
         Box::new(Self {

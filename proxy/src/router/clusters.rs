@@ -11,7 +11,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 /// The number of cached clusters below which removed ones are not swept.
-const MIN_SWEEP_SIZE: usize = 128;
+const MIN_SWEEP_SIZE: usize = 64;
 
 /// A cluster's load balancer, with the transport to each endpoint.
 pub(super) type ClusterBalancer = Balancer<EndpointClient>;
@@ -58,7 +58,6 @@ impl Router {
             cluster, endpoints, locality, ejections, new_client,
         ));
         cache.balancers.insert(name.clone(), balancer.clone());
-        cache.sweep(snapshot);
         Some(balancer)
     }
 
@@ -107,7 +106,7 @@ impl Router {
 impl ClusterCache {
     /// Evicts clusters that are not in the snapshot, each time the cache has doubled. Cached
     /// clusters keep their metric series alive.
-    fn sweep(&mut self, snapshot: &Snapshot) {
+    pub(super) fn sweep(&mut self, snapshot: &Snapshot) {
         if self.balancers.len() >= self.sweep_at {
             let exists = |name: &Arc<str>| snapshot.clusters.contains_key(name);
             self.balancers.retain(|name, _| exists(name));

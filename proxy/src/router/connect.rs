@@ -3,7 +3,7 @@
 use super::clusters::{ClusterBalancer, TriedEndpoints};
 use super::destination::{BoundBackends, Destination};
 use super::endpoint::{EndpointClient, OpaqueError};
-use super::{Client, Router};
+use super::{ClientInfo, Router};
 use crate::balance::{AttemptOutcome, CircuitPermit, EndpointLease};
 use crate::http::TunnelError;
 use crate::metrics::ConnectionGuard;
@@ -38,7 +38,7 @@ impl Router {
         &self,
         destination: &Destination,
         backends: &BoundBackends,
-        client: &Client,
+        client: &ClientInfo,
         record: &mut Record,
     ) -> Result<UpstreamConnection, OpaqueError> {
         let missing = || OpaqueError::Unavailable("the service does not exist");

@@ -93,6 +93,7 @@ impl Router {
         routes: Option<&Arc<Routes>>,
         snapshot: &Snapshot,
     ) -> Destination {
+        self.cache().sweep(snapshot);
         let bind_route = |route: &Route| {
             let RouteAction::Forward(forward) = &route.action else {
                 return BoundRoute::default();

@@ -4,7 +4,7 @@
 use super::attempt::{AttemptLimits, send_attempt};
 use super::clusters::ClusterBalancer;
 use super::destination::{BoundRoute, Destination};
-use super::{Client, Router};
+use super::{ClientInfo, Router};
 use crate::filter::FilterContext;
 use crate::http::{Body, BodyCopy, ConnectionAuth, CopyError, Interim, Upgrade};
 use crate::snapshot::Snapshot;
@@ -71,7 +71,7 @@ impl Router {
         &self,
         mirror: &BoundMirror,
         destination: &Destination,
-        client: &Client,
+        client: &ClientInfo,
         head: &Parts,
         body: Body,
     ) -> Body {

@@ -3,10 +3,10 @@
 use super::attempt::{Attempt, ReplayableRequest};
 use super::destination::{BoundBackend, BoundRoute, Destination};
 use super::redirect::redirect;
-use super::retry::Sender;
-use super::{Client, Router};
+use super::retry::RequestSender;
+use super::{ClientInfo, Router};
 use crate::balance::CircuitPermit;
-use crate::filter::{FilterContext, Stop};
+use crate::filter::{FilterContext, FilterStop};
 use crate::http::{
     Body, Failure, ResponseGuard, ResponseStyle, Upgrade, strip_response_hop_by_hop,
 };
@@ -30,7 +30,7 @@ struct Forwarding<'a> {
     route: &'a Route,
     bound: &'a BoundRoute,
     context: FilterContext<'a>,
-    sender: Sender<'a>,
+    sender: RequestSender<'a>,
     permit: CircuitPermit,
 }
 
@@ -39,7 +39,7 @@ impl Router {
     pub async fn route(
         &self,
         destination: &Destination,
-        client: &Client,
+        client: &ClientInfo,
         request: Request<Body>,
         started: Instant,
     ) -> Response<Body> {
@@ -77,7 +77,7 @@ impl Router {
     fn decide<'a>(
         &'a self,
         destination: &'a Destination,
-        client: &Client,
+        client: &ClientInfo,
         head: &mut Parts,
         recorder: &mut Recorder,
     ) -> Result<Decision<'a>, Failure> {
@@ -107,7 +107,7 @@ impl Router {
                     let deadline = forward
                         .timeout
                         .map(|timeout| recorder.record.started + timeout);
-                    let sender = Sender {
+                    let sender = RequestSender {
                         router: self,
                         destination,
                         forward,
@@ -140,7 +140,7 @@ impl Forwarding<'_> {
         upgrade: Option<Upgrade>,
         mut recorder: Box<Recorder>,
     ) -> Response<Body> {
-        let Sender {
+        let RequestSender {
             forward,
             backend,
             deadline,
@@ -165,7 +165,7 @@ fn filter_forwarded<'a>(
     backend: &'a BoundBackend,
     head: &mut Parts,
     context: &mut FilterContext<'a>,
-) -> Result<(), Stop> {
+) -> Result<(), FilterStop> {
     forward.filters.on_request(head, context)?;
     backend.filters.on_request(head, context)
 }

@@ -23,7 +23,7 @@ const MAX_FAILOVER_ENDPOINTS: usize = 3;
 type AttemptResponse = (Response<Body>, Attempt);
 
 /// Sends one request to the endpoints of its backend.
-pub(super) struct Sender<'a> {
+pub(super) struct RequestSender<'a> {
     pub(super) router: &'a Router,
     pub(super) destination: &'a Destination,
     pub(super) forward: &'a Forward,
@@ -34,7 +34,7 @@ pub(super) struct Sender<'a> {
     pub(super) deadline: Option<Instant>,
 }
 
-impl Sender<'_> {
+impl RequestSender<'_> {
     /// Makes attempts until there is a response to return or the deadline passes.
     pub(super) async fn send(
         &self,

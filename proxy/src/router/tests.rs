@@ -4,7 +4,7 @@
 use super::*;
 use crate::http::Body;
 use crate::record::{Record, RecordKind};
-use crate::snapshot::{Protocol, RouteAction, Routes};
+use crate::snapshot::{Protocol, RouteAction, Routes, Snapshot};
 use crate::testing::Authority;
 use crate::testing::apps::echo_server;
 use crate::testing::pair::{
@@ -12,7 +12,7 @@ use crate::testing::pair::{
 };
 use http::Request;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use tokio::time::Instant;
 
 /// Returns a proxy whose only cluster has these plaintext endpoints, and which has no listener.
@@ -39,7 +39,7 @@ async fn routes_to_a_destination_that_is_not_a_service() {
     let destination = router.bind("shop.example".into(), Some(&routes), &snapshot);
     let request = Request::get("/").header("host", "shop.example");
     let request = request.body(Body::empty()).unwrap();
-    let client = Client::default();
+    let client = ClientInfo::default();
     let response = router
         .route(&destination, &client, request, Instant::now())
         .await;
@@ -63,7 +63,7 @@ async fn the_record_has_the_backend_every_attempt_and_the_last_endpoint() {
     let destination = router.bind("db.example".into(), None, &snapshot);
     let backends = router.bind_backends("db.example", "", &forward().backends, &snapshot);
     let mut record = Record::new(Direction::Outbound, RecordKind::Connection, "".into());
-    let client = Client::default();
+    let client = ClientInfo::default();
     let connected = router
         .connect(&destination, &backends, &client, &mut record)
         .await;
@@ -71,4 +71,30 @@ async fn the_record_has_the_backend_every_attempt_and_the_last_endpoint() {
     assert_eq!(record.backend.as_deref(), Some(SERVICE));
     assert_eq!(record.attempts, 2);
     assert!(addresses.contains(&record.server.address.unwrap()));
+}
+
+#[tokio::test]
+async fn the_balancers_of_removed_clusters_are_evicted() {
+    let proxy = proxy(&[free_address()]);
+    let router = Router::new(
+        proxy.shared.clone(),
+        Direction::Outbound,
+        Locality::default(),
+    );
+    let first = proxy.shared.snapshot(Arc::clone);
+    let balancers = (0..1_000).map(|pod| {
+        let name: Arc<str> = format!("pod-{pod}").into();
+        let mut snapshot = Snapshot::default();
+        snapshot
+            .clusters
+            .insert(name.clone(), first.clusters[SERVICE].clone());
+        snapshot
+            .endpoints
+            .insert(name.clone(), first.endpoints[SERVICE].clone());
+        router.bind(name.clone(), None, &snapshot);
+        Arc::downgrade(&router.balancer(&name, &snapshot).unwrap())
+    });
+    let balancers: Vec<_> = balancers.collect();
+    let alive = balancers.iter().filter_map(Weak::upgrade).count();
+    assert!((1..=64).contains(&alive), "{alive}");
 }

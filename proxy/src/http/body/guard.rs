@@ -3,7 +3,7 @@
 use super::{Body, BodyError};
 use crate::http::failure::{Failure, ResponseStyle};
 use crate::http::headers::grpc_status;
-use crate::record::{Reason, RecordKind};
+use crate::record::{EndReason, RecordKind};
 use crate::recorder::{GRPC_CANCELLED, GRPC_UNKNOWN, Recorder};
 use bytes::Bytes;
 use http::Response;
@@ -62,7 +62,7 @@ impl ResponseGuard {
 
     /// Records `failure`, and returns its error response with the guard attached.
     pub fn fail(mut self, failure: Failure, style: ResponseStyle) -> Response<Body> {
-        self.recorder.record.reason = Some(Reason::Failed(failure.name()));
+        self.recorder.record.reason = Some(EndReason::Failed(failure.name()));
         self.attach(failure.response(style))
     }
 
@@ -92,8 +92,8 @@ impl ResponseGuard {
             Some(Err(error)) => {
                 record.grpc_status = is_grpc.then_some(GRPC_UNKNOWN);
                 record.reason.get_or_insert(match error {
-                    BodyError::TimedOut => Reason::Failed(Failure::Timeout.name()),
-                    _ => Reason::Reset,
+                    BodyError::TimedOut => EndReason::Failed(Failure::Timeout.name()),
+                    _ => EndReason::Reset,
                 });
             }
         }
@@ -102,7 +102,7 @@ impl ResponseGuard {
     /// Records that the client left before the end of the body.
     pub(in crate::http) fn on_cancel(&mut self) {
         let record = &mut self.recorder.record;
-        record.reason.get_or_insert(Reason::Cancelled);
+        record.reason.get_or_insert(EndReason::Cancelled);
         if record.kind == RecordKind::Grpc {
             record.grpc_status.get_or_insert(GRPC_CANCELLED);
         }

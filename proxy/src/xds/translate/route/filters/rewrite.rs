@@ -18,9 +18,9 @@ pub(super) fn path(action: &RouteAction) -> Result<Option<Filter>, ValidationErr
 }
 
 pub(super) fn host(action: &RouteAction) -> Result<Option<Filter>, ValidationError> {
-    let Some(HostRewriteSpecifier::HostRewriteLiteral(host)) = &action.host_rewrite_specifier
-    else {
-        return Ok(None);
+    let host = match &action.host_rewrite_specifier {
+        None => return Ok(None),
+        Some(HostRewriteSpecifier::HostRewriteLiteral(host)) => host,
     };
     let host = header_value(host).within("host_rewrite_literal")?;
     Ok(Some(Filter::Host(HostRewrite(host))))
