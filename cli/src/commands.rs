@@ -7,7 +7,6 @@ mod completions;
 mod delete;
 mod describe;
 mod diff;
-mod documents;
 mod envoy;
 mod explain;
 mod get;
@@ -15,24 +14,16 @@ mod grpc;
 mod inject;
 mod install;
 mod man;
-mod manifests;
 mod members;
-mod suggest;
-mod outcome;
-mod pod;
 mod proxies;
 mod proxy;
-mod query;
 mod rollout;
 mod routes;
 mod snapshot;
-mod staged;
 mod stat;
 mod status;
 mod token;
-mod proxy_config;
 mod version;
-mod wait;
 
 use crate::args::{Arguments, Command};
 use crate::cluster::{Cluster, is_in_kubernetes};
@@ -98,10 +89,7 @@ pub async fn run(mut arguments: Arguments) -> Outcome {
         Command::Delete(args) => delete::run(args, &open().await?, printer).await,
         Command::Token(args) => token::run(args, &open().await?, printer).await,
         Command::Ca(args) => ca::run(args, &open().await?, printer).await,
-        Command::Proxies(args) => match &args.config {
-            Some(node) => proxy_config::run(node, &open().await?, printer).await,
-            None => proxies::run(args, &open().await?, printer).await,
-        },
+        Command::Proxies(args) => proxies::run(args, &open().await?, printer).await,
         Command::Proxy(args) => proxy::run(args, kubernetes, printer).await,
         Command::Routes(args) => routes::run(args, &open().await?, printer).await,
         Command::Envoy(args) => envoy::run(args, printer).await,

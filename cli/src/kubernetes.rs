@@ -1,6 +1,8 @@
 //! Kubernetes API client, configured by the user's kubeconfig. Objects are untyped JSON, which the
 //! callers interpret.
 
+pub(crate) mod pod;
+
 mod exec_plugin;
 mod x509_v1;
 

@@ -7,6 +7,7 @@
 pub mod failure;
 pub mod printer;
 pub mod proto_yaml;
+mod suggest;
 
 pub mod args;
 pub mod template;
@@ -16,15 +17,17 @@ pub mod inject;
 pub mod kubernetes;
 
 pub mod cluster;
-pub mod http_client;
+mod convergence;
+mod objects;
+
 pub mod binaries;
-
+pub mod http_client;
 pub mod plugin;
-
-pub mod dev;
 
 pub mod agent;
 pub mod envoy;
 pub mod grpc;
+
+pub mod dev;
 
 pub mod commands;

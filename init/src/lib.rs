@@ -5,28 +5,21 @@
 //! the mesh, xDS or the API server. Only the CNI installer (`cni::installer`) and the wait for the
 //! proxy's readiness (`ready`) keep running.
 
-pub mod error;
-
 pub mod plan;
 
+pub mod error;
+pub mod nftables;
 pub mod render;
 
-pub mod nftables;
-
 pub mod args;
-
 pub mod system;
 
 pub mod check;
-
 pub mod policy;
 
 pub mod firewall;
-
+pub mod ready;
 pub mod verify;
 
-pub mod ready;
-
 pub mod apply;
-
 pub mod cni;

@@ -1,20 +1,22 @@
 //! `maille apply`: applies the objects in files atomically.
 
+mod staged;
+
 use xds_api::generated::maille::v1 as api;
 
 use crate::args::objects::{Apply, DryRun};
 use crate::cluster::Cluster;
+use crate::convergence;
 use crate::failure::{Failure, Outcome};
+use crate::objects::{manifests, results};
 use crate::printer::Printer;
-
-use super::{manifests, outcome, staged, wait};
 
 pub(super) async fn run(args: &Apply, cluster: &Cluster, printer: Printer) -> Outcome {
     let namespace = &args.manifests.namespace;
     let documents = manifests::read(&args.manifests.files, args.manifests.recursive)?;
     if args.dry_run == DryRun::Client {
         let valid = manifests::validate(documents, namespace, cluster).await?;
-        return outcome::print(printer, valid.index, valid.results, valid.warnings, true);
+        return results::print(printer, valid.index, valid.results, valid.warnings, true);
     }
     if !args.staged.is_empty() {
         return staged::run(args, documents, cluster, printer).await;
@@ -34,7 +36,7 @@ pub(super) async fn run(args: &Apply, cluster: &Cluster, printer: Printer) -> Ou
         .await;
     let response = response
         .map_err(|status| Failure::from_status("cannot apply", &status, &request.documents))?;
-    outcome::print(
+    results::print(
         printer,
         response.index,
         response.results,
@@ -43,7 +45,7 @@ pub(super) async fn run(args: &Apply, cluster: &Cluster, printer: Printer) -> Ou
     )?;
     match args.wait.wait {
         Some(timeout) if !request.dry_run => {
-            wait::until_converged(cluster, response.index, timeout).await
+            convergence::until_converged(cluster, response.index, timeout).await
         }
         _ => Ok(()),
     }

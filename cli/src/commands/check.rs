@@ -2,26 +2,19 @@
 //!
 //! Every finding says what to do. A check that lacks the data for a verdict reports `unknown`.
 
-mod admitted;
 mod balancing;
-mod preflight;
 mod catalog;
+mod cni;
 mod control_plane;
-mod controllers;
+mod crds;
 mod finding;
 mod gateway_api;
-mod crds;
-mod members;
 mod mesh;
 mod network;
-mod nodes;
 mod plaintext;
 mod pods;
-mod proxies;
+mod preflight;
 mod report;
-mod scrapers;
-mod survey;
-mod pod_admission;
 
 use std::time::Duration;
 
@@ -83,7 +76,7 @@ pub(super) async fn run(
     checks.push(Finding::from_result(CheckId::GatewayApi, routes));
     let balancing = balancing::finding(&kubernetes).await.transpose();
     checks.extend(balancing.map(|result| Finding::from_result(CheckId::ServicesSeen, result)));
-    let redirecting = nodes::finding(&kubernetes, namespace).await.transpose();
+    let redirecting = cni::finding(&kubernetes, namespace).await.transpose();
     checks.extend(redirecting.map(|result| Finding::from_result(CheckId::NodesRedirect, result)));
     let cluster = open().await;
     match &cluster {

@@ -2,11 +2,12 @@
 
 use xds_api::generated::maille::v1 as api;
 
-use super::query::ObjectQuery;
-use super::{manifests, outcome, wait};
 use crate::args::objects::{Delete, DryRun};
 use crate::cluster::Cluster;
+use crate::convergence;
 use crate::failure::{Exit, Failure, Outcome};
+use crate::objects::query::ObjectQuery;
+use crate::objects::{manifests, results};
 use crate::printer::{Printer, eprint};
 
 /// With `--ignore-not-found`, a write still fails if another user deletes one of the objects at the
@@ -53,7 +54,7 @@ pub(super) async fn run(args: &Delete, cluster: &Cluster, printer: Printer) -> O
     print(printer, response.index, response.results, request.dry_run)?;
     match args.wait.wait {
         Some(limit) if !request.dry_run => {
-            wait::until_converged(cluster, response.index, limit).await
+            convergence::until_converged(cluster, response.index, limit).await
         }
         _ => Ok(()),
     }
@@ -104,7 +105,7 @@ fn print(printer: Printer, index: u64, results: Vec<api::ObjectResult>, dry_run:
         eprint("nothing to delete");
         return Ok(());
     }
-    outcome::print(printer, index, results, Vec::new(), dry_run)
+    results::print(printer, index, results, Vec::new(), dry_run)
 }
 
 #[cfg(test)]

@@ -3,11 +3,11 @@
 use serde_json::Value;
 use xds_api::generated::maille::v1 as api;
 
-use super::get::{self, table};
-use super::query::{self, ObjectQuery};
+use super::get::table;
 use crate::args::objects::Describe;
 use crate::cluster::Cluster;
 use crate::failure::{Failure, Outcome};
+use crate::objects::query::{self, ObjectQuery};
 use crate::printer::{Printer, eprint};
 
 /// The column at which values start, after the longest title.
@@ -46,7 +46,7 @@ pub(super) async fn run(args: &Describe, cluster: &Cluster, printer: Printer) ->
 }
 
 fn describe(object: &api::Object, proxies: Option<&[api::Proxy]>) -> Outcome<String> {
-    let value = get::parse(object)?;
+    let value = query::parse(object)?;
     let last_change = if object.implicit {
         "none; this object was never applied".to_owned()
     } else {

@@ -9,12 +9,13 @@ use xds_api::generated::maille::v1 as api;
 
 use crate::args::objects::Diff;
 use crate::cluster::Cluster;
+use crate::convergence::warn_unreachable;
 use crate::failure::{Failure, Outcome};
+use crate::objects::manifests;
 use crate::printer::{Printer, eprint, pluralize};
 use crate::proto_yaml;
 
-use super::manifests;
-use super::proxies::{merge_previews, warn_unreachable};
+use super::proxies::merge_previews;
 
 /// Context lines in a unified diff.
 const CONTEXT_LINES: usize = 3;

@@ -3,11 +3,11 @@
 use serde_json::{Value, json};
 use xds_api::generated::maille::v1::{self as api, FieldSchema};
 
-use super::suggest::closest_match;
 use crate::args::objects::Explain;
 use crate::cluster::Cluster;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::printer::Printer;
+use crate::suggest::closest_match;
 
 /// The width at which descriptions wrap, as in kubectl.
 const COLUMNS: usize = 80;

@@ -5,13 +5,12 @@ mod watch;
 
 use serde::Serialize;
 use serde_json::Value;
-use tonic::{Response, Status};
 use xds_api::generated::maille::v1 as api;
 
-use super::query::{self, ObjectQuery};
 use crate::args::objects::Get;
 use crate::cluster::Cluster;
-use crate::failure::{Failure, Outcome};
+use crate::failure::Outcome;
+use crate::objects::query::{self, ObjectQuery, parse};
 use crate::printer::{Format, Printer, Rows, eprint, print_data};
 
 #[derive(Serialize)]
@@ -66,20 +65,6 @@ pub(super) async fn run(args: &Get, cluster: &Cluster, printer: Printer) -> Outc
         (_, objects) => table::print(objects, cluster, printer).await?,
     }
     query::require_all(missing, cluster).await
-}
-
-pub(super) async fn fetch(
-    request: &api::GetRequest,
-    cluster: &Cluster,
-) -> Result<api::GetResponse, Status> {
-    let call = cluster.call(async |mut client| client.get(request.clone()).await);
-    call.await.map(Response::into_inner)
-}
-
-pub(super) fn parse(object: &api::Object) -> Outcome<Value> {
-    serde_json::from_str(&object.json).map_err(|error| {
-        Failure::failed(format!("cannot read {} {}", object.kind, object.name)).caused_by(error)
-    })
 }
 
 /// Prints each object as a separate value, in a machine-readable format.

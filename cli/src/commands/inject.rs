@@ -14,10 +14,10 @@ use crate::binaries;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::inject::{EditResult, InjectAction, rewrite};
 use crate::kubernetes::Kubernetes;
+use crate::objects::documents;
 use crate::printer::{eprint, print_data};
 
-use super::documents;
-use super::pod::INJECTED_ANNOTATION;
+use crate::kubernetes::pod::INJECTED_ANNOTATION;
 
 pub(super) async fn inject(args: &Inject, target: &KubernetesArgs) -> Outcome {
     let documents = documents::read(&args.files)?;

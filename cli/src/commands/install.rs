@@ -17,7 +17,7 @@ use crate::failure::{Exit, Failure, Outcome};
 use crate::kubernetes::Kubernetes;
 use crate::printer::{Format, Printer, eprint, print_data};
 
-use super::pod;
+use crate::kubernetes::pod;
 
 /// The Secret that stores the user's values for the next upgrade.
 const VALUES_SECRET: &str = "maille-values";

@@ -1,12 +1,14 @@
 //! `maille proxies`: lists the proxies of all controllers, with their lag and last NACK.
 
 mod agents;
+mod config;
 
 use serde::Serialize;
 use xds_api::generated::maille::v1 as api;
 
 use crate::args::operate::Proxies;
 use crate::cluster::Cluster;
+use crate::convergence::warn_unreachable;
 use crate::failure::{Failure, Outcome};
 use crate::printer::{Printer, Rows, eprint, format_time, or_dash};
 
@@ -34,6 +36,9 @@ struct ProxyView {
 }
 
 pub(super) async fn run(args: &Proxies, cluster: &Cluster, printer: Printer) -> Outcome {
+    if let Some(node) = &args.config {
+        return config::run(node, cluster, printer).await;
+    }
     let response = cluster
         .call(async |mut client| Ok(client.proxies(api::ProxiesRequest {}).await?.into_inner()))
         .await;
@@ -54,15 +59,6 @@ pub(super) async fn run(args: &Proxies, cluster: &Cluster, printer: Printer) -> 
         }
     }
     printer.result(&proxies, || table(&proxies))
-}
-
-/// Warns about controllers that did not respond, whose clients are unknown.
-pub(super) fn warn_unreachable(controllers: &[String]) {
-    for controller in controllers {
-        eprint(&format!(
-            "{controller} did not respond: proxies connected to it are missing, or appear disconnected"
-        ));
-    }
 }
 
 /// Returns a warning if the responding controller may be stale itself, which would hide lag.

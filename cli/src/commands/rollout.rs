@@ -9,10 +9,10 @@ use xds_api::generated::maille::v1::{self as api, move_rollout_request::Step};
 
 use crate::args::objects::{Rollout, RolloutCommand};
 use crate::cluster::Cluster;
+use crate::convergence;
 use crate::failure::{Failure, Outcome};
+use crate::objects::results;
 use crate::printer::{Printer, Rows, eprint};
-
-use super::{outcome, wait};
 
 #[derive(Serialize)]
 struct RolloutView {
@@ -40,10 +40,10 @@ pub(super) async fn run(
     let response = advance(cluster, 0, step, 0).await?;
     match step {
         Step::Abort => eprint(&format!("rollout {} was rolled back", response.id)),
-        _ => outcome::print(printer, response.index, response.results, Vec::new(), false)?,
+        _ => results::print(printer, response.index, response.results, Vec::new(), false)?,
     }
     match limit.wait {
-        Some(limit) => wait::until_converged(cluster, response.index, limit).await,
+        Some(limit) => convergence::until_converged(cluster, response.index, limit).await,
         None => Ok(()),
     }
 }

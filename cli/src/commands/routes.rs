@@ -7,9 +7,8 @@ use xds_api::generated::maille::v1 as api;
 use crate::args::objects::Routes;
 use crate::cluster::Cluster;
 use crate::failure::{Failure, Outcome};
+use crate::objects::query;
 use crate::printer::{Printer, Rows, eprint};
-
-use super::get;
 
 /// The route kinds.
 const KINDS: [&str; 4] = ["HTTPRoute", "GRPCRoute", "TLSRoute", "TCPRoute"];
@@ -42,7 +41,7 @@ pub(super) async fn run(args: &Routes, cluster: &Cluster, printer: Printer) -> O
     for namespace in namespaces {
         for kind in KINDS {
             for object in objects(kind, namespace, args, cluster).await? {
-                rules.extend(rules_of(&object, &get::parse(&object)?));
+                rules.extend(rules_of(&object, &query::parse(&object)?));
             }
         }
     }
@@ -92,7 +91,7 @@ async fn objects(
         name: String::new(),
         consistency: api::Consistency::Default.into(),
     };
-    let response = get::fetch(&request, cluster).await;
+    let response = query::fetch(&request, cluster).await;
     let response =
         response.map_err(|status| Failure::from_status("cannot list the routes", &status, &[]))?;
     Ok(response.objects)

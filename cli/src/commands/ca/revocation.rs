@@ -5,7 +5,7 @@ use xds_api::generated::maille::v1 as api;
 
 use crate::args::operate::Revoke;
 use crate::cluster::Cluster;
-use crate::commands::wait;
+use crate::convergence;
 use crate::failure::{Failure, Outcome};
 use crate::printer::{Printer, Rows, eprint, format_time, or_dash};
 
@@ -68,7 +68,7 @@ pub(super) async fn revoke(args: &Revoke, cluster: &Cluster, printer: Printer) -
         }
     })?;
     match args.wait.wait {
-        Some(timeout) => wait::until_converged(cluster, index, timeout).await,
+        Some(timeout) => convergence::until_converged(cluster, index, timeout).await,
         None => Ok(()),
     }
 }

@@ -5,8 +5,7 @@ use xds_api::generated::maille::v1 as api;
 
 use super::{CertificateView, certificate};
 use crate::cluster::Cluster;
-use crate::commands::proxies::warn_unreachable;
-use crate::commands::wait;
+use crate::convergence;
 use crate::failure::{Failure, Outcome};
 use crate::printer::{Printer, format_time, pluralize};
 
@@ -68,7 +67,7 @@ pub(super) async fn show(cluster: &Cluster, printer: Printer) -> Outcome {
         .trust
         .iter()
         .flat_map(|trust| &trust.silent_controllers);
-    warn_unreachable(&unreachable.cloned().collect::<Vec<_>>());
+    convergence::warn_unreachable(&unreachable.cloned().collect::<Vec<_>>());
     let rotation = view(response);
     printer.text(&rotation, || describe(&rotation))
 }
@@ -95,7 +94,7 @@ fn view(response: api::RotationResponse) -> RotationView {
 
 fn describe_laggard(proxy: &api::Proxy) -> String {
     match proxy.last_nack.as_str() {
-        "" => wait::describe_laggard(proxy),
+        "" => convergence::describe_laggard(proxy),
         nack => format!("{} (rejected {nack})", proxy.node),
     }
 }

@@ -1,5 +1,10 @@
 //! The checks that every mesh has. They query only the controllers.
 
+mod controllers;
+mod members;
+mod proxies;
+mod survey;
+
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -8,10 +13,10 @@ use tonic::Status;
 use xds_api::generated::maille::v1 as api;
 
 use super::finding::{add_unknown, list_first};
-use super::survey::Survey;
-use super::{CheckId, Finding, POLL_INTERVAL, Scope, controllers, members, proxies};
+use super::{CheckId, Finding, POLL_INTERVAL, Scope};
 use crate::cluster::{Cluster, Credentials, RENEWAL};
 use crate::printer::pluralize;
+use survey::Survey;
 
 /// A root that expires within this time must be rotated now.
 const ROOT_WARNING_SECONDS: i64 = 30 * 24 * 3600;

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::{CheckId, Finding};
-use crate::commands::pod;
+use crate::kubernetes::pod;
 
 /// The port for traffic between sidecars.
 const MESH_PORT: u64 = 4743;

@@ -1,17 +1,20 @@
 //! Checks of pods and their sidecars, through the Kubernetes API.
 
+mod admitted;
+mod scrapers;
+
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use serde_json::{Map, Value, json};
 
 use super::control_plane::{configuration, is_ready};
-use super::{CheckId, Finding, Scope, add_unknown, admitted, network, one_line, scrapers};
+use super::{CheckId, Finding, Scope, add_unknown, network, one_line};
 use crate::cluster::Cluster;
-use crate::commands::pod::{can_have_sidecar, is_active, is_injected, name};
-use crate::commands::suggest::closest_match;
 use crate::failure::{Failure, Outcome};
 use crate::inject::INJECT_KEY;
 use crate::kubernetes::Kubernetes;
+use crate::kubernetes::pod::{can_have_sidecar, is_active, is_injected, name};
 use crate::printer::pluralize;
+use crate::suggest::closest_match;
 
 /// Linkerd's injection key. It applies with `linkerdCompat`, and Maille's key takes precedence.
 const LINKERD_INJECT_KEY: &str = "linkerd.io/inject";
@@ -37,7 +40,7 @@ pub(super) struct ProxyCheck<'a> {
 }
 
 /// Decides which pods should have a sidecar.
-pub(super) struct InjectionPolicy<'a> {
+struct InjectionPolicy<'a> {
     namespaces: &'a [Value],
     keys: &'a [&'a str],
     only: Option<&'a str>,
@@ -45,7 +48,7 @@ pub(super) struct InjectionPolicy<'a> {
 
 impl InjectionPolicy<'_> {
     /// Returns whether a pod, or a pod template, in `namespace` should have a sidecar.
-    pub(super) fn should_inject(&self, namespace: &Value, pod: &Value) -> bool {
+    fn should_inject(&self, namespace: &Value, pod: &Value) -> bool {
         let mut namespaces = self.namespaces.iter();
         let namespace = namespaces.find(|one| one["metadata"]["name"] == *namespace);
         let mode = inject_mode(pod, self.keys).or_else(|| inject_mode(namespace?, self.keys));
@@ -54,7 +57,7 @@ impl InjectionPolicy<'_> {
     }
 
     /// Returns the path that lists a resource in the namespaces being checked.
-    pub(super) fn path(&self, group: &str, resource: &str) -> String {
+    fn path(&self, group: &str, resource: &str) -> String {
         path(group, self.only, resource)
     }
 }
@@ -317,7 +320,7 @@ fn has_image(container: &Value, expected: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::pod::INJECTED_ANNOTATION;
+    use crate::kubernetes::pod::INJECTED_ANNOTATION;
 
     fn missing_sidecars(namespaces: &[Value], pods: &[Value], keys: &[&str]) -> Finding {
         let injection = InjectionPolicy {

@@ -10,8 +10,8 @@ use xds_api::generated::maille::v1 as api;
 
 use super::{print_each, table};
 use crate::cluster::Cluster;
-use crate::commands::query::{ObjectQuery, QueryResult, key};
 use crate::failure::{Failure, Outcome};
+use crate::objects::query::{ObjectQuery, QueryResult, key};
 use crate::printer::{Printer, eprint, is_output_closed, print_data};
 
 /// The delay after each query. It limits the load that a watch causes in a busy mesh.

@@ -2,9 +2,9 @@
 
 use serde_json::Value;
 
-use crate::commands::pod;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::kubernetes::Kubernetes;
+use crate::kubernetes::pod;
 use crate::printer::{eprint, pluralize};
 
 /// The kinds that select pods: the API prefix, the plural, and the short name.

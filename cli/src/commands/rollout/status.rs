@@ -6,8 +6,8 @@ use serde::Serialize;
 use xds_api::generated::maille::v1 as api;
 
 use crate::cluster::Cluster;
-use crate::commands::get;
 use crate::failure::{Failure, Outcome};
+use crate::objects::query;
 use crate::printer::{Printer, eprint};
 
 /// The delay between two reads of the status. It limits the load in a busy mesh.
@@ -103,7 +103,10 @@ async fn was_written(rollout: &api::Rollout, cluster: &Cluster) -> Outcome<bool>
             name: name.to_owned(),
             ..Default::default()
         };
-        let objects = get::fetch(&request, cluster).await.map_err(failed)?.objects;
+        let objects = query::fetch(&request, cluster)
+            .await
+            .map_err(failed)?
+            .objects;
         let is_newer = |object: &api::Object| !object.implicit && object.changed_at > rollout.id;
         if objects.iter().any(is_newer) {
             return Ok(true);

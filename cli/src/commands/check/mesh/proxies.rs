@@ -2,8 +2,8 @@
 
 use xds_api::generated::maille::v1 as api;
 
-use super::{CheckId, Finding};
 use crate::cluster::Cluster;
+use crate::commands::check::{CheckId, Finding};
 use crate::commands::proxies::merge_streams;
 use crate::printer::pluralize;
 

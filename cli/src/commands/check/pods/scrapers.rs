@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 use xds_api::generated::maille::v1 as api;
 
-use super::network::{named_port, selects};
-use super::plaintext::{is_skipped, strict_ports};
-use super::{CheckId, Finding};
 use crate::cluster::Cluster;
+use crate::commands::check::network::{named_port, selects};
+use crate::commands::check::plaintext::{is_skipped, strict_ports};
+use crate::commands::check::{CheckId, Finding};
 use crate::failure::Outcome;
 use crate::kubernetes::Kubernetes;
 

@@ -9,18 +9,16 @@ use crate::cluster::Cluster;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::printer::{eprint, format_time, pluralize};
 
-use super::proxies::warn_unreachable;
-
 /// The longest single long poll, so that progress can be printed in between.
 const MAX_POLL: Duration = Duration::from_secs(2);
 /// Maximum number of proxies listed in a progress line.
 const MAX_LISTED: usize = 3;
 
 /// The timeout if the user specifies none.
-pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Waits until every live client has acknowledged all changes up to `index`.
-pub(super) async fn until_converged(cluster: &Cluster, index: u64, limit: Duration) -> Outcome {
+pub(crate) async fn until_converged(cluster: &Cluster, index: u64, limit: Duration) -> Outcome {
     let deadline = Instant::now() + limit;
     // A request must return well within `--timeout`.
     let poll_timeout = MAX_POLL.min(cluster.timeout() / 2);
@@ -117,7 +115,7 @@ fn describe_laggards(response: &api::AwaitLiveResponse, max: usize) -> String {
 }
 
 /// Describes a lagging proxy and its connection state.
-pub(super) fn describe_laggard(proxy: &api::Proxy) -> String {
+pub(crate) fn describe_laggard(proxy: &api::Proxy) -> String {
     let absent = "not connected to any reachable controller";
     match (proxy.controller.as_str(), proxy.certificate_not_after) {
         ("", 0) => format!("{} ({absent})", proxy.node),
@@ -130,6 +128,15 @@ pub(super) fn describe_laggard(proxy: &api::Proxy) -> String {
             "{} (connected to {controller}, lagging by {} s)",
             proxy.node, proxy.behind_seconds
         ),
+    }
+}
+
+/// Warns about controllers that did not respond, whose clients are unknown.
+pub(crate) fn warn_unreachable(controllers: &[String]) {
+    for controller in controllers {
+        eprint(&format!(
+            "{controller} did not respond: proxies connected to it are missing, or appear disconnected"
+        ));
     }
 }
 

@@ -2,34 +2,36 @@
 
 use std::collections::BTreeSet;
 
+use serde_json::Value;
+use tonic::{Response, Status};
 use xds_api::generated::maille::v1 as api;
 
-use super::suggest::closest_match;
-use super::{get, manifests};
+use super::manifests;
 use crate::args::selection::Selection;
 use crate::args::selector::Selector;
 use crate::cluster::Cluster;
 use crate::failure::{Exit, Failure, Outcome};
+use crate::suggest::closest_match;
 
 /// The requests for a selection.
-pub(super) struct ObjectQuery {
-    pub(super) requests: Vec<api::GetRequest>,
+pub(crate) struct ObjectQuery {
+    pub(crate) requests: Vec<api::GetRequest>,
     selector: Selector,
 }
 
 /// The result of a query.
-pub(super) struct QueryResult {
+pub(crate) struct QueryResult {
     /// The state that the first request was read from; later ones are at least as new.
-    pub(super) state: api::ReadState,
+    pub(crate) state: api::ReadState,
     /// The objects in the order of the requests, each once.
-    pub(super) objects: Vec<api::Object>,
+    pub(crate) objects: Vec<api::Object>,
     /// The requests for named objects that do not exist.
-    pub(super) missing: Vec<api::GetRequest>,
+    pub(crate) missing: Vec<api::GetRequest>,
 }
 
 impl ObjectQuery {
     /// Resolves a selection. `base` gives the namespace and the consistency of the requests.
-    pub(super) async fn new(
+    pub(crate) async fn new(
         selection: &Selection,
         base: api::GetRequest,
         cluster: &Cluster,
@@ -60,11 +62,11 @@ impl ObjectQuery {
     }
 
     /// Returns whether the query names exactly one object.
-    pub(super) fn is_single(&self) -> bool {
+    pub(crate) fn is_single(&self) -> bool {
         matches!(&self.requests[..], [only] if !only.name.is_empty())
     }
 
-    pub(super) async fn run(&self, cluster: &Cluster) -> Outcome<QueryResult> {
+    pub(crate) async fn run(&self, cluster: &Cluster) -> Outcome<QueryResult> {
         let responses = cluster.call(async |mut client| {
             let mut responses = Vec::new();
             for request in &self.requests {
@@ -98,18 +100,18 @@ impl ObjectQuery {
         if self.selector.is_empty() {
             return Ok(true);
         }
-        let labels = &get::parse(object)?["metadata"]["labels"];
+        let labels = &parse(object)?["metadata"]["labels"];
         Ok(self.selector.matches(labels))
     }
 }
 
 /// Identifies an object: `Kind namespace/name`.
-pub(super) fn key(object: &api::Object) -> String {
+pub(crate) fn key(object: &api::Object) -> String {
     format!("{} {}/{}", object.kind, object.namespace, object.name)
 }
 
 /// Fails if there are `missing` objects, with a hint for the first.
-pub(super) async fn require_all(missing: &[api::GetRequest], cluster: &Cluster) -> Outcome {
+pub(crate) async fn require_all(missing: &[api::GetRequest], cluster: &Cluster) -> Outcome {
     let Some(first) = missing.first() else {
         return Ok(());
     };
@@ -129,12 +131,12 @@ pub(super) async fn require_all(missing: &[api::GetRequest], cluster: &Cluster) 
 
 /// Lists the objects of a request's kind and namespace. Errors give an empty list, because the
 /// caller already has a result: the requested object does not exist.
-pub(super) async fn siblings(request: &api::GetRequest, cluster: &Cluster) -> Vec<api::Object> {
+pub(crate) async fn siblings(request: &api::GetRequest, cluster: &Cluster) -> Vec<api::Object> {
     let all = api::GetRequest {
         name: String::new(),
         ..request.clone()
     };
-    get::fetch(&all, cluster).await.unwrap_or_default().objects
+    fetch(&all, cluster).await.unwrap_or_default().objects
 }
 
 fn hint(request: &api::GetRequest, names: &[&str]) -> String {
@@ -146,6 +148,20 @@ fn hint(request: &api::GetRequest, names: &[&str]) -> String {
         }
         None => format!("`maille get {kind} {name} -A` searches all namespaces"),
     }
+}
+
+pub(crate) async fn fetch(
+    request: &api::GetRequest,
+    cluster: &Cluster,
+) -> Result<api::GetResponse, Status> {
+    let call = cluster.call(async |mut client| client.get(request.clone()).await);
+    call.await.map(Response::into_inner)
+}
+
+pub(crate) fn parse(object: &api::Object) -> Outcome<Value> {
+    serde_json::from_str(&object.json).map_err(|error| {
+        Failure::failed(format!("cannot read {} {}", object.kind, object.name)).caused_by(error)
+    })
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::survey::{ControllerHealth, Survey};
-use super::{CheckId, Finding};
+use crate::commands::check::{CheckId, Finding};
 use crate::printer::pluralize;
 
 /// Certificates and leases need clocks that agree.

@@ -3,11 +3,11 @@
 
 use serde_json::Value;
 
-use super::pods::InjectionPolicy;
-use super::{CheckId, Finding};
-use crate::commands::pod;
+use super::InjectionPolicy;
+use crate::commands::check::{CheckId, Finding};
 use crate::failure::Outcome;
 use crate::kubernetes::Kubernetes;
+use crate::kubernetes::pod;
 
 /// The kinds that create pods, as API group and resource. A Deployment does so by a ReplicaSet.
 const OWNERS: [(&str, &str); 4] = [

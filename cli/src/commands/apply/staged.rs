@@ -6,10 +6,11 @@ use xds_api::generated::maille::v1::{self as api, move_rollout_request::Step};
 
 use crate::args::objects::Apply;
 use crate::cluster::Cluster;
+use crate::commands::rollout;
+use crate::convergence;
 use crate::failure::{Exit, Failure, Outcome};
+use crate::objects::{manifests, results};
 use crate::printer::{Printer, eprint, pluralize};
-
-use super::{manifests, outcome, rollout, wait};
 
 pub(super) async fn run(
     args: &Apply,
@@ -18,7 +19,7 @@ pub(super) async fn run(
     printer: Printer,
 ) -> Outcome {
     let shares = parse_stages(&args.staged)?;
-    let limit = args.wait.wait.unwrap_or(wait::DEFAULT_TIMEOUT);
+    let limit = args.wait.wait.unwrap_or(convergence::DEFAULT_TIMEOUT);
     let Some((first, rest)) = shares.split_first() else {
         return Ok(());
     };
@@ -39,7 +40,7 @@ pub(super) async fn run(
         Failure::from_status("cannot start the rollout", &status, &request.documents)
     })?;
     if started.id == 0 {
-        return outcome::print(
+        return results::print(
             printer,
             started.index,
             started.results,
@@ -57,7 +58,7 @@ pub(super) async fn run(
     }
     let finished = rollout::advance(cluster, started.id, Step::Finish, 0).await;
     let finished = finished.map_err(stalled_hint)?;
-    outcome::print(
+    results::print(
         printer,
         finished.index,
         finished.results,
@@ -65,7 +66,7 @@ pub(super) async fn run(
         false,
     )?;
     match args.wait.wait {
-        Some(limit) => wait::until_converged(cluster, finished.index, limit).await,
+        Some(limit) => convergence::until_converged(cluster, finished.index, limit).await,
         None => Ok(()),
     }
 }
@@ -102,7 +103,7 @@ fn stalled_hint(failure: Failure) -> Failure {
 
 /// Waits until the clients in this stage ACK the change, and rolls it back if they do not.
 async fn await_or_abort(cluster: &Cluster, id: u64, index: u64, limit: Duration) -> Outcome {
-    let Err(failure) = wait::until_converged(cluster, index, limit).await else {
+    let Err(failure) = convergence::until_converged(cluster, index, limit).await else {
         return Ok(());
     };
     eprint("rolling back");

@@ -11,7 +11,7 @@ use crate::failure::{Exit, Failure, Outcome};
 ///
 /// # Errors
 /// Fails if an input is missing, empty, too large, or not text.
-pub(super) fn read(names: &[PathBuf]) -> Outcome<Vec<api::Document>> {
+pub(crate) fn read(names: &[PathBuf]) -> Outcome<Vec<api::Document>> {
     let mut documents = Vec::new();
     for name in names {
         if name == Path::new("-") {
@@ -65,7 +65,7 @@ fn read_dir(name: &Path) -> Outcome<Vec<api::Document>> {
     paths.iter().map(|path| read_file(path)).collect()
 }
 
-pub(super) fn is_manifest(path: &Path) -> bool {
+pub(crate) fn is_manifest(path: &Path) -> bool {
     let is_supported = |extension| matches!(extension, "yaml" | "yml" | "json");
     path.is_file()
         && path

@@ -10,7 +10,7 @@ use crate::cluster::{Client, Cluster};
 use crate::failure::{Exit, Failure, Outcome};
 
 /// Reads the inputs of `-f`. If `recursive`, directories include their subdirectories.
-pub(super) fn read(inputs: &[PathBuf], recursive: bool) -> Outcome<Vec<api::Document>> {
+pub(crate) fn read(inputs: &[PathBuf], recursive: bool) -> Outcome<Vec<api::Document>> {
     let mut files = Vec::new();
     for input in inputs {
         if !recursive || !input.is_dir() {
@@ -50,7 +50,7 @@ fn walk(directory: &Path, files: &mut Vec<PathBuf>) -> Outcome {
 }
 
 /// Has a controller parse the documents and compare their objects with the stored ones.
-pub(super) async fn validate(
+pub(crate) async fn validate(
     documents: Vec<api::Document>,
     namespace: &str,
     cluster: &Cluster,
@@ -77,7 +77,7 @@ pub(super) async fn validate(
 ///
 /// Such a controller ignores the request fields that were added with it: it would write to the
 /// wrong namespace, or carry out a dry run. Call this on the connection that carries the request.
-pub(super) async fn require_support(client: &mut Client, is_needed: bool) -> Result<(), Status> {
+pub(crate) async fn require_support(client: &mut Client, is_needed: bool) -> Result<(), Status> {
     if is_needed {
         let probe = client.validate(api::ValidateRequest::default());
         probe.await.map_err(too_old)?;

@@ -3,22 +3,22 @@
 use serde_json::Value;
 
 /// The annotation that the injector adds to a pod.
-pub(super) const INJECTED_ANNOTATION: &str = "maille.dev/injected";
+pub(crate) const INJECTED_ANNOTATION: &str = "maille.dev/injected";
 
 /// Returns `<namespace>/<name>`.
-pub(super) fn name(pod: &Value) -> String {
+pub(crate) fn name(pod: &Value) -> String {
     let text = |key: &str| pod["metadata"][key].as_str().unwrap_or_default();
     format!("{}/{}", text("namespace"), text("name"))
 }
 
-pub(super) fn is_injected(pod: &Value) -> bool {
+pub(crate) fn is_injected(pod: &Value) -> bool {
     pod["metadata"]["annotations"]
         .get(INJECTED_ANNOTATION)
         .is_some()
 }
 
 /// Returns whether injection is supported: not on the host network, Windows or Fargate.
-pub(super) fn can_have_sidecar(pod: &Value) -> bool {
+pub(crate) fn can_have_sidecar(pod: &Value) -> bool {
     let spec = &pod["spec"];
     let is_windows =
         spec["os"]["name"] == "windows" || spec["nodeSelector"]["kubernetes.io/os"] == "windows";
@@ -26,7 +26,7 @@ pub(super) fn can_have_sidecar(pod: &Value) -> bool {
 }
 
 /// Returns whether the pod has not completed and is not terminating.
-pub(super) fn is_active(pod: &Value) -> bool {
+pub(crate) fn is_active(pod: &Value) -> bool {
     let phase = pod["status"]["phase"].as_str();
     !matches!(phase, Some("Succeeded" | "Failed"))
         && pod["metadata"].get("deletionTimestamp").is_none()

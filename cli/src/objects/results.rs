@@ -25,7 +25,7 @@ struct ObjectOutcome {
 }
 
 /// Prints the response to a write.
-pub(super) fn print(
+pub(crate) fn print(
     printer: Printer,
     index: u64,
     results: Vec<api::ObjectResult>,

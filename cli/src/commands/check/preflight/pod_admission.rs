@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use super::{CheckId, Finding};
+use crate::commands::check::{CheckId, Finding};
 use crate::failure::Outcome;
 use crate::inject::INJECT_KEY;
 use crate::kubernetes::Kubernetes;

@@ -6,6 +6,6 @@ use similar::get_close_matches;
 const MIN_SIMILARITY: f32 = 0.6;
 
 /// Returns the name most similar to `typed`, if any is close enough.
-pub(super) fn closest_match<'a>(typed: &str, names: &[&'a str]) -> Option<&'a str> {
+pub(crate) fn closest_match<'a>(typed: &str, names: &[&'a str]) -> Option<&'a str> {
     get_close_matches(typed, names, 1, MIN_SIMILARITY).pop()
 }

@@ -6,7 +6,7 @@ use xds_api::generated::maille::v1 as api;
 use xds_api::node::LEVEL;
 
 use super::survey::Survey;
-use super::{CheckId, Finding};
+use crate::commands::check::{CheckId, Finding};
 use crate::printer::pluralize;
 
 const CLI_VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -169,7 +169,7 @@ fn versions(members: &[api::Member]) -> [Finding; 2] {
 mod tests {
     use super::*;
     use crate::commands::check::Verdict;
-    use crate::commands::check::survey::ControllerHealth;
+    use crate::commands::check::mesh::survey::ControllerHealth;
 
     fn voters(count: usize) -> Vec<api::Member> {
         let voter = api::Member {
