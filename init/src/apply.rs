@@ -219,8 +219,8 @@ fn differences(plan: &Plan, state: &FamilyState, routes: &RouteState) -> Vec<Dif
     for (network, found) in &routes.wanted {
         differences.extend(check::route(plan.family, network, found));
     }
-    let stale = routes.stale().map(str::to_owned);
-    differences.extend(stale.map(Difference::ExtraRoute));
+    let stale = routes.stale().map(|dst| format!("route for {dst} via lo"));
+    differences.extend(stale.map(Difference::extra));
     differences
 }
 

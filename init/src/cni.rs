@@ -53,13 +53,9 @@ pub fn handle(
 
 /// Installs or checks one pod's redirection, by running the node's tools in its network namespace.
 fn configure_pod(pod: &Pod) -> Result<(), CniError> {
-    namespace::enter(&pod.network).map_err(|source| InitError::Io {
-        context: format!(
-            "cannot enter the network namespace {}",
-            pod.network.display()
-        ),
-        source,
-    })?;
+    let network = pod.network.display();
+    let context = format!("cannot enter the network namespace {network}");
+    namespace::enter(&pod.network).map_err(InitError::io(context))?;
     if pod.is_check {
         // The rules are not compared: another version of this program may have installed them.
         let firewalls = Firewalls::find(pod.args.backend, pod.args.iptables, Family::V4)?;

@@ -98,6 +98,11 @@ pub enum InitError {
 }
 
 impl InitError {
+    /// Returns a function that wraps an OS error. `context` names the failed operation.
+    pub fn io(context: String) -> impl FnOnce(std::io::Error) -> InitError {
+        |source| InitError::Io { context, source }
+    }
+
     /// Returns the exit code for this error.
     pub fn exit_code(&self) -> u8 {
         match self {

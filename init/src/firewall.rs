@@ -97,7 +97,7 @@ impl Firewalls {
         let mut differences = self.preferred.differences(plan);
         let stale = self.all().skip(1).filter(|firewall| firewall.has_rules());
         let stale = stale.map(|firewall| format!("Maille rules in {}", firewall.name()));
-        differences.extend(stale.map(Difference::Extra));
+        differences.extend(stale.map(Difference::extra));
         differences
     }
 

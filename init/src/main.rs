@@ -57,12 +57,8 @@ fn main() -> ExitCode {
 }
 
 fn write_man_pages(directory: &Path) -> Result<apply::Outcome, InitError> {
-    clap_mangen::generate_to(CommandLine::command(), directory).map_err(|source| {
-        InitError::Io {
-            context: format!("cannot write the man pages to {}", directory.display()),
-            source,
-        }
-    })?;
+    let context = format!("cannot write the man pages to {}", directory.display());
+    clap_mangen::generate_to(CommandLine::command(), directory).map_err(InitError::io(context))?;
     Ok(apply::Outcome::default())
 }
 

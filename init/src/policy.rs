@@ -95,13 +95,13 @@ impl PolicyRouting {
         let describe = |rule| format!("policy rule `{}`", selector(rule));
         let mut differences = Vec::new();
         let missing = without(planned, &self.rules).map(describe);
-        differences.extend(missing.map(Difference::Missing));
+        differences.extend(missing.map(Difference::missing));
         let extra = without(&self.rules, planned).map(describe);
-        differences.extend(extra.map(Difference::Extra));
+        differences.extend(extra.map(Difference::extra));
         let route = format!("local route in table {TABLE}");
         match (planned.is_empty(), self.has_route) {
-            (false, false) => differences.push(Difference::Missing(format!("the {route}"))),
-            (true, true) => differences.push(Difference::Extra(route)),
+            (false, false) => differences.push(Difference::missing(format!("the {route}"))),
+            (true, true) => differences.push(Difference::extra(route)),
             _ => {}
         }
         differences

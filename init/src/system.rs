@@ -130,16 +130,9 @@ fn parse_route_v6(line: &str) -> Option<(IpNet, bool)> {
 /// Returns the `ip` arguments that add a route. The source is explicit, because a namespace with no
 /// other address would use 0.0.0.0.
 pub fn route_arguments(family: Family, network: &str) -> Vec<&str> {
-    let mut arguments = vec![ip_family(family), "route", "replace"];
-    arguments.extend([
-        network,
-        "dev",
-        "lo",
-        "proto",
-        ROUTE_PROTOCOL,
-        "src",
-        loopback(family),
-    ]);
+    let mut arguments = vec![ip_family(family), "route", "replace", network];
+    arguments.extend(["dev", "lo", "proto", ROUTE_PROTOCOL]);
+    arguments.extend(["src", loopback(family)]);
     arguments
 }
 
@@ -161,21 +154,9 @@ pub fn set_route(family: Family, network: &str) -> Result<(), InitError> {
 
 /// Deletes one of Maille's routes.
 pub fn delete_route(family: Family, network: &str) -> Result<(), InitError> {
-    run(
-        "ip",
-        &[
-            ip_family(family),
-            "route",
-            "del",
-            network,
-            "dev",
-            "lo",
-            "proto",
-            ROUTE_PROTOCOL,
-        ],
-        None,
-    )
-    .map(drop)
+    let mut arguments = vec![ip_family(family), "route", "del", network];
+    arguments.extend(["dev", "lo", "proto", ROUTE_PROTOCOL]);
+    run("ip", &arguments, None).map(drop)
 }
 
 /// Returns whether the loopback interface is up.
@@ -223,15 +204,11 @@ pub enum Ipv6State {
 
 /// Determines the IPv6 state from the addresses of this process's network namespace.
 pub fn ipv6_state() -> Result<Ipv6State, InitError> {
-    let text = match std::fs::read_to_string("/proc/net/if_inet6") {
-        Ok(text) => text,
-        Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Ipv6State::Absent),
-        Err(source) => {
-            return Err(InitError::Io {
-                context: "cannot read /proc/net/if_inet6".to_owned(),
-                source,
-            });
+    let text = match read("/proc/net/if_inet6") {
+        Err(InitError::Io { source, .. }) if source.kind() == std::io::ErrorKind::NotFound => {
+            return Ok(Ipv6State::Absent);
         }
+        text => text?,
     };
     let mut interfaces = text
         .lines()
@@ -248,10 +225,7 @@ pub fn ipv6_state() -> Result<Ipv6State, InitError> {
 }
 
 fn read(path: &str) -> Result<String, InitError> {
-    std::fs::read_to_string(path).map_err(|source| InitError::Io {
-        context: format!("cannot read {path}"),
-        source,
-    })
+    std::fs::read_to_string(path).map_err(InitError::io(format!("cannot read {path}")))
 }
 
 /// Runs a program with `input` on its stdin, and returns its stdout.

@@ -137,18 +137,13 @@ impl Args {
             DnsMode::All => return Ok(Dns::All),
             DnsMode::Servers => {}
         }
-        let text = std::fs::read_to_string(&self.resolv_conf).map_err(|source| InitError::Io {
-            context: format!(
-                "cannot read the name servers from {}",
-                self.resolv_conf.display()
-            ),
-            source,
-        })?;
+        let path = self.resolv_conf.display();
+        let context = format!("cannot read the name servers from {path}");
+        let text = std::fs::read_to_string(&self.resolv_conf).map_err(InitError::io(context))?;
         let servers = name_servers(&text);
         if servers.is_empty() {
             errors.push(format!(
-                "{} lists no name server: add one, or use --dns=all",
-                self.resolv_conf.display()
+                "{path} lists no name server: add one, or use --dns=all"
             ));
         }
         Ok(Dns::Servers(servers))

@@ -57,9 +57,10 @@ pub fn run(node: &Cni, log: impl Fn(&str)) -> Result<Outcome, InitError> {
     let changes = watch(node).map_err(failed)?;
     let mut last = None;
     loop {
-        let status = match node.remove {
-            false => install(node),
-            true => uninstall(node),
+        let status = if node.remove {
+            uninstall(node)
+        } else {
+            install(node)
         };
         let status = status.map_err(failed)?;
         let (InstallStatus::Settled(text)
@@ -107,9 +108,10 @@ fn install(node: &Cni) -> io::Result<InstallStatus> {
     let is_list = network
         .extension()
         .is_some_and(|kind| kind == LIST_EXTENSION);
-    let list = match is_list {
-        true => Some(text.clone()),
-        false => conflist::wrap_in_list(&text),
+    let list = if is_list {
+        Some(text.clone())
+    } else {
+        conflist::wrap_in_list(&text)
     };
     let lists = list.and_then(|list| {
         Some((
@@ -153,10 +155,11 @@ fn uninstall(node: &Cni) -> io::Result<InstallStatus> {
         let list = network.with_extension(LIST_EXTENSION);
         let is_replaced = list.exists();
         // The owner may have rewritten the original since, or deleted the list.
-        match is_replaced && !network.exists() {
+        if is_replaced && !network.exists() {
             // The original sorts before the list, so it takes effect immediately.
-            true => fs::rename(&backup, &network)?,
-            false => fs::remove_file(&backup)?,
+            fs::rename(&backup, &network)?;
+        } else {
+            fs::remove_file(&backup)?;
         }
         if is_replaced {
             fs::remove_file(list)?;
@@ -210,9 +213,10 @@ fn replace(network: &Path, expected: &str, list: &str) -> io::Result<bool> {
     };
     let temp = write_temp(&path, list.as_bytes(), permissions)?;
     let is_unchanged = read_config(network)? == expected;
-    match is_unchanged {
-        true => fs::rename(temp, path)?,
-        false => fs::remove_file(temp)?,
+    if is_unchanged {
+        fs::rename(temp, path)?;
+    } else {
+        fs::remove_file(temp)?;
     }
     Ok(is_unchanged)
 }
