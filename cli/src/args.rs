@@ -36,7 +36,7 @@ pub struct Arguments {
     pub command: Command,
 }
 
-/// What every command understands.
+/// The flags that every command accepts.
 #[derive(Args, Clone, Debug)]
 pub struct GlobalArgs {
     /// Output format. Results go to standard output; messages go to standard error.
@@ -62,7 +62,7 @@ pub struct GlobalArgs {
     pub cluster: KubernetesArgs,
 }
 
-/// How to reach the control plane.
+/// The flags for connecting to the controllers.
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Controller connection")]
 pub struct ControllerArgs {
@@ -105,8 +105,8 @@ impl ControllerArgs {
     }
 }
 
-/// How to reach a Kubernetes cluster, and the control plane in it. The kubeconfig is used where
-/// there is no other way to the controllers, or where one of these names it.
+/// The flags for connecting through Kubernetes. The kubeconfig is used if one of them selects it,
+/// or if there is no other way to reach the controllers.
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Kubernetes connection")]
 pub struct KubernetesArgs {

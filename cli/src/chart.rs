@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 use xds_api::log_filter;
 
-use crate::failure::{Diagnostic, Exit, Failure, Outcome};
+use crate::failure::{Diagnostic, Exit, Failure, FailureContext, Outcome};
 use crate::template::Templates;
 
 pub use manifest::{Manifest, plural};
@@ -149,8 +149,7 @@ impl Chart {
 /// The bytes are not a valid template, or rendering fails or exceeds a limit.
 pub fn render_template(bytes: &[u8]) -> Outcome<String> {
     const NAME: &str = "template";
-    let text = xds_api::yaml::decode(bytes)
-        .map_err(|error| Failure::failed("cannot read the template").caused_by(error))?;
+    let text = xds_api::yaml::decode(bytes).context("cannot read the template")?;
     let chart = Chart::control_plane();
     let mut templates = Templates::default();
     for (path, helpers) in chart

@@ -13,7 +13,6 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use jiff::Timestamp;
-use rand::Rng;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
@@ -23,9 +22,10 @@ use xds_api::generated::maille::v1 as api;
 use xds_api::generated::maille::v1::admin_client::AdminClient;
 
 use crate::args::{ControllerArgs, KubernetesArgs};
-use crate::failure::{Exit, Failure, Outcome};
+use crate::failure::{Exit, Failure, FailureContext, Outcome};
 use crate::kubernetes::{Kubernetes, PodPort};
 use crate::printer::{PROGRESS_DELAY, eprint, with_progress};
+use crate::retry::Backoff;
 
 pub use credentials::{Credentials, RENEWAL};
 pub use failover::is_connection_lost;
@@ -42,10 +42,9 @@ const ONE_ATTEMPT: Duration = Duration::from_secs(1);
 const LONG_POLL: Duration = Duration::from_secs(10);
 /// Longer than an election. After that, a follower's view is better than none.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
-/// The first backoff after all controllers have failed. It doubles up to `BACKOFF_MAX`.
-const BACKOFF_MIN: Duration = Duration::from_millis(50);
-/// An election takes under a second, so a longer backoff would only add latency.
-const BACKOFF_MAX: Duration = Duration::from_millis(800);
+/// The backoff after all controllers have failed. An election takes under a second, so a longer one
+/// would only add latency.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(800));
 /// Enough for an entire mesh as JSON. Bounds the memory that a wrong endpoint can make the CLI use.
 const MAX_RESPONSE_SIZE: usize = 256 << 20;
 
@@ -137,8 +136,7 @@ impl Cluster {
 
     /// Creates a client for known endpoints. `timeout` bounds every call.
     pub fn new(endpoints: Vec<Endpoint>, timeout: Duration) -> Cluster {
-        let mut id = [0u8; 16];
-        rand::rng().fill_bytes(&mut id);
+        let id: [u8; 16] = rand::random();
         Cluster {
             endpoints,
             preferred: Arc::default(),
@@ -148,16 +146,17 @@ impl Cluster {
         }
     }
 
-    /// Returns one client per controller.
-    pub fn per_endpoint(&self) -> Vec<Cluster> {
-        self.endpoints
-            .iter()
-            .map(|endpoint| Cluster {
-                endpoints: vec![endpoint.clone()],
-                preferred: Arc::default(),
-                ..self.clone()
-            })
-            .collect()
+    /// Sends a request once to every controller, concurrently.
+    pub async fn call_each<T>(
+        &self,
+        send: impl AsyncFn(Client) -> Result<T, Status>,
+    ) -> Vec<Result<T, Status>> {
+        let deadline = Instant::now() + self.timeout;
+        let call = async |endpoint: &Endpoint| {
+            let client = endpoint.connect(deadline).await?;
+            with_deadline(deadline, endpoint, send(client)).await
+        };
+        futures_util::future::join_all(self.endpoints.iter().map(call)).await
     }
 
     /// Returns the credentials if the user must renew them. On Kubernetes, controllers issue them.
@@ -190,7 +189,7 @@ impl Cluster {
     ) -> Result<T, Status> {
         let started = Instant::now();
         let deadline = started + self.timeout;
-        let mut backoff = BACKOFF_MIN;
+        let mut backoff = BACKOFF;
         let mut head_start = HEAD_START;
         let mut index = self.preferred.load(Ordering::Relaxed);
         let mut last_error = Status::unavailable("no controller was contacted");
@@ -217,12 +216,27 @@ impl Cluster {
                     eprint(&notice);
                 }
             }
-            if Instant::now() + backoff >= deadline {
+            let delay = backoff.next_delay();
+            if Instant::now() + delay >= deadline {
                 return Err(last_error);
             }
-            tokio::time::sleep(backoff).await;
-            backoff = (backoff * 2).min(BACKOFF_MAX);
+            tokio::time::sleep(delay).await;
         }
+    }
+
+    /// Sends a unary request with [`Cluster::call`]. `context` names the operation in an error.
+    pub async fn request<T>(
+        &self,
+        context: &str,
+        send: impl AsyncFn(Client) -> Result<Response<T>, Status>,
+    ) -> Outcome<T> {
+        Ok(self.call(send).await.rpc_context(context)?.into_inner())
+    }
+
+    /// Lists the proxies of all controllers.
+    pub async fn proxies(&self) -> Outcome<api::ProxiesResponse> {
+        let call = async |mut client: Client| client.proxies(api::ProxiesRequest {}).await;
+        self.request("cannot list the proxies", call).await
     }
 
     /// Waits until the mesh index exceeds `index`, but for a few seconds at most, and returns the

@@ -50,9 +50,10 @@ pub async fn run(mut arguments: Arguments) -> Outcome {
     if let Some(namespace) = arguments.command.namespace()
         && namespace.is_empty()
     {
-        *namespace = match in_kubernetes {
-            true => Kubernetes::namespace(kubernetes).await?,
-            false => "default".to_owned(),
+        *namespace = if in_kubernetes {
+            Kubernetes::namespace(kubernetes).await?
+        } else {
+            "default".to_owned()
         };
     }
     let open = async || Cluster::open(&options, kubernetes).await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use xds_api::generated::maille::v1 as api;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Client, Cluster};
 use crate::failure::{Exit, Failure, Outcome};
 use crate::printer::{eprint, format_time, pluralize};
 
@@ -16,6 +16,18 @@ const MAX_LISTED: usize = 3;
 
 /// The timeout if the user specifies none.
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Implements `--wait`: waits as [`until_converged`] does if the user gave a `limit`.
+pub(crate) async fn if_requested(
+    cluster: &Cluster,
+    index: u64,
+    limit: Option<Duration>,
+) -> Outcome {
+    match limit {
+        Some(limit) => until_converged(cluster, index, limit).await,
+        None => Ok(()),
+    }
+}
 
 /// Waits until every live client has acknowledged all changes up to `index`.
 pub(crate) async fn until_converged(cluster: &Cluster, index: u64, limit: Duration) -> Outcome {
@@ -29,11 +41,8 @@ pub(crate) async fn until_converged(cluster: &Cluster, index: u64, limit: Durati
             limit_millis: u32::try_from(remaining.min(poll_timeout).as_millis())
                 .unwrap_or(u32::MAX),
         };
-        let response = cluster
-            .call(async |mut client| Ok(client.await_live(request).await?.into_inner()))
-            .await;
-        let response = response
-            .map_err(|status| Failure::from_status("cannot wait for the proxies", &status, &[]))?;
+        let call = async |mut client: Client| client.await_live(request).await;
+        let response = cluster.request("cannot wait for the proxies", call).await?;
         if response.behind == 0 {
             warn_unreachable(&response.silent_controllers);
             eprint(&format!(

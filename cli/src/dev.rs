@@ -9,6 +9,7 @@ mod controllers;
 mod demo;
 pub mod janitor;
 mod layout;
+mod load;
 mod mesh;
 mod namespaces;
 mod tui;
@@ -20,11 +21,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use rustix::process::geteuid;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::SignalKind;
 
 use crate::args::dev::Dev;
-use crate::failure::{Exit, Failure, Outcome};
+use crate::failure::{Exit, Failure, FailureContext, Outcome};
 use crate::printer::{Printer, eprint};
+use crate::signals::ShutdownSignals;
 
 use layout::Layout;
 use mesh::DemoMesh;
@@ -94,7 +96,7 @@ pub async fn run(args: &Dev, printer: Printer) -> Outcome {
     let exited = janitor
         .wait()
         .await
-        .map_err(|error| Failure::failed("cannot wait for the cleanup process").caused_by(error));
+        .context("cannot wait for the cleanup process");
     result.and(cleaned).and(exited.map(drop))
 }
 
@@ -117,20 +119,12 @@ async fn drive(
 
 /// Waits for SIGINT, SIGTERM or SIGHUP: a normal exit for the demo, but an error for the checks.
 async fn wait_for_signal(checking: bool) -> Outcome {
-    let listen = |kind| {
-        signal(kind)
-            .map_err(|error| Failure::failed("cannot install signal handlers").caused_by(error))
-    };
-    let (mut interrupt, mut terminate, mut hangup) = (
-        listen(SignalKind::interrupt())?,
-        listen(SignalKind::terminate())?,
-        listen(SignalKind::hangup())?,
-    );
-    tokio::select! {
-        _ = interrupt.recv() => {}
-        _ = terminate.recv() => {}
-        _ = hangup.recv() => {}
-    }
+    let kinds = [
+        SignalKind::interrupt(),
+        SignalKind::terminate(),
+        SignalKind::hangup(),
+    ];
+    ShutdownSignals::new(&kinds)?.recv().await;
     if checking {
         Err(Failure::new(
             Exit::Interrupted,

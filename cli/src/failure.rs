@@ -88,9 +88,10 @@ impl Failure {
     /// Adds a hint only if the failure is of kind `exit`.
     #[must_use]
     pub fn hint_if(self, exit: Exit, hint: impl Into<String>) -> Failure {
-        match self.exit == exit {
-            true => self.hint(hint),
-            false => self,
+        if self.exit == exit {
+            self.hint(hint)
+        } else {
+            self
         }
     }
 
@@ -125,9 +126,17 @@ impl Failure {
         self.code.unwrap_or(self.exit as u8)
     }
 
-    /// Converts a gRPC error. `context` names the operation, and `documents` supply the quoted
-    /// lines.
-    pub fn from_status(context: &str, status: &Status, documents: &[api::Document]) -> Failure {
+    /// Converts a gRPC error. `context` names the operation.
+    pub fn from_status(context: &str, status: &Status) -> Failure {
+        Failure::from_input_status(context, status, &[])
+    }
+
+    /// Converts the gRPC error of a request with `documents`, and quotes the lines that it names.
+    pub fn from_input_status(
+        context: &str,
+        status: &Status,
+        documents: &[api::Document],
+    ) -> Failure {
         let (exit, hint) = classify(status.code());
         let diagnostics = problems(status)
             .into_iter()
@@ -139,6 +148,35 @@ impl Failure {
             _ => failure,
         };
         failure.with_diagnostics(diagnostics)
+    }
+}
+
+/// Converts the error of a result to a [`Failure`]. The message names what was attempted.
+pub trait FailureContext<T, E> {
+    /// Fails with exit code 1, and with the error as the cause.
+    fn context(self, message: impl Into<String>) -> Outcome<T>
+    where
+        E: Into<anyhow::Error>;
+
+    /// Fails with the exit code and the hint of a gRPC status.
+    fn rpc_context(self, message: &str) -> Outcome<T>
+    where
+        E: Into<Status>;
+}
+
+impl<T, E> FailureContext<T, E> for Result<T, E> {
+    fn context(self, message: impl Into<String>) -> Outcome<T>
+    where
+        E: Into<anyhow::Error>,
+    {
+        self.map_err(|source| Failure::failed(message).caused_by(source))
+    }
+
+    fn rpc_context(self, message: &str) -> Outcome<T>
+    where
+        E: Into<Status>,
+    {
+        self.map_err(|status| Failure::from_status(message, &status.into()))
     }
 }
 
@@ -289,7 +327,8 @@ mod tests {
             path: "spec.portz".into(),
             message: "unknown field; did you mean `ports`?".into(),
         };
-        let failure = Failure::from_status("apply", &invalid_argument(vec![problem]), &documents);
+        let failure =
+            Failure::from_input_status("apply", &invalid_argument(vec![problem]), &documents);
         assert_eq!(failure.exit(), Exit::Refused);
         assert_eq!(
             failure.to_string(),
@@ -310,7 +349,8 @@ mod tests {
             path: String::new(),
             message: "ended early".into(),
         };
-        let failure = Failure::from_status("apply", &invalid_argument(vec![problem]), &documents);
+        let failure =
+            Failure::from_input_status("apply", &invalid_argument(vec![problem]), &documents);
         assert_eq!(
             failure.to_string(),
             "apply: 1 problem\na.yaml:99:1: ended early"
@@ -332,7 +372,7 @@ mod tests {
                 message: "ended early".into(),
             };
             let failure =
-                Failure::from_status("apply", &invalid_argument(vec![problem]), &documents);
+                Failure::from_input_status("apply", &invalid_argument(vec![problem]), &documents);
             assert_eq!(
                 failure.to_string(),
                 format!("apply: 1 problem\na.json:1:69999: ended early{excerpt}")
@@ -344,14 +384,14 @@ mod tests {
 
     #[test]
     fn unimplemented_rpc_suggests_comparing_versions() {
-        let failure = Failure::from_status("x", &Status::unimplemented("y"), &[]);
+        let failure = Failure::from_status("x", &Status::unimplemented("y"));
         assert!(failure.to_string().contains("`maille version`"));
     }
 
     #[test]
     fn self_explanatory_statuses_get_no_hint() {
         let check = |status: Status| {
-            let failure = Failure::from_status("x", &status, &[]);
+            let failure = Failure::from_status("x", &status);
             assert_eq!(failure.to_string(), format!("x: {}", status.message()));
         };
         check(Status::not_found(
@@ -373,7 +413,7 @@ mod tests {
     fn every_status_has_an_exit_code() {
         let check = |code: Code, exit: Exit| {
             assert_eq!(
-                Failure::from_status("x", &Status::new(code, "y"), &[]).exit(),
+                Failure::from_status("x", &Status::new(code, "y")).exit(),
                 exit,
                 "{code:?}"
             );

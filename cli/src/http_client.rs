@@ -6,6 +6,7 @@ use std::time::Duration;
 use http::{Method, Request, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Bytes;
+use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -70,47 +71,38 @@ async fn exchange_within(
     path: &str,
     body: String,
 ) -> Result<(StatusCode, String), FetchError> {
-    let failed = |reason: String| FetchError::Exchange {
+    let request = Request::builder().method(method).uri(path);
+    let request = request
+        .header("host", address)
+        .body(Full::new(Bytes::from(body)));
+    let reason = match timeout(limit, send(stream, request)).await {
+        Ok(Ok(response)) => return Ok(response),
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => format!("no response within {limit:?}"),
+    };
+    Err(FetchError::Exchange {
         address: address.to_string(),
         path: path.to_string(),
         reason,
-    };
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-        .await
-        .map_err(|error| failed(error.to_string()))?;
-    let request = Request::builder()
-        .method(method)
-        .uri(path)
-        .header("host", address)
-        .body(Full::new(Bytes::from(body)));
-    let request = request.map_err(|error| failed(error.to_string()))?;
-    let request_future = async {
-        let response = sender
-            .send_request(request)
-            .await
-            .map_err(|error| failed(error.to_string()))?;
-        let status = response.status();
-        let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES)
-            .collect()
-            .await
-            .map_err(|error| failed(error.to_string()))?;
-        Ok::<_, FetchError>((
-            status,
-            String::from_utf8_lossy(&body.to_bytes()).into_owned(),
-        ))
-    };
-    let mut request_future = std::pin::pin!(request_future);
-    let response_future = async {
-        tokio::select! {
-            result = &mut request_future => result,
-            // The connection may close before the last part of the body is consumed.
-            _closed = connection => request_future.await,
-        }
-    };
-    let timed_out = |_| Err(failed(format!("no response within {limit:?}")));
-    timeout(limit, response_future)
-        .await
-        .unwrap_or_else(timed_out)
+    })
+}
+
+async fn send(
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin,
+    request: http::Result<Request<Full<Bytes>>>,
+) -> Result<(StatusCode, String), Box<dyn std::error::Error + Send + Sync>> {
+    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+    let mut response = std::pin::pin!(async {
+        let (head, body) = sender.send_request(request?).await?.into_parts();
+        let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await?;
+        let text = String::from_utf8_lossy(&body.to_bytes()).into_owned();
+        Ok((head.status, text))
+    });
+    tokio::select! {
+        result = &mut response => result,
+        // The connection may close before the last part of the body is consumed.
+        _closed = connection => response.await,
+    }
 }
 
 #[cfg(test)]

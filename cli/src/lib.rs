@@ -5,8 +5,11 @@
 //! own directory.
 
 pub mod failure;
+mod json;
 pub mod printer;
 pub mod proto_yaml;
+mod retry;
+mod signals;
 mod suggest;
 
 pub mod args;

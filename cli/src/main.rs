@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use clap::CommandFactory;
 use maille::args::{Arguments, line};
-use maille::failure::{Failure, Outcome};
+use maille::failure::{FailureContext, Outcome};
 use maille::printer::{eprint_failure, print_data};
 use maille::{commands, plugin};
 
@@ -45,6 +45,6 @@ fn run(is_plugin: bool) -> Outcome {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| Failure::failed("cannot start the runtime").caused_by(error))?;
+        .context("cannot start the runtime")?;
     runtime.block_on(commands::run(arguments))
 }

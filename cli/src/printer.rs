@@ -3,6 +3,7 @@
 mod format;
 mod jsonpath;
 
+use std::borrow::Borrow;
 use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -11,7 +12,7 @@ use anstream::{AutoStream, stderr, stdout};
 use comfy_table::{ContentArrangement, Table, presets};
 use serde::Serialize;
 
-use crate::failure::{Failure, Outcome};
+use crate::failure::{Failure, FailureContext, Outcome};
 
 pub use format::{Format, FormatParser};
 pub use jsonpath::JsonPathTemplate;
@@ -45,25 +46,19 @@ struct Column {
 impl Rows {
     /// Creates a table with these columns.
     pub fn new<T: Into<String>>(columns: impl IntoIterator<Item = T>) -> Rows {
-        let columns = columns
-            .into_iter()
-            .map(|title| Column {
-                title: title.into(),
-                wide: false,
-            })
-            .collect();
-        Rows {
-            columns,
-            rows: Vec::new(),
-        }
+        Rows::default().with_columns(columns, false)
     }
 
     /// Adds columns that only `-o wide` shows.
     #[must_use]
-    pub fn wide<T: Into<String>>(mut self, columns: impl IntoIterator<Item = T>) -> Rows {
+    pub fn wide<T: Into<String>>(self, columns: impl IntoIterator<Item = T>) -> Rows {
+        self.with_columns(columns, true)
+    }
+
+    fn with_columns(mut self, columns: impl IntoIterator<Item: Into<String>>, wide: bool) -> Rows {
         self.columns.extend(columns.into_iter().map(|title| Column {
             title: title.into(),
-            wide: true,
+            wide,
         }));
         self
     }
@@ -186,13 +181,9 @@ impl Printer {
                     .hint("`-o json` shows the value that the template applies to")
             })?)
         } else if self.format == Format::Yaml {
-            serde_saphyr::to_string(value).map_err(|error| {
-                Failure::failed("cannot write the result as YAML").caused_by(error)
-            })?
+            serde_saphyr::to_string(value).context("cannot write the result as YAML")?
         } else {
-            serde_json::to_string_pretty(value).map_err(|error| {
-                Failure::failed("cannot write the result as JSON").caused_by(error)
-            })? + "\n"
+            serde_json::to_string_pretty(value).context("cannot write the result as JSON")? + "\n"
         };
         print_data(&text)
     }
@@ -275,6 +266,15 @@ pub fn pluralize(number: impl std::fmt::Display, singular: &str, plural: &str) -
     let number = number.to_string();
     let noun = if number == "1" { singular } else { plural };
     format!("{number} {noun}")
+}
+
+/// Lists at most `max` of `names`, and counts the rest of the `total`: `a, b and 3 more`.
+pub fn truncated_list(names: &[impl Borrow<str>], total: usize, max: usize) -> String {
+    let shown = &names[..names.len().min(max)];
+    match total.saturating_sub(shown.len()) {
+        0 => shown.join(", "),
+        more => format!("{} and {more} more", shown.join(", ")),
+    }
 }
 
 pub fn yes_no(value: bool) -> &'static str {

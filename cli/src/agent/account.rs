@@ -19,11 +19,15 @@ struct AgentStatus {
     identity: Option<String>,
 }
 
-/// Returns the service account from the running agent, or else from the join token.
+/// Returns the service account that the user `specified`, else the one of the running agent, else
+/// the one of the join token.
 ///
 /// # Errors
-/// Neither is available.
-pub async fn resolve(settings: &AgentSettings) -> Outcome<String> {
+/// None of them is available.
+pub async fn resolve(settings: &AgentSettings, specified: Option<&str>) -> Outcome<String> {
+    if let Some(account) = specified {
+        return Ok(account.to_owned());
+    }
     if let Some(account) = query_agent(settings).await {
         return Ok(account);
     }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tokio::process::Command;
 
 use crate::binaries;
-use crate::failure::{Exit, Failure, Outcome};
+use crate::failure::{Exit, Failure, FailureContext, Outcome};
 
 /// The parts of the resolved configuration that an Envoy or a proxyless gRPC app needs.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
@@ -95,7 +95,7 @@ impl AgentSettings {
             .stdin(Stdio::null())
             .output()
             .await
-            .map_err(|error| Failure::failed("cannot start maille-proxy").caused_by(error))?;
+            .context("cannot start maille-proxy")?;
         if !output.status.success() {
             let stderr = String::from_utf8_lossy(&output.stderr);
             let message = format!("{}: {}", context(), stderr.trim());
@@ -155,9 +155,7 @@ fn parse_yaml<T: serde::de::DeserializeOwned>(text: &str) -> Outcome<T> {
 }
 
 fn absolute(field: &str, path: &Path) -> Outcome<PathBuf> {
-    std::path::absolute(path).map_err(|error| {
-        Failure::failed(format!("cannot resolve {field} to an absolute path")).caused_by(error)
-    })
+    std::path::absolute(path).context(format!("cannot resolve {field} to an absolute path"))
 }
 
 #[cfg(test)]

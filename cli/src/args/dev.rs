@@ -95,7 +95,7 @@ pub enum App {
     As(RunAs),
 }
 
-/// One page.
+/// `maille dev-app fetch`
 #[derive(Args, Debug)]
 pub struct Fetch {
     /// host:port.
@@ -109,7 +109,7 @@ pub struct Fetch {
     pub limit: Duration,
 }
 
-/// A program that is to run as another user.
+/// `maille dev-app as`
 #[derive(Args, Debug)]
 pub struct RunAs {
     /// The user and group.
@@ -144,7 +144,7 @@ pub struct Api {
     pub certificate: Option<PathBuf>,
 }
 
-/// The web front.
+/// The web frontend.
 #[derive(Args, Debug)]
 pub struct Web {
     #[command(flatten)]
@@ -160,7 +160,7 @@ pub struct Web {
     pub banner: String,
 }
 
-/// What a client speaks.
+/// The protocol of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Protocol {
     Http1,

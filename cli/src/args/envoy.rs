@@ -15,7 +15,7 @@ pub struct Envoy {
     pub action: EnvoyAction,
 }
 
-/// What to do with an Envoy.
+/// The subcommands of `maille envoy`.
 #[derive(Debug, Subcommand)]
 pub enum EnvoyAction {
     /// Print the Envoy bootstrap configuration.
@@ -30,7 +30,7 @@ pub enum EnvoyAction {
     Run(Run),
 }
 
-/// What the bootstrap is made from.
+/// The inputs of the bootstrap config.
 #[derive(Args, Clone, Debug)]
 pub struct EnvoyBootstrap {
     /// The sidecar or agent configuration file (YAML).

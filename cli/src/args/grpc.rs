@@ -11,7 +11,7 @@ pub struct Grpc {
     pub action: GrpcAction,
 }
 
-/// What to do for a gRPC program.
+/// The subcommands of `maille grpc`.
 #[derive(Debug, Subcommand)]
 pub enum GrpcAction {
     /// Print the xDS bootstrap configuration (JSON) of a proxyless gRPC app.
@@ -21,7 +21,7 @@ pub enum GrpcAction {
     Bootstrap(GrpcBootstrap),
 }
 
-/// What the bootstrap is made from.
+/// The inputs of the bootstrap config.
 #[derive(Args, Clone, Debug)]
 pub struct GrpcBootstrap {
     /// The agent configuration file (YAML). Its `agent.kind` must be `grpc`.

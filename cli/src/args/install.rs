@@ -34,7 +34,7 @@ pub struct ControlPlaneValues {
     pub ha: Option<bool>,
 }
 
-/// Which part is printed.
+/// The flags that select whether the CRDs are printed.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct CrdArgs {
     /// Print only the CRDs.

@@ -9,7 +9,7 @@ use xds_api::generated::maille::v1 as api;
 use super::duration;
 use super::selection::Selection;
 
-/// Which namespace is meant.
+/// The flags that select namespaces.
 #[derive(Args, Clone, Debug)]
 pub struct NamespaceArgs {
     /// The namespace [default: that of the kubeconfig context when connecting through Kubernetes,
@@ -31,17 +31,19 @@ pub struct NamespaceArgs {
 impl NamespaceArgs {
     /// Describes the searched namespaces, for use in a message.
     pub fn describe(&self) -> &str {
-        match self.all_namespaces {
-            true => "any namespace",
-            false => &self.namespace,
+        if self.all_namespaces {
+            "any namespace"
+        } else {
+            &self.namespace
         }
     }
 
     /// Returns the message for an empty list.
     pub fn empty_message(&self) -> String {
-        let hint = match self.all_namespaces {
-            true => "",
-            false => "; use -A to search all namespaces",
+        let hint = if self.all_namespaces {
+            ""
+        } else {
+            "; use -A to search all namespaces"
         };
         match self.describe() {
             // With `--filename`, the files name the namespaces.
@@ -51,7 +53,7 @@ impl NamespaceArgs {
     }
 }
 
-/// How fresh an answer must be.
+/// The consistency level of a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum ReadConsistency {
     /// A read confirmed by the leader's lease.
@@ -140,7 +142,7 @@ pub struct Rollout {
     pub command: Option<RolloutCommand>,
 }
 
-/// What is done with the rollout that is under way; without one it is shown.
+/// The subcommands of `maille rollout`. Without one, it shows the rollout in progress.
 #[derive(Subcommand, Debug)]
 pub enum RolloutCommand {
     /// Wait until the rollout ends. Fails if it is rolled back.
@@ -157,7 +159,7 @@ pub enum RolloutCommand {
     Abort(Wait),
 }
 
-/// Whether a write is done when it is agreed, or when it is live.
+/// The flag that makes a write wait until the proxies have acknowledged it.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct Wait {
     /// Wait until every connected or registered proxy has acknowledged the change. Fails with the

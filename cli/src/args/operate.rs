@@ -76,7 +76,7 @@ pub struct Token {
     pub action: TokenAction,
 }
 
-/// What to do with tokens.
+/// The subcommands of `maille token`.
 #[derive(Debug, Subcommand)]
 pub enum TokenAction {
     /// Create a single-use join token. Its secret is shown only once.
@@ -130,9 +130,10 @@ fn parse_address(text: &str) -> Result<String, String> {
     let authority = text.parse::<Authority>().ok();
     let is_complete =
         |authority: Authority| !authority.host().is_empty() && authority.port_u16() > Some(0);
-    match authority.is_some_and(is_complete) {
-        true => Ok(text.to_owned()),
-        false => Err("expected host:port, with an IPv6 address in brackets".to_owned()),
+    if authority.is_some_and(is_complete) {
+        Ok(text.to_owned())
+    } else {
+        Err("expected host:port, with an IPv6 address in brackets".to_owned())
     }
 }
 
@@ -143,7 +144,7 @@ pub struct Ca {
     pub action: CaAction,
 }
 
-/// What to show of the certificate authority.
+/// The subcommands of `maille ca`.
 #[derive(Debug, Subcommand)]
 pub enum CaAction {
     /// Show the root and issuing certificates.
@@ -279,7 +280,7 @@ pub struct Proxy {
     pub action: ProxyAction,
 }
 
-/// What to ask a sidecar.
+/// The subcommands of `maille proxy`.
 #[derive(Debug, Subcommand)]
 pub enum ProxyAction {
     /// Show the configuration that the sidecar received from the control plane.
@@ -302,7 +303,7 @@ pub struct Snapshot {
     pub action: SnapshotAction,
 }
 
-/// What to do with snapshots.
+/// The subcommands of `maille snapshot`.
 #[derive(Debug, Subcommand)]
 pub enum SnapshotAction {
     /// Save a consistent snapshot of the mesh to a file. Private keys in the snapshot are

@@ -3,6 +3,7 @@
 use serde_json::Value;
 
 use crate::failure::Outcome;
+use crate::json::ValueExt;
 
 use super::values;
 
@@ -45,12 +46,12 @@ impl Manifest {
 
     /// Returns the object's kind.
     pub fn kind(&self) -> &str {
-        self.object["kind"].as_str().unwrap_or_default()
+        self.object["kind"].text()
     }
 
     /// Returns the API group, which is empty for the core group, and the resource name.
     pub fn resource(&self) -> (&str, String) {
-        let version = self.object["apiVersion"].as_str().unwrap_or_default();
+        let version = self.object["apiVersion"].text();
         let group = version.split_once('/').map_or("", |(group, _)| group);
         (group, plural(self.kind()))
     }

@@ -4,6 +4,8 @@
 use regex::Regex;
 use serde_json::{Map, Value};
 
+use crate::json::ValueExt;
+
 /// A schema violation.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct SchemaError {
@@ -117,15 +119,12 @@ fn violation(rule: &str, argument: &Value, value: &Value) -> Option<String> {
             format!("{value} is not of type {}", types.join(" or "))
         }
         "enum" => {
-            let allowed = argument.as_array().into_iter().flatten();
+            let allowed = argument.items();
             let allowed: Vec<String> = allowed.map(Value::to_string).collect();
             format!("{value} is not one of {}", allowed.join(", "))
         }
         "const" => format!("{value} must be {argument}"),
-        "pattern" => format!(
-            "{value} does not match the pattern {}",
-            argument.as_str().unwrap_or_default()
-        ),
+        "pattern" => format!("{value} does not match the pattern {}", argument.text()),
         "minLength" => "the value is empty or too short".to_owned(),
         "minimum" => format!("{value} is less than the minimum of {argument}"),
         "maximum" => format!("{value} is greater than the maximum of {argument}"),
@@ -147,10 +146,7 @@ fn violation(rule: &str, argument: &Value, value: &Value) -> Option<String> {
 }
 
 fn names(list: &Value) -> impl Iterator<Item = &str> {
-    list.as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_str)
+    list.items().filter_map(Value::as_str)
 }
 
 fn types(argument: &Value) -> impl Iterator<Item = &str> {

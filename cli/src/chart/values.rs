@@ -6,7 +6,7 @@ use serde_json::Value;
 use xds_api::yaml::{self, Budget, Node};
 
 use super::set::{self, Notation};
-use crate::failure::{Exit, Failure, Outcome};
+use crate::failure::{Exit, Failure, FailureContext, Outcome};
 
 /// The values passed on the command line.
 #[derive(Clone, Debug, Default)]
@@ -137,8 +137,7 @@ fn invalid(name: &str, error: yaml::Error) -> Failure {
 }
 
 pub(super) fn write(value: &Value) -> Outcome<String> {
-    serde_saphyr::to_string(value)
-        .map_err(|error| Failure::failed("cannot write YAML").caused_by(error))
+    serde_saphyr::to_string(value).context("cannot write YAML")
 }
 
 #[cfg(test)]

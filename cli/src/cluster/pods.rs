@@ -7,7 +7,9 @@ use serde_json::Value;
 use super::{Credentials, Endpoint, user_certificate};
 use crate::args::KubernetesArgs;
 use crate::failure::{Exit, Failure, Outcome};
+use crate::json::ValueExt;
 use crate::kubernetes::Kubernetes;
+use crate::kubernetes::pod::is_ready;
 use crate::printer::eprint;
 
 /// The Secret with the fallback admin certificate from `maille-controller init`, for when no
@@ -60,7 +62,7 @@ async fn credentials(kubernetes: &Kubernetes, secret: &str) -> Outcome<Credentia
         "warning: {reason}; falling back to the admin certificate in Secret {SECRET}"
     ));
     Credentials::read(&format!("the Secret {SECRET}"), |file| {
-        let encoded = secret["data"][file].as_str().unwrap_or_default();
+        let encoded = secret["data"][file].text();
         STANDARD.decode(encoded).map_err(|error| {
             Failure::new(Exit::Refused, format!("Secret {SECRET} is corrupt")).caused_by(error)
         })
@@ -86,17 +88,11 @@ fn select_pods(running: Vec<String>, requested: &[String]) -> Outcome<Vec<String
 
 /// Returns the running pods, ready ones first. An unready one can still report what it waits for.
 fn by_readiness(pods: &[Value]) -> Vec<String> {
-    let ready = |pod: &Value| {
-        let conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
-        conditions
-            .into_iter()
-            .any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
-    };
     let mut running: Vec<&Value> = pods
         .iter()
         .filter(|pod| pod["status"]["phase"] == "Running")
         .collect();
-    running.sort_by_key(|pod| !ready(pod));
+    running.sort_by_key(|pod| !is_ready(pod));
     let name = |pod: &&Value| pod["metadata"]["name"].as_str().map(str::to_owned);
     running.iter().filter_map(name).collect()
 }

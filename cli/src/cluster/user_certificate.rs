@@ -12,7 +12,9 @@ use tokio::time::Instant;
 
 use super::Credentials;
 use crate::failure::{Exit, Failure, Outcome};
+use crate::json::ValueExt;
 use crate::kubernetes::Kubernetes;
+use crate::retry::try_poll_until;
 
 const CSR_PATH: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 /// The signer name that the controllers watch for.
@@ -47,21 +49,16 @@ pub(super) async fn request_certificate(kubernetes: &Kubernetes) -> Outcome<Cred
     });
     let started = Instant::now();
     kubernetes.post(CSR_PATH, &object).await?;
-    let deadline = Instant::now() + signing_timeout(started.elapsed());
+    let limit = signing_timeout(started.elapsed());
     let path = format!("{CSR_PATH}/{name}");
-    loop {
-        let request = kubernetes.get(&path).await?.unwrap_or_default();
-        if let Some(chain) = issued_chain(&request["status"])? {
-            return credentials(&name, &chain, &key);
-        }
-        if Instant::now() >= deadline {
-            let message = "no controller signed your certificate request: there is no leader, or the controllers run an older version";
-            return Err(Failure::new(Exit::Unreachable, message).hint(
-                "`kubectl get csr` shows the request; see docs/guides/admin-access.md for another way to authenticate",
-            ));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    let probe = async || issued_chain(&kubernetes.get(&path).await?.unwrap_or_default()["status"]);
+    let Some(chain) = try_poll_until(limit, POLL_INTERVAL, probe, Option::is_some).await? else {
+        let message = "no controller signed your certificate request: there is no leader, or the controllers run an older version";
+        return Err(Failure::new(Exit::Unreachable, message).hint(
+"`kubectl get csr` shows the request; see docs/guides/admin-access.md for another way to authenticate",
+));
+    };
+    credentials(&name, &chain, &key)
 }
 
 /// Scales the timeout with the API server's latency, so that it is not blamed on the controllers.
@@ -71,9 +68,9 @@ fn signing_timeout(latency: Duration) -> Duration {
 
 /// Returns the certificate chain once it has been issued.
 fn issued_chain(status: &Value) -> Outcome<Option<String>> {
-    let mut conditions = status["conditions"].as_array().into_iter().flatten();
+    let mut conditions = status["conditions"].items();
     if let Some(denied) = conditions.find(|condition| condition["type"] == "Denied") {
-        let reason = denied["message"].as_str().unwrap_or_default();
+        let reason = denied["message"].text();
         let message = format!("the controllers denied your certificate request: {reason}");
         return Err(Failure::new(Exit::Denied, message));
     }

@@ -5,9 +5,9 @@ mod staged;
 use xds_api::generated::maille::v1 as api;
 
 use crate::args::objects::{Apply, DryRun};
-use crate::cluster::Cluster;
+use crate::cluster::{Client, Cluster};
 use crate::convergence;
-use crate::failure::{Failure, Outcome};
+use crate::failure::Outcome;
 use crate::objects::{manifests, results};
 use crate::printer::Printer;
 
@@ -28,14 +28,10 @@ pub(super) async fn run(args: &Apply, cluster: &Cluster, printer: Printer) -> Ou
         sequence: 1,
         namespace: namespace.clone(),
     };
-    let response = cluster
-        .call(async |mut client| {
-            manifests::require_support(&mut client, !namespace.is_empty()).await?;
-            Ok(client.apply(request.clone()).await?.into_inner())
-        })
-        .await;
-    let response = response
-        .map_err(|status| Failure::from_status("cannot apply", &status, &request.documents))?;
+    let call = async |mut client: Client| client.apply(request.clone()).await;
+    let (context, has_namespace) = ("cannot apply", !request.namespace.is_empty());
+    let response =
+        manifests::send(cluster, context, &request.documents, has_namespace, call).await?;
     results::print(
         printer,
         response.index,
@@ -43,10 +39,6 @@ pub(super) async fn run(args: &Apply, cluster: &Cluster, printer: Printer) -> Ou
         response.warnings,
         request.dry_run,
     )?;
-    match args.wait.wait {
-        Some(timeout) if !request.dry_run => {
-            convergence::until_converged(cluster, response.index, timeout).await
-        }
-        _ => Ok(()),
-    }
+    let limit = args.wait.wait.filter(|_| !request.dry_run);
+    convergence::if_requested(cluster, response.index, limit).await
 }

@@ -12,7 +12,7 @@ use xds_api::pem;
 
 use crate::args::operate::{Ca, CaAction};
 use crate::cluster::Cluster;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{Failure, FailureContext, Outcome};
 use crate::printer::{Printer, Rows, format_time, or_dash, pluralize, print_data};
 
 #[derive(Serialize)]
@@ -95,9 +95,7 @@ pub(super) async fn run(args: &Ca, cluster: &Cluster, printer: Printer) -> Outco
 
 async fn authority(cluster: &Cluster) -> Outcome<api::AuthorityResponse> {
     let response = cluster.authority().await;
-    response.map_err(|status| {
-        Failure::from_status("cannot read the certificate authority", &status, &[])
-    })
+    response.rpc_context("cannot read the certificate authority")
 }
 
 async fn roots(pem: bool, cluster: &Cluster, printer: Printer) -> Outcome {
@@ -264,7 +262,7 @@ async fn verify(cluster: &Cluster, printer: Printer) -> Outcome {
 }
 
 fn log_read_error(status: &tonic::Status) -> Failure {
-    Failure::from_status("cannot read the issuance log", status, &[])
+    Failure::from_status("cannot read the issuance log", status)
 }
 
 /// Returns the controllers' feature level, or 0 if it is unavailable.

@@ -27,6 +27,7 @@ use crate::cluster::Cluster;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::kubernetes::Kubernetes;
 use crate::printer::{Printer, eprint, with_progress};
+use crate::retry::poll_until;
 
 pub(super) use catalog::list;
 use catalog::{CheckId, Scope};
@@ -171,14 +172,11 @@ fn merge_poll(result: Outcome<Installation>, last_change: Timestamp) -> Installa
 
 /// Repeats the mesh checks until none fails, for as long as new controllers need to settle.
 async fn poll_mesh(cluster: &Cluster, namespace: Option<&str>, timeout: Duration) -> Vec<Finding> {
-    let deadline = Instant::now() + timeout.min(SETTLE_TIMEOUT);
-    loop {
-        let checks = mesh::findings(cluster, namespace).await;
-        if !checks.iter().any(Finding::is_failed) || Instant::now() + POLL_INTERVAL > deadline {
-            return checks;
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    // The last poll must start within the timeout.
+    let limit = timeout.min(SETTLE_TIMEOUT).saturating_sub(POLL_INTERVAL);
+    let probe = async || mesh::findings(cluster, namespace).await;
+    let passes = |checks: &Vec<Finding>| !checks.iter().any(Finding::is_failed);
+    poll_until(limit, POLL_INTERVAL, probe, passes).await
 }
 
 #[cfg(test)]

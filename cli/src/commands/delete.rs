@@ -3,9 +3,9 @@
 use xds_api::generated::maille::v1 as api;
 
 use crate::args::objects::{Delete, DryRun};
-use crate::cluster::Cluster;
+use crate::cluster::{Client, Cluster};
 use crate::convergence;
-use crate::failure::{Exit, Failure, Outcome};
+use crate::failure::{Exit, Outcome};
 use crate::objects::query::ObjectQuery;
 use crate::objects::{manifests, results};
 use crate::printer::{Printer, eprint};
@@ -52,12 +52,8 @@ pub(super) async fn run(args: &Delete, cluster: &Cluster, printer: Printer) -> O
         }
     };
     print(printer, response.index, response.results, request.dry_run)?;
-    match args.wait.wait {
-        Some(limit) if !request.dry_run => {
-            convergence::until_converged(cluster, response.index, limit).await
-        }
-        _ => Ok(()),
-    }
+    let limit = args.wait.wait.filter(|_| !request.dry_run);
+    convergence::if_requested(cluster, response.index, limit).await
 }
 
 /// Returns the objects to delete, and the mesh index at which a selector was evaluated.
@@ -88,12 +84,11 @@ async fn send(request: &api::DeleteRequest, cluster: &Cluster) -> Outcome<api::D
         || request.ignore_not_found
         || !request.objects.is_empty()
         || (!request.documents.is_empty() && !request.namespace.is_empty());
-    let response = cluster.call(async |mut client| {
-        manifests::require_support(&mut client, has_new_fields).await?;
-        Ok(client.delete(request.clone()).await?.into_inner())
-    });
-    response.await.map_err(|status| {
-        Failure::from_status("cannot delete", &status, &request.documents).hint_if(
+    let call = async |mut client: Client| client.delete(request.clone()).await;
+    let documents = &request.documents;
+    let response = manifests::send(cluster, "cannot delete", documents, has_new_fields, call);
+    response.await.map_err(|failure| {
+        failure.hint_if(
             Exit::NotFound,
             "`maille get all -A` lists the stored objects; --ignore-not-found skips missing ones",
         )

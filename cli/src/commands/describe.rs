@@ -6,7 +6,8 @@ use xds_api::generated::maille::v1 as api;
 use super::get::table;
 use crate::args::objects::Describe;
 use crate::cluster::Cluster;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{FailureContext, Outcome};
+use crate::json::ValueExt;
 use crate::objects::query::{self, ObjectQuery};
 use crate::printer::{Printer, eprint};
 
@@ -34,7 +35,7 @@ pub(super) async fn run(args: &Describe, cluster: &Cluster, printer: Printer) ->
     }
     if !found.objects.is_empty() {
         // The user may be allowed to read the objects, but not to list proxies.
-        let proxies = table::proxies(cluster).await.ok();
+        let proxies = cluster.proxies().await.ok().map(|all| all.proxies);
         let texts = found.objects.iter();
         let texts = texts.map(|object| describe(object, proxies.as_deref()));
         let text = texts.collect::<Outcome<Vec<_>>>()?.join("\n\n");
@@ -56,7 +57,7 @@ fn describe(object: &api::Object, proxies: Option<&[api::Proxy]>) -> Outcome<Str
         Some(proxies) => table::sync_status(object.changed_at, proxies),
         None => "unknown; see `maille proxies`".to_owned(),
     };
-    let version = value["apiVersion"].as_str().unwrap_or_default();
+    let version = value["apiVersion"].text();
     let lines = [
         ("Name:", object.name.clone()),
         ("Namespace:", object.namespace.clone()),
@@ -83,8 +84,7 @@ fn describe(object: &api::Object, proxies: Option<&[api::Proxy]>) -> Outcome<Str
 
 fn pairs(map: &Value, separator: &str) -> String {
     let entries = map.as_object().into_iter().flatten();
-    let lines =
-        entries.map(|(key, value)| [key, value.as_str().unwrap_or_default()].join(separator));
+    let lines = entries.map(|(key, value)| [key, value.text()].join(separator));
     lines.collect::<Vec<_>>().join("\n")
 }
 
@@ -103,8 +103,7 @@ fn section(title: &str, part: &Value) -> Outcome<String> {
     if part.as_object().is_none_or(|fields| fields.is_empty()) {
         return Ok(entry(title, ""));
     }
-    let yaml = serde_saphyr::to_string(part)
-        .map_err(|error| Failure::failed("cannot write the object as YAML").caused_by(error))?;
+    let yaml = serde_saphyr::to_string(part).context("cannot write the object as YAML")?;
     let lines: String = yaml.lines().flat_map(|line| ["  ", line, "\n"]).collect();
     Ok(format!("{title}\n{lines}"))
 }

@@ -8,9 +8,9 @@ use similar::TextDiff;
 use xds_api::generated::maille::v1 as api;
 
 use crate::args::objects::Diff;
-use crate::cluster::Cluster;
+use crate::cluster::{Client, Cluster};
 use crate::convergence::warn_unreachable;
-use crate::failure::{Failure, Outcome};
+use crate::failure::Outcome;
 use crate::objects::manifests;
 use crate::printer::{Printer, eprint, pluralize};
 use crate::proto_yaml;
@@ -77,15 +77,10 @@ pub(super) async fn run(args: &Diff, cluster: &Cluster, printer: Printer) -> Out
         documents: manifests::read(&args.manifests.files, args.manifests.recursive)?,
         namespace: args.manifests.namespace.clone(),
     };
-    let response = cluster
-        .call(async |mut client| {
-            manifests::require_support(&mut client, !request.namespace.is_empty()).await?;
-            Ok(client.preview(request.clone()).await?.into_inner())
-        })
-        .await;
-    let response = response.map_err(|status| {
-        Failure::from_status("cannot preview the change", &status, &request.documents)
-    })?;
+    let call = async |mut client: Client| client.preview(request.clone()).await;
+    let (context, has_namespace) = ("cannot preview the change", !request.namespace.is_empty());
+    let response =
+        manifests::send(cluster, context, &request.documents, has_namespace, call).await?;
     let report = report(response);
     for warning in &report.warnings {
         eprint(&format!("warning: {warning}"));

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use xds_api::generated::maille::v1::{self as api, FieldSchema};
 
 use crate::args::objects::Explain;
-use crate::cluster::Cluster;
+use crate::cluster::{Client, Cluster};
 use crate::failure::{Exit, Failure, Outcome};
 use crate::printer::Printer;
 use crate::suggest::closest_match;
@@ -17,11 +17,9 @@ pub(super) async fn run(args: &Explain, cluster: &Cluster, printer: Printer) -> 
     let request = api::ExplainRequest {
         kind: path.next().unwrap_or_default().to_owned(),
     };
-    let response = cluster.call(async |mut client| client.explain(request.clone()).await);
-    let response = response.await.map_err(|status| {
-        Failure::from_status(&format!("cannot explain {}", args.path), &status, &[])
-    })?;
-    let response = response.into_inner();
+    let call = async |mut client: Client| client.explain(request.clone()).await;
+    let context = format!("cannot explain {}", args.path);
+    let response = cluster.request(&context, call).await?;
     let kind = response.schema.unwrap_or_default();
     let field = path.try_fold(&kind, child)?;
     printer.text(&to_json(field), || {

@@ -16,10 +16,7 @@ pub(super) async fn run(args: &Grpc) -> Outcome {
 /// Prints JSON regardless of the output format, because gRPC reads nothing else.
 async fn print(args: &GrpcBootstrap) -> Outcome {
     let settings = AgentSettings::load(&args.config, AgentKind::Grpc).await?;
-    let account = match &args.service_account {
-        Some(account) => account.clone(),
-        None => account::resolve(&settings).await?,
-    };
+    let account = account::resolve(&settings, args.service_account.as_deref()).await?;
     let files = settings.agent.files.as_ref();
     let files = files.ok_or_else(|| {
         Failure::failed("the output of `maille-proxy check-config` has no agent.files")

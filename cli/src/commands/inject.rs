@@ -11,7 +11,7 @@ use xds_api::generated::maille::v1::Document;
 use crate::args::KubernetesArgs;
 use crate::args::inject::{Inject, Uninject};
 use crate::binaries;
-use crate::failure::{Exit, Failure, Outcome};
+use crate::failure::{Exit, Failure, FailureContext, Outcome};
 use crate::inject::{EditResult, InjectAction, rewrite};
 use crate::kubernetes::Kubernetes;
 use crate::objects::documents;
@@ -101,7 +101,7 @@ async fn fetch_config(target: &KubernetesArgs) -> Outcome<tempfile::NamedTempFil
         std::fs::write(file.path(), text)?;
         Ok(file)
     });
-    file.map_err(|error| Failure::failed("cannot write a temporary file").caused_by(error))
+    file.context("cannot write a temporary file")
 }
 
 /// Pipes `text` through the controller binary. Its stderr goes to the terminal.

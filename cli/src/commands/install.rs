@@ -14,8 +14,9 @@ use crate::args::install::{
 };
 use crate::chart::{Chart, Manifest, ValueOverrides, overlay};
 use crate::failure::{Exit, Failure, Outcome};
+use crate::json::ValueExt;
 use crate::kubernetes::Kubernetes;
-use crate::printer::{Format, Printer, eprint, print_data};
+use crate::printer::{Format, Printer, eprint, print_data, truncated_list};
 
 use crate::kubernetes::pod;
 
@@ -145,9 +146,10 @@ impl UserValues {
 
     /// Returns the values layered over the HA profile, if that is selected.
     fn with_profile(&self, chart: &Chart) -> Outcome<Value> {
-        let profile = match self.ha {
-            true => chart.values("values-ha.yaml")?,
-            false => Value::Null,
+        let profile = if self.ha {
+            chart.values("values-ha.yaml")?
+        } else {
+            Value::Null
         };
         Ok(overlay(profile, self.values.clone()))
     }
@@ -218,9 +220,10 @@ fn manifests(user_values: &UserValues, namespace: &str, part: CrdArgs) -> Outcom
         let chart = Chart::control_plane();
         let values = user_values.with_profile(&chart)?;
         // No other Pod Security level allows `hostNetwork`.
-        let level = match values["hostNetwork"] == true {
-            true => "privileged",
-            false => "restricted",
+        let level = if values["hostNetwork"] == true {
+            "privileged"
+        } else {
+            "restricted"
         };
         manifests.insert(0, namespace_manifest(namespace, level)?);
         manifests.push(Manifest::new(user_values.secret(namespace))?);
@@ -285,7 +288,7 @@ fn warn(values: &Value) {
 fn warnings(values: &Value) -> Vec<String> {
     let mut warnings = Vec::new();
     let image = &values["image"];
-    let registry = image["registry"].as_str().unwrap_or_default();
+    let registry = image["registry"].text();
     let is_no_registry = registry == "localhost" || registry.starts_with("localhost/");
     // With `Never`, the user has already loaded the images onto the nodes.
     if is_no_registry && image["pullPolicy"] != "Never" {
@@ -331,10 +334,7 @@ fn meshed_pods(pods: &[Value]) -> Vec<String> {
 }
 
 fn still_meshed(pods: &[String]) -> Failure {
-    let mut listed = pods[..pods.len().min(MAX_LISTED)].join(", ");
-    if pods.len() > MAX_LISTED {
-        listed = format!("{listed} and {} more", pods.len() - MAX_LISTED);
-    }
+    let listed = truncated_list(pods, pods.len(), MAX_LISTED);
     let message = format!("pods still have a sidecar: {listed}");
     Failure::new(Exit::Refused, message).hint(
         "remove maille.dev/inject from their namespace (`kubectl label namespace NAME maille.dev/inject-`, or `kubectl annotate` if it is an annotation) or workload (`maille uninject`), then restart them; with --force, the sidecars keep their last configuration until their certificates expire",
@@ -349,9 +349,10 @@ mod tests {
     #[test]
     fn only_active_meshed_pods_block_uninstall() {
         let pod = |name: &str, injected: bool, phase: &str| {
-            let annotations = match injected {
-                true => json!({pod::INJECTED_ANNOTATION: "native"}),
-                false => Value::Null,
+            let annotations = if injected {
+                json!({pod::INJECTED_ANNOTATION: "native"})
+            } else {
+                Value::Null
             };
             json!({
                 "metadata": {"namespace": "shop", "name": name, "annotations": annotations},

@@ -6,7 +6,7 @@ use xds_api::generated::maille::v1 as api;
 
 use crate::args::operate::{Members, MembersAction};
 use crate::cluster::{Client, Cluster, is_connection_lost};
-use crate::failure::{Failure, Outcome};
+use crate::failure::{Failure, FailureContext, Outcome};
 use crate::printer::{Printer, Rows, yes_no};
 
 #[derive(Serialize)]
@@ -45,8 +45,7 @@ pub(super) async fn run(args: &Members, cluster: &Cluster, printer: Printer) -> 
 
 async fn list(cluster: &Cluster, printer: Printer) -> Outcome {
     let response = cluster.members().await;
-    let response =
-        response.map_err(|status| Failure::from_status("cannot list the members", &status, &[]))?;
+    let response = response.rpc_context("cannot list the members")?;
     let members = response
         .members
         .into_iter()
@@ -100,7 +99,7 @@ fn to_view(member: api::Member) -> MemberView {
 
 /// Converts the error of a change, adding a hint if the change may have taken effect anyway.
 fn change_failure(context: &str, status: &Status) -> Failure {
-    let failure = Failure::from_status(context, status, &[]);
+    let failure = Failure::from_status(context, status);
     if is_connection_lost(status) || status.code() == Code::DeadlineExceeded {
         failure.hint("the change may have taken effect; check `maille members` before repeating it")
     } else {

@@ -9,7 +9,7 @@ use xds_api::generated::maille::v1 as api;
 use crate::args::operate::Proxies;
 use crate::cluster::Cluster;
 use crate::convergence::warn_unreachable;
-use crate::failure::{Failure, Outcome};
+use crate::failure::Outcome;
 use crate::printer::{Printer, Rows, eprint, format_time, or_dash};
 
 pub(super) use agents::{merge_previews, merge_streams};
@@ -39,11 +39,7 @@ pub(super) async fn run(args: &Proxies, cluster: &Cluster, printer: Printer) -> 
     if let Some(node) = &args.config {
         return config::run(node, cluster, printer).await;
     }
-    let response = cluster
-        .call(async |mut client| Ok(client.proxies(api::ProxiesRequest {}).await?.into_inner()))
-        .await;
-    let response =
-        response.map_err(|status| Failure::from_status("cannot list the proxies", &status, &[]))?;
+    let response = cluster.proxies().await?;
     warn_unreachable(&response.silent_controllers);
     if let Some(warning) = response.state.as_ref().and_then(partition_warning) {
         eprint(&warning);

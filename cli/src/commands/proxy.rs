@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::args::KubernetesArgs;
 use crate::args::operate::{Proxy, ProxyAction};
-use crate::failure::{Exit, Failure, Outcome};
+use crate::failure::{Exit, Failure, FailureContext, Outcome};
 use crate::http_client::{exchange, exchange_over};
 use crate::kubernetes::{Kubernetes, PodPort};
 use crate::printer::{Printer, eprint, print_data};
@@ -54,8 +54,8 @@ pub(super) async fn run(args: &Proxy, cluster: &KubernetesArgs, printer: Printer
 
 async fn print_json(sidecar: &AdminTarget<'_>, path: &str, printer: Printer) -> Outcome {
     let text = request(sidecar, Method::GET, path, String::new()).await?;
-    let value = serde_json::from_str::<Value>(&text)
-        .map_err(|error| Failure::failed("cannot parse the sidecar's response").caused_by(error))?;
+    let value =
+        serde_json::from_str::<Value>(&text).context("cannot parse the sidecar's response")?;
     printer.text(&value, || text.trim_end().to_string() + "\n")
 }
 

@@ -8,9 +8,9 @@ use serde::Serialize;
 use xds_api::generated::maille::v1::{self as api, move_rollout_request::Step};
 
 use crate::args::objects::{Rollout, RolloutCommand};
-use crate::cluster::Cluster;
+use crate::cluster::{Client, Cluster};
 use crate::convergence;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{FailureContext, Outcome};
 use crate::objects::results;
 use crate::printer::{Printer, Rows, eprint};
 
@@ -42,10 +42,7 @@ pub(super) async fn run(
         Step::Abort => eprint(&format!("rollout {} was rolled back", response.id)),
         _ => results::print(printer, response.index, response.results, Vec::new(), false)?,
     }
-    match limit.wait {
-        Some(limit) => convergence::until_converged(cluster, response.index, limit).await,
-        None => Ok(()),
-    }
+    convergence::if_requested(cluster, response.index, limit.wait).await
 }
 
 /// Advances a rollout. An `id` of 0 selects the one in progress.
@@ -62,10 +59,8 @@ pub(super) async fn advance(
         client: cluster.client_id().to_string(),
         sequence: sequence(step, share),
     };
-    let response = cluster
-        .call(async |mut client| Ok(client.move_rollout(request.clone()).await?.into_inner()))
-        .await;
-    response.map_err(|status| Failure::from_status("cannot update the rollout", &status, &[]))
+    let call = async |mut client: Client| client.move_rollout(request.clone()).await;
+    cluster.request("cannot update the rollout", call).await
 }
 
 /// Returns a write's sequence number: 1 is the start, stages grow with `share`, the end is last.
@@ -78,8 +73,7 @@ fn sequence(step: Step, share: u32) -> u64 {
 
 async fn show(cluster: &Cluster, printer: Printer) -> Outcome {
     let response = cluster.call(super::status::fetch_brief).await;
-    let response = response
-        .map_err(|status| Failure::from_status("cannot read the rollout status", &status, &[]))?;
+    let response = response.rpc_context("cannot read the rollout status")?;
     let views: Vec<RolloutView> = response.rollout.into_iter().map(to_view).collect();
     if views.is_empty() && !printer.is_structured() {
         eprint("no rollout in progress");

@@ -6,7 +6,8 @@ use xds_api::generated::maille::v1 as api;
 
 use crate::args::objects::Routes;
 use crate::cluster::Cluster;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{FailureContext, Outcome};
+use crate::json::ValueExt;
 use crate::objects::query;
 use crate::printer::{Printer, Rows, eprint};
 
@@ -92,17 +93,23 @@ async fn objects(
         consistency: api::Consistency::Default.into(),
     };
     let response = query::fetch(&request, cluster).await;
-    let response =
-        response.map_err(|status| Failure::from_status("cannot list the routes", &status, &[]))?;
+    let response = response.rpc_context("cannot list the routes")?;
     Ok(response.objects)
 }
 
 fn rules_of(object: &api::Object, route: &Value) -> Vec<RuleView> {
     let spec = &route["spec"];
-    let services = list(&spec["parentRefs"]).map(reference).collect::<Vec<_>>();
+    let services = spec["parentRefs"]
+        .items()
+        .map(reference)
+        .collect::<Vec<_>>();
     // Only a TLSRoute has these.
-    let names: Vec<String> = list(&spec["hostnames"]).map(text).collect();
-    list(&spec["rules"])
+    let names: Vec<String> = spec["hostnames"]
+        .items()
+        .map(|name| name.text().to_owned())
+        .collect();
+    spec["rules"]
+        .items()
         .enumerate()
         .map(|(index, rule)| RuleView {
             kind: object.kind.clone(),
@@ -111,14 +118,15 @@ fn rules_of(object: &api::Object, route: &Value) -> Vec<RuleView> {
             rule: index + 1,
             services: services.clone(),
             matches: {
-                let matches = list(&rule["matches"]).map(describe_match);
+                let matches = rule["matches"].items().map(describe_match);
                 names.iter().cloned().chain(matches).collect()
             },
-            backends: list(&rule["backendRefs"]).map(describe_backend).collect(),
-            filters: list(&rule["filters"])
+            backends: rule["backendRefs"].items().map(describe_backend).collect(),
+            filters: rule["filters"]
+                .items()
                 .filter_map(|filter| filter["type"].as_str().map(String::from))
                 .collect(),
-            timeout: text(&rule["timeouts"]["request"]),
+            timeout: rule["timeouts"]["request"].text().to_owned(),
         })
         .collect()
 }
@@ -163,12 +171,10 @@ fn describe_match(value: &Value) -> String {
         parts.push(method.to_string());
     }
     if let Some(path) = value["path"]["value"].as_str() {
-        let prefix = if value["path"]["type"] == "Exact" {
-            "="
-        } else if value["path"]["type"] == "RegularExpression" {
-            "~"
-        } else {
-            ""
+        let prefix = match value["path"]["type"].text() {
+            "Exact" => "=",
+            "RegularExpression" => "~",
+            _ => "",
         };
         parts.push(format!("{prefix}{path}"));
     }
@@ -176,12 +182,14 @@ fn describe_match(value: &Value) -> String {
         parts.push(describe_grpc_method(&value["method"]));
     }
     parts.extend(
-        list(&value["headers"])
-            .map(|header| format!("{}: {}", text(&header["name"]), text(&header["value"]))),
+        value["headers"]
+            .items()
+            .map(|header| format!("{}: {}", header["name"].text(), header["value"].text())),
     );
     parts.extend(
-        list(&value["queryParams"])
-            .map(|query| format!("?{}={}", text(&query["name"]), text(&query["value"]))),
+        value["queryParams"]
+            .items()
+            .map(|query| format!("?{}={}", query["name"].text(), query["value"].text())),
     );
     if parts.is_empty() {
         "everything".to_string()
@@ -192,9 +200,10 @@ fn describe_match(value: &Value) -> String {
 
 /// Formats a gRPC method match as `shop.Cart/Add`, with `*` for an unspecified part.
 fn describe_grpc_method(method: &Value) -> String {
-    let prefix = match method["type"] == "RegularExpression" {
-        true => "~",
-        false => "",
+    let prefix = if method["type"] == "RegularExpression" {
+        "~"
+    } else {
+        ""
     };
     let part = |name: &str| method[name].as_str().unwrap_or("*");
     format!("{prefix}{}/{}", part("service"), part("method"))
@@ -215,15 +224,7 @@ fn reference(value: &Value) -> String {
         .unwrap_or_default();
     let namespace = value["namespace"].as_str().map(|name| format!("{name}/"));
     let namespace = namespace.unwrap_or_default();
-    format!("{namespace}{}{port}", text(&value["name"]))
-}
-
-fn list(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().into_iter().flatten()
-}
-
-fn text(value: &Value) -> String {
-    value.as_str().unwrap_or_default().to_string()
+    format!("{namespace}{}{port}", value["name"].text())
 }
 
 #[cfg(test)]

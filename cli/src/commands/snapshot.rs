@@ -15,7 +15,7 @@ use xds_api::mesh_version::STALE_HEADER;
 use crate::args::operate::{Snapshot, SnapshotAction};
 use crate::binaries;
 use crate::cluster::Cluster;
-use crate::failure::{Exit, Failure, Outcome};
+use crate::failure::{Exit, Failure, FailureContext, Outcome};
 use crate::printer::{Format, Printer, eprint, print_data};
 
 #[derive(Serialize)]
@@ -76,12 +76,8 @@ async fn save(file: &Path, cluster: &Cluster, printer: Printer) -> Outcome {
         }
         Ok((bytes, is_stale))
     });
-    let (bytes, is_stale) = call
-        .await
-        .map_err(|status| Failure::from_status("cannot save a snapshot", &status, &[]))?;
-    write_atomic(file, &bytes).map_err(|error| {
-        Failure::failed(format!("cannot write {}", file.display())).caused_by(error)
-    })?;
+    let (bytes, is_stale) = call.await.rpc_context("cannot save a snapshot")?;
+    write_atomic(file, &bytes).context(format!("cannot write {}", file.display()))?;
     if is_stale {
         eprint(
             "warning: the controller could not reach a quorum, so this snapshot may lack the \
@@ -114,9 +110,7 @@ async fn run_controller(arguments: &[&Path]) -> Outcome {
         .stderr(Stdio::inherit())
         .output()
         .await
-        .map_err(|error| {
-            Failure::failed(format!("cannot start {}", binary.display())).caused_by(error)
-        })?;
+        .context(format!("cannot start {}", binary.display()))?;
     print_data(&String::from_utf8_lossy(&output.stdout))?;
     if output.status.success() {
         Ok(())

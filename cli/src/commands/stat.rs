@@ -8,9 +8,9 @@ use xds_api::generated::maille::v1 as api;
 use xds_api::node::ENVOY_AGENT;
 
 use crate::args::stat::{Stat, StatKind};
-use crate::cluster::Cluster;
-use crate::failure::{Failure, Outcome};
-use crate::printer::{Format, Printer, Rows, eprint};
+use crate::cluster::{Client, Cluster};
+use crate::failure::Outcome;
+use crate::printer::{Format, Printer, Rows, eprint, truncated_list};
 
 /// Maximum number of non-reporting proxies listed.
 const MAX_LISTED: usize = 5;
@@ -168,10 +168,10 @@ pub(super) async fn run(args: &Stat, cluster: &Cluster, printer: Printer) -> Out
 }
 
 async fn fetch(cluster: &Cluster, request: &api::LoadsRequest) -> Outcome<api::LoadsResponse> {
+    let call = async |mut client: Client| client.loads(request.clone()).await;
     cluster
-        .call(async |mut client| Ok(client.loads(request.clone()).await?.into_inner()))
+        .request("cannot read traffic statistics", call)
         .await
-        .map_err(|status| Failure::from_status("cannot read traffic statistics", &status, &[]))
 }
 
 /// Returns whether an empty result may only be early: some proxy has not reported in the time
@@ -186,9 +186,10 @@ fn is_report_due(response: &api::LoadsResponse, waited: Duration) -> bool {
 
 /// Builds the request. A name is `<namespace>/<name>`, or is in the selected namespace.
 fn request(args: &Stat) -> api::LoadsRequest {
-    let default_namespace = match args.scope.all_namespaces {
-        true => String::new(),
-        false => args.scope.namespace.clone(),
+    let default_namespace = if args.scope.all_namespaces {
+        String::new()
+    } else {
+        args.scope.namespace.clone()
     };
     let parse_name = |text: &Option<String>| match text.as_deref() {
         None => (String::new(), String::new()),
@@ -278,28 +279,23 @@ fn notes(response: &api::LoadsResponse) -> Vec<String> {
     let mut kinds: BTreeMap<&str, usize> = BTreeMap::new();
     let mut not_reporting = Vec::new();
     for reporter in &response.reporters {
-        match reporter.reports {
-            true => *kinds.entry(&reporter.kind).or_default() += 1,
-            false => not_reporting.push(format!("{} ({})", reporter.client, reporter.kind)),
+        if reporter.reports {
+            *kinds.entry(&reporter.kind).or_default() += 1;
+        } else {
+            not_reporting.push(format!("{} ({})", reporter.client, reporter.kind));
         }
     }
     let counts = kinds.iter().map(|(kind, count)| format!("{count} {kind}"));
     let counts: Vec<String> = counts.collect();
     let window = response.window_seconds;
-    let mut notes = vec![match counts.is_empty() {
-        true => format!("no proxy reported traffic in the last {window} s"),
-        false => format!("the last {window} s, as reported by {}", counts.join(", ")),
+    let mut notes = vec![if counts.is_empty() {
+        format!("no proxy reported traffic in the last {window} s")
+    } else {
+        format!("the last {window} s, as reported by {}", counts.join(", "))
     }];
     if !not_reporting.is_empty() {
-        let more = match not_reporting.len().saturating_sub(MAX_LISTED) {
-            0 => String::new(),
-            more => format!(" and {more} more"),
-        };
-        not_reporting.truncate(MAX_LISTED);
-        notes.push(format!(
-            "connected, but not reporting: {}{more}",
-            not_reporting.join(", ")
-        ));
+        let listed = truncated_list(&not_reporting, not_reporting.len(), MAX_LISTED);
+        notes.push(format!("connected, but not reporting: {listed}"));
     }
     for controller in &response.silent_controllers {
         notes.push(format!(
@@ -355,14 +351,15 @@ fn cells(name: &str, other: &str, totals: &LoadTotals) -> [String; 12] {
     let cell = |value: Option<f64>, show: &dyn Fn(f64) -> String| {
         value.map_or_else(|| "-".to_owned(), show)
     };
-    let request = |count: u64| match totals.has_requests() {
-        true => count.to_string(),
-        false => "-".to_owned(),
+    let count = |is_known: bool, count: u64| {
+        if is_known {
+            count.to_string()
+        } else {
+            "-".to_owned()
+        }
     };
-    let connection = |count: u64| match totals.has_connections() {
-        true => count.to_string(),
-        false => "-".to_owned(),
-    };
+    let request = |value| count(totals.has_requests(), value);
+    let connection = |value| count(totals.has_connections(), value);
     [
         name.to_owned(),
         totals.success().unwrap_or_else(|| "-".to_owned()),

@@ -55,7 +55,7 @@ pub(super) async fn run(args: &StatusArgs, cluster: &Cluster, printer: Printer) 
     };
     let mut views = Vec::new();
     let mut last_error: Option<Status> = None;
-    for result in query_all(cluster, query).await {
+    for result in cluster.call_each(query).await {
         match result {
             Ok(status) => views.push(to_view(status)),
             Err(status) => {
@@ -65,7 +65,7 @@ pub(super) async fn run(args: &StatusArgs, cluster: &Cluster, printer: Printer) 
         }
     }
     if let (true, Some(status)) = (views.is_empty(), last_error) {
-        return Err(Failure::from_status("cannot read the status of any controller", &status, &[]).hint_if(
+        return Err(Failure::from_status("cannot read the status of any controller", &status).hint_if(
             Exit::Unreachable,
             "run `maille check` to find the cause, or pass --socket on a controller's host to bypass the network",
         ));
@@ -74,15 +74,6 @@ pub(super) async fn run(args: &StatusArgs, cluster: &Cluster, printer: Printer) 
         eprint("hashes are omitted for a mesh of this size; pass --hashes to compute them");
     }
     printer.result(&views, || table(&views))
-}
-
-/// Runs a query on every controller concurrently.
-pub(super) async fn query_all<T>(
-    cluster: &Cluster,
-    query: impl AsyncFn(Client) -> Result<T, Status>,
-) -> Vec<Result<T, Status>> {
-    let query_one = async |cluster: Cluster| cluster.call_once(&query).await;
-    futures_util::future::join_all(cluster.per_endpoint().into_iter().map(query_one)).await
 }
 
 /// Reads a controller's status at a cost that does not depend on the size of the mesh.

@@ -6,8 +6,8 @@ use xds_api::generated::maille::v1::create_token_request::Purpose;
 use xds_api::join_token::{JoinToken, JoinTokenError};
 
 use crate::args::operate::{Token, TokenAction, TokenCreate};
-use crate::cluster::Cluster;
-use crate::failure::{Failure, Outcome};
+use crate::cluster::{Client, Cluster};
+use crate::failure::{FailureContext, Outcome};
 use crate::printer::{Printer, Rows, eprint, format_time, or_dash};
 
 #[derive(Serialize)]
@@ -63,11 +63,8 @@ async fn create_token(args: &TokenCreate, cluster: &Cluster, printer: Printer) -
         client: cluster.client_id().to_string(),
         sequence: 1,
     };
-    let response = cluster
-        .call(async |mut client| Ok(client.create_token(request.clone()).await?.into_inner()))
-        .await;
-    let response =
-        response.map_err(|status| Failure::from_status("cannot create a token", &status, &[]))?;
+    let call = async |mut client: Client| client.create_token(request.clone()).await;
+    let response = cluster.request("cannot create a token", call).await?;
     let expires_at = format_time(response.expires_at);
     if !printer.is_structured() {
         let grants = if args.controller {
@@ -85,9 +82,8 @@ async fn create_token(args: &TokenCreate, cluster: &Cluster, printer: Printer) -
             "warning: the controller addresses in this token resolve only inside the Kubernetes cluster; for a host outside the cluster, pass --at with an address that it can reach (see docs/guides/install-hosts.md)",
         );
     }
-    let token = with_controllers(response.token, &args.at).map_err(|error| {
-        Failure::failed("cannot write the controllers' addresses into the token").caused_by(error)
-    })?;
+    let token = with_controllers(response.token, &args.at)
+        .context("cannot write the controllers' addresses into the token")?;
     let created = CreatedToken {
         id: response.id,
         token,
@@ -120,16 +116,8 @@ fn is_cluster_internal(token: &str) -> bool {
 }
 
 async fn list(cluster: &Cluster, printer: Printer) -> Outcome {
-    let response = cluster
-        .call(async |mut client| {
-            Ok(client
-                .list_tokens(api::ListTokensRequest {})
-                .await?
-                .into_inner())
-        })
-        .await;
-    let response =
-        response.map_err(|status| Failure::from_status("cannot list the tokens", &status, &[]))?;
+    let call = async |mut client: Client| client.list_tokens(api::ListTokensRequest {}).await;
+    let response = cluster.request("cannot list the tokens", call).await?;
     let tokens = response.tokens.into_iter().map(to_view).collect::<Vec<_>>();
     printer.result(&tokens, || {
         let mut rows = Rows::new(["id", "purpose", "identity", "expires", "used"]).wide(["author"]);
@@ -170,12 +158,9 @@ async fn revoke(id: &str, cluster: &Cluster, printer: Printer) -> Outcome {
         client: cluster.client_id().to_string(),
         sequence: 1,
     };
-    let response = cluster
-        .call(async |mut client| Ok(client.revoke_token(request.clone()).await?.into_inner()))
-        .await;
-    let response = response.map_err(|status| {
-        Failure::from_status(&format!("cannot revoke token {id}"), &status, &[])
-    })?;
+    let call = async |mut client: Client| client.revoke_token(request.clone()).await;
+    let context = format!("cannot revoke token {id}");
+    let response = cluster.request(&context, call).await?;
     printer.text(
         &RevokedToken {
             revoked: id.to_string(),

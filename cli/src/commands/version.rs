@@ -56,7 +56,7 @@ pub(super) async fn run(
 
 async fn controllers(cluster: &Cluster) -> Vec<ControllerVersion> {
     let mut found = Vec::new();
-    for result in status::query_all(cluster, status::fetch_brief).await {
+    for result in cluster.call_each(status::fetch_brief).await {
         match result {
             Ok(status) => {
                 let name = status.state.unwrap_or_default().controller;

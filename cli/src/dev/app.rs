@@ -12,16 +12,26 @@ pub mod app_tls;
 mod server;
 pub mod tally;
 mod web;
-mod websocket;
 
 pub use banner::CLOSED_AFTER_GREETING;
 
 use std::os::unix::process::CommandExt;
+use std::time::Duration;
 
+use futures_util::stream::FuturesUnordered;
+use futures_util::{Stream, StreamExt};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::signal::unix::{SignalKind, signal};
+use tokio_stream::wrappers::TcpListenerStream;
 
-use crate::args::dev::{App, RunAs};
-use crate::failure::{Failure, Outcome};
+use crate::args::dev::{App, RunAs, Server};
+use crate::failure::{Failure, FailureContext, Outcome};
+
+/// More than any check opens. It bounds the resources that a bug can consume.
+const CONNECTION_LIMIT: usize = 16_384;
+/// The delay after an accept error. Without free descriptors the connection stays in the backlog,
+/// and an immediate retry would spin. A connection that closes ends the delay early.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Runs one application until it finishes or its stdin closes. The parent holds the other end of
 /// the pipe, so that no application outlives the demo.
@@ -87,17 +97,17 @@ async fn stdin_closed() {
 }
 
 /// Serves until shutdown. Prints `ready`, which the demo waits for, once it is listening.
-async fn serve(
-    args: &crate::args::dev::Server,
-    handler: impl AsyncFn(tokio::net::TcpStream),
-) -> Outcome {
+async fn serve(args: &Server, handler: impl AsyncFn(TcpStream)) -> Outcome {
+    let handler = async |stream: TcpStream| {
+        if stream.set_nodelay(true).is_ok() {
+            handler(stream).await;
+        }
+    };
     let mut acceptors = Vec::new();
     for address in &args.listen {
-        let listener = tokio::net::TcpListener::bind(address).await;
-        let listener = listener.map_err(|error| {
-            Failure::failed(format!("cannot listen on {address}")).caused_by(error)
-        })?;
-        acceptors.push(Box::pin(accept(listener, &handler)));
+        let listener = TcpListener::bind(address).await;
+        let listener = listener.context(format!("cannot listen on {address}"))?;
+        acceptors.push(accept(TcpListenerStream::new(listener), &handler));
     }
     crate::printer::print_data("ready\n")?;
     tokio::select! {
@@ -107,23 +117,48 @@ async fn serve(
 }
 
 /// Accepts forever. Connections are futures of this task, so they all close with it.
-async fn accept(listener: tokio::net::TcpListener, handler: &impl AsyncFn(tokio::net::TcpStream)) {
-    use futures_util::StreamExt;
-    use futures_util::stream::FuturesUnordered;
-
+async fn accept<T>(
+    mut incoming: impl Stream<Item = std::io::Result<T>> + Unpin,
+    handler: &impl AsyncFn(T),
+) {
     let mut connections = FuturesUnordered::new();
     loop {
-        tokio::select! {
-            accepted = listener.accept(), if connections.len() < CONNECTION_LIMIT => {
-                // Out of descriptors: the connection stays in the backlog until another one closes.
-                if let Ok((stream, _)) = accepted {
-                    connections.push(handler(stream));
+        let next_connection = async {
+            loop {
+                if let Some(Ok(stream)) = incoming.next().await {
+                    return stream;
                 }
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
+            }
+        };
+        tokio::select! {
+            stream = next_connection, if connections.len() < CONNECTION_LIMIT => {
+                connections.push(handler(stream));
             }
             Some(()) = connections.next() => {}
         }
     }
 }
 
-/// More than any check opens. It bounds the resources that a bug can consume.
-const CONNECTION_LIMIT: usize = 16_384;
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use futures_util::stream;
+    use rustix::io::Errno;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn accept_pauses_after_an_error() {
+        let attempts = Cell::new(0);
+        let errors = stream::repeat_with(|| {
+            attempts.set(attempts.get() + 1);
+            Err::<(), _>(Errno::MFILE.into())
+        });
+        let incoming = errors.take(1_000).chain(stream::pending());
+        let accepting = accept(incoming, &async |()| {});
+        let _elapsed = tokio::time::timeout(Duration::from_millis(10), accepting).await;
+        assert!((1..10).contains(&attempts.get()), "{attempts:?}");
+    }
+}

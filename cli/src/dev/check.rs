@@ -28,6 +28,7 @@ use tokio::time::Instant;
 use crate::args::dev::Dev;
 use crate::failure::{Failure, Outcome};
 use crate::printer::{Printer, Rows, eprint};
+use crate::retry::try_poll_until;
 
 use super::app::tally::Tally;
 use super::mesh::DemoMesh;
@@ -66,20 +67,20 @@ impl DemoCheck {
     }
 
     /// Creates a result that passes if all calls succeeded and `extra_ok` is true.
-    fn from_tally(name: &str, tally: &Tally, extra_ok: bool, detail: Value) -> DemoCheck {
+    fn from_tally(name: &str, tally: &Tally, extra_ok: bool, mut detail: Value) -> DemoCheck {
         let passed = extra_ok && tally.sent > 0 && tally.failed == 0 && tally.refused == 0;
-        let mut detail = detail;
         if !tally.errors.is_empty() {
             detail["errors"] = json!(tally.errors);
         }
-        DemoCheck {
-            name: name.to_string(),
-            passed,
-            sent: tally.sent,
-            failed: tally.failed + tally.refused,
-            refused: 0,
-            detail,
-        }
+        DemoCheck::new(name, passed, detail).counts(tally.sent, tally.unsuccessful(), 0)
+    }
+
+    /// Adds to the request counts.
+    fn counts(mut self, sent: u64, failed: u64, refused: u64) -> DemoCheck {
+        self.sent += sent;
+        self.failed += failed;
+        self.refused += refused;
+        self
     }
 
     /// Creates the result of a check that cannot run here. It passes, and records the reason.
@@ -91,14 +92,14 @@ impl DemoCheck {
 /// Runs all checks, or those selected by `--only`, and prints the report.
 pub(super) async fn run(args: &Dev, mesh: &mut DemoMesh, printer: Printer) -> Outcome {
     let mut checks = Vec::new();
-    for group in GROUPS {
-        if group.is_applicable(mesh) && is_selected(args, group.names) {
-            eprint(&format!("checking: {}", group.title));
+    for (group, title, names) in GROUPS {
+        if group.is_applicable(mesh) && is_selected(args, names) {
+            eprint(&format!("checking: {title}"));
             let started = Instant::now();
-            let results = group
-                .run(args, mesh)
-                .await
-                .unwrap_or_else(|failure| vec![group.error_check(&failure)]);
+            let results = group.run(args, mesh).await.unwrap_or_else(|failure| {
+                let detail = json!({"error": failure.to_string()});
+                vec![DemoCheck::new(names[0], false, detail)]
+            });
             for check in &results {
                 let verdict = if check.passed { "ok" } else { "FAILED" };
                 eprint(&format!(
@@ -166,14 +167,8 @@ fn table(report: &SuiteReport) -> Rows {
 }
 
 /// Checks that run together.
-struct CheckGroup {
-    title: &'static str,
-    names: &'static [&'static str],
-    kind: GroupKind,
-}
-
 #[derive(Clone, Copy)]
-enum GroupKind {
+enum CheckGroup {
     Controllers,
     Traffic,
     Wire,
@@ -187,104 +182,53 @@ enum GroupKind {
     Outage,
 }
 
+/// The groups, each with its title and the names of its checks.
+///
 /// The order matters: the outage check's idle destination is called early and then not until the
 /// end, and strict mTLS stays on after its check.
-const GROUPS: [CheckGroup; 11] = [
-    CheckGroup {
-        title: "controllers and leader election",
-        names: &["controllers"],
-        kind: GroupKind::Controllers,
-    },
-    CheckGroup {
-        title: "every protocol over IPv4 and IPv6",
-        names: &traffic::NAMES,
-        kind: GroupKind::Traffic,
-    },
-    CheckGroup {
-        title: "encryption on the wire",
-        names: &["tls13-on-the-wire"],
-        kind: GroupKind::Wire,
-    },
-    CheckGroup {
-        title: "weighted traffic split",
-        names: &["split-90-10"],
-        kind: GroupKind::Split,
-    },
-    CheckGroup {
-        title: "authorization of a denied identity",
-        names: &["denied-identity"],
-        kind: GroupKind::Denied,
-    },
-    CheckGroup {
-        title: "forged x-forwarded-client-cert header",
-        names: &["forged-xfcc"],
-        kind: GroupKind::Xfcc,
-    },
-    CheckGroup {
-        title: "server-first protocol",
-        names: &["server-first-first-byte"],
-        kind: GroupKind::FirstByte,
-    },
-    CheckGroup {
-        title: "every client type with every server type",
-        names: &[matrix::PREFIX],
-        kind: GroupKind::Matrix,
-    },
-    CheckGroup {
-        title: "strict mTLS",
-        names: &["strict-refuses-plaintext"],
-        kind: GroupKind::Strict,
-    },
-    CheckGroup {
-        title: "controller failover",
-        names: &failover::NAMES,
-        kind: GroupKind::Failover,
-    },
-    CheckGroup {
-        title: "outage of all controllers",
-        names: &outage::NAMES,
-        kind: GroupKind::Outage,
-    },
+#[rustfmt::skip]
+const GROUPS: [(CheckGroup, &str, &[&str]); 11] = [
+    (CheckGroup::Controllers, "controllers and leader election", &["controllers"]),
+    (CheckGroup::Traffic, "every protocol over IPv4 and IPv6", &traffic::NAMES),
+    (CheckGroup::Wire, "encryption on the wire", &["tls13-on-the-wire"]),
+    (CheckGroup::Split, "weighted traffic split", &["split-90-10"]),
+    (CheckGroup::Denied, "authorization of a denied identity", &["denied-identity"]),
+    (CheckGroup::Xfcc, "forged x-forwarded-client-cert header", &["forged-xfcc"]),
+    (CheckGroup::FirstByte, "server-first protocol", &["server-first-first-byte"]),
+    (CheckGroup::Matrix, "every client type with every server type", &[matrix::PREFIX]),
+    (CheckGroup::Strict, "strict mTLS", &["strict-refuses-plaintext"]),
+    (CheckGroup::Failover, "controller failover", &failover::NAMES),
+    (CheckGroup::Outage, "outage of all controllers", &outage::NAMES),
 ];
 
 impl CheckGroup {
     async fn run(&self, args: &Dev, mesh: &mut DemoMesh) -> Outcome<Vec<DemoCheck>> {
-        match self.kind {
-            GroupKind::Controllers => controllers::run(mesh).await,
-            GroupKind::Traffic => traffic::run(args, mesh).await,
-            GroupKind::Wire => encryption::run(mesh).await,
-            GroupKind::Split => split::run(args, mesh).await,
-            GroupKind::Denied => denied::run(mesh).await,
-            GroupKind::Xfcc => xfcc::run(mesh).await,
-            GroupKind::FirstByte => first_byte::run(mesh).await,
-            GroupKind::Matrix => matrix::run(args, mesh).await,
-            GroupKind::Strict => strict::run(mesh).await,
-            GroupKind::Failover => failover::run(args, mesh).await,
-            GroupKind::Outage => outage::run(args, mesh).await,
+        match self {
+            CheckGroup::Controllers => controllers::run(mesh).await,
+            CheckGroup::Traffic => traffic::run(args, mesh).await,
+            CheckGroup::Wire => encryption::run(mesh).await,
+            CheckGroup::Split => split::run(args, mesh).await,
+            CheckGroup::Denied => denied::run(mesh).await,
+            CheckGroup::Xfcc => xfcc::run(mesh).await,
+            CheckGroup::FirstByte => first_byte::run(mesh).await,
+            CheckGroup::Matrix => matrix::run(args, mesh).await,
+            CheckGroup::Strict => strict::run(mesh).await,
+            CheckGroup::Failover => failover::run(args, mesh).await,
+            CheckGroup::Outage => outage::run(args, mesh).await,
         }
     }
 
     fn is_applicable(&self, mesh: &DemoMesh) -> bool {
-        !matches!(self.kind, GroupKind::Matrix) || mesh.sets.len() > 1
-    }
-
-    fn error_check(&self, failure: &Failure) -> DemoCheck {
-        DemoCheck::new(self.names[0], false, json!({"error": failure.to_string()}))
+        !matches!(self, CheckGroup::Matrix) || mesh.sets.len() > 1
     }
 }
 
-/// Polls until the condition holds or `limit` elapses, and returns the last result.
+/// Polls until `is_done` or `limit` elapses, and returns the last result.
 async fn poll_until<T>(
     limit: Duration,
-    mut probe: impl AsyncFnMut() -> Outcome<(bool, T)>,
-) -> Outcome<(bool, T)> {
+    probe: impl AsyncFnMut() -> Outcome<T>,
+    is_done: impl Fn(&T) -> bool,
+) -> Outcome<T> {
     const POLL_INTERVAL: Duration = Duration::from_millis(100);
-    let deadline = Instant::now() + limit;
-    loop {
-        let (done, value) = probe().await?;
-        if done || Instant::now() >= deadline {
-            return Ok((done, value));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    try_poll_until(limit, POLL_INTERVAL, probe, is_done).await
 }

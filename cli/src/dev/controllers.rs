@@ -1,7 +1,6 @@
 //! The demo's three controllers: their secrets, config, lifecycle and leader discovery.
 
-use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -11,11 +10,12 @@ use xds_api::generated::maille::v1 as api;
 use crate::binaries;
 use crate::cluster::{Client, Cluster, Endpoint};
 use crate::failure::{Failure, Outcome};
+use crate::retry::poll_until;
 
 use super::demo::TRUST_DOMAIN;
 use super::layout::{CONTROLLERS, Layout, PortRole};
-use super::namespaces::HUB;
-use super::process::{LaunchSpec, Launcher, Process};
+use super::namespaces::{HUB, Host};
+use super::process::{Daemon, LaunchSpec, Launcher};
 use super::run_directory::RunDirectory;
 
 /// Bootstrapping a cluster takes a second, but a busy machine may need longer.
@@ -37,15 +37,13 @@ const MAX_LAG: u64 = 500;
 pub(crate) struct DemoController {
     pub(crate) name: &'static str,
     socket: PathBuf,
-    launch: LaunchSpec,
-    process: Option<Process>,
+    daemon: Daemon,
 }
 
 /// The demo's control plane.
 #[derive(Debug)]
 pub(crate) struct DemoCluster {
     pub(crate) members: Vec<DemoController>,
-    launcher: Launcher,
 }
 
 impl DemoCluster {
@@ -57,85 +55,47 @@ impl DemoCluster {
         launcher: &Launcher,
     ) -> Outcome<DemoCluster> {
         let binary = binaries::locate("maille-controller")?;
-        let secrets = run.path().join("secrets");
-        let admin = run.path().join("admin");
-        let mut arguments = vec![
-            "init".into(),
-            "--secrets".into(),
-            secrets.into(),
-            "--trust-domain".into(),
-            TRUST_DOMAIN.into(),
-        ];
-        arguments.extend([OsString::from("--admin-dir"), admin.into()]);
+        let mut init = LaunchSpec::new("init", HUB, &binary)
+            .args(["init", "--trust-domain", TRUST_DOMAIN])
+            .flag("--secrets", run.path().join("secrets"))
+            .flag("--admin-dir", run.path().join("admin"));
         for member in CONTROLLERS {
-            arguments.extend([
-                OsString::from("--endpoint"),
-                layout
-                    .controller(member, PortRole::ControllerAdmin)
-                    .to_string()
-                    .into(),
-            ]);
+            let endpoint = layout.controller(member, PortRole::ControllerAdmin);
+            init = init.flag("--endpoint", endpoint.to_string());
         }
-        let init = LaunchSpec {
-            name: "init".into(),
-            host: HUB.into(),
-            uid: None,
-            program: binary.clone(),
-            arguments,
-        };
         launcher.run(&init).await?;
-        let members = CONTROLLERS
-            .iter()
-            .map(|member| configure(run, layout, &binary, *member))
-            .collect::<Outcome<Vec<_>>>()?;
-        let mut controllers = DemoCluster {
-            members,
-            launcher: launcher.clone(),
-        };
-        for index in 0..controllers.members.len() {
-            controllers.start(index)?;
+        let mut members = Vec::new();
+        for member in CONTROLLERS {
+            let mut controller = configure(run, layout, launcher, &binary, member)?;
+            controller.daemon.start()?;
+            members.push(controller);
         }
+        let mut controllers = DemoCluster { members };
         controllers.ready().await?;
         Ok(controllers)
     }
 
     pub(crate) fn start(&mut self, index: usize) -> Outcome {
-        let member = &mut self.members[index];
-        member.process = Some(self.launcher.spawn_daemon(&member.launch)?);
-        Ok(())
+        self.members[index].daemon.start()
     }
 
     /// Kills a controller with SIGKILL.
     pub(crate) async fn kill(&mut self, index: usize) -> Outcome {
-        match self.members[index].process.take() {
-            Some(mut process) => process.kill().await,
-            None => Ok(()),
-        }
+        self.members[index].daemon.kill().await
     }
 
     /// Restarts a controller gracefully, so it transfers leadership first. Waits until all are
     /// ready.
     pub(crate) async fn restart(&mut self, index: usize) -> Outcome {
-        if let Some(mut process) = self.members[index].process.take() {
-            process.stop(STOP_TIMEOUT).await?;
-        }
+        self.members[index].daemon.stop(STOP_TIMEOUT).await?;
         self.start(index)?;
         self.ready().await
     }
 
     /// Returns a client that uses the admin sockets of all controllers.
     pub(crate) fn cluster(&self) -> Cluster {
-        self.cluster_with_timeout(CALL_TIMEOUT)
-    }
-
-    fn cluster_with_timeout(&self, timeout: Duration) -> Cluster {
-        Cluster::new(
-            self.members
-                .iter()
-                .map(|member| Endpoint::Socket(member.socket.clone()))
-                .collect(),
-            timeout,
-        )
+        let endpoints = self.sockets().into_iter().map(Endpoint::Socket);
+        Cluster::new(endpoints.collect(), CALL_TIMEOUT)
     }
 
     /// Returns a client for one controller.
@@ -154,18 +114,23 @@ impl DemoCluster {
             .collect()
     }
 
-    /// Queries all running controllers concurrently.
+    /// Returns the controllers that are running.
+    pub(crate) fn running(&self) -> impl Iterator<Item = &DemoController> {
+        self.members
+            .iter()
+            .filter(|member| member.daemon.is_running())
+    }
+
+    /// Queries the controllers concurrently. The results are in the order of [`Self::running`].
     async fn query_all<T>(
         &self,
         query: impl AsyncFn(Client) -> Result<T, Status>,
     ) -> Vec<Result<T, Status>> {
-        let running =
-            (0..self.members.len()).filter(|index| self.members[*index].process.is_some());
-        let calls = running.map(|index| {
-            let (cluster, query) = (self.single(index, STATUS_TIMEOUT), &query);
-            async move { cluster.call_once(async |client| query(client).await).await }
-        });
-        futures_util::future::join_all(calls).await
+        let endpoints = self
+            .running()
+            .map(|member| Endpoint::Socket(member.socket.clone()));
+        let running = Cluster::new(endpoints.collect(), STATUS_TIMEOUT);
+        running.call_each(query).await
     }
 
     /// Reads the status of every running controller. The cost grows with the size of the mesh.
@@ -198,19 +163,12 @@ impl DemoCluster {
 
     /// Waits until all running controllers agree on a leader, and returns its index.
     pub(crate) async fn leader(&self) -> Outcome<usize> {
-        let deadline = Instant::now() + BOOTSTRAP_TIMEOUT;
-        loop {
-            let leaders = self.leaders().await;
-            if let Some(index) = self.common_leader(&leaders) {
-                return Ok(index);
-            }
-            if Instant::now() > deadline {
-                return Err(Failure::failed(format!(
-                    "the controllers do not agree on a leader: {leaders:?}"
-                )));
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        let probe = async || self.leaders().await;
+        let agree = |leaders: &Vec<String>| self.common_leader(leaders).is_some();
+        let leaders = poll_until(BOOTSTRAP_TIMEOUT, POLL_INTERVAL, probe, agree).await;
+        let message = format!("the controllers do not agree on a leader: {leaders:?}");
+        self.common_leader(&leaders)
+            .ok_or_else(|| Failure::failed(message))
     }
 
     /// Waits until every controller runs, follows the same leader and has applied what the leader
@@ -219,17 +177,7 @@ impl DemoCluster {
         let deadline = Instant::now() + BOOTSTRAP_TIMEOUT;
         loop {
             for member in &mut self.members {
-                if member
-                    .process
-                    .as_mut()
-                    .is_some_and(|process| process.exit_status().is_some())
-                {
-                    let process = member.process.take();
-                    return Err(process.map_or_else(
-                        || Failure::failed("a controller exited"),
-                        |process| process.failure("exited"),
-                    ));
-                }
+                member.daemon.check_alive()?;
             }
             let timed_out = Instant::now() > deadline;
             // Statuses are expensive, so read them only once there is a common leader.
@@ -246,18 +194,13 @@ impl DemoCluster {
         }
     }
 
+    /// Builds the error for `views`, the statuses of the running controllers.
     fn unready(&self, views: &[Result<api::StatusResponse, Status>]) -> Failure {
         let message = format!("is not ready; controller status: {views:?}");
-        let culprit = self
-            .members
-            .iter()
-            .zip(views)
-            .find(|(_, view)| view.is_err())
-            .map_or(&self.members[0], |(member, _)| member);
-        culprit.process.as_ref().map_or_else(
-            || Failure::failed(message.clone()),
-            |process| process.failure(&message),
-        )
+        let mut responses = self.running().zip(views);
+        let culprit = responses.find(|(_, view)| view.is_err());
+        let culprit = culprit.map_or(&self.members[0], |(member, _)| member);
+        culprit.daemon.failure(&message)
     }
 }
 
@@ -289,11 +232,12 @@ fn is_converged(views: &[Result<api::StatusResponse, Status>]) -> bool {
 fn configure(
     run: &RunDirectory,
     layout: &Layout,
-    binary: &std::path::Path,
-    member: (&'static str, super::namespaces::Host),
+    launcher: &Launcher,
+    binary: &Path,
+    member: (&'static str, Host),
 ) -> Outcome<DemoController> {
     let name = member.0;
-    let address = |usage| layout.controller(member, usage);
+    let address = |role| layout.controller(member, role);
     let socket = run.path().join(name).join("admin.sock");
     let peers = CONTROLLERS.map(|other| layout.controller(other, PortRole::Peers).to_string());
     let config = serde_json::json!({
@@ -311,18 +255,39 @@ fn configure(
     });
     // JSON is YAML too.
     let config = run.write(&format!("{name}/controller.yaml"), &format!("{config:#}\n"))?;
-    let arguments = ["run".into(), "--config".into(), config.into()].to_vec();
-    let launch = LaunchSpec {
-        name: name.to_string(),
-        host: HUB.into(),
-        uid: None,
-        program: binary.to_path_buf(),
-        arguments,
-    };
+    let launch = LaunchSpec::new(name, HUB, binary).args(["run"]);
+    let daemon = launcher.daemon(launch.flag("--config", config));
     Ok(DemoController {
         name,
         socket,
-        launch,
-        process: None,
+        daemon,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[tokio::test]
+    async fn the_unready_controller_is_named_while_another_is_stopped() {
+        let root = tempfile::tempdir().unwrap();
+        let launcher = Launcher::new(&RunDirectory::create(root.path()).unwrap(), None).unwrap();
+        let members = CONTROLLERS.map(|(name, _)| DemoController {
+            name,
+            socket: PathBuf::new(),
+            daemon: launcher.daemon(LaunchSpec::new(name, HUB, Path::new("true"))),
+        });
+        let mut cluster = DemoCluster {
+            members: members.into(),
+        };
+        cluster.start(1).unwrap();
+        cluster.start(2).unwrap();
+        let views = [
+            Ok(api::StatusResponse::default()),
+            Err(Status::unavailable("down")),
+        ];
+        let failure = cluster.unready(&views).to_string();
+        assert!(failure.starts_with("c3 is not ready"), "{failure}");
+    }
 }

@@ -3,6 +3,8 @@
 mod objects;
 mod proxyless;
 
+use serde_json::{Value, json};
+
 use super::namespaces::Host;
 
 pub(crate) use objects::{
@@ -54,7 +56,8 @@ pub(crate) struct Workload {
     pub(crate) kind: DataPlane,
     /// The `maille dev-app` subcommand that it serves with, if any.
     pub(crate) app: Option<&'static str>,
-    pub(crate) labels: &'static [(&'static str, &'static str)],
+    /// The value of the label `version`, if any.
+    version: Option<&'static str>,
     pub(crate) ports: &'static [WorkloadPort],
     pub(crate) host: Host,
     /// Whether only the checks need this workload.
@@ -101,44 +104,14 @@ static SETS: [WorkloadSet; 2] = [
     NATIVE,
     WorkloadSet {
         kind: DataPlane::Envoy,
-        web: envoy(WEB, "web-envoy", "web-envoy", &[("app", "web-envoy")], 31),
+        web: envoy(WEB, "web-envoy", "web-envoy", 31),
         api: [
-            envoy(
-                API_V1,
-                "api-v1-envoy",
-                "api-envoy",
-                &[("app", "api-envoy"), ("version", "v1")],
-                32,
-            ),
-            envoy(
-                API_V2,
-                "api-v2-envoy",
-                "api-envoy",
-                &[("app", "api-envoy"), ("version", "v2")],
-                33,
-            ),
+            envoy(API_V1, "api-v1-envoy", "api-envoy", 32),
+            envoy(API_V2, "api-v2-envoy", "api-envoy", 33),
         ],
-        greeter: envoy(
-            GREETER,
-            "greeter-envoy",
-            "greeter-envoy",
-            &[("app", "greeter-envoy")],
-            34,
-        ),
-        banner: envoy(
-            BANNER_HOST,
-            "banner-envoy",
-            "banner-envoy",
-            &[("app", "banner-envoy")],
-            35,
-        ),
-        denied_client: envoy(
-            STRANGER,
-            "stranger-envoy",
-            "stranger-envoy",
-            &[("app", "stranger-envoy")],
-            36,
-        ),
+        greeter: envoy(GREETER, "greeter-envoy", "greeter-envoy", 34),
+        banner: envoy(BANNER_HOST, "banner-envoy", "banner-envoy", 35),
+        denied_client: envoy(STRANGER, "stranger-envoy", "stranger-envoy", 36),
     },
 ];
 
@@ -152,69 +125,51 @@ const NATIVE: WorkloadSet = WorkloadSet {
 };
 
 /// The web frontend.
-pub(crate) const WEB: Workload =
-    server_workload("web", "web", "web", &[("app", "web")], &[HTTP], 21);
+pub(crate) const WEB: Workload = server_workload("web", &[HTTP], 21);
 /// The API's first version.
-pub(crate) const API_V1: Workload = api("api-v1", &[("app", "api"), ("version", "v1")], 22);
+pub(crate) const API_V1: Workload = api("api-v1", "v1", 22);
 /// The API's second version.
-pub(crate) const API_V2: Workload = api("api-v2", &[("app", "api"), ("version", "v2")], 23);
-const GREETER: Workload = server_workload(
-    "greeter",
-    "greeter",
-    "greeter",
-    &[("app", "greeter")],
-    &[GRPC],
-    24,
-);
+pub(crate) const API_V2: Workload = api("api-v2", "v2", 23);
+const GREETER: Workload = server_workload("greeter", &[GRPC], 24);
 /// The server-first TCP service.
-pub(crate) const BANNER_HOST: Workload = server_workload(
-    "banner",
-    "banner",
-    "banner",
-    &[("app", "banner")],
-    &[BANNER],
-    25,
-);
+pub(crate) const BANNER_HOST: Workload = server_workload("banner", &[BANNER], 25);
 /// A client that is denied the API's private path. It serves nothing.
-pub(crate) const GUEST: Workload = client_workload("guest", &[("app", "guest")], 26);
-const STRANGER: Workload = client_workload("stranger", &[("app", "stranger")], 28);
+pub(crate) const GUEST: Workload = client_workload("guest", 26);
+const STRANGER: Workload = client_workload("stranger", 28);
 /// Replaces `api-v1` when the checks replace an endpoint.
 const API_V1_SPARE: Workload = Workload {
     check_only: true,
-    ..api("api-v1b", &[("app", "api"), ("version", "v1")], 27)
+    ..api("api-v1b", "v1", 27)
 };
 
-type Labels = &'static [(&'static str, &'static str)];
-
-const fn server_workload(
-    name: &'static str,
-    account: &'static str,
-    app: &'static str,
-    labels: Labels,
-    ports: &'static [WorkloadPort],
-    host: u8,
-) -> Workload {
+/// Creates a workload whose service account and application have its name.
+const fn server_workload(name: &'static str, ports: &'static [WorkloadPort], host: u8) -> Workload {
     Workload {
         name,
-        account,
+        account: name,
         kind: DataPlane::Native,
-        app: Some(app),
-        labels,
+        app: Some(name),
+        version: None,
         ports,
         host: Host(host),
         check_only: false,
     }
 }
 
-const fn api(name: &'static str, labels: Labels, host: u8) -> Workload {
-    server_workload(name, "api", "api", labels, API_PORTS, host)
+const fn api(name: &'static str, version: &'static str, host: u8) -> Workload {
+    Workload {
+        account: "api",
+        app: Some("api"),
+        version: Some(version),
+        ..server_workload(name, API_PORTS, host)
+    }
 }
 
-const fn client_workload(name: &'static str, labels: Labels, host: u8) -> Workload {
+const fn client_workload(name: &'static str, host: u8) -> Workload {
     Workload {
         app: None,
         check_only: true,
-        ..server_workload(name, name, "", labels, &[], host)
+        ..server_workload(name, &[], host)
     }
 }
 
@@ -223,14 +178,12 @@ const fn envoy(
     template: Workload,
     name: &'static str,
     account: &'static str,
-    labels: Labels,
     host: u8,
 ) -> Workload {
     Workload {
         name,
         account,
         kind: DataPlane::Envoy,
-        labels,
         host: Host(host),
         ..template
     }
@@ -265,6 +218,15 @@ impl Workload {
     /// Returns the workload's SPIFFE ID.
     pub(crate) fn identity(&self) -> String {
         format!("spiffe://{TRUST_DOMAIN}/ns/{NAMESPACE}/sa/{}", self.account)
+    }
+
+    /// Returns the workload's labels. The label `app` is its service account.
+    pub(crate) fn labels(&self) -> Value {
+        let mut labels = json!({"app": self.account});
+        if let Some(version) = self.version {
+            labels["version"] = json!(version);
+        }
+        labels
     }
 
     /// Returns the workload's set. Proxyless apps map to the native set.
@@ -370,7 +332,7 @@ pub(crate) const FRESH: [ServicePort; 4] = [
 
 /// Returns every destination that a client of the demo calls.
 pub(crate) fn targets(sets: &[WorkloadSet]) -> Vec<ServicePort> {
-    let programs = proxyless_apps(sets).map(ProxylessApps::greeter_grpc);
-    let all = sets.iter().flat_map(WorkloadSet::targets).chain(programs);
+    let apps = proxyless_apps(sets).map(ProxylessApps::greeter_grpc);
+    let all = sets.iter().flat_map(WorkloadSet::targets).chain(apps);
     all.chain([IDLE]).chain(FRESH).collect()
 }

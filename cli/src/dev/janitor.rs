@@ -8,10 +8,11 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
-use tokio::time::Instant;
 
 use crate::args::dev::DevJanitor;
-use crate::failure::{Failure, Outcome};
+use crate::binaries;
+use crate::failure::{Failure, FailureContext, Outcome};
+use crate::retry::poll_until;
 
 use super::namespaces::Namespaces;
 use super::run_directory::RunDirectory;
@@ -23,9 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Starts the process that cleans up after a killed run. It waits for EOF on its stdin, whose other
 /// end this process holds.
 pub(crate) fn start(run: &RunDirectory) -> Outcome<tokio::process::Child> {
-    let exe = std::env::current_exe()
-        .map_err(|error| Failure::failed("cannot find the path of this binary").caused_by(error))?;
-    tokio::process::Command::new(exe)
+    tokio::process::Command::new(binaries::current()?)
         .args(["dev-janitor", "--run"])
         .arg(run.path())
         .stdin(Stdio::piped())
@@ -34,7 +33,7 @@ pub(crate) fn start(run: &RunDirectory) -> Outcome<tokio::process::Child> {
         // Use a separate process group, so that Ctrl-C at the terminal does not reach it.
         .process_group(0)
         .spawn()
-        .map_err(|error| Failure::failed("cannot start the cleanup process").caused_by(error))
+        .context("cannot start the cleanup process")
 }
 
 /// Runs `maille dev-janitor`. Fails if something cannot be removed.
@@ -69,31 +68,28 @@ pub(crate) async fn clean(run: &RunDirectory, keep: bool) -> Outcome {
     let namespaces = Namespaces::new(run.id());
     let killed = kill_and_wait(run, &namespaces).await;
     let removed = namespaces.remove().await;
-    let files = run.remove(keep).map_err(|error| {
-        Failure::failed(format!("cannot remove {}", run.path().display())).caused_by(error)
-    });
+    let files = run
+        .remove(keep)
+        .context(format!("cannot remove {}", run.path().display()));
     killed.and(removed).and(files)
 }
 
 async fn kill_and_wait(run: &RunDirectory, namespaces: &Namespaces) -> Outcome {
-    let deadline = Instant::now() + EXIT_TIMEOUT;
-    loop {
+    let kill_remaining = async || {
         let mut pids = namespaces.processes().await;
         pids.extend(run.processes().iter().map(|process| process.pid));
-        if pids.is_empty() {
-            return Ok(());
-        }
-        if Instant::now() > deadline {
-            let pids: Vec<String> = pids.iter().map(ToString::to_string).collect();
-            return Err(Failure::failed(format!(
-                "some processes of run {} did not exit: {}",
-                run.id(),
-                pids.join(", ")
-            )));
-        }
         kill_all(&pids);
-        tokio::time::sleep(POLL_INTERVAL).await;
+        pids
+    };
+    let pids = poll_until(EXIT_TIMEOUT, POLL_INTERVAL, kill_remaining, Vec::is_empty).await;
+    if pids.is_empty() {
+        return Ok(());
     }
+    let pids: Vec<String> = pids.iter().map(ToString::to_string).collect();
+    let (id, pids) = (run.id(), pids.join(", "));
+    Err(Failure::failed(format!(
+        "some processes of run {id} did not exit: {pids}"
+    )))
 }
 
 fn kill_all(pids: &[u32]) {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 
 use crate::args::dev::Family;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{FailureContext, Outcome};
 
 use super::demo::{self, NAMESPACE, ServicePort, Workload, WorkloadSet};
 use super::namespaces::Host;
@@ -80,16 +80,13 @@ impl Layout {
             .iter()
             .map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))
             .collect::<Result<Vec<_>, _>>();
-        let listeners = listeners.map_err(|error| {
-            Failure::failed("cannot find free ports on loopback").caused_by(error)
-        })?;
+        let message = "cannot find free ports on loopback";
+        let listeners = listeners.context(message)?;
         let ports = listeners
             .iter()
             .map(|listener| listener.local_addr().map(|address| address.port()))
             .collect::<Result<Vec<_>, _>>();
-        let ports = ports.map_err(|error| {
-            Failure::failed("cannot find free ports on loopback").caused_by(error)
-        })?;
+        let ports = ports.context(message)?;
         Ok(Layout::Loopback(keys.into_iter().zip(ports).collect()))
     }
 
@@ -121,6 +118,10 @@ impl Layout {
 
     /// Returns a controller's address for a port role.
     pub(crate) fn controller(&self, (name, host): (&str, Host), role: PortRole) -> SocketAddr {
+        self.address(name, host, role)
+    }
+
+    fn address(&self, name: &str, host: Host, role: PortRole) -> SocketAddr {
         let ip = if self.has_namespaces() {
             IpAddr::V4(host.v4())
         } else {
@@ -139,12 +140,7 @@ impl Layout {
 
     /// Returns the address at which the hub reaches a port of a sidecar.
     pub(crate) fn sidecar(&self, workload: &Workload, role: PortRole) -> SocketAddr {
-        let ip = if self.has_namespaces() {
-            IpAddr::V4(workload.host.v4())
-        } else {
-            IpAddr::V4(Ipv4Addr::LOCALHOST)
-        };
-        SocketAddr::new(ip, self.port(workload.name, role))
+        self.address(workload.name, workload.host, role)
     }
 
     /// Returns Envoy's admin address, which is reachable only from its host.

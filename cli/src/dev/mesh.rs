@@ -9,14 +9,16 @@ use tokio::time::Instant;
 use xds_api::generated::maille::v1 as api;
 
 use crate::args::dev::{Family, Protocol};
-use crate::cluster::Cluster;
+use crate::cluster::Client;
 use crate::failure::{Failure, Outcome};
 use crate::printer::eprint;
+use crate::retry::try_poll_until;
 
 use super::app::tally::Tally;
 use super::controllers::DemoCluster;
 use super::demo::{self, DataPlane, ServicePort, Workload, WorkloadSet};
 use super::layout::{CONTROLLERS, Layout};
+use super::load::LoadSpec;
 use super::namespaces::{HUB, Namespaces};
 use super::process::AppProcess;
 use super::sidecars::{DemoContext, Sidecar};
@@ -42,86 +44,6 @@ pub(crate) struct DemoMesh {
     /// cannot overwrite a later one.
     writer: String,
     sequence: u64,
-}
-
-/// The source of a load.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Caller {
-    /// A workload, through its sidecar.
-    Workload(Workload),
-    /// A client on the same network without a sidecar.
-    External,
-}
-
-/// The load that a client generates.
-#[derive(Clone, Debug)]
-pub(crate) struct LoadSpec {
-    pub(crate) protocol: Protocol,
-    pub(crate) target: String,
-    pub(crate) family: Option<Family>,
-    pub(crate) path: String,
-    pub(crate) headers: Vec<String>,
-    pub(crate) body: String,
-    pub(crate) rate: u32,
-    pub(crate) count: Option<u64>,
-    pub(crate) connections: u32,
-    pub(crate) reconnect: bool,
-}
-
-impl LoadSpec {
-    /// Describes `count` calls without a rate limit.
-    pub(crate) fn batch(protocol: Protocol, target: impl Into<String>, count: u64) -> LoadSpec {
-        LoadSpec {
-            count: Some(count),
-            ..LoadSpec::steady(protocol, target, 0)
-        }
-    }
-
-    /// Describes calls at a fixed rate until stopped.
-    pub(crate) fn steady(protocol: Protocol, target: impl Into<String>, rate: u32) -> LoadSpec {
-        LoadSpec {
-            protocol,
-            target: target.into(),
-            family: None,
-            path: "/".into(),
-            headers: Vec::new(),
-            body: "hello".into(),
-            rate,
-            count: None,
-            connections: 4,
-            reconnect: false,
-        }
-    }
-
-    fn arguments(&self) -> Vec<String> {
-        use clap::ValueEnum;
-        let value_name = |value: Option<clap::builder::PossibleValue>| {
-            value
-                .map(|value| value.get_name().to_string())
-                .unwrap_or_default()
-        };
-        let mut arguments = vec!["client".to_string(), "--progress".into()];
-        let mut flag = |name: &str, value: String| arguments.extend([format!("--{name}"), value]);
-        flag("protocol", value_name(self.protocol.to_possible_value()));
-        flag("target", self.target.clone());
-        flag("path", self.path.clone());
-        flag("body", self.body.clone());
-        flag("rate", self.rate.to_string());
-        flag("connections", self.connections.to_string());
-        if let Some(family) = self.family {
-            flag("family", value_name(family.to_possible_value()));
-        }
-        if let Some(count) = self.count {
-            flag("count", count.to_string());
-        }
-        self.headers
-            .iter()
-            .for_each(|header| flag("header", header.clone()));
-        if self.reconnect {
-            arguments.push("--reconnect".into());
-        }
-        arguments
-    }
 }
 
 impl DemoMesh {
@@ -175,7 +97,7 @@ impl DemoMesh {
             workloads.len()
         ));
         for workload in &workloads {
-            mesh.redirect(workload).await?;
+            mesh.context.redirect(workload).await?;
         }
         let standby = demo::replaceable_pairs(sets)
             .into_iter()
@@ -198,10 +120,6 @@ impl DemoMesh {
         Ok(mesh)
     }
 
-    async fn redirect(&mut self, workload: &Workload) -> Outcome {
-        self.context.redirect(workload).await
-    }
-
     /// Starts a workload's application and sidecar.
     pub(crate) async fn run_workload(&mut self, workload: &Workload) -> Outcome {
         if workload.kind == DataPlane::Grpc {
@@ -222,7 +140,7 @@ impl DemoMesh {
 
     async fn run_sidecar(&mut self, workload: &Workload) -> Outcome {
         if let Some(existing) = self.sidecars.get_mut(workload.name) {
-            return existing.start(&self.context.launcher);
+            return existing.proxy.start();
         }
         let cluster = self.controllers.cluster();
         let sidecar = self.context.start_sidecar(workload, &cluster).await?;
@@ -258,24 +176,25 @@ impl DemoMesh {
 
     /// Waits until the frontend's pages succeed, which shows that every part of the mesh works.
     async fn settle(&mut self, frontend: &Workload) -> Outcome {
-        let deadline = Instant::now() + SETTLE_TIMEOUT;
-        loop {
-            let load = LoadSpec {
-                connections: 1,
-                ..LoadSpec::batch(Protocol::Http1, self.frontend_address(frontend), 3)
-            };
-            let tally = self.run_load(Caller::External, load).await?;
-            if tally.failed == 0 && tally.refused == 0 {
-                return Ok(());
-            }
-            if Instant::now() > deadline {
-                return Err(Failure::failed(format!(
-                    "requests to the demo application fail: {:?}",
-                    tally.errors
-                ))
-                .hint("run again with `--keep` to keep the logs"));
-            }
+        let address = self.frontend_address(frontend);
+        let load = LoadSpec::http(3).connections(1);
+        let probe = async || self.run_client(HUB, &address, &load).await;
+        let succeeded = |tally: &Tally| tally.unsuccessful() == 0;
+        let tally = try_poll_until(SETTLE_TIMEOUT, Duration::ZERO, probe, succeeded).await?;
+        if succeeded(&tally) {
+            return Ok(());
         }
+        let message = format!("requests to the demo application fail: {:?}", tally.errors);
+        Err(Failure::failed(message).hint("run again with `--keep` to keep the logs"))
+    }
+
+    /// Kills a workload's sidecar, starts it again, and waits until it is ready.
+    pub(crate) async fn restart_sidecar(&mut self, workload: &Workload) -> Outcome {
+        if let Some(sidecar) = self.sidecars.get_mut(workload.name) {
+            sidecar.kill().await?;
+            sidecar.proxy.start()?;
+        }
+        self.await_ready(workload).await
     }
 
     /// Returns a frontend's address: redirected to its sidecar with namespaces, direct on loopback.
@@ -288,142 +207,82 @@ impl DemoMesh {
 
     /// Starts the background traffic to a frontend.
     pub(crate) fn start_visitor(&mut self, web: &Workload) -> Outcome<AppProcess> {
-        let load = LoadSpec {
-            connections: 2,
-            ..LoadSpec::steady(Protocol::Http1, self.frontend_address(web), BACKGROUND_RATE)
-        };
-        self.start_client(Caller::External, &load)
+        let load = LoadSpec::steady(Protocol::Http1, BACKGROUND_RATE).connections(2);
+        self.start_client(HUB, &self.frontend_address(web), &load)
     }
 
-    /// Returns the address that a workload's application dials to reach a destination.
-    pub(crate) fn target(&self, client: &Workload, target: ServicePort, family: Family) -> String {
-        self.context.layout.target(client, target, family)
-    }
-
-    pub(crate) fn start_client(&mut self, caller: Caller, load: &LoadSpec) -> Outcome<AppProcess> {
-        self.clients += 1;
-        let host = match caller {
-            Caller::Workload(workload) => workload.name,
-            Caller::External => HUB,
-        };
-        let mut arguments = load.arguments();
-        if load.protocol == Protocol::Tls {
-            let certificate = self.context.certificate.display().to_string();
-            arguments.extend(["--trust".into(), certificate]);
-        }
-        self.context
-            .launcher
-            .app(host, &format!("client-{}", self.clients), &arguments)
-    }
-
-    /// Makes a batch of calls and returns their tally.
-    pub(crate) async fn run_load(&mut self, caller: Caller, load: LoadSpec) -> Outcome<Tally> {
-        self.start_client(caller, &load)?.wait(BATCH_TIMEOUT).await
-    }
-
-    /// Makes a batch of calls from a proxyless gRPC app.
-    pub(crate) async fn run_grpc_load(
+    /// Starts calls from a workload to a service: through its sidecar, or from a proxyless app.
+    pub(crate) fn start_load(
         &mut self,
-        caller: &Workload,
-        target: ServicePort,
-        load: LoadSpec,
-    ) -> Outcome<Tally> {
-        self.start_grpc_client(caller, target, &load)?
-            .wait(BATCH_TIMEOUT)
-            .await
-    }
-
-    /// Starts a proxyless gRPC client.
-    pub(crate) fn start_grpc_client(
-        &mut self,
-        caller: &Workload,
+        client: &Workload,
         target: ServicePort,
         load: &LoadSpec,
     ) -> Outcome<AppProcess> {
+        if client.kind == DataPlane::Grpc {
+            let name = self.next_client_name();
+            let launch = self.context.grpc_client(&name, client, target, load)?;
+            return self.context.launcher.spawn_app(&launch);
+        }
+        let family = load.family.unwrap_or(Family::V4);
+        let address = self.context.layout.target(client, target, family);
+        self.start_client(client.name, &address, load)
+    }
+
+    /// Makes a batch of calls from a workload to a service, and returns their tally.
+    pub(crate) async fn run_load(
+        &mut self,
+        client: &Workload,
+        target: ServicePort,
+        load: &LoadSpec,
+    ) -> Outcome<Tally> {
+        let client = self.start_load(client, target, load)?;
+        client.wait(BATCH_TIMEOUT).await
+    }
+
+    /// Makes a batch of calls from a host to an address. Calls from [`HUB`] have no sidecar.
+    pub(crate) async fn run_client(
+        &mut self,
+        host: &str,
+        address: &str,
+        load: &LoadSpec,
+    ) -> Outcome<Tally> {
+        let client = self.start_client(host, address, load)?;
+        client.wait(BATCH_TIMEOUT).await
+    }
+
+    fn start_client(&mut self, host: &str, address: &str, load: &LoadSpec) -> Outcome<AppProcess> {
+        let name = self.next_client_name();
+        let launcher = &self.context.launcher;
+        let mut launch = launcher.dev_app(&name, host).args(load.arguments(address));
+        if load.protocol == Protocol::Tls {
+            launch = launch.flag("--trust", &self.context.certificate);
+        }
+        launcher.spawn_app(&launch)
+    }
+
+    fn next_client_name(&mut self) -> String {
         self.clients += 1;
-        let name = format!("client-{}", self.clients);
-        self.context.call_grpc(caller, target, (&name, load))
+        format!("client-{}", self.clients)
     }
 
     /// Applies objects through any controller.
     pub(crate) async fn apply(&mut self, objects: &[Value]) -> Outcome {
         self.sequence += 1;
-        let write = (self.writer.as_str(), self.sequence);
-        apply(&self.controllers.cluster(), write, objects)
-            .await
+        let documents = vec![api::Document {
+            file: "demo".into(),
+            text: demo::to_yaml(objects),
+        }];
+        let request = api::ApplyRequest {
+            documents,
+            client: self.writer.clone(),
+            sequence: self.sequence,
+            ..Default::default()
+        };
+        let call = async |mut client: Client| client.apply(request.clone()).await;
+        let response = self.controllers.cluster().call(call).await;
+        let context = "cannot apply the demo's resources";
+        response
             .map(drop)
-    }
-}
-
-/// Applies objects and returns the mesh index.
-async fn apply(
-    cluster: &Cluster,
-    (writer, sequence): (&str, u64),
-    objects: &[Value],
-) -> Outcome<u64> {
-    let documents = vec![api::Document {
-        file: "demo".into(),
-        text: demo::to_yaml(objects),
-    }];
-    let request = api::ApplyRequest {
-        documents,
-        dry_run: false,
-        client: writer.to_string(),
-        sequence,
-        ..Default::default()
-    };
-    let response = cluster
-        .call(async |mut client| Ok(client.apply(request.clone()).await?.into_inner()))
-        .await;
-    Ok(response
-        .map_err(|status| {
-            Failure::from_status(
-                "cannot apply the demo's resources",
-                &status,
-                &request.documents,
-            )
-        })?
-        .index)
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use clap::Parser;
-
-    use super::*;
-    use crate::args::dev::App as Application;
-    use crate::args::{Arguments, Command};
-
-    #[test]
-    fn load_arguments_round_trip_through_the_client_parser() {
-        let load = LoadSpec {
-            family: Some(Family::V6),
-            headers: vec!["a: b".into()],
-            reconnect: true,
-            ..LoadSpec::batch(Protocol::GrpcStream, "x:1", 7)
-        };
-        let line = ["maille", "dev-app"]
-            .map(String::from)
-            .into_iter()
-            .chain(load.arguments());
-        let Command::DevApp(app) = Arguments::try_parse_from(line).unwrap().command else {
-            panic!("not an application")
-        };
-        let Application::Client(client) = app.app else {
-            panic!("not a client")
-        };
-        assert_eq!(
-            (client.protocol, client.family),
-            (Protocol::GrpcStream, Some(Family::V6))
-        );
-        assert_eq!(
-            (client.count, client.rate, client.reconnect),
-            (Some(7), 0.0, true)
-        );
-        assert_eq!(
-            (client.target, client.header),
-            ("x:1".to_string(), vec!["a: b".to_string()])
-        );
+            .map_err(|status| Failure::from_input_status(context, &status, &request.documents))
     }
 }

@@ -8,7 +8,7 @@ use std::process::{Output, Stdio};
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
-use crate::failure::{Exit, Failure, Outcome};
+use crate::failure::{Exit, Failure, FailureContext, Outcome};
 
 use super::run_directory::ProcessId;
 
@@ -110,9 +110,7 @@ impl Namespaces {
         let dir = Path::new(NETNS_ETC_DIR).join(&name);
         let result = std::fs::create_dir_all(&dir)
             .and_then(|()| std::fs::write(dir.join("resolv.conf"), text));
-        result.map_err(|error| {
-            Failure::failed(format!("cannot write {}", dir.display())).caused_by(error)
-        })?;
+        result.context(format!("cannot write {}", dir.display()))?;
         ip(&["netns", "add", &name]).await
     }
 
@@ -132,7 +130,7 @@ impl Namespaces {
         let output = child
             .wait_with_output()
             .await
-            .map_err(|error| Failure::failed("cannot wait for `ip`").caused_by(error))?;
+            .context("cannot wait for `ip`")?;
         check_status(&format!("cannot set up network namespace {name}"), &output)
     }
 
@@ -165,9 +163,7 @@ impl Namespaces {
             let dir = Path::new(NETNS_ETC_DIR).join(&name);
             let removed = std::fs::remove_dir_all(&dir)
                 .or_else(|error| if dir.exists() { Err(error) } else { Ok(()) });
-            result = result.and(removed.map_err(|error| {
-                Failure::failed(format!("cannot remove {}", dir.display())).caused_by(error)
-            }));
+            result = result.and(removed.context(format!("cannot remove {}", dir.display())));
         }
         // The directory is empty if only this run used it, so remove it too.
         if std::fs::read_dir(NETNS_ETC_DIR).is_ok_and(|mut rest| rest.next().is_none()) {
@@ -275,20 +271,33 @@ pub(crate) fn missing_packages() -> Vec<&'static str> {
             .collect::<Vec<_>>();
         dirs.iter().any(|dir| dir.join(program).is_file())
     };
-    [
-        ("ip", "iproute2"),
-        ("iptables-restore", "iptables"),
-        ("ip6tables-restore", "iptables"),
-    ]
-    .into_iter()
-    .filter(|(program, _)| !is_installed(program))
-    .map(|(_, package)| package)
-    .collect()
+    packages_lacking(is_installed)
+}
+
+fn packages_lacking(is_installed: impl Fn(&str) -> bool) -> Vec<&'static str> {
+    let packages: [(&str, &[&str]); 2] = [
+        ("iproute2", &["ip"]),
+        ("iptables", &["iptables-restore", "ip6tables-restore"]),
+    ];
+    let missing = packages
+        .into_iter()
+        .filter(|(_, programs)| !programs.iter().all(|program| is_installed(program)));
+    missing.map(|(package, _)| package).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_missing_package_is_listed_once() {
+        assert_eq!(packages_lacking(|_| false), ["iproute2", "iptables"]);
+        assert_eq!(
+            packages_lacking(|program| program != "ip6tables-restore"),
+            ["iptables"]
+        );
+        assert!(packages_lacking(|_| true).is_empty());
+    }
 
     #[test]
     fn run_id_is_parsed_only_from_demo_namespace_names() {

@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::os::unix::fs::fchown;
 use std::path::{Path, PathBuf};
-use std::process::{ExitStatus, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -13,7 +13,8 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::sync::watch;
 
-use crate::failure::{Failure, Outcome};
+use crate::binaries;
+use crate::failure::{Failure, FailureContext, Outcome};
 
 use super::app::tally::{Tally, TallyReport};
 use super::namespaces::Namespaces;
@@ -45,9 +46,93 @@ pub(crate) struct LaunchSpec {
     pub(crate) arguments: Vec<OsString>,
 }
 
+impl LaunchSpec {
+    /// Describes a program that runs as the current user.
+    pub(crate) fn new(name: &str, host: &str, program: &Path) -> LaunchSpec {
+        LaunchSpec {
+            name: name.to_owned(),
+            host: host.to_owned(),
+            uid: None,
+            program: program.to_owned(),
+            arguments: Vec::new(),
+        }
+    }
+
+    /// Appends arguments.
+    pub(crate) fn args(mut self, arguments: impl IntoIterator<Item: Into<OsString>>) -> LaunchSpec {
+        self.arguments.extend(arguments.into_iter().map(Into::into));
+        self
+    }
+
+    /// Appends a flag and its value.
+    pub(crate) fn flag(self, name: &str, value: impl Into<OsString>) -> LaunchSpec {
+        self.args([name.into(), value.into()])
+    }
+}
+
+/// A program that can be stopped and started again. Its output goes only to its log.
+#[derive(Debug)]
+pub(crate) struct Daemon {
+    launcher: Launcher,
+    launch: LaunchSpec,
+    process: Option<Process>,
+}
+
+impl Daemon {
+    /// Starts the program unless it is running.
+    pub(crate) fn start(&mut self) -> Outcome {
+        if !self.is_running() {
+            self.process = Some(self.launcher.spawn_daemon(&self.launch)?);
+        }
+        Ok(())
+    }
+
+    /// Returns whether the program was started and has not been stopped.
+    pub(crate) fn is_running(&self) -> bool {
+        self.process.is_some()
+    }
+
+    /// Fails if the program has exited on its own.
+    pub(crate) fn check_alive(&mut self) -> Outcome {
+        let exited = self
+            .process
+            .take_if(|process| matches!(process.child.try_wait(), Ok(Some(_))));
+        exited.map_or(Ok(()), |process| Err(process.failure("exited")))
+    }
+
+    /// Kills the program with SIGKILL.
+    pub(crate) async fn kill(&mut self) -> Outcome {
+        match self.process.take() {
+            Some(mut process) => process.kill().await,
+            None => Ok(()),
+        }
+    }
+
+    /// Stops the program with SIGTERM. After `limit`, kills it and fails.
+    pub(crate) async fn stop(&mut self, limit: Duration) -> Outcome {
+        match self.process.take() {
+            Some(mut process) => process.stop(limit).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Reads the log, if the program is running.
+    pub(crate) fn log(&self) -> String {
+        self.process.as_ref().map(Process::log).unwrap_or_default()
+    }
+
+    /// Builds an error that quotes the end of the log, if the program is running.
+    pub(crate) fn failure(&self, problem: &str) -> Failure {
+        match &self.process {
+            Some(process) => process.failure(problem),
+            None => Failure::failed(problem),
+        }
+    }
+}
+
 /// A running process. It is killed when this is dropped.
 #[derive(Debug)]
-pub(crate) struct Process {
+struct Process {
     name: String,
     log: PathBuf,
     child: Child,
@@ -56,9 +141,7 @@ pub(crate) struct Process {
 impl Launcher {
     /// Creates a launcher. Without namespaces, every host is this machine.
     pub(crate) fn new(run: &RunDirectory, namespaces: Option<Namespaces>) -> Outcome<Launcher> {
-        let exe = std::env::current_exe().map_err(|error| {
-            Failure::failed("cannot find the path of this binary").caused_by(error)
-        })?;
+        let exe = binaries::current()?;
         Ok(Launcher {
             run: run.clone(),
             namespaces,
@@ -66,37 +149,29 @@ impl Launcher {
         })
     }
 
-    /// Starts a program whose output goes only to its log.
-    pub(crate) fn spawn_daemon(&self, launch: &LaunchSpec) -> Outcome<Process> {
+    /// Creates a daemon, without starting it.
+    pub(crate) fn daemon(&self, launch: LaunchSpec) -> Daemon {
+        Daemon {
+            launcher: self.clone(),
+            launch,
+            process: None,
+        }
+    }
+
+    fn spawn_daemon(&self, launch: &LaunchSpec) -> Outcome<Process> {
         let (mut command, log) = self.command(launch)?;
         let output = log_file(&log)?;
         // Envoy reopens its stdout, so its user must own the file.
-        fchown(&output, launch.uid, launch.uid).map_err(|error| {
-            Failure::failed(format!(
-                "cannot change the owner of {} to the user of {}",
-                log.display(),
-                launch.name
-            ))
-            .caused_by(error)
-        })?;
+        let (path, name) = (log.display(), &launch.name);
+        let message = format!("cannot change the owner of {path} to the user of {name}");
+        fchown(&output, launch.uid, launch.uid).context(message)?;
         command.stdin(Stdio::null()).stdout(output);
         self.spawn(launch, command, log)
     }
 
-    /// Starts an application of the demo.
-    pub(crate) fn app(&self, host: &str, name: &str, arguments: &[String]) -> Outcome<AppProcess> {
-        let arguments = std::iter::once("dev-app".to_string())
-            .chain(arguments.iter().cloned())
-            .map(OsString::from)
-            .collect();
-        let launch = LaunchSpec {
-            name: name.to_string(),
-            host: host.to_string(),
-            uid: None,
-            program: self.exe.clone(),
-            arguments,
-        };
-        self.spawn_app(&launch)
+    /// Describes a run of `maille dev-app`.
+    pub(crate) fn dev_app(&self, name: &str, host: &str) -> LaunchSpec {
+        LaunchSpec::new(name, host, &self.exe).args(["dev-app"])
     }
 
     /// Starts a program that uses the demo applications' stdin and stdout protocol.
@@ -122,14 +197,11 @@ impl Launcher {
             .stderr(Stdio::piped())
             .output()
             .await;
-        let output = output.map_err(|error| {
-            Failure::failed(format!("cannot start {}", launch.program.display())).caused_by(error)
-        })?;
+        let output = output.context(format!("cannot start {}", launch.program.display()))?;
         let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-        std::fs::write(&log, format!("{stdout}{stderr}")).map_err(|error| {
-            Failure::failed(format!("cannot write {}", log.display())).caused_by(error)
-        })?;
+        std::fs::write(&log, format!("{stdout}{stderr}"))
+            .context(format!("cannot write {}", log.display()))?;
         if output.status.success() {
             return Ok(stdout);
         }
@@ -142,16 +214,10 @@ impl Launcher {
     }
 
     fn command(&self, launch: &LaunchSpec) -> Outcome<(Command, PathBuf)> {
-        let log = self
-            .run
-            .path()
-            .join("logs")
-            .join(format!("{}.log", launch.name));
-        let dir = log.parent().map_or(Ok(()), std::fs::create_dir_all);
-        dir.map_err(|error| {
-            Failure::failed(format!("cannot create the directory for {}", log.display()))
-                .caused_by(error)
-        })?;
+        let dir = self.run.path().join("logs");
+        let log = dir.join(format!("{}.log", launch.name));
+        std::fs::create_dir_all(dir)
+            .context(format!("cannot create the directory for {}", log.display()))?;
         let program = if launch.uid.is_some() {
             &self.exe
         } else {
@@ -178,9 +244,9 @@ impl Launcher {
     }
 
     fn spawn(&self, launch: &LaunchSpec, mut command: Command, log: PathBuf) -> Outcome<Process> {
-        let child = command.spawn().map_err(|error| {
-            Failure::failed(format!("cannot start {}", launch.program.display())).caused_by(error)
-        })?;
+        let child = command
+            .spawn()
+            .context(format!("cannot start {}", launch.program.display()))?;
         if let Some(pid) = child.id() {
             self.run.record(pid)?;
         }
@@ -194,41 +260,28 @@ impl Launcher {
 
 fn log_file(path: &Path) -> Outcome<File> {
     let file = File::options().create(true).append(true).open(path);
-    file.map_err(|error| {
-        Failure::failed(format!("cannot open {}", path.display())).caused_by(error)
-    })
+    file.context(format!("cannot open {}", path.display()))
 }
 
 impl Process {
-    /// Returns the exit status, if the process has exited.
-    pub(crate) fn exit_status(&mut self) -> Option<ExitStatus> {
-        self.child.try_wait().ok().flatten()
-    }
-
-    /// Sends a signal.
-    pub(crate) fn signal(&self, signal: Signal) {
-        if let Some(pid) = self.child.id().and_then(|pid| Pid::from_raw(pid as i32)) {
-            // The process may have exited already, which the next wait reports.
-            let _ignored = kill_process(pid, signal);
-        }
-    }
-
     /// Sends SIGKILL and waits for the exit.
-    pub(crate) async fn kill(&mut self) -> Outcome {
+    async fn kill(&mut self) -> Outcome {
         self.child
             .kill()
             .await
-            .map_err(|error| Failure::failed(format!("cannot kill {}", self.name)).caused_by(error))
+            .context(format!("cannot kill {}", self.name))
     }
 
     /// Sends SIGTERM and waits. After `limit`, kills the process and fails.
-    pub(crate) async fn stop(&mut self, limit: Duration) -> Outcome {
-        self.signal(Signal::TERM);
+    async fn stop(&mut self, limit: Duration) -> Outcome {
+        if let Some(pid) = self.child.id().and_then(|pid| Pid::from_raw(pid as i32)) {
+            // The process may have exited already, which the wait reports.
+            let _ignored = kill_process(pid, Signal::TERM);
+        }
         match tokio::time::timeout(limit, self.child.wait()).await {
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(error)) => {
-                Err(Failure::failed(format!("cannot wait for {}", self.name)).caused_by(error))
-            }
+            Ok(exit) => exit
+                .map(drop)
+                .context(format!("cannot wait for {}", self.name)),
             Err(_) => {
                 self.kill().await?;
                 Err(self.failure(&format!(
@@ -240,12 +293,12 @@ impl Process {
     }
 
     /// Reads the log, which includes the output of earlier processes with the same name.
-    pub(crate) fn log(&self) -> String {
+    fn log(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
 
     /// Builds an error that quotes the end of the log.
-    pub(crate) fn failure(&self, problem: &str) -> Failure {
+    fn failure(&self, problem: &str) -> Failure {
         let tail = log_tail(&self.log());
         Failure::failed(format!("{} {problem}{tail}", self.name)).hint(format!(
             "the full log is {} (pass --keep to keep it)",
@@ -329,13 +382,11 @@ impl AppProcess {
     /// Waits until a client has finished its batch of calls.
     pub(crate) async fn wait(mut self, limit: Duration) -> Outcome<Tally> {
         match tokio::time::timeout(limit, self.process.child.wait()).await {
-            Ok(Ok(status)) if status.success() => {}
-            Ok(Ok(status)) => return Err(self.process.failure(&format!("failed ({status})"))),
-            Ok(Err(error)) => {
-                return Err(
-                    Failure::failed(format!("cannot wait for {}", self.process.name))
-                        .caused_by(error),
-                );
+            Ok(exit) => {
+                let status = exit.context(format!("cannot wait for {}", self.process.name))?;
+                if !status.success() {
+                    return Err(self.process.failure(&format!("failed ({status})")));
+                }
             }
             Err(_) => {
                 let tally = self.tally();
@@ -349,7 +400,8 @@ impl AppProcess {
                 return Err(self.process.failure(&message));
             }
         }
-        self.drain_output().await;
+        // The channel closes once all output has been read.
+        while self.output.changed().await.is_ok() {}
         Ok(self.tally())
     }
 
@@ -362,11 +414,6 @@ impl AppProcess {
     /// Stops a server that ignores its stdin. It must have no clients left.
     pub(crate) async fn terminate(mut self) -> Outcome {
         self.process.stop(APP_TIMEOUT).await
-    }
-
-    /// Waits until all output has been read, which closes the channel.
-    async fn drain_output(&mut self) {
-        while self.output.changed().await.is_ok() {}
     }
 }
 

@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 
 use rand::Rng;
 
-use crate::failure::{Exit, Failure, Outcome};
+use crate::binaries;
+use crate::failure::{Exit, Failure, FailureContext, Outcome};
 
 /// A Unix socket path holds 107 bytes (unix(7)), and this is the longest below a run's directory.
 const MAX_PATH_LEN: usize = 107 - "/stranger-envoy/data/agent.sock".len();
@@ -141,9 +142,7 @@ impl RunDirectory {
         let result = dir
             .and_then(|()| options.open(&path))
             .and_then(|mut file| file.write_all(text.as_bytes()));
-        result.map_err(|error| {
-            Failure::failed(format!("cannot write {}", path.display())).caused_by(error)
-        })?;
+        result.context(format!("cannot write {}", path.display()))?;
         Ok(path)
     }
 
@@ -189,12 +188,7 @@ pub(crate) fn root(requested: Option<&Path>) -> Outcome<PathBuf> {
             Failure::new(Exit::Refused, message).hint("sidecars run as a separate user: choose a short path that other users can traverse")
         });
     }
-    let checkout = std::env::current_exe().ok().and_then(|exe| {
-        let target = exe
-            .ancestors()
-            .find(|dir| dir.file_name().is_some_and(|name| name == "target"))?;
-        Some(target.join("dev"))
-    });
+    let checkout = binaries::target_dir().map(|target| target.join("dev"));
     let user = rustix::process::geteuid().as_raw();
     let temporary = std::env::temp_dir().join(format!("maille-dev-{user}"));
     checkout

@@ -3,7 +3,6 @@
 pub(super) mod envoy;
 pub(super) mod proxyless;
 
-use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::os::unix::fs::chown;
 use std::path::{Path, PathBuf};
@@ -14,17 +13,16 @@ use xds_api::generated::maille::v1 as api;
 
 use crate::args::dev::Family;
 use crate::binaries;
-use crate::cluster::Cluster;
-use crate::failure::{Failure, Outcome};
+use crate::cluster::{Client, Cluster};
+use crate::failure::{FailureContext, Outcome};
 
 use super::app::app_tls;
 use super::demo::{BANNER_DIRECT, DataPlane, NAMESPACE, SECURE, TRUST_DOMAIN, Workload};
 use super::layout::{CONTROLLERS, Layout, PortRole};
 use super::namespaces::HUB;
-use super::process::{AppProcess, LaunchSpec, Launcher, Process};
+use super::process::{AppProcess, Daemon, LaunchSpec, Launcher};
 use super::run_directory::RunDirectory;
 
-use envoy::EnvoyProcess;
 use proxyless::GrpcPeer;
 
 /// The user that sidecars run as. Its traffic is exempt from redirection.
@@ -52,10 +50,10 @@ pub(crate) struct DemoContext {
 #[derive(Debug)]
 pub(crate) struct Sidecar {
     pub(crate) workload: Workload,
-    launch: LaunchSpec,
     /// The `maille-proxy` process. With Envoy, this is the agent.
-    process: Option<Process>,
-    envoy: Option<EnvoyProcess>,
+    pub(crate) proxy: Daemon,
+    /// Envoy starts once its agent has a certificate.
+    envoy: Option<Daemon>,
 }
 
 impl DemoContext {
@@ -96,21 +94,13 @@ impl DemoContext {
             .map(|port| port.number.to_string())
             .collect::<Vec<_>>()
             .join(",");
-        let mut arguments = ["--mode", "host", "--dns", "servers", "--proxy-uid"]
-            .map(OsString::from)
-            .to_vec();
-        arguments.push(PROXY_UID.to_string().into());
-        if !ports.is_empty() {
-            arguments.extend(["--inbound-ports".into(), ports.into()]);
-        }
         let name = format!("init-{}", workload.name);
-        let launch = LaunchSpec {
-            name,
-            host: workload.name.into(),
-            uid: None,
-            program: self.init.clone(),
-            arguments,
-        };
+        let mut launch = LaunchSpec::new(&name, workload.name, &self.init)
+            .args(["--mode", "host", "--dns", "servers"])
+            .flag("--proxy-uid", PROXY_UID.to_string());
+        if !ports.is_empty() {
+            launch = launch.flag("--inbound-ports", ports);
+        }
         self.launcher.run(&launch).await.map(drop)
     }
 
@@ -138,35 +128,27 @@ impl DemoContext {
             DataPlane::Native => "run",
             DataPlane::Envoy | DataPlane::Grpc => "agent",
         };
-        let mut arguments: Vec<OsString> =
-            vec![role.into(), "--config".into(), config.clone().into()];
-        if workload.kind == DataPlane::Envoy {
-            let admin = self.layout.envoy_admin(workload).to_string();
-            arguments.extend(["--envoy-admin".into(), admin.into()]);
-        }
-        let launch = LaunchSpec {
-            name: format!("{}-proxy", workload.name),
-            host: workload.name.into(),
-            uid: namespaces.then_some(PROXY_UID),
-            program: self.proxy.clone(),
-            arguments,
-        };
-        let envoy = match workload.kind {
-            DataPlane::Native => None,
-            DataPlane::Envoy => Some(self.prepare_envoy(workload, &config).await?),
-            DataPlane::Grpc => {
-                self.write_bootstrap(workload, &config).await?;
-                None
+        let name = format!("{}-proxy", workload.name);
+        let launch = LaunchSpec::new(&name, workload.name, &self.proxy);
+        let mut launch = launch.args([role]).flag("--config", &config);
+        launch.uid = namespaces.then_some(PROXY_UID);
+        let mut envoy = None;
+        match workload.kind {
+            DataPlane::Native => {}
+            DataPlane::Envoy => {
+                let admin = self.layout.envoy_admin(workload);
+                launch = launch.flag("--envoy-admin", admin.to_string());
+                envoy = Some(self.prepare_envoy(workload, &config).await?);
             }
-        };
-        let mut sidecar = Sidecar {
+            DataPlane::Grpc => self.write_bootstrap(workload, &config).await?,
+        }
+        let mut proxy = self.launcher.daemon(launch);
+        proxy.start()?;
+        Ok(Sidecar {
             workload: *workload,
-            launch,
-            process: None,
+            proxy,
             envoy,
-        };
-        sidecar.start(&self.launcher)?;
-        Ok(sidecar)
+        })
     }
 
     async fn create_token(&self, workload: &Workload, cluster: &Cluster) -> Outcome<String> {
@@ -178,26 +160,12 @@ impl DemoContext {
             client: format!("{}-{}", cluster.client_id(), workload.name),
             sequence: 1,
         };
-        let response = cluster
-            .call(async |mut client| Ok(client.create_token(request.clone()).await?.into_inner()))
-            .await;
-        Ok(response
-            .map_err(|status| {
-                Failure::from_status(
-                    &format!("cannot create a join token for {}", workload.name),
-                    &status,
-                    &[],
-                )
-            })?
-            .token)
+        let call = async |mut client: Client| client.create_token(request.clone()).await;
+        let context = format!("cannot create a join token for {}", workload.name);
+        Ok(cluster.request(&context, call).await?.token)
     }
 
     fn config(&self, workload: &Workload, home: &Path, token: &Path) -> Value {
-        let labels = workload
-            .labels
-            .iter()
-            .map(|(key, value)| (key.to_string(), json!(value)))
-            .collect::<serde_json::Map<_, _>>();
         let ports = workload.ports.iter().map(|port| {
             let mut value = json!({"name": port.name, "port": port.number, "protocol": port.protocol, "health": {"tcp": {}, "interval": "1s"}});
             let application = self.layout.application(workload, port.number);
@@ -214,7 +182,7 @@ impl DemoContext {
             "dataDir": home.join("data"),
             "trustDomain": TRUST_DOMAIN,
             "workload": {
-                "namespace": NAMESPACE, "name": workload.name, "labels": labels,
+                "namespace": NAMESPACE, "name": workload.name, "labels": workload.labels(),
                 "addresses": self.layout.addresses(workload), "ports": ports.collect::<Vec<_>>(),
             },
             "drainTimeout": "5s",
@@ -223,7 +191,7 @@ impl DemoContext {
             config["agent"] = json!({"kind": "grpc"});
         }
         if !self.layout.has_namespaces() {
-            let listen = |usage| self.layout.sidecar(workload, usage).to_string();
+            let listen = |role| self.layout.sidecar(workload, role).to_string();
             config["listen"] = json!({
                 "outbound": [], "dns": [], "mesh": [listen(PortRole::Mesh)], "admin": listen(PortRole::Admin), "metrics": [listen(PortRole::Metrics)],
             });
@@ -237,11 +205,11 @@ impl DemoContext {
         let workload = sidecar.workload;
         let address = self.layout.sidecar(&workload, PortRole::Metrics);
         let result = self.fetch(HUB, address, "/ready", READY_TIMEOUT).await;
-        result.map_err(|failure| sidecar.failure(&format!("is not ready: {failure}")))?;
+        result.map_err(|failure| sidecar.proxy.failure(&format!("is not ready: {failure}")))?;
         let Some(envoy) = &mut sidecar.envoy else {
             return Ok(());
         };
-        envoy.start(&self.launcher)?;
+        envoy.start()?;
         let address = self.layout.envoy_admin(&workload);
         let result = self.fetch(workload.name, address, "/ready", READY_TIMEOUT);
         let result = result.await.map(drop);
@@ -261,30 +229,11 @@ impl DemoContext {
         path: &str,
         limit: Duration,
     ) -> Outcome<String> {
-        let exe = std::env::current_exe().map_err(|error| {
-            Failure::failed("cannot find the path of this binary").caused_by(error)
-        })?;
-        let address = address.to_string();
-        let limit = limit.as_secs().to_string();
-        let arguments = [
-            "dev-app",
-            "fetch",
-            "--address",
-            &address,
-            "--path",
-            path,
-            "--limit",
-            &limit,
-        ]
-        .map(OsString::from)
-        .to_vec();
-        let launch = LaunchSpec {
-            name: format!("fetch-{address}"),
-            host: host.into(),
-            uid: None,
-            program: exe,
-            arguments,
-        };
+        let launch = self.launcher.dev_app(&format!("fetch-{address}"), host);
+        let launch = launch
+            .args(["fetch", "--path", path])
+            .flag("--address", address.to_string())
+            .flag("--limit", limit.as_secs().to_string());
         self.launcher.run(&launch).await
     }
 
@@ -299,7 +248,8 @@ impl DemoContext {
         if workload.kind == DataPlane::Grpc {
             return self.serve_grpc(workload).await;
         }
-        let mut arguments = vec![kind.to_string(), "--name".into(), workload.name.into()];
+        let launch = self.launcher.dev_app(workload.name, workload.name);
+        let mut launch = launch.args([kind, "--name", workload.name]);
         let direct = (kind == "banner").then_some(BANNER_DIRECT);
         for port in workload.ports.iter().map(|port| port.number).chain(direct) {
             let flag = if port == SECURE.number {
@@ -307,12 +257,10 @@ impl DemoContext {
             } else {
                 "--listen"
             };
-            let address = self.layout.application(workload, port).to_string();
-            arguments.extend([flag.into(), address]);
+            launch = launch.flag(flag, self.layout.application(workload, port).to_string());
         }
         if kind == "api" {
-            let certificate = self.certificate.display().to_string();
-            arguments.extend(["--certificate".into(), certificate]);
+            launch = launch.flag("--certificate", &self.certificate);
         }
         if kind == "web" {
             let set = workload.set();
@@ -322,57 +270,31 @@ impl DemoContext {
                 ("--banner", set.banner_tcp()),
             ];
             for (flag, target) in backends {
-                let target = self.layout.target(workload, target, Family::V4);
-                arguments.extend([flag.into(), target]);
+                launch = launch.flag(flag, self.layout.target(workload, target, Family::V4));
             }
         }
-        let mut app = self
-            .launcher
-            .app(workload.name, workload.name, &arguments)?;
+        let mut app = self.launcher.spawn_app(&launch)?;
         app.ready().await?;
         Ok(Some(app))
     }
 }
 
 impl Sidecar {
-    /// Starts or restarts `maille-proxy`, as sidecar or as agent.
-    pub(crate) fn start(&mut self, launcher: &Launcher) -> Outcome {
-        self.process = Some(launcher.spawn_daemon(&self.launch)?);
-        Ok(())
-    }
-
     /// Kills the sidecar and its agent with SIGKILL.
     pub(crate) async fn kill(&mut self) -> Outcome {
         if let Some(envoy) = &mut self.envoy {
             envoy.kill().await?;
         }
-        self.kill_proxy().await
-    }
-
-    /// Kills only `maille-proxy`. With Envoy, this is the agent.
-    pub(crate) async fn kill_proxy(&mut self) -> Outcome {
-        match self.process.take() {
-            Some(mut process) => process.kill().await,
-            None => Ok(()),
-        }
+        self.proxy.kill().await
     }
 
     /// Drains and stops the sidecar.
     pub(crate) async fn drain(&mut self) -> Outcome {
-        if let Some(mut process) = self.process.take() {
-            process.stop(DRAIN_TIMEOUT).await?;
-        }
+        self.proxy.stop(DRAIN_TIMEOUT).await?;
         match &mut self.envoy {
-            Some(envoy) => envoy.stop().await,
+            Some(envoy) => envoy.stop(envoy::STOP_TIMEOUT).await,
             None => Ok(()),
         }
-    }
-
-    fn failure(&self, problem: &str) -> Failure {
-        self.process.as_ref().map_or_else(
-            || Failure::failed(problem),
-            |process| process.failure(problem),
-        )
     }
 }
 
@@ -386,18 +308,12 @@ fn install_binary(run: &RunDirectory, binary: &Path) -> Outcome<PathBuf> {
     let installed = dir.and_then(|()| {
         std::fs::hard_link(binary, &dest).or_else(|_| std::fs::copy(binary, &dest).map(drop))
     });
-    installed.map_err(|error| {
-        Failure::failed(format!("cannot copy {}", binary.display())).caused_by(error)
-    })?;
+    installed.context(format!("cannot copy {}", binary.display()))?;
     Ok(dest)
 }
 
 fn chown_to_proxy(path: &Path) -> Outcome {
-    chown(path, Some(PROXY_UID), Some(PROXY_UID)).map_err(|error| {
-        Failure::failed(format!(
-            "cannot change the owner of {} to the sidecar's user",
-            path.display()
-        ))
-        .caused_by(error)
-    })
+    let name = path.display();
+    let message = format!("cannot change the owner of {name} to the sidecar's user");
+    chown(path, Some(PROXY_UID), Some(PROXY_UID)).context(message)
 }

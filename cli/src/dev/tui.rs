@@ -12,7 +12,7 @@ use ratatui::widgets::{Block, Paragraph, Row, Table};
 use ratatui::{DefaultTerminal, Frame};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use crate::failure::{Failure, Outcome};
+use crate::failure::{Failure, FailureContext, Outcome};
 use crate::printer::eprint;
 
 use super::app::tally::TallyReport;
@@ -68,7 +68,7 @@ impl TerminalGuard {
     fn open() -> Outcome<TerminalGuard> {
         ratatui::try_init()
             .map(TerminalGuard)
-            .map_err(|error| Failure::failed("cannot open the terminal").caused_by(error))
+            .context("cannot open the terminal")
     }
 }
 
@@ -113,7 +113,7 @@ async fn event_loop(
         match terminal.as_mut() {
             Some(TerminalGuard(terminal)) => {
                 let drawn = terminal.draw(|frame| draw(frame, &edges, &statuses));
-                drawn.map_err(|error| Failure::failed("draw").caused_by(error))?;
+                drawn.context("cannot draw on the terminal")?;
                 if quit_requested()? {
                     break;
                 }
@@ -142,7 +142,7 @@ fn quit_requested() -> Outcome<bool> {
 
 async fn poll_controllers(mesh: &DemoMesh) -> Vec<ControllerRow> {
     let views = mesh.controllers.statuses().await;
-    let names = mesh.controllers.members.iter().map(|member| member.name);
+    let names = mesh.controllers.running().map(|member| member.name);
     names
         .zip(views)
         .map(|(name, view)| {
@@ -298,16 +298,9 @@ fn summary(edges: &[Edge], statuses: &[ControllerRow]) -> String {
         let [label, rate, success, p50, p99, ..] = cells(edge);
         format!("{label}: {rate}, {success}, p50 {p50}, p99 {p99}")
     });
-    let leader = statuses
-        .iter()
-        .find(|row| row.text[0] == "leader")
-        .map_or("no leader".to_string(), |leader| {
-            format!("leader {}", leader.name)
-        });
-    let index = statuses
-        .iter()
-        .find(|row| row.text[0] == "leader")
-        .map(|leader| leader.text[2].clone())
-        .unwrap_or_default();
-    calls.chain([leader, index]).collect::<Vec<_>>().join(" | ")
+    let leader = match statuses.iter().find(|row| row.text[0] == "leader") {
+        Some(row) => [format!("leader {}", row.name), row.text[2].clone()],
+        None => ["no leader".to_owned(), String::new()],
+    };
+    calls.chain(leader).collect::<Vec<_>>().join(" | ")
 }

@@ -9,14 +9,13 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Command;
 
-use crate::failure::{Exit, Failure, Outcome};
+use crate::failure::{Exit, Failure, FailureContext, Outcome};
 
 /// A running process. It is killed when this is dropped.
 #[derive(Debug)]
 pub struct ChildProcess {
     name: &'static str,
     process: tokio::process::Child,
-    status: Option<ExitStatus>,
 }
 
 impl ChildProcess {
@@ -44,28 +43,13 @@ impl ChildProcess {
                 let message = format!("cannot start {name} ({})", program.display());
                 Failure::new(exit, message).caused_by(error)
             })?;
-        Ok(ChildProcess {
-            name,
-            process,
-            status: None,
-        })
-    }
-
-    /// Returns the name used in messages.
-    pub fn name(&self) -> &'static str {
-        self.name
+        Ok(ChildProcess { name, process })
     }
 
     /// Waits for the exit. Repeated calls return the same status.
     pub async fn wait(&mut self) -> Outcome<ExitStatus> {
-        if let Some(status) = self.status {
-            return Ok(status);
-        }
-        let status = self.process.wait().await.map_err(|error| {
-            Failure::failed(format!("cannot wait for {} to exit", self.name)).caused_by(error)
-        })?;
-        self.status = Some(status);
-        Ok(status)
+        let status = self.process.wait().await;
+        status.context(format!("cannot wait for {} to exit", self.name))
     }
 
     /// Sends a signal.

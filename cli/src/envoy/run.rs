@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use http::{Method, StatusCode};
 use tokio::net::UnixStream;
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::signal::unix::SignalKind;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::arguments::arguments;
@@ -21,10 +21,12 @@ use crate::binaries;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::http_client::exchange;
 use crate::printer::eprint;
+use crate::retry::Backoff;
+use crate::signals::ShutdownSignals;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Initial and maximum delay before restarting the agent. Envoy keeps serving its config meanwhile.
-const RESTART_BACKOFF: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(30));
+/// The delay before restarting the agent. Envoy keeps serving its config meanwhile.
+const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
 /// The uptime after which the agent's restart backoff is reset.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
 /// Time for the agent to deregister the workload: 5 s, then `drainDelay`, which is at most a
@@ -40,7 +42,7 @@ const ENVOY_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// 0.
 pub async fn run(args: &Run) -> Outcome {
     let settings = AgentSettings::load(&args.bootstrap.config, AgentKind::Envoy).await?;
-    let mut signals = ShutdownSignals::new()?;
+    let mut signals = ShutdownSignals::new(&[SignalKind::terminate(), SignalKind::interrupt()])?;
     let admin = format!("127.0.0.1:{}", args.bootstrap.admin_port);
     let mut agent = SupervisedAgent::start(&args.bootstrap.config, &admin)?;
     let account = tokio::select! {
@@ -93,39 +95,13 @@ async fn await_agent(settings: &AgentSettings, args: &Run) -> String {
     }
 }
 
-/// SIGTERM and SIGINT, which are handled alike.
-struct ShutdownSignals {
-    terminate: Signal,
-    interrupt: Signal,
-}
-
-impl ShutdownSignals {
-    fn new() -> Outcome<ShutdownSignals> {
-        let listen = |kind| {
-            signal(kind)
-                .map_err(|error| Failure::failed("cannot listen for signals").caused_by(error))
-        };
-        Ok(ShutdownSignals {
-            terminate: listen(SignalKind::terminate())?,
-            interrupt: listen(SignalKind::interrupt())?,
-        })
-    }
-
-    async fn recv(&mut self) {
-        tokio::select! {
-            _ = self.terminate.recv() => {}
-            _ = self.interrupt.recv() => {}
-        }
-    }
-}
-
 /// The agent process, which is restarted when it exits.
 struct SupervisedAgent {
     program: PathBuf,
     arguments: [OsString; 5],
     child: ChildProcess,
     started: Instant,
-    backoff: Duration,
+    backoff: Backoff,
     restart_at: Option<Instant>,
 }
 
@@ -144,7 +120,7 @@ impl SupervisedAgent {
             program,
             arguments,
             started: Instant::now(),
-            backoff: RESTART_BACKOFF.0,
+            backoff: RESTART_BACKOFF,
             restart_at: None,
         })
     }
@@ -169,14 +145,13 @@ impl SupervisedAgent {
 
     fn schedule_restart(&mut self, reason: &str) {
         if self.started.elapsed() > STABLE_AFTER {
-            self.backoff = RESTART_BACKOFF.0;
+            self.backoff = RESTART_BACKOFF;
         }
+        let delay = self.backoff.next_delay();
         eprint(&format!(
-            "{reason}; Envoy keeps its current configuration; restarting the agent in {:?}",
-            self.backoff
+            "{reason}; Envoy keeps its current configuration; restarting the agent in {delay:?}"
         ));
-        self.restart_at = Some(Instant::now() + self.backoff);
-        self.backoff = (self.backoff * 2).min(RESTART_BACKOFF.1);
+        self.restart_at = Some(Instant::now() + delay);
     }
 
     fn restart(&mut self) {
@@ -316,7 +291,7 @@ mod tests {
                 arguments: Default::default(),
                 child: sleeper(),
                 started: Instant::now(),
-                backoff: RESTART_BACKOFF.0,
+                backoff: RESTART_BACKOFF,
                 restart_at: None,
             },
             agent_admin: admin.clone(),

@@ -2,12 +2,14 @@
 
 use serde_json::Value;
 
+use crate::json::ValueExt;
+
 /// The annotation that the injector adds to a pod.
 pub(crate) const INJECTED_ANNOTATION: &str = "maille.dev/injected";
 
 /// Returns `<namespace>/<name>`.
 pub(crate) fn name(pod: &Value) -> String {
-    let text = |key: &str| pod["metadata"][key].as_str().unwrap_or_default();
+    let text = |key: &str| pod["metadata"][key].text();
     format!("{}/{}", text("namespace"), text("name"))
 }
 
@@ -30,6 +32,31 @@ pub(crate) fn is_active(pod: &Value) -> bool {
     let phase = pod["status"]["phase"].as_str();
     !matches!(phase, Some("Succeeded" | "Failed"))
         && pod["metadata"].get("deletionTimestamp").is_none()
+}
+
+/// Returns whether a pod or a node is ready.
+pub(crate) fn is_ready(object: &Value) -> bool {
+    condition(object, "Ready").is_some_and(|ready| ready["status"] == "True")
+}
+
+/// Returns an object's status condition of one type.
+pub(crate) fn condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> {
+    let conditions = object["status"]["conditions"].as_array()?;
+    conditions.iter().find(|item| item["type"] == kind)
+}
+
+/// Returns the init containers and the containers.
+pub(crate) fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
+    let spec = &pod["spec"];
+    spec["initContainers"]
+        .items()
+        .chain(spec["containers"].items())
+}
+
+/// Returns the statuses of the init containers and the containers.
+pub(crate) fn container_statuses(pod: &Value) -> impl Iterator<Item = &Value> {
+    let init = pod["status"]["initContainerStatuses"].items();
+    init.chain(pod["status"]["containerStatuses"].items())
 }
 
 #[cfg(test)]

@@ -47,13 +47,8 @@ fn read_stdin() -> Outcome<api::Document> {
 }
 
 fn read_dir(name: &Path) -> Outcome<Vec<api::Document>> {
-    let entries = std::fs::read_dir(name).map_err(|error| read_error(name, error))?;
-    let mut paths = entries
-        .map(|entry| entry.map(|entry| entry.path()))
-        .collect::<Result<Vec<_>, _>>()
-        .map_err(|error| read_error(name, error))?;
+    let mut paths = sorted_entries(name)?;
     paths.retain(|path| is_manifest(path));
-    paths.sort();
     if paths.is_empty() {
         let message = format!(
             "{} contains no *.yaml, *.yml or *.json files",
@@ -65,7 +60,15 @@ fn read_dir(name: &Path) -> Outcome<Vec<api::Document>> {
     paths.iter().map(|path| read_file(path)).collect()
 }
 
-pub(crate) fn is_manifest(path: &Path) -> bool {
+pub(super) fn sorted_entries(directory: &Path) -> Outcome<Vec<PathBuf>> {
+    let entries = std::fs::read_dir(directory);
+    let paths = entries.and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
+    let mut paths: Vec<PathBuf> = paths.map_err(|error| read_error(directory, error))?;
+    paths.sort();
+    Ok(paths)
+}
+
+pub(super) fn is_manifest(path: &Path) -> bool {
     let is_supported = |extension| matches!(extension, "yaml" | "yml" | "json");
     path.is_file()
         && path

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use tonic::{Code, Status};
+use tonic::{Code, Response, Status};
 use xds_api::generated::maille::v1 as api;
 
 use super::documents;
@@ -31,15 +31,7 @@ pub(crate) fn read(inputs: &[PathBuf], recursive: bool) -> Outcome<Vec<api::Docu
 /// Collects manifests in the order of their paths. Links to directories are not followed, as in
 /// kubectl, because they may form a cycle.
 fn walk(directory: &Path, files: &mut Vec<PathBuf>) -> Outcome {
-    let entries = std::fs::read_dir(directory).and_then(|entries| {
-        let paths = entries.map(|entry| Ok(entry?.path()));
-        paths.collect::<std::io::Result<Vec<_>>>()
-    });
-    let mut paths = entries.map_err(|error| {
-        Failure::failed(format!("cannot read {}", directory.display())).caused_by(error)
-    })?;
-    paths.sort();
-    for path in paths {
+    for path in documents::sorted_entries(directory)? {
         if path.is_dir() && !path.is_symlink() {
             walk(&path, files)?;
         } else if documents::is_manifest(&path) {
@@ -63,26 +55,32 @@ pub(crate) async fn validate(
         let response = client.validate(request.clone()).await;
         response.map_err(too_old)
     });
-    match response.await {
-        Ok(response) => Ok(response.into_inner()),
-        Err(status) => Err(Failure::from_status(
-            "cannot validate the input",
-            &status,
-            &request.documents,
-        )),
-    }
+    let context = "cannot validate the input";
+    let failed = |status| Failure::from_input_status(context, &status, &request.documents);
+    Ok(response.await.map_err(failed)?.into_inner())
 }
 
-/// Fails if `is_needed` and the controller predates `Validate`.
+/// Sends a request with `documents`, whose lines an error quotes.
 ///
-/// Such a controller ignores the request fields that were added with it: it would write to the
-/// wrong namespace, or carry out a dry run. Call this on the connection that carries the request.
-pub(crate) async fn require_support(client: &mut Client, is_needed: bool) -> Result<(), Status> {
-    if is_needed {
-        let probe = client.validate(api::ValidateRequest::default());
-        probe.await.map_err(too_old)?;
-    }
-    Ok(())
+/// With `has_new_fields`, fails if the controller predates `Validate`. Such a controller ignores
+/// the request fields that were added with it: it would write to the wrong namespace, or carry out
+/// a dry run. The probe therefore uses the connection that carries the request.
+pub(crate) async fn send<T>(
+    cluster: &Cluster,
+    context: &str,
+    documents: &[api::Document],
+    has_new_fields: bool,
+    call: impl AsyncFn(Client) -> Result<Response<T>, Status>,
+) -> Outcome<T> {
+    let response = cluster.call(async |mut client| {
+        if has_new_fields {
+            let probe = client.validate(api::ValidateRequest::default());
+            probe.await.map_err(too_old)?;
+        }
+        call(client).await
+    });
+    let failed = |status| Failure::from_input_status(context, &status, documents);
+    Ok(response.await.map_err(failed)?.into_inner())
 }
 
 fn too_old(status: Status) -> Status {

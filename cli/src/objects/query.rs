@@ -10,7 +10,7 @@ use super::manifests;
 use crate::args::selection::Selection;
 use crate::args::selector::Selector;
 use crate::cluster::Cluster;
-use crate::failure::{Exit, Failure, Outcome};
+use crate::failure::{Exit, Failure, FailureContext, Outcome};
 use crate::suggest::closest_match;
 
 /// The requests for a selection.
@@ -75,8 +75,7 @@ impl ObjectQuery {
             Ok(responses)
         });
         let responses = responses.await;
-        let responses =
-            responses.map_err(|status| Failure::from_status("cannot get objects", &status, &[]))?;
+        let responses = responses.rpc_context("cannot get objects")?;
         let state = responses.first().and_then(|first| first.state.clone());
         let (mut objects, mut missing, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
         for (request, response) in self.requests.iter().zip(responses) {
@@ -159,9 +158,8 @@ pub(crate) async fn fetch(
 }
 
 pub(crate) fn parse(object: &api::Object) -> Outcome<Value> {
-    serde_json::from_str(&object.json).map_err(|error| {
-        Failure::failed(format!("cannot read {} {}", object.kind, object.name)).caused_by(error)
-    })
+    serde_json::from_str(&object.json)
+        .context(format!("cannot read {} {}", object.kind, object.name))
 }
 
 #[cfg(test)]

@@ -9,6 +9,8 @@ use std::cmp::Ordering;
 
 use serde_json::Value;
 
+use crate::json::ValueExt;
+
 /// A parsed template.
 #[derive(Debug, PartialEq)]
 pub struct JsonPathTemplate(Vec<PathNode>);
@@ -134,7 +136,7 @@ fn position(index: isize, length: usize) -> Option<usize> {
 }
 
 fn children(value: &Value) -> impl Iterator<Item = &Value> {
-    let items = value.as_array().into_iter().flatten();
+    let items = value.items();
     items.chain(value.as_object().into_iter().flat_map(|map| map.values()))
 }
 

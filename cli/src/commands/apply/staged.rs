@@ -5,7 +5,7 @@ use std::time::Duration;
 use xds_api::generated::maille::v1::{self as api, move_rollout_request::Step};
 
 use crate::args::objects::Apply;
-use crate::cluster::Cluster;
+use crate::cluster::{Client, Cluster};
 use crate::commands::rollout;
 use crate::convergence;
 use crate::failure::{Exit, Failure, Outcome};
@@ -30,15 +30,10 @@ pub(super) async fn run(
         sequence: 1,
         namespace: args.manifests.namespace.clone(),
     };
-    let response = cluster
-        .call(async |mut client| {
-            manifests::require_support(&mut client, !request.namespace.is_empty()).await?;
-            Ok(client.stage(request.clone()).await?.into_inner())
-        })
-        .await;
-    let started = response.map_err(|status| {
-        Failure::from_status("cannot start the rollout", &status, &request.documents)
-    })?;
+    let call = async |mut client: Client| client.stage(request.clone()).await;
+    let (context, has_namespace) = ("cannot start the rollout", !request.namespace.is_empty());
+    let started =
+        manifests::send(cluster, context, &request.documents, has_namespace, call).await?;
     if started.id == 0 {
         return results::print(
             printer,
@@ -65,10 +60,7 @@ pub(super) async fn run(
         started.warnings,
         false,
     )?;
-    match args.wait.wait {
-        Some(limit) => convergence::until_converged(cluster, finished.index, limit).await,
-        None => Ok(()),
-    }
+    convergence::if_requested(cluster, finished.index, args.wait.wait).await
 }
 
 /// Checks that the percentages increase and end with 100, and returns all but the last.

@@ -4,9 +4,9 @@ use serde::Serialize;
 use xds_api::generated::maille::v1 as api;
 
 use crate::args::operate::Revoke;
-use crate::cluster::Cluster;
+use crate::cluster::{Client, Cluster};
 use crate::convergence;
-use crate::failure::{Failure, Outcome};
+use crate::failure::Outcome;
 use crate::printer::{Printer, Rows, eprint, format_time, or_dash};
 
 #[derive(Serialize)]
@@ -44,11 +44,9 @@ pub(super) async fn revoke(args: &Revoke, cluster: &Cluster, printer: Printer) -
         client: cluster.client_id().to_string(),
         sequence: 1,
     };
-    let response = cluster
-        .call(async |mut client| Ok(client.revoke(request.clone()).await?.into_inner()))
-        .await;
-    let response =
-        response.map_err(|status| failed(&format!("cannot revoke {}", args.subject), &status))?;
+    let call = async |mut client: Client| client.revoke(request.clone()).await;
+    let context = format!("cannot revoke {}", args.subject);
+    let response = cluster.request(&context, call).await?;
     for warning in &response.warnings {
         eprint(&format!("warning: {warning}"));
     }
@@ -62,15 +60,13 @@ pub(super) async fn revoke(args: &Revoke, cluster: &Cluster, printer: Printer) -
         let RevocationView {
             subject, spiffe_id, ..
         } = &revoked.revoked;
-        match subject == spiffe_id {
-            true => format!("revoked {subject}\n"),
-            false => format!("revoked {subject} of {spiffe_id}\n"),
+        if subject == spiffe_id {
+            format!("revoked {subject}\n")
+        } else {
+            format!("revoked {subject} of {spiffe_id}\n")
         }
     })?;
-    match args.wait.wait {
-        Some(timeout) => convergence::until_converged(cluster, index, timeout).await,
-        None => Ok(()),
-    }
+    convergence::if_requested(cluster, index, args.wait.wait).await
 }
 
 pub(super) async fn unrevoke(subject: &str, cluster: &Cluster, printer: Printer) -> Outcome {
@@ -79,11 +75,9 @@ pub(super) async fn unrevoke(subject: &str, cluster: &Cluster, printer: Printer)
         client: cluster.client_id().to_string(),
         sequence: 1,
     };
-    let response = cluster
-        .call(async |mut client| Ok(client.unrevoke(request.clone()).await?.into_inner()))
-        .await;
-    let response = response
-        .map_err(|status| failed(&format!("cannot undo the revocation of {subject}"), &status))?;
+    let call = async |mut client: Client| client.unrevoke(request.clone()).await;
+    let context = format!("cannot undo the revocation of {subject}");
+    let response = cluster.request(&context, call).await?;
     let unrevoked = UnrevokeOutput {
         unrevoked: response.subject,
         index: response.index,
@@ -94,23 +88,17 @@ pub(super) async fn unrevoke(subject: &str, cluster: &Cluster, printer: Printer)
 }
 
 pub(super) async fn list(cluster: &Cluster, printer: Printer) -> Outcome {
-    let response = cluster
-        .call(async |mut client| {
-            Ok(client
-                .revocations(api::RevocationsRequest {})
-                .await?
-                .into_inner())
-        })
-        .await;
-    let response = response.map_err(|status| failed("cannot list revocations", &status))?;
+    let call = async |mut client: Client| client.revocations(api::RevocationsRequest {}).await;
+    let response = cluster.request("cannot list revocations", call).await?;
     let revocations: Vec<RevocationView> = response.revocations.into_iter().map(to_view).collect();
     printer.result(&revocations, || {
         let mut rows = Rows::new(["identity", "certificate", "revoked", "until", "reason"])
             .wide(["author", "serial", "sha-256"]);
         for entry in &revocations {
-            let digest = match entry.subject == entry.spiffe_id {
-                true => "",
-                false => &entry.subject,
+            let digest = if entry.subject == entry.spiffe_id {
+                ""
+            } else {
+                &entry.subject
             };
             let short = digest.get(..16).unwrap_or("all");
             rows.push([
@@ -141,8 +129,4 @@ fn to_view(revocation: api::Revocation) -> RevocationView {
             end => format_time(end),
         },
     }
-}
-
-fn failed(context: &str, status: &tonic::Status) -> Failure {
-    Failure::from_status(context, status, &[])
 }

@@ -4,9 +4,9 @@ use serde::Serialize;
 use xds_api::generated::maille::v1 as api;
 
 use super::{CertificateView, certificate};
-use crate::cluster::Cluster;
+use crate::cluster::{Client, Cluster};
 use crate::convergence;
-use crate::failure::{Failure, Outcome};
+use crate::failure::Outcome;
 use crate::printer::{Printer, format_time, pluralize};
 
 #[derive(Serialize)]
@@ -39,30 +39,29 @@ pub(super) async fn rotate(abort: bool, cluster: &Cluster, printer: Printer) -> 
         client: cluster.client_id().to_string(),
         sequence: 1,
     };
-    let response = cluster
-        .call(async |mut client| Ok(client.rotate(request.clone()).await?.into_inner()))
-        .await;
-    let context = match abort {
-        true => "cannot abort the root CA rotation",
-        false => "cannot start the root CA rotation",
+    let call = async |mut client: Client| client.rotate(request.clone()).await;
+    let context = if abort {
+        "cannot abort the root CA rotation"
+    } else {
+        "cannot start the root CA rotation"
     };
-    let response = response.map_err(|status| Failure::from_status(context, &status, &[]))?;
+    let response = cluster.request(context, call).await?;
     let output = RotateOutput {
         index: response.index,
     };
-    printer.text(&output, || match abort {
-        true => "root CA rotation aborted; the mesh keeps its current root\n".to_owned(),
-        false => "root CA rotation started. The new root starts signing once all proxies trust it, and the old root is removed after its last certificate expires. Both steps are automatic.\n`maille ca rotation` shows the progress; `maille ca rotate --abort` aborts the rotation until the new root starts signing\n".to_owned(),
-    })
+    let message = if abort {
+        "root CA rotation aborted; the mesh keeps its current root\n"
+    } else {
+        "root CA rotation started. The new root starts signing once all proxies trust it, and the old root is removed after its last certificate expires. Both steps are automatic.\n`maille ca rotation` shows the progress; `maille ca rotate --abort` aborts the rotation until the new root starts signing\n"
+    };
+    printer.text(&output, || message.to_owned())
 }
 
 pub(super) async fn show(cluster: &Cluster, printer: Printer) -> Outcome {
+    let call = async |mut client: Client| client.rotation(api::RotationRequest {}).await;
     let response = cluster
-        .call(async |mut client| Ok(client.rotation(api::RotationRequest {}).await?.into_inner()))
-        .await;
-    let response = response.map_err(|status| {
-        Failure::from_status("cannot read the root CA rotation status", &status, &[])
-    })?;
+        .request("cannot read the root CA rotation status", call)
+        .await?;
     let unreachable = response
         .trust
         .iter()

@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use super::control_plane::{configuration, is_ready};
+use super::control_plane::configuration;
 use super::network::selects;
 use super::{CheckId, Finding};
 use crate::chart::Chart;
 use crate::failure::Outcome;
+use crate::json::ValueExt;
 use crate::kubernetes::Kubernetes;
+use crate::kubernetes::pod::is_ready;
 
 /// API path of the CNI plugin's pods, in all namespaces.
 const PLUGIN_PODS: &str = "/api/v1/pods?labelSelector=app.kubernetes.io%2Fname%3Dmaille-cni";
@@ -56,17 +58,16 @@ fn evaluate(nodes: &[Value], plugins: &[Value], pod_spec: &Value) -> Finding {
         "every node runs the CNI plugin",
         "the CNI plugin is not ready on these nodes, so new pods with sidecars cannot start there; check it with `kubectl get pods -A -o wide -l app.kubernetes.io/name=maille-cni`, or install it with `maille install-cni | kubectl apply -f -` and your values (see docs/guides/cni.md)",
     );
-    match covered.is_empty() {
-        true => finding,
-        false => finding.or_warning(),
+    if covered.is_empty() {
+        finding
+    } else {
+        finding.or_warning()
     }
 }
 
 fn is_uninstaller(pod: &Value) -> bool {
-    let containers = pod["spec"]["containers"].as_array().into_iter().flatten();
-    let mut arguments = containers
-        .filter_map(|one| one["args"].as_array())
-        .flatten();
+    let containers = pod["spec"]["containers"].items();
+    let mut arguments = containers.flat_map(|one| one["args"].items());
     arguments.any(|one| one == REMOVE_FLAG)
 }
 

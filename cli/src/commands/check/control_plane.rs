@@ -13,7 +13,9 @@ use super::pods::DENIAL_PREFIX;
 use super::{CheckId, Finding};
 use crate::cluster::Cluster;
 use crate::failure::{Exit, Failure, Outcome};
+use crate::json::ValueExt;
 use crate::kubernetes::Kubernetes;
+use crate::kubernetes::pod::{condition, container_statuses, is_ready};
 
 /// The paths of the webhook configurations.
 const INJECTOR: &str = "mutatingwebhookconfigurations/maille-injector";
@@ -72,7 +74,7 @@ pub(super) async fn findings(
 fn last_change<'a>(objects: impl Iterator<Item = &'a Value>) -> Timestamp {
     let times = objects.flat_map(|object| {
         let metadata = &object["metadata"];
-        let writes = metadata["managedFields"].as_array().into_iter().flatten();
+        let writes = metadata["managedFields"].items();
         let writes = writes.filter(|write| write["subresource"] != "status");
         let written = writes.map(|write| &write["time"]);
         written.chain([&metadata["creationTimestamp"]])
@@ -85,7 +87,7 @@ fn last_change<'a>(objects: impl Iterator<Item = &'a Value>) -> Timestamp {
 async fn unready_nodes(kubernetes: &Kubernetes, pods: &[Value]) -> BTreeSet<String> {
     let mut lost = BTreeSet::new();
     for pod in pods.iter().filter(|pod| !is_ready(pod)) {
-        let name = pod["spec"]["nodeName"].as_str().unwrap_or_default();
+        let name = pod["spec"]["nodeName"].text();
         if name.is_empty() || lost.contains(name) {
             continue;
         }
@@ -172,38 +174,24 @@ fn is_rolled_out(set: &Value) -> bool {
     observed && status["currentRevision"] == status["updateRevision"]
 }
 
-/// Returns whether a pod or a node is ready.
-pub(super) fn is_ready(object: &Value) -> bool {
-    condition(object, "Ready").is_some_and(|ready| ready["status"] == "True")
-}
-
-fn condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> {
-    let conditions = object["status"]["conditions"].as_array()?;
-    conditions.iter().find(|item| item["type"] == kind)
-}
-
 /// Returns why a pod is not ready, or `None` if it is.
 fn why_not_ready(pod: &Value, unready_nodes: &BTreeSet<String>) -> Option<String> {
     if is_ready(pod) {
         return None;
     }
-    let name = pod["metadata"]["name"].as_str().unwrap_or_default();
-    let node = pod["spec"]["nodeName"].as_str().unwrap_or_default();
+    let name = pod["metadata"]["name"].text();
+    let node = pod["spec"]["nodeName"].text();
     if unready_nodes.contains(node) {
         return Some(format!(
             "{name}: its node {node} is not ready; restore the node, or, if it is permanently lost, run `kubectl delete node {node}` to reschedule the pod"
         ));
     }
     let scheduled = condition(pod, "PodScheduled").filter(|item| item["status"] == "False");
-    let statuses = ["initContainerStatuses", "containerStatuses"];
-    let statuses = statuses
-        .iter()
-        .flat_map(|list| pod["status"][list].as_array());
-    let blocked = statuses.flatten().find_map(|container| {
+    let blocked = container_statuses(pod).find_map(|container| {
         let waiting = &container["state"]["waiting"];
         let reason = waiting["reason"].as_str()?;
         let is_normal = ["PodInitializing", "ContainerCreating"].contains(&reason);
-        let message = waiting["message"].as_str().unwrap_or_default();
+        let message = waiting["message"].text();
         (!is_normal).then(|| format!("{reason} {message}"))
     });
     let unscheduled = || Some(scheduled?["message"].as_str()?.to_owned());
@@ -286,21 +274,16 @@ pub(super) async fn check_roots(
     };
     let mut bundles = Vec::new();
     for (path, webhook) in webhooks(kubernetes, namespace).await? {
-        let items = webhook
-            .as_ref()
-            .and_then(|item| item["webhooks"].as_array());
-        for item in items.into_iter().flatten() {
-            let bundle = item["clientConfig"]["caBundle"]
-                .as_str()
-                .unwrap_or_default();
+        for item in webhook.unwrap_or_default()["webhooks"].items() {
+            let bundle = item["clientConfig"]["caBundle"].text();
             let pem = STANDARD.decode(bundle).unwrap_or_default();
             bundles.push((path.to_owned(), pem));
         }
     }
     let maps = "/api/v1/configmaps?fieldSelector=metadata.name%3Dmaille-roots";
     for map in kubernetes.list(maps).await? {
-        let pem = map["data"]["roots.pem"].as_str().unwrap_or_default();
-        let location = map["metadata"]["namespace"].as_str().unwrap_or_default();
+        let pem = map["data"]["roots.pem"].text();
+        let location = map["metadata"]["namespace"].text();
         bundles.push((format!("configmap/maille-roots in {location}"), pem.into()));
     }
     Ok(compare_roots(&roots, &bundles))

@@ -5,6 +5,7 @@ use serde_json::Value;
 use super::{CheckId, Finding};
 use crate::chart::Chart;
 use crate::failure::Outcome;
+use crate::json::ValueExt;
 use crate::kubernetes::Kubernetes;
 
 /// A CRD's name, its expected definition, and the installed one.
@@ -14,7 +15,7 @@ pub(super) async fn finding(kubernetes: &Kubernetes) -> Outcome<Finding> {
     let mut kinds = Vec::new();
     // CRDs are cluster-scoped.
     for kind in Chart::crds().render(&Value::Null, "")? {
-        let name = kind.object["metadata"]["name"].as_str().unwrap_or_default();
+        let name = kind.object["metadata"]["name"].text();
         let path = format!("/apis/apiextensions.k8s.io/v1/customresourcedefinitions/{name}");
         let found = kubernetes.get(&path).await?;
         kinds.push((name.to_owned(), kind.object, found));
@@ -40,9 +41,10 @@ fn evaluate(kinds: &[CrdState]) -> Finding {
         "Maille's CRDs are up to date",
         "Kubernetes drops fields that the installed CRDs do not define; update them with `maille install --crds | kubectl apply -f -` or `helm upgrade --install maille-crds charts/maille-crds`",
     );
-    match kinds.iter().any(|(_, _, found)| found.is_none()) {
-        true => finding,
-        false => finding.or_warning(),
+    if kinds.iter().any(|(_, _, found)| found.is_none()) {
+        finding
+    } else {
+        finding.or_warning()
     }
 }
 

@@ -4,6 +4,7 @@ use tonic::{Code, Status};
 
 use super::{CheckId, Scope};
 use crate::failure::{Exit, Failure, Outcome};
+use crate::printer::truncated_list;
 
 /// The number of objects named in one finding. The rest are only counted.
 const MAX_NAMES: usize = 5;
@@ -135,11 +136,7 @@ pub(super) fn list_names(names: &[String]) -> String {
 
 /// Lists the first few of `total` names.
 pub(super) fn list_first(names: &[String], total: usize) -> String {
-    let shown = &names[..names.len().min(MAX_NAMES)];
-    match total.saturating_sub(shown.len()) {
-        0 => shown.join(", "),
-        more => format!("{} and {more} more", shown.join(", ")),
-    }
+    truncated_list(names, total, MAX_NAMES)
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use serde_json::Value;
 use super::{CheckId, Finding};
 use crate::commands::install;
 use crate::failure::Outcome;
+use crate::json::ValueExt;
 use crate::kubernetes::Kubernetes;
 
 const GROUP: &str = "gateway.networking.k8s.io";
@@ -34,18 +35,15 @@ pub(super) async fn finding(kubernetes: &Kubernetes, namespace: &str) -> Outcome
 /// Returns the supported resources and versions, newest first, from the validating webhook's rules.
 fn supported(namespace: &str) -> Outcome<(Vec<String>, Vec<String>)> {
     let strings = |list: &Value| {
-        let items = list.as_array().into_iter().flatten();
+        let items = list.items();
         let strings = items.filter_map(|item| item.as_str().map(str::to_owned));
         strings.collect::<Vec<_>>()
     };
     let manifests = install::default_manifests(namespace)?;
     let webhooks = manifests
         .iter()
-        .filter_map(|item| item.object["webhooks"].as_array());
-    let rules = webhooks
-        .flatten()
-        .filter_map(|item| item["rules"].as_array());
-    let mut rules = rules.flatten();
+        .flat_map(|item| item.object["webhooks"].items());
+    let mut rules = webhooks.flat_map(|item| item["rules"].items());
     let rule = rules.find(|rule| strings(&rule["apiGroups"]) == [GROUP]);
     let rule = rule.unwrap_or(&Value::Null);
     Ok((strings(&rule["resources"]), strings(&rule["apiVersions"])))
@@ -62,7 +60,7 @@ fn evaluate(kinds: &[InstalledCrd], versions: &[String]) -> Finding {
     let (mut good, mut unsupported) = (Vec::new(), Vec::new());
     for (name, found) in kinds {
         let Some(found) = found else { continue };
-        let items = found["spec"]["versions"].as_array().into_iter().flatten();
+        let items = found["spec"]["versions"].items();
         let served = items.filter(|version| version["served"] == true);
         let served: Vec<&str> = served.filter_map(|item| item["name"].as_str()).collect();
         match versions.iter().find(|item| served.contains(&item.as_str())) {

@@ -8,7 +8,6 @@ mod survey;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use tokio::time::Instant;
 use tonic::Status;
 use xds_api::generated::maille::v1 as api;
 
@@ -16,6 +15,7 @@ use super::finding::{add_unknown, list_first};
 use super::{CheckId, Finding, POLL_INTERVAL, Scope};
 use crate::cluster::{Cluster, Credentials, RENEWAL};
 use crate::printer::pluralize;
+use crate::retry::try_poll_until;
 use survey::Survey;
 
 /// A root that expires within this time must be rotated now.
@@ -60,27 +60,17 @@ pub(super) async fn findings(cluster: &Cluster, namespace: Option<&str>) -> Vec<
 
 /// Reads the CA. In a new cluster, waits up to `--timeout` until it can issue certificates.
 async fn authority_after_bootstrap(cluster: &Cluster) -> Result<api::AuthorityResponse, Status> {
-    let deadline = Instant::now() + cluster.timeout();
-    loop {
-        let authority = cluster.authority().await?;
-        if !authority.issuers.is_empty() || Instant::now() >= deadline {
-            return Ok(authority);
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    let probe = async || cluster.authority().await;
+    let can_issue = |authority: &api::AuthorityResponse| !authority.issuers.is_empty();
+    try_poll_until(cluster.timeout(), POLL_INTERVAL, probe, can_issue).await
 }
 
 /// Lists the members. One that has just joined gets a moment to write its name and version.
 async fn described_members(cluster: &Cluster) -> Result<api::MembersResponse, Status> {
-    let deadline = Instant::now() + MEMBER_INFO_TIMEOUT;
-    loop {
-        let response = cluster.members().await?;
-        let is_described = response.members.iter().all(|item| !item.name.is_empty());
-        if is_described || Instant::now() >= deadline {
-            return Ok(response);
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    let probe = async || cluster.members().await;
+    let is_described =
+        |all: &api::MembersResponse| all.members.iter().all(|one| !one.name.is_empty());
+    try_poll_until(MEMBER_INFO_TIMEOUT, POLL_INTERVAL, probe, is_described).await
 }
 
 /// Checks the user's own certificate, which is not renewed automatically.
@@ -147,13 +137,15 @@ fn roots(authority: &api::AuthorityResponse, now: i64) -> Finding {
         .map(|root| root.subject.as_str())
         .collect::<Vec<_>>();
     let has_successor = in_phase(api::RootPhase::Prepared).next().is_some();
-    let remedy = match has_successor {
-        true => "`maille ca rotation` shows what the rotation is waiting for",
-        false => "rotate it with `maille ca rotate`",
+    let remedy = if has_successor {
+        "`maille ca rotation` shows what the rotation is waiting for"
+    } else {
+        "rotate it with `maille ca rotate`"
     };
-    let rotation_note = match has_successor || in_phase(api::RootPhase::Retiring).next().is_some() {
-        true => "; a rotation is in progress, see `maille ca rotation`",
-        false => "",
+    let rotation_note = if has_successor || in_phase(api::RootPhase::Retiring).next().is_some() {
+        "; a rotation is in progress, see `maille ca rotation`"
+    } else {
+        ""
     };
     Finding::new(
         CheckId::RootsValid,

@@ -3,6 +3,7 @@
 use serde_json::Value;
 
 use super::{CheckId, Finding};
+use crate::json::ValueExt;
 use crate::kubernetes::pod;
 
 /// The port for traffic between sidecars.
@@ -40,13 +41,9 @@ struct BlockedPort<'a> {
 
 /// Checks for meshed pods whose mesh ports are blocked.
 pub(super) fn check_meshed(policies: &[Value], meshed: &[&Value]) -> Finding {
-    let describe = |BlockedPort {
-                        pod,
-                        policy,
-                        traffic,
-                    }: BlockedPort<'_>| {
-        let policy = policy["metadata"]["name"].as_str().unwrap_or_default();
-        format!("{} ({traffic}, by {policy})", pod::name(pod))
+    let describe = |port: BlockedPort<'_>| {
+        let policy = port.policy["metadata"]["name"].text();
+        format!("{} ({}, by {policy})", pod::name(port.pod), port.traffic)
     };
     let offenders = blocked_ports(policies, meshed).into_iter().map(describe);
     Finding::from_offenders(
@@ -60,11 +57,8 @@ pub(super) fn check_meshed(policies: &[Value], meshed: &[&Value]) -> Finding {
 /// Checks for policies that would block these pods if they had sidecars.
 pub(super) fn check_unmeshed(policies: &[Value], pods: &[&Value]) -> Finding {
     let mut offenders = Vec::new();
-    for BlockedPort {
-        policy, traffic, ..
-    } in blocked_ports(policies, pods)
-    {
-        let entry = format!("{} ({traffic})", pod::name(policy));
+    for port in blocked_ports(policies, pods) {
+        let entry = format!("{} ({})", pod::name(port.policy), port.traffic);
         if !offenders.contains(&entry) {
             offenders.push(entry);
         }
@@ -120,11 +114,7 @@ fn applies_to(policy: &Value, pod: &Value, direction: &PolicyDirection) -> bool 
 
 /// Returns whether a label selector matches. An empty selector matches everything.
 pub(super) fn selects(selector: &Value, labels: &Value) -> bool {
-    let pairs = selector["matchLabels"].as_object().into_iter().flatten();
-    let expressions = selector["matchExpressions"]
-        .as_array()
-        .into_iter()
-        .flatten();
+    let mut pairs = selector["matchLabels"].as_object().into_iter().flatten();
     let matches = |expression: &Value| {
         let label = expression["key"].as_str().and_then(|key| labels.get(key));
         let values = expression["values"].as_array();
@@ -136,23 +126,16 @@ pub(super) fn selects(selector: &Value, labels: &Value) -> bool {
             _ => label.is_none(),
         }
     };
-    pairs
-        .into_iter()
-        .all(|(key, value)| labels.get(key) == Some(value))
-        && expressions.into_iter().all(matches)
+    pairs.all(|(key, value)| labels.get(key) == Some(value))
+        && selector["matchExpressions"].items().all(matches)
 }
 
 fn allows(policy: &Value, pod: &Value, direction: &PolicyDirection, port: u64) -> bool {
-    let rules = policy["spec"][direction.rules].as_array();
-    rules
-        .into_iter()
-        .flatten()
-        .any(|rule| match rule["ports"].as_array() {
-            Some(ports) if !ports.is_empty() => {
-                ports.iter().any(|entry| covers_port(entry, pod, port))
-            }
-            _ => true,
-        })
+    let mut rules = policy["spec"][direction.rules].items();
+    rules.any(|rule| match rule["ports"].as_array() {
+        Some(ports) if !ports.is_empty() => ports.iter().any(|entry| covers_port(entry, pod, port)),
+        _ => true,
+    })
 }
 
 fn covers_port(allowed: &Value, pod: &Value, port: u64) -> bool {
@@ -173,12 +156,8 @@ fn covers_port(allowed: &Value, pod: &Value, port: u64) -> bool {
 
 /// Resolves a named container port.
 pub(super) fn named_port(pod: &Value, name: &str) -> Option<u64> {
-    let lists = ["initContainers", "containers"];
-    let containers = lists.iter().filter_map(|list| pod["spec"][list].as_array());
-    let ports = containers
-        .flatten()
-        .filter_map(|container| container["ports"].as_array());
-    let found = ports.flatten().find(|port| port["name"] == name)?;
+    let mut ports = pod::containers(pod).flat_map(|container| container["ports"].items());
+    let found = ports.find(|port| port["name"] == name)?;
     found["containerPort"].as_u64()
 }
 

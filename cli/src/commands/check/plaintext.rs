@@ -10,6 +10,7 @@ use xds_api::generated::maille::v1 as api;
 use super::{CheckId, Finding};
 use crate::cluster::Cluster;
 use crate::failure::Outcome;
+use crate::json::ValueExt;
 use crate::kubernetes::Kubernetes;
 
 /// Resources that make the API server call a Service: webhooks, CRD conversions, APIServices.
@@ -140,7 +141,7 @@ fn evaluate(rejected: &[String]) -> Finding {
 /// Returns the ports that the API server calls for a webhook configuration, CRD or APIService.
 fn api_server_ports(object: &Value) -> Vec<CalledPort> {
     let spec = &object["spec"];
-    let webhooks = object["webhooks"].as_array().into_iter().flatten();
+    let webhooks = object["webhooks"].items();
     let webhooks = webhooks.chain([&spec["conversion"]["webhook"]]);
     let services = webhooks.map(|webhook| &webhook["clientConfig"]["service"]);
     let services = services.chain([&spec["service"]]);
@@ -167,9 +168,8 @@ fn external_ports(service: &Value) -> Vec<CalledPort> {
 /// this setting into the redirect arguments.
 pub(super) fn is_skipped(pod: &Value, port: u64) -> bool {
     let cni_annotation = pod["metadata"]["annotations"][REDIRECT_ANNOTATION].as_str();
-    let inits = pod["spec"]["initContainers"].as_array();
-    let arguments = inits.into_iter().flatten();
-    let arguments = arguments.filter_map(|one| one["args"].as_array()).flatten();
+    let inits = pod["spec"]["initContainers"].items();
+    let arguments = inits.flat_map(|one| one["args"].items());
     let arguments = arguments.filter_map(Value::as_str);
     let arguments = arguments.chain(cni_annotation.unwrap_or_default().split(' '));
     let covers = |range: &str| {

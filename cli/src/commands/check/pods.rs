@@ -6,13 +6,16 @@ mod scrapers;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use serde_json::{Map, Value, json};
 
-use super::control_plane::{configuration, is_ready};
+use super::control_plane::configuration;
 use super::{CheckId, Finding, Scope, add_unknown, network, one_line};
 use crate::cluster::Cluster;
 use crate::failure::{Failure, Outcome};
 use crate::inject::INJECT_KEY;
+use crate::json::ValueExt;
 use crate::kubernetes::Kubernetes;
-use crate::kubernetes::pod::{can_have_sidecar, is_active, is_injected, name};
+use crate::kubernetes::pod::{
+    can_have_sidecar, container_statuses, containers, is_active, is_injected, is_ready, name,
+};
 use crate::printer::pluralize;
 use crate::suggest::closest_match;
 
@@ -197,7 +200,7 @@ async fn validate_namespaces<'a>(
         let rejection = kubernetes
             .dry_run_rejection("/api/v1/namespaces", &probe)
             .await?;
-        let name = namespace["metadata"]["name"].as_str().unwrap_or_default();
+        let name = namespace["metadata"]["name"].text();
         Ok::<_, Failure>(rejection.map(|text| (name, text)))
     });
     let rejections: Vec<Option<(&str, String)>> =
@@ -254,13 +257,8 @@ fn missing_sidecars(injection: &InjectionPolicy<'_>, pods: &[Value]) -> Finding 
 }
 
 fn unready_sidecars(meshed: &[&Value]) -> Finding {
-    let lists = ["initContainerStatuses", "containerStatuses"];
     let is_proxy_ready = |pod: &Value| {
-        let statuses = lists
-            .iter()
-            .filter_map(|list| pod["status"][list].as_array());
-        let mut statuses = statuses.flatten();
-        statuses.any(|one| one["name"] == "maille-proxy" && one["ready"] == true)
+        container_statuses(pod).any(|one| one["name"] == "maille-proxy" && one["ready"] == true)
     };
     let failing = meshed
         .iter()
@@ -275,7 +273,6 @@ fn unready_sidecars(meshed: &[&Value]) -> Finding {
 
 /// Finds sidecars whose image differs from the one that the injector would add.
 fn outdated_sidecars(meshed: &[&Value], namespaces: &[Value], image: &str) -> Finding {
-    let lists = ["initContainers", "containers"];
     let image_override = |object: &Value| {
         let image = object["metadata"]["annotations"][IMAGE_ANNOTATION].as_str();
         image.map(str::to_owned)
@@ -289,10 +286,7 @@ fn outdated_sidecars(meshed: &[&Value], namespaces: &[Value], image: &str) -> Fi
         image_override.unwrap_or_else(|| image.to_owned())
     };
     let is_outdated = |pod: &Value| {
-        let containers = lists.iter().filter_map(|list| pod["spec"][list].as_array());
-        let mut proxies = containers
-            .flatten()
-            .filter(|one| one["name"] == "maille-proxy");
+        let mut proxies = containers(pod).filter(|one| one["name"] == "maille-proxy");
         let expected = expected(pod);
         proxies.any(|one| !has_image(one, &expected))
     };
@@ -312,7 +306,7 @@ fn outdated_sidecars(meshed: &[&Value], namespaces: &[Value], image: &str) -> Fi
 
 /// Compares a container's image, ignoring a digest that image verification policies append.
 fn has_image(container: &Value, expected: &str) -> bool {
-    let image = container["image"].as_str().unwrap_or_default();
+    let image = container["image"].text();
     let digest = image.strip_prefix(expected);
     digest.is_some_and(|digest| digest.is_empty() || digest.starts_with('@'))
 }

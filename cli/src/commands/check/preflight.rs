@@ -12,6 +12,7 @@ use super::{CheckId, Finding, balancing, gateway_api, one_line, pods};
 use crate::args::KubernetesArgs;
 use crate::commands::install;
 use crate::failure::{Exit, Failure, Outcome};
+use crate::json::ValueExt;
 use crate::kubernetes::Kubernetes;
 
 /// An API group that only OpenShift has.
@@ -95,10 +96,7 @@ fn evaluate(
 }
 
 fn name(object: &Value) -> String {
-    object["metadata"]["name"]
-        .as_str()
-        .unwrap_or_default()
-        .to_owned()
+    object["metadata"]["name"].text().to_owned()
 }
 
 #[cfg(test)]

@@ -3,8 +3,8 @@
 use xds_api::generated::maille::v1 as api;
 
 use crate::cluster::Cluster;
-use crate::failure::{Failure, Outcome};
-use crate::printer::{Format, Printer, Rows, or_dash, print_data};
+use crate::failure::Outcome;
+use crate::printer::{Format, Printer, Rows, or_dash, print_data, truncated_list};
 
 /// Maximum number of lagging proxies listed in a cell.
 const MAX_LISTED: usize = 3;
@@ -25,18 +25,10 @@ pub(super) async fn proxies_if_shown(
     printer: Printer,
 ) -> Outcome<Vec<api::Proxy>> {
     if printer.format() == Format::Wide {
-        proxies(cluster).await
+        Ok(cluster.proxies().await?.proxies)
     } else {
         Ok(Vec::new())
     }
-}
-
-pub(in crate::commands) async fn proxies(cluster: &Cluster) -> Outcome<Vec<api::Proxy>> {
-    let response = cluster.call(async |mut client| client.proxies(api::ProxiesRequest {}).await);
-    let response = response.await;
-    let response =
-        response.map_err(|status| Failure::from_status("cannot list the proxies", &status, &[]))?;
-    Ok(response.into_inner().proxies)
 }
 
 /// Builds the table of objects that have the same kind.
@@ -79,14 +71,11 @@ pub(in crate::commands) fn sync_status(changed_at: u64, proxies: &[api::Proxy]) 
     let lagging = proxies.iter().filter(|proxy| !proxy.has_taken(changed_at));
     let mut names: Vec<&str> = lagging.map(|proxy| proxy.node.as_str()).collect();
     names.dedup();
-    match names.as_slice() {
-        [] => "synced".to_owned(),
-        few if few.len() <= MAX_LISTED => format!("lagging: {}", few.join(", ")),
-        many => {
-            let more = many.len() - MAX_LISTED;
-            format!("lagging: {} and {more} more", many[..MAX_LISTED].join(", "))
-        }
+    if names.is_empty() {
+        return "synced".to_owned();
     }
+    let listed = truncated_list(&names, names.len(), MAX_LISTED);
+    format!("lagging: {listed}")
 }
 
 #[cfg(test)]

@@ -51,7 +51,7 @@ pub(super) async fn run(
             return Ok(());
         }
         tokio::time::sleep(MIN_INTERVAL).await;
-        let failed = |status| Failure::from_status("cannot watch the objects", &status, &[]);
+        let failed = |status| Failure::from_status("cannot watch the objects", &status);
         let index = found.state.index;
         while cluster.await_change(index).await.map_err(failed)? == index {}
         found = query.run(cluster).await?;

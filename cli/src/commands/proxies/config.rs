@@ -85,7 +85,6 @@ fn collect_responses(
         return Err(Failure::from_status(
             "cannot read the proxy's xDS status",
             status,
-            &[],
         ));
     }
     let message = format!(
@@ -113,9 +112,10 @@ fn to_view(stream: usize, config: GenericXdsConfig) -> ResourceView {
         stream,
         type_url: config.type_url,
         name: config.name,
-        version: match config.version_info.is_empty() {
-            true => error.version_info,
-            false => config.version_info,
+        version: if config.version_info.is_empty() {
+            error.version_info
+        } else {
+            config.version_info
         },
         status,
         error: error.details,

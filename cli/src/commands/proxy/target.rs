@@ -3,6 +3,7 @@
 use serde_json::Value;
 
 use crate::failure::{Exit, Failure, Outcome};
+use crate::json::ValueExt;
 use crate::kubernetes::Kubernetes;
 use crate::kubernetes::pod;
 use crate::printer::{eprint, pluralize};
@@ -52,12 +53,9 @@ pub(super) async fn pod_name(
     let path = format!("/api/v1/namespaces/{namespace}/pods?labelSelector={selector}");
     let mut pods = kubernetes.list(&path).await?;
     pods.retain(|one| pod::is_active(one) && pod::is_injected(one));
-    let best = pods.iter().min_by_key(|one| {
-        let conditions = one["status"]["conditions"].as_array();
-        let mut conditions = conditions.into_iter().flatten();
-        let is_ready = conditions.any(|one| one["type"] == "Ready" && one["status"] == "True");
-        (!is_ready, one["status"]["phase"] != "Running")
-    });
+    let best = pods
+        .iter()
+        .min_by_key(|one| (!pod::is_ready(one), one["status"]["phase"] != "Running"));
     let name = best.and_then(|one| one["metadata"]["name"].as_str());
     let name = name.ok_or_else(|| {
         not_found(
@@ -72,7 +70,7 @@ pub(super) async fn pod_name(
 
 /// Formats a selector for a query string. Label keys and values need no escaping there.
 fn label_selector(plural: &str, selector: &Value) -> String {
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    let text = |value: &Value| value.text().to_owned();
     let labels = if plural == "services" {
         selector
     } else {
@@ -80,10 +78,9 @@ fn label_selector(plural: &str, selector: &Value) -> String {
     };
     let labels = labels.as_object().into_iter().flatten();
     let labels = labels.map(|(key, value)| format!("{key}%3D{}", text(value)));
-    let expressions = selector["matchExpressions"].as_array();
-    let expressions = expressions.into_iter().flatten().map(|expression| {
+    let expressions = selector["matchExpressions"].items().map(|expression| {
         let key = text(&expression["key"]);
-        let values = expression["values"].as_array().into_iter().flatten();
+        let values = expression["values"].items();
         let values = values.map(text).collect::<Vec<_>>().join(",");
         match &*text(&expression["operator"]).to_lowercase() {
             "exists" => key,

@@ -116,5 +116,5 @@ async fn was_written(rollout: &api::Rollout, cluster: &Cluster) -> Outcome<bool>
 }
 
 fn failed(status: tonic::Status) -> Failure {
-    Failure::from_status("cannot read the rollout status", &status, &[])
+    Failure::from_status("cannot read the rollout status", &status)
 }

@@ -1,6 +1,6 @@
 //! Application-level TLS, which the mesh carries as opaque traffic.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use rustls::crypto::aws_lc_rs::default_provider;
@@ -10,7 +10,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, client};
 
-use crate::failure::{Failure, Outcome};
+use crate::failure::{Failure, FailureContext, Outcome};
 
 /// The name in the applications' certificate. It is unknown to the mesh.
 const SERVER_NAME: &str = "application.example";
@@ -19,9 +19,7 @@ const SERVER_NAME: &str = "application.example";
 /// with it, and clients trust it.
 pub fn certificate() -> Outcome<String> {
     let generated = rcgen::generate_simple_self_signed([SERVER_NAME.to_string()]);
-    let generated = generated.map_err(|error| {
-        Failure::failed("cannot generate the demo applications' certificate").caused_by(error)
-    })?;
+    let generated = generated.context("cannot generate the demo applications' certificate")?;
     Ok(generated.cert.pem() + &generated.signing_key.serialize_pem())
 }
 
@@ -71,6 +69,5 @@ fn read_key(file: &Path) -> Outcome<PrivateKeyDer<'static>> {
 }
 
 fn cert_failure(file: &Path, error: impl std::error::Error + Send + Sync + 'static) -> Failure {
-    let file: PathBuf = file.to_path_buf();
     Failure::failed(format!("cannot use the certificate in {}", file.display())).caused_by(error)
 }

@@ -25,7 +25,6 @@ pub(super) async fn run(args: &Server) -> Outcome {
 }
 
 async fn handle(mut stream: TcpStream, name: &str) -> std::io::Result<()> {
-    stream.set_nodelay(true)?;
     stream
         .write_all(format!("{GREETING}{name}\r\n").as_bytes())
         .await?;

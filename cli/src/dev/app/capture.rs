@@ -10,7 +10,7 @@ use rustix::io::Errno;
 use socket2::{Domain, Protocol, Socket, Type};
 
 use crate::args::dev::Capture;
-use crate::failure::{Exit, Failure, Outcome};
+use crate::failure::{Exit, Failure, FailureContext, Outcome};
 use crate::printer::print_data;
 
 use super::shutdown_requested;
@@ -25,8 +25,8 @@ const RECV_BUFFER: usize = 32 << 20;
 /// How often the loop checks the stop flag when idle.
 const READ_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// The pcap file header: microsecond timestamps, version 2.4, Ethernet.
-const PCAP_HEADER: [u32; 6] = [0xa1b2_c3d4, 0x0004_0002, 0, 0, SNAP_LEN as u32, 1];
+/// The pcap file header: little-endian, microsecond timestamps, version 2.4, Ethernet.
+pub(crate) const PCAP_HEADER: [u32; 6] = [0xa1b2_c3d4, 0x0004_0002, 0, 0, SNAP_LEN as u32, 1];
 
 static STOP: AtomicBool = AtomicBool::new(false);
 
@@ -40,15 +40,12 @@ pub(super) async fn run(args: &Capture) -> Outcome {
     let writer = std::thread::Builder::new()
         .name("capture".into())
         .spawn(move || copy(socket, &file));
-    let writer = writer
-        .map_err(|error| Failure::failed("cannot start the packet capture").caused_by(error))?;
+    let writer = writer.context("cannot start the packet capture")?;
     print_data("ready\n")?;
     shutdown_requested().await;
     STOP.store(true, Ordering::Relaxed);
     match writer.join() {
-        Ok(result) => result.map_err(|error| {
-            Failure::failed(format!("cannot write {}", args.file.display())).caused_by(error)
-        }),
+        Ok(result) => result.context(format!("cannot write {}", args.file.display())),
         Err(_) => Err(Failure::failed("the packet capture thread panicked")),
     }
 }
@@ -64,7 +61,7 @@ fn open() -> std::io::Result<Socket> {
 fn copy(mut socket: Socket, file: &Path) -> std::io::Result<()> {
     let mut output = BufWriter::new(std::fs::File::create(file)?);
     for word in PCAP_HEADER {
-        output.write_all(&word.to_ne_bytes())?;
+        output.write_all(&word.to_le_bytes())?;
     }
     let mut packet = vec![0u8; SNAP_LEN];
     while !STOP.load(Ordering::Relaxed) {
@@ -89,7 +86,7 @@ fn write_record(output: &mut impl Write, packet: &[u8]) -> std::io::Result<()> {
         .unwrap_or_default();
     let length = packet.len() as u32;
     for word in [now.as_secs() as u32, now.subsec_micros(), length, length] {
-        output.write_all(&word.to_ne_bytes())?;
+        output.write_all(&word.to_le_bytes())?;
     }
     output.write_all(packet)
 }

@@ -8,7 +8,6 @@ use tokio::time::Instant;
 
 use crate::args::dev::{Client, Protocol};
 use crate::failure::{Exit, Failure, Outcome};
-use crate::printer::print_data;
 
 use super::connection::{CallError, CallSpec, DemoConnection};
 use super::tally::{CallCounter, CallResult};
@@ -167,9 +166,6 @@ impl LoadGenerator {
     }
 
     fn print(&self) -> Outcome {
-        let line = self.counter.borrow_mut().report(&self.call.target);
-        let line = serde_json::to_string(&line)
-            .map_err(|error| Failure::failed("cannot print the request counts").caused_by(error))?;
-        print_data(&(line + "\n"))
+        self.counter.borrow_mut().print(&self.call.target)
     }
 }

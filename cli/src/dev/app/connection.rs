@@ -2,17 +2,18 @@
 
 use std::borrow::Cow;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use futures_util::SinkExt;
 use http::{HeaderName, HeaderValue, Request, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Full};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio_stream::StreamExt;
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::{self, client::IntoClientRequest};
 use tonic::transport::Channel;
 use tonic_prost::ProstCodec;
 
@@ -20,7 +21,7 @@ use crate::args::dev::{Family, Protocol};
 
 use super::reply::{self, EchoReply, HelloRequest};
 use super::tally::CallResult;
-use super::{app_tls, banner, greeter, websocket};
+use super::{app_tls, banner, greeter};
 
 /// The target, protocol and content of a call.
 #[derive(Clone, Debug)]
@@ -40,7 +41,7 @@ pub(super) enum DemoConnection {
     Http1(hyper::client::conn::http1::SendRequest<Full<Bytes>>),
     Http2(hyper::client::conn::http2::SendRequest<Full<Bytes>>),
     Grpc(Channel),
-    Websocket(TokioIo<hyper::upgrade::Upgraded>),
+    Websocket(Box<WebSocketStream<TcpStream>>),
     Banner(BufReader<TcpStream>),
 }
 
@@ -70,9 +71,12 @@ impl CallSpec {
     pub(super) async fn connect(&self) -> Result<DemoConnection, CallError> {
         let address = self.resolve().await?;
         if matches!(self.protocol, Protocol::Grpc | Protocol::GrpcStream) {
-            let uri = Uri::try_from(format!("http://{}", self.target)).map_err(failed)?;
-            let channel = Channel::builder(uri)
-                .connect_with_connector(FixedConnector { address })
+            // Dial the resolved address, so that the channel uses the requested IP family.
+            let endpoint = Channel::from_shared(format!("http://{address}")).map_err(failed)?;
+            let origin = Uri::try_from(format!("http://{}", self.target)).map_err(failed)?;
+            let channel = endpoint
+                .origin(origin)
+                .connect()
                 .await
                 .map_err(|error| failed(format!("{error:?}")))?;
             return Ok(DemoConnection::Grpc(channel));
@@ -122,40 +126,21 @@ impl CallSpec {
     }
 
     async fn upgrade(&self, stream: TcpStream) -> Result<DemoConnection, CallError> {
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-            .await
-            .map_err(failed)?;
-        tokio::spawn(connection.with_upgrades());
-        let mut request = self.request(&self.path, Bytes::new())?;
-        *request.method_mut() = http::Method::GET;
-        let headers = request.headers_mut();
-        headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
-        headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
-        headers.insert(
-            header::SEC_WEBSOCKET_VERSION,
-            HeaderValue::from_static("13"),
-        );
-        // Any 16 bytes: the key only shows that the server speaks WebSocket (RFC 6455 §4.1).
-        headers.insert(
-            header::SEC_WEBSOCKET_KEY,
-            HeaderValue::from_static("dGhlIHNhbXBsZSBub25jZQ=="),
-        );
-        let response = sender.send_request(request).await.map_err(failed)?;
-        let accepted = response
-            .headers()
-            .get(header::SEC_WEBSOCKET_ACCEPT)
-            .is_some_and(|key| key == "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
-        if response.status() != StatusCode::SWITCHING_PROTOCOLS || !accepted {
-            return Err(failed(format!(
+        let url = format!("ws://{}{}", self.target, self.path);
+        let mut request = url.into_client_request().map_err(failed)?;
+        request.headers_mut().extend(self.headers.iter().cloned());
+        match tokio_tungstenite::client_async(request, stream).await {
+            Ok((socket, _)) => Ok(DemoConnection::Websocket(Box::new(socket))),
+            Err(tungstenite::Error::Http(response)) => Err(failed(format!(
                 "WebSocket upgrade failed: {}",
                 response.status()
-            )));
+            ))),
+            Err(error) => Err(failed(error)),
         }
-        let upgraded = hyper::upgrade::on(response).await.map_err(failed)?;
-        Ok(DemoConnection::Websocket(TokioIo::new(upgraded)))
     }
 
-    fn request(&self, path: &str, body: Bytes) -> Result<Request<Full<Bytes>>, CallError> {
+    fn request(&self) -> Result<Request<Full<Bytes>>, CallError> {
+        let (path, body) = (&self.path, Bytes::from(self.body.clone()));
         let absolute = self.protocol == Protocol::Http2;
         let uri = if absolute {
             format!("http://{}{path}", self.target)
@@ -183,26 +168,23 @@ impl CallSpec {
         match connection {
             DemoConnection::Http1(sender) => {
                 sender.ready().await.map_err(|_| CallError::Unsent)?;
-                let request = self.request(&self.path, Bytes::from(self.body.clone()))?;
-                self.read_response(sender.send_request(request).await.map_err(unsent)?)
-                    .await
+                let response = sender.send_request(self.request()?).await;
+                self.read_response(response.map_err(unsent)?).await
             }
             DemoConnection::Http2(sender) => {
                 sender.ready().await.map_err(|_| CallError::Unsent)?;
-                let request = self.request(&self.path, Bytes::from(self.body.clone()))?;
-                self.read_response(sender.send_request(request).await.map_err(unsent)?)
-                    .await
+                let response = sender.send_request(self.request()?).await;
+                self.read_response(response.map_err(unsent)?).await
             }
             DemoConnection::Grpc(channel) => self.grpc(channel.clone()).await,
-            DemoConnection::Websocket(stream) => {
-                websocket::write(stream, &self.body, Some([7, 11, 13, 17]))
+            DemoConnection::Websocket(socket) => {
+                socket
+                    .send(self.body.as_str().into())
                     .await
                     .map_err(failed)?;
-                let text = websocket::read(stream)
-                    .await
-                    .map_err(failed)?
-                    .ok_or_else(|| failed("the server closed the connection"))?;
-                Ok(self.verify_echo(serde_json::from_str(&text).map_err(failed)?))
+                let message = socket.next().await.transpose().map_err(failed)?;
+                let message = message.ok_or_else(|| failed("the server closed the connection"))?;
+                Ok(self.verify_echo(serde_json::from_slice(&message.into_data()).map_err(failed)?))
             }
             DemoConnection::Banner(stream) => self.banner(stream).await,
         }
@@ -355,29 +337,5 @@ fn unsent(error: hyper::Error) -> CallError {
         CallError::Unsent
     } else {
         CallError::Failed(format!("{error:?}"))
-    }
-}
-
-/// Connects a gRPC channel to the resolved address, so that it uses the requested IP family.
-struct FixedConnector {
-    address: SocketAddr,
-}
-
-impl tower_service::Service<Uri> for FixedConnector {
-    type Response = TokioIo<TcpStream>;
-    type Error = std::io::Error;
-    type Future = Pin<Box<dyn Future<Output = std::io::Result<TokioIo<TcpStream>>> + Send>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<std::io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, _: Uri) -> Self::Future {
-        let address = self.address;
-        Box::pin(async move {
-            let stream = TcpStream::connect(address).await?;
-            stream.set_nodelay(true)?;
-            Ok(TokioIo::new(stream))
-        })
     }
 }

@@ -3,33 +3,23 @@
 use std::time::Duration;
 
 use http::{Method, StatusCode};
-use tokio::time::Instant;
 
 use crate::args::dev::Fetch;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{Failure, FailureContext, Outcome};
 use crate::http_client::exchange;
 use crate::printer::print_data;
+use crate::retry::poll_until;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) async fn run(args: &Fetch) -> Outcome {
-    let deadline = Instant::now() + args.limit;
-    loop {
-        let failure = match exchange(&args.address, Method::GET, &args.path, String::new()).await {
-            Ok((StatusCode::OK, body)) => return print_data(&body),
-            Ok((status, body)) => Failure::failed(format!(
-                "{}{}: {status}: {}",
-                args.address,
-                args.path,
-                body.trim()
-            )),
-            Err(error) => {
-                Failure::failed(format!("{}{}", args.address, args.path)).caused_by(error)
-            }
-        };
-        if Instant::now() >= deadline {
-            return Err(failure);
+    let url = format!("{}{}", args.address, args.path);
+    let fetch = async || {
+        let response = exchange(&args.address, Method::GET, &args.path, String::new()).await;
+        match response.context(&url)? {
+            (StatusCode::OK, body) => Ok(body),
+            (status, body) => Err(Failure::failed(format!("{url}: {status}: {}", body.trim()))),
         }
-        tokio::time::sleep(RETRY_INTERVAL).await;
-    }
+    };
+    print_data(&poll_until(args.limit, RETRY_INTERVAL, fetch, Result::is_ok).await?)
 }

@@ -21,7 +21,6 @@ use crate::failure::Outcome;
 
 use super::reply::{EchoReply, HelloRequest};
 use super::serve;
-use super::server::xfcc_header;
 
 /// The unary method.
 pub(super) const HELLO_PATH: &str = "/demo.Greeter/Hello";
@@ -36,12 +35,10 @@ pub(super) async fn run(args: &Server) -> Outcome {
     let name = args.name.clone();
     serve(args, async move |stream: TcpStream| {
         let service = service_fn(|request| handle(Greeter { name: name.clone() }, request));
-        if stream.set_nodelay(true).is_ok() {
-            // Client disconnects are not errors of the server.
-            let _ignored = hyper::server::conn::http2::Builder::new(TokioExecutor::new())
-                .serve_connection(TokioIo::new(stream), service)
-                .await;
-        }
+        // Client disconnects are not errors of the server.
+        let _ignored = hyper::server::conn::http2::Builder::new(TokioExecutor::new())
+            .serve_connection(TokioIo::new(stream), service)
+            .await;
     })
     .await
 }
@@ -74,7 +71,7 @@ struct AlwaysServing;
 
 impl UnaryService<()> for AlwaysServing {
     type Response = HealthResponse;
-    type Future = Ready<Result<tonic::Response<HealthResponse>, Status>>;
+    type Future = ResponseFuture<HealthResponse>;
 
     fn call(&mut self, _request: tonic::Request<()>) -> Self::Future {
         const SERVING: i32 = 1;
@@ -89,15 +86,11 @@ struct Greeter {
 impl Greeter {
     fn reply(&self, request: tonic::Request<HelloRequest>) -> EchoReply {
         let (metadata, _, hello) = request.into_parts();
-        EchoReply {
-            server: self.name.clone(),
-            xfcc: xfcc_header(&metadata.into_headers()),
-            echo: hello.body,
-        }
+        EchoReply::new(&self.name, &metadata.into_headers(), hello.body)
     }
 }
 
-type ResponseFuture<T> = Pin<Box<dyn Future<Output = Result<tonic::Response<T>, Status>> + Send>>;
+type ResponseFuture<T> = Ready<Result<tonic::Response<T>, Status>>;
 type ReplyStream = Pin<Box<dyn Stream<Item = Result<EchoReply, Status>> + Send>>;
 
 impl UnaryService<HelloRequest> for &mut Greeter {
@@ -105,8 +98,7 @@ impl UnaryService<HelloRequest> for &mut Greeter {
     type Future = ResponseFuture<EchoReply>;
 
     fn call(&mut self, request: tonic::Request<HelloRequest>) -> Self::Future {
-        let reply = self.reply(request);
-        Box::pin(async move { Ok(tonic::Response::new(reply)) })
+        ready(Ok(tonic::Response::new(self.reply(request))))
     }
 }
 
@@ -118,6 +110,6 @@ impl ServerStreamingService<HelloRequest> for &mut Greeter {
     fn call(&mut self, request: tonic::Request<HelloRequest>) -> Self::Future {
         let replies = vec![Ok(self.reply(request)); STREAM_LENGTH];
         let replies: ReplyStream = Box::pin(futures_util::stream::iter(replies));
-        Box::pin(async move { Ok(tonic::Response::new(replies)) })
+        ready(Ok(tonic::Response::new(replies)))
     }
 }

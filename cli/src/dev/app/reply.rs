@@ -1,9 +1,10 @@
 //! The reply of the demo servers, in JSON and protobuf: server name, client identity and echo.
 
+use http::HeaderMap;
 use serde::{Deserialize, Serialize};
 
 /// The header that passes the verified client identity to the application.
-pub(super) const XFCC: &str = "x-forwarded-client-cert";
+const XFCC: &str = "x-forwarded-client-cert";
 
 /// A server's reply.
 #[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
@@ -16,6 +17,18 @@ pub(super) struct EchoReply {
     /// The request's body.
     #[prost(string, tag = "3")]
     pub(super) echo: String,
+}
+
+impl EchoReply {
+    /// Creates the reply of `server` to a request with these headers.
+    pub(super) fn new(server: &str, headers: &HeaderMap, echo: String) -> EchoReply {
+        let xfcc = headers.get(XFCC).and_then(|value| value.to_str().ok());
+        EchoReply {
+            server: server.to_owned(),
+            xfcc: xfcc.unwrap_or_default().to_owned(),
+            echo,
+        }
+    }
 }
 
 /// A gRPC request.

@@ -3,22 +3,28 @@
 use std::convert::Infallible;
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};
+use futures_util::{SinkExt, StreamExt};
+use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
+use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::handshake::server::create_response_with_body;
+use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 
 use crate::args::dev::Api;
 use crate::failure::Outcome;
 
-use super::reply::{EchoReply, XFCC};
-use super::{app_tls, serve, websocket};
+use super::reply::EchoReply;
+use super::{app_tls, serve};
 
-/// Maximum request body size.
+/// Maximum size of a request body or a WebSocket message.
 const BODY_LIMIT: usize = 1 << 20;
 
 pub(super) async fn run(args: &Api) -> Outcome {
@@ -33,14 +39,13 @@ pub(super) async fn run(args: &Api) -> Outcome {
             .secure
             .is_some_and(|address| Some(address.port()) == port);
         // Client disconnects and failed TLS handshakes are not errors of the server.
-        match (&acceptor, stream.set_nodelay(true)) {
-            (Some(acceptor), Ok(())) if is_secure => {
+        match &acceptor {
+            Some(acceptor) if is_secure => {
                 if let Ok(stream) = acceptor.accept(stream).await {
                     serve_connection(name, stream).await;
                 }
             }
-            (_, Ok(())) => serve_connection(name, stream).await,
-            (_, Err(_)) => {}
+            _ => serve_connection(name, stream).await,
         }
     })
     .await
@@ -50,11 +55,7 @@ async fn serve_connection<S>(name: &str, stream: S)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let name = name.to_string();
-    let service = service_fn(move |request| {
-        let name = name.clone();
-        async move { handle(&name, request).await }
-    });
+    let service = service_fn(|request| handle(name.to_owned(), request));
     let connection = auto::Builder::new(TokioExecutor::new());
     let _ignored = connection
         .serve_connection_with_upgrades(TokioIo::new(stream), service)
@@ -62,76 +63,50 @@ where
 }
 
 async fn handle(
-    name: &str,
+    name: String,
     mut request: Request<Incoming>,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
-    let xfcc = xfcc_header(request.headers());
-    if let Some(key) = request
-        .headers()
-        .get(header::SEC_WEBSOCKET_KEY)
-        .and_then(|key| key.to_str().ok())
-    {
-        let accept = websocket::accept_key(key);
-        let upgrade = hyper::upgrade::on(&mut request);
-        let name = name.to_string();
-        // The connection's task only carries the upgraded bytes, so the echo loop needs its own.
-        tokio::spawn(async move {
-            if let Ok(upgraded) = upgrade.await {
-                let _ignored = echo(TokioIo::new(upgraded), &name, &xfcc).await;
-            }
+    if !request.headers().contains_key(header::SEC_WEBSOCKET_KEY) {
+        return Ok(match read_request(&name, request).await {
+            Ok(reply) => json(&reply),
+            Err(error) => text(StatusCode::BAD_REQUEST, error),
         });
-        return Ok(switching_protocols(&accept));
     }
-    let response = match Limited::new(request.into_body(), BODY_LIMIT)
-        .collect()
-        .await
-    {
-        Ok(body) => json(&EchoReply {
-            server: name.to_string(),
-            xfcc,
-            echo: String::from_utf8_lossy(&body.to_bytes()).into_owned(),
-        }),
+    Ok(match create_response_with_body(&request, Full::default) {
+        Ok(response) => {
+            let reply = EchoReply::new(&name, request.headers(), String::new());
+            // The connection's future ends with the upgrade, so the echo loop needs its own task.
+            tokio::spawn(echo_messages(hyper::upgrade::on(&mut request), reply));
+            response
+        }
         Err(error) => text(StatusCode::BAD_REQUEST, error.to_string()),
-    };
-    Ok(response)
+    })
 }
 
-/// Returns the XFCC header, or an empty string.
-pub(super) fn xfcc_header(headers: &HeaderMap) -> String {
-    headers
-        .get(XFCC)
-        .and_then(|value| value.to_str().ok())
-        .unwrap_or_default()
-        .to_string()
-}
-
-async fn echo(
-    mut stream: TokioIo<hyper::upgrade::Upgraded>,
+/// Reads a request's body, and builds the reply of the server `name`.
+pub(super) async fn read_request(
     name: &str,
-    xfcc: &str,
-) -> std::io::Result<()> {
-    let mut reply = EchoReply {
-        server: name.to_string(),
-        xfcc: xfcc.to_string(),
-        echo: String::new(),
-    };
-    while let Some(message) = websocket::read(&mut stream).await? {
-        reply.echo = message;
-        websocket::write(&mut stream, &serde_json::to_string(&reply)?, None).await?;
+    request: Request<Incoming>,
+) -> Result<EchoReply, String> {
+    let (head, body) = request.into_parts();
+    let body = Limited::new(body, BODY_LIMIT).collect().await;
+    let body = body.map_err(|error| error.to_string())?.to_bytes();
+    let echo = String::from_utf8_lossy(&body).into_owned();
+    Ok(EchoReply::new(name, &head.headers, echo))
+}
+
+/// Responds to each WebSocket text message with `reply`, whose echo is the message.
+async fn echo_messages(upgrade: OnUpgrade, mut reply: EchoReply) -> anyhow::Result<()> {
+    let stream = TokioIo::new(upgrade.await?);
+    let config = WebSocketConfig::default().max_message_size(Some(BODY_LIMIT));
+    let mut socket = WebSocketStream::from_raw_socket(stream, Role::Server, Some(config)).await;
+    while let Some(message) = socket.next().await {
+        if let Message::Text(text) = message? {
+            reply.echo = text.to_string();
+            socket.send(serde_json::to_string(&reply)?.into()).await?;
+        }
     }
     Ok(())
-}
-
-fn switching_protocols(accept: &str) -> Response<Full<Bytes>> {
-    let mut response = Response::new(Full::default());
-    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-    let headers = response.headers_mut();
-    headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
-    headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
-    if let Ok(accept) = HeaderValue::from_str(accept) {
-        headers.insert(header::SEC_WEBSOCKET_ACCEPT, accept);
-    }
-    response
 }
 
 /// Builds a JSON response.
@@ -154,4 +129,44 @@ pub(super) fn text(status: StatusCode, text: String) -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::from(text));
     *response.status_mut() = status;
     response
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::args::dev::Protocol;
+    use crate::dev::app::connection::CallSpec;
+    use crate::dev::app::tally::CallResult;
+
+    #[tokio::test]
+    async fn websocket_messages_are_echoed_with_the_client_identity() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut call = CallSpec {
+            protocol: Protocol::Websocket,
+            target: listener.local_addr().unwrap().to_string(),
+            family: None,
+            trust: None,
+            path: "/".into(),
+            headers: vec![(
+                "x-forwarded-client-cert".parse().unwrap(),
+                "URI=spiffe://x/web".parse().unwrap(),
+            )],
+            body: String::new(),
+        };
+        tokio::spawn(
+            async move { serve_connection("api", listener.accept().await.unwrap().0).await },
+        );
+        let mut connection = call.connect().await.unwrap();
+        let expected = CallResult::Ok {
+            server: "api".into(),
+            identity: "spiffe://x/web".into(),
+        };
+        for length in [0, 1, 125, 126, 300, 65_535] {
+            call.body = "x".repeat(length);
+            assert_eq!(call.call(&mut connection).await.unwrap(), expected);
+        }
+    }
 }

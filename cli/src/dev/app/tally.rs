@@ -4,6 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::failure::{FailureContext, Outcome};
+use crate::printer::print_data;
 
 /// Maximum number of error messages retained. The first ones are the most informative.
 const MAX_ERRORS: usize = 8;
@@ -40,6 +44,38 @@ pub struct Tally {
     /// The first errors, each with the milliseconds since the start.
     pub errors: Vec<String>,
     pub latency: Latency,
+}
+
+impl Tally {
+    /// Returns the number of calls that failed or were denied.
+    pub fn unsuccessful(&self) -> u64 {
+        self.failed + self.refused
+    }
+
+    /// Summarizes the counts for a report.
+    pub fn summary(&self) -> Value {
+        json!({
+            "sent": self.sent, "failed": self.unsuccessful(),
+            "p50Micros": self.latency.p50, "p99Micros": self.latency.p99,
+        })
+    }
+
+    /// Adds up tallies, without their identities and latencies.
+    pub fn sum<'a>(tallies: impl IntoIterator<Item = &'a Tally>) -> Tally {
+        let mut sum = Tally::default();
+        for tally in tallies {
+            sum.sent += tally.sent;
+            sum.ok += tally.ok;
+            sum.failed += tally.failed;
+            sum.refused += tally.refused;
+            sum.connections += tally.connections;
+            for (server, count) in &tally.servers {
+                *sum.servers.entry(server.clone()).or_default() += count;
+            }
+            sum.errors.extend(tally.errors.iter().cloned());
+        }
+        sum
+    }
 }
 
 /// Latency quantiles in microseconds.
@@ -106,6 +142,13 @@ impl CallCounter {
             },
             recent,
         }
+    }
+
+    /// Prints [`CallCounter::report`] as one line of JSON.
+    pub fn print(&mut self, to: &str) -> Outcome {
+        let line =
+            serde_json::to_string(&self.report(to)).context("cannot print the request counts")?;
+        print_data(&(line + "\n"))
     }
 
     fn record_error(&mut self, text: String, since_start: Duration) {

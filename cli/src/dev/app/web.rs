@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
@@ -15,18 +15,15 @@ use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 use crate::args::dev::{Protocol, Web};
-use crate::failure::{Failure, Outcome};
-use crate::printer::print_data;
+use crate::failure::Outcome;
 
 use super::connection::{CallError, CallSpec, DemoConnection};
 use super::reply::EchoReply;
 use super::serve;
-use super::server::{json, text, xfcc_header};
+use super::server::{json, read_request, text};
 use super::tally::{CallCounter, CallResult};
 
 const BACKEND_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum request body size.
-const BODY_LIMIT: usize = 1 << 20;
 /// How often the counts of backend calls are printed.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of idle connections per backend.
@@ -42,12 +39,10 @@ pub(super) async fn run(args: &Web) -> Outcome {
     let name = args.server.name.clone();
     let serving = serve(&args.server, async |stream: TcpStream| {
         let service = service_fn(|request| page(&name, &backends, request));
-        if stream.set_nodelay(true).is_ok() {
-            // Client disconnects are not errors of the server.
-            let _ignored = hyper::server::conn::http1::Builder::new()
-                .serve_connection(TokioIo::new(stream), service)
-                .await;
-        }
+        // Client disconnects are not errors of the server.
+        let _ignored = hyper::server::conn::http1::Builder::new()
+            .serve_connection(TokioIo::new(stream), service)
+            .await;
     });
     tokio::select! {
         result = serving => result,
@@ -56,16 +51,11 @@ pub(super) async fn run(args: &Web) -> Outcome {
 }
 
 async fn print(backends: &[PageBackend]) -> Outcome {
-    let mut line = tokio::time::interval(REPORT_INTERVAL);
+    let mut ticker = tokio::time::interval(REPORT_INTERVAL);
     loop {
-        line.tick().await;
+        ticker.tick().await;
         for backend in backends {
-            let line = backend.counter.borrow_mut().report(&backend.call.target);
-            print_data(
-                &(serde_json::to_string(&line).map_err(|error| {
-                    Failure::failed("cannot print the request counts").caused_by(error)
-                })? + "\n"),
-            )?;
+            backend.counter.borrow_mut().print(&backend.call.target)?;
         }
     }
 }
@@ -82,40 +72,22 @@ async fn page(
     parts: &[PageBackend],
     request: Request<Incoming>,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
-    let xfcc = xfcc_header(request.headers());
-    let body = match Limited::new(request.into_body(), BODY_LIMIT)
-        .collect()
-        .await
-    {
-        Ok(body) => String::from_utf8_lossy(&body.to_bytes()).into_owned(),
-        Err(error) => return Ok(text(StatusCode::BAD_REQUEST, error.to_string())),
+    let reply = match read_request(name, request).await {
+        Ok(reply) => reply,
+        Err(error) => return Ok(text(StatusCode::BAD_REQUEST, error)),
     };
     let results = futures_util::future::join_all(parts.iter().map(PageBackend::call)).await;
-    let failed = results
-        .iter()
-        .filter(|result| !matches!(result, CallResult::Ok { .. }))
-        .collect::<Vec<_>>();
+    let (mut parts, mut failed) = (Vec::new(), Vec::new());
+    for result in results {
+        match result {
+            CallResult::Ok { server, .. } => parts.push(server),
+            other => failed.push(other),
+        }
+    }
     if !failed.is_empty() {
         return Ok(text(StatusCode::BAD_GATEWAY, format!("{failed:?}")));
     }
-    let parts = results
-        .into_iter()
-        .filter_map(|result| {
-            if let CallResult::Ok { server, .. } = result {
-                Some(server)
-            } else {
-                None
-            }
-        })
-        .collect();
-    Ok(json(&Page {
-        reply: EchoReply {
-            server: name.to_string(),
-            xfcc,
-            echo: body,
-        },
-        parts,
-    }))
+    Ok(json(&Page { reply, parts }))
 }
 
 /// One service that a page calls.

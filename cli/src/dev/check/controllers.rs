@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::json;
 
 use crate::dev::mesh::DemoMesh;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{FailureContext, Outcome};
 
 use super::DemoCheck;
 
@@ -15,8 +15,7 @@ pub(super) async fn run(mesh: &mut DemoMesh) -> Outcome<Vec<DemoCheck>> {
     let name = mesh.controllers.members[leader].name;
     let cluster = mesh.controllers.cluster();
     let members = cluster.members().await;
-    let members = members
-        .map_err(|status| Failure::from_status("cannot list the cluster members", &status, &[]))?;
+    let members = members.rpc_context("cannot list the cluster members")?;
     let members = members.members;
     let views = mesh
         .controllers

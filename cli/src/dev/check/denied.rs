@@ -3,9 +3,9 @@
 
 use serde_json::json;
 
-use crate::args::dev::{Family, Protocol};
 use crate::dev::demo::{self, GUEST, NO_GUESTS, PRIVATE_PATH, WEB, Workload};
-use crate::dev::mesh::{Caller, DemoMesh, LoadSpec};
+use crate::dev::load::LoadSpec;
+use crate::dev::mesh::DemoMesh;
 use crate::failure::Outcome;
 
 use super::DemoCheck;
@@ -25,34 +25,19 @@ const ENVOY_DENIED: [&str; 3] = [
 ];
 
 pub(super) async fn run(mesh: &mut DemoMesh) -> Outcome<Vec<DemoCheck>> {
-    let load = |target: String, path: &str| LoadSpec {
+    let load = |path: &str| LoadSpec {
         path: format!("{path}/page"),
-        ..LoadSpec::batch(Protocol::Http1, target, REQUESTS)
+        ..LoadSpec::http(REQUESTS)
     };
-    let (guest, web) = (
-        mesh.target(&GUEST, demo::API, Family::V4),
-        mesh.target(&WEB, demo::API, Family::V4),
-    );
+    let (private, public) = (load(PRIVATE_PATH), load("/public"));
     let servers = WEB.set().api;
     let before = count_denials(mesh, &servers, NO_GUESTS, &GUEST).await?;
-    let denied = mesh
-        .run_load(Caller::Workload(GUEST), load(guest.clone(), PRIVATE_PATH))
-        .await?;
+    let denied = mesh.run_load(&GUEST, demo::API, &private).await?;
     let after = count_denials(mesh, &servers, NO_GUESTS, &GUEST).await?;
     let counted = after.saturating_sub(before);
-    let public = mesh
-        .run_load(Caller::Workload(GUEST), load(guest, "/public"))
-        .await?;
-    let other_client = mesh
-        .run_load(Caller::Workload(WEB), load(web, PRIVATE_PATH))
-        .await?;
-    let allowed = [&public, &other_client];
-    let failed = denied.failed
-        + denied.ok
-        + allowed
-            .iter()
-            .map(|tally| tally.failed + tally.refused)
-            .sum::<u64>();
+    let public = mesh.run_load(&GUEST, demo::API, &public).await?;
+    let other_client = mesh.run_load(&WEB, demo::API, &private).await?;
+    let failed = denied.failed + denied.ok + public.unsuccessful() + other_client.unsuccessful();
     let passed = denied.refused == REQUESTS && failed == 0 && counted >= REQUESTS;
     let detail = json!({
         "identity": GUEST.identity(),
@@ -63,14 +48,8 @@ pub(super) async fn run(mesh: &mut DemoMesh) -> Outcome<Vec<DemoCheck>> {
         "errors": ([denied.errors, public.errors, other_client.errors].concat()),
     });
     let sent = denied.sent + public.sent + other_client.sent;
-    Ok(vec![DemoCheck {
-        name: "denied-identity".into(),
-        passed,
-        sent,
-        failed,
-        refused: denied.refused,
-        detail,
-    }])
+    let check = DemoCheck::new("denied-identity", passed, detail);
+    Ok(vec![check.counts(sent, failed, denied.refused)])
 }
 
 /// Counts a client's requests and connections that the servers' sidecars denied by `policy`.

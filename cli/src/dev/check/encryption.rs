@@ -6,17 +6,18 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use rand::Rng;
 use rustix::process::geteuid;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use crate::args::dev::{Family, Protocol};
+use crate::args::dev::Protocol;
+use crate::dev::app::tally::Tally;
 use crate::dev::demo::{self, DataPlane, GUEST, ServicePort, Workload};
 use crate::dev::layout::PortRole;
-use crate::dev::mesh::{Caller, DemoMesh, LoadSpec};
+use crate::dev::load::LoadSpec;
+use crate::dev::mesh::DemoMesh;
 use crate::dev::namespaces::HUB;
 use crate::dev::process::AppProcess;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{FailureContext, Outcome};
 
 use super::packets::{self, Flow, FlowKey};
 use super::server_hello::{TLS13, selected_version};
@@ -29,21 +30,19 @@ const REQUESTS: u64 = 40;
 const RESTART_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) async fn run(mesh: &mut DemoMesh) -> Outcome<Vec<DemoCheck>> {
-    if !geteuid().is_root() {
-        return Ok(vec![DemoCheck::skipped(
-            NAME,
-            "packet capture requires root",
-        )]);
-    }
+    let Some(recording) = PacketCapture::start(mesh, "wire").await? else {
+        let reason = "packet capture requires root";
+        return Ok(vec![DemoCheck::skipped(NAME, reason)]);
+    };
     let marker = random_marker();
-    let recording = PacketCapture::start(mesh, "wire").await?;
-    let (sent, failed, errors) = send_marker(mesh, &marker).await?;
+    let tally = send_marker(mesh, &marker).await?;
+    let failed = tally.unsuccessful();
     let control = mesh.context.layout.direct_address();
     let plain = LoadSpec {
         body: marker.clone(),
-        ..LoadSpec::batch(Protocol::Banner, control.clone(), REQUESTS)
+        ..LoadSpec::batch(Protocol::Banner, REQUESTS)
     };
-    mesh.run_load(Caller::Workload(GUEST), plain).await?;
+    mesh.run_client(GUEST.name, &control, &plain).await?;
     let flows = recording.stop().await?;
     let workloads = mesh.sidecars.values().map(|sidecar| sidecar.workload);
     let stats = WireStats::from_flows(
@@ -66,16 +65,10 @@ pub(super) async fn run(mesh: &mut DemoMesh) -> Outcome<Vec<DemoCheck>> {
         "marker": "in every request and response body",
         "controlFlowsWithMarker": control,
         "control": "the same bytes sent to a port outside the mesh",
-        "errors": errors,
+        "errors": tally.errors,
     });
-    Ok(vec![DemoCheck {
-        name: NAME.into(),
-        passed,
-        sent,
-        failed,
-        refused: 0,
-        detail,
-    }])
+    let check = DemoCheck::new(NAME, passed, detail);
+    Ok(vec![check.counts(tally.sent, failed, 0)])
 }
 
 /// A running capture of all packets between the hosts.
@@ -85,26 +78,24 @@ pub(super) struct PacketCapture {
 }
 
 impl PacketCapture {
-    pub(super) async fn start(mesh: &DemoMesh, name: &str) -> Outcome<PacketCapture> {
+    /// Starts capturing. Returns `None` unless this process runs as root.
+    pub(super) async fn start(mesh: &DemoMesh, name: &str) -> Outcome<Option<PacketCapture>> {
+        if !geteuid().is_root() {
+            return Ok(None);
+        }
         let file = mesh.context.run.path().join(format!("{name}.pcap"));
-        let arguments = [
-            "capture".into(),
-            "--file".into(),
-            file.display().to_string(),
-        ];
         let launcher = &mesh.context.launcher;
-        let mut capture = launcher.app(HUB, &format!("capture-{name}"), &arguments)?;
+        let launch = launcher.dev_app(&format!("capture-{name}"), HUB);
+        let mut capture = launcher.spawn_app(&launch.args(["capture"]).flag("--file", &file))?;
         capture.ready().await?;
-        Ok(PacketCapture { capture, file })
+        Ok(Some(PacketCapture { capture, file }))
     }
 
     /// Stops the capture and returns its flows.
     pub(super) async fn stop(self) -> Outcome<Flows> {
         self.capture.stop().await?;
         let pcap = std::fs::read(&self.file);
-        let pcap = pcap.map_err(|error| {
-            Failure::failed(format!("cannot read {}", self.file.display())).caused_by(error)
-        })?;
+        let pcap = pcap.context(format!("cannot read {}", self.file.display()))?;
         Ok(packets::parse_flows(&pcap))
     }
 }
@@ -115,14 +106,12 @@ pub(super) type Flows = BTreeMap<FlowKey, Flow>;
 /// Returns a marker that is random, so that it differs between runs, and plain text, so that no
 /// protocol escapes it.
 pub(super) fn random_marker() -> String {
-    let mut bytes = [0u8; 16];
-    rand::rng().fill_bytes(&mut bytes);
-    format!("marker-{}", hex::encode(bytes))
+    format!("marker-{}", hex::encode(rand::random::<[u8; 16]>()))
 }
 
 /// Sends the marker in every protocol. Restarts the sidecar first, so that every connection opens
 /// within the capture.
-async fn send_marker(mesh: &mut DemoMesh, marker: &str) -> Outcome<(u64, u64, Vec<String>)> {
+async fn send_marker(mesh: &mut DemoMesh, marker: &str) -> Outcome<Tally> {
     restart_sidecar(mesh, &GUEST, demo::API).await?;
     let calls = [
         (Protocol::Http1, demo::API),
@@ -131,23 +120,15 @@ async fn send_marker(mesh: &mut DemoMesh, marker: &str) -> Outcome<(u64, u64, Ve
         (Protocol::Websocket, demo::API),
         (Protocol::Banner, demo::BANNER_TCP),
     ];
-    let (mut sent, mut failed, mut errors) = (0, 0, Vec::new());
+    let mut tallies = Vec::new();
     for (protocol, target) in calls {
-        let target = mesh.target(&GUEST, target, Family::V4);
-        let tally = mesh
-            .run_load(
-                Caller::Workload(GUEST),
-                LoadSpec {
-                    body: marker.to_string(),
-                    ..LoadSpec::batch(protocol, target, REQUESTS)
-                },
-            )
-            .await?;
-        sent += tally.sent;
-        failed += tally.failed + tally.refused;
-        errors.extend(tally.errors);
+        let load = LoadSpec {
+            body: marker.to_string(),
+            ..LoadSpec::batch(protocol, REQUESTS)
+        };
+        tallies.push(mesh.run_load(&GUEST, target, &load).await?);
     }
-    Ok((sent, failed, errors))
+    Ok(Tally::sum(&tallies))
 }
 
 /// Kills a client's sidecar, starts it again, and waits until it serves.
@@ -156,32 +137,22 @@ pub(super) async fn restart_sidecar(
     client: &Workload,
     target: ServicePort,
 ) -> Outcome {
-    let launcher = mesh.context.launcher.clone();
-    if let Some(sidecar) = mesh.sidecars.get_mut(client.name) {
-        sidecar.kill().await?;
-        sidecar.start(&launcher)?;
-    }
-    mesh.await_ready(client).await?;
-    let target = mesh.target(client, target, Family::V4);
-    poll_until(RESTART_TIMEOUT, async || {
-        let load = LoadSpec::batch(Protocol::Http1, target.clone(), 1);
-        let tally = mesh.run_load(Caller::Workload(*client), load).await?;
-        Ok((tally.failed == 0, ()))
-    })
-    .await
-    .map(drop)
+    mesh.restart_sidecar(client).await?;
+    let probe = async || mesh.run_load(client, target, &LoadSpec::http(1)).await;
+    poll_until(RESTART_TIMEOUT, probe, |tally| tally.failed == 0).await?;
+    Ok(())
 }
 
 /// Statistics of the flows to and from a group of servers.
 #[derive(Debug, Default)]
 pub(super) struct WireStats {
     /// Handshakes on their mTLS ports. `tls13` counts those that selected TLS 1.3.
-    pub(super) hellos: u64,
-    pub(super) tls13: u64,
+    hellos: u64,
+    tls13: u64,
     /// Flows between any hosts that contain the marker.
-    pub(super) markers: u64,
+    markers: u64,
     /// Flows on the servers' application ports, which bypassed the mesh.
-    pub(super) direct: u64,
+    direct: u64,
 }
 
 impl WireStats {
@@ -196,7 +167,7 @@ impl WireStats {
             servers.iter().any(|server| {
                 let mut ports = port(server).into_iter();
                 layout.addresses(server).contains(&address.ip())
-                    && ports.any(|usage| layout.sidecar(server, usage).port() == address.port())
+                    && ports.any(|role| layout.sidecar(server, role).port() == address.port())
             })
         };
         let mesh_port = |address: &SocketAddr| has_port(address, mtls_ports);
@@ -210,7 +181,7 @@ impl WireStats {
         let mesh_ports = workloads
             .flat_map(|workload| {
                 let ports = mtls_ports(&workload).into_iter();
-                ports.map(move |usage| layout.sidecar(&workload, usage).port())
+                ports.map(move |role| layout.sidecar(&workload, role).port())
             })
             .collect::<BTreeSet<_>>();
         let direct = layout.direct_address();
@@ -234,6 +205,15 @@ impl WireStats {
             stats.direct += u64::from(layout.has_namespaces() && app_port(&direction.from));
         }
         stats
+    }
+
+    /// Adds the counts to a check's `detail`. Returns whether all traffic used TLS 1.3 in the mesh.
+    pub(super) fn report(&self, detail: &mut Value) -> bool {
+        detail["serverHellos"] = json!(self.hellos);
+        detail["selectingTls13"] = json!(self.tls13);
+        detail["flowsWithMarker"] = json!(self.markers);
+        detail["flowsPastTheMesh"] = json!(self.direct);
+        self.hellos > 0 && self.hellos == self.tls13 && self.markers == 0 && self.direct == 0
     }
 }
 

@@ -9,11 +9,13 @@ use tokio::task::LocalSet;
 use tokio::time::Instant;
 use xds_api::generated::maille::v1 as api;
 
-use crate::args::dev::{Dev, Family, Protocol};
+use crate::args::dev::{Dev, Protocol};
+use crate::cluster::Client;
 use crate::dev::app::tally::Tally;
 use crate::dev::demo::{self, DataPlane, FRESH, FRESH_PROXYLESS, WEB, Workload};
-use crate::dev::mesh::{BATCH_TIMEOUT, Caller, DemoMesh, LoadSpec};
-use crate::failure::{Failure, Outcome};
+use crate::dev::load::LoadSpec;
+use crate::dev::mesh::{BATCH_TIMEOUT, DemoMesh};
+use crate::failure::{Failure, FailureContext, Outcome};
 
 use super::steady::SteadyLoad;
 use super::streams;
@@ -113,16 +115,8 @@ async fn check_disruption(
     let done = Instant::now();
     let (replaced, probes) = replace_endpoints(mesh, &mut before).await?;
     let (fresh_calls, fresh_by_kind) = call_fresh(mesh, number).await?;
-    let target = mesh.target(&WEB, demo::API, Family::V4);
-    let connections = mesh
-        .run_load(
-            Caller::Workload(WEB),
-            LoadSpec {
-                reconnect: true,
-                ..LoadSpec::batch(Protocol::Http1, target, CALLS)
-            },
-        )
-        .await?;
+    let load = LoadSpec::http(CALLS).reconnecting();
+    let connections = mesh.run_load(&WEB, demo::API, &load).await?;
     let (old, by_kind) = before.stop().await?;
     let mut restarted = SteadyLoad::start(args, mesh)?;
     restarted.await_first_call().await?;
@@ -136,37 +130,29 @@ async fn check_disruption(
         "disturbed": victim.map(|victim| mesh.controllers.members[victim].name),
         "writesAcceptedAfterMillis": time.map(|time| time.as_millis() as u64),
         "endpointsReplaced": replaced,
-        "callsMeanwhile": summarize(&probes),
+        "callsMeanwhile": probes.summary(),
         "newDestination": fresh_by_kind,
-        "newConnections": summarize(&connections),
+        "newConnections": connections.summary(),
         "steadyLoad": by_kind,
         "clientRestarted": true,
     });
-    Ok((
-        DemoCheck::from_tally(
-            NAMES[number],
-            &sum_tallies(&[&fresh_calls, &connections, &old, &probes]),
-            accepted,
-            detail,
-        ),
-        restarted,
-        time,
-    ))
+    let total = Tally::sum([&fresh_calls, &connections, &old, &probes]);
+    let check = DemoCheck::from_tally(NAMES[number], &total, accepted, detail);
+    Ok((check, restarted, time))
 }
 
 /// Calls a new destination from every kind of client. Returns the total and a summary per kind.
 async fn call_fresh(mesh: &mut DemoMesh, number: usize) -> Outcome<(Tally, Value)> {
     // A proxyless gRPC app takes a second to start, so the other clients run meanwhile.
-    let proxyless = demo::proxyless_apps(mesh.sets).map(|programs| {
-        let load = LoadSpec::batch(Protocol::Grpc, "", CALLS);
-        mesh.start_grpc_client(&programs.caller, FRESH_PROXYLESS[number], &load)
+    let proxyless = demo::proxyless_apps(mesh.sets).map(|apps| {
+        let load = LoadSpec::batch(Protocol::Grpc, CALLS);
+        mesh.start_load(&apps.caller, FRESH_PROXYLESS[number], &load)
     });
     let proxyless = proxyless.transpose()?;
     let mut tallies = Vec::new();
     for set in mesh.sets {
-        let target = mesh.target(&set.web, FRESH[number], Family::V4);
-        let load = LoadSpec::batch(Protocol::Http1, target, CALLS);
-        let tally = mesh.run_load(Caller::Workload(set.web), load).await?;
+        let load = LoadSpec::http(CALLS);
+        let tally = mesh.run_load(&set.web, FRESH[number], &load).await?;
         tallies.push((set.kind, tally));
     }
     if let Some(proxyless) = proxyless {
@@ -174,10 +160,9 @@ async fn call_fresh(mesh: &mut DemoMesh, number: usize) -> Outcome<(Tally, Value
     }
     let by_kind = tallies
         .iter()
-        .map(|(kind, tally)| (kind.name().to_owned(), summarize(tally)));
+        .map(|(kind, tally)| (kind.name().to_owned(), tally.summary()));
     let by_kind = Value::Object(by_kind.collect());
-    let all_tallies = tallies.iter().map(|(_, tally)| tally).collect::<Vec<_>>();
-    Ok((sum_tallies(&all_tallies), by_kind))
+    Ok((Tally::sum(tallies.iter().map(|(_, tally)| tally)), by_kind))
 }
 
 /// Returns the time from `since` to the first acknowledgement of a write sent after `done`, when
@@ -187,13 +172,8 @@ async fn time_to_accept(
     since: Instant,
     done: Instant,
 ) -> Outcome<Option<Duration>> {
-    let probe = async || {
-        Ok((
-            writers.first_ack_after(done).is_some(),
-            writers.first_ack_after(done),
-        ))
-    };
-    let (_, at) = poll_until(RECOVERY_TIMEOUT, probe).await?;
+    let probe = async || Ok(writers.first_ack_after(done));
+    let at = poll_until(RECOVERY_TIMEOUT, probe, Option::is_some).await?;
     Ok(at.map(|at| at - since))
 }
 
@@ -217,20 +197,13 @@ async fn disrupt(mesh: &mut DemoMesh, disruption: Disruption) -> Outcome<Option<
         }
         Disruption::LeaderTransfer => {
             let cluster = mesh.controllers.cluster();
-            let request = api::TransferLeadershipRequest {
-                member: String::new(),
-            };
+            let request = api::TransferLeadershipRequest::default;
+            let call = async |mut client: Client| client.transfer_leadership(request()).await;
             let response = cluster
-                .call_once(async |mut client| {
-                    Ok(client
-                        .transfer_leadership(request.clone())
-                        .await?
-                        .into_inner())
-                })
-                .await;
-            let new_leader = response
-                .map_err(|status| Failure::from_status("cannot transfer leadership", &status, &[]))?
-                .leader;
+                .call_once(call)
+                .await
+                .rpc_context("cannot transfer leadership")?;
+            let new_leader = response.into_inner().leader;
             if new_leader == mesh.controllers.members[leader].name {
                 return Err(Failure::failed(format!(
                     "{new_leader} is still the leader after transferring leadership"
@@ -260,11 +233,8 @@ async fn replace_endpoints(
     for [_, new] in &pairs {
         mesh.await_ready(new).await?;
         // An endpoint gets traffic only once its clients have received the update.
-        let (has_traffic, ()) = poll_until(RECOVERY_TIMEOUT, async || {
-            Ok((has_served(mesh, steady, new, &mut probes).await?, ()))
-        })
-        .await?;
-        if !has_traffic {
+        let probe = async || has_served(mesh, steady, new, &mut probes).await;
+        if !poll_until(RECOVERY_TIMEOUT, probe, |served| *served).await? {
             let waited = RECOVERY_TIMEOUT.as_secs();
             return Err(Failure::failed(format!(
                 "{} is ready but has received no traffic after {waited} s",
@@ -292,10 +262,8 @@ async fn has_served(
         let tally = steady.next_tally(DataPlane::Grpc).await?;
         return Ok(tally.servers.contains_key(new.name));
     }
-    let target = mesh.target(&WEB, demo::API, Family::V4);
-    let load = LoadSpec::batch(Protocol::Http1, target, 20);
-    let tally = mesh.run_load(Caller::Workload(WEB), load).await?;
-    *probes = sum_tallies(&[&*probes, &tally]);
+    let tally = mesh.run_load(&WEB, demo::API, &LoadSpec::http(20)).await?;
+    *probes = Tally::sum([&*probes, &tally]);
     Ok(tally.servers.contains_key(new.name))
 }
 
@@ -336,33 +304,5 @@ fn no_write_lost(summary: &WriteStats) -> DemoCheck {
     let lost = summary.lost.len() as u64;
     let detail = json!({"acknowledged": summary.acknowledged, "attempts": summary.attempts, "lost": summary.lost.iter().take(10).collect::<Vec<_>>()});
     let passed = lost == 0 && summary.acknowledged > 0;
-    DemoCheck {
-        name: "no-write-lost".into(),
-        passed,
-        sent: summary.acknowledged,
-        failed: lost,
-        refused: 0,
-        detail,
-    }
-}
-
-/// Summarizes a tally for the report.
-pub(super) fn summarize(tally: &Tally) -> Value {
-    json!({"sent": tally.sent, "failed": tally.failed + tally.refused, "p50Micros": tally.latency.p50, "p99Micros": tally.latency.p99})
-}
-
-pub(super) fn sum_tallies(tallies: &[&Tally]) -> Tally {
-    let mut sum = Tally::default();
-    for tally in tallies {
-        sum.sent += tally.sent;
-        sum.ok += tally.ok;
-        sum.failed += tally.failed;
-        sum.refused += tally.refused;
-        sum.connections += tally.connections;
-        for (server, count) in &tally.servers {
-            *sum.servers.entry(server.clone()).or_default() += count;
-        }
-        sum.errors.extend(tally.errors.iter().cloned());
-    }
-    sum
+    DemoCheck::new("no-write-lost", passed, detail).counts(summary.acknowledged, lost, 0)
 }

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::args::dev::{Family, Protocol};
+use crate::args::dev::Protocol;
 use crate::dev::demo::{self, WEB};
-use crate::dev::mesh::{Caller, DemoMesh, LoadSpec};
+use crate::dev::load::LoadSpec;
+use crate::dev::mesh::DemoMesh;
 use crate::failure::Outcome;
 
 use super::DemoCheck;
@@ -20,20 +21,10 @@ const MAX_ADDED_MEDIAN: Duration = Duration::from_millis(20);
 const MAX_LATENCY: Duration = Duration::from_millis(900);
 
 pub(super) async fn run(mesh: &mut DemoMesh) -> Outcome<Vec<DemoCheck>> {
-    let mesh_target = mesh.target(&WEB, demo::BANNER_TCP, Family::V4);
-    let load = |target: String| LoadSpec {
-        connections: 1,
-        ..LoadSpec::batch(Protocol::Banner, target, CONNECTIONS)
-    };
-    let direct = mesh
-        .run_load(
-            Caller::Workload(WEB),
-            load(mesh.context.layout.direct_address()),
-        )
-        .await?;
-    let meshed = mesh
-        .run_load(Caller::Workload(WEB), load(mesh_target))
-        .await?;
+    let load = LoadSpec::batch(Protocol::Banner, CONNECTIONS).connections(1);
+    let address = mesh.context.layout.direct_address();
+    let direct = mesh.run_client(WEB.name, &address, &load).await?;
+    let meshed = mesh.run_load(&WEB, demo::BANNER_TCP, &load).await?;
     let added = meshed.latency.p50.saturating_sub(direct.latency.p50);
     let is_fast = u128::from(added) <= MAX_ADDED_MEDIAN.as_micros()
         && u128::from(meshed.latency.max) <= MAX_LATENCY.as_micros();

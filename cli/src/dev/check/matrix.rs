@@ -2,19 +2,18 @@
 //! succeed, the server sees the client's identity, the wire carries TLS 1.3, and another identity
 //! is denied. With Envoy on either side, it also checks the route's weights.
 
-use rustix::process::geteuid;
 use serde_json::{Value, json};
 
 use crate::args::dev::Dev;
 use crate::dev::app::CLOSED_AFTER_GREETING;
 use crate::dev::app::tally::Tally;
 use crate::dev::demo::{DataPlane, NO_STRANGERS, WorkloadSet};
-use crate::dev::mesh::{DemoMesh, LoadSpec};
+use crate::dev::load::LoadSpec;
+use crate::dev::mesh::DemoMesh;
 use crate::failure::Outcome;
 
 use super::denied::count_denials;
 use super::encryption::{Flows, PacketCapture, WireStats, random_marker, restart_sidecar};
-use super::failover::{sum_tallies, summarize};
 use super::traffic::{self, CallSummary, FAMILIES, PROTOCOLS, ProtocolCase};
 use super::xfcc::forged_header;
 use super::{DemoCheck, is_selected, proxyless, split};
@@ -67,10 +66,7 @@ async fn check_pair(
     if protocols.is_empty() {
         return Ok(Vec::new());
     }
-    let recording = match geteuid().is_root() {
-        true => Some(PacketCapture::start(mesh, &check_name(pair, "wire")).await?),
-        false => None,
-    };
+    let recording = PacketCapture::start(mesh, &check_name(pair, "wire")).await?;
     let (client, server) = pair;
     restart_sidecar(mesh, &client.web, server.api_http()).await?;
     let mut cells = Vec::new();
@@ -111,7 +107,7 @@ impl<'a> MatrixCell<'a> {
             body: marker.clone(),
             headers: vec![forged_header()],
             connections: CONNECTIONS,
-            ..LoadSpec::batch(case.protocol, "", count)
+            ..LoadSpec::batch(case.protocol, count)
         };
         let mut calls = Vec::new();
         for (_, family) in FAMILIES {
@@ -141,14 +137,13 @@ impl<'a> MatrixCell<'a> {
         server: &WorkloadSet,
         flows: Option<&Flows>,
     ) -> DemoCheck {
-        let tallies = self.calls.iter().map(|result| &result.tally);
-        let tally = sum_tallies(&tallies.collect::<Vec<_>>());
+        let tally = Tally::sum(self.calls.iter().map(|result| &result.tally));
         let identity_ok = self.calls.iter().all(|result| result.identity_ok);
         let families = FAMILIES.iter().map(|(family, _)| family.to_string());
         let by_family = families.zip(self.calls.iter().map(|result| result.detail.clone()));
         let mut detail = json!({
             "calls": by_family.collect::<serde_json::Map<_, Value>>(),
-            "denied": summarize(&self.denied),
+            "denied": self.denied.summary(),
             "deniedByServer": self.denials,
             "asTheDeniedSawIt": self.denied.errors.first(),
         });
@@ -163,22 +158,9 @@ impl<'a> MatrixCell<'a> {
         let wire_ok = flows.is_none_or(|flows| {
             let servers = (self.case.servers)(server);
             let stats = WireStats::from_flows(flows, mesh, &servers, self.marker.as_bytes());
-            detail["serverHellos"] = json!(stats.hellos);
-            detail["selectingTls13"] = json!(stats.tls13);
-            detail["flowsWithMarker"] = json!(stats.markers);
-            detail["flowsPastTheMesh"] = json!(stats.direct);
-            stats.hellos > 0
-                && stats.hellos == stats.tls13
-                && stats.markers == 0
-                && stats.direct == 0
+            stats.report(&mut detail)
         });
-        let refused = self.denied.failed + self.denied.refused;
         let check = DemoCheck::from_tally(&name, &tally, identity_ok && denied && wire_ok, detail);
-        DemoCheck {
-            sent: check.sent + self.denied.sent,
-            failed: check.failed + self.denied.ok,
-            refused,
-            ..check
-        }
+        check.counts(self.denied.sent, self.denied.ok, self.denied.unsuccessful())
     }
 }

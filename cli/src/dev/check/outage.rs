@@ -9,13 +9,14 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep_until};
 use xds_api::generated::maille::v1 as api;
 
-use crate::args::dev::{Dev, Family, Protocol};
+use crate::args::dev::{Dev, Protocol};
+use crate::dev::app::tally::Tally;
 use crate::dev::demo::{self, DataPlane, GUEST, IDLE, WEB};
-use crate::dev::mesh::{Caller, DemoMesh, LoadSpec};
-use crate::failure::{Failure, Outcome};
+use crate::dev::load::LoadSpec;
+use crate::dev::mesh::DemoMesh;
+use crate::failure::{FailureContext, Outcome};
 
 use super::DemoCheck;
-use super::failover::{sum_tallies, summarize};
 use super::steady::SteadyLoad;
 use super::streams::{await_converged, await_reconnected, connected_nodes, resent_bytes};
 
@@ -36,18 +37,8 @@ struct Baseline {
 pub(super) async fn run(args: &Dev, mesh: &mut DemoMesh) -> Outcome<Vec<DemoCheck>> {
     mesh.controllers.ready().await?;
     // With `--only`, no earlier check has called this destination.
-    let idle = mesh.target(&WEB, IDLE, Family::V4);
-    mesh.run_load(
-        Caller::Workload(WEB),
-        LoadSpec::batch(Protocol::Http1, idle, 4),
-    )
-    .await?;
-    let guest = mesh.target(&GUEST, demo::API, Family::V4);
-    mesh.run_load(
-        Caller::Workload(GUEST),
-        LoadSpec::batch(Protocol::Http1, guest, 4),
-    )
-    .await?;
+    mesh.run_load(&WEB, IDLE, &LoadSpec::http(4)).await?;
+    mesh.run_load(&GUEST, demo::API, &LoadSpec::http(4)).await?;
     await_converged(mesh).await?;
     let baseline = Baseline {
         issued: count_issued(mesh).await?,
@@ -59,53 +50,38 @@ pub(super) async fn run(args: &Dev, mesh: &mut DemoMesh) -> Outcome<Vec<DemoChec
 }
 
 async fn outage(args: &Dev, mesh: &mut DemoMesh) -> Outcome<DemoCheck> {
-    let api = mesh.target(&WEB, demo::API, Family::V4);
     let mut steady = SteadyLoad::start(args, mesh)?;
     steady.await_first_call().await?;
-    let guest_target = mesh.target(&GUEST, demo::API, Family::V4);
-    let guest_load = LoadSpec::steady(Protocol::Http1, guest_target, GUEST_RATE);
-    let guest = mesh.start_client(Caller::Workload(GUEST), &guest_load)?;
+    let guest_load = LoadSpec::steady(Protocol::Http1, GUEST_RATE);
+    let guest = mesh.start_load(&GUEST, demo::API, &guest_load)?;
     for index in 0..mesh.controllers.members.len() {
         mesh.controllers.kill(index).await?;
     }
     let deadline = Instant::now() + Duration::from_secs(args.outage.into());
-    let idle_target = mesh.target(&WEB, IDLE, Family::V4);
-    let idle = mesh
-        .run_load(
-            Caller::Workload(WEB),
-            LoadSpec::batch(Protocol::Http1, idle_target, CALLS),
-        )
-        .await?;
-    let connections = mesh
-        .run_load(
-            Caller::Workload(WEB),
-            LoadSpec {
-                reconnect: true,
-                ..LoadSpec::batch(Protocol::Http1, api, CALLS)
-            },
-        )
-        .await?;
+    let load = LoadSpec::http(CALLS);
+    let idle = mesh.run_load(&WEB, IDLE, &load).await?;
+    let connections = mesh.run_load(&WEB, demo::API, &load.reconnecting()).await?;
     let guest = guest.stop().await?;
     let agents = restart_agents(mesh).await?;
     let (during_restart, ready_after) = restart_sidecar(mesh, &guest_load).await?;
-    let restarted = mesh.start_client(Caller::Workload(GUEST), &guest_load)?;
+    let restarted = mesh.start_load(&GUEST, demo::API, &guest_load)?;
     sleep_until(deadline).await;
     let restarted = restarted.stop().await?;
     let (steady, by_kind) = steady.stop().await?;
     let detail = json!({
         "outageSeconds": args.outage,
         "steadyLoad": by_kind,
-        "idleDestination": summarize(&idle),
-        "newConnections": summarize(&connections),
-        "throughTheSidecarBefore": summarize(&guest),
-        "throughTheSidecarAfter": summarize(&restarted),
+        "idleDestination": idle.summary(),
+        "newConnections": connections.summary(),
+        "throughTheSidecarBefore": guest.summary(),
+        "throughTheSidecarAfter": restarted.summary(),
         "agentsReadyAfterMillis": agents,
         "sidecarReadyAfterMillis": ready_after.as_millis() as u64,
         "apart": {"sent": during_restart.sent, "failed": during_restart.failed, "why": "requests through the killed sidecar until it was ready again"},
     });
     Ok(DemoCheck::from_tally(
         "all-controllers-dead",
-        &sum_tallies(&[&steady, &idle, &connections, &guest, &restarted]),
+        &Tally::sum([&steady, &idle, &connections, &guest, &restarted]),
         true,
         detail,
     ))
@@ -116,11 +92,10 @@ async fn outage(args: &Dev, mesh: &mut DemoMesh) -> Outcome<DemoCheck> {
 async fn restart_agents(mesh: &mut DemoMesh) -> Outcome<Vec<u64>> {
     let mut times = Vec::new();
     for set in mesh.sets.iter().filter(|set| set.kind == DataPlane::Envoy) {
-        let launcher = mesh.context.launcher.clone();
         let started = Instant::now();
         if let Some(sidecar) = mesh.sidecars.get_mut(set.web.name) {
-            sidecar.kill_proxy().await?;
-            sidecar.start(&launcher)?;
+            sidecar.proxy.kill().await?;
+            sidecar.proxy.start()?;
         }
         mesh.await_ready(&set.web).await?;
         times.push(started.elapsed().as_millis() as u64);
@@ -129,18 +104,10 @@ async fn restart_agents(mesh: &mut DemoMesh) -> Outcome<Vec<u64>> {
 }
 
 /// Kills and restarts the guest's sidecar under load. Calls until it is ready are counted apart.
-async fn restart_sidecar(
-    mesh: &mut DemoMesh,
-    load: &LoadSpec,
-) -> Outcome<(crate::dev::app::tally::Tally, Duration)> {
-    let during = mesh.start_client(Caller::Workload(GUEST), load)?;
-    let launcher = mesh.context.launcher.clone();
+async fn restart_sidecar(mesh: &mut DemoMesh, load: &LoadSpec) -> Outcome<(Tally, Duration)> {
+    let during = mesh.start_load(&GUEST, demo::API, load)?;
     let started = Instant::now();
-    if let Some(sidecar) = mesh.sidecars.get_mut(GUEST.name) {
-        sidecar.kill().await?;
-        sidecar.start(&launcher)?;
-    }
-    mesh.await_ready(&GUEST).await?;
+    mesh.restart_sidecar(&GUEST).await?;
     let ready_after = started.elapsed();
     Ok((during.stop().await?, ready_after))
 }
@@ -177,14 +144,7 @@ async fn check_reconnect(mesh: &mut DemoMesh, baseline: &Baseline) -> Outcome<De
                 .any(|proxy| proxy.node == **node && proxy.connected_at >= restarted_at)
         })
         .count() as u64;
-    Ok(DemoCheck {
-        name: "reconnect-without-resending".into(),
-        passed,
-        sent,
-        failed,
-        refused: 0,
-        detail,
-    })
+    Ok(DemoCheck::new("reconnect-without-resending", passed, detail).counts(sent, failed, 0))
 }
 
 /// Number of certificates in the issuance log, by subject.
@@ -204,13 +164,13 @@ async fn count_issued(mesh: &DemoMesh) -> Outcome<IssuedCounts> {
             .into_inner();
         let mut issued = IssuedCounts::default();
         while let Some(record) = records.message().await? {
-            match record.spiffe_id.contains("/ns/maille-system/") {
-                true => issued.controllers += 1,
-                false => issued.workloads += 1,
+            if record.spiffe_id.contains("/ns/maille-system/") {
+                issued.controllers += 1;
+            } else {
+                issued.workloads += 1;
             }
         }
         Ok(issued)
     });
-    call.await
-        .map_err(|status| Failure::from_status("cannot read the issuance log", &status, &[]))
+    call.await.rpc_context("cannot read the issuance log")
 }

@@ -1,15 +1,9 @@
-//! A pcap parser for Ethernet, IPv4, IPv6 and TCP, with TCP stream reassembly.
+//! Reassembles the TCP streams of a packet capture.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 
-const PCAP_HEADER: usize = 24;
-const RECORD_HEADER: usize = 16;
-const ETHERNET_HEADER: usize = 14;
-const IPV4: u16 = 0x0800;
-const IPV6: u16 = 0x86dd;
-const TCP: u8 = 6;
-const SYN: u8 = 0x02;
+use etherparse::{LaxNetSlice, LaxSlicedPacket, TcpSlice, TransportSlice};
 
 /// One direction of one connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,95 +52,70 @@ impl Flow {
     }
 }
 
-/// Parses a capture file into flows.
+/// Parses a pcap file into flows. An invalid file has none, which fails every check of the wire.
 pub(super) fn parse_flows(pcap: &[u8]) -> BTreeMap<FlowKey, Flow> {
     let mut flows = BTreeMap::<FlowKey, Flow>::new();
-    let mut rest = pcap.get(PCAP_HEADER..).unwrap_or_default();
-    while let Some(record) = rest.get(..RECORD_HEADER) {
-        let length = u32::from_ne_bytes([record[8], record[9], record[10], record[11]]) as usize;
-        let Some(packet) = rest.get(RECORD_HEADER..RECORD_HEADER + length) else {
-            break;
-        };
-        rest = &rest[RECORD_HEADER + length..];
-        if let Some(segment) = parse_tcp(packet) {
-            let flow = flows.entry(segment.key).or_default();
-            if segment.flags & SYN != 0 {
-                flow.start = Some(segment.sequence.wrapping_add(1));
-            } else if !segment.payload.is_empty() {
-                let stored = flow.segments.entry(segment.sequence).or_default();
-                if stored.len() < segment.payload.len() {
-                    *stored = segment.payload.to_vec();
-                }
+    let Ok((_, capture)) = pcap_parser::parse_pcap(pcap) else {
+        return flows;
+    };
+    for (key, segment) in capture
+        .blocks
+        .iter()
+        .filter_map(|block| parse_tcp(block.data))
+    {
+        let flow = flows.entry(key).or_default();
+        let (sequence, payload) = (segment.sequence_number(), segment.payload());
+        if segment.syn() {
+            flow.start = Some(sequence.wrapping_add(1));
+        } else if !payload.is_empty() {
+            let stored = flow.segments.entry(sequence).or_default();
+            if stored.len() < payload.len() {
+                *stored = payload.to_vec();
             }
         }
     }
     flows
 }
 
-struct TcpSegment<'a> {
-    key: FlowKey,
-    sequence: u32,
-    flags: u8,
-    payload: &'a [u8],
-}
-
-fn parse_tcp(packet: &[u8]) -> Option<TcpSegment<'_>> {
-    let ether_type = u16::from_be_bytes([*packet.get(12)?, *packet.get(13)?]);
-    let packet = packet.get(ETHERNET_HEADER..)?;
-    let (from, to, segment) = match ether_type {
-        IPV4 => parse_ipv4(packet)?,
-        IPV6 => parse_ipv6(packet)?,
-        _ => return None,
+fn parse_tcp(frame: &[u8]) -> Option<(FlowKey, TcpSlice<'_>)> {
+    // Strict parsing would drop packets whose IP length is 0 because of segmentation offload.
+    let packet = LaxSlicedPacket::from_ethernet(frame).ok()?;
+    let (from, to): (IpAddr, IpAddr) = match packet.net? {
+        LaxNetSlice::Ipv4(ip) => {
+            let header = ip.header();
+            (
+                header.source_addr().into(),
+                header.destination_addr().into(),
+            )
+        }
+        LaxNetSlice::Ipv6(ip) => {
+            let header = ip.header();
+            (
+                header.source_addr().into(),
+                header.destination_addr().into(),
+            )
+        }
+        LaxNetSlice::Arp(_) => return None,
     };
-    let port = |offset: usize| {
-        Some(u16::from_be_bytes([
-            *segment.get(offset)?,
-            *segment.get(offset + 1)?,
-        ]))
+    let TransportSlice::Tcp(segment) = packet.transport? else {
+        return None;
     };
     let key = FlowKey {
-        from: SocketAddr::new(from, port(0)?),
-        to: SocketAddr::new(to, port(2)?),
+        from: SocketAddr::new(from, segment.source_port()),
+        to: SocketAddr::new(to, segment.destination_port()),
     };
-    let sequence = u32::from_be_bytes(segment.get(4..8)?.try_into().ok()?);
-    let header = usize::from(*segment.get(12)? >> 4) * 4;
-    Some(TcpSegment {
-        key,
-        sequence,
-        flags: *segment.get(13)?,
-        payload: segment.get(header..)?,
-    })
-}
-
-fn parse_ipv4(packet: &[u8]) -> Option<(IpAddr, IpAddr, &[u8])> {
-    let header = usize::from(packet.first()? & 0x0f) * 4;
-    // Use the IP total length, to exclude Ethernet padding.
-    let total = usize::from(u16::from_be_bytes([*packet.get(2)?, *packet.get(3)?]));
-    let total = if total == 0 { packet.len() } else { total };
-    let address = |offset: usize| {
-        Some(IpAddr::V4(Ipv4Addr::from(
-            <[u8; 4]>::try_from(packet.get(offset..offset + 4)?).ok()?,
-        )))
-    };
-    (packet.get(9) == Some(&TCP)).then_some(())?;
-    Some((address(12)?, address(16)?, packet.get(header..total)?))
-}
-
-fn parse_ipv6(packet: &[u8]) -> Option<(IpAddr, IpAddr, &[u8])> {
-    /// RFC 8200 §3. The demo's packets have no extension headers.
-    const HEADER: usize = 40;
-    let address = |offset: usize| {
-        Some(IpAddr::V6(Ipv6Addr::from(
-            <[u8; 16]>::try_from(packet.get(offset..offset + 16)?).ok()?,
-        )))
-    };
-    (packet.get(6) == Some(&TCP)).then_some(())?;
-    Some((address(8)?, address(24)?, packet.get(HEADER..)?))
+    Some((key, segment))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::dev::app::capture::PCAP_HEADER;
+
+    const IPV4: u16 = 0x0800;
+    const IPV6: u16 = 0x86dd;
+    const TCP: u8 = 6;
+    const SYN: u8 = 0x02;
 
     fn packet(sequence: u32, flags: u8, payload: &[u8]) -> Vec<u8> {
         let mut tcp = vec![0x12, 0x87, 0x20, 0x00];
@@ -163,9 +132,9 @@ mod tests {
     }
 
     fn capture(packets: &[Vec<u8>]) -> Vec<u8> {
-        let mut pcap = vec![0u8; PCAP_HEADER];
+        let mut pcap = PCAP_HEADER.map(u32::to_le_bytes).concat();
         for packet in packets {
-            let length = (packet.len() as u32).to_ne_bytes();
+            let length = (packet.len() as u32).to_le_bytes();
             pcap.extend([[0; 4], [0; 4], length, length].concat());
             pcap.extend(packet);
         }
@@ -202,6 +171,21 @@ mod tests {
         // Padding of short frames is not data.
         let padded = [parts[0].clone(), vec![0; 6]].concat();
         check(&[syn, padded], b"ab");
+    }
+
+    #[test]
+    fn a_marker_is_found_in_offloaded_and_ipv6_packets() {
+        let mut offloaded = packet(10, 0x10, b"marker");
+        offloaded[16..18].fill(0);
+        let tcp = &offloaded[34..];
+        let mut ipv6 = vec![0u8; 12];
+        ipv6.extend(IPV6.to_be_bytes());
+        ipv6.extend([0x60, 0, 0, 0, 0, tcp.len() as u8, TCP, 64]);
+        ipv6.extend([1; 32]);
+        ipv6.extend(tcp);
+        let flows = parse_flows(&capture(&[offloaded, ipv6]));
+        assert_eq!(flows.len(), 2);
+        assert!(flows.values().all(|flow| flow.contains(b"marker")));
     }
 
     #[test]

@@ -2,20 +2,18 @@
 
 use std::time::Duration;
 
-use rustix::process::geteuid;
 use serde_json::json;
 
-use crate::args::dev::{Dev, Family, Protocol};
-use crate::dev::app::tally::Tally;
+use crate::args::dev::{Dev, Protocol};
 use crate::dev::demo::{
     self, DataPlane, NO_STRANGERS, ProxylessApps, SPLIT, ServicePort, Workload, WorkloadSet,
 };
-use crate::dev::mesh::{Caller, DemoMesh, LoadSpec};
+use crate::dev::load::LoadSpec;
+use crate::dev::mesh::DemoMesh;
 use crate::failure::Outcome;
 
 use super::denied::count_denials;
 use super::encryption::{PacketCapture, WireStats, random_marker, restart_sidecar};
-use super::failover::summarize;
 use super::matrix::{CALLS, CONNECTIONS, DENIED_CALLS, PREFIX};
 use super::xfcc::forged_header;
 use super::{DemoCheck, is_selected, poll_until, split};
@@ -85,28 +83,11 @@ pub(super) async fn run(args: &Dev, mesh: &mut DemoMesh) -> Outcome<Vec<DemoChec
     Ok(checks)
 }
 
-/// Makes calls through a sidecar, or from a proxyless gRPC app.
-async fn call(
-    mesh: &mut DemoMesh,
-    client: &Workload,
-    target: ServicePort,
-    load: LoadSpec,
-) -> Outcome<Tally> {
-    if client.kind == DataPlane::Grpc {
-        return mesh.run_grpc_load(client, target, load).await;
-    }
-    let target = mesh.target(client, target, Family::V4);
-    mesh.run_load(Caller::Workload(*client), LoadSpec { target, ..load })
-        .await
-}
-
 async fn await_reachable(mesh: &mut DemoMesh, client: &Workload, target: ServicePort) -> Outcome {
-    poll_until(REACHABLE_TIMEOUT, async || {
-        let tally = call(mesh, client, target, LoadSpec::batch(Protocol::Grpc, "", 1)).await?;
-        Ok((tally.ok == 1, ()))
-    })
-    .await
-    .map(drop)
+    let load = LoadSpec::batch(Protocol::Grpc, 1);
+    let probe = async || mesh.run_load(client, target, &load).await;
+    poll_until(REACHABLE_TIMEOUT, probe, |tally| tally.ok == 1).await?;
+    Ok(())
 }
 
 /// Checks one client with one server. Every connection opens within the packet capture.
@@ -116,10 +97,7 @@ async fn check_pair(
     (client, server): (&MatrixSide, &MatrixSide),
 ) -> Outcome<DemoCheck> {
     await_reachable(mesh, &client.caller, server.target).await?;
-    let recording = match geteuid().is_root() {
-        true => Some(PacketCapture::start(mesh, name).await?),
-        false => None,
-    };
+    let recording = PacketCapture::start(mesh, name).await?;
     if client.kind != DataPlane::Grpc {
         restart_sidecar(mesh, &client.caller, demo::API).await?;
     }
@@ -128,12 +106,15 @@ async fn check_pair(
         body: marker.clone(),
         headers: vec![forged_header()],
         connections: CONNECTIONS,
-        ..LoadSpec::batch(Protocol::Grpc, "", count)
+        ..LoadSpec::batch(Protocol::Grpc, count)
     };
-    let tally = call(mesh, &client.caller, server.target, load(CALLS)).await?;
+    let (allowed, denied) = (load(CALLS), load(DENIED_CALLS));
+    let tally = mesh
+        .run_load(&client.caller, server.target, &allowed)
+        .await?;
     let (servers, denied_client) = ([server.greeter], &client.denied_client);
     let before = count_denials(mesh, &servers, NO_STRANGERS, denied_client).await?;
-    let denied = call(mesh, denied_client, server.target, load(DENIED_CALLS)).await?;
+    let denied = mesh.run_load(denied_client, server.target, &denied).await?;
     let after = count_denials(mesh, &servers, NO_STRANGERS, denied_client).await?;
     let counted = after.saturating_sub(before);
     let identity = client.caller.identity();
@@ -141,7 +122,7 @@ async fn check_pair(
     let mut detail = json!({
         "servers": tally.servers,
         "identity": if identity_ok { json!(identity) } else { json!(tally.identities) },
-        "denied": summarize(&denied),
+        "denied": denied.summary(),
         "deniedByServer": counted,
         "asTheDeniedSawIt": denied.errors.first(),
     });
@@ -149,23 +130,13 @@ async fn check_pair(
     if let Some(recording) = recording {
         let flows = recording.stop().await?;
         let stats = WireStats::from_flows(&flows, mesh, &servers, marker.as_bytes());
-        detail["serverHellos"] = json!(stats.hellos);
-        detail["selectingTls13"] = json!(stats.tls13);
-        detail["flowsWithMarker"] = json!(stats.markers);
-        detail["flowsPastTheMesh"] = json!(stats.direct);
-        let encrypted = stats.markers == 0 && stats.direct == 0;
-        wire_ok = encrypted && stats.hellos > 0 && stats.hellos == stats.tls13;
+        wire_ok = stats.report(&mut detail);
     }
     // A proxyless server has no counters, so the client's PERMISSION_DENIED is the evidence.
     let by_server = server.kind == DataPlane::Grpc || counted >= DENIED_CALLS;
     let denied_ok = denied.refused == DENIED_CALLS && denied.ok == 0 && by_server;
     let check = DemoCheck::from_tally(name, &tally, identity_ok && denied_ok && wire_ok, detail);
-    Ok(DemoCheck {
-        sent: check.sent + denied.sent,
-        failed: check.failed + denied.ok + denied.failed,
-        refused: denied.refused,
-        ..check
-    })
+    Ok(check.counts(denied.sent, denied.ok + denied.failed, denied.refused))
 }
 
 /// Checks that the proxyless server gets its 10% of a weighted route.
@@ -176,10 +147,7 @@ async fn check_weights(
     (client, apps): (&MatrixSide, &ProxylessApps),
 ) -> Outcome<DemoCheck> {
     await_reachable(mesh, &client.caller, SPLIT).await?;
-    let load = LoadSpec {
-        connections: CONNECTIONS,
-        ..LoadSpec::batch(Protocol::Grpc, "", args.split_requests)
-    };
-    let tally = call(mesh, &client.caller, SPLIT, load).await?;
+    let load = LoadSpec::batch(Protocol::Grpc, args.split_requests).connections(CONNECTIONS);
+    let tally = mesh.run_load(&client.caller, SPLIT, &load).await?;
     Ok(split::evaluate(name, &tally, apps.greeter.name))
 }

@@ -2,10 +2,11 @@
 
 use serde_json::json;
 
-use crate::args::dev::{Dev, Family, Protocol};
+use crate::args::dev::Dev;
 use crate::dev::app::tally::Tally;
 use crate::dev::demo::{WEB, WorkloadSet};
-use crate::dev::mesh::{Caller, DemoMesh, LoadSpec};
+use crate::dev::load::LoadSpec;
+use crate::dev::mesh::DemoMesh;
 use crate::failure::Outcome;
 
 use super::DemoCheck;
@@ -25,12 +26,8 @@ pub(super) async fn measure(
     name: &str,
     (client, server): (&WorkloadSet, &WorkloadSet),
 ) -> Outcome<DemoCheck> {
-    let target = mesh.target(&client.web, server.api_http(), Family::V4);
-    let load = LoadSpec {
-        connections: 8,
-        ..LoadSpec::batch(Protocol::Http1, target, args.split_requests)
-    };
-    let tally = mesh.run_load(Caller::Workload(client.web), load).await?;
+    let load = LoadSpec::http(args.split_requests).connections(8);
+    let tally = mesh.run_load(&client.web, server.api_http(), &load).await?;
     Ok(evaluate(name, &tally, server.api[1].name))
 }
 

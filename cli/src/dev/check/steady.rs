@@ -3,14 +3,13 @@
 
 use serde_json::{Map, Value};
 
-use crate::args::dev::{Dev, Family, Protocol};
+use crate::args::dev::{Dev, Protocol};
 use crate::dev::app::tally::Tally;
-use crate::dev::demo::{self, DataPlane, SPLIT, WorkloadSet};
-use crate::dev::mesh::{Caller, DemoMesh, LoadSpec};
+use crate::dev::demo::{self, DataPlane, SPLIT};
+use crate::dev::load::LoadSpec;
+use crate::dev::mesh::DemoMesh;
 use crate::dev::process::AppProcess;
 use crate::failure::{Failure, Outcome};
-
-use super::failover::{sum_tallies, summarize};
 
 /// Enough to sustain the rate while individual calls are slow.
 const CONNECTIONS: u32 = 16;
@@ -21,26 +20,15 @@ pub(super) struct SteadyLoad(Vec<(DataPlane, AppProcess)>);
 impl SteadyLoad {
     /// Starts one client of each kind, each at the full rate.
     pub(super) fn start(args: &Dev, mesh: &mut DemoMesh) -> Outcome<SteadyLoad> {
-        let sets = mesh.sets;
-        let start_client = |set: &WorkloadSet| {
-            let target = mesh.target(&set.web, demo::API, Family::V4);
-            let load = LoadSpec {
-                connections: CONNECTIONS,
-                ..LoadSpec::steady(Protocol::Http1, target, args.rate)
-            };
-            Ok((
-                set.kind,
-                mesh.start_client(Caller::Workload(set.web), &load)?,
-            ))
-        };
-        let mut clients = sets.iter().map(start_client).collect::<Outcome<Vec<_>>>()?;
-        if let Some(apps) = demo::proxyless_apps(sets) {
-            let load = LoadSpec {
-                connections: CONNECTIONS,
-                ..LoadSpec::steady(Protocol::Grpc, "", args.rate)
-            };
+        let load = |protocol| LoadSpec::steady(protocol, args.rate).connections(CONNECTIONS);
+        let mut clients = Vec::new();
+        for set in mesh.sets {
+            let client = mesh.start_load(&set.web, demo::API, &load(Protocol::Http1))?;
+            clients.push((set.kind, client));
+        }
+        if let Some(apps) = demo::proxyless_apps(mesh.sets) {
             // This service has one backend with a sidecar and one proxyless backend.
-            let client = mesh.start_grpc_client(&apps.caller, SPLIT, &load)?;
+            let client = mesh.start_load(&apps.caller, SPLIT, &load(Protocol::Grpc))?;
             clients.push((DataPlane::Grpc, client));
         }
         Ok(SteadyLoad(clients))
@@ -75,10 +63,9 @@ impl SteadyLoad {
         let (mut tallies, mut detail) = (Vec::new(), Map::new());
         for (kind, app) in self.0 {
             let tally = app.stop().await?;
-            detail.insert(kind.name().to_owned(), summarize(&tally));
+            detail.insert(kind.name().to_owned(), tally.summary());
             tallies.push(tally);
         }
-        let sum = sum_tallies(&tallies.iter().collect::<Vec<_>>());
-        Ok((sum, Value::Object(detail)))
+        Ok((Tally::sum(&tallies), Value::Object(detail)))
     }
 }

@@ -26,15 +26,10 @@ pub(super) async fn connected_nodes(mesh: &DemoMesh) -> Outcome<BTreeSet<String>
 /// Waits until every sidecar has ACKed everything. Updates in flight when the controllers are
 /// killed would legitimately be resent.
 pub(super) async fn await_converged(mesh: &DemoMesh) -> Outcome {
-    let (converged, last) = poll_until(RECONNECT_TIMEOUT, async || {
-        let proxies = proxies(mesh).await?;
-        Ok((
-            proxies.iter().all(|proxy| proxy.behind_seconds == 0),
-            proxies,
-        ))
-    })
-    .await?;
-    if converged {
+    let is_converged = |all: &Vec<api::Proxy>| all.iter().all(|proxy| proxy.behind_seconds == 0);
+    let probe = async || proxies(mesh).await;
+    let last = poll_until(RECONNECT_TIMEOUT, probe, is_converged).await?;
+    if is_converged(&last) {
         Ok(())
     } else {
         Err(Failure::failed(format!(
@@ -50,16 +45,15 @@ pub(super) async fn await_reconnected(
     clients: &BTreeSet<String>,
     since: i64,
 ) -> Outcome<(bool, Vec<api::Proxy>)> {
-    poll_until(RECONNECT_TIMEOUT, async || {
-        let proxies = proxies(mesh).await?;
-        let is_reconnected = |node: &String| {
-            proxies.iter().any(|proxy| {
-                proxy.node == *node && proxy.connected_at >= since && proxy.behind_seconds == 0
-            })
-        };
-        Ok((clients.iter().all(is_reconnected), proxies.clone()))
-    })
-    .await
+    let all_reconnected = |proxies: &Vec<api::Proxy>| {
+        let current = proxies
+            .iter()
+            .filter(|proxy| proxy.connected_at >= since && proxy.behind_seconds == 0);
+        clients.is_subset(&current.map(|proxy| proxy.node.clone()).collect())
+    };
+    let probe = async || proxies(mesh).await;
+    let last = poll_until(RECONNECT_TIMEOUT, probe, all_reconnected).await?;
+    Ok((all_reconnected(&last), last))
 }
 
 /// Returns the resource bytes per client on streams opened at `since` or later: first for delta
@@ -77,15 +71,5 @@ pub(super) fn resent_bytes(proxies: &[api::Proxy], since: i64) -> [BTreeMap<Stri
 }
 
 async fn proxies(mesh: &DemoMesh) -> Outcome<Vec<api::Proxy>> {
-    let cluster = mesh.controllers.cluster();
-    let response = cluster
-        .call(async |mut client| {
-            Ok(client
-                .proxies(api::ProxiesRequest {})
-                .await?
-                .into_inner()
-                .proxies)
-        })
-        .await;
-    response.map_err(|status| Failure::from_status("cannot list the proxies", &status, &[]))
+    Ok(mesh.controllers.cluster().proxies().await?.proxies)
 }

@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::args::dev::{Family, Protocol};
+use crate::dev::app::tally::Tally;
 use crate::dev::demo::{self, API_V1, WEB};
-use crate::dev::mesh::{Caller, DemoMesh, LoadSpec};
+use crate::dev::load::LoadSpec;
+use crate::dev::mesh::DemoMesh;
+use crate::dev::namespaces::HUB;
 use crate::failure::Outcome;
 
 use super::{DemoCheck, poll_until};
@@ -18,45 +20,23 @@ const REQUESTS: u64 = 50;
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) async fn run(mesh: &mut DemoMesh) -> Outcome<Vec<DemoCheck>> {
-    let plain = |mesh: &DemoMesh, count: u64| LoadSpec {
-        reconnect: true,
-        ..LoadSpec::batch(
-            Protocol::Http1,
-            mesh.context.layout.external_address(&API_V1, 8080),
-            count,
-        )
-    };
-    let permissive = match mesh.context.layout.has_namespaces() {
-        true => {
-            mesh.run_load(Caller::External, plain(mesh, REQUESTS))
-                .await?
-        }
-        // Without redirection the only way in is the mesh port, which accepts plaintext only if it
-        // was redirected.
-        false => Default::default(),
+    let address = mesh.context.layout.external_address(&API_V1, 8080);
+    let plain = |count| LoadSpec::http(count).reconnecting();
+    // Without redirection the only way in is the mesh port, which accepts plaintext only if it was
+    // redirected.
+    let permissive = if mesh.context.layout.has_namespaces() {
+        mesh.run_client(HUB, &address, &plain(REQUESTS)).await?
+    } else {
+        Tally::default()
     };
     mesh.apply(&[demo::settings(true, true)]).await?;
-    poll_until(PROPAGATION_TIMEOUT, async || {
-        let tally = mesh.run_load(Caller::External, plain(mesh, 1)).await?;
-        Ok((tally.ok == 0, ()))
-    })
-    .await?;
-    let strict = mesh
-        .run_load(Caller::External, plain(mesh, REQUESTS))
-        .await?;
-    let meshed = mesh
-        .run_load(
-            Caller::Workload(WEB),
-            LoadSpec::batch(
-                Protocol::Http1,
-                mesh.target(&WEB, demo::API, Family::V4),
-                REQUESTS,
-            ),
-        )
-        .await?;
-    let failed =
-        permissive.failed + permissive.refused + strict.ok + meshed.failed + meshed.refused;
-    let rejected = strict.failed + strict.refused;
+    let probe = async || mesh.run_client(HUB, &address, &plain(1)).await;
+    poll_until(PROPAGATION_TIMEOUT, probe, |tally| tally.ok == 0).await?;
+    let strict = mesh.run_client(HUB, &address, &plain(REQUESTS)).await?;
+    let load = LoadSpec::http(REQUESTS);
+    let meshed = mesh.run_load(&WEB, demo::API, &load).await?;
+    let failed = permissive.unsuccessful() + strict.ok + meshed.unsuccessful();
+    let rejected = strict.unsuccessful();
     let detail = json!({
         "plaintextOkWhilePermissive": permissive.ok,
         "plaintextOkWhileStrict": strict.ok,
@@ -66,12 +46,6 @@ pub(super) async fn run(mesh: &mut DemoMesh) -> Outcome<Vec<DemoCheck>> {
     });
     let sent = permissive.sent + strict.sent + meshed.sent;
     let passed = failed == 0 && rejected == REQUESTS;
-    Ok(vec![DemoCheck {
-        name: "strict-refuses-plaintext".into(),
-        passed,
-        sent,
-        failed,
-        refused: rejected,
-        detail,
-    }])
+    let check = DemoCheck::new("strict-refuses-plaintext", passed, detail);
+    Ok(vec![check.counts(sent, failed, rejected)])
 }

@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 use crate::args::dev::{Dev, Family, Protocol};
 use crate::dev::app::tally::Tally;
 use crate::dev::demo::{self, DataPlane, ServicePort, WEB, Workload, WorkloadSet};
-use crate::dev::mesh::{Caller, DemoMesh, LoadSpec};
+use crate::dev::load::LoadSpec;
+use crate::dev::mesh::DemoMesh;
 use crate::failure::Outcome;
 
 use super::denied::{TCP_OPENED, sum_series};
@@ -108,24 +109,15 @@ pub(super) async fn run(args: &Dev, mesh: &mut DemoMesh) -> Outcome<Vec<DemoChec
             let name = format!("{}-{suffix}", case.name);
             let load = LoadSpec {
                 family: Some(family),
-                ..LoadSpec::batch(case.protocol, "", args.requests)
+                ..LoadSpec::batch(case.protocol, args.requests)
             };
             let summary = call(mesh, &WEB, WEB.set(), case, load).await?;
-            let CallSummary {
-                tally,
-                identity_ok,
-                detail,
-            } = summary;
-            checks.push(DemoCheck::from_tally(&name, &tally, identity_ok, detail));
+            let (passed, detail) = (summary.identity_ok, summary.detail);
+            checks.push(DemoCheck::from_tally(&name, &summary.tally, passed, detail));
         }
     }
     // This destination then stays idle until the outage check.
-    let target = mesh.target(&WEB, demo::IDLE, Family::V4);
-    mesh.run_load(
-        Caller::Workload(WEB),
-        LoadSpec::batch(Protocol::Http1, target, 4),
-    )
-    .await?;
+    mesh.run_load(&WEB, demo::IDLE, &LoadSpec::http(4)).await?;
     Ok(checks)
 }
 
@@ -137,7 +129,7 @@ pub(super) struct CallSummary {
     pub(super) detail: Value,
 }
 
-/// Calls a server of a set with `load`, whose target is replaced.
+/// Calls a server of a set with `load`.
 pub(super) async fn call(
     mesh: &mut DemoMesh,
     client: &Workload,
@@ -146,28 +138,24 @@ pub(super) async fn call(
     load: LoadSpec,
 ) -> Outcome<CallSummary> {
     let servers = (case.servers)(server);
-    let before = match case.is_opaque() {
-        true => count_connections(mesh, &servers, client).await?,
-        false => 0,
+    let before = if case.is_opaque() {
+        count_connections(mesh, &servers, client).await?
+    } else {
+        0
     };
-    let family = load.family.unwrap_or(Family::V4);
-    let target = mesh.target(client, (case.target)(server), family);
-    let tally = mesh
-        .run_load(Caller::Workload(*client), LoadSpec { target, ..load })
-        .await?;
+    let tally = mesh.run_load(client, (case.target)(server), &load).await?;
     let mut detail = json!({"servers": tally.servers, "p50Micros": tally.latency.p50, "p99Micros": tally.latency.p99});
     let identity = client.identity();
     let verified = if case.is_opaque() {
         // Raw TCP has no XFCC header, so use the identity that the server's sidecar verified.
         let all_counted = |counted: u64| tally.connections > 0 && counted >= tally.connections;
-        let (_, counted) = poll_until(LOG_TIMEOUT, async || {
-            let counted = count_connections(mesh, &servers, client)
-                .await?
-                .saturating_sub(before);
-            // Denied connections are not accepted, so they are not reported.
-            Ok((tally.ok == 0 || all_counted(counted), counted))
-        })
-        .await?;
+        let probe = async || {
+            let total = count_connections(mesh, &servers, client).await?;
+            Ok(total.saturating_sub(before))
+        };
+        // Denied connections are not accepted, so they are not reported.
+        let is_done = |counted: &u64| tally.ok == 0 || all_counted(*counted);
+        let counted = poll_until(LOG_TIMEOUT, probe, is_done).await?;
         detail["seenBy"] = json!("the server's sidecar");
         detail["connectionsOfIdentity"] = json!(counted);
         all_counted(counted)

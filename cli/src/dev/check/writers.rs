@@ -12,10 +12,10 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 use xds_api::generated::maille::v1 as api;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Client, Cluster};
 use crate::dev::controllers::DemoCluster;
 use crate::dev::demo::{self, NAMESPACE};
-use crate::failure::{Failure, Outcome};
+use crate::failure::{Failure, FailureContext, Outcome};
 
 /// The timeout of one attempt. The retry uses the same sequence number.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -82,15 +82,10 @@ impl Writers {
     pub(super) async fn stop(self, controllers: &DemoCluster) -> Outcome<WriteStats> {
         self.state.stopping.set(true);
         for task in self.tasks {
-            task.await
-                .map_err(|error| Failure::failed("a writer task failed").caused_by(error))?;
+            task.await.context("a writer task failed")?;
         }
         if let Some(status) = self.state.fatal_error.borrow_mut().take() {
-            return Err(Failure::from_status(
-                "a test write was rejected",
-                &status,
-                &[],
-            ));
+            return Err(Failure::from_status("a test write was rejected", &status));
         }
         let names = self
             .state
@@ -131,10 +126,8 @@ async fn write(cluster: Cluster, prefix: String, state: Rc<WriterState>) {
         loop {
             let started = Instant::now();
             state.attempts.set(state.attempts.get() + 1);
-            let attempt = cluster
-                .call_once(async |mut client| Ok(client.apply(request.clone()).await?.into_inner()))
-                .await;
-            match attempt {
+            let call = async |mut client: Client| client.apply(request.clone()).await;
+            match cluster.call_once(call).await {
                 Ok(_) => {
                     state.acknowledged.borrow_mut().push(AckedWrite {
                         name,
@@ -177,14 +170,8 @@ async fn stored_names(cluster: &Cluster) -> Outcome<BTreeSet<String>> {
         name: String::new(),
         consistency: api::Consistency::Consistent.into(),
     };
-    let response = cluster
-        .call(async |mut client| Ok(client.get(request.clone()).await?.into_inner()))
-        .await;
-    let response = response
-        .map_err(|status| Failure::from_status("cannot read back the test writes", &status, &[]))?;
-    Ok(response
-        .objects
-        .into_iter()
-        .map(|object| object.name)
-        .collect())
+    let call = async |mut client: Client| client.get(request.clone()).await;
+    let context = "cannot read back the test writes";
+    let objects = cluster.request(context, call).await?.objects;
+    Ok(objects.into_iter().map(|object| object.name).collect())
 }

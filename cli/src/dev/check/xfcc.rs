@@ -2,9 +2,11 @@
 
 use serde_json::json;
 
-use crate::args::dev::{Family, Protocol};
+use crate::dev::app::tally::Tally;
 use crate::dev::demo::{self, API_V1, TRUST_DOMAIN, WEB};
-use crate::dev::mesh::{Caller, DemoMesh, LoadSpec};
+use crate::dev::load::LoadSpec;
+use crate::dev::mesh::DemoMesh;
+use crate::dev::namespaces::HUB;
 use crate::failure::Outcome;
 
 use super::DemoCheck;
@@ -24,16 +26,11 @@ pub(super) fn forged_header() -> String {
 
 pub(super) async fn run(mesh: &mut DemoMesh) -> Outcome<Vec<DemoCheck>> {
     let (forged, header) = (forged_identity(), forged_header());
-    let load = |target: String| LoadSpec {
-        headers: vec![header.clone()],
-        ..LoadSpec::batch(Protocol::Http1, target, REQUESTS)
+    let load = LoadSpec {
+        headers: vec![header],
+        ..LoadSpec::http(REQUESTS)
     };
-    let meshed = mesh
-        .run_load(
-            Caller::Workload(WEB),
-            load(mesh.target(&WEB, demo::API, Family::V4)),
-        )
-        .await?;
+    let meshed = mesh.run_load(&WEB, demo::API, &load).await?;
     let is_genuine = meshed
         .identities
         .keys()
@@ -44,18 +41,11 @@ pub(super) async fn run(mesh: &mut DemoMesh) -> Outcome<Vec<DemoCheck>> {
     // Without redirection, a client outside the mesh cannot reach an application through its
     // sidecar.
     if mesh.context.layout.has_namespaces() {
-        let plain = mesh
-            .run_load(
-                Caller::External,
-                load(mesh.context.layout.external_address(&API_V1, 8080)),
-            )
-            .await?;
+        let address = mesh.context.layout.external_address(&API_V1, 8080);
+        let plain = mesh.run_client(HUB, &address, &load).await?;
         stripped &= plain.identities.keys().all(|identity| identity == "-");
         detail["seenFromOutside"] = json!(plain.identities);
-        sum.sent += plain.sent;
-        sum.failed += plain.failed;
-        sum.refused += plain.refused;
-        sum.errors.extend(plain.errors);
+        sum = Tally::sum([&sum, &plain]);
     }
     Ok(vec![DemoCheck::from_tally(
         "forged-xfcc",

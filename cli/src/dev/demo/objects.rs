@@ -7,13 +7,15 @@ use super::{
     SECURE, SETS, SPLIT, Workload, WorkloadSet, proxyless_apps,
 };
 
+const MAILLE_API: &str = "maille.dev/v1alpha1";
+
 /// Returns the objects that do not depend on the network layout.
 pub(crate) fn objects(sets: &[WorkloadSet]) -> Vec<Value> {
     let http = [("http", HTTP.number, Some("http"))];
     let idle = IDLE.service;
     let aliases = FRESH.iter().map(|target| target.service).chain([idle]);
     let mut objects = sets.iter().flat_map(set_objects).collect::<Vec<_>>();
-    objects.extend(aliases.map(|name| service(name, &[("app", "api")], &http)));
+    objects.extend(aliases.map(|name| service(name, json!({"app": "api"}), &http)));
     objects.extend(proxyless_apps(sets).into_iter().flat_map(proxyless_objects));
     objects.extend([guest_policy(), deny_all_policy(sets)]);
     objects
@@ -27,44 +29,35 @@ fn set_objects(set: &WorkloadSet) -> Vec<Value> {
         ("secure", SECURE.number, Some("tls")),
     ];
     let app_service = |workload: &Workload, ports: &[_]| {
-        service(workload.account, &[("app", workload.account)], ports)
+        service(workload.account, json!({"app": workload.account}), ports)
     };
     let [first, second] = &set.api;
     vec![
         app_service(&set.web, &http),
         app_service(first, &api),
-        service(first.name, first.labels, &http),
-        service(second.name, second.labels, &http),
+        service(first.name, first.labels(), &http),
+        service(second.name, second.labels(), &http),
         app_service(&set.greeter, &[("grpc", 9000, Some("grpc"))]),
         app_service(&set.banner, &[("banner", 7100, None)]),
-        route(set),
+        split_route(first.account, HTTP.number, [first.name, second.name]),
     ]
 }
 
 /// Returns the proxyless app's service, its aliases, and a split that gives it 10% of the calls.
-fn proxyless_objects(programs: &ProxylessApps) -> Vec<Value> {
-    let (native, proxyless, port) = (GREETER, programs.greeter, SPLIT.port);
+fn proxyless_objects(apps: &ProxylessApps) -> Vec<Value> {
+    let (native, proxyless, port) = (GREETER, apps.greeter, SPLIT.port);
     let grpc_service = |name: &str| {
-        let mut grpc_service = service(name, proxyless.labels, &[("grpc", port, Some("grpc"))]);
+        let mut grpc_service = service(name, proxyless.labels(), &[("grpc", port, Some("grpc"))]);
         // On loopback the app listens on another port, and no sidecar translates it.
         grpc_service["spec"]["ports"][0]["targetPort"] = json!("grpc");
         grpc_service
     };
     let split = service(
         SPLIT.service,
-        native.labels,
+        native.labels(),
         &[("grpc", port, Some("grpc"))],
     );
-    let backend =
-        |account: &str, weight: u32| json!({"name": account, "port": port, "weight": weight});
-    let parents = json!([{"group": "", "kind": "Service", "name": SPLIT.service, "port": port}]);
-    let backends = json!([backend(native.account, 90), backend(proxyless.account, 10)]);
-    let route = object(
-        "gateway.networking.k8s.io/v1",
-        "HTTPRoute",
-        SPLIT.service,
-        json!({"parentRefs": parents, "rules": [{"backendRefs": backends}]}),
-    );
+    let route = split_route(SPLIT.service, port, [native.account, proxyless.account]);
     let mut objects = vec![grpc_service(proxyless.account), split, route];
     objects.extend(FRESH_PROXYLESS.map(|target| grpc_service(target.service)));
     objects
@@ -74,11 +67,7 @@ fn object(version: &str, kind: &str, name: &str, spec: Value) -> Value {
     json!({"apiVersion": version, "kind": kind, "metadata": {"name": name, "namespace": NAMESPACE}, "spec": spec})
 }
 
-fn service(name: &str, selector: &[(&str, &str)], ports: &[(&str, u16, Option<&str>)]) -> Value {
-    let selector = selector
-        .iter()
-        .map(|(key, value)| (key.to_string(), json!(value)))
-        .collect::<serde_json::Map<_, _>>();
+fn service(name: &str, selector: Value, ports: &[(&str, u16, Option<&str>)]) -> Value {
     let ports = ports.iter().map(|(name, number, protocol)| {
         let mut port = json!({"name": name, "port": number});
         if let Some(protocol) = protocol {
@@ -94,18 +83,13 @@ fn service(name: &str, selector: &[(&str, &str)], ports: &[(&str, u16, Option<&s
     )
 }
 
-fn route(set: &WorkloadSet) -> Value {
-    let port = HTTP.number;
-    let [first, second] = &set.api;
-    let backend = |version: &Workload, weight: u32| json!({"name": version.name, "port": port, "weight": weight});
-    let parents = json!([{"group": "", "kind": "Service", "name": first.account, "port": port}]);
-    let rules = json!([{"backendRefs": [backend(first, 90), backend(second, 10)]}]);
-    object(
-        "gateway.networking.k8s.io/v1",
-        "HTTPRoute",
-        first.account,
-        json!({"parentRefs": parents, "rules": rules}),
-    )
+/// Builds the route that splits the calls to a service's port 90/10 between two services.
+fn split_route(service: &str, port: u16, [major, minor]: [&str; 2]) -> Value {
+    let backend = |name: &str, weight: u32| json!({"name": name, "port": port, "weight": weight});
+    let parents = json!([{"group": "", "kind": "Service", "name": service, "port": port}]);
+    let rules = json!([{"backendRefs": [backend(major, 90), backend(minor, 10)]}]);
+    let spec = json!({"parentRefs": parents, "rules": rules});
+    object("gateway.networking.k8s.io/v1", "HTTPRoute", service, spec)
 }
 
 /// The path that guests are denied.
@@ -118,12 +102,7 @@ fn guest_policy() -> Value {
     let rules = json!([{"from": from, "to": [{"paths": [format!("{PRIVATE_PATH}*")]}]}]);
     let spec =
         json!({"selector": {"matchLabels": {"app": "api"}}, "action": "Deny", "rules": rules});
-    object(
-        "maille.dev/v1alpha1",
-        "AuthorizationPolicy",
-        NO_GUESTS,
-        spec,
-    )
+    object(MAILLE_API, "AuthorizationPolicy", NO_GUESTS, spec)
 }
 
 /// The name of the policy that denies the always-denied clients.
@@ -132,11 +111,11 @@ pub(crate) const NO_STRANGERS: &str = "no-strangers";
 /// Builds the policy that denies these clients everywhere, to test a denial in every protocol.
 fn deny_all_policy(sets: &[WorkloadSet]) -> Value {
     let denied = sets.iter().map(|set| set.denied_client);
-    let denied = denied.chain(proxyless_apps(sets).map(|programs| programs.denied_client));
-    let denied = denied.map(|stranger| stranger.identity());
+    let denied = denied.chain(proxyless_apps(sets).map(|apps| apps.denied_client));
+    let denied = denied.map(|client| client.identity());
     let rules = json!([{"from": [{"identities": denied.collect::<Vec<_>>()}]}]);
     object(
-        "maille.dev/v1alpha1",
+        MAILLE_API,
         "AuthorizationPolicy",
         NO_STRANGERS,
         json!({"action": "Deny", "rules": rules}),
@@ -168,7 +147,7 @@ pub(crate) fn upstreams(workload: &Workload, listeners: &[(String, super::Servic
     let upstreams =
         listeners.iter().map(|(listen, target)| json!({"listen": listen, "service": {"name": target.service, "port": target.port}})).collect::<Vec<_>>();
     object(
-        "maille.dev/v1alpha1",
+        MAILLE_API,
         "Workload",
         workload.name,
         json!({"serviceAccount": workload.account, "upstreams": upstreams}),
@@ -178,7 +157,7 @@ pub(crate) fn upstreams(workload: &Workload, listeners: &[(String, super::Servic
 /// Builds a small object that the checks write repeatedly, under unique names.
 pub(crate) fn test_object(name: &str) -> Value {
     object(
-        "maille.dev/v1alpha1",
+        MAILLE_API,
         "Workload",
         name,
         json!({"serviceAccount": "written"}),

@@ -16,13 +16,13 @@ pub(crate) struct ProxylessApps {
 }
 
 static PROXYLESS_APPS: ProxylessApps = ProxylessApps {
-    caller: proxyless_app(STRANGER, "caller-grpc", &[("app", "caller-grpc")], 41),
-    greeter: proxyless_app(GREETER, "greeter-grpc", &[("app", "greeter-grpc")], 42),
+    caller: proxyless_app(STRANGER, "caller-grpc", 41),
+    greeter: proxyless_app(GREETER, "greeter-grpc", 42),
     greeter_spare: Workload {
         account: "greeter-grpc",
-        ..proxyless_app(GREETER, "greeter-grpc-b", &[("app", "greeter-grpc")], 44)
+        ..proxyless_app(GREETER, "greeter-grpc-b", 44)
     },
-    denied_client: proxyless_app(STRANGER, "stranger-grpc", &[("app", "stranger-grpc")], 43),
+    denied_client: proxyless_app(STRANGER, "stranger-grpc", 43),
 };
 
 /// The service that splits calls 90/10 between the native and the proxyless greeter.
@@ -43,17 +43,11 @@ const fn greeter_alias(service: &'static str) -> ServicePort {
     }
 }
 
-const fn proxyless_app(
-    template: Workload,
-    name: &'static str,
-    labels: &'static [(&'static str, &'static str)],
-    host: u8,
-) -> Workload {
+const fn proxyless_app(template: Workload, name: &'static str, host: u8) -> Workload {
     Workload {
         name,
         account: name,
         kind: DataPlane::Grpc,
-        labels,
         host: Host(host),
         check_only: true,
         ..template

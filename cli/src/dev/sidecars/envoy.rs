@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::agent::settings::{self, AgentSettings};
+use crate::binaries;
 use crate::dev::demo::{DataPlane, Workload};
-use crate::dev::process::{LaunchSpec, Launcher, Process};
+use crate::dev::process::{Daemon, LaunchSpec};
 use crate::envoy::arguments::arguments;
 use crate::envoy::bootstrap::bootstrap;
 use crate::failure::{Exit, Failure, Outcome};
@@ -20,21 +21,15 @@ const CONCURRENCY: u32 = 1;
 /// The access log's flush interval. It is short because the checks wait for log lines.
 const FLUSH_MILLIS: &str = "100";
 /// Envoy exits within milliseconds of SIGTERM.
-const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// An Envoy, running or not.
-#[derive(Debug)]
-pub(super) struct EnvoyProcess {
-    launch: LaunchSpec,
-    process: Option<Process>,
-}
+pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Finds Envoy: at `explicit`, else where the tests download it, else in `PATH`. Fails if it is
 /// missing.
 pub(crate) fn find_binary(explicit: Option<&Path>) -> Outcome<PathBuf> {
+    let downloaded = binaries::target_dir().map(|target| target.join("peers/envoy"));
     let candidates = match explicit {
         Some(explicit) => vec![explicit.to_path_buf()],
-        None => downloaded().into_iter().chain(on_search_path()).collect(),
+        None => downloaded.into_iter().chain(on_search_path()).collect(),
     };
     let found = candidates.iter().find(|path| path.is_file());
     let found = found.map(std::path::absolute);
@@ -51,13 +46,6 @@ pub(crate) fn find_binary(explicit: Option<&Path>) -> Outcome<PathBuf> {
     }
 }
 
-pub(super) fn downloaded() -> Option<PathBuf> {
-    let exe = std::env::current_exe().ok()?;
-    let mut ancestors = exe.ancestors();
-    let target = ancestors.find(|dir| dir.file_name().is_some_and(|name| name == "target"))?;
-    Some(target.join("peers/envoy"))
-}
-
 fn on_search_path() -> Vec<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let dirs = std::env::split_paths(&path);
@@ -70,7 +58,7 @@ impl DemoContext {
         &self,
         workload: &Workload,
         config: &Path,
-    ) -> Outcome<EnvoyProcess> {
+    ) -> Outcome<Daemon> {
         let program = self.envoy.clone().ok_or_else(|| {
             Failure::failed(format!(
                 "cannot start {}: no Envoy binary is configured",
@@ -88,10 +76,7 @@ impl DemoContext {
             program,
             arguments: arguments(&bootstrap, DRAIN_TIME, CONCURRENCY, &extra_args),
         };
-        Ok(EnvoyProcess {
-            launch,
-            process: None,
-        })
+        Ok(self.launcher.daemon(launch))
     }
 
     /// Sums Envoy's counters whose names end with the regex `suffix`. Zero for other sidecars.
@@ -110,9 +95,8 @@ impl Sidecar {
     /// Counts an identity's closed opaque connections in Envoy's access log. Zero for other
     /// sidecars.
     pub(crate) fn envoy_logged(&self, identity: &str) -> u64 {
-        let envoy = self.envoy.as_ref();
-        let process = envoy.and_then(|envoy| envoy.process.as_ref());
-        process.map_or(0, |process| count_opaque(&process.log(), identity))
+        let log = self.envoy.as_ref().map(Daemon::log);
+        count_opaque(&log.unwrap_or_default(), identity)
     }
 }
 
@@ -131,39 +115,6 @@ fn sum(stats: &str) -> u64 {
     numbers
         .filter_map(|(_, number)| number.trim().parse::<u64>().ok())
         .sum()
-}
-
-impl EnvoyProcess {
-    /// Starts Envoy unless it is running.
-    pub(super) fn start(&mut self, launcher: &Launcher) -> Outcome {
-        if self.process.is_none() {
-            self.process = Some(launcher.spawn_daemon(&self.launch)?);
-        }
-        Ok(())
-    }
-
-    /// Kills Envoy with SIGKILL.
-    pub(super) async fn kill(&mut self) -> Outcome {
-        match self.process.take() {
-            Some(mut process) => process.kill().await,
-            None => Ok(()),
-        }
-    }
-
-    /// Stops Envoy with SIGTERM.
-    pub(super) async fn stop(&mut self) -> Outcome {
-        match self.process.take() {
-            Some(mut process) => process.stop(STOP_TIMEOUT).await,
-            None => Ok(()),
-        }
-    }
-
-    pub(super) fn failure(&self, problem: &str) -> Failure {
-        self.process.as_ref().map_or_else(
-            || Failure::failed(problem),
-            |process| process.failure(problem),
-        )
-    }
 }
 
 #[cfg(test)]

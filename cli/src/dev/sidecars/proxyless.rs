@@ -1,18 +1,18 @@
 //! The demo's proxyless gRPC app, in Python (gRPC C-core). Its bootstrap is derived from its
 //! agent's config, and it serves or calls without a sidecar.
 
-use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use crate::agent::settings::{self, AgentSettings};
+use crate::binaries;
 use crate::dev::demo::{ServicePort, Workload};
-use crate::dev::mesh::LoadSpec;
+use crate::dev::load::LoadSpec;
 use crate::dev::process::{AppProcess, LaunchSpec};
 use crate::dev::run_directory::RunDirectory;
-use crate::failure::{Exit, Failure, Outcome};
+use crate::failure::{Exit, Failure, FailureContext, Outcome};
 use crate::grpc::bootstrap::bootstrap;
 
-use super::{DemoContext, NAMESPACE, envoy};
+use super::{DemoContext, NAMESPACE};
 
 const SOURCE: &str = include_str!("../../../../tests/peers/grpc/peer.py");
 
@@ -35,12 +35,11 @@ impl GrpcPeer {
 
 /// Finds Python: at `explicit`, else where the tests download it. Fails if it is missing.
 pub(crate) fn find_python(explicit: Option<&Path>) -> Outcome<PathBuf> {
-    let downloaded = || Some(envoy::downloaded()?.with_file_name("grpc-venv/bin/python"));
+    let downloaded = || Some(binaries::target_dir()?.join("peers/grpc-venv/bin/python"));
     let path = explicit.map(Path::to_owned).or_else(downloaded);
     match path {
-        Some(path) if path.is_file() => std::path::absolute(&path).map_err(|error| {
-            Failure::failed(format!("cannot resolve the path {}", path.display())).caused_by(error)
-        }),
+        Some(path) if path.is_file() => std::path::absolute(&path)
+            .context(format!("cannot resolve the path {}", path.display())),
         path => {
             let path = path.map(|path| format!(" at {}", path.display()));
             let message = format!("Python with gRPC was not found{}", path.unwrap_or_default());
@@ -74,42 +73,34 @@ impl DemoContext {
             return Ok(None);
         };
         let listen = self.layout.application(workload, port.number).to_string();
-        let role_args = ["serve", "--listen", &listen, "--name", workload.name];
-        let role_args = role_args.map(OsString::from).to_vec();
-        let mut app = self.spawn_peer(workload, workload.name, role_args)?;
+        let launch = self.peer(workload, workload.name)?;
+        let launch = launch.args(["serve", "--listen", &listen, "--name", workload.name]);
+        let mut app = self.launcher.spawn_app(&launch)?;
         app.ready().await?;
         Ok(Some(app))
     }
 
-    /// Starts a client app with `load`, whose target is replaced by `target`.
-    pub(crate) fn call_grpc(
+    /// Describes a client app that sends `load` to `target`.
+    pub(crate) fn grpc_client(
         &self,
+        name: &str,
         workload: &Workload,
         target: ServicePort,
-        (name, load): (&str, &LoadSpec),
-    ) -> Outcome<AppProcess> {
+        load: &LoadSpec,
+    ) -> Outcome<LaunchSpec> {
         let target = format!("xds:///{}.{NAMESPACE}.mesh:{}", target.service, target.port);
-        let mut role_args = vec!["call".to_owned(), "--target".into(), target];
-        let mut flag = |name: &str, value: String| role_args.extend([format!("--{name}"), value]);
-        match load.count {
-            Some(count) => flag("count", count.to_string()),
-            None => flag("rate", load.rate.to_string()),
-        }
-        flag("connections", load.connections.to_string());
-        flag("body", load.body.clone());
-        load.headers
-            .iter()
-            .for_each(|header| flag("header", header.clone()));
-        let role_args = role_args.into_iter().map(OsString::from).collect();
-        self.spawn_peer(workload, name, role_args)
+        let launch = self.peer(workload, name)?;
+        let launch = launch
+            .args(["call", "--target", &target, "--body", &load.body])
+            .flag("--connections", load.connections.to_string())
+            .args(load.headers.iter().flat_map(|header| ["--header", header]));
+        Ok(match load.count {
+            Some(count) => launch.flag("--count", count.to_string()),
+            None => launch.flag("--rate", load.rate.to_string()),
+        })
     }
 
-    fn spawn_peer(
-        &self,
-        workload: &Workload,
-        name: &str,
-        role_args: Vec<OsString>,
-    ) -> Outcome<AppProcess> {
+    fn peer(&self, workload: &Workload, name: &str) -> Outcome<LaunchSpec> {
         let peer = self.proxyless.as_ref();
         let peer = peer.ok_or_else(|| {
             Failure::failed(format!(
@@ -118,19 +109,8 @@ impl DemoContext {
             ))
         })?;
         let bootstrap = self.run.path().join(self.bootstrap_path(workload));
-        let mut arguments = vec![
-            peer.source.clone().into(),
-            "--bootstrap".into(),
-            bootstrap.into(),
-        ];
-        arguments.extend(role_args);
-        self.launcher.spawn_app(&LaunchSpec {
-            name: name.to_owned(),
-            host: workload.name.into(),
-            uid: None,
-            program: peer.python.clone(),
-            arguments,
-        })
+        let launch = LaunchSpec::new(name, workload.name, &peer.python);
+        Ok(launch.args([&peer.source]).flag("--bootstrap", bootstrap))
     }
 }
 

@@ -37,7 +37,7 @@ impl Survey {
         let mut survey = Survey::default();
         // A controller without a quorum must still respond within `--timeout`.
         let quorum_timeout = QUORUM_TIMEOUT.min(cluster.timeout() / 2);
-        let results = status::query_all(cluster, async |client| {
+        let results = cluster.call_each(async |client| {
             let sent = Timestamp::now();
             let response = status::health(client, quorum_timeout).await?;
             let skew = date(response.metadata()).map(|date| skew(date, sent, Timestamp::now()));

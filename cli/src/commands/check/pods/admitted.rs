@@ -6,6 +6,7 @@ use serde_json::Value;
 use super::InjectionPolicy;
 use crate::commands::check::{CheckId, Finding};
 use crate::failure::Outcome;
+use crate::json::ValueExt;
 use crate::kubernetes::Kubernetes;
 use crate::kubernetes::pod;
 
@@ -82,8 +83,7 @@ fn rejection<'a>(owner: &'a Value, events: &'a [Value]) -> Option<&'a str> {
 }
 
 fn conditions(owner: &Value) -> impl Iterator<Item = &Value> {
-    let conditions = owner["status"]["conditions"].as_array();
-    conditions.into_iter().flatten()
+    owner["status"]["conditions"].items()
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use crate::commands::check::network::{named_port, selects};
 use crate::commands::check::plaintext::{is_skipped, strict_ports};
 use crate::commands::check::{CheckId, Finding};
 use crate::failure::Outcome;
+use crate::json::ValueExt;
 use crate::kubernetes::Kubernetes;
 
 const ID: CheckId = CheckId::ScrapePortsOpen;
@@ -50,7 +51,7 @@ pub(super) async fn finding(
     };
     let mut scraped = Vec::new();
     for pod in meshed {
-        let text = |key: &str| pod["metadata"][key].as_str().unwrap_or_default().to_owned();
+        let text = |key: &str| pod["metadata"][key].text().to_owned();
         let ports = scraped_ports(pod, &sources).into_iter();
         let ports = ports.filter(|port| *port != SIDECAR_METRICS_PORT && !is_skipped(pod, *port));
         scraped.extend(ports.map(|port| api::NamedPort {
@@ -82,22 +83,24 @@ fn evaluate(closed: &[api::NamedPort]) -> Finding {
 
 fn scraped_ports(pod: &Value, sources: &ScrapeSources) -> BTreeSet<u64> {
     let mut ports = BTreeSet::new();
-    let container_ports = items(&pod["spec"]["containers"]).flat_map(|one| items(&one["ports"]));
+    let container_ports = pod["spec"]["containers"]
+        .items()
+        .flat_map(|one| one["ports"].items());
     let container_ports = container_ports.filter_map(|port| port["containerPort"].as_u64());
     ports.extend(annotated_ports(pod, container_ports));
     for monitor in monitors_of(pod, &sources.pod_monitors) {
-        for endpoint in items(&monitor["spec"]["podMetricsEndpoints"]) {
+        for endpoint in monitor["spec"]["podMetricsEndpoints"].items() {
             let fields = ["port", "portNumber", "targetPort"].into_iter();
             ports.extend(fields.filter_map(|field| resolve(pod, &endpoint[field])));
         }
     }
     let services = sources.services.iter();
     for service in services.filter(|service| is_endpoint(pod, service)) {
-        let service_ports = || items(&service["spec"]["ports"]);
+        let service_ports = || service["spec"]["ports"].items();
         let target = |port: &Value| resolve(pod, &port["targetPort"]);
         ports.extend(annotated_ports(service, service_ports().filter_map(target)));
         for monitor in monitors_of(service, &sources.service_monitors) {
-            for endpoint in items(&monitor["spec"]["endpoints"]) {
+            for endpoint in monitor["spec"]["endpoints"].items() {
                 let name = &endpoint["port"];
                 let port = service_ports().find(|port| name.is_string() && port["name"] == *name);
                 ports.extend(target(port.unwrap_or(endpoint)));
@@ -143,10 +146,6 @@ fn is_endpoint(pod: &Value, service: &Value) -> bool {
 /// Resolves a port number, or the name of a container port.
 fn resolve(pod: &Value, port: &Value) -> Option<u64> {
     port.as_u64().or_else(|| named_port(pod, port.as_str()?))
-}
-
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
 }
 
 #[cfg(test)]

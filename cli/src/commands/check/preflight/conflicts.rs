@@ -5,6 +5,7 @@ use serde_json::Value;
 use super::name;
 use crate::commands::check::{CheckId, Finding, network, pods};
 use crate::failure::Outcome;
+use crate::json::ValueExt;
 use crate::kubernetes::{Kubernetes, pod};
 
 /// Substrings of the injector webhook names of other meshes.
@@ -48,12 +49,7 @@ pub(super) fn other_meshes(webhooks: &[Value]) -> Finding {
 }
 
 pub(super) fn not_installed(sets: &[Value]) -> Finding {
-    let namespace = |set: &Value| {
-        set["metadata"]["namespace"]
-            .as_str()
-            .unwrap_or_default()
-            .to_owned()
-    };
+    let namespace = |set: &Value| set["metadata"]["namespace"].text().to_owned();
     Finding::from_offenders(
         CheckId::NotInstalled,
         &sets.iter().map(namespace).collect::<Vec<_>>(),

@@ -9,6 +9,7 @@ use crate::chart::Manifest;
 use crate::commands::check::{CheckId, Finding};
 use crate::commands::install;
 use crate::failure::Outcome;
+use crate::json::ValueExt;
 use crate::kubernetes::Kubernetes;
 
 /// Checks that the user may create every resource type of an installation.
@@ -41,7 +42,7 @@ pub(super) async fn finding(kubernetes: &Kubernetes, namespace: &str) -> Outcome
 fn resource(manifest: &Manifest) -> (String, String, String) {
     let (group, resource) = manifest.resource();
     let namespace = &manifest.object["metadata"]["namespace"];
-    let namespace = namespace.as_str().unwrap_or_default();
+    let namespace = namespace.text();
     (group.to_owned(), resource, namespace.to_owned())
 }
 

@@ -6,11 +6,12 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::name;
-use crate::commands::check::control_plane::is_ready;
 use crate::commands::check::finding::list_names;
 use crate::commands::check::{CheckId, Finding};
 use crate::failure::Outcome;
+use crate::json::ValueExt;
 use crate::kubernetes::Kubernetes;
+use crate::kubernetes::pod::is_ready;
 
 /// The first minor version that supports `preStop.sleep`.
 const MIN_MINOR: u64 = 30;
@@ -20,7 +21,7 @@ const DEFAULT_DOMAIN: &str = "cluster.local";
 const MAX_SKEW_SECONDS: i64 = 30;
 
 pub(super) fn server_version(version: &Value) -> Finding {
-    let text = |key: &str| version[key].as_str().unwrap_or_default();
+    let text = |key: &str| version[key].text();
     // Some vendors write `33+`.
     let minor = text("minor").trim_end_matches(|c: char| !c.is_ascii_digit());
     let minor = minor.parse::<u64>().unwrap_or_default();
@@ -90,7 +91,7 @@ pub(super) fn clocks(leases: &[Value], server: Option<Timestamp>, local: Timesta
         skewed.push(format!("this machine ({offset} s)"));
     }
     for lease in leases {
-        let renewed = lease["spec"]["renewTime"].as_str().unwrap_or_default();
+        let renewed = lease["spec"]["renewTime"].text();
         // A lease far in the past belongs to a node that is gone, so only check for clocks ahead.
         let ahead = renewed
             .parse::<Timestamp>()

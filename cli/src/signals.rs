@@ -1,0 +1,24 @@
+//! Shutdown signals.
+
+use futures_util::future::select_all;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use crate::failure::{FailureContext, Outcome};
+
+/// Handlers for signals that are treated alike.
+pub(crate) struct ShutdownSignals(Vec<Signal>);
+
+impl ShutdownSignals {
+    /// Installs the handlers. `kinds` must not be empty.
+    pub(crate) fn new(kinds: &[SignalKind]) -> Outcome<ShutdownSignals> {
+        let signals: Result<_, _> = kinds.iter().copied().map(signal).collect();
+        signals
+            .map(ShutdownSignals)
+            .context("cannot listen for signals")
+    }
+
+    /// Waits for any of the signals. Cancel safe.
+    pub(crate) async fn recv(&mut self) {
+        select_all(self.0.iter_mut().map(|signal| Box::pin(signal.recv()))).await;
+    }
+}
