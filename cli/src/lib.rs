@@ -5,8 +5,12 @@
 //! own directory.
 
 pub mod failure;
+mod json;
 pub mod printer;
 pub mod proto_yaml;
+mod retry;
+mod signals;
+mod suggest;
 
 pub mod args;
 pub mod template;
@@ -16,15 +20,17 @@ pub mod inject;
 pub mod kubernetes;
 
 pub mod cluster;
-pub mod http_client;
+mod convergence;
+mod objects;
+
 pub mod binaries;
-
+pub mod http_client;
 pub mod plugin;
-
-pub mod dev;
 
 pub mod agent;
 pub mod envoy;
 pub mod grpc;
+
+pub mod dev;
 
 pub mod commands;

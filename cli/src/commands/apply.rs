@@ -1,20 +1,22 @@
 //! `maille apply`: applies the objects in files atomically.
 
+mod staged;
+
 use xds_api::generated::maille::v1 as api;
 
 use crate::args::objects::{Apply, DryRun};
-use crate::cluster::Cluster;
-use crate::failure::{Failure, Outcome};
+use crate::cluster::{Client, Cluster};
+use crate::convergence;
+use crate::failure::Outcome;
+use crate::objects::{manifests, results};
 use crate::printer::Printer;
-
-use super::{manifests, outcome, staged, wait};
 
 pub(super) async fn run(args: &Apply, cluster: &Cluster, printer: Printer) -> Outcome {
     let namespace = &args.manifests.namespace;
     let documents = manifests::read(&args.manifests.files, args.manifests.recursive)?;
     if args.dry_run == DryRun::Client {
         let valid = manifests::validate(documents, namespace, cluster).await?;
-        return outcome::print(printer, valid.index, valid.results, valid.warnings, true);
+        return results::print(printer, valid.index, valid.results, valid.warnings, true);
     }
     if !args.staged.is_empty() {
         return staged::run(args, documents, cluster, printer).await;
@@ -26,25 +28,17 @@ pub(super) async fn run(args: &Apply, cluster: &Cluster, printer: Printer) -> Ou
         sequence: 1,
         namespace: namespace.clone(),
     };
-    let response = cluster
-        .call(async |mut client| {
-            manifests::require_support(&mut client, !namespace.is_empty()).await?;
-            Ok(client.apply(request.clone()).await?.into_inner())
-        })
-        .await;
-    let response = response
-        .map_err(|status| Failure::from_status("cannot apply", &status, &request.documents))?;
-    outcome::print(
+    let call = async |mut client: Client| client.apply(request.clone()).await;
+    let (context, has_namespace) = ("cannot apply", !request.namespace.is_empty());
+    let response =
+        manifests::send(cluster, context, &request.documents, has_namespace, call).await?;
+    results::print(
         printer,
         response.index,
         response.results,
         response.warnings,
         request.dry_run,
     )?;
-    match args.wait.wait {
-        Some(timeout) if !request.dry_run => {
-            wait::until_converged(cluster, response.index, timeout).await
-        }
-        _ => Ok(()),
-    }
+    let limit = args.wait.wait.filter(|_| !request.dry_run);
+    convergence::if_requested(cluster, response.index, limit).await
 }

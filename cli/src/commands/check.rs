@@ -2,26 +2,19 @@
 //!
 //! Every finding says what to do. A check that lacks the data for a verdict reports `unknown`.
 
-mod admitted;
 mod balancing;
-mod preflight;
 mod catalog;
+mod cni;
 mod control_plane;
-mod controllers;
+mod crds;
 mod finding;
 mod gateway_api;
-mod crds;
-mod members;
 mod mesh;
 mod network;
-mod nodes;
 mod plaintext;
 mod pods;
-mod proxies;
+mod preflight;
 mod report;
-mod scrapers;
-mod survey;
-mod pod_admission;
 
 use std::time::Duration;
 
@@ -34,6 +27,7 @@ use crate::cluster::Cluster;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::kubernetes::Kubernetes;
 use crate::printer::{Printer, eprint, with_progress};
+use crate::retry::poll_until;
 
 pub(super) use catalog::list;
 use catalog::{CheckId, Scope};
@@ -83,7 +77,7 @@ pub(super) async fn run(
     checks.push(Finding::from_result(CheckId::GatewayApi, routes));
     let balancing = balancing::finding(&kubernetes).await.transpose();
     checks.extend(balancing.map(|result| Finding::from_result(CheckId::ServicesSeen, result)));
-    let redirecting = nodes::finding(&kubernetes, namespace).await.transpose();
+    let redirecting = cni::finding(&kubernetes, namespace).await.transpose();
     checks.extend(redirecting.map(|result| Finding::from_result(CheckId::NodesRedirect, result)));
     let cluster = open().await;
     match &cluster {
@@ -178,14 +172,11 @@ fn merge_poll(result: Outcome<Installation>, last_change: Timestamp) -> Installa
 
 /// Repeats the mesh checks until none fails, for as long as new controllers need to settle.
 async fn poll_mesh(cluster: &Cluster, namespace: Option<&str>, timeout: Duration) -> Vec<Finding> {
-    let deadline = Instant::now() + timeout.min(SETTLE_TIMEOUT);
-    loop {
-        let checks = mesh::findings(cluster, namespace).await;
-        if !checks.iter().any(Finding::is_failed) || Instant::now() + POLL_INTERVAL > deadline {
-            return checks;
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    // The last poll must start within the timeout.
+    let limit = timeout.min(SETTLE_TIMEOUT).saturating_sub(POLL_INTERVAL);
+    let probe = async || mesh::findings(cluster, namespace).await;
+    let passes = |checks: &Vec<Finding>| !checks.iter().any(Finding::is_failed);
+    poll_until(limit, POLL_INTERVAL, probe, passes).await
 }
 
 #[cfg(test)]

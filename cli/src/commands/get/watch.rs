@@ -10,8 +10,8 @@ use xds_api::generated::maille::v1 as api;
 
 use super::{print_each, table};
 use crate::cluster::Cluster;
-use crate::commands::query::{ObjectQuery, QueryResult, key};
 use crate::failure::{Failure, Outcome};
+use crate::objects::query::{ObjectQuery, QueryResult, key};
 use crate::printer::{Printer, eprint, is_output_closed, print_data};
 
 /// The delay after each query. It limits the load that a watch causes in a busy mesh.
@@ -51,7 +51,7 @@ pub(super) async fn run(
             return Ok(());
         }
         tokio::time::sleep(MIN_INTERVAL).await;
-        let failed = |status| Failure::from_status("cannot watch the objects", &status, &[]);
+        let failed = |status| Failure::from_status("cannot watch the objects", &status);
         let index = found.state.index;
         while cluster.await_change(index).await.map_err(failed)? == index {}
         found = query.run(cluster).await?;

@@ -5,11 +5,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 use xds_api::generated::maille::v1 as api;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Client, Cluster};
 use crate::failure::{Exit, Failure, Outcome};
 use crate::printer::{eprint, format_time, pluralize};
-
-use super::proxies::warn_unreachable;
 
 /// The longest single long poll, so that progress can be printed in between.
 const MAX_POLL: Duration = Duration::from_secs(2);
@@ -17,10 +15,22 @@ const MAX_POLL: Duration = Duration::from_secs(2);
 const MAX_LISTED: usize = 3;
 
 /// The timeout if the user specifies none.
-pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Implements `--wait`: waits as [`until_converged`] does if the user gave a `limit`.
+pub(crate) async fn if_requested(
+    cluster: &Cluster,
+    index: u64,
+    limit: Option<Duration>,
+) -> Outcome {
+    match limit {
+        Some(limit) => until_converged(cluster, index, limit).await,
+        None => Ok(()),
+    }
+}
 
 /// Waits until every live client has acknowledged all changes up to `index`.
-pub(super) async fn until_converged(cluster: &Cluster, index: u64, limit: Duration) -> Outcome {
+pub(crate) async fn until_converged(cluster: &Cluster, index: u64, limit: Duration) -> Outcome {
     let deadline = Instant::now() + limit;
     // A request must return well within `--timeout`.
     let poll_timeout = MAX_POLL.min(cluster.timeout() / 2);
@@ -31,11 +41,8 @@ pub(super) async fn until_converged(cluster: &Cluster, index: u64, limit: Durati
             limit_millis: u32::try_from(remaining.min(poll_timeout).as_millis())
                 .unwrap_or(u32::MAX),
         };
-        let response = cluster
-            .call(async |mut client| Ok(client.await_live(request).await?.into_inner()))
-            .await;
-        let response = response
-            .map_err(|status| Failure::from_status("cannot wait for the proxies", &status, &[]))?;
+        let call = async |mut client: Client| client.await_live(request).await;
+        let response = cluster.request("cannot wait for the proxies", call).await?;
         if response.behind == 0 {
             warn_unreachable(&response.silent_controllers);
             eprint(&format!(
@@ -117,7 +124,7 @@ fn describe_laggards(response: &api::AwaitLiveResponse, max: usize) -> String {
 }
 
 /// Describes a lagging proxy and its connection state.
-pub(super) fn describe_laggard(proxy: &api::Proxy) -> String {
+pub(crate) fn describe_laggard(proxy: &api::Proxy) -> String {
     let absent = "not connected to any reachable controller";
     match (proxy.controller.as_str(), proxy.certificate_not_after) {
         ("", 0) => format!("{} ({absent})", proxy.node),
@@ -130,6 +137,15 @@ pub(super) fn describe_laggard(proxy: &api::Proxy) -> String {
             "{} (connected to {controller}, lagging by {} s)",
             proxy.node, proxy.behind_seconds
         ),
+    }
+}
+
+/// Warns about controllers that did not respond, whose clients are unknown.
+pub(crate) fn warn_unreachable(controllers: &[String]) {
+    for controller in controllers {
+        eprint(&format!(
+            "{controller} did not respond: proxies connected to it are missing, or appear disconnected"
+        ));
     }
 }
 

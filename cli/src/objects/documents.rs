@@ -11,7 +11,7 @@ use crate::failure::{Exit, Failure, Outcome};
 ///
 /// # Errors
 /// Fails if an input is missing, empty, too large, or not text.
-pub(super) fn read(names: &[PathBuf]) -> Outcome<Vec<api::Document>> {
+pub(crate) fn read(names: &[PathBuf]) -> Outcome<Vec<api::Document>> {
     let mut documents = Vec::new();
     for name in names {
         if name == Path::new("-") {
@@ -47,13 +47,8 @@ fn read_stdin() -> Outcome<api::Document> {
 }
 
 fn read_dir(name: &Path) -> Outcome<Vec<api::Document>> {
-    let entries = std::fs::read_dir(name).map_err(|error| read_error(name, error))?;
-    let mut paths = entries
-        .map(|entry| entry.map(|entry| entry.path()))
-        .collect::<Result<Vec<_>, _>>()
-        .map_err(|error| read_error(name, error))?;
+    let mut paths = sorted_entries(name)?;
     paths.retain(|path| is_manifest(path));
-    paths.sort();
     if paths.is_empty() {
         let message = format!(
             "{} contains no *.yaml, *.yml or *.json files",
@@ -63,6 +58,14 @@ fn read_dir(name: &Path) -> Outcome<Vec<api::Document>> {
             .hint("pass -R to search subdirectories, where the command has that flag"));
     }
     paths.iter().map(|path| read_file(path)).collect()
+}
+
+pub(super) fn sorted_entries(directory: &Path) -> Outcome<Vec<PathBuf>> {
+    let entries = std::fs::read_dir(directory);
+    let paths = entries.and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
+    let mut paths: Vec<PathBuf> = paths.map_err(|error| read_error(directory, error))?;
+    paths.sort();
+    Ok(paths)
 }
 
 pub(super) fn is_manifest(path: &Path) -> bool {

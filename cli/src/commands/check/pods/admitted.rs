@@ -3,11 +3,12 @@
 
 use serde_json::Value;
 
-use super::pods::InjectionPolicy;
-use super::{CheckId, Finding};
-use crate::commands::pod;
+use super::InjectionPolicy;
+use crate::commands::check::{CheckId, Finding};
 use crate::failure::Outcome;
+use crate::json::ValueExt;
 use crate::kubernetes::Kubernetes;
+use crate::kubernetes::pod;
 
 /// The kinds that create pods, as API group and resource. A Deployment does so by a ReplicaSet.
 const OWNERS: [(&str, &str); 4] = [
@@ -82,8 +83,7 @@ fn rejection<'a>(owner: &'a Value, events: &'a [Value]) -> Option<&'a str> {
 }
 
 fn conditions(owner: &Value) -> impl Iterator<Item = &Value> {
-    let conditions = owner["status"]["conditions"].as_array();
-    conditions.into_iter().flatten()
+    owner["status"]["conditions"].items()
 }
 
 #[cfg(test)]

@@ -5,11 +5,12 @@ use std::time::Duration;
 use xds_api::generated::maille::v1::{self as api, move_rollout_request::Step};
 
 use crate::args::objects::Apply;
-use crate::cluster::Cluster;
+use crate::cluster::{Client, Cluster};
+use crate::commands::rollout;
+use crate::convergence;
 use crate::failure::{Exit, Failure, Outcome};
+use crate::objects::{manifests, results};
 use crate::printer::{Printer, eprint, pluralize};
-
-use super::{manifests, outcome, rollout, wait};
 
 pub(super) async fn run(
     args: &Apply,
@@ -18,7 +19,7 @@ pub(super) async fn run(
     printer: Printer,
 ) -> Outcome {
     let shares = parse_stages(&args.staged)?;
-    let limit = args.wait.wait.unwrap_or(wait::DEFAULT_TIMEOUT);
+    let limit = args.wait.wait.unwrap_or(convergence::DEFAULT_TIMEOUT);
     let Some((first, rest)) = shares.split_first() else {
         return Ok(());
     };
@@ -29,17 +30,12 @@ pub(super) async fn run(
         sequence: 1,
         namespace: args.manifests.namespace.clone(),
     };
-    let response = cluster
-        .call(async |mut client| {
-            manifests::require_support(&mut client, !request.namespace.is_empty()).await?;
-            Ok(client.stage(request.clone()).await?.into_inner())
-        })
-        .await;
-    let started = response.map_err(|status| {
-        Failure::from_status("cannot start the rollout", &status, &request.documents)
-    })?;
+    let call = async |mut client: Client| client.stage(request.clone()).await;
+    let (context, has_namespace) = ("cannot start the rollout", !request.namespace.is_empty());
+    let started =
+        manifests::send(cluster, context, &request.documents, has_namespace, call).await?;
     if started.id == 0 {
-        return outcome::print(
+        return results::print(
             printer,
             started.index,
             started.results,
@@ -57,17 +53,14 @@ pub(super) async fn run(
     }
     let finished = rollout::advance(cluster, started.id, Step::Finish, 0).await;
     let finished = finished.map_err(stalled_hint)?;
-    outcome::print(
+    results::print(
         printer,
         finished.index,
         finished.results,
         started.warnings,
         false,
     )?;
-    match args.wait.wait {
-        Some(limit) => wait::until_converged(cluster, finished.index, limit).await,
-        None => Ok(()),
-    }
+    convergence::if_requested(cluster, finished.index, args.wait.wait).await
 }
 
 /// Checks that the percentages increase and end with 100, and returns all but the last.
@@ -102,7 +95,7 @@ fn stalled_hint(failure: Failure) -> Failure {
 
 /// Waits until the clients in this stage ACK the change, and rolls it back if they do not.
 async fn await_or_abort(cluster: &Cluster, id: u64, index: u64, limit: Duration) -> Outcome {
-    let Err(failure) = wait::until_converged(cluster, index, limit).await else {
+    let Err(failure) = convergence::until_converged(cluster, index, limit).await else {
         return Ok(());
     };
     eprint("rolling back");

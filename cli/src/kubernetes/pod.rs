@@ -2,23 +2,25 @@
 
 use serde_json::Value;
 
+use crate::json::ValueExt;
+
 /// The annotation that the injector adds to a pod.
-pub(super) const INJECTED_ANNOTATION: &str = "maille.dev/injected";
+pub(crate) const INJECTED_ANNOTATION: &str = "maille.dev/injected";
 
 /// Returns `<namespace>/<name>`.
-pub(super) fn name(pod: &Value) -> String {
-    let text = |key: &str| pod["metadata"][key].as_str().unwrap_or_default();
+pub(crate) fn name(pod: &Value) -> String {
+    let text = |key: &str| pod["metadata"][key].text();
     format!("{}/{}", text("namespace"), text("name"))
 }
 
-pub(super) fn is_injected(pod: &Value) -> bool {
+pub(crate) fn is_injected(pod: &Value) -> bool {
     pod["metadata"]["annotations"]
         .get(INJECTED_ANNOTATION)
         .is_some()
 }
 
 /// Returns whether injection is supported: not on the host network, Windows or Fargate.
-pub(super) fn can_have_sidecar(pod: &Value) -> bool {
+pub(crate) fn can_have_sidecar(pod: &Value) -> bool {
     let spec = &pod["spec"];
     let is_windows =
         spec["os"]["name"] == "windows" || spec["nodeSelector"]["kubernetes.io/os"] == "windows";
@@ -26,10 +28,35 @@ pub(super) fn can_have_sidecar(pod: &Value) -> bool {
 }
 
 /// Returns whether the pod has not completed and is not terminating.
-pub(super) fn is_active(pod: &Value) -> bool {
+pub(crate) fn is_active(pod: &Value) -> bool {
     let phase = pod["status"]["phase"].as_str();
     !matches!(phase, Some("Succeeded" | "Failed"))
         && pod["metadata"].get("deletionTimestamp").is_none()
+}
+
+/// Returns whether a pod or a node is ready.
+pub(crate) fn is_ready(object: &Value) -> bool {
+    condition(object, "Ready").is_some_and(|ready| ready["status"] == "True")
+}
+
+/// Returns an object's status condition of one type.
+pub(crate) fn condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> {
+    let conditions = object["status"]["conditions"].as_array()?;
+    conditions.iter().find(|item| item["type"] == kind)
+}
+
+/// Returns the init containers and the containers.
+pub(crate) fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
+    let spec = &pod["spec"];
+    spec["initContainers"]
+        .items()
+        .chain(spec["containers"].items())
+}
+
+/// Returns the statuses of the init containers and the containers.
+pub(crate) fn container_statuses(pod: &Value) -> impl Iterator<Item = &Value> {
+    let init = pod["status"]["initContainerStatuses"].items();
+    init.chain(pod["status"]["containerStatuses"].items())
 }
 
 #[cfg(test)]
