@@ -1,15 +1,13 @@
-//! Manifest parsing and validation: turns YAML or JSON documents into mesh objects.
+//! Manifest validation: parses YAML or JSON documents into mesh objects.
 //!
 //! All errors are reported at once, each with its file, line, column, field path and a fix. A
 //! document is parsed into a tree, validated against its kind's schema, deserialized into its type,
 //! and then checked across fields. `model::references` checks references between objects when they
 //! are written.
 
-pub mod validate;
 pub mod crd;
 pub(crate) mod duration;
 mod foreign;
-pub mod format;
 mod input;
 pub mod kind;
 mod list;
@@ -19,24 +17,24 @@ mod normalize;
 pub mod problem;
 pub mod reference;
 pub mod schema;
-pub mod schemas;
+mod validate;
 pub mod value;
 
 use crate::model::{
     AnyObject, Kind, Name, ObjectKey,
     kinds::{
+        StringFormat,
         http_route::mirror::all_backends_mut,
         mesh_settings::{SETTINGS_NAME, SETTINGS_NAMESPACE},
     },
     limits::MAX_OBJECT_BYTES,
 };
-use format::StringFormat;
 pub use input::{read, read_bytes};
 use node::{Node, NodeExt, Value};
 use normalize::Skip;
 use problem::Findings;
 pub use problem::ManifestProblem;
-use schema::{Shape, walk};
+use schema::walk;
 
 /// The result of parsing a set of manifests.
 #[derive(Debug, Default)]
@@ -138,15 +136,10 @@ fn check_fields(node: &Node, kind: Kind, findings: &mut Findings) {
             }
             "apiVersion" | "kind" => {}
             "metadata" => {
-                walk(
-                    value,
-                    &Shape::Object(schemas::METADATA),
-                    "metadata",
-                    findings,
-                );
+                walk(value, &schema::METADATA, "metadata", findings);
                 check_name(value, kind, findings);
             }
-            "spec" => walk(value, &Shape::Object(schemas::spec(kind)), "spec", findings),
+            "spec" => walk(value, schema::spec(kind), "spec", findings),
             other => {
                 let message = format!(
                     "unknown field `{other}`; valid fields: apiVersion, kind, metadata, spec"

@@ -17,7 +17,7 @@ use tokio_stream::wrappers::WatchStream;
 use tracing::{info, warn};
 
 use super::watch::list_and_watch;
-use crate::manifest::format::StringFormat;
+use crate::model::kinds::StringFormat;
 use crate::supervise::Stage;
 use crate::telemetry::error_chain;
 

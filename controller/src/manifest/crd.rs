@@ -2,11 +2,9 @@
 
 use serde_json::{Map, Value, json};
 
-use super::format::StringFormat;
-use super::schema::{Field, Presence, Shape};
-use super::schemas;
+use super::schema::{self, Field, Presence, Shape};
 use crate::model::Kind;
-use crate::model::kinds::mesh_settings::SETTINGS_NAME;
+use crate::model::kinds::{StringFormat, mesh_settings::SETTINGS_NAME};
 
 /// The kinds that Maille defines, as opposed to Kubernetes or Gateway API.
 pub const CUSTOM_KINDS: [Kind; 4] = [
@@ -21,7 +19,7 @@ type Column = (&'static str, &'static str, &'static str);
 /// A CEL validation rule and its error message.
 type CelRule = (String, String);
 
-const HEADER: &str = "# Generated from controller/src/language. Do not edit; run `UPDATE_DOCS=1 cargo test -p maille-controller definitions`.\n";
+const HEADER: &str = "# Generated from controller/src/model/kinds. Do not edit; run `UPDATE_DOCS=1 cargo test -p maille-controller definitions`.\n";
 
 /// Generates `charts/maille-crds/templates/<plural>.yaml`.
 ///
@@ -106,31 +104,29 @@ fn columns(kind: Kind) -> &'static [Column] {
 
 /// Returns the cross-field rules that the API server can check without the controller.
 fn cel_rules(kind: Kind) -> Vec<CelRule> {
-    let (rule, message) = match kind {
-        Kind::AuthorizationPolicy => (
-            "!(has(self.spec.selector) && has(self.spec.targetRef))",
+    match kind {
+        Kind::AuthorizationPolicy => vec![(
+            "!(has(self.spec.selector) && has(self.spec.targetRef))".to_owned(),
             "selector and targetRef are mutually exclusive; remove one".to_owned(),
-        ),
-        Kind::MeshSettings => {
-            let rule = format!("self.metadata.name == '{SETTINGS_NAME}'");
-            let message = format!("the MeshSettings resource must be named {SETTINGS_NAME}");
-            return vec![(rule, message)];
-        }
-        _ => return Vec::new(),
-    };
-    vec![(rule.to_owned(), message)]
+        )],
+        Kind::MeshSettings => vec![(
+            format!("self.metadata.name == '{SETTINGS_NAME}'"),
+            format!("the MeshSettings resource must be named {SETTINGS_NAME}"),
+        )],
+        _ => Vec::new(),
+    }
 }
 
 fn root_schema(kind: Kind) -> Value {
     let mut schema = json!({
         "type": "object",
-        "description": schemas::description(kind),
+        "description": schema::description(kind),
         "required": ["spec"],
         "properties": {
             "apiVersion": {"type": "string"},
             "kind": {"type": "string"},
             "metadata": {"type": "object"},
-            "spec": object_schema(schemas::spec(kind)),
+            "spec": schema_of(schema::spec(kind)),
             "status": status_schema(),
         },
     });
@@ -162,12 +158,12 @@ fn object_schema(fields: &[Field]) -> Value {
             (name.to_owned(), schema)
         });
         schema["description"] = description(field).into();
-        [(field.name.to_owned(), schema)].into_iter().chain(alias)
+        [(field.name.clone(), schema)].into_iter().chain(alias)
     });
     let required = fields
         .iter()
         .filter(|field| field.presence == Presence::Required);
-    let required: Vec<&str> = required.map(|field| field.name).collect();
+    let required: Vec<&str> = required.map(|field| &*field.name).collect();
     let mut schema = json!({"type": "object", "properties": properties.collect::<Map<_, _>>()});
     if !required.is_empty() {
         schema["required"] = required.into();
@@ -176,8 +172,8 @@ fn object_schema(fields: &[Field]) -> Value {
 }
 
 fn description(field: &Field) -> String {
-    match field.presence {
-        Presence::Required => field.doc.to_owned(),
+    match &field.presence {
+        Presence::Required => field.doc.clone(),
         Presence::Optional(default) => format!("{} Default: {default}.", field.doc),
     }
 }
@@ -187,7 +183,7 @@ fn schema_of(shape: &Shape) -> Value {
         Shape::Object(fields) => object_schema(fields),
         Shape::Tagged(fields, variants) => {
             let mut schema = object_schema(fields);
-            let rule = |(tag, field): &(&str, &str)| {
+            let rule = |(tag, field): &(String, String)| {
                 let rule = format!("(self.type == '{tag}') == has(self.{field})");
                 (
                     rule,
@@ -198,7 +194,7 @@ fn schema_of(shape: &Shape) -> Value {
             schema
         }
         Shape::List(item, min) => {
-            let mut schema = json!({"type": "array", "items": self::schema_of(item)});
+            let mut schema = json!({"type": "array", "items": schema_of(item)});
             if *min > 0 {
                 schema["minItems"] = (*min).into();
             }

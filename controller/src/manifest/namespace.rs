@@ -2,11 +2,8 @@
 
 use serde_json::Value;
 
-use super::{
-    ManifestProblem, ParsedManifests, ParsedObject, format::StringFormat, problem::Findings,
-    validate,
-};
-use crate::model::{AnyObject, Kind};
+use super::{ManifestProblem, ParsedManifests, ParsedObject, problem::Findings, validate};
+use crate::model::{AnyObject, Kind, kinds::StringFormat};
 
 const PATH: &str = "metadata.namespace";
 

@@ -13,8 +13,7 @@ pub(super) use values::scalars;
 use super::{
     node::{Node, NodeExt},
     problem::Findings,
-    schema::{Shape, join},
-    schemas,
+    schema::{self, join},
 };
 use crate::model::Kind;
 
@@ -30,9 +29,9 @@ pub(super) fn object(node: &mut Node, kind: Kind, findings: &mut Findings) -> Re
     let Some(spec) = node.get_mut("spec") else {
         return Ok(());
     };
-    let shape = Shape::Object(schemas::spec(kind));
-    scalars(spec, &shape);
-    values::drop_nulls(spec, &shape, "spec", &mut |position, path| {
+    let shape = schema::spec(kind);
+    scalars(spec, shape);
+    values::drop_nulls(spec, shape, "spec", &mut |position, path| {
         // An absent `selector`, `from` or `to` matches everything.
         if kind == Kind::AuthorizationPolicy {
             let message = "the value is empty, so it counts as unset; set it, or remove the field";
@@ -45,7 +44,7 @@ pub(super) fn object(node: &mut Node, kind: Kind, findings: &mut Findings) -> Re
         _ => Ok(()),
     };
     // A misspelled `ports` or `parentRefs` must be reported, not skipped.
-    let is_known = |name: &str| schemas::spec(kind).iter().any(|field| field.name == name);
+    let is_known = |name: &str| shape.field(name).is_some();
     let mut names = spec.entries().iter().map(|(key, _)| key.name.as_str());
     if names.all(is_known) { result } else { Ok(()) }
 }

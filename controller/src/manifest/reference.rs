@@ -2,11 +2,39 @@
 
 use std::fmt::Write;
 
-use super::{
-    schema::{Field, Presence, Shape},
-    schemas::{self, SHARED},
-};
-use crate::model::Kind;
+use super::schema::{self, Field, Presence, Shape};
+use crate::model::Kind::{self, GrpcRoute, HttpRoute, TcpRoute, TrafficPolicy};
+
+/// The types that have a section of their own, as a heading and one field that has the type. Any
+/// other type is described wherever it occurs.
+#[rustfmt::skip]
+const SHARED: &[(&str, Kind, &str)] = &[
+    ("ParentRef", HttpRoute, "parentRefs"),
+    ("ServiceRef", HttpRoute, "rules.filters.requestMirror.backendRef"),
+    ("BackendRef", TcpRoute, "rules.backendRefs"),
+    ("ConnectionRule", TcpRoute, "rules"),
+    ("HeaderMatch", HttpRoute, "rules.matches.headers"),
+    ("HTTPRouteFilter", HttpRoute, "rules.filters"),
+    ("GRPCRouteFilter", GrpcRoute, "rules.filters"),
+    ("HeaderModifier", HttpRoute, "rules.filters.requestHeaderModifier"),
+    ("Header", HttpRoute, "rules.filters.requestHeaderModifier.set"),
+    ("RequestRedirect", HttpRoute, "rules.filters.requestRedirect"),
+    ("URLRewrite", HttpRoute, "rules.filters.urlRewrite"),
+    ("PathModifier", HttpRoute, "rules.filters.urlRewrite.path"),
+    ("RequestMirror", HttpRoute, "rules.filters.requestMirror"),
+    ("CORS", HttpRoute, "rules.filters.cors"),
+    ("TargetRef", TrafficPolicy, "targetRef"),
+    ("Balancer", TrafficPolicy, "balancer"),
+    ("Retries", TrafficPolicy, "retries"),
+    ("Ejection", TrafficPolicy, "ejection"),
+    ("Limits", TrafficPolicy, "limits"),
+];
+
+fn shared() -> impl Iterator<Item = (&'static str, &'static Shape)> {
+    SHARED
+        .iter()
+        .map(|(name, kind, path)| (*name, schema::spec(*kind).at(path)))
+}
 
 /// Generates `docs/reference/resources.md`.
 pub fn markdown() -> String {
@@ -15,26 +43,26 @@ pub fn markdown() -> String {
         append(&mut text, format_args!("- {}\n", link(kind.name())));
     }
     text.push_str(METADATA);
-    table(&mut text, "metadata.", schemas::METADATA);
+    table(&mut text, "metadata.", schema::METADATA.fields());
     for kind in Kind::ALL {
         let (name, version) = (kind.name(), kind.api_version());
-        let about = wrap(schemas::description(kind));
+        let about = wrap(schema::description(kind));
         append(
             &mut text,
             format_args!("\n## {name}\n\n`apiVersion: {version}`, `kind: {name}`\n\n{about}\n"),
         );
-        table(&mut text, "spec.", schemas::spec(kind));
+        table(&mut text, "spec.", schema::spec(kind).fields());
     }
     text.push_str(SHARED_TYPES);
-    for (name, shape) in SHARED {
+    for (name, shape) in shared() {
         append(&mut text, format_args!("\n### {name}\n"));
-        table(&mut text, "", fields_of(shape));
+        table(&mut text, "", shape.fields());
     }
     text
 }
 
 const HEADER: &str = "\
-<!-- Generated from controller/src/language/tables. Do not edit; run the tests with UPDATE_DOCS=1. -->
+<!-- Generated from controller/src/model/kinds. Do not edit; run the tests with UPDATE_DOCS=1. -->
 
 # Resource reference
 
@@ -78,7 +106,7 @@ fn rows(text: &mut String, prefix: &str, mut fields: &[Field]) {
     }
     for field in fields {
         let path = format!("{prefix}{}", field.name);
-        let default = match field.presence {
+        let default = match &field.presence {
             Presence::Required => "**required**",
             Presence::Optional(default) => default,
         };
@@ -98,28 +126,20 @@ fn children(text: &mut String, path: &str, shape: &Shape) {
     if let Shape::List(item, _) = shape {
         children(text, &format!("{path}[]"), item);
     } else if shared_name(shape).is_none() {
-        rows(text, &format!("{path}."), fields_of(shape));
-    }
-}
-
-fn fields_of(shape: &Shape) -> &'static [Field] {
-    match *shape {
-        Shape::Object(fields) | Shape::Tagged(fields, _) => fields,
-        _ => &[],
+        rows(text, &format!("{path}."), shape.fields());
     }
 }
 
 /// Returns the name of a shape that has a section of its own.
 fn shared_name(shape: &Shape) -> Option<&'static str> {
-    let found = SHARED.iter().find(|(_, shared)| shared == shape);
-    found.map(|(name, _)| *name)
+    let found = shared().find(|(_, shared)| *shared == shape);
+    found.map(|(name, _)| name)
 }
 
 /// Returns the name and field count of the largest shared type to which `fields` only adds.
 fn extended_type(fields: &[Field]) -> Option<(&'static str, usize)> {
-    SHARED
-        .iter()
-        .map(|(name, shape)| (*name, fields_of(shape)))
+    shared()
+        .map(|(name, shape)| (name, shape.fields()))
         .filter(|(_, base)| base.len() < fields.len() && fields.starts_with(base))
         .map(|(name, base)| (name, base.len()))
         .max_by_key(|(_, count)| *count)
@@ -148,7 +168,7 @@ fn link(heading: &str) -> String {
     format!("[{heading}](#{})", heading.to_lowercase())
 }
 
-fn quoted(words: &[&str]) -> String {
+fn quoted(words: &[String]) -> String {
     let words = words.iter().map(|word| {
         if word.is_empty() {
             "`\"\"`".to_owned()

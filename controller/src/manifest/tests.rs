@@ -1,8 +1,8 @@
 //! Tests of manifest validation: what is accepted, what is rejected, and with which messages.
 #![allow(clippy::unwrap_used)]
 
-mod consistency;
 mod kubernetes;
+mod round_trip;
 
 use serde_json::json;
 

@@ -1,77 +1,50 @@
 //! Cross-field validation: errors for contradictory fields, and warnings for likely mistakes.
+//!
+//! There is one file per kind. Each route filter validates itself, in `model::kinds::http_route`.
 
-mod l4_route;
-mod cors;
-mod regexes;
+mod authorization_policy;
 mod grpc_route;
 mod http_route;
-mod other_kinds;
-mod parents;
+mod mesh_settings;
+mod regexes;
+mod route;
+mod service;
+mod tcp_route;
+mod tls_route;
 mod traffic_policy;
+mod workload;
 
 use super::{
     node::{Node, NodeExt},
     problem::Findings,
 };
-use crate::model::AnyObject;
-
-/// Records errors and warnings at the fields of one object.
-struct ObjectValidator<'a> {
-    node: &'a Node,
-    findings: &'a mut Findings,
-}
-
-impl ObjectValidator<'_> {
-    fn error(&mut self, path: impl AsRef<str>, message: impl Into<String>) {
-        let path = path.as_ref();
-        self.findings
-            .error(self.node.position_of(path), path, message);
-    }
-
-    fn warning(&mut self, path: impl AsRef<str>, message: impl Into<String>) {
-        let path = path.as_ref();
-        self.findings
-            .warning(self.node.position_of(path), path, message);
-    }
-
-    /// Reports each item that repeats an earlier one.
-    fn reject_duplicates<T: Ord>(
-        &mut self,
-        items: impl IntoIterator<Item = (String, T)>,
-        noun: &str,
-    ) {
-        let mut seen = std::collections::BTreeSet::new();
-        for (path, item) in items {
-            if !seen.insert(item) {
-                self.error(path, format!("duplicate {noun}; remove one"));
-            }
-        }
-    }
-}
+use crate::model::{
+    AnyObject,
+    kinds::validator::{ObjectValidator, Severity, items},
+};
 
 /// Runs the cross-field checks for an object's kind.
 pub(super) fn object(object: &AnyObject, node: &Node, findings: &mut Findings) {
-    let mut validator = ObjectValidator { node, findings };
-    regexes::check(object, &mut validator);
+    let mut report = |severity: Severity, path: &str, message: String| match severity {
+        Severity::Error => findings.error(node.position_of(path), path, message),
+        Severity::Warning => findings.warning(node.position_of(path), path, message),
+    };
+    let validator = &mut ObjectValidator(&mut report);
+    if let Some(spec) = object.route() {
+        regexes::check(object, validator);
+        route::check_parents(spec.parents(), &object.metadata().namespace, validator);
+    }
     match object {
-        AnyObject::Service(object) => other_kinds::service(&object.spec, &mut validator),
-        AnyObject::HttpRoute(object) => {
-            http_route::check(&object.spec, &object.metadata.namespace, &mut validator)
-        }
-        AnyObject::GrpcRoute(object) => {
-            grpc_route::check(&object.spec, &object.metadata.namespace, &mut validator)
-        }
-        AnyObject::TlsRoute(object) => {
-            l4_route::tls_route(&object.spec, &object.metadata.namespace, &mut validator)
-        }
-        AnyObject::TcpRoute(object) => {
-            l4_route::tcp_route(&object.spec, &object.metadata.namespace, &mut validator)
-        }
-        AnyObject::Workload(object) => other_kinds::workload(&object.spec, &mut validator),
+        AnyObject::Service(object) => service::check(&object.spec, validator),
+        AnyObject::HttpRoute(object) => http_route::check(&object.spec, validator),
+        AnyObject::GrpcRoute(object) => grpc_route::check(&object.spec, validator),
+        AnyObject::TlsRoute(object) => tls_route::check(&object.spec, validator),
+        AnyObject::TcpRoute(object) => tcp_route::check(&object.spec, validator),
+        AnyObject::Workload(object) => workload::check(&object.spec, validator),
         AnyObject::AuthorizationPolicy(object) => {
-            other_kinds::authorization_policy(&object.spec, &mut validator)
+            authorization_policy::check(&object.spec, validator)
         }
-        AnyObject::TrafficPolicy(object) => traffic_policy::policy(&object.spec, &mut validator),
-        AnyObject::MeshSettings(object) => other_kinds::mesh_settings(&object.spec, &mut validator),
+        AnyObject::TrafficPolicy(object) => traffic_policy::check(&object.spec, validator),
+        AnyObject::MeshSettings(object) => mesh_settings::check(&object.spec, validator),
     }
 }

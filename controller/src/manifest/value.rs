@@ -6,8 +6,8 @@ use serde_json::json;
 use super::{
     ParsedManifests, ParsedObject, deserialize, node, normalize, object_key,
     problem::Findings,
-    schema::{Shape, walk},
-    schemas, validate,
+    schema::{self, walk},
+    validate,
 };
 use crate::model::{Kind, kinds::Metadata};
 
@@ -22,13 +22,14 @@ pub fn read(kind: Kind, metadata: &Metadata, spec: &serde_json::Value) -> Parsed
     let mut node = node::from_json(&document);
     let mut findings = Findings::default();
     if let Some(spec) = node.get_mut("spec") {
-        let shape = Shape::Object(schemas::spec(kind));
-        normalize::scalars(spec, &shape);
-        walk(spec, &shape, "spec", &mut findings);
+        let shape = schema::spec(kind);
+        normalize::scalars(spec, shape);
+        walk(spec, shape, "spec", &mut findings);
     }
-    let typed = match findings.errors.is_empty() {
-        true => deserialize(&node, kind, &mut findings),
-        false => None,
+    let typed = if findings.errors.is_empty() {
+        deserialize(&node, kind, &mut findings)
+    } else {
+        None
     };
     if let Some(object) = &typed {
         validate::object(object, &node, &mut findings);

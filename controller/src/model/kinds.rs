@@ -3,29 +3,56 @@
 //!
 //! There is one file per kind. Unknown fields are always rejected. Fields with their default value
 //! are omitted on serialization, so that equal objects have equal JSON.
+//!
+//! # Declaring a field
+//!
+//! Each field is declared once. Manifest validation, the CRDs, `maille explain` and the reference
+//! are derived from these types with `schemars`.
+//!
+//! - Every struct derives `JsonSchema` and has `#[schemars(transform = ordered::<Self>)]`.
+//! - Users read the doc comments of fields and of `…Spec` types. Use `//` for other notes.
+//! - The comment of an optional field ends with `Default: <text>.`, unless the default is "none".
+//! - A `u16` is a port, unless it has a range. Any other integer needs a range.
+//! - An enum documents all of its variants or none. Otherwise `schemars` reorders them.
+//!
+//! | `#[schemars(…)]` on a field | Meaning |
+//! |---|---|
+//! | `range(min = 1, max = 10)` | The bounds of an integer. |
+//! | `length(min = 1)` | The list must not be empty. |
+//! | `extend("format" = StringFormat::Label)` | The format of a string, or of each one in a list. |
+//! | `extend("enum" = ["", "core"])` | The allowed values of a string. |
+//! | `transform = labels` | The map holds labels. |
+//! | `extend("keyFormat" = …)` | The format of the keys of another map. |
+//! | `extend("omit" = ["weight"])` | The type's fields that are not allowed here. |
+//! | `extend("variants" = ["CORS"])` | The variants allowed in the tagged enums within. |
+//! | `skip` | Only the controller sets the field. |
 
 pub mod access_log;
 pub mod authorization_policy;
 pub mod duration;
 pub mod exposure;
-mod regexes;
+mod format;
 pub mod grpc_route;
 pub mod http_route;
 pub mod feature_levels;
 pub mod mesh_settings;
 pub mod metadata;
 pub mod object;
+mod regexes;
 pub mod route;
 pub mod service;
 pub mod tcp_route;
 pub mod tls_route;
 pub mod traffic_policy;
+mod transforms;
+pub(crate) mod validator;
 pub mod workload;
 
 pub use access_log::{AccessLog, AccessLogs};
 pub use authorization_policy::{Action, AuthorizationPolicy, AuthorizationPolicySpec};
 pub use duration::Duration;
 pub use exposure::Exposure;
+pub use format::StringFormat;
 pub use grpc_route::{GrpcRoute, GrpcRouteSpec};
 pub use http_route::{HttpRoute, HttpRouteSpec};
 pub use mesh_settings::{MeshSettings, MeshSettingsSpec, MtlsMode};
@@ -39,6 +66,8 @@ pub use service::{
 pub use tcp_route::{TcpRoute, TcpRouteSpec};
 pub use tls_route::{TlsRoute, TlsRouteSpec};
 pub use traffic_policy::{TrafficPolicy, TrafficPolicySpec};
+use transforms::{labels, ordered};
+use validator::ObjectValidator;
 pub use workload::{Workload, WorkloadSpec};
 
 /// For `skip_serializing_if`: whether a value is its type's default.

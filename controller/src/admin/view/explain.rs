@@ -1,9 +1,9 @@
-//! The schema that `maille explain` shows, derived from the tables that validate documents.
+//! The schema that `maille explain` shows, derived from the one that validates manifests.
 
 use xds_api::maille::v1::{ExplainResponse, FieldSchema};
 
-use crate::manifest::schema::{Field, Presence, Shape};
-use crate::manifest::{reference, schemas};
+use crate::manifest::reference;
+use crate::manifest::schema::{self, Field, Presence, Shape};
 use crate::model::Kind;
 
 /// Describes every field of a kind.
@@ -18,36 +18,28 @@ pub(in crate::admin) fn explain(kind: Kind) -> ExplainResponse {
     };
     let identity = "The object's name, namespace, labels and annotations.";
     let parts = vec![
-        object("metadata", identity, fields(schemas::METADATA)),
-        object("spec", "The desired state.", fields(schemas::spec(kind))),
+        object("metadata", identity, fields(&schema::METADATA)),
+        object("spec", "The desired state.", fields(schema::spec(kind))),
     ];
     ExplainResponse {
         api_version: kind.api_version().to_owned(),
-        schema: Some(object(kind.name(), schemas::description(kind), parts)),
+        schema: Some(object(kind.name(), schema::description(kind), parts)),
     }
 }
 
-fn fields(table: &[Field]) -> Vec<FieldSchema> {
+fn fields(shape: &Shape) -> Vec<FieldSchema> {
     let schema = |field: &Field| FieldSchema {
-        name: field.name.to_owned(),
+        name: field.name.clone(),
         r#type: type_name(&field.shape),
         required: field.presence == Presence::Required,
-        default: match field.presence {
-            Presence::Optional(meaning) => meaning.to_owned(),
-            _ => String::new(),
+        default: match &field.presence {
+            Presence::Optional(default) => default.clone(),
+            Presence::Required => String::new(),
         },
-        description: field.doc.to_owned(),
-        fields: children(&field.shape),
+        description: field.doc.clone(),
+        fields: fields(&field.shape),
     };
-    table.iter().map(schema).collect()
-}
-
-fn children(shape: &Shape) -> Vec<FieldSchema> {
-    match shape {
-        Shape::Object(table) | Shape::Tagged(table, _) => fields(table),
-        Shape::List(item, _) => children(item),
-        _ => Vec::new(),
-    }
+    shape.fields().iter().map(schema).collect()
 }
 
 fn type_name(shape: &Shape) -> String {

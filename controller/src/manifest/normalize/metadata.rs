@@ -5,8 +5,7 @@ use crate::{
     manifest::{
         node::{Node, NodeExt},
         problem::Findings,
-        schema::Shape,
-        schemas::METADATA,
+        schema::METADATA,
     },
     model::{Kind, kinds::mesh_settings::SETTINGS_NAMESPACE},
 };
@@ -28,13 +27,8 @@ const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 pub(super) fn normalize(metadata: &mut Node, kind: Kind, findings: &mut Findings) {
     metadata.retain(|key, _| !SERVER_FIELDS.contains(&key.name.as_str()));
-    values::drop_nulls(
-        metadata,
-        &Shape::Object(METADATA),
-        "metadata",
-        &mut |_, _| (),
-    );
-    values::drop_empty_strings(metadata, METADATA);
+    values::drop_nulls(metadata, &METADATA, "metadata", &mut |_, _| ());
+    values::drop_empty_strings(metadata, &METADATA);
     if let Some(annotations) = metadata.get_mut("annotations") {
         annotations.remove(LAST_APPLIED);
     }

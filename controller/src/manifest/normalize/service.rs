@@ -5,10 +5,9 @@ use crate::{
     manifest::{
         node::{Node, NodeExt, Value},
         problem::Findings,
-        schema::{Shape, suggest, walk},
-        schemas::{self, SERVICE_PORT},
+        schema::{self, Shape, suggest, walk},
     },
-    model::{Kind, kinds::AppProtocol},
+    model::Kind,
 };
 
 const VIRTUAL_IP: &str = "the mesh assigns its own virtual IPs to every Service";
@@ -41,17 +40,13 @@ const IGNORED: [(&str, &str, &str); 14] = [
 ];
 
 pub(super) fn normalize(spec: &mut Node, findings: &mut Findings) -> Result<(), Skip> {
-    let fields = schemas::spec(Kind::Service);
-    values::drop_empty_strings(spec, fields);
+    values::drop_empty_strings(spec, schema::spec(Kind::Service));
     let is_headless = text(spec, "clusterIP") == Some("None");
     let is_alias = text(spec, "type") == Some("ExternalName");
     if matches!(text(spec, "type"), Some("NodePort" | "LoadBalancer")) {
         ignore(spec, "spec", "type", INTERNAL, findings);
     }
     for (name, default, reason) in IGNORED {
-        if fields.iter().any(|field| field.name == name) {
-            continue;
-        }
         if text(spec, name) == Some(default) {
             spec.remove(name);
         }
@@ -79,12 +74,15 @@ pub(super) fn normalize(spec: &mut Node, findings: &mut Findings) -> Result<(), 
 
 /// Returns whether the mesh carries the port.
 fn normalize_port(port: &mut Node, path: &str, findings: &mut Findings) -> bool {
-    values::drop_empty_strings(port, SERVICE_PORT);
+    let shape = schema::spec(Kind::Service).at("ports");
+    values::drop_empty_strings(port, shape);
     port.retain(|key, value| key.name != "targetPort" || !matches!(value.value, Value::Integer(0)));
     ignore(port, path, "nodePort", INTERNAL, findings);
-    if let Some(name) = text(port, "appProtocol").filter(|name| !AppProtocol::NAMES.contains(name))
+    if let Some(name) = text(port, "appProtocol")
+        && let Shape::Enum(protocols) = shape.at("appProtocol")
+        && !protocols.iter().any(|protocol| protocol == name)
     {
-        let advice = suggest(name, &AppProtocol::NAMES).map_or_else(
+        let advice = suggest(name, protocols).map_or_else(
             || "use `tcp` if the server speaks first".to_owned(),
             |suggestion| format!("did you mean `{suggestion}`?"),
         );
@@ -101,7 +99,7 @@ fn normalize_port(port: &mut Node, path: &str, findings: &mut Findings) -> bool 
         "has no effect: the mesh carries only TCP",
     );
     port.remove("protocol");
-    walk(port, &Shape::Object(SERVICE_PORT), path, findings);
+    walk(port, shape, path, findings);
     false
 }
 

@@ -19,7 +19,7 @@ pub(in crate::manifest) fn scalars(node: &mut Node, shape: &Shape) {
                     field.name == key.name || field.yaml_1_1_alias() == Some(key.name.as_str())
                 };
                 if let Some(field) = fields.iter().find(is_match) {
-                    field.name.clone_into(&mut key.name);
+                    key.name.clone_from(&field.name);
                     scalars(value, &field.shape);
                 }
             }
@@ -48,12 +48,12 @@ pub(super) fn drop_nulls(
     dropped: &mut dyn FnMut(Position, &str),
 ) {
     match (&mut node.value, shape) {
-        (Value::Map(_), Shape::Object(fields) | Shape::Tagged(fields, _)) => {
+        (Value::Map(_), Shape::Object(_) | Shape::Tagged(..)) => {
             node.retain(|key, value| {
-                let Some(field) = fields.iter().find(|field| field.name == key.name) else {
+                let Some(field) = shape.field(&key.name) else {
                     return true;
                 };
-                let path = join(path, field.name);
+                let path = join(path, &field.name);
                 if value.is_null() {
                     dropped(key.position, &path);
                 }
@@ -77,10 +77,8 @@ pub(super) fn drop_nulls(
 }
 
 /// Removes known fields whose value is `""`, which Kubernetes' built-in types treat as unset.
-pub(super) fn drop_empty_strings(node: &mut Node, fields: &[Field]) {
-    node.retain(|key, value| {
-        value.text() != Some("") || fields.iter().all(|field| field.name != key.name)
-    });
+pub(super) fn drop_empty_strings(node: &mut Node, shape: &Shape) {
+    node.retain(|key, value| value.text() != Some("") || shape.field(&key.name).is_none());
 }
 
 /// Returns whether a value is the zero value of its type.

@@ -1,40 +1,25 @@
 //! Cross-field validation of `GRPCRoute`.
 
 use super::{
-    ObjectValidator,
-    http_route::{check_backends, check_counts, check_filters, check_values},
-    parents,
+    ObjectValidator, items,
+    route::{check_backends, check_counts, check_filters, check_values},
 };
-use crate::model::kinds::{
-    GrpcRouteSpec,
-    grpc_route::{GrpcMatch, GrpcRule, MethodMatch},
-    http_route::ValueMatchType,
-};
+use crate::model::kinds::{GrpcRouteSpec, grpc_route::MethodMatch, http_route::ValueMatchType};
 
-pub(super) fn check(spec: &GrpcRouteSpec, namespace: &str, validator: &mut ObjectValidator<'_>) {
-    parents::check(&spec.parent_refs, namespace, validator);
-    let matches = spec.rules.iter().map(|rule| rule.matches.len());
-    check_counts(&matches.collect::<Vec<_>>(), validator);
-    for (index, rule) in spec.rules.iter().enumerate() {
-        check_rule(rule, &format!("spec.rules[{index}]"), validator);
+pub(super) fn check(spec: &GrpcRouteSpec, validator: &mut ObjectValidator<'_>) {
+    check_counts(spec.rules.iter().map(|rule| rule.matches.len()), validator);
+    for (at, rule) in items("spec", "rules", &spec.rules) {
+        for (at, condition) in items(&at, "matches", &rule.matches) {
+            if let Some(method) = &condition.method {
+                check_method(method, &format!("{at}.method"), validator);
+            }
+            let headers = &condition.headers;
+            check_values(headers, &at, "headers", str::to_lowercase, validator);
+        }
+        let rule = rule.to_http_rule();
+        check_filters(&rule, &at, validator);
+        check_backends(&rule, &at, "its calls fail with UNAVAILABLE", validator);
     }
-}
-
-fn check_rule(rule: &GrpcRule, at: &str, validator: &mut ObjectValidator<'_>) {
-    for (index, condition) in rule.matches.iter().enumerate() {
-        check_match(condition, &format!("{at}.matches[{index}]"), validator);
-    }
-    let http_rule = rule.to_http_rule();
-    check_filters(&http_rule, at, validator);
-    check_backends(&http_rule, at, "its calls fail with UNAVAILABLE", validator);
-}
-
-fn check_match(condition: &GrpcMatch, at: &str, validator: &mut ObjectValidator<'_>) {
-    if let Some(method) = &condition.method {
-        check_method(method, &format!("{at}.method"), validator);
-    }
-    let headers = format!("{at}.headers");
-    check_values(&condition.headers, &headers, str::to_lowercase, validator);
 }
 
 fn check_method(method: &MethodMatch, at: &str, validator: &mut ObjectValidator<'_>) {

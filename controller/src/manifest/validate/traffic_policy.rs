@@ -1,47 +1,55 @@
 //! Cross-field validation of `TrafficPolicy`, and of the same fields in `MeshSettings.defaults`.
 
-use super::ObjectValidator;
+use super::{ObjectValidator, items};
 use crate::model::kinds::{
     Duration, TrafficPolicySpec,
-    traffic_policy::{Balancer, Ejection, Retries},
+    mesh_settings::Defaults,
+    traffic_policy::{Ejection, Retries},
 };
 
-pub(super) fn policy(spec: &TrafficPolicySpec, validator: &mut ObjectValidator<'_>) {
-    balancer(spec.balancer.as_ref(), "spec", validator);
-    retries(spec.retries.as_ref(), spec.timeout, "spec", validator);
-    ejection(spec.ejection.as_ref(), "spec", validator);
-    connect_timeout(spec.connect_timeout, "spec", validator);
-    let is_empty = spec.balancer.is_none()
-        && spec.retries.is_none()
-        && spec.timeout.is_none()
-        && spec.connect_timeout.is_none()
-        && spec.ejection.is_none()
-        && spec.limits.is_none();
-    if is_empty {
+pub(super) fn check(spec: &TrafficPolicySpec, validator: &mut ObjectValidator<'_>) {
+    let settings = Defaults {
+        timeout: spec.timeout,
+        connect_timeout: spec.connect_timeout,
+        balancer: spec.balancer.clone(),
+        retries: spec.retries.clone(),
+        ejection: spec.ejection,
+        limits: spec.limits,
+    };
+    check_settings(&settings, "spec", validator);
+    if settings == Defaults::default() {
         validator.warning("spec", "this policy sets nothing");
     }
 }
 
-pub(super) fn balancer(balancer: Option<&Balancer>, at: &str, validator: &mut ObjectValidator<'_>) {
-    if balancer
-        .is_some_and(|balancer| balancer.hash_header.is_some() && !balancer.algorithm.uses_hash())
+pub(super) fn check_settings(settings: &Defaults, at: &str, validator: &mut ObjectValidator<'_>) {
+    if let Some(balancer) = &settings.balancer
+        && balancer.hash_header.is_some()
+        && !balancer.algorithm.uses_hash()
     {
         let message =
             "`hashHeader` requires ringHash or maglev; change `type`, or remove `hashHeader`";
         validator.error(format!("{at}.balancer.hashHeader"), message);
     }
+    if let Some(retries) = &settings.retries {
+        check_retries(retries, settings.timeout, at, validator);
+    }
+    if let Some(ejection) = &settings.ejection {
+        check_ejection(ejection, at, validator);
+    }
+    if settings.connect_timeout.is_some_and(Duration::is_zero) {
+        let message = "the timeout must be greater than 0s; remove the field to use the default";
+        validator.error(format!("{at}.connectTimeout"), message);
+    }
 }
 
-pub(super) fn retries(
-    retries: Option<&Retries>,
+fn check_retries(
+    retries: &Retries,
     timeout: Option<Duration>,
     at: &str,
     validator: &mut ObjectValidator<'_>,
 ) {
-    let Some(retries) = retries else { return };
-    let conditions = retries.on.iter().enumerate();
-    let conditions =
-        conditions.map(|(index, on)| (format!("{at}.retries.on[{index}]"), format!("{on:?}")));
+    let conditions = items(at, "retries.on", &retries.on).map(|(at, on)| (at, format!("{on:?}")));
     validator.reject_duplicates(conditions, "condition");
     if retries.per_try_timeout.is_some_and(Duration::is_zero) {
         let message = "the timeout must be greater than 0s; remove `perTryTimeout` to disable it";
@@ -58,16 +66,12 @@ pub(super) fn retries(
     }
     if let Some(backoff) = retries.backoff {
         if backoff.base.is_zero() {
-            validator.error(
-                format!("{at}.retries.backoff.base"),
-                "the backoff must be at least 1ms",
-            );
+            let message = "the backoff must be at least 1ms";
+            validator.error(format!("{at}.retries.backoff.base"), message);
         }
         if backoff.max.is_some_and(|max| max < backoff.base) {
-            validator.error(
-                format!("{at}.retries.backoff.max"),
-                "the maximum backoff is shorter than `base`; increase it",
-            );
+            let message = "the maximum backoff is shorter than `base`; increase it";
+            validator.error(format!("{at}.retries.backoff.max"), message);
         }
     }
     let no_budget = retries
@@ -79,45 +83,25 @@ pub(super) fn retries(
     }
 }
 
-pub(super) fn ejection(ejection: Option<&Ejection>, at: &str, validator: &mut ObjectValidator<'_>) {
-    let Some(ejection) = ejection else { return };
+fn check_ejection(ejection: &Ejection, at: &str, validator: &mut ObjectValidator<'_>) {
     for (name, value) in [
         ("interval", ejection.interval),
         ("baseTime", ejection.base_time),
         ("maxTime", ejection.max_time),
     ] {
         if value.is_some_and(Duration::is_zero) {
-            validator.error(
-                format!("{at}.ejection.{name}"),
-                "the duration must be at least 1ms; remove the field to use the default",
-            );
+            let message = "the duration must be at least 1ms; remove the field to use the default";
+            validator.error(format!("{at}.ejection.{name}"), message);
         }
     }
     if let (Some(base), Some(max)) = (ejection.base_time, ejection.max_time)
         && max < base
     {
-        validator.error(
-            format!("{at}.ejection.maxTime"),
-            format!("{max} is shorter than `baseTime` ({base}); increase it"),
-        );
+        let message = format!("{max} is shorter than `baseTime` ({base}); increase it");
+        validator.error(format!("{at}.ejection.maxTime"), message);
     }
     if ejection.max_percent == Some(0) && ejection.consecutive_errors > 0 {
-        validator.warning(
-            format!("{at}.ejection.maxPercent"),
-            "with `maxPercent: 0`, no endpoint is ever ejected",
-        );
-    }
-}
-
-pub(super) fn connect_timeout(
-    timeout: Option<Duration>,
-    at: &str,
-    validator: &mut ObjectValidator<'_>,
-) {
-    if timeout.is_some_and(Duration::is_zero) {
-        validator.error(
-            format!("{at}.connectTimeout"),
-            "the timeout must be greater than 0s; remove the field to use the default",
-        );
+        let message = "with `maxPercent: 0`, no endpoint is ever ejected";
+        validator.warning(format!("{at}.ejection.maxPercent"), message);
     }
 }

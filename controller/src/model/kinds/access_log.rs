@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::is_default;
+use super::{StringFormat, is_default, labels, ordered};
 
 /// The access log format.
 #[derive(
@@ -19,6 +20,7 @@ use super::is_default;
     prost::Enumeration,
     Serialize,
     Deserialize,
+    JsonSchema,
 )]
 #[serde(rename_all = "camelCase")]
 #[repr(i32)]
@@ -32,7 +34,7 @@ pub enum AccessLog {
 }
 
 impl AccessLog {
-    /// Every spelling, for messages and the reference.
+    /// Every spelling, for messages.
     pub const NAMES: [&str; 3] = ["none", "apache", "json"];
 
     /// Parses one of `NAMES`.
@@ -44,25 +46,32 @@ impl AccessLog {
 }
 
 /// The mesh-wide access log format and its overrides.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
 pub struct AccessLogs {
-    /// The format for workloads that no override matches.
+    /// The access log format. `none` disables the log. Default: `none`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub format: AccessLog,
-    /// An override with labels takes precedence over one without. The first wins a tie.
+    /// Formats for parts of the mesh. An override with labels takes precedence over one for a whole
+    /// namespace. A setting on a Workload or pod takes precedence over both.
+    // The first override wins a tie.
     #[serde(default, skip_serializing_if = "is_default")]
     pub overrides: Vec<AccessLogOverride>,
 }
 
 /// An access log format for part of the mesh.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
 pub struct AccessLogOverride {
-    /// The namespace.
+    /// The namespace to which the override applies.
+    #[schemars(extend("format" = StringFormat::Label))]
     pub namespace: String,
-    /// Selects workloads in the namespace. Defaults to all.
+    /// Restricts the override to workloads with these labels. Default: all workloads in the
+    /// namespace.
     #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(transform = labels)]
     pub match_labels: BTreeMap<String, String>,
     /// The format for the selected workloads.
     pub format: AccessLog,

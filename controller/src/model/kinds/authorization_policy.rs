@@ -3,66 +3,74 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Kind, Object, Spec, http_route::ServiceKind, is_default};
+use super::{Object, StringFormat, is_default, labels, ordered, route::ServiceKind};
 
 /// An authorization policy.
 pub type AuthorizationPolicy = Object<AuthorizationPolicySpec>;
 
-/// The spec of an `AuthorizationPolicy`. Without `selector` or `targetRef`, it applies to its whole
-/// namespace.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// Controls which clients may call which workloads. Deny policies are evaluated first, and any
+/// match denies the request. Then, if any Allow policy applies to the port, one of its rules must
+/// match. Plaintext clients have no identity and match no rule that names one.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
 pub struct AuthorizationPolicySpec {
-    /// Selects workloads by label.
+    /// Selects workloads by label. Mutually exclusive with `targetRef`. Default: all workloads in
+    /// the namespace.
     #[serde(default, skip_serializing_if = "is_default")]
     pub selector: Option<LabelSelector>,
-    /// Selects the workloads behind a Service, on its target ports.
+    /// Selects the workloads behind a Service, on the Service's target ports. Default: all
+    /// workloads in the namespace.
     #[serde(default, skip_serializing_if = "is_default")]
     pub target_ref: Option<TargetRef>,
-    /// The action for matching requests.
+    /// The action to take when a rule matches. Default: `Allow`.
     #[serde(default)]
     pub action: Action,
-    /// Audit mode: requests that the policy would deny are allowed, counted and logged.
+    /// Audit mode. Traffic that the policy would deny is allowed, counted and recorded in the
+    /// access log. Default: `false`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub audit: bool,
-    /// Any rule may match. Without rules, `Allow` allows nothing and `Deny` denies nothing.
+    /// The policy matches if any rule matches. An empty rule (`{}`) matches everything.
+    /// Default: none (`Allow` allows nothing, `Deny` denies nothing).
     #[serde(default, skip_serializing_if = "is_default")]
     pub rules: Vec<AuthorizationRule>,
 }
 
-impl Spec for AuthorizationPolicySpec {
-    const KIND: Kind = Kind::AuthorizationPolicy;
-}
-
 /// A label selector.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
 pub struct LabelSelector {
-    /// The labels that must all match. At least one is required.
+    /// Labels that a workload must all have.
+    #[schemars(transform = labels)]
     pub match_labels: BTreeMap<String, String>,
 }
 
 /// A reference to a Service in the policy's namespace.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
 pub struct TargetRef {
-    /// Empty, for the core API group.
+    /// The API group. Only the core group is supported. Default: core.
     #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("enum" = [""]))]
     pub group: String,
-    /// Always `Service`.
+    /// The kind of the target. Only `Service` is supported. Default: `Service`.
     #[serde(default)]
     pub kind: ServiceKind,
-    /// The Service's name.
+    /// The name of a Service in the policy's namespace.
+    #[schemars(extend("format" = StringFormat::Label))]
     pub name: String,
-    /// One port of the Service. Defaults to all ports.
+    /// Restricts the policy to one port of the Service. Default: all ports.
     #[serde(default, skip_serializing_if = "is_default")]
     pub port: Option<u16>,
 }
 
 /// The action for requests that match a policy.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[expect(missing_docs, reason = "the names are self-explanatory")]
 pub enum Action {
     #[default]
@@ -71,40 +79,49 @@ pub enum Action {
 }
 
 /// A rule, which matches if both `from` and `to` do. An empty list matches anything.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
 pub struct AuthorizationRule {
-    /// Any source may match. Empty matches every client, even one without a certificate.
+    /// The clients to match. Any one entry must match. Default: any client, including plaintext
+    /// clients.
     #[serde(default, skip_serializing_if = "is_default")]
     pub from: Vec<Source>,
-    /// Any operation may match. Empty matches every request.
+    /// The operations to match. Any one entry must match. Default: any operation.
     #[serde(default, skip_serializing_if = "is_default")]
     pub to: Vec<Operation>,
 }
 
 /// Conditions on the client. Every non-empty list must match.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
 pub struct Source {
-    /// SPIFFE IDs, exact or with one `*` at the end.
+    /// Client SPIFFE IDs, exact or with one trailing `*`. Default: any.
     #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("format" = StringFormat::IdentityPattern))]
     pub identities: Vec<String>,
-    /// Namespaces of the client's identity.
+    /// Namespaces of the client's identity. Default: any.
     #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("format" = StringFormat::Label))]
     pub namespaces: Vec<String>,
 }
 
 /// Conditions on the request. Every non-empty list must match.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
 pub struct Operation {
-    /// The workload's ports.
+    /// Ports of the workload, not of the Service. Default: all.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ports: Vec<u16>,
-    /// HTTP methods, in upper case.
+    /// HTTP methods. On an opaque connection, a rule with methods or paths matches only in a `Deny`
+    /// policy. Default: all.
     #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("format" = StringFormat::Method))]
     pub methods: Vec<String>,
-    /// Exact paths, or prefixes with one `*` at the end.
+    /// Request paths, exact or with one trailing `*`. Default: all.
     #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("format" = StringFormat::PathPattern))]
     pub paths: Vec<String>,
 }

@@ -2,12 +2,14 @@
 
 use std::{fmt, str::FromStr};
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
 /// A duration of up to four numbers with one to five digits, each with `h`, `m`, `s` or `ms`. It is
 /// serialized in its shortest form.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Duration(std::time::Duration);
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, JsonSchema)]
+#[schemars(extend("format" = "duration"))]
+pub struct Duration(#[schemars(with = "String")] std::time::Duration);
 
 /// The error for a string that is not a valid duration.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]

@@ -1,48 +1,63 @@
 //! Gateway API v1 `GRPCRoute` with Services as parents: matches, modifies and splits gRPC calls.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Kind, Object, Spec,
-    http_route::{BackendRef, Filter, ParentRef, Rule, ValueMatch, ValueMatchType},
-    is_default,
+    Object, StringFormat,
+    http_route::{Filter, Rule, ValueMatch, ValueMatchType},
+    is_default, ordered,
+    route::{BackendRef, ParentRef},
 };
 
 /// A `GRPCRoute` object.
 pub type GrpcRoute = Object<GrpcRouteSpec>;
 
-/// The spec of a `GRPCRoute`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// The types of [`Filter`] that a `GRPCRoute` accepts, in rules and in backends.
+const FILTER_TYPES: &[&str] = &[
+    "RequestHeaderModifier",
+    "ResponseHeaderModifier",
+    "RequestMirror",
+];
+
+/// Matches, modifies and splits gRPC calls to a Service. This is Gateway API's GRPCRoute with
+/// Services as parents. Parents and precedence work as in HTTPRoute. Calls that match no rule fail
+/// with `UNIMPLEMENTED`. A namespace can attach HTTPRoutes or GRPCRoutes to a port, but not both.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
 pub struct GrpcRouteSpec {
-    /// The Services whose calls are routed, as in `HTTPRoute`.
+    /// The Services whose calls are routed. List each Service or port only once.
+    #[schemars(length(min = 1))]
     pub parent_refs: Vec<ParentRef>,
-    /// At least one rule. Rules are evaluated by Gateway API precedence, not in list order.
+    /// The routing rules.
+    #[schemars(length(min = 1), extend("variants" = FILTER_TYPES))]
     pub rules: Vec<GrpcRule>,
 }
 
-impl Spec for GrpcRouteSpec {
-    const KIND: Kind = Kind::GrpcRoute;
-}
-
 /// A rule: if any match succeeds, the filters apply and a backend is chosen by weight.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
 pub struct GrpcRule {
-    /// A name for display and metrics.
+    /// The name of the rule, also used in metrics.
     #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("format" = StringFormat::Subdomain))]
     pub name: Option<String>,
-    /// Any match may succeed. Empty matches every call.
+    /// Match conditions. The rule applies if any entry matches. Default: all calls.
     #[serde(default, skip_serializing_if = "is_default")]
     pub matches: Vec<GrpcMatch>,
-    /// Filters, at most one of each type except mirrors.
+    /// Filters for matching requests. Each type may appear once, except `RequestMirror`, which may
+    /// be repeated.
     #[serde(default, skip_serializing_if = "is_default")]
     pub filters: Vec<Filter>,
-    /// The backends. If empty, calls fail with UNAVAILABLE.
+    /// The backends that receive the calls, split by weight. Default: none (calls fail with
+    /// `UNAVAILABLE`).
     #[serde(default, skip_serializing_if = "is_default")]
     pub backend_refs: Vec<BackendRef>,
     /// Why the rule is unsupported. Its calls fail with UNAVAILABLE. Set only on Kubernetes routes.
     #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(skip)]
     pub refused: Option<String>,
 }
 
@@ -60,28 +75,31 @@ impl GrpcRule {
 }
 
 /// Conditions that must all match.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
 pub struct GrpcMatch {
-    /// The service and method. Defaults to any.
+    /// Matches the gRPC service, the method, or both. Default: any method.
     #[serde(default, skip_serializing_if = "is_default")]
     pub method: Option<MethodMatch>,
-    /// Header conditions, which must all match.
+    /// Header matches. All must match.
     #[serde(default, skip_serializing_if = "is_default")]
     pub headers: Vec<ValueMatch>,
 }
 
 /// A condition on the gRPC service and method. At least one of them must be set.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
 pub struct MethodMatch {
-    /// The match type for both.
+    /// The match type for both names. A regular expression (RE2 syntax) must match the whole name.
+    /// Default: `Exact`.
     #[serde(rename = "type", default, skip_serializing_if = "is_default")]
     pub match_type: ValueMatchType,
-    /// The service with its package, such as `shop.Cart`.
+    /// The gRPC service, including its package, such as `shop.Cart`. Default: any service.
     #[serde(default, skip_serializing_if = "is_default")]
     pub service: Option<String>,
-    /// The method without its service, such as `Add`.
+    /// The gRPC method, such as `Add`. Default: any method.
     #[serde(default, skip_serializing_if = "is_default")]
     pub method: Option<String>,
 }

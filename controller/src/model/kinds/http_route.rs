@@ -1,132 +1,105 @@
 //! Gateway API v1 `HTTPRoute` with Services as parents: matches, modifies and splits HTTP requests.
 
 pub mod cors;
+mod headers;
 pub mod mirror;
+mod redirect;
+mod rewrite;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Duration, Kind, Object, ServicePort, Spec, is_default};
-use crate::model::Name;
+pub use super::route::{BackendRef, BackendRefusal, ParentRef, ServiceKind};
+use super::{Duration, Object, ObjectValidator, StringFormat, is_default, ordered};
 use cors::Cors;
+pub use headers::{Header, HeaderModifier};
 use mirror::RequestMirror;
+pub use redirect::{Redirect, Scheme};
+pub use rewrite::{PathModifier, UrlRewrite};
 
 /// An `HTTPRoute` object.
 pub type HttpRoute = Object<HttpRouteSpec>;
 
-/// The spec of an `HTTPRoute`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// Matches, modifies and splits HTTP requests to a Service. This is Gateway API's HTTPRoute with
+/// Services as parents. Among the routes of a Service, the most specific match wins, as Gateway API
+/// specifies; ties go to the route whose name sorts first. Requests that match no rule get a 404
+/// response. If a namespace has its own routes for a Service in another namespace (consumer
+/// routes), its clients use only those routes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
 pub struct HttpRouteSpec {
-    /// The Services whose requests are routed, at least one. For a Service in another namespace,
-    /// the route applies only to clients in its own.
+    /// The Services whose requests are routed. List each Service or port only once.
+    #[schemars(length(min = 1))]
     pub parent_refs: Vec<ParentRef>,
-    /// At least one rule. Rules are evaluated by Gateway API precedence, not in list order.
+    /// The routing rules.
+    #[schemars(length(min = 1))]
     pub rules: Vec<Rule>,
 }
 
-impl Spec for HttpRouteSpec {
-    const KIND: Kind = Kind::HttpRoute;
-}
-
-/// A Service that the route attaches to.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct ParentRef {
-    /// Empty, for the core API group. The long form `core` is accepted as input.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub group: String,
-    /// Always `Service`.
-    pub kind: ServiceKind,
-    /// The service's name.
-    pub name: String,
-    /// The Service's namespace. Defaults to the route's.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub namespace: Option<String>,
-    /// One port of the Service. Defaults to all ports.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub port: Option<u16>,
-    /// One port of the Service, by name.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub section_name: Option<String>,
-}
-
-impl ParentRef {
-    /// Returns the Service's name, defaulting the namespace to that of `route`.
-    pub fn service(&self, route: &Name) -> Name {
-        let namespace = self.namespace.as_deref().unwrap_or(&route.namespace);
-        Name::new(namespace, self.name.as_str())
-    }
-
-    /// Returns whether the reference selects this port of the Service.
-    pub fn matches_port(&self, port: &ServicePort) -> bool {
-        self.port.is_none_or(|expected| expected == port.port)
-            && self
-                .section_name
-                .as_ref()
-                .is_none_or(|expected| *expected == port.name)
-    }
-}
-
-/// The only kind that a reference may have.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ServiceKind {
-    /// core v1 `Service`.
-    #[default]
-    Service,
-}
-
 /// A rule: if any match succeeds, the filters apply and a backend is chosen by weight.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
 pub struct Rule {
-    /// A name for display and metrics.
+    /// The name of the rule, also used in metrics.
     #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("format" = StringFormat::Subdomain))]
     pub name: Option<String>,
-    /// Any match may succeed. Empty matches every request.
+    /// Match conditions. The rule applies if any entry matches. Default: all requests.
     #[serde(default, skip_serializing_if = "is_default")]
     pub matches: Vec<Match>,
-    /// Filters, at most one of each type except mirrors.
+    /// Filters for matching requests. Each type may appear once, except `RequestMirror`, which may
+    /// be repeated.
     #[serde(default, skip_serializing_if = "is_default")]
     pub filters: Vec<Filter>,
-    /// The backends. If empty and there is no redirect, requests get a 500 response.
+    /// The backends that receive the requests, split by weight. Default: none (requests get a 500
+    /// response unless the rule redirects).
     #[serde(default, skip_serializing_if = "is_default")]
     pub backend_refs: Vec<BackendRef>,
-    /// The request and attempt timeouts.
+    /// Timeouts. `0s` disables a timeout. Default: see TrafficPolicy.
     #[serde(default, skip_serializing_if = "is_default")]
     pub timeouts: Option<Timeouts>,
     /// Why the rule is unsupported. Its requests get a 500 response. Set only on Kubernetes routes,
     /// because `maille apply` rejects the whole route.
     #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(skip)]
     pub refused: Option<String>,
 }
 
 /// Conditions that must all match.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
 pub struct Match {
-    /// The path condition. Defaults to any path.
+    /// Matches the path, excluding the query string. Default: any path.
     #[serde(default, skip_serializing_if = "is_default")]
     pub path: Option<PathMatch>,
-    /// Header conditions, which must all match.
+    /// Header matches. All must match.
     #[serde(default, skip_serializing_if = "is_default")]
     pub headers: Vec<ValueMatch>,
-    /// Query parameter conditions, which must all match.
+    /// Query parameter matches. All must match.
     #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(with = "Vec<QueryParamMatch>")]
     pub query_params: Vec<ValueMatch>,
-    /// The HTTP method, in upper case.
+    /// The HTTP method, in upper case. Default: any method.
     #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("format" = StringFormat::Method))]
     pub method: Option<String>,
 }
 
 /// A condition on the path, without the query.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
 pub struct PathMatch {
-    /// The match type.
+    /// The match type. `PathPrefix` matches whole path segments. A regular expression (RE2 syntax)
+    /// must match the whole path. Default: `PathPrefix`.
     #[serde(rename = "type", default)]
     pub match_type: PathMatchType,
-    /// The path, which starts with `/`, or a regular expression.
+    /// The value to match. Default: `/`.
     #[serde(default = "root_path")]
+    #[schemars(extend("format" = StringFormat::PathValue))]
     pub value: String,
 }
 
@@ -135,32 +108,50 @@ fn root_path() -> String {
 }
 
 /// The type of a path match.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum PathMatchType {
-    /// Matches the entire path.
-    Exact,
     /// Matches leading segments: `/a` matches `/a` and `/a/b`, but not `/ab`.
     #[default]
     PathPrefix,
+    /// Matches the entire path.
+    Exact,
     /// Matches the entire path against a regular expression in RE2 syntax.
     RegularExpression,
 }
 
 /// A condition on a header or a query parameter.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
 pub struct ValueMatch {
-    /// The match type.
+    /// The match type. A regular expression must match the whole value. Default: `Exact`.
     #[serde(rename = "type", default, skip_serializing_if = "is_default")]
     pub match_type: ValueMatchType,
-    /// The name, which is case-insensitive for a header and case-sensitive for a parameter.
+    /// The header name (case-insensitive).
+    #[schemars(extend("format" = StringFormat::HeaderName))]
     pub name: String,
-    /// The value or regular expression to match.
+    /// The value to match.
+    #[schemars(extend("format" = StringFormat::HeaderValue))]
     pub value: String,
 }
 
+/// The schema of a [`ValueMatch`] on a query parameter, which allows any name and value.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
+#[expect(dead_code, reason = "only the schema is used")]
+struct QueryParamMatch {
+    /// The match type. A regular expression must match the whole value. Default: `Exact`.
+    #[serde(rename = "type", default)]
+    match_type: ValueMatchType,
+    /// The parameter name (case-sensitive).
+    name: String,
+    /// The value to match.
+    value: String,
+}
+
 /// The type of a header or query parameter match.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum ValueMatchType {
     /// Matches the entire value.
     #[default]
@@ -170,31 +161,28 @@ pub enum ValueMatchType {
 }
 
 /// A filter on requests or responses. `type` names the one field that is set.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(tag = "type", deny_unknown_fields)]
-#[expect(missing_docs, reason = "the names come from Gateway API")]
+///
+/// Each filter has a file in `http_route/` with its type and its cross-field validation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(tag = "type", rename_all_fields = "camelCase", deny_unknown_fields)]
+#[expect(missing_docs, reason = "each variant describes its one field")]
 pub enum Filter {
+    /// Modifies request headers.
     RequestHeaderModifier {
-        #[serde(rename = "requestHeaderModifier")]
         request_header_modifier: HeaderModifier,
     },
+    /// Modifies response headers.
     ResponseHeaderModifier {
-        #[serde(rename = "responseHeaderModifier")]
         response_header_modifier: HeaderModifier,
     },
-    RequestRedirect {
-        #[serde(rename = "requestRedirect")]
-        request_redirect: Redirect,
-    },
+    /// Responds with a redirect.
+    RequestRedirect { request_redirect: Redirect },
+    /// Rewrites the host or path before the request is forwarded.
     #[serde(rename = "URLRewrite")]
-    UrlRewrite {
-        #[serde(rename = "urlRewrite")]
-        url_rewrite: UrlRewrite,
-    },
-    RequestMirror {
-        #[serde(rename = "requestMirror")]
-        request_mirror: RequestMirror,
-    },
+    UrlRewrite { url_rewrite: UrlRewrite },
+    /// Mirrors requests to another backend and discards its responses.
+    RequestMirror { request_mirror: RequestMirror },
+    /// Configures cross-origin resource sharing (CORS). The sidecar responds to preflight requests.
     #[serde(rename = "CORS")]
     Cors { cors: Cors },
 }
@@ -211,156 +199,40 @@ impl Filter {
             Self::Cors { .. } => "CORS",
         }
     }
-}
 
-/// Header modifications, applied in the order `set`, `add`, `remove`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct HeaderModifier {
-    /// Headers that replace any existing values.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub set: Vec<Header>,
-    /// Headers that are appended to any existing values.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub add: Vec<Header>,
-    /// The names of headers to remove.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub remove: Vec<String>,
-}
-
-/// A header.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-#[expect(missing_docs, reason = "the names are self-explanatory")]
-pub struct Header {
-    pub name: String,
-    pub value: String,
-}
-
-/// A redirect response.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct Redirect {
-    /// `http` or `https`. Defaults to the request's scheme.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub scheme: Option<Scheme>,
-    /// Defaults to the request's host.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub hostname: Option<String>,
-    /// Defaults to the request's path.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub path: Option<PathModifier>,
-    /// Defaults to the port of `scheme` if that is set, and otherwise to the listener's.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub port: Option<u16>,
-    /// 301, 302, 303, 307 or 308. Defaults to 302.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub status_code: Option<u16>,
-}
-
-/// A URL's scheme.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-#[expect(missing_docs, reason = "the names are self-explanatory")]
-pub enum Scheme {
-    Http,
-    Https,
-}
-
-/// A rewrite of the request's host or path before it is forwarded.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct UrlRewrite {
-    /// Replaces `Host`.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub hostname: Option<String>,
-    /// Replaces the path or its matched prefix.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub path: Option<PathModifier>,
-}
-
-/// A path replacement.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(tag = "type", deny_unknown_fields)]
-#[expect(missing_docs, reason = "the names come from Gateway API")]
-pub enum PathModifier {
-    ReplaceFullPath {
-        #[serde(rename = "replaceFullPath")]
-        replace_full_path: String,
-    },
-    /// Valid only with a `PathPrefix` match.
-    ReplacePrefixMatch {
-        #[serde(rename = "replacePrefixMatch")]
-        replace_prefix_match: String,
-    },
-}
-
-/// A weighted backend.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct BackendRef {
-    /// Empty, for the core API group.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub group: String,
-    /// Always `Service`.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub kind: ServiceKind,
-    /// The service's name.
-    pub name: String,
-    /// The Service's namespace. Defaults to the route's.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub namespace: Option<String>,
-    /// A port of that service.
-    pub port: u16,
-    /// The backend's share of traffic, relative to the sum of all weights.
-    #[serde(default = "one", skip_serializing_if = "is_one")]
-    pub weight: u32,
-    /// Filters for this backend only.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub filters: Vec<Filter>,
-    /// Why the backend gets no traffic even if it exists. Its share of requests fails. Set only on
-    /// Kubernetes routes.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub refused: Option<BackendRefusal>,
-}
-
-/// Gateway API's reason for rejecting a backend reference.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum BackendRefusal {
-    /// The backend is not a `Service`.
-    InvalidKind,
-    /// The backend's namespace has no `ReferenceGrant` for the route.
-    RefNotPermitted,
-}
-
-impl BackendRef {
-    /// Returns the Service's name, defaulting the namespace to that of `route`.
-    pub fn service(&self, route: &Name) -> Name {
-        let namespace = self.namespace.as_deref().unwrap_or(&route.namespace);
-        Name::new(namespace, self.name.as_str())
+    /// Runs the cross-field validation of a filter of `rule`. `at` is the filter's path.
+    pub(crate) fn validate(&self, rule: &Rule, at: &str, validator: &mut ObjectValidator<'_>) {
+        let at = |field: &str| format!("{at}.{field}");
+        match self {
+            Self::RequestHeaderModifier {
+                request_header_modifier: modifier,
+            } => modifier.validate(&at("requestHeaderModifier"), validator),
+            Self::ResponseHeaderModifier {
+                response_header_modifier: modifier,
+            } => modifier.validate(&at("responseHeaderModifier"), validator),
+            Self::RequestRedirect { request_redirect } => {
+                request_redirect.validate(rule, &at("requestRedirect"), validator)
+            }
+            Self::UrlRewrite { url_rewrite } => {
+                url_rewrite.validate(rule, &at("urlRewrite"), validator)
+            }
+            Self::RequestMirror { request_mirror } => {
+                request_mirror.validate(&at("requestMirror"), validator)
+            }
+            Self::Cors { cors } => cors.validate(rule, &at("cors"), validator),
+        }
     }
 }
 
-const fn one() -> u32 {
-    1
-}
-
-#[expect(
-    clippy::trivially_copy_pass_by_ref,
-    reason = "serde calls it with a reference"
-)]
-const fn is_one(weight: &u32) -> bool {
-    *weight == 1
-}
-
 /// A rule's timeouts. `0s` disables one.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
 pub struct Timeouts {
-    /// The timeout of the whole request, including retries.
+    /// The timeout for the whole request, including retries. Default: see TrafficPolicy.
     #[serde(default, skip_serializing_if = "is_default")]
     pub request: Option<Duration>,
-    /// The timeout of one attempt. It must not exceed `request`.
+    /// The timeout for one attempt. Must not exceed `request`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub backend_request: Option<Duration>,
 }

@@ -3,9 +3,13 @@
 use std::collections::BTreeMap;
 
 use ipnet::{Ipv4Net, Ipv6Net};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{AccessLogs, Duration, Kind, Object, Spec, is_default, traffic_policy};
+use super::{
+    AccessLogs, Duration, Object, StringFormat, TrafficPolicySpec, is_default, labels, ordered,
+    traffic_policy,
+};
 
 /// The mesh's settings.
 pub type MeshSettings = Object<MeshSettingsSpec>;
@@ -15,51 +19,55 @@ pub const SETTINGS_NAME: &str = "default";
 /// The namespace in which `MeshSettings` is stored.
 pub const SETTINGS_NAMESPACE: &str = "maille-system";
 
-/// The spec of `MeshSettings`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// Mesh-wide settings. A mesh has one MeshSettings, named `default`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
 pub struct MeshSettingsSpec {
-    /// Whether plaintext is accepted.
+    /// The mutual TLS (mTLS) mode, which controls whether plaintext is accepted.
+    /// Default: permissive.
     #[serde(default, skip_serializing_if = "is_default")]
     pub mtls: Mtls,
-    /// The decision for requests to ports that no allow policy selects.
+    /// The action for ports to which no `Allow` AuthorizationPolicy applies. `Audit` allows the
+    /// traffic and counts what `Deny` would reject. Default: `Allow`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub default_authorization: DefaultAuthorization,
-    /// The ranges for virtual IPs.
+    /// The ranges from which virtual IPs are allocated. Default: the defaults of its fields.
     #[serde(default, skip_serializing_if = "is_default")]
     pub vip_range: VipRange,
-    /// The defaults for fields that no `TrafficPolicy` sets.
+    /// Default traffic settings, used unless a TrafficPolicy overrides them. Default: see
+    /// TrafficPolicy.
     #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(with = "TrafficPolicySpec", extend("omit" = ["targetRef"]))]
     pub defaults: Defaults,
-    /// Certificate settings.
+    /// Workload certificate settings. Default: the defaults of its fields.
     #[serde(default, skip_serializing_if = "is_default")]
     pub identity: IdentitySettings,
-    /// DNS settings.
+    /// DNS settings. Default: the defaults of its fields.
     #[serde(default, skip_serializing_if = "is_default")]
     pub dns: DnsSettings,
-    /// Access logging of inbound traffic.
+    /// Access logging. Sidecars log each inbound request and opaque connection to standard output.
     #[serde(default, skip_serializing_if = "is_default")]
     pub access_log: AccessLogs,
 }
 
-impl Spec for MeshSettingsSpec {
-    const KIND: Kind = Kind::MeshSettings;
-}
-
 /// The mesh-wide mTLS mode and its overrides.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
 pub struct Mtls {
-    /// The mode for ports that no override matches.
+    /// The mesh-wide mode. `Strict` rejects plaintext. Default: `Permissive`.
     #[serde(default)]
     pub mode: MtlsMode,
-    /// The most specific override wins: port, then workload, then namespace. The first wins a tie.
+    /// Modes for parts of the mesh. The most specific override wins: ports, then labels, then
+    /// namespace.
+    // The first override wins a tie.
     #[serde(default, skip_serializing_if = "is_default")]
     pub overrides: Vec<MtlsOverride>,
 }
 
 /// Whether plaintext is accepted.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub enum MtlsMode {
     /// Accepts mTLS from the mesh and plaintext from other clients.
     #[default]
@@ -69,7 +77,7 @@ pub enum MtlsMode {
 }
 
 /// The decision for requests that no policy allows or denies.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub enum DefaultAuthorization {
     /// Allows them.
     #[default]
@@ -81,71 +89,76 @@ pub enum DefaultAuthorization {
 }
 
 /// An mTLS mode for part of the mesh.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
 pub struct MtlsOverride {
-    /// The namespace.
+    /// The namespace to which the override applies.
+    #[schemars(extend("format" = StringFormat::Label))]
     pub namespace: String,
-    /// Selects workloads in the namespace. Defaults to all.
+    /// Restricts the override to workloads with these labels. Default: all workloads in the
+    /// namespace.
     #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(transform = labels)]
     pub match_labels: BTreeMap<String, String>,
-    /// Selects ports of those workloads. Defaults to all.
+    /// Restricts the override to these workload ports. Default: all ports.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ports: Vec<u16>,
-    /// The mode for the selected ports.
+    /// The mode for the selected workloads and ports.
     pub mode: MtlsMode,
 }
 
 /// The ranges from which virtual IPs are allocated.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
 pub struct VipRange {
-    /// Defaults to 240.0.0.0/4.
+    /// The IPv4 range, with at least 256 addresses (a /24). Default: `240.0.0.0/4`.
     #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(with = "Option<String>", extend("format" = StringFormat::Cidr4))]
     pub v4: Option<Ipv4Net>,
-    /// Defaults to a /64 within fd00::/8.
+    /// The IPv6 range, with at least 65,536 addresses (a /112). Default: `fd4d:6169:6c6c:65::/64`.
     #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(with = "Option<String>", extend("format" = StringFormat::Cidr6))]
     pub v6: Option<Ipv6Net>,
 }
 
-/// The defaults for fields that no `TrafficPolicy` sets.
+/// The defaults for fields that no `TrafficPolicy` sets. The schema is that of
+/// [`TrafficPolicySpec`]. The fields are repeated because their stored order differs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[expect(missing_docs, reason = "`TrafficPolicySpec` describes the fields")]
 pub struct Defaults {
-    /// As in `TrafficPolicy`. Defaults to no timeout.
     #[serde(default, skip_serializing_if = "is_default")]
     pub timeout: Option<Duration>,
-    /// As in `TrafficPolicy`. Defaults to 1s.
     #[serde(default, skip_serializing_if = "is_default")]
     pub connect_timeout: Option<Duration>,
-    /// As in `TrafficPolicy`. Defaults to `peakEwma`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub balancer: Option<traffic_policy::Balancer>,
-    /// As in `TrafficPolicy`. Disabled by default.
     #[serde(default, skip_serializing_if = "is_default")]
     pub retries: Option<traffic_policy::Retries>,
-    /// As in `TrafficPolicy`. Disabled by default.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ejection: Option<traffic_policy::Ejection>,
-    /// As in `TrafficPolicy`. Defaults to no limits.
     #[serde(default, skip_serializing_if = "is_default")]
     pub limits: Option<traffic_policy::Limits>,
 }
 
 /// Certificate settings.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
 pub struct IdentitySettings {
-    /// The lifetime of a workload certificate. Defaults to 24h.
+    /// The lifetime of workload certificates, from 10m to 48h. Default: 24h.
     #[serde(default, skip_serializing_if = "is_default")]
     pub leaf_lifetime: Option<Duration>,
 }
 
 /// DNS settings.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
 pub struct DnsSettings {
-    /// The TTL of DNS records. Defaults to 5s.
+    /// The time to live of DNS responses, up to 1h. Default: 5s.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ttl: Option<Duration>,
 }

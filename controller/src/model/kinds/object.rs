@@ -2,85 +2,96 @@
 
 use std::{fmt, sync::Arc};
 
+use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{
     Deserialize, Deserializer, Serialize, Serializer,
     de::{DeserializeOwned, Error as _},
     ser::SerializeStruct,
 };
 
-use super::{
-    AuthorizationPolicy, GrpcRoute, HttpRoute, MeshSettings, Metadata, RouteSpec, Service,
-    TcpRoute, TlsRoute, TrafficPolicy, Workload,
-};
+use super::{Metadata, RouteSpec};
 
-/// The resource kinds. The numbers are part of the Raft log's format.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Enumeration)]
-#[repr(i32)]
-pub enum Kind {
-    /// core v1 `Service`.
-    Service = 0,
-    /// Gateway API `HTTPRoute`.
-    HttpRoute = 1,
-    /// `Workload`: an application on a host.
-    Workload = 2,
-    /// `AuthorizationPolicy`: access control.
-    AuthorizationPolicy = 3,
-    /// `TrafficPolicy`: client-side traffic settings for a Service.
-    TrafficPolicy = 4,
-    /// `MeshSettings`: mesh-wide settings.
-    MeshSettings = 5,
-    /// Gateway API `GRPCRoute`.
-    GrpcRoute = 6,
-    /// Gateway API `TCPRoute`.
-    TcpRoute = 7,
-    /// Gateway API `TLSRoute`.
-    TlsRoute = 8,
+/// Declares `Kind` and `AnyObject`, and implements `Spec`, from the table of kinds.
+macro_rules! kinds {
+    ($($kind:ident = $number:tt, $name:literal, $plural:literal, $spec:ident;)*) => {
+        /// The resource kinds.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Enumeration)]
+        #[repr(i32)]
+        pub enum Kind {
+            $(#[doc = $name] $kind = $number,)*
+        }
+
+        impl Kind {
+            /// Every kind, in display order.
+            pub const ALL: [Kind; [$($name),*].len()] = [$(Kind::$kind),*];
+
+            /// Returns the `kind` as written in manifests.
+            pub const fn name(self) -> &'static str {
+                match self { $(Kind::$kind => $name,)* }
+            }
+
+            /// Returns the plural resource name in the Kubernetes API.
+            pub const fn plural(self) -> &'static str {
+                match self { $(Kind::$kind => $plural,)* }
+            }
+
+            /// Returns the JSON Schema of the kind's `spec`.
+            pub(crate) fn json_schema(self, generator: &mut SchemaGenerator) -> Schema {
+                match self { $(Kind::$kind => super::$spec::json_schema(generator),)* }
+            }
+        }
+
+        $(impl Spec for super::$spec {
+            const KIND: Kind = Kind::$kind;
+        })*
+
+        /// An object whose kind is known only at run time.
+        #[derive(Clone, Debug, PartialEq)]
+        pub enum AnyObject {
+            $(#[doc = $name] $kind(Arc<Object<super::$spec>>),)*
+        }
+
+        impl AnyObject {
+            /// Parses the JSON of an object. Fails if it is not an object of `kind`.
+            pub fn from_json(kind: Kind, json: &str) -> Result<Self, KindError> {
+                Ok(match kind {
+                    $(Kind::$kind => Self::$kind(Arc::new(Object::from_json(json)?)),)*
+                })
+            }
+
+            /// Returns the canonical JSON for storage.
+            pub fn to_json(&self) -> String {
+                match self { $(Self::$kind(object) => object.to_json(),)* }
+            }
+
+            /// Returns the object's kind.
+            pub fn kind(&self) -> Kind {
+                match self { $(Self::$kind(_) => Kind::$kind,)* }
+            }
+
+            /// Returns the object's metadata.
+            pub fn metadata(&self) -> &Metadata {
+                match self { $(Self::$kind(object) => &object.metadata,)* }
+            }
+        }
+    };
+}
+
+// The kinds in display order. The numbers are part of the Raft log's format.
+kinds! {
+    Service = 0, "Service", "services", ServiceSpec;
+    HttpRoute = 1, "HTTPRoute", "httproutes", HttpRouteSpec;
+    GrpcRoute = 6, "GRPCRoute", "grpcroutes", GrpcRouteSpec;
+    TlsRoute = 8, "TLSRoute", "tlsroutes", TlsRouteSpec;
+    TcpRoute = 7, "TCPRoute", "tcproutes", TcpRouteSpec;
+    Workload = 2, "Workload", "workloads", WorkloadSpec;
+    AuthorizationPolicy = 3, "AuthorizationPolicy", "authorizationpolicies",
+        AuthorizationPolicySpec;
+    TrafficPolicy = 4, "TrafficPolicy", "trafficpolicies", TrafficPolicySpec;
+    MeshSettings = 5, "MeshSettings", "meshsettings", MeshSettingsSpec;
 }
 
 impl Kind {
-    /// Every kind, in display order.
-    pub const ALL: [Kind; 9] = [
-        Kind::Service,
-        Kind::HttpRoute,
-        Kind::GrpcRoute,
-        Kind::TlsRoute,
-        Kind::TcpRoute,
-        Kind::Workload,
-        Kind::AuthorizationPolicy,
-        Kind::TrafficPolicy,
-        Kind::MeshSettings,
-    ];
-
-    /// Returns the `kind` as written in manifests.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Kind::Service => "Service",
-            Kind::HttpRoute => "HTTPRoute",
-            Kind::GrpcRoute => "GRPCRoute",
-            Kind::TlsRoute => "TLSRoute",
-            Kind::TcpRoute => "TCPRoute",
-            Kind::Workload => "Workload",
-            Kind::AuthorizationPolicy => "AuthorizationPolicy",
-            Kind::TrafficPolicy => "TrafficPolicy",
-            Kind::MeshSettings => "MeshSettings",
-        }
-    }
-
-    /// Returns the plural resource name in the Kubernetes API.
-    pub const fn plural(self) -> &'static str {
-        match self {
-            Kind::Service => "services",
-            Kind::HttpRoute => "httproutes",
-            Kind::GrpcRoute => "grpcroutes",
-            Kind::TlsRoute => "tlsroutes",
-            Kind::TcpRoute => "tcproutes",
-            Kind::Workload => "workloads",
-            Kind::AuthorizationPolicy => "authorizationpolicies",
-            Kind::TrafficPolicy => "trafficpolicies",
-            Kind::MeshSettings => "meshsettings",
-        }
-    }
-
     /// Returns the `apiVersion` as written in manifests.
     pub const fn api_version(self) -> &'static str {
         match self {
@@ -186,52 +197,16 @@ struct RawObject<S> {
     spec: S,
 }
 
-/// An object whose kind is known only at run time.
-#[derive(Clone, Debug, PartialEq)]
-#[expect(missing_docs, reason = "each variant is named after its kind")]
-pub enum AnyObject {
-    Service(Arc<Service>),
-    HttpRoute(Arc<HttpRoute>),
-    GrpcRoute(Arc<GrpcRoute>),
-    TlsRoute(Arc<TlsRoute>),
-    TcpRoute(Arc<TcpRoute>),
-    Workload(Arc<Workload>),
-    AuthorizationPolicy(Arc<AuthorizationPolicy>),
-    TrafficPolicy(Arc<TrafficPolicy>),
-    MeshSettings(Arc<MeshSettings>),
-}
-
 impl AnyObject {
-    /// Parses the JSON of an object. Fails if it is not an object of `kind`.
-    pub fn from_json(kind: Kind, json: &str) -> Result<Self, KindError> {
-        Ok(match kind {
-            Kind::Service => Self::Service(Arc::new(Object::from_json(json)?)),
-            Kind::HttpRoute => Self::HttpRoute(Arc::new(Object::from_json(json)?)),
-            Kind::GrpcRoute => Self::GrpcRoute(Arc::new(Object::from_json(json)?)),
-            Kind::TlsRoute => Self::TlsRoute(Arc::new(Object::from_json(json)?)),
-            Kind::TcpRoute => Self::TcpRoute(Arc::new(Object::from_json(json)?)),
-            Kind::Workload => Self::Workload(Arc::new(Object::from_json(json)?)),
-            Kind::AuthorizationPolicy => {
-                Self::AuthorizationPolicy(Arc::new(Object::from_json(json)?))
-            }
-            Kind::TrafficPolicy => Self::TrafficPolicy(Arc::new(Object::from_json(json)?)),
-            Kind::MeshSettings => Self::MeshSettings(Arc::new(Object::from_json(json)?)),
+    /// Returns the spec if the object is a route.
+    pub fn route(&self) -> Option<&dyn RouteSpec> {
+        Some(match self {
+            Self::HttpRoute(route) => &route.spec,
+            Self::GrpcRoute(route) => &route.spec,
+            Self::TlsRoute(route) => &route.spec,
+            Self::TcpRoute(route) => &route.spec,
+            _ => return None,
         })
-    }
-
-    /// Returns the canonical JSON for storage.
-    pub fn to_json(&self) -> String {
-        match self {
-            Self::Service(object) => object.to_json(),
-            Self::HttpRoute(object) => object.to_json(),
-            Self::GrpcRoute(object) => object.to_json(),
-            Self::TlsRoute(object) => object.to_json(),
-            Self::TcpRoute(object) => object.to_json(),
-            Self::Workload(object) => object.to_json(),
-            Self::AuthorizationPolicy(object) => object.to_json(),
-            Self::TrafficPolicy(object) => object.to_json(),
-            Self::MeshSettings(object) => object.to_json(),
-        }
     }
 
     /// Returns the mutable spec if the object is a route.
@@ -243,35 +218,5 @@ impl AnyObject {
             Self::TcpRoute(route) => &mut Arc::make_mut(route).spec,
             _ => return None,
         })
-    }
-
-    /// Returns the object's kind.
-    pub fn kind(&self) -> Kind {
-        match self {
-            Self::Service(_) => Kind::Service,
-            Self::HttpRoute(_) => Kind::HttpRoute,
-            Self::GrpcRoute(_) => Kind::GrpcRoute,
-            Self::TlsRoute(_) => Kind::TlsRoute,
-            Self::TcpRoute(_) => Kind::TcpRoute,
-            Self::Workload(_) => Kind::Workload,
-            Self::AuthorizationPolicy(_) => Kind::AuthorizationPolicy,
-            Self::TrafficPolicy(_) => Kind::TrafficPolicy,
-            Self::MeshSettings(_) => Kind::MeshSettings,
-        }
-    }
-
-    /// Returns the object's metadata.
-    pub fn metadata(&self) -> &Metadata {
-        match self {
-            Self::Service(object) => &object.metadata,
-            Self::HttpRoute(object) => &object.metadata,
-            Self::GrpcRoute(object) => &object.metadata,
-            Self::TlsRoute(object) => &object.metadata,
-            Self::TcpRoute(object) => &object.metadata,
-            Self::Workload(object) => &object.metadata,
-            Self::AuthorizationPolicy(object) => &object.metadata,
-            Self::TrafficPolicy(object) => &object.metadata,
-            Self::MeshSettings(object) => &object.metadata,
-        }
     }
 }

@@ -2,6 +2,7 @@
 
 use super::AnyObject;
 use super::http_route::{PathMatchType, ValueMatch, ValueMatchType};
+use super::validator::items;
 
 impl AnyObject {
     /// Returns every regular expression in the object, as (field path, expression).
@@ -9,46 +10,30 @@ impl AnyObject {
         let mut regexes = Vec::new();
         match self {
             Self::HttpRoute(route) => {
-                for (rule, item) in route.spec.rules.iter().enumerate() {
-                    for (number, condition) in item.matches.iter().enumerate() {
-                        let at = format!("spec.rules[{rule}].matches[{number}]");
-                        let path = condition.path.iter();
-                        let path =
-                            path.filter(|path| path.match_type == PathMatchType::RegularExpression);
-                        regexes.extend(
-                            path.map(|path| (format!("{at}.path.value"), path.value.as_str())),
-                        );
-                        collect_value_regexes(
-                            &condition.headers,
-                            &format!("{at}.headers"),
-                            &mut regexes,
-                        );
-                        collect_value_regexes(
-                            &condition.query_params,
-                            &format!("{at}.queryParams"),
-                            &mut regexes,
-                        );
+                for (at, rule) in items("spec", "rules", &route.spec.rules) {
+                    for (at, condition) in items(&at, "matches", &rule.matches) {
+                        if let Some(path) = &condition.path
+                            && path.match_type == PathMatchType::RegularExpression
+                        {
+                            regexes.push((format!("{at}.path.value"), path.value.as_str()));
+                        }
+                        regexes.extend(in_values(&at, "headers", &condition.headers));
+                        regexes.extend(in_values(&at, "queryParams", &condition.query_params));
                     }
                 }
             }
             Self::GrpcRoute(route) => {
-                for (rule, item) in route.spec.rules.iter().enumerate() {
-                    for (number, condition) in item.matches.iter().enumerate() {
-                        let at = format!("spec.rules[{rule}].matches[{number}]");
-                        let method = condition.method.iter();
-                        for method in method.filter(|item| is_regex(item.match_type)) {
-                            let service = method.service.iter().map(|text| ("service", text));
-                            let method = method.method.iter().map(|text| ("method", text));
-                            let parts = service.chain(method);
-                            regexes.extend(parts.map(|(field, text)| {
-                                (format!("{at}.method.{field}"), text.as_str())
+                for (at, rule) in items("spec", "rules", &route.spec.rules) {
+                    for (at, condition) in items(&at, "matches", &rule.matches) {
+                        if let Some(method) = &condition.method
+                            && method.match_type == ValueMatchType::RegularExpression
+                        {
+                            let parts = [("service", &method.service), ("method", &method.method)];
+                            regexes.extend(parts.into_iter().filter_map(|(field, text)| {
+                                Some((format!("{at}.method.{field}"), text.as_deref()?))
                             }));
                         }
-                        collect_value_regexes(
-                            &condition.headers,
-                            &format!("{at}.headers"),
-                            &mut regexes,
-                        );
+                        regexes.extend(in_values(&at, "headers", &condition.headers));
                     }
                 }
             }
@@ -58,17 +43,12 @@ impl AnyObject {
     }
 }
 
-fn is_regex(kind: ValueMatchType) -> bool {
-    kind == ValueMatchType::RegularExpression
-}
-
-fn collect_value_regexes<'a>(
-    conditions: &'a [ValueMatch],
+fn in_values<'a>(
     at: &str,
-    regexes: &mut Vec<(String, &'a str)>,
-) {
-    let found = conditions.iter().enumerate();
-    let found = found.filter(|(_, item)| is_regex(item.match_type));
-    regexes
-        .extend(found.map(|(index, item)| (format!("{at}[{index}].value"), item.value.as_str())));
+    field: &str,
+    conditions: &'a [ValueMatch],
+) -> impl Iterator<Item = (String, &'a str)> {
+    items(at, field, conditions)
+        .filter(|(_, condition)| condition.match_type == ValueMatchType::RegularExpression)
+        .map(|(at, condition)| (format!("{at}.value"), condition.value.as_str()))
 }

@@ -1,9 +1,135 @@
 //! The parts that all route kinds share: parents, and rules with backends.
 
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
 use super::{
-    GrpcRouteSpec, HttpRouteSpec, TcpRouteSpec, TlsRouteSpec,
-    http_route::{BackendRef, Filter, ParentRef},
+    GrpcRouteSpec, HttpRouteSpec, ServicePort, StringFormat, TcpRouteSpec, TlsRouteSpec,
+    http_route::Filter, is_default, ordered,
 };
+use crate::model::Name;
+
+/// A Service that the route attaches to.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
+pub struct ParentRef {
+    /// The API group. Only the core group is supported. Default: core.
+    // `core` is stored as the empty string.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("enum" = ["", "core"]))]
+    pub group: String,
+    /// The kind of the parent. Only `Service` is supported.
+    pub kind: ServiceKind,
+    /// The name of the Service.
+    #[schemars(extend("format" = StringFormat::Label))]
+    pub name: String,
+    /// The namespace of the Service. If it differs from the route's, this is a consumer route: it
+    /// applies only to clients in the route's namespace, and for them replaces the routes in the
+    /// Service's namespace. Default: the route's namespace.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("format" = StringFormat::Label))]
+    pub namespace: Option<String>,
+    /// Restricts the route to one port of the Service. Default: all ports.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub port: Option<u16>,
+    /// Restricts the route to the port with this name. If `port` is also set, both must match.
+    /// Default: all ports.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("format" = StringFormat::Subdomain))]
+    pub section_name: Option<String>,
+}
+
+impl ParentRef {
+    /// Returns the Service's name, defaulting the namespace to that of `route`.
+    pub fn service(&self, route: &Name) -> Name {
+        let namespace = self.namespace.as_deref().unwrap_or(&route.namespace);
+        Name::new(namespace, self.name.as_str())
+    }
+
+    /// Returns whether the reference selects this port of the Service.
+    pub fn matches_port(&self, port: &ServicePort) -> bool {
+        self.port.is_none_or(|expected| expected == port.port)
+            && self
+                .section_name
+                .as_ref()
+                .is_none_or(|expected| *expected == port.name)
+    }
+}
+
+/// The only kind that a reference may have.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum ServiceKind {
+    /// core v1 `Service`.
+    #[default]
+    Service,
+}
+
+/// A weighted backend.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
+pub struct BackendRef {
+    /// The API group. Only the core group is supported. Default: core.
+    // `core` is stored as the empty string.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("enum" = ["", "core"]))]
+    pub group: String,
+    /// The kind of the backend. Only `Service` is supported. Default: `Service`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub kind: ServiceKind,
+    /// The name of the Service.
+    #[schemars(extend("format" = StringFormat::Label))]
+    pub name: String,
+    /// The namespace of the Service. Default: the route's namespace.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("format" = StringFormat::Label))]
+    pub namespace: Option<String>,
+    /// A port of the Service.
+    pub port: u16,
+    /// The backend's share of the traffic is its weight divided by the sum of all weights.
+    /// Default: 1.
+    #[serde(default = "one", skip_serializing_if = "is_one")]
+    #[schemars(range(max = 1_000_000))]
+    pub weight: u32,
+    /// Filters for this backend only. Only header modifiers are allowed.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub filters: Vec<Filter>,
+    /// Why the backend gets no traffic even if it exists. Its share of requests fails. Set only on
+    /// Kubernetes routes.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(skip)]
+    pub refused: Option<BackendRefusal>,
+}
+
+/// Gateway API's reason for rejecting a backend reference.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BackendRefusal {
+    /// The backend is not a `Service`.
+    InvalidKind,
+    /// The backend's namespace has no `ReferenceGrant` for the route.
+    RefNotPermitted,
+}
+
+impl BackendRef {
+    /// Returns the Service's name, defaulting the namespace to that of `route`.
+    pub fn service(&self, route: &Name) -> Name {
+        let namespace = self.namespace.as_deref().unwrap_or(&route.namespace);
+        Name::new(namespace, self.name.as_str())
+    }
+}
+
+const fn one() -> u32 {
+    1
+}
+
+#[expect(
+    clippy::trivially_copy_pass_by_ref,
+    reason = "serde calls it with a reference"
+)]
+const fn is_one(weight: &u32) -> bool {
+    *weight == 1
+}
 
 /// The spec of a route of any kind.
 pub trait RouteSpec {

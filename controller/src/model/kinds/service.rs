@@ -3,49 +3,60 @@
 
 use std::{collections::BTreeMap, net::IpAddr};
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Exposure, Kind, Object, Spec, is_default};
+use super::{Exposure, Object, StringFormat, is_default, labels, ordered};
 
 /// A `Service` object.
 pub type Service = Object<ServiceSpec>;
 
-/// The spec of a `Service`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// A named set of workloads. A Service has one virtual IP per address family and the DNS name
+/// `<service>.<namespace>.mesh`. Its endpoints are the workloads in its namespace that match its
+/// selector.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
 pub struct ServiceSpec {
-    /// Accepted because every exported Service has it. Only one type is supported.
+    /// The Service type. `ClusterIP` is a virtual IP inside the mesh. `NodePort` and `LoadBalancer`
+    /// are treated the same, with a warning. Default: `ClusterIP`.
     #[serde(rename = "type", default, skip_serializing_if = "is_default")]
     pub service_type: ServiceType,
-    /// Labels that an instance must have. Empty selects nothing.
+    /// Labels that a workload must have to be an endpoint. Default: none (the Service has no
+    /// endpoints).
     #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(transform = labels)]
     pub selector: BTreeMap<String, String>,
-    /// At least one port.
+    /// The ports of the Service. At least one is required.
+    #[schemars(length(min = 1))]
     pub ports: Vec<ServicePort>,
     /// The cluster IPs from Kubernetes, in addition to the mesh's virtual IPs. Users do not set
     /// them.
     #[serde(rename = "clusterIPs", default, skip_serializing_if = "is_default")]
+    #[schemars(skip)]
     pub cluster_ips: Vec<IpAddr>,
-    /// Whether endpoints that are not ready receive traffic.
+    /// Whether unhealthy endpoints receive traffic too. Default: `false`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub publish_not_ready_addresses: bool,
-    /// Session affinity, unless a `TrafficPolicy` sets a balancer.
+    /// `ClientIP` sends all traffic from one client address to the same endpoint, like the
+    /// `ringHash` balancer. A `TrafficPolicy` that sets a balancer takes precedence.
+    /// Default: `None`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub session_affinity: SessionAffinity,
-    /// Which endpoints are preferred.
+    /// Locality preference. `PreferSameZone` prefers endpoints in the client's zone.
+    /// `PreferSameNode` prefers the client's Kubernetes node, then its zone. `PreferClose` is the
+    /// older name of `PreferSameZone`. Default: by the `locality` of the client's sidecar.
     #[serde(default, skip_serializing_if = "is_default")]
     pub traffic_distribution: Option<TrafficDistribution>,
     /// Which endpoints a client may use. Only Kubernetes Services have it, because only pods have
     /// nodes.
     #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(skip)]
     pub internal_traffic_policy: InternalTrafficPolicy,
     /// A Kubernetes Service's addresses other than its cluster IPs. Users do not set it.
     #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(skip)]
     pub exposure: Exposure,
-}
-
-impl Spec for ServiceSpec {
-    const KIND: Kind = Kind::Service;
 }
 
 impl ServiceSpec {
@@ -56,7 +67,7 @@ impl ServiceSpec {
 }
 
 /// Whether a client sticks to one endpoint.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum SessionAffinity {
     /// No affinity.
     #[default]
@@ -66,7 +77,7 @@ pub enum SessionAffinity {
 }
 
 /// A locality preference. Other endpoints get the traffic that the preferred ones cannot take.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum TrafficDistribution {
     /// The older name of `PreferSameZone`.
     PreferClose,
@@ -87,7 +98,7 @@ pub enum InternalTrafficPolicy {
 }
 
 /// How a Service is exposed. The mesh supports only a virtual IP.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum ServiceType {
     /// A virtual IP inside the mesh.
     #[default]
@@ -95,21 +106,25 @@ pub enum ServiceType {
 }
 
 /// One port of a service.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
 pub struct ServicePort {
-    /// The name, which may be empty if the Service has only one port.
+    /// The port name. Required if the Service has several ports.
     #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("format" = StringFormat::Label))]
     pub name: String,
     /// The port that clients connect to.
     pub port: u16,
-    /// The port that endpoints listen on. Defaults to `port`.
+    /// The port that the workload listens on: a number, or a port name that the workload defines.
+    /// Default: same as `port`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub target_port: Option<PortRef>,
-    /// The application protocol. It is detected if unset.
+    /// The application protocol. Set `tcp` for protocols in which the server speaks first. Any
+    /// other value is ignored with a warning. Default: detected automatically.
     #[serde(default, skip_serializing_if = "is_default")]
     pub app_protocol: Option<AppProtocol>,
-    /// The transport protocol, which is always TCP.
+    /// The transport protocol. `UDP` and `SCTP` ports are ignored with a warning. Default: `TCP`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub protocol: TransportProtocol,
 }
@@ -124,7 +139,7 @@ impl ServicePort {
 }
 
 /// A transport protocol.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum TransportProtocol {
     /// The only protocol that the mesh carries.
     #[default]
@@ -133,7 +148,7 @@ pub enum TransportProtocol {
 }
 
 /// A port by number or by the name that the workload gives it.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
 #[expect(missing_docs, reason = "the names are self-explanatory")]
 pub enum PortRef {
@@ -142,51 +157,33 @@ pub enum PortRef {
 }
 
 /// An application protocol that a port may declare. Some protocols have several names.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
 pub enum AppProtocol {
     /// HTTP/1.
-    #[serde(rename = "http")]
     Http,
-    /// HTTP/1 with an upgrade to WebSocket.
-    #[serde(rename = "kubernetes.io/ws")]
-    WebSocket,
     /// HTTP/2 with prior knowledge.
-    #[serde(rename = "http2")]
     Http2,
+    /// gRPC.
+    Grpc,
+    /// Opaque bytes, server-first protocols included.
+    Tcp,
+    /// The application's own TLS.
+    Tls,
+    /// The application's own TLS.
+    Https,
     /// HTTP/2 with prior knowledge, as Kubernetes names it.
     #[serde(rename = "kubernetes.io/h2c")]
     H2c,
-    /// gRPC.
-    #[serde(rename = "grpc")]
-    Grpc,
-    /// Opaque bytes, server-first protocols included.
-    #[serde(rename = "tcp")]
-    Tcp,
-    /// The application's own TLS.
-    #[serde(rename = "tls")]
-    Tls,
-    /// The application's own TLS.
-    #[serde(rename = "https")]
-    Https,
+    /// HTTP/1 with an upgrade to WebSocket.
+    #[serde(rename = "kubernetes.io/ws")]
+    WebSocket,
     /// The application's own TLS.
     #[serde(rename = "kubernetes.io/wss")]
     SecureWebSocket,
 }
 
 impl AppProtocol {
-    /// Every spelling, for messages and the reference.
-    pub const NAMES: [&str; 9] = [
-        "http",
-        "http2",
-        "grpc",
-        "tcp",
-        "tls",
-        "https",
-        "kubernetes.io/h2c",
-        "kubernetes.io/ws",
-        "kubernetes.io/wss",
-    ];
-
     /// Returns whether the proxy handles the traffic as HTTP requests.
     pub const fn is_http(self) -> bool {
         matches!(

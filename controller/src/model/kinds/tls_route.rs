@@ -1,24 +1,29 @@
 //! Gateway API v1 `TLSRoute` with Services as parents: splits passthrough TLS connections by SNI.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Kind, Object, Spec, http_route::ParentRef, tcp_route::TcpRule};
+use super::{Object, StringFormat, ordered, route::ParentRef, tcp_route::TcpRule};
 
 /// A `TLSRoute` object.
 pub type TlsRoute = Object<TlsRouteSpec>;
 
-/// The spec of a `TLSRoute`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// Splits connections that use the application's own TLS by server name (SNI). This is Gateway
+/// API's TLSRoute with Services as parents. Parents work as in HTTPRoute. The most specific
+/// hostname wins, and connections that match no route are rejected. A port without `appProtocol`
+/// accepts only TLS once a TLSRoute is attached.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
 pub struct TlsRouteSpec {
-    /// The Services whose connections are routed, as in `HTTPRoute`.
+    /// The Services whose connections are routed. List each Service or port only once.
+    #[schemars(length(min = 1))]
     pub parent_refs: Vec<ParentRef>,
-    /// At least one server name (SNI) to match, exact or starting with `*.`.
+    /// The server names (SNI) to match, such as `db.example`. `*.example` matches every name with
+    /// that suffix.
+    #[schemars(length(min = 1), extend("format" = StringFormat::ServerName))]
     pub hostnames: Vec<String>,
-    /// Exactly one rule, because there is nothing else to match on.
+    /// The routing rules. Exactly one is allowed.
+    #[schemars(length(min = 1))]
     pub rules: Vec<TcpRule>,
-}
-
-impl Spec for TlsRouteSpec {
-    const KIND: Kind = Kind::TlsRoute;
 }

@@ -1,57 +1,63 @@
 //! `TrafficPolicy`: load balancing, retries, timeouts, outlier ejection and circuit breakers for a
 //! Service.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Duration, Kind, Object, Spec, authorization_policy::TargetRef, is_default};
+use super::{Duration, Object, StringFormat, authorization_policy::TargetRef, is_default, ordered};
 
 /// A traffic policy.
 pub type TrafficPolicy = Object<TrafficPolicySpec>;
 
-/// The spec of a `TrafficPolicy`. Unset fields come from `MeshSettings.defaults`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// Configures how clients call a Service: load balancing, retries, timeouts, outlier detection and
+/// circuit breaking. Unset fields come from `MeshSettings.spec.defaults`. A policy for one port
+/// takes precedence over a policy for all ports.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
 pub struct TrafficPolicySpec {
-    /// The Service, in the policy's namespace. A policy for one port overrides one for all ports.
+    /// The Service to which the policy applies.
     pub target_ref: TargetRef,
-    /// Load balancing.
+    /// The load balancing algorithm. Default: `peakEwma`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub balancer: Option<Balancer>,
-    /// The retry policy.
+    /// The retry policy. Without one, Maille's own proxy retries GET, HEAD, OPTIONS and TRACE
+    /// requests once if the connection or stream fails before a response arrives. Default: off.
     #[serde(default, skip_serializing_if = "is_default")]
     pub retries: Option<Retries>,
-    /// The request timeout, including retries. A route's timeout takes precedence.
+    /// The timeout for the whole request, including retries. A route's timeout takes precedence.
+    /// `0s` disables the timeout.
     #[serde(default, skip_serializing_if = "is_default")]
     pub timeout: Option<Duration>,
-    /// The timeout for the TCP connect and the handshake.
+    /// The timeout for the TCP connection and the handshake. Default: 1s.
     #[serde(default, skip_serializing_if = "is_default")]
     pub connect_timeout: Option<Duration>,
-    /// Outlier ejection.
+    /// Outlier detection: temporarily ejects failing endpoints from load balancing. Default: off.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ejection: Option<Ejection>,
-    /// Circuit breaker limits for each proxy.
+    /// Circuit breaker limits on each proxy's connections and requests to the Service.
     #[serde(default, skip_serializing_if = "is_default")]
     pub limits: Option<Limits>,
 }
 
-impl Spec for TrafficPolicySpec {
-    const KIND: Kind = Kind::TrafficPolicy;
-}
-
 /// Load balancing settings.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
 pub struct Balancer {
-    /// The algorithm.
+    /// The algorithm. `peakEwma` and `leastRequest` pick the better of two random endpoints.
+    /// `ringHash` and `maglev` use consistent hashing to keep a client on one endpoint.
+    /// Default: `peakEwma`.
     #[serde(rename = "type", default)]
     pub algorithm: Algorithm,
-    /// The request header that `ringHash` and `maglev` hash. Defaults to the client's address.
+    /// The request header to hash, for `ringHash` and `maglev`. Default: the client's address.
     #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("format" = StringFormat::HeaderName))]
     pub hash_header: Option<String>,
 }
 
 /// A load balancing algorithm.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[expect(missing_docs, reason = "these are the standard names")]
 pub enum Algorithm {
@@ -71,27 +77,32 @@ impl Algorithm {
 }
 
 /// A retry policy.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
 pub struct Retries {
-    /// The number of retries after the first attempt. 0 disables retries.
+    /// The maximum number of retries after the first attempt. 0 disables retries.
+    #[schemars(range(max = 10))]
     pub attempts: u32,
-    /// The retry conditions. Defaults to connect failures, refused streams and 502 to 504.
+    /// The conditions that trigger a retry. A number is an HTTP status code.
+    /// Default: connect-failure, refused-stream, gateway-error.
     #[serde(default, skip_serializing_if = "is_default")]
     pub on: Vec<RetryOn>,
-    /// The timeout of one attempt.
+    /// The timeout for one attempt.
     #[serde(default, skip_serializing_if = "is_default")]
     pub per_try_timeout: Option<Duration>,
-    /// The backoff before a retry, which doubles each time, with full jitter.
+    /// Exponential backoff between retries: the delay doubles each time, with full jitter.
+    /// Default: 25ms, at most 250ms.
     #[serde(default, skip_serializing_if = "is_default")]
     pub backoff: Option<Backoff>,
-    /// The retry budget.
+    /// The retry budget, which limits concurrent retries. Default: 20%, and at least 3 concurrent
+    /// retries.
     #[serde(default, skip_serializing_if = "is_default")]
     pub budget: Option<RetryBudget>,
 }
 
 /// A retry condition: a name from Envoy's `retry_on`, or a status code such as `503`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 #[expect(missing_docs, reason = "the names come from Envoy")]
 pub enum RetryOn {
@@ -111,58 +122,72 @@ pub enum RetryOn {
 }
 
 /// The backoff between retries.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
 pub struct Backoff {
-    /// The backoff before the first retry.
+    /// The delay before the first retry.
     pub base: Duration,
-    /// The longest backoff. Defaults to ten times `base`.
+    /// The maximum delay. Default: ten times `base`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub max: Option<Duration>,
 }
 
 /// A retry budget: a share of the requests in flight, with a minimum.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
 pub struct RetryBudget {
-    /// The percentage of requests in flight that may be retries, from 0 to 100.
+    /// The maximum number of retries in flight, as a percentage of the requests in flight.
+    #[schemars(range(max = 100))]
     pub percent: u32,
-    /// The number of concurrent retries that is always allowed.
+    /// The number of concurrent retries allowed regardless of `percent`. Default: 3.
     #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(range(max = 10_000))]
     pub min_concurrency: Option<u32>,
 }
 
 /// Outlier ejection: when a failing endpoint is temporarily excluded.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
 pub struct Ejection {
-    /// The number of consecutive failures that ejects an endpoint. 0 disables ejection.
+    /// The number of consecutive failures (5xx responses or connection errors) that ejects an
+    /// endpoint. 0 disables ejection.
+    #[schemars(range(max = 1_000))]
     pub consecutive_errors: u32,
-    /// The interval between checks for endpoints that may return.
+    /// Each interval without an ejection shortens the endpoint's next ejection by one `baseTime`.
+    /// Default: 10s.
     #[serde(default, skip_serializing_if = "is_default")]
     pub interval: Option<Duration>,
-    /// The duration of the first ejection. It grows with each further one.
+    /// The duration of the first ejection. It grows with each further ejection. Default: 30s, or
+    /// `maxTime` if that is shorter.
     #[serde(default, skip_serializing_if = "is_default")]
     pub base_time: Option<Duration>,
-    /// The longest ejection.
+    /// The maximum duration of an ejection. Default: 5m, or `baseTime` if that is longer.
     #[serde(default, skip_serializing_if = "is_default")]
     pub max_time: Option<Duration>,
-    /// The largest percentage of endpoints that may be ejected, from 0 to 100.
+    /// The maximum percentage of endpoints that can be ejected at once. Default: 50.
     #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(range(max = 100))]
     pub max_percent: Option<u32>,
 }
 
 /// Circuit breaker limits on one proxy's traffic to the Service.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
 pub struct Limits {
-    /// The limit on open connections.
+    /// The maximum number of connections.
     #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(range(min = 1, max = 1_000_000))]
     pub max_connections: Option<u32>,
-    /// The limit on requests that wait for a connection.
+    /// The maximum number of requests waiting for a connection.
     #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(range(min = 1, max = 1_000_000))]
     pub max_pending_requests: Option<u32>,
-    /// The limit on requests in flight.
+    /// The maximum number of requests in flight.
     #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(range(min = 1, max = 1_000_000))]
     pub max_requests: Option<u32>,
 }

@@ -3,75 +3,86 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{AccessLog, AppProtocol, Kind, Object, Spec, is_default};
+use super::{AccessLog, AppProtocol, Object, StringFormat, is_default, ordered};
 
 /// A `Workload` object.
 pub type Workload = Object<WorkloadSpec>;
 
-/// The spec of a `Workload`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// An application on a host. Its labels are merged with those of the sidecar that registers under
+/// the same name, and take precedence. A Workload that has addresses but no sidecar is a plaintext
+/// endpoint.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
 pub struct WorkloadSpec {
-    /// Plaintext addresses, used while no sidecar is registered. If empty, it is reachable only
-    /// through a sidecar.
+    /// Addresses at which the workload is reached in plaintext while no sidecar has registered it.
+    /// Default: none (reachable only through its sidecar).
     #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("format" = StringFormat::Address))]
     pub addresses: Vec<IpAddr>,
-    /// The ports that it listens on.
+    /// The ports that the workload listens on. Default: any.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ports: Vec<WorkloadPort>,
-    /// The last segment of its identity. Defaults to `default`.
+    /// The service account that its sidecar's identity must have. Default: any.
     #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("format" = StringFormat::Subdomain))]
     pub service_account: Option<String>,
-    /// `<region>` or `<region>/<zone>`.
+    /// The locality of the workload. Clients prefer nearby endpoints.
     #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("format" = StringFormat::Locality))]
     pub locality: String,
-    /// Explicit listeners on which its sidecar accepts traffic for Services.
+    /// Explicit outbound listeners of the sidecar, for hosts without traffic redirection.
     #[serde(default, skip_serializing_if = "is_default")]
     pub upstreams: Vec<Upstream>,
-    /// The access log format for inbound traffic. Defaults to that of `MeshSettings`.
+    /// The access log format. The sidecar logs each inbound request and opaque connection to
+    /// standard output. Default: see MeshSettings.
     #[serde(default, skip_serializing_if = "is_default")]
     pub access_log: Option<AccessLog>,
 }
 
-impl Spec for WorkloadSpec {
-    const KIND: Kind = Kind::Workload;
-}
-
 /// A port of a workload.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
 pub struct WorkloadPort {
-    /// The name that a Service's `targetPort` may refer to.
+    /// The port name, which a Service's `targetPort` can refer to.
     #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("format" = StringFormat::PortName))]
     pub name: String,
     /// The port number.
     pub port: u16,
-    /// The application protocol. It is detected if unset.
+    /// The application protocol. Default: detected automatically.
     #[serde(default, skip_serializing_if = "is_default")]
     pub app_protocol: Option<AppProtocol>,
 }
 
 /// An explicit listener.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
 pub struct Upstream {
-    /// A loopback address of the host, and a port.
+    /// The loopback address and port to listen on.
+    #[schemars(extend("format" = StringFormat::SocketAddress))]
     pub listen: SocketAddr,
-    /// The Service port that the listener forwards to.
+    /// The Service to which connections are forwarded.
     pub service: UpstreamService,
 }
 
 /// A port of a service.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
 pub struct UpstreamService {
-    /// The service's name.
+    /// The name of the Service.
+    #[schemars(extend("format" = StringFormat::Label))]
     pub name: String,
-    /// The Service's namespace. Defaults to the workload's.
+    /// The namespace of the Service. Default: the workload's namespace.
     #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("format" = StringFormat::Label))]
     pub namespace: Option<String>,
-    /// A port of that service.
+    /// A port of the Service.
     pub port: u16,
 }

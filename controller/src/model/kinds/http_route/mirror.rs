@@ -2,32 +2,41 @@
 
 use std::fmt;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{BackendRef, Filter, is_default};
+use super::{BackendRef, Filter};
+use crate::model::kinds::{ObjectValidator, is_default, ordered};
 
 /// A filter that sends copies of requests to a backend and discards the responses.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
 pub struct RequestMirror {
-    /// The mirror's backend, without weight or filters.
+    /// The Service that receives mirrored requests. Each request goes to one endpoint.
+    #[schemars(extend("omit" = ["weight", "filters"]))]
     pub backend_ref: BackendRef,
-    /// The percentage of requests to mirror. Defaults to 100 unless `fraction` is set.
+    /// The percentage of requests to mirror. Default: 100.
     #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(range(max = 100))]
     pub percent: Option<u32>,
-    /// A more precise alternative to `percent`.
+    /// The fraction of requests to mirror. Mutually exclusive with `percent`. Default: see
+    /// `percent`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub fraction: Option<Fraction>,
 }
 
 /// A fraction between 0 and 1.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
 pub struct Fraction {
-    /// At most the denominator.
+    /// The numerator. Must not exceed the denominator.
+    #[schemars(range(max = i32::MAX))]
     pub numerator: u32,
-    /// At least 1.
+    /// The denominator. Default: 100.
     #[serde(default = "hundred")]
+    #[schemars(range(min = 1, max = i32::MAX))]
     pub denominator: u32,
 }
 
@@ -36,6 +45,22 @@ const fn hundred() -> u32 {
 }
 
 impl RequestMirror {
+    pub(super) fn validate(&self, at: &str, validator: &mut ObjectValidator<'_>) {
+        if self.percent.is_some() && self.fraction.is_some() {
+            let message = "`percent` and `fraction` are mutually exclusive; remove one";
+            validator.error(format!("{at}.fraction"), message);
+        }
+        if let Some(fraction) = self.fraction
+            && fraction.numerator > fraction.denominator
+        {
+            let message = format!(
+                "the fraction {}/{} is greater than 1; use a numerator of at most {}",
+                fraction.numerator, fraction.denominator, fraction.denominator
+            );
+            validator.error(format!("{at}.fraction.numerator"), message);
+        }
+    }
+
     /// Returns the mirrored share of requests, in parts per million.
     pub fn per_million(&self) -> u32 {
         const MILLION: u32 = 1_000_000;

@@ -3,9 +3,10 @@
 use std::net::{IpAddr, SocketAddr};
 
 use ipnet::{Ipv4Net, Ipv6Net};
+use serde::{Deserialize, Serialize};
 
 /// The format of a string field.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StringFormat {
     /// Any string.
     Any,
@@ -21,8 +22,6 @@ pub enum StringFormat {
     LabelValue,
     /// A port name: an RFC 1123 label of up to 15 characters, with at least one letter.
     PortName,
-    /// An API group or version. Any string passes, because it is checked along with the kind.
-    ApiGroup,
     /// A path that starts with `/`.
     Path,
     /// The replacement for a whole path. In a redirect it may include a query.
@@ -63,7 +62,7 @@ impl StringFormat {
     /// Returns the format's name in the reference documentation.
     pub const fn describe(self) -> &'static str {
         match self {
-            Self::Any | Self::ApiGroup => "string",
+            Self::Any => "string",
             Self::Label => "RFC 1123 label",
             Self::Subdomain => "RFC 1123 subdomain",
             Self::LabelKey => "label key",
@@ -92,7 +91,7 @@ impl StringFormat {
     /// Validates `text`. The error says what is wrong and how to fix it.
     pub(crate) fn check(self, text: &str) -> Result<(), String> {
         match self {
-            Self::Any | Self::PathValue | Self::ApiGroup => Ok(()),
+            Self::Any | Self::PathValue => Ok(()),
             Self::Label => require(is_label(text, 63), || {
                 format!(
                     "`{text}` is not a valid name; use up to 63 lower-case letters, digits and `-`, starting and ending with a letter or digit"

@@ -1,0 +1,146 @@
+//! Checks that the types read every document that a schema allows, and reject unknown fields.
+
+use proptest::{prelude::*, strategy::BoxedStrategy};
+use serde_json::{Map, Value, json};
+
+use crate::{
+    manifest::schema::{self, Field, Presence, Shape},
+    model::{
+        AnyObject, Kind,
+        kinds::{StringFormat, mesh_settings::Defaults},
+    },
+};
+
+/// Generates any value that is valid for a shape.
+fn value(shape: &'static Shape) -> BoxedStrategy<Value> {
+    match shape {
+        Shape::Object(fields) => object(fields, &[]),
+        Shape::Tagged(fields, variants) => object(fields, variants),
+        Shape::List(item, min) => prop::collection::vec(value(item), *min..min + 2)
+            .prop_map(Value::from)
+            .boxed(),
+        Shape::Map(..) => Just(json!({"app": "web"})).boxed(),
+        Shape::Text(format) => Just(Value::from(sample(*format))).boxed(),
+        Shape::Bool => any::<bool>().prop_map(Value::from).boxed(),
+        Shape::Integer(min, max) => {
+            let (min, max) = (i64::try_from(*min).unwrap(), i64::try_from(*max).unwrap());
+            (min..=max).prop_map(Value::from).boxed()
+        }
+        Shape::Enum(words) => prop::sample::select(words.clone())
+            .prop_map(Value::from)
+            .boxed(),
+        Shape::Duration => prop::sample::select(vec!["10s", "1h30m", "250ms"])
+            .prop_map(Value::from)
+            .boxed(),
+        Shape::PortRef => prop_oneof![Just(json!(8080)), Just(json!("http"))].boxed(),
+        Shape::RetryOn(words) => prop_oneof![
+            prop::sample::select(words.clone()).prop_map(Value::from),
+            Just(json!(503))
+        ]
+        .boxed(),
+    }
+}
+
+fn object(fields: &'static [Field], variants: &'static [(String, String)]) -> BoxedStrategy<Value> {
+    let mut strategy = Just(Map::new()).boxed();
+    for field in fields {
+        let is_optional = field.presence != Presence::Required;
+        let is_present = any::<bool>().prop_map(move |is_present| is_present || !is_optional);
+        strategy = (strategy, is_present, value(&field.shape))
+            .prop_map(|(mut map, is_present, value)| {
+                if is_present {
+                    map.insert(field.name.clone(), value);
+                }
+                map
+            })
+            .boxed();
+    }
+    if variants.is_empty() {
+        return strategy.prop_map(Value::Object).boxed();
+    }
+    let chosen = |(tag, name): &'static (String, String)| {
+        let field = fields.iter().find(|field| field.name == *name).unwrap();
+        value(&field.shape)
+            .prop_map(move |value| json!({"type": tag, name: value}))
+            .boxed()
+    };
+    prop::strategy::Union::new(variants.iter().map(chosen)).boxed()
+}
+
+const fn sample(format: StringFormat) -> &'static str {
+    match format {
+        StringFormat::Any
+        | StringFormat::Label
+        | StringFormat::Subdomain
+        | StringFormat::LabelKey => "some",
+        StringFormat::LabelValue
+        | StringFormat::AnnotationKey
+        | StringFormat::PortName
+        | StringFormat::HeaderName
+        | StringFormat::HeaderValue
+        | StringFormat::Hostname => "some",
+        StringFormat::Path
+        | StringFormat::FullPath
+        | StringFormat::PathPrefix
+        | StringFormat::PathValue
+        | StringFormat::PathPattern => "/some",
+        StringFormat::Method => "GET",
+        StringFormat::ServerName => "*.example",
+        StringFormat::Origin => "https://*.example:8443",
+        StringFormat::Address => "192.0.2.1",
+        StringFormat::SocketAddress => "[::1]:80",
+        StringFormat::Cidr4 => "10.0.0.0/16",
+        StringFormat::Cidr6 => "fd00::/64",
+        StringFormat::IdentityPattern => "spiffe://test.mesh/ns/a/sa/b",
+        StringFormat::Locality => "eu/a",
+    }
+}
+
+#[test]
+fn valid_documents_deserialize_and_round_trip() {
+    for kind in Kind::ALL {
+        let config = ProptestConfig {
+            cases: 60,
+            failure_persistence: None,
+            ..ProptestConfig::default()
+        };
+        proptest!(config, |(spec in value(schema::spec(kind)))| {
+            let document = json!({
+                "apiVersion": kind.api_version(),
+                "kind": kind.name(),
+                "metadata": {"name": "some"},
+                "spec": spec,
+            });
+            let object = AnyObject::from_json(kind, &document.to_string());
+            prop_assert!(object.is_ok(), "{document}\n{:?}", object.err().map(|error| {
+                std::error::Error::source(&error).map(ToString::to_string)
+            }));
+            let json = object.unwrap().to_json();
+            let again = AnyObject::from_json(kind, &json).unwrap();
+            prop_assert_eq!(again.to_json(), json);
+        });
+    }
+}
+
+#[test]
+fn every_type_rejects_unknown_fields() {
+    let mut generator = schemars::SchemaGenerator::default();
+    let specs = Kind::ALL.map(|kind| kind.json_schema(&mut generator).to_value());
+    let types = specs.iter().chain(generator.definitions().values());
+    for schema in types.filter(|schema| schema["type"] == "object") {
+        assert_eq!(schema["additionalProperties"], false, "{schema}");
+    }
+}
+
+/// `Defaults` has the schema of `TrafficPolicySpec`. serde's error lists the fields of the type.
+#[test]
+fn the_mesh_defaults_have_the_fields_of_a_traffic_policy() {
+    let error = serde_json::from_value::<Defaults>(json!({"unknown": 1})).unwrap_err();
+    let error = error.to_string();
+    let mut actual: Vec<&str> = error.split('`').skip(3).step_by(2).collect();
+    let fields = schema::spec(Kind::MeshSettings).at("defaults").fields();
+    let mut expected: Vec<&str> = fields.iter().map(|field| &*field.name).collect();
+    actual.sort_unstable();
+    expected.sort_unstable();
+    assert_eq!(actual, expected);
+}

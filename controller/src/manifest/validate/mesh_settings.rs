@@ -1,0 +1,60 @@
+//! Cross-field validation of `MeshSettings`.
+
+use super::{ObjectValidator, items, traffic_policy};
+use crate::model::kinds::{Duration, MeshSettingsSpec, mesh_settings::VipRange};
+
+/// The allowed leaf lifetimes. A shorter one would flood the log. A longer one would be capped by
+/// its issuer, which is valid for 72 h and renewed after 24 h.
+const LEAF_LIFETIME: (Duration, Duration) =
+    (Duration::from_secs(600), Duration::from_secs(48 * 3600));
+/// With a longer TTL, clients would take too long to see a changed address.
+const MAX_DNS_TTL: Duration = Duration::from_secs(3600);
+
+pub(super) fn check(spec: &MeshSettingsSpec, validator: &mut ObjectValidator<'_>) {
+    vip_range(&spec.vip_range, validator);
+    let scopes = items("spec.mtls", "overrides", &spec.mtls.overrides).map(|(at, item)| {
+        let mut ports = item.ports.clone();
+        ports.sort_unstable();
+        (at, (&item.namespace, &item.match_labels, ports))
+    });
+    validator.reject_duplicates(scopes, "override");
+    let scopes = items("spec.accessLog", "overrides", &spec.access_log.overrides)
+        .map(|(at, item)| (at, (&item.namespace, &item.match_labels)));
+    validator.reject_duplicates(scopes, "override");
+    if let Some(lifetime) = spec.identity.leaf_lifetime
+        && !(LEAF_LIFETIME.0..=LEAF_LIFETIME.1).contains(&lifetime)
+    {
+        let message = format!("{lifetime} is out of range; use 10m to 48h");
+        validator.error("spec.identity.leafLifetime", message);
+    }
+    if let Some(ttl) = spec.dns.ttl
+        && ttl > MAX_DNS_TTL
+    {
+        let message = format!("{ttl} is out of range; use at most 1h");
+        validator.error("spec.dns.ttl", message);
+    }
+    traffic_policy::check_settings(&spec.defaults, "spec.defaults", validator);
+}
+
+fn vip_range(range: &VipRange, validator: &mut ObjectValidator<'_>) {
+    if let Some(v4) = range.v4 {
+        let usable =
+            !v4.addr().is_loopback() && !v4.addr().is_multicast() && !v4.addr().is_unspecified();
+        if !usable || v4.prefix_len() > 24 || v4.prefix_len() < 4 {
+            let message = format!(
+                "{v4} cannot be used for virtual IPs; choose an unused range from /4 to /24, for example 240.0.0.0/4"
+            );
+            validator.error("spec.vipRange.v4", message);
+        }
+    }
+    if let Some(v6) = range.v6 {
+        let usable =
+            !v6.addr().is_loopback() && !v6.addr().is_multicast() && !v6.addr().is_unspecified();
+        if !usable || v6.prefix_len() > 112 || v6.prefix_len() < 8 {
+            let message = format!(
+                "{v6} cannot be used for virtual IPs; choose an unused range from /8 to /112, for example a /64 within fd00::/8"
+            );
+            validator.error("spec.vipRange.v6", message);
+        }
+    }
+}
