@@ -168,6 +168,26 @@ mod tests {
     }
 
     #[test]
+    fn used_tokens_refill_at_the_new_interval_when_it_changes() {
+        let (limiter, start) = (RateLimiter::new("things", 2), Instant::now());
+        let acquire = |interval, seconds| {
+            let now = start + Duration::from_secs(seconds);
+            let result = limiter.try_acquire("one", interval, now);
+            result.map_err(|limited| limited.seconds)
+        };
+        for _ in 0..2 {
+            assert_eq!(Ok(()), acquire(INTERVAL, 0));
+        }
+        let shorter = Duration::from_secs(10);
+        assert_eq!(Err(6), acquire(shorter, 5));
+        assert_eq!(Ok(()), acquire(shorter, 10));
+        assert_eq!(Err(11), acquire(shorter, 10));
+        // A longer interval also applies to the tokens that are already used.
+        assert_eq!(Err(51), acquire(INTERVAL, 20));
+        assert_eq!(Ok(()), acquire(INTERVAL, 70));
+    }
+
+    #[test]
     fn repeated_error_is_logged_again_only_after_a_success() {
         let mut filter = RepeatFilter::default();
         let logged = ["a", "a", "b", "a"].map(|message| filter.should_log(message));

@@ -160,22 +160,27 @@ pub(super) fn read_injection(file: &mut FieldReader, required: bool) -> Option<I
     let proxy_image = fields.required("proxyImage", "set it to the sidecar image");
     let hint = "set it to the image of maille-init, which redirects traffic";
     let init_image = fields.required("initImage", hint);
-    let injection = InjectionConfig {
-        proxy_image: proxy_image.map(|field| field.value).unwrap_or_default(),
-        init_image: init_image.map(|field| field.value).unwrap_or_default(),
-        envoy_image: fields.string("envoyImage").map(|field| field.value),
-        image_pull_policy: fields
-            .parse("imagePullPolicy", str::parse)
-            .unwrap_or_default(),
-        controllers: read_controllers(&mut fields),
-        resolvers: read_resolvers(&mut fields).unwrap_or_default(),
-        native_sidecars: fields.boolean("nativeSidecars").unwrap_or(true),
-        cni: fields.boolean("cni").unwrap_or(false),
-        linkerd_compat: fields.boolean("linkerdCompat").unwrap_or(false),
-        defaults: fields.string_map("defaults"),
-    };
+    let envoy_image = fields.string("envoyImage");
+    let image_pull_policy = fields.parse("imagePullPolicy", str::parse);
+    let controllers = read_controllers(&mut fields);
+    let resolvers = read_resolvers(&mut fields);
+    let native_sidecars = fields.boolean("nativeSidecars");
+    let cni = fields.boolean("cni");
+    let linkerd_compat = fields.boolean("linkerdCompat");
+    let defaults = fields.string_map("defaults");
     fields.finish();
-    Some(injection)
+    Some(InjectionConfig {
+        proxy_image: proxy_image?.value,
+        init_image: init_image?.value,
+        envoy_image: envoy_image.map(|field| field.value),
+        image_pull_policy: image_pull_policy.unwrap_or_default(),
+        controllers,
+        resolvers: resolvers.unwrap_or_default(),
+        native_sidecars: native_sidecars.unwrap_or(true),
+        cni: cni.unwrap_or(false),
+        linkerd_compat: linkerd_compat.unwrap_or(false),
+        defaults,
+    })
 }
 
 fn read_controllers(fields: &mut FieldReader) -> Vec<String> {

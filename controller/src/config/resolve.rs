@@ -317,23 +317,25 @@ fn read_root(file: &mut FieldReader) -> Option<RootFiles> {
 
 fn read_kubernetes(file: &mut FieldReader) -> Option<KubernetesConfig> {
     let mut fields = file.optional_section("kubernetes")?;
-    let kubeconfig = fields.string("kubeconfig").map(|field| field.value.into());
+    let kubeconfig = fields.string("kubeconfig");
     let credentials = fields.string("credentials");
     fields.finish();
-    match (&kubeconfig, credentials) {
-        (None, None) => return None,
-        (Some(_), None) => {}
-        (_, Some(credentials)) => credentials.parse(|text| match text {
-            _ if kubeconfig.is_some() => {
-                Err("conflicts with `kubeconfig`; remove one of the two".to_owned())
-            }
-            POD_CREDENTIALS => Ok(()),
+    match (kubeconfig, credentials) {
+        (Some(kubeconfig), None) => Some(KubernetesConfig {
+            kubeconfig: Some(PathBuf::from(kubeconfig.value)),
+        }),
+        (None, Some(credentials)) => credentials.parse(|text| match text {
+            POD_CREDENTIALS => Ok(KubernetesConfig { kubeconfig: None }),
             _ => Err(format!(
                 "`{text}` is not supported; use `{POD_CREDENTIALS}`, or set `kubeconfig` instead"
             )),
-        })?,
+        }),
+        (Some(_), Some(credentials)) => {
+            credentials.reject("conflicts with `kubeconfig`; remove one of the two");
+            None
+        }
+        (None, None) => None,
     }
-    Some(KubernetesConfig { kubeconfig })
 }
 
 fn read_log(file: &mut FieldReader) -> LogConfig {

@@ -59,23 +59,38 @@ struct RootHashMismatch;
 pub async fn fetch_secrets(token: &JoinToken) -> Result<SecretsResponse, TrustBootstrapError> {
     let mut last = Err(TrustBootstrapError::NoControllers);
     for controller in &token.controllers {
-        let source = match fetch_from(controller, token).await {
+        match fetch_from(controller, token).await {
             Ok(secrets) => return Ok(secrets),
-            Err(error) => error,
-        };
-        // Every controller would reject the token.
-        if let Some(status) = source.downcast_ref::<Status>()
-            && status.code() == Code::Unauthenticated
-        {
-            return Err(TrustBootstrapError::Rejected(status.clone()));
+            Err(AttemptError::Rejected(status)) => {
+                return Err(TrustBootstrapError::Rejected(status));
+            }
+            Err(AttemptError::Other(source)) => {
+                last = Err(TrustBootstrapError::Unreachable {
+                    controller: controller.clone(),
+                    source,
+                });
+            }
         }
-        let controller = controller.clone();
-        last = Err(TrustBootstrapError::Unreachable { controller, source });
     }
     last
 }
 
-async fn fetch_from(controller: &str, token: &JoinToken) -> Result<SecretsResponse, BoxError> {
+enum AttemptError {
+    /// Not retried: every controller would reject the token.
+    Rejected(Status),
+    Other(BoxError),
+}
+
+impl From<Status> for AttemptError {
+    fn from(status: Status) -> Self {
+        match status.code() {
+            Code::Unauthenticated => Self::Rejected(status),
+            _ => Self::Other(Box::new(status)),
+        }
+    }
+}
+
+async fn fetch_from(controller: &str, token: &JoinToken) -> Result<SecretsResponse, AttemptError> {
     let unverified = connect(controller, ServerTrust::Unverified)?;
     let bundle = IdentityClient::new(unverified)
         .bundle(BundleRequest {})
@@ -84,11 +99,13 @@ async fn fetch_from(controller: &str, token: &JoinToken) -> Result<SecretsRespon
     let mut roots = RootCertStore::empty();
     for root in bundle.roots {
         if token.roots_sha256.contains(&pki::fingerprint(&root)) {
-            roots.add(CertificateDer::from(root.to_vec()))?;
+            roots
+                .add(CertificateDer::from(root.to_vec()))
+                .map_err(|error| AttemptError::Other(Box::new(error)))?;
         }
     }
     if roots.is_empty() {
-        return Err(RootHashMismatch.into());
+        return Err(AttemptError::Other(Box::new(RootHashMismatch)));
     }
     let identity = controller_identity(&bundle.trust_domain);
     let trusted = connect(controller, ServerTrust::Controller { roots, identity })?;
@@ -101,14 +118,16 @@ async fn fetch_from(controller: &str, token: &JoinToken) -> Result<SecretsRespon
         .into_inner())
 }
 
-fn connect(controller: &str, trust: ServerTrust) -> Result<Channel, BoxError> {
+fn connect(controller: &str, trust: ServerTrust) -> Result<Channel, AttemptError> {
     let mut config = tls::client_builder()
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(trust))
         .with_no_client_auth();
     config.alpn_protocols = vec![ALPN_H2.to_vec()];
     let name = ServerName::try_from(PLACEHOLDER_NAME).expect("a constant DNS name");
-    let endpoint = Endpoint::from_shared(format!("http://{controller}"))?.timeout(REQUEST_TIMEOUT);
+    let endpoint = Endpoint::from_shared(format!("http://{controller}"))
+        .map_err(|error| AttemptError::Other(Box::new(error)))?
+        .timeout(REQUEST_TIMEOUT);
     Ok(endpoint.connect_with_connector_lazy(Connector::new(Arc::new(config), name)))
 }
 

@@ -48,7 +48,7 @@ impl IssuanceWriter {
             sequence: 0,
         };
         let stopping = stage.stopping();
-        stage.spawn_critical("issuance log", async move {
+        stage.spawn_critical("issuance writer", async move {
             let mut batch = Vec::new();
             loop {
                 let received = tokio::select! {

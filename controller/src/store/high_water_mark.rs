@@ -130,8 +130,9 @@ fn decode(path: &Path, bytes: &[u8]) -> Result<Option<HighWaterMark>, StoreError
     if crc32c::crc32c(content) != checksum.get_u32_le() {
         return Ok(None);
     }
+    let truncated = || StoreError::corrupt(path, "the high-water mark is truncated");
     Ok(Some(HighWaterMark {
         sequence: rest.get_u64_le(),
-        last: get_option(&mut rest, get_position).flatten(),
+        last: get_option(&mut rest, get_position).ok_or_else(truncated)?,
     }))
 }

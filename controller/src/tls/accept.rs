@@ -47,6 +47,14 @@ pub struct AcceptLimits {
     pub burst: u32,
 }
 
+impl AcceptLimits {
+    /// Returns the rate limit for new connections. A rate or burst of 0 counts as 1.
+    fn rate(self) -> Rate {
+        let interval = Duration::from_secs(1) / self.per_second.max(1);
+        Rate::new(self.burst.max(1), interval)
+    }
+}
+
 /// The client of a connection. Stored in the extensions of every request.
 #[derive(Debug, Clone)]
 pub struct Caller {
@@ -144,8 +152,7 @@ async fn run(
 ) {
     let limiter = HandshakeLimiter::new(name);
     let slots = Arc::new(Semaphore::new(limits.handshakes));
-    let interval = Duration::from_secs(1) / limits.per_second.max(1);
-    let rate = Rate::new(limits.burst.max(1), interval);
+    let rate = limits.rate();
     let mut bucket = TokenBucket::default();
     let stopping = stage.stopping();
     loop {
@@ -368,5 +375,20 @@ pub(super) mod tests {
     async fn stalled_handshakes_release_their_slot() {
         // The first byte of every TLS handshake.
         check(b"\x16").await;
+    }
+
+    #[test]
+    fn limits_convert_to_a_burst_then_the_rate() {
+        let delays = |per_second, burst| {
+            let limits = AcceptLimits {
+                handshakes: 1,
+                per_second,
+                burst,
+            };
+            let (mut bucket, now) = (TokenBucket::default(), Instant::now());
+            [(); 5].map(|()| bucket.reserve(limits.rate(), now).as_millis())
+        };
+        assert_eq!([0, 0, 0, 100, 200], delays(10, 3));
+        assert_eq!([0, 1000, 2000, 3000, 4000], delays(0, 0));
     }
 }

@@ -258,13 +258,14 @@ fn decode_header(path: &Path, bytes: &[u8]) -> Result<SegmentHeader, StoreError>
     let number = rest.get_u64_le();
     let mut directory = [0; 16];
     rest.copy_to_slice(&mut directory);
+    let truncated = || StoreError::corrupt(path, "the segment header is truncated");
     Ok(SegmentHeader {
         number,
         directory: DirectoryId::from_bytes(directory),
         first_sequence: rest.get_u64_le(),
-        purged: get_option(&mut rest, get_position).flatten(),
-        last: get_option(&mut rest, get_position).flatten(),
-        vote: get_option(&mut rest, get_vote).flatten(),
+        purged: get_option(&mut rest, get_position).ok_or_else(truncated)?,
+        last: get_option(&mut rest, get_position).ok_or_else(truncated)?,
+        vote: get_option(&mut rest, get_vote).ok_or_else(truncated)?,
     })
 }
 
