@@ -6,5 +6,12 @@
 
 mod client;
 
-pub use crate::conversation::{Refusal, Request, Response, Server, Verdict, View};
-pub use client::{Arrived, Client, Received, Rejected};
+pub use crate::server::{AckResult, Request, RequestError, Response, Server, View};
+pub use client::{Client, Received, ReceivedResource, Rejected};
+
+#[deprecated = "use `ReceivedResource`"]
+pub type Arrived = ReceivedResource;
+#[deprecated = "use `RequestError`"]
+pub type Refusal = RequestError;
+#[deprecated = "use `AckResult`"]
+pub type Verdict = AckResult;

@@ -50,7 +50,7 @@ pub enum NodeError {
 
 /// A parsed node message.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Claim {
+pub struct NodeInfo {
     /// The workload's namespace.
     pub namespace: String,
     /// The workload's name, unique in its namespace.
@@ -69,14 +69,17 @@ pub struct Claim {
     pub level: Option<u32>,
 }
 
-impl Claim {
+#[deprecated = "use `NodeInfo`"]
+pub type Claim = NodeInfo;
+
+impl NodeInfo {
     /// `<namespace>/<workload>`.
     pub fn id(&self) -> String {
         format!("{}/{}", self.namespace, self.workload)
     }
 
     /// Parses a node message.
-    pub fn read(node: &Node) -> Result<Self, NodeError> {
+    pub fn from_node(node: &Node) -> Result<Self, NodeError> {
         let version = parse_version(node.user_agent_version_type.as_ref());
         check_length("cluster", &node.cluster)?;
         check_length("user_agent_name", &node.user_agent_name)?;
@@ -102,8 +105,8 @@ impl Claim {
         })
     }
 
-    /// Converts the claim to a node message.
-    pub fn message(&self) -> Node {
+    /// Builds the node message.
+    pub fn to_node(&self) -> Node {
         let text = |value: u64| Value {
             kind: Some(value::Kind::StringValue(value.to_string())),
         };
@@ -210,8 +213,8 @@ mod tests {
     use crate::envoy::config::core::v3::BuildVersion;
     use crate::envoy::r#type::v3::SemanticVersion;
 
-    fn claim() -> Claim {
-        Claim {
+    fn info() -> NodeInfo {
+        NodeInfo {
             namespace: "shop".into(),
             workload: "web-1".into(),
             service_account: "web".into(),
@@ -228,20 +231,20 @@ mod tests {
 
     #[test]
     fn claim_round_trips() {
-        let fresh = Claim {
+        let fresh = NodeInfo {
             view: None,
             level: None,
             locality: String::new(),
-            ..claim()
+            ..info()
         };
         // The longest names that Kubernetes allows.
-        let long = Claim {
+        let long = NodeInfo {
             namespace: "n".repeat(63),
             workload: "w".repeat(253),
-            ..claim()
+            ..info()
         };
-        for claim in [claim(), fresh, long] {
-            assert_eq!(Claim::read(&claim.message()), Ok(claim));
+        for info in [info(), fresh, long] {
+            assert_eq!(NodeInfo::from_node(&info.to_node()), Ok(info));
         }
     }
 
@@ -252,9 +255,9 @@ mod tests {
             let node = Node {
                 user_agent_name: agent.into(),
                 user_agent_version_type: Some(version_type),
-                ..claim().message()
+                ..info().to_node()
             };
-            let read = Claim::read(&node).unwrap();
+            let read = NodeInfo::from_node(&node).unwrap();
             assert_eq!((&*read.agent, &*read.agent_version), (agent, expected));
         };
         let grpc = "C-core 58.0.0 Python 1.85.1";
@@ -277,12 +280,12 @@ mod tests {
         for agent in [ENVOY_AGENT, "gRPC Go"] {
             let mut node = Node {
                 user_agent_name: agent.into(),
-                ..claim().message()
+                ..info().to_node()
             };
             let fields = &mut node.metadata.as_mut().unwrap().fields;
             let number = value::Kind::NumberValue(3.0);
             fields.insert(INDEX.into(), Value { kind: Some(number) });
-            let read = Claim::read(&node).unwrap();
+            let read = NodeInfo::from_node(&node).unwrap();
             assert_eq!((read.view, read.level), (None, None), "{agent}");
         }
     }
@@ -292,31 +295,34 @@ mod tests {
         for id in ["", "shop", "/web", "shop/", "a/b/c"] {
             let node = Node {
                 id: id.into(),
-                ..claim().message()
+                ..info().to_node()
             };
-            assert_eq!(Claim::read(&node), Err(NodeError::Id(id.into())));
+            assert_eq!(NodeInfo::from_node(&node), Err(NodeError::Id(id.into())));
         }
         let node = Node {
             cluster: "a".repeat(257),
-            ..claim().message()
+            ..info().to_node()
         };
-        assert_eq!(Claim::read(&node), Err(NodeError::TooLong("cluster")));
+        assert_eq!(
+            NodeInfo::from_node(&node),
+            Err(NodeError::TooLong("cluster"))
+        );
         for (name, kind) in [
             (INDEX, value::Kind::StringValue("x".into())),
             (INDEX, value::Kind::NumberValue(7.0)),
         ] {
-            let mut node = claim().message();
+            let mut node = info().to_node();
             let fields = &mut node.metadata.as_mut().unwrap().fields;
             fields.insert(name.into(), Value { kind: Some(kind) });
-            assert_eq!(Claim::read(&node), Err(NodeError::View));
+            assert_eq!(NodeInfo::from_node(&node), Err(NodeError::View));
         }
-        let mut node = claim().message();
+        let mut node = info().to_node();
         let fields = &mut node.metadata.as_mut().unwrap().fields;
         let level = Some(value::Kind::StringValue("newest".into()));
         fields.insert(FEATURE_LEVEL.into(), Value { kind: level });
-        assert_eq!(Claim::read(&node), Err(NodeError::Level));
-        let mut node = claim().message();
+        assert_eq!(NodeInfo::from_node(&node), Err(NodeError::Level));
+        let mut node = info().to_node();
         node.metadata.as_mut().unwrap().fields.remove(INCARNATION);
-        assert_eq!(Claim::read(&node), Err(NodeError::View));
+        assert_eq!(NodeInfo::from_node(&node), Err(NodeError::View));
     }
 }

@@ -1,6 +1,6 @@
 //! The xDS gRPC services, aggregated and per type. Their paths are fixed by the protocol.
 
-use crate::conversation::Form;
+use crate::server::XdsVariant;
 use crate::type_url::TypeUrl;
 
 /// One gRPC service with its two streaming methods.
@@ -62,29 +62,29 @@ impl Service {
     ];
 
     /// Returns the method name for a protocol variant.
-    pub fn method(&self, form: Form) -> &'static str {
-        match form {
-            Form::Delta => self.delta,
-            Form::StateOfTheWorld => self.sotw,
+    pub fn method(&self, variant: XdsVariant) -> &'static str {
+        match variant {
+            XdsVariant::Delta => self.delta,
+            XdsVariant::StateOfTheWorld => self.sotw,
         }
     }
 
     /// Returns the gRPC path for a protocol variant.
-    pub fn path(&self, form: Form) -> String {
-        format!("/{}/{}", self.name, self.method(form))
+    pub fn path(&self, variant: XdsVariant) -> String {
+        format!("/{}/{}", self.name, self.method(variant))
     }
 
     /// Returns the service and protocol variant of a gRPC path.
-    pub fn find(path: &str) -> Option<(Self, Form)> {
+    pub fn find(path: &str) -> Option<(Self, XdsVariant)> {
         let (service, method) = Self::split_path(path)?;
-        let form = [Form::Delta, Form::StateOfTheWorld]
+        let variant = [XdsVariant::Delta, XdsVariant::StateOfTheWorld]
             .into_iter()
-            .find(|form| service.method(*form) == method)?;
-        Some((service, form))
+            .find(|variant| service.method(*variant) == method)?;
+        Some((service, variant))
     }
 
     /// Returns whether a path belongs to one of these services, even if the method is unknown.
-    pub fn is_of_any(path: &str) -> bool {
+    pub fn is_xds_path(path: &str) -> bool {
         Self::split_path(path).is_some()
     }
 
@@ -102,8 +102,11 @@ mod tests {
     #[test]
     fn path_resolves_to_its_service_and_variant() {
         for service in Service::ALL {
-            for form in [Form::Delta, Form::StateOfTheWorld] {
-                assert_eq!(Service::find(&service.path(form)), Some((service, form)));
+            for variant in [XdsVariant::Delta, XdsVariant::StateOfTheWorld] {
+                assert_eq!(
+                    Service::find(&service.path(variant)),
+                    Some((service, variant))
+                );
             }
         }
         assert_eq!(Service::ALL.len(), TypeUrl::ALL.len() + 1);
@@ -122,7 +125,7 @@ mod tests {
             ),
         ] {
             assert_eq!(Service::find(path), None, "{path}");
-            assert_eq!(Service::is_of_any(path), is_xds, "{path}");
+            assert_eq!(Service::is_xds_path(path), is_xds, "{path}");
         }
     }
 }

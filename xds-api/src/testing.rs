@@ -1,7 +1,8 @@
 //! A fake ADS server and client over plaintext gRPC on loopback, for the tests of other crates.
 //!
 //! Both use the real state machines; only the server's mesh and the client's consumer are fake.
-//! [`Talk`] has no state machine and sends what the test specifies, in either protocol variant.
+//! [`ScriptedClient`] has no state machine and sends what the test specifies, in either protocol
+//! variant.
 
 use std::time::Duration;
 
@@ -12,8 +13,13 @@ mod scripted_client;
 
 pub use client::FakeClient;
 pub use raw::RawStream;
-pub use scripted_client::{Heard, Talk};
+pub use scripted_client::{ScriptedClient, ScriptedResponse};
 pub use server::FakeServer;
+
+#[deprecated = "use `ScriptedResponse`"]
+pub type Heard = ScriptedResponse;
+#[deprecated = "use `ScriptedClient`"]
+pub type Talk = ScriptedClient;
 
 /// The channel capacity of a stream: more than a test sends at once.
 const QUEUE_CAPACITY: usize = 64;

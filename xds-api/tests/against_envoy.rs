@@ -12,7 +12,7 @@ use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{
     DescriptorProto, EnumDescriptorProto, FileDescriptorProto, ServiceDescriptorProto,
 };
-use xds_api::conversation::Form;
+use xds_api::server::XdsVariant;
 use xds_api::services::Service;
 
 #[path = "against_envoy/golden.rs"]
@@ -215,11 +215,11 @@ fn every_definition_matches_envoy() {
         format!("{} {}", message("Request"), message("Response"))
     });
     for service in Service::ALL {
-        for (form, definition) in [Form::StateOfTheWorld, Form::Delta]
+        for (variant, definition) in [XdsVariant::StateOfTheWorld, XdsVariant::Delta]
             .into_iter()
             .zip(&streaming)
         {
-            let method = format!("{}.{}", service.name, service.method(form));
+            let method = format!("{}.{}", service.name, service.method(variant));
             assert_eq!(services.get(&method), Some(definition), "{method}");
         }
     }

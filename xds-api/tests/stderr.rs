@@ -9,10 +9,10 @@ use std::time::Duration;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, BufReader, Lines};
 use tokio::process::Command;
 use tokio::time::timeout;
-use xds_api::stderr::{self, Stderr};
+use xds_api::runtime::stderr::{self, Stderr};
 
 /// Set in the child process.
-const CHILD_ENV: &str = "MAILLE_TEST_SAYS_MUCH";
+const CHILD_ENV: &str = "MAILLE_TEST_FLOOD_STDERR";
 /// At 100 bytes each, more than the pipe, the queue and the writer's batch hold together.
 const LINES: u64 = 40_000;
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -22,7 +22,8 @@ async fn stalled_reader_does_not_block_and_dropped_lines_are_reported() {
     if std::env::var_os(CHILD_ENV).is_some() {
         return flood_stderr();
     }
-    let test = "stalled_reader_does_not_block_and_dropped_lines_are_reported";
+    let thread = std::thread::current();
+    let test = thread.name().unwrap();
     let mut child = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", test, "--nocapture"])
         .env(CHILD_ENV, "")
@@ -33,7 +34,7 @@ async fn stalled_reader_does_not_block_and_dropped_lines_are_reported() {
         .spawn()
         .unwrap();
     let mut child_stdout = BufReader::new(child.stdout.take().unwrap()).lines();
-    while !next_line(&mut child_stdout).await.contains("went on") {}
+    while !next_line(&mut child_stdout).await.contains("did not block") {}
 
     let mut child_stderr = BufReader::new(child.stderr.take().unwrap()).lines();
     let (mut written, mut lost) = (0, 0);
@@ -70,10 +71,10 @@ fn flood_stderr() {
     for line in 0..LINES {
         write_line(&format!("{line:>99}\n"));
     }
-    println!("went on");
+    println!("did not block");
     // Wait until the parent has read the output.
     std::io::stdin().read_line(&mut String::new()).unwrap();
     let panicked = std::thread::spawn(|| panic!("on purpose")).join();
     assert!(panicked.is_err());
-    stderr::say_last("the end\n");
+    stderr::write_final("the end\n");
 }

@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use tonic::transport::{Channel, Endpoint};
-use xds_api::delta::Verdict;
+use xds_api::delta::AckResult;
 use xds_api::envoy::config::core::v3::Node;
 use xds_api::envoy::config::listener::v3::Listener;
 use xds_api::testing::{FakeClient, FakeServer};
@@ -40,14 +40,18 @@ async fn updates_and_removals_reach_the_client() {
     let server = FakeServer::start().await.unwrap();
     server.set("a", &listener("a"));
     let mut client = connected(&server).await;
-    let first = client.take().await.unwrap();
+    let first = client.receive_and_ack().await.unwrap();
     assert_eq!(first.version, "1.2");
     assert_eq!((first.resources.len(), first.removed.len()), (1, 1));
     server.set("b", &listener("b"));
     server.remove(TypeUrl::Listener, "a");
-    let holds_b =
-        |state: &xds_api::delta::Client| state.held(TypeUrl::Listener).keys().eq([&"b".into()]);
-    client.take_until(holds_b).await.unwrap();
+    let holds_b = |state: &xds_api::delta::Client| {
+        state
+            .resource_versions(TypeUrl::Listener)
+            .keys()
+            .eq([&"b".into()])
+    };
+    client.ack_until(holds_b).await.unwrap();
 }
 
 #[tokio::test]
@@ -56,9 +60,12 @@ async fn nack_reaches_the_server() {
     let mut client = connected(&server).await;
     let received = client.receive().await.unwrap();
     client.reject(received, "no").await.unwrap();
-    let mut verdicts = server.verdicts();
+    let mut verdicts = server.acks();
     let seen = verdicts.wait_for(|list| !list.is_empty()).await.unwrap();
-    assert_eq!(*seen, [(TypeUrl::Listener, Verdict::Rejected("no".into()))]);
+    assert_eq!(
+        *seen,
+        [(TypeUrl::Listener, AckResult::Rejected("no".into()))]
+    );
 }
 
 #[tokio::test]
@@ -66,10 +73,10 @@ async fn a_reconnected_client_is_sent_differences_only() {
     let server = FakeServer::start().await.unwrap();
     server.set("a", &listener("a"));
     let mut client = connected(&server).await;
-    client.take().await.unwrap();
+    client.receive_and_ack().await.unwrap();
     let before = client.resource_bytes();
     client.reconnect(channel(&server)).await.unwrap();
-    let again = client.take().await.unwrap();
+    let again = client.receive_and_ack().await.unwrap();
     assert_eq!(
         (again.resources.len(), &*again.removed),
         (0, &["b".into()][..])

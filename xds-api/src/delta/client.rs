@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::conversation::WILDCARD;
 use crate::envoy::config::core::v3::Node;
 use crate::envoy::service::discovery::v3::{DeltaDiscoveryRequest, DeltaDiscoveryResponse};
 use crate::google::rpc::Status;
+use crate::server::WILDCARD;
 use crate::type_url::TypeUrl;
 
 /// The gRPC status code of a NACK.
@@ -27,7 +27,7 @@ const SUBSCRIBE_ORDER: [TypeUrl; TypeUrl::ALL.len()] = [
 
 /// A received resource.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Arrived {
+pub struct ReceivedResource {
     /// The resource name.
     pub name: Arc<str>,
     /// The server's version of the resource.
@@ -44,7 +44,7 @@ pub struct Received {
     /// `system_version_info`.
     pub version: String,
     /// The received resources that the client subscribes to.
-    pub resources: Vec<Arrived>,
+    pub resources: Vec<ReceivedResource>,
     /// Resources that were deleted or never existed.
     pub removed: Vec<Arc<str>>,
     nonce: String,
@@ -90,12 +90,12 @@ impl Client {
     }
 
     /// The names subscribed to.
-    pub fn names(&self, kind: TypeUrl) -> &BTreeSet<Arc<str>> {
+    pub fn subscribed_names(&self, kind: TypeUrl) -> &BTreeSet<Arc<str>> {
         &self.types[kind.index()].named
     }
 
     /// Returns the held resources with their versions.
-    pub fn held(&self, kind: TypeUrl) -> &BTreeMap<Arc<str>, String> {
+    pub fn resource_versions(&self, kind: TypeUrl) -> &BTreeMap<Arc<str>, String> {
         &self.types[kind.index()].held
     }
 
@@ -214,7 +214,7 @@ impl Client {
 
     /// Rejects an accepted resource whose ACK has not been sent yet, and returns the NACK that
     /// replaces `acknowledgement`. The resource counts as not held, so the next stream resends it.
-    pub fn take_back(
+    pub fn reject_accepted(
         &mut self,
         kind: TypeUrl,
         name: &str,
@@ -269,7 +269,7 @@ impl Client {
                 ));
             }
             if wanted(&name) {
-                resources.push(Arrived {
+                resources.push(ReceivedResource {
                     name,
                     version: resource.version,
                     body: any.value,

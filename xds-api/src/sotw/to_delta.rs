@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::conversation::{Server, WILDCARD, is_plain};
 use crate::envoy::service::discovery::v3::{DeltaDiscoveryRequest, DiscoveryRequest};
+use crate::server::{Server, WILDCARD, is_plain};
 use crate::type_url::TypeUrl;
 
 impl Server {
@@ -11,7 +11,7 @@ impl Server {
     ///
     /// `version_info` is ignored: the nonce identifies the response, and `error_detail` alone marks
     /// a NACK. Names apply regardless of the nonce, because the client may not repeat them.
-    pub fn differences(&self, request: DiscoveryRequest) -> DeltaDiscoveryRequest {
+    pub fn to_delta(&self, request: DiscoveryRequest) -> DeltaDiscoveryRequest {
         let (subscribe, unsubscribe) = match TypeUrl::parse(&request.type_url) {
             Some(kind) => self.diff_names(kind, &request),
             None => Default::default(),
@@ -38,18 +38,22 @@ impl Server {
             .chain(plain)
             .map(String::as_str)
             .collect();
-        if listed.is_empty() && self.is_unnamed(kind) {
+        if listed.is_empty() && self.is_legacy_wildcard(kind) {
             return Default::default();
         }
         let is_subscribed = |name: &str| match name {
             // An explicit `*` ends the legacy wildcard: an empty list then means no subscription.
-            WILDCARD => self.is_wildcard(kind) && !self.is_unnamed(kind),
-            name => self.names(kind).contains(name),
+            WILDCARD => self.is_wildcard(kind) && !self.is_legacy_wildcard(kind),
+            name => self.subscribed_names(kind).contains(name),
         };
         let added = listed.iter().filter(|name| !is_subscribed(name));
         let subscribe = added.map(|name| (*name).to_owned()).collect();
         let wildcard = self.is_wildcard(kind).then_some(WILDCARD);
-        let before = self.names(kind).iter().map(|name| &**name).chain(wildcard);
+        let before = self
+            .subscribed_names(kind)
+            .iter()
+            .map(|name| &**name)
+            .chain(wildcard);
         let removed = before.filter(|name| !listed.contains(name));
         (subscribe, removed.map(str::to_owned).collect())
     }

@@ -111,7 +111,7 @@ impl FakeClient {
         let stream = self.stream.as_mut().ok_or_else(closed)?;
         let message = tokio::time::timeout(RECEIVE_TIMEOUT, stream.responses.message());
         let timed_out =
-            |_| Status::deadline_exceeded(format!("nothing came within {RECEIVE_TIMEOUT:?}"));
+            |_| Status::deadline_exceeded(format!("no response within {RECEIVE_TIMEOUT:?}"));
         let response = message.await.map_err(timed_out)??.ok_or_else(closed)?;
         let received = self.state.receive(response);
         let received = received.map_err(|rejected| Status::internal(rejected.reason))?;
@@ -137,19 +137,19 @@ impl FakeClient {
     }
 
     /// Receives and acknowledges one response.
-    pub async fn take(&mut self) -> Result<Received, Status> {
+    pub async fn receive_and_ack(&mut self) -> Result<Received, Status> {
         let received = self.receive().await?;
         self.accept(received).await
     }
 
     /// Receives and acknowledges responses until the condition is true, and returns them.
-    pub async fn take_until(
+    pub async fn ack_until(
         &mut self,
         mut done: impl FnMut(&Client) -> bool,
     ) -> Result<Vec<Received>, Status> {
         let mut responses = Vec::new();
         while !done(&self.state) {
-            responses.push(self.take().await?);
+            responses.push(self.receive_and_ack().await?);
         }
         Ok(responses)
     }

@@ -28,10 +28,10 @@ where
         let (requests, receiver) = mpsc::channel(QUEUE_CAPACITY);
         requests.send(first).await.map_err(|_| closed())?;
         let mut client = tonic::client::Grpc::new(channel).max_decoding_message_size(usize::MAX);
-        let unavailable = |error| Status::unavailable(format!("no connection: {error}"));
+        let unavailable = |error| Status::unavailable(format!("cannot connect: {error}"));
         client.ready().await.map_err(unavailable)?;
         let path = tonic::codegen::http::uri::PathAndQuery::from_str(path)
-            .map_err(|_| Status::internal(format!("{path:?} is no path")))?;
+            .map_err(|_| Status::internal(format!("{path:?} is not a valid path")))?;
         let request = tonic::Request::new(ReceiverStream::new(receiver));
         let codec = ProstCodec::<Q, R>::default();
         let responses = client.streaming(request, path, codec).await?.into_inner();
@@ -50,7 +50,7 @@ where
     pub async fn receive(&mut self) -> Result<R, Status> {
         let message = tokio::time::timeout(RECEIVE_TIMEOUT, self.responses.message());
         let timed_out =
-            |_| Status::deadline_exceeded(format!("nothing came within {RECEIVE_TIMEOUT:?}"));
+            |_| Status::deadline_exceeded(format!("no response within {RECEIVE_TIMEOUT:?}"));
         message.await.map_err(timed_out)??.ok_or_else(closed)
     }
 }

@@ -6,7 +6,6 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::RawStream;
-use crate::conversation::Form;
 use crate::envoy::config::cluster::v3::Cluster;
 use crate::envoy::config::core::v3::{Node, TypedExtensionConfig};
 use crate::envoy::config::endpoint::v3::ClusterLoadAssignment;
@@ -18,6 +17,7 @@ use crate::envoy::service::discovery::v3::{
     ResourceError,
 };
 use crate::google::protobuf::Any;
+use crate::server::XdsVariant;
 use crate::services::Service;
 use crate::type_url::{Served, TypeUrl};
 
@@ -29,7 +29,7 @@ enum VariantStream {
 
 /// A response of either protocol variant.
 #[derive(Debug, Clone)]
-pub struct Heard {
+pub struct ScriptedResponse {
     /// The resource type.
     pub kind: TypeUrl,
     /// The version of the whole response.
@@ -44,7 +44,7 @@ pub struct Heard {
     pub missing: Vec<String>,
 }
 
-impl Heard {
+impl ScriptedResponse {
     /// Returns the resource names, sorted.
     pub fn names(&self) -> Vec<&str> {
         self.resources.keys().map(String::as_str).collect()
@@ -53,7 +53,7 @@ impl Heard {
 
 /// A client with one stream, which sends full name lists or deltas, depending on the variant.
 #[derive(Debug)]
-pub struct Talk {
+pub struct ScriptedClient {
     stream: VariantStream,
     subscribed: BTreeMap<TypeUrl, BTreeSet<String>>,
     nonces: BTreeMap<TypeUrl, String>,
@@ -63,20 +63,20 @@ pub struct Talk {
     pub responses: usize,
 }
 
-impl Talk {
+impl ScriptedClient {
     /// Opens a stream that subscribes to these names. Fails if the server rejects it.
     pub async fn open(
         channel: Channel,
         node: Node,
         service: &Service,
-        form: Form,
+        variant: XdsVariant,
         kind: TypeUrl,
         names: &[impl AsRef<str>],
     ) -> Result<Self, Status> {
-        let (path, subscribed) = (service.path(form), to_set(names));
+        let (path, subscribed) = (service.path(variant), to_set(names));
         let (node, type_url) = (Some(node), kind.to_string());
-        let stream = match form {
-            Form::Delta => {
+        let stream = match variant {
+            XdsVariant::Delta => {
                 let first = DeltaDiscoveryRequest {
                     node,
                     type_url,
@@ -85,7 +85,7 @@ impl Talk {
                 };
                 VariantStream::Delta(RawStream::open(channel, &path, first).await?)
             }
-            Form::StateOfTheWorld => {
+            XdsVariant::StateOfTheWorld => {
                 let first = DiscoveryRequest {
                     node,
                     type_url,
@@ -105,7 +105,11 @@ impl Talk {
     }
 
     /// Replaces the subscription of a type with these names.
-    pub async fn want(&mut self, kind: TypeUrl, names: &[impl AsRef<str>]) -> Result<(), Status> {
+    pub async fn set_subscription(
+        &mut self,
+        kind: TypeUrl,
+        names: &[impl AsRef<str>],
+    ) -> Result<(), Status> {
         let before = self
             .subscribed
             .insert(kind, to_set(names))
@@ -127,13 +131,15 @@ impl Talk {
     /// Sends a type's full subscription with the nonce of its last response.
     async fn send_list(&self, kind: TypeUrl) -> Result<(), Status> {
         let nonce = self.nonces.get(&kind).map(String::as_str);
-        self.say(kind, nonce.unwrap_or_default()).await
+        self.send_with_nonce(kind, nonce.unwrap_or_default()).await
     }
 
     /// Sends a type's full subscription with the given nonce. Fails on a delta stream.
-    pub async fn say(&self, kind: TypeUrl, nonce: &str) -> Result<(), Status> {
+    pub async fn send_with_nonce(&self, kind: TypeUrl, nonce: &str) -> Result<(), Status> {
         let VariantStream::Sotw(stream) = &self.stream else {
-            return Err(Status::failed_precondition("deltas have no lists"));
+            return Err(Status::failed_precondition(
+                "a delta stream cannot send a full subscription",
+            ));
         };
         let names = self.subscribed.get(&kind).into_iter().flatten();
         let request = DiscoveryRequest {
@@ -146,7 +152,7 @@ impl Talk {
     }
 
     /// Receives a response without acknowledging it. Also fails if the response is malformed.
-    pub async fn hear(&mut self) -> Result<Heard, Status> {
+    pub async fn receive(&mut self) -> Result<ScriptedResponse, Status> {
         let response = match &mut self.stream {
             VariantStream::Delta(stream) => from_delta(stream.receive().await?)?,
             VariantStream::Sotw(stream) => from_sotw(stream.receive().await?)?,
@@ -171,16 +177,16 @@ impl Talk {
     }
 
     /// Receives and acknowledges one response.
-    pub async fn take(&mut self) -> Result<Heard, Status> {
-        let response = self.hear().await?;
+    pub async fn receive_and_ack(&mut self) -> Result<ScriptedResponse, Status> {
+        let response = self.receive().await?;
         self.ack(response.kind).await?;
         Ok(response)
     }
 
     /// Returns the next response of a type, acknowledging it and all earlier ones.
-    pub async fn take_of(&mut self, kind: TypeUrl) -> Result<Heard, Status> {
+    pub async fn ack_until_type(&mut self, kind: TypeUrl) -> Result<ScriptedResponse, Status> {
         loop {
-            let response = self.take().await?;
+            let response = self.receive_and_ack().await?;
             if response.kind == kind {
                 return Ok(response);
             }
@@ -192,12 +198,12 @@ fn to_set(names: &[impl AsRef<str>]) -> BTreeSet<String> {
     names.iter().map(|name| name.as_ref().to_owned()).collect()
 }
 
-fn from_delta(response: DeltaDiscoveryResponse) -> Result<Heard, Status> {
+fn from_delta(response: DeltaDiscoveryResponse) -> Result<ScriptedResponse, Status> {
     let body = |resource: Resource| match resource.resource {
         Some(any) => Ok((resource.name, any)),
         None => Err(malformed(&resource.name, "has no body")),
     };
-    Ok(Heard {
+    Ok(ScriptedResponse {
         kind: parse_kind(&response.type_url)?,
         version: response.system_version_info,
         nonce: response.nonce,
@@ -207,10 +213,10 @@ fn from_delta(response: DeltaDiscoveryResponse) -> Result<Heard, Status> {
     })
 }
 
-fn from_sotw(response: DiscoveryResponse) -> Result<Heard, Status> {
+fn from_sotw(response: DiscoveryResponse) -> Result<ScriptedResponse, Status> {
     let kind = parse_kind(&response.type_url)?;
     let named = |any: Any| Ok((resource_name(kind, &any)?, any));
-    Ok(Heard {
+    Ok(ScriptedResponse {
         kind,
         version: response.version_info,
         nonce: response.nonce,
@@ -227,7 +233,7 @@ fn by_name(
     for resource in resources {
         let (name, any) = resource?;
         if map.contains_key(&name) {
-            return Err(malformed(&name, "is there twice"));
+            return Err(malformed(&name, "appears twice"));
         }
         map.insert(name, any);
     }
@@ -239,24 +245,24 @@ fn missing_names(errors: Vec<ResourceError>) -> Result<Vec<String>, Status> {
         let name = error.resource_name.unwrap_or_default().name;
         match error.error_detail {
             Some(status) if status.code == Code::NotFound as i32 => Ok(name),
-            other => Err(malformed(&name, &format!("is not just missing: {other:?}"))),
+            other => Err(malformed(
+                &name,
+                &format!("has an error other than NOT_FOUND: {other:?}"),
+            )),
         }
     };
     errors.into_iter().map(name).collect()
 }
 
 fn parse_kind(type_url: &str) -> Result<TypeUrl, Status> {
-    TypeUrl::parse(type_url).ok_or_else(|| malformed(type_url, "is no type of ours"))
+    TypeUrl::parse(type_url).ok_or_else(|| malformed(type_url, "is not a supported type"))
 }
 
 /// Decodes the name of a resource.
 fn resource_name(kind: TypeUrl, any: &Any) -> Result<String, Status> {
     fn decode<M: Served>(any: &Any) -> Result<M, Status> {
         if any.type_url != M::TYPE.as_str() {
-            return Err(malformed(
-                &any.type_url,
-                "is another type than the response's",
-            ));
+            return Err(malformed(&any.type_url, "differs from the response's type"));
         }
         M::decode(&*any.value).map_err(|error| malformed(&any.type_url, &error.to_string()))
     }
@@ -271,7 +277,5 @@ fn resource_name(kind: TypeUrl, any: &Any) -> Result<String, Status> {
 }
 
 fn malformed(subject: &str, reason: &str) -> Status {
-    Status::internal(format!(
-        "a response that no client could take: {subject:?} {reason}"
-    ))
+    Status::internal(format!("malformed response: {subject:?} {reason}"))
 }

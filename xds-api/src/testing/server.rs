@@ -11,7 +11,7 @@ use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::QUEUE_CAPACITY;
-use crate::delta::{Server, Verdict, View};
+use crate::delta::{AckResult, Server, View};
 use crate::envoy::config::core::v3::ControlPlane;
 use crate::envoy::service::discovery::v3 as discovery;
 use crate::envoy::service::discovery::v3::aggregated_discovery_service_server::{
@@ -64,7 +64,7 @@ pub struct FakeServer {
 struct Shared {
     table: watch::Sender<ResourceTable>,
     requests: Mutex<Vec<DeltaDiscoveryRequest>>,
-    verdicts: watch::Sender<Vec<(TypeUrl, Verdict)>>,
+    acks: watch::Sender<Vec<(TypeUrl, AckResult)>>,
 }
 
 impl FakeServer {
@@ -87,7 +87,7 @@ impl FakeServer {
                 ..ResourceTable::default()
             }),
             requests: Mutex::default(),
-            verdicts: watch::Sender::new(Vec::new()),
+            acks: watch::Sender::new(Vec::new()),
         });
         let service = AggregatedDiscoveryServiceServer::new(FakeAds(shared.clone()));
         let task = tokio::spawn(async move {
@@ -139,7 +139,7 @@ impl FakeServer {
     }
 
     /// Makes every response report a partition with this message. `None` clears it.
-    pub fn cut_off(&self, message: Option<&str>) {
+    pub fn set_partitioned(&self, message: Option<&str>) {
         let control_plane = message.map(|message| ControlPlane {
             identifier: message.to_owned(),
         });
@@ -157,8 +157,8 @@ impl FakeServer {
     }
 
     /// Returns a watch of all ACKs and NACKs, in order of arrival.
-    pub fn verdicts(&self) -> watch::Receiver<Vec<(TypeUrl, Verdict)>> {
-        self.shared.verdicts.subscribe()
+    pub fn acks(&self) -> watch::Receiver<Vec<(TypeUrl, AckResult)>> {
+        self.shared.acks.subscribe()
     }
 
     fn update(&self, apply: impl FnOnce(&mut ResourceTable)) {
@@ -247,12 +247,12 @@ impl AdsStream {
     fn request(&mut self, request: DeltaDiscoveryRequest) -> Result<(), Status> {
         self.shared.requests().push(request.clone());
         let to_status =
-            |refusal: crate::delta::Refusal| Status::invalid_argument(refusal.to_string());
+            |error: crate::delta::RequestError| Status::invalid_argument(error.to_string());
         let outcome = self.server.request(request).map_err(to_status)?;
         if let (Some(kind), Some(verdict)) = (outcome.kind, outcome.verdict) {
             self.shared
-                .verdicts
-                .send_modify(|verdicts| verdicts.push((kind, verdict)));
+                .acks
+                .send_modify(|acks| acks.push((kind, verdict)));
         }
         Ok(())
     }

@@ -132,7 +132,7 @@ impl Simulation {
     }
 
     fn expected(&self, kind: TypeUrl) -> BTreeMap<Arc<str>, String> {
-        let mut names = self.client.names(kind).clone();
+        let mut names = self.client.subscribed_names(kind).clone();
         if self.wildcards.contains(&kind) {
             names.extend(self.mesh.wildcard(kind));
         }
@@ -181,7 +181,8 @@ proptest! {
         sim.settle();
         prop_assert!(sim.server.is_idle());
         for kind in TypeUrl::ALL {
-            prop_assert_eq!(sim.client.held(kind), &sim.expected(kind), "{}", kind.short());
+            let versions = sim.client.resource_versions(kind);
+            prop_assert_eq!(versions, &sim.expected(kind), "{}", kind.short());
         }
         // A new server does not resend resources that the client holds.
         sim.reconnect();

@@ -4,14 +4,14 @@
 
 use std::collections::BTreeSet;
 
-use xds_api::conversation::Standing;
-use xds_api::delta::{Client, Refusal, Server, Verdict};
+use xds_api::delta::{AckResult, Client, RequestError, Server};
 use xds_api::envoy::config::core::v3::Node;
 use xds_api::envoy::service::discovery::v3::{
     DeltaDiscoveryRequest, DeltaDiscoveryResponse, Resource,
 };
 use xds_api::google::protobuf::Any;
 use xds_api::resource::Version;
+use xds_api::server::ResourceStatus;
 use xds_api::type_url::TypeUrl;
 
 use crate::mesh::FakeMesh;
@@ -30,7 +30,10 @@ fn request(type_url: &str) -> DeltaDiscoveryRequest {
 
 #[test]
 fn a2_request_without_a_type_closes_the_stream() {
-    assert_eq!(Server::new().request(request("")), Err(Refusal::NoType));
+    assert_eq!(
+        Server::new().request(request("")),
+        Err(RequestError::NoType)
+    );
 }
 
 #[test]
@@ -40,7 +43,10 @@ fn a3_only_the_first_node_is_used() {
         node: None,
         ..request(TypeUrl::Cluster.as_str())
     };
-    assert_eq!(server.request(without_node.clone()), Err(Refusal::NoNode));
+    assert_eq!(
+        server.request(without_node.clone()),
+        Err(RequestError::NoNode)
+    );
     server.request(request(TypeUrl::Cluster.as_str())).unwrap();
     server.request(without_node).unwrap();
     let other = Node {
@@ -132,10 +138,10 @@ fn a10_too_many_or_too_long_names_are_rejected() {
     server.request(first).unwrap();
     let mut second = request(TypeUrl::Secret.as_str());
     second.resource_names_subscribe = vec!["one more".into()];
-    assert_eq!(server.request(second), Err(Refusal::TooManyNames));
+    assert_eq!(server.request(second), Err(RequestError::TooManyNames));
     let mut long = request(TypeUrl::Listener.as_str());
     long.resource_names_unsubscribe = vec!["x".repeat(1025)];
-    assert_eq!(server.request(long), Err(Refusal::LongName(1025)));
+    assert_eq!(server.request(long), Err(RequestError::LongName(1025)));
 }
 
 #[test]
@@ -158,12 +164,12 @@ fn a10_wildcard_resources_do_not_count_as_subscribed_names() {
         ack.response_nonce = response.nonce.to_string();
         server.request(ack).unwrap();
     }
-    assert_eq!(server.held(), 100_001);
+    assert_eq!(server.resource_count(), 100_001);
     let mut again = Server::new();
     again.request(with_versions(100_001)).unwrap();
     assert!(again.next(&mesh).unwrap().resources.is_empty());
     let rejected = Server::new().request(with_versions(200_001));
-    assert_eq!(rejected, Err(Refusal::TooManyHeld));
+    assert_eq!(rejected, Err(RequestError::TooManyHeld));
 }
 
 #[test]
@@ -187,7 +193,7 @@ fn a10_subscription_churn_without_acks_is_eventually_rejected() {
         for request in [subscribe, unsubscribe] {
             match server.request(request) {
                 Ok(_) => assert!(server.next(&mesh).is_none()),
-                Err(error) => rejected = error == Refusal::TooManyWaiting,
+                Err(error) => rejected = error == RequestError::TooManyWaiting,
             }
         }
     }
@@ -219,7 +225,7 @@ fn b1_nonces_are_unique_within_a_stream() {
             };
             assert_eq!(
                 server.request(ack).unwrap().verdict,
-                Some(Verdict::Accepted)
+                Some(AckResult::Accepted)
             );
         }
     }
@@ -259,7 +265,7 @@ fn b3_b7_error_detail_marks_a_nack_and_its_names_still_apply() {
         ..Default::default()
     });
     let outcome = server.request(nack).unwrap();
-    assert_eq!(outcome.verdict, Some(Verdict::Rejected("no".into())));
+    assert_eq!(outcome.verdict, Some(AckResult::Rejected("no".into())));
     assert_eq!(outcome.subscribed, ["b".into()]);
     assert_eq!(&**server.next(&mesh).unwrap().resources[0].name(), "b");
 }
@@ -310,10 +316,10 @@ fn check_bisection(is_bad: impl Fn(&str) -> bool) {
         reply.error_detail = rejects.then(xds_api::google::rpc::Status::default);
         server.request(reply).unwrap();
     }
-    let states = server.stands();
+    let states = server.resource_states();
     assert_eq!(states.len(), 1_000);
     for state in states {
-        let is_rejected = matches!(state.standing, Standing::Refused(_));
+        let is_rejected = matches!(state.standing, ResourceStatus::Refused(_));
         assert_eq!(is_rejected, is_bad(&state.name), "{}", state.name);
     }
 }
@@ -340,7 +346,7 @@ fn b5_bisection_stops_if_the_client_rejects_everything() {
         server.request(nack).unwrap();
     }
     assert!((64..100).contains(&responses), "{responses} responses");
-    assert!(server.is_idle() && server.refusal().is_some());
+    assert!(server.is_idle() && server.first_nack().is_some());
 }
 
 #[test]
@@ -505,7 +511,7 @@ fn c2_name_unsubscribed_in_flight_is_rechecked_under_a_new_wildcard() {
 
 #[test]
 fn c3_names_only_client_has_no_legacy_wildcard() {
-    let mut server = Server::new().names_only();
+    let mut server = Server::new().without_legacy_wildcard();
     let mut mesh = FakeMesh::default();
     mesh.set(TypeUrl::Cluster, "a", "1");
     server.request(request(TypeUrl::Cluster.as_str())).unwrap();
@@ -577,7 +583,7 @@ fn c9_client_ignores_unsubscribed_resources() {
     let received = client.receive(response(&["a", "b"])).unwrap();
     assert_eq!(received.resources.len(), 1);
     client.accept(received);
-    assert_eq!(client.held(TypeUrl::Cluster).len(), 1);
+    assert_eq!(client.resource_versions(TypeUrl::Cluster).len(), 1);
 }
 
 #[test]
@@ -879,8 +885,8 @@ fn e5_missing_resource_is_reported_again_after_a_reconnection() {
 }
 
 /// Returns each resource's name, whether it has a version, and its status.
-fn statuses(server: &Server) -> Vec<(String, bool, Standing)> {
-    let states = server.stands().into_iter();
+fn statuses(server: &Server) -> Vec<(String, bool, ResourceStatus)> {
+    let states = server.resource_states().into_iter();
     states
         .map(|entry| {
             (
@@ -900,13 +906,17 @@ fn resource_status_tracks_acks_and_nacks() {
     first.resource_names_subscribe = vec!["a".into(), "b".into()];
     server.request(first).unwrap();
     let entry = |name: &str, has_version, status| (name.to_owned(), has_version, status);
-    let check = |server: &Server, a: (bool, Standing), b| {
+    let check = |server: &Server, a: (bool, ResourceStatus), b| {
         assert_eq!(
             statuses(server),
             [entry("a", a.0, a.1), entry("b", false, b)]
         );
     };
-    check(&server, (false, Standing::Requested), Standing::Requested);
+    check(
+        &server,
+        (false, ResourceStatus::Requested),
+        ResourceStatus::Requested,
+    );
     let reply = |server: &mut Server, nonce: u64, error: Option<&str>| {
         let status = |text: &str| xds_api::google::rpc::Status {
             message: text.to_owned(),
@@ -920,19 +930,31 @@ fn resource_status_tracks_acks_and_nacks() {
         server.request(reply).unwrap();
     };
     let nonce = server.next(&mesh).unwrap().nonce;
-    check(&server, (true, Standing::Sent), Standing::Absent);
+    check(
+        &server,
+        (true, ResourceStatus::Sent),
+        ResourceStatus::Absent,
+    );
     reply(&mut server, nonce, Some("no"));
-    let rejected = Standing::Refused("no".into());
-    check(&server, (true, rejected.clone()), Standing::Absent);
+    let rejected = ResourceStatus::Refused("no".into());
+    check(&server, (true, rejected.clone()), ResourceStatus::Absent);
     // An ACK with a stale nonce changes nothing.
     reply(&mut server, nonce, None);
-    check(&server, (true, rejected), Standing::Absent);
+    check(&server, (true, rejected), ResourceStatus::Absent);
     mesh.set(TypeUrl::Cluster, "a", "2");
     server.changed(TypeUrl::Cluster, &"a".into());
     let nonce = server.next(&mesh).unwrap().nonce;
-    check(&server, (true, Standing::Sent), Standing::Absent);
+    check(
+        &server,
+        (true, ResourceStatus::Sent),
+        ResourceStatus::Absent,
+    );
     reply(&mut server, nonce, None);
-    check(&server, (true, Standing::Accepted), Standing::Absent);
+    check(
+        &server,
+        (true, ResourceStatus::Accepted),
+        ResourceStatus::Absent,
+    );
     let mut unsubscribe = request(TypeUrl::Cluster.as_str());
     unsubscribe.resource_names_unsubscribe = vec!["a".into(), "b".into()];
     server.request(unsubscribe).unwrap();

@@ -191,8 +191,8 @@ fn d8_full_state_response_is_not_split() {
         for name in ["a", "b", "c", "d"] {
             mesh.set(kind, name, &"x".repeat(400_000));
         }
-        let mut server = Server::of_the_world();
-        let first = server.differences(request(kind, &["a", "b", "c", "d"]));
+        let mut server = Server::state_of_the_world();
+        let first = server.to_delta(request(kind, &["a", "b", "c", "d"]));
         server.request(first).unwrap();
         server.next(&mesh).unwrap().resources.len()
     };
@@ -247,12 +247,12 @@ fn f1_missing_resource_is_reported_once_alongside_existing_ones() {
 fn heartbeat_is_not_sent_because_it_would_delete_everything() {
     let mut mesh = FakeMesh::default();
     mesh.set(TypeUrl::Listener, "a", "1");
-    let mut server = Server::of_the_world();
-    let first = server.differences(request(TypeUrl::Listener, &["a"]));
+    let mut server = Server::state_of_the_world();
+    let first = server.to_delta(request(TypeUrl::Listener, &["a"]));
     server.request(first).unwrap();
     let mut ack = request(TypeUrl::Listener, &["a"]);
     ack.response_nonce = server.next(&mesh).unwrap().nonce.to_string();
-    let ack = server.differences(ack);
+    let ack = server.to_delta(ack);
     server.request(ack).unwrap();
-    assert!(server.is_idle() && server.beat(TypeUrl::Listener).is_none());
+    assert!(server.is_idle() && server.heartbeat(TypeUrl::Listener).is_none());
 }

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use proptest::prelude::*;
-use xds_api::conversation::View;
 use xds_api::envoy::service::discovery::v3::DiscoveryRequest;
 use xds_api::google::rpc::Status;
 use xds_api::resource::Version;
+use xds_api::server::View;
 use xds_api::sotw::{Response, Server};
 use xds_api::type_url::TypeUrl;
 
@@ -82,7 +82,7 @@ impl Simulation {
     fn new() -> Self {
         Self {
             mesh: FakeMesh::default(),
-            server: Server::of_the_world(),
+            server: Server::state_of_the_world(),
             client: BTreeMap::new(),
             requests: VecDeque::new(),
             responses: VecDeque::new(),
@@ -145,7 +145,7 @@ impl Simulation {
     fn serve(&mut self) {
         if let Some(request) = self.requests.pop_front() {
             let kind = TypeUrl::parse(&request.type_url).unwrap();
-            let request = self.server.differences(request);
+            let request = self.server.to_delta(request);
             let acked = self.server.request(request).unwrap().verdict.is_some();
             self.client.get_mut(&kind).unwrap().unacked -= usize::from(acked);
         }
@@ -177,7 +177,7 @@ impl Simulation {
     fn reconnect(&mut self) {
         self.requests.clear();
         self.responses.clear();
-        self.server = Server::of_the_world();
+        self.server = Server::state_of_the_world();
         let kinds: Vec<TypeUrl> = self.client.keys().copied().collect();
         for kind in kinds {
             let state = self.client.get_mut(&kind).unwrap();

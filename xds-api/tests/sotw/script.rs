@@ -40,12 +40,16 @@ struct ScriptRunner {
 
 /// Runs the input lines of a script, and compares the responses with its `<` lines.
 pub(crate) fn check(rule: &str, script: &str) {
-    run(rule, Server::of_the_world(), script);
+    run(rule, Server::state_of_the_world(), script);
 }
 
 /// Like `check`, with the legacy wildcard disabled.
 pub(crate) fn check_names_only(rule: &str, script: &str) {
-    run(rule, Server::of_the_world().names_only(), script);
+    run(
+        rule,
+        Server::state_of_the_world().without_legacy_wildcard(),
+        script,
+    );
 }
 
 fn run(rule: &str, server: Server, script: &str) {
@@ -114,7 +118,7 @@ impl ScriptRunner {
                 None => request.resource_names.push(word.replace("''", "")),
             }
         }
-        let request = self.server.differences(request);
+        let request = self.server.to_delta(request);
         self.server.request(request).unwrap();
     }
 

@@ -1,7 +1,7 @@
 //! Rules A and B: types, versions, nonces, ACK and NACK.
 
 use xds_api::resource::Version;
-use xds_api::sotw::{Refusal, Server, Verdict};
+use xds_api::sotw::{AckResult, RequestError, Server};
 use xds_api::type_url::TypeUrl;
 
 use crate::mesh::FakeMesh;
@@ -9,19 +9,19 @@ use crate::script::{check, request};
 
 #[test]
 fn a2_request_without_a_type_closes_the_stream() {
-    let mut server = Server::of_the_world();
+    let mut server = Server::state_of_the_world();
     let mut untyped = request(TypeUrl::Cluster, &[]);
     untyped.type_url.clear();
-    let request = server.differences(untyped);
-    assert_eq!(server.request(request), Err(Refusal::NoType));
+    let request = server.to_delta(untyped);
+    assert_eq!(server.request(request), Err(RequestError::NoType));
 }
 
 #[test]
 fn a4_unknown_type_is_ignored() {
-    let mut server = Server::of_the_world();
+    let mut server = Server::state_of_the_world();
     let mut unknown = request(TypeUrl::Cluster, &["a"]);
     unknown.type_url = "type.googleapis.com/envoy.Nope".into();
-    let request = server.differences(unknown);
+    let request = server.to_delta(unknown);
     assert_eq!(server.request(request).unwrap().kind, None);
     assert!(server.next(&FakeMesh::default()).is_none());
 }
@@ -64,8 +64,8 @@ fn a5_nonce_of_another_type_is_ignored() {
 
 /// Returns the version of the response to a request for these names.
 fn version(mesh: &FakeMesh, kind: TypeUrl, names: &[&str]) -> Version {
-    let mut server = Server::of_the_world();
-    let request = server.differences(request(kind, names));
+    let mut server = Server::state_of_the_world();
+    let request = server.to_delta(request(kind, names));
     server.request(request).unwrap();
     server.next(mesh).unwrap().version.unwrap()
 }
@@ -90,13 +90,13 @@ fn b2_partial_response_has_the_version_of_all_held_resources() {
     let mut mesh = FakeMesh::default();
     mesh.set(TypeUrl::Endpoints, "a", "1");
     mesh.set(TypeUrl::Endpoints, "b", "1");
-    let mut server = Server::of_the_world();
-    let first = server.differences(request(TypeUrl::Endpoints, &["a", "b"]));
+    let mut server = Server::state_of_the_world();
+    let first = server.to_delta(request(TypeUrl::Endpoints, &["a", "b"]));
     server.request(first).unwrap();
     let nonce = server.next(&mesh).unwrap().nonce.to_string();
     let mut ack = request(TypeUrl::Endpoints, &["a", "b"]);
     ack.response_nonce = nonce;
-    let ack = server.differences(ack);
+    let ack = server.to_delta(ack);
     server.request(ack).unwrap();
     mesh.set(TypeUrl::Endpoints, "b", "2");
     server.changed(TypeUrl::Endpoints, &"b".into());
@@ -110,16 +110,16 @@ fn b2_partial_response_has_the_version_of_all_held_resources() {
 fn b3_b4_error_detail_marks_a_nack_regardless_of_the_version() {
     let mut mesh = FakeMesh::default();
     mesh.set(TypeUrl::Cluster, "a", "1");
-    let mut server = Server::of_the_world();
-    let first = server.differences(request(TypeUrl::Cluster, &[]));
+    let mut server = Server::state_of_the_world();
+    let first = server.to_delta(request(TypeUrl::Cluster, &[]));
     server.request(first).unwrap();
     let mut reply = request(TypeUrl::Cluster, &[]);
     reply.response_nonce = server.next(&mesh).unwrap().nonce.to_string();
     reply.version_info = "an older one".into();
-    let ack = server.differences(reply.clone());
+    let ack = server.to_delta(reply.clone());
     assert_eq!(
         server.request(ack).unwrap().verdict,
-        Some(Verdict::Accepted)
+        Some(AckResult::Accepted)
     );
     mesh.set(TypeUrl::Cluster, "a", "2");
     server.changed(TypeUrl::Cluster, &"a".into());
@@ -130,9 +130,9 @@ fn b3_b4_error_detail_marks_a_nack_regardless_of_the_version() {
         message: "no".into(),
         ..Default::default()
     });
-    let nack = server.differences(reply);
+    let nack = server.to_delta(reply);
     let outcome = server.request(nack).unwrap();
-    assert_eq!(outcome.verdict, Some(Verdict::Rejected("no".into())));
+    assert_eq!(outcome.verdict, Some(AckResult::Rejected("no".into())));
 }
 
 #[test]

@@ -4,7 +4,7 @@ use http::Uri;
 use hyper_util::client::proxy::matcher::Matcher;
 
 /// Returns whether a server bypasses the proxy: it is loopback or in a `NO_PROXY`-style list.
-pub fn is_excepted(server: &Uri, exceptions: &str) -> bool {
+pub fn bypasses_proxy(server: &Uri, exceptions: &str) -> bool {
     let default_port = match server.scheme_str() {
         Some("http") => 80,
         _ => 443,
@@ -37,7 +37,7 @@ mod tests {
     #[test]
     fn no_proxy_is_interpreted_as_in_kubectl() {
         let check = |server: &str, exceptions: &str, expected: bool| {
-            let actual = is_excepted(&server.parse().unwrap(), exceptions);
+            let actual = bypasses_proxy(&server.parse().unwrap(), exceptions);
             assert_eq!(actual, expected, "{server} with {exceptions:?}");
         };
         let by_name = "https://api.corp.example:6443";

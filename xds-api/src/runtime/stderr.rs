@@ -73,7 +73,7 @@ pub fn start(report_dropped: fn(u64)) -> io::Result<()> {
 }
 
 /// Queues a final message regardless of the queue limit, and then flushes.
-pub fn say_last(text: &str) {
+pub fn write_final(text: &str) {
     // An error means that the reader is gone.
     enqueue(text.as_bytes(), usize::MAX).ok();
     flush();
@@ -118,7 +118,7 @@ fn report_panic(panic: &PanicHookInfo<'_>) {
         BacktraceStatus::Captured => trace.to_string(),
         _ => String::new(),
     };
-    say_last(&format!("thread '{name}' {panic}\n{trace}"));
+    write_final(&format!("thread '{name}' {panic}\n{trace}"));
 }
 
 fn write_queued(report_dropped: fn(u64)) {

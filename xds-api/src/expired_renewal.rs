@@ -5,6 +5,6 @@ const CONTEXT: &[u8] = b"maille.v1.LapsedCertificate\0";
 
 /// Returns the message that the expired certificate's key signs for a CSR. Replaying it only yields
 /// a certificate for a key that the attacker does not hold.
-pub fn signed(csr: &[u8]) -> Vec<u8> {
+pub fn message_to_sign(csr: &[u8]) -> Vec<u8> {
     [CONTEXT, csr].concat()
 }

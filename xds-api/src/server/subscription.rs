@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::variant::Form;
+use super::variant::XdsVariant;
 use crate::resource::{Resource, Version};
 
 /// The name that subscribes to all resources.
@@ -108,28 +108,28 @@ impl Subscription {
     }
 
     /// Handles a subscription after the first request. The resource is sent even if it is held.
-    pub(super) fn subscribe(&mut self, name: &Arc<str>, form: Form) {
+    pub(super) fn subscribe(&mut self, name: &Arc<str>, variant: XdsVariant) {
         let legacy = std::mem::take(&mut self.legacy_wildcard);
         if &**name != WILDCARD {
             self.named.insert(name.clone());
             self.mark_dirty(name.clone(), DirtyReason::Forced);
         } else if !self.wildcard {
             self.open_wildcard();
-        } else if form == Form::Delta || !legacy {
+        } else if variant == XdsVariant::Delta || !legacy {
             self.mark_wildcard_dirty(DirtyReason::Forced);
         }
     }
 
     /// Handles an unsubscription. In delta, a name that `*` still covers gets a response; other
     /// names are dropped silently.
-    pub(super) fn unsubscribe(&mut self, name: &str, form: Form) {
+    pub(super) fn unsubscribe(&mut self, name: &str, variant: XdsVariant) {
         if name == WILDCARD {
             return self.close_wildcard();
         }
         let Some(name) = self.named.take(name) else {
             return;
         };
-        match form {
+        match variant {
             _ if !self.wildcard => {
                 self.remove(&name);
                 self.unsubscribed
@@ -138,11 +138,11 @@ impl Subscription {
                 self.dirty.insert(name, DirtyReason::Changed);
             }
             // The client drops the resource. Resend it if `*` covers it, else report it as removed.
-            Form::Delta => {
+            XdsVariant::Delta => {
                 self.held.entry(name.clone()).or_insert(None);
                 self.mark_dirty(name, DirtyReason::Forced);
             }
-            Form::StateOfTheWorld => self.mark_dirty(name, DirtyReason::Changed),
+            XdsVariant::StateOfTheWorld => self.mark_dirty(name, DirtyReason::Changed),
         }
     }
 

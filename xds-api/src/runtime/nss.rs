@@ -5,7 +5,7 @@
 ///
 /// glibc loads other NSS services, such as Fedora's `myhostname` and `resolve`, from shared
 /// libraries. These pull in a second glibc, which makes a statically linked process segfault.
-pub fn by_files_and_dns() {
+pub fn use_files_and_dns() {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
     glibc::set_host_services(c"files dns");
 }
@@ -43,7 +43,7 @@ mod glibc {
             // Simulates an `/etc/nsswitch.conf` with an external service. Debian's glibc ships this
             // one.
             set_host_services(c"hesiod files dns");
-            crate::host_names::by_files_and_dns();
+            crate::runtime::nss::use_files_and_dns();
             let mut addresses = ("localhost", 80).to_socket_addrs().unwrap();
             assert!(addresses.all(|address| address.ip().is_loopback()));
             let maps = fs::read_to_string("/proc/self/maps").unwrap();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::subscription::{DirtyReason, Subscription};
-use super::variant::Form;
+use super::variant::XdsVariant;
 use super::view::View;
 use crate::resource::Resource;
 use crate::type_url::TypeUrl;
@@ -35,7 +35,7 @@ impl ResponseBody {
 pub(super) struct ResponseBuilder<'a, V> {
     pub(super) subscription: &'a mut Subscription,
     pub(super) kind: TypeUrl,
-    pub(super) form: Form,
+    pub(super) variant: XdsVariant,
     pub(super) view: &'a V,
     /// Whether nothing that could refer to a removed resource is still pending.
     pub(super) may_remove: bool,
@@ -45,7 +45,7 @@ impl<V: View> ResponseBuilder<'_, V> {
     /// Processes dirty names until the response is full.
     pub(super) fn build(&mut self) -> ResponseBody {
         self.expand_wildcard();
-        let full_state = self.form.requires_full_state(self.kind);
+        let full_state = self.variant.requires_full_state(self.kind);
         let (mut body, mut deferred) = (ResponseBody::default(), BTreeMap::new());
         while full_state || body.bytes < MAX_RESPONSE_BYTES {
             let Some((name, reason)) = self.subscription.dirty.pop_first() else {
@@ -109,7 +109,7 @@ impl<V: View> ResponseBuilder<'_, V> {
             self.subscription.record_sent(
                 name,
                 &resource,
-                self.form.requires_full_state(self.kind),
+                self.variant.requires_full_state(self.kind),
             );
             body.resources.push(resource);
         }
@@ -117,12 +117,12 @@ impl<V: View> ResponseBuilder<'_, V> {
 
     fn remove(&mut self, name: Arc<str>, named: bool, body: &mut ResponseBody) {
         self.subscription.remove(&name);
-        if self.form == Form::StateOfTheWorld {
+        if self.variant == XdsVariant::StateOfTheWorld {
             // A list with one empty name subscribes to nothing, whereas an empty list is a
             // wildcard.
             let is_empty_name = name.is_empty();
             // Omitting a resource signals nothing unless the response carries the full state.
-            let needs_no_response = !named && !self.form.requires_full_state(self.kind);
+            let needs_no_response = !named && !self.variant.requires_full_state(self.kind);
             if is_empty_name || needs_no_response {
                 return;
             }

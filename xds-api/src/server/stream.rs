@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::request::{MAX_NAMES, MAX_PENDING, Refusal, Request, Verdict, collect_names};
+use super::request::{AckResult, MAX_NAMES, MAX_PENDING, Request, RequestError, collect_names};
 use super::response::{ResponseBody, ResponseBuilder};
 use super::subscription::{DirtyReason, InFlight, Subscription, WILDCARD};
 use super::type_states::{Progress, TypeStates};
-use super::variant::Form;
+use super::variant::XdsVariant;
 use super::view::View;
 use crate::envoy::config::core::v3::Node;
 use crate::envoy::service::discovery::v3::DeltaDiscoveryRequest;
@@ -40,9 +40,9 @@ pub struct Response {
 /// streams. A clone can preview the responses to a mesh change.
 #[derive(Debug, Default, Clone)]
 pub struct Server {
-    form: Form,
+    variant: XdsVariant,
     /// Whether a first request without names subscribes to nothing, instead of to everything.
-    names_only: bool,
+    no_legacy_wildcard: bool,
     node: Option<Node>,
     states: TypeStates,
     last_nonce: u64,
@@ -56,17 +56,17 @@ impl Server {
     }
 
     /// Creates the state of a new state-of-the-world stream. Convert its requests with
-    /// [`Self::differences`].
-    pub fn of_the_world() -> Self {
+    /// [`Self::to_delta`].
+    pub fn state_of_the_world() -> Self {
         Self {
-            form: Form::StateOfTheWorld,
+            variant: XdsVariant::StateOfTheWorld,
             ..Self::default()
         }
     }
 
     /// Disables the legacy wildcard: gRPC never means "everything" by an empty first request.
-    pub fn names_only(mut self) -> Self {
-        self.names_only = true;
+    pub fn without_legacy_wildcard(mut self) -> Self {
+        self.no_legacy_wildcard = true;
         self
     }
 
@@ -81,7 +81,7 @@ impl Server {
     }
 
     /// The names subscribed to, without `*`.
-    pub fn names(&self, kind: TypeUrl) -> &BTreeSet<Arc<str>> {
+    pub fn subscribed_names(&self, kind: TypeUrl) -> &BTreeSet<Arc<str>> {
         &self.subscription(kind).named
     }
 
@@ -91,12 +91,12 @@ impl Server {
     }
 
     /// Returns whether the subscription is a legacy wildcard: no request has named a resource.
-    pub fn is_unnamed(&self, kind: TypeUrl) -> bool {
+    pub fn is_legacy_wildcard(&self, kind: TypeUrl) -> bool {
         self.subscription(kind).legacy_wildcard
     }
 
     /// Returns the number of resources that the client holds, including those in flight.
-    pub fn held(&self) -> usize {
+    pub fn resource_count(&self) -> usize {
         self.states
             .summaries()
             .iter()
@@ -122,12 +122,12 @@ impl Server {
     }
 
     /// Handles a request. Afterwards, call [`Self::next`] until it returns `None`.
-    pub fn request(&mut self, request: DeltaDiscoveryRequest) -> Result<Request, Refusal> {
+    pub fn request(&mut self, request: DeltaDiscoveryRequest) -> Result<Request, RequestError> {
         if self.node.is_none() {
-            self.node = Some(request.node.ok_or(Refusal::NoNode)?);
+            self.node = Some(request.node.ok_or(RequestError::NoNode)?);
         }
         if request.type_url.is_empty() {
-            return Err(Refusal::NoType);
+            return Err(RequestError::NoType);
         }
         let Some(kind) = TypeUrl::parse(&request.type_url) else {
             return Ok(Request::unknown());
@@ -149,23 +149,23 @@ impl Server {
         let unsubscribed: Vec<_> = unsubscribe.iter().filter(is_removed).cloned().collect();
         let named = self.name_count + subscribed.len() - unsubscribed.len();
         if named > MAX_NAMES {
-            return Err(Refusal::TooManyNames);
+            return Err(RequestError::TooManyNames);
         }
         if request.initial_resource_versions.len() > MAX_PENDING {
-            return Err(Refusal::TooManyHeld);
+            return Err(RequestError::TooManyHeld);
         }
         if subscription.pending_names() > MAX_PENDING {
-            return Err(Refusal::TooManyWaiting);
+            return Err(RequestError::TooManyWaiting);
         }
         self.name_count = named;
-        let (form, legacy) = (self.form, !self.names_only);
+        let (variant, legacy) = (self.variant, !self.no_legacy_wildcard);
         self.states.update(kind, |subscription| {
             if subscription.opened {
                 let removed = unsubscribe.iter();
-                removed.for_each(|name| subscription.unsubscribe(name, form));
+                removed.for_each(|name| subscription.unsubscribe(name, variant));
                 subscribe
                     .iter()
-                    .for_each(|name| subscription.subscribe(name, form));
+                    .for_each(|name| subscription.subscribe(name, variant));
             } else {
                 subscription.open(&subscribe, &request.initial_resource_versions, legacy);
             }
@@ -187,7 +187,7 @@ impl Server {
     /// Responds to a repeated EDS request. Envoy requests the endpoints of a changed cluster this
     /// way, and accepts no other cluster update while it is warming.
     fn resend_warming_endpoints(&mut self, kind: TypeUrl) {
-        if kind != TypeUrl::Endpoints || self.form != Form::StateOfTheWorld {
+        if kind != TypeUrl::Endpoints || self.variant != XdsVariant::StateOfTheWorld {
             return;
         }
         let warming = self.subscription(TypeUrl::Cluster).in_flight.as_ref();
@@ -243,10 +243,11 @@ impl Server {
 
     /// Returns an empty response as a heartbeat. Returns `None` if the type is not open or has a
     /// response in flight, and in state of the world, where it would delete all resources.
-    pub fn beat(&mut self, kind: TypeUrl) -> Option<Response> {
+    pub fn heartbeat(&mut self, kind: TypeUrl) -> Option<Response> {
         let subscription = self.subscription(kind);
-        let can_send =
-            subscription.opened && subscription.in_flight.is_none() && self.form == Form::Delta;
+        let can_send = subscription.opened
+            && subscription.in_flight.is_none()
+            && self.variant == XdsVariant::Delta;
         can_send.then(|| self.send(kind, ResponseBody::default(), false))
     }
 
@@ -255,14 +256,14 @@ impl Server {
             return None;
         }
         let may_remove = self.may_remove(kind) && view.may_remove(kind);
-        let form = self.form;
+        let variant = self.variant;
         let (body, force, again) = self.states.update(kind, |subscription| {
             let again = subscription.bisect();
             let mut builder = ResponseBuilder {
                 may_remove,
                 subscription,
                 kind,
-                form,
+                variant,
                 view,
             };
             let body = builder.build();
@@ -290,7 +291,7 @@ impl Server {
                 changed.for_each(|name| subscription.mark_dirty(name, DirtyReason::Forced));
             });
         }
-        let form = self.form;
+        let variant = self.variant;
         let mut response = Response {
             kind,
             nonce,
@@ -302,9 +303,9 @@ impl Server {
         };
         self.states.update(kind, |subscription| {
             subscription.last_nonce = nonce;
-            if form == Form::StateOfTheWorld {
+            if variant == XdsVariant::StateOfTheWorld {
                 response.version = Some(subscription.version());
-                if form.requires_full_state(kind) {
+                if variant.requires_full_state(kind) {
                     response.resources = subscription.bodies.values().cloned().collect();
                 }
             }
@@ -312,9 +313,9 @@ impl Server {
             subscription.in_flight = Some(InFlight {
                 nonce,
                 names: names.map(|resource| resource.name().clone()).collect(),
-                endpoints: match form {
-                    Form::Delta => Vec::new(),
-                    Form::StateOfTheWorld => endpoints,
+                endpoints: match variant {
+                    XdsVariant::Delta => Vec::new(),
+                    XdsVariant::StateOfTheWorld => endpoints,
                 },
             });
         });
@@ -342,16 +343,21 @@ impl Server {
 
     /// Records an ACK or NACK if the nonce matches the response in flight. Subscription changes
     /// apply regardless of the nonce.
-    fn handle_ack(&mut self, kind: TypeUrl, nonce: &str, error: Option<String>) -> Option<Verdict> {
-        let full_state = self.form.requires_full_state(kind);
+    fn handle_ack(
+        &mut self,
+        kind: TypeUrl,
+        nonce: &str,
+        error: Option<String>,
+    ) -> Option<AckResult> {
+        let full_state = self.variant.requires_full_state(kind);
         self.states.update(kind, |subscription| {
             let matches_nonce = |response: &mut InFlight| nonce == response.nonce.to_string();
             let acked = subscription.in_flight.take_if(matches_nonce)?;
             subscription.unsubscribed.clear();
             subscription.record_ack(acked.names, error.as_deref(), full_state);
             Some(match error {
-                None => Verdict::Accepted,
-                Some(message) => Verdict::Rejected(message),
+                None => AckResult::Accepted,
+                Some(message) => AckResult::Rejected(message),
             })
         })
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::server::Server;
+use super::stream::Server;
 use super::subscription::{DirtyReason, Subscription};
 use crate::resource::Version;
 use crate::type_url::TypeUrl;
@@ -22,7 +22,7 @@ const MAX_BISECT_ATTEMPTS: u8 = 64;
 
 /// The status of a resource at the client.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Standing {
+pub enum ResourceStatus {
     /// Requested, but the response has not been sent yet.
     Requested,
     /// Requested, but does not exist.
@@ -37,7 +37,7 @@ pub enum Standing {
 
 /// The state of one resource on one stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Stand {
+pub struct ResourceState {
     /// The resource type.
     pub kind: TypeUrl,
     /// The resource name.
@@ -45,12 +45,12 @@ pub struct Stand {
     /// The last version sent. `None` if none was sent, or if the client has a foreign version.
     pub version: Option<Version>,
     /// The ACK status.
-    pub standing: Standing,
+    pub standing: ResourceStatus,
 }
 
 impl Server {
     /// Returns the type, name and error message of a resource that the client currently rejects.
-    pub fn refusal(&self) -> Option<(TypeUrl, &str, &str)> {
+    pub fn first_nack(&self) -> Option<(TypeUrl, &str, &str)> {
         let kind = TypeUrl::ALL
             .into_iter()
             .find(|kind| self.has_rejected(*kind))?;
@@ -59,7 +59,7 @@ impl Server {
     }
 
     /// Returns the state of all held or explicitly subscribed resources, ordered by type and name.
-    pub fn stands(&self) -> Vec<Stand> {
+    pub fn resource_states(&self) -> Vec<ResourceState> {
         let mut states = Vec::new();
         for kind in TypeUrl::ALL {
             let subscription = self.subscription(kind);
@@ -72,7 +72,7 @@ impl Server {
     }
 }
 
-fn push_held(kind: TypeUrl, subscription: &Subscription, states: &mut Vec<Stand>) {
+fn push_held(kind: TypeUrl, subscription: &Subscription, states: &mut Vec<ResourceState>) {
     let sent: BTreeSet<&str> = subscription
         .in_flight
         .iter()
@@ -80,11 +80,11 @@ fn push_held(kind: TypeUrl, subscription: &Subscription, states: &mut Vec<Stand>
         .collect();
     for (name, version) in &subscription.held {
         let status = match subscription.rejected.get(name) {
-            _ if sent.contains(&**name) => Standing::Sent,
-            Some(message) => Standing::Refused(message.clone()),
-            None => Standing::Accepted,
+            _ if sent.contains(&**name) => ResourceStatus::Sent,
+            Some(message) => ResourceStatus::Refused(message.clone()),
+            None => ResourceStatus::Accepted,
         };
-        states.push(Stand {
+        states.push(ResourceState {
             kind,
             name: name.clone(),
             version: *version,
@@ -93,14 +93,15 @@ fn push_held(kind: TypeUrl, subscription: &Subscription, states: &mut Vec<Stand>
     }
 }
 
-fn push_missing(kind: TypeUrl, subscription: &Subscription, states: &mut Vec<Stand>) {
+fn push_missing(kind: TypeUrl, subscription: &Subscription, states: &mut Vec<ResourceState>) {
     let named = subscription.named.iter();
     for name in named.filter(|name| !subscription.held.contains_key(*name)) {
-        let status = match subscription.dirty.contains_key(name) {
-            true => Standing::Requested,
-            false => Standing::Absent,
+        let status = if subscription.dirty.contains_key(name) {
+            ResourceStatus::Requested
+        } else {
+            ResourceStatus::Absent
         };
-        states.push(Stand {
+        states.push(ResourceState {
             kind,
             name: name.clone(),
             version: None,

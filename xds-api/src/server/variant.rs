@@ -4,7 +4,7 @@ use crate::type_url::TypeUrl;
 
 /// The xDS protocol variant of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Form {
+pub enum XdsVariant {
     /// Requests and responses carry only changes.
     #[default]
     Delta,
@@ -12,7 +12,7 @@ pub enum Form {
     StateOfTheWorld,
 }
 
-impl Form {
+impl XdsVariant {
     /// Returns whether a response must contain all of the client's resources, because the client
     /// deletes those omitted. For other types, only changed resources are required.
     pub(super) fn requires_full_state(self, kind: TypeUrl) -> bool {

@@ -23,7 +23,7 @@ const MAX_NAME_BYTES: usize = 1024;
 
 /// A client's ACK or NACK of a response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Verdict {
+pub enum AckResult {
     /// ACK.
     Accepted,
     /// NACK. The client may still have applied part of the response. Nothing is resent until it
@@ -41,7 +41,7 @@ pub struct Request {
     /// Names unsubscribed from.
     pub unsubscribed: Vec<Arc<str>>,
     /// The ACK or NACK of the response in flight, if any.
-    pub verdict: Option<Verdict>,
+    pub verdict: Option<AckResult>,
 }
 
 impl Request {
@@ -58,7 +58,7 @@ impl Request {
 
 /// An invalid request, which closes the stream with INVALID_ARGUMENT.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-pub enum Refusal {
+pub enum RequestError {
     /// An aggregated stream has no implied type.
     #[error("the request has no type_url: every request on an aggregated stream needs one")]
     NoType,
@@ -94,7 +94,7 @@ pub(crate) fn is_plain(locator: &ResourceLocator) -> bool {
 pub(super) fn collect_names(
     names: Vec<String>,
     locators: Vec<ResourceLocator>,
-) -> Result<BTreeSet<Arc<str>>, Refusal> {
+) -> Result<BTreeSet<Arc<str>>, RequestError> {
     let plain = locators
         .into_iter()
         .filter(is_plain)
@@ -103,7 +103,7 @@ pub(super) fn collect_names(
     merged
         .map(|name| {
             if name.len() > MAX_NAME_BYTES {
-                Err(Refusal::LongName(name.len()))
+                Err(RequestError::LongName(name.len()))
             } else {
                 Ok(name.into())
             }
