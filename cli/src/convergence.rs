@@ -52,7 +52,7 @@ pub(crate) async fn until_converged(cluster: &Cluster, index: u64, limit: Durati
             ));
             return Ok(());
         }
-        if let Some(rejecting) = response.laggards.iter().find(|one| one.refuses(index)) {
+        if let Some(rejecting) = response.laggards.iter().find(|one| one.has_nacked(index)) {
             return Err(rejected(rejecting));
         }
         if response.unseen_refusals > 0 {

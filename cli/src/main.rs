@@ -11,7 +11,7 @@ use maille::printer::{eprint_failure, print_data};
 use maille::{commands, plugin};
 
 fn main() -> ExitCode {
-    xds_api::host_names::by_files_and_dns();
+    xds_api::runtime::nss::use_files_and_dns();
     let program = std::env::args_os().next().unwrap_or_default();
     let name = Path::new(&program).file_name().unwrap_or_default();
     let outcome = if name == plugin::COMPLETION_NAME {

@@ -13,7 +13,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use clap::Parser;
-use xds_api::stderr;
+use xds_api::runtime::stderr;
 
 use cli::arguments::Arguments;
 use cli::commands;
@@ -56,5 +56,5 @@ fn report(failure: &AppError) {
         previous = text;
         cause = source.source();
     }
-    stderr::say_last(&report);
+    stderr::write_final(&report);
 }

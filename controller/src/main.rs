@@ -8,6 +8,6 @@ use std::process::ExitCode;
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
-    xds_api::host_names::by_files_and_dns();
+    xds_api::runtime::nss::use_files_and_dns();
     maille_controller::app::main()
 }

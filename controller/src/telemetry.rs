@@ -9,7 +9,7 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::{DefaultFields, Format};
 use tracing_subscriber::fmt::{MakeWriter, SubscriberBuilder};
 use xds_api::log_filter::{self, LogFilterError};
-use xds_api::stderr::{self, Stderr};
+use xds_api::runtime::stderr::{self, Stderr};
 
 /// The log output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]

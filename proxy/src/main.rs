@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
-use xds_api::{duration, stderr};
+use xds_api::{duration, runtime::stderr};
 
 /// jemalloc returns the memory of thousands of closed connections within seconds, which the system
 /// allocator retains. It is configured in `.cargo/config.toml`.
@@ -107,7 +107,7 @@ impl fmt::Display for ConfigArgs {
 }
 
 fn main() -> ExitCode {
-    xds_api::host_names::by_files_and_dns();
+    xds_api::runtime::nss::use_files_and_dns();
     match Arguments::parse().command {
         Command::Run(settings) => {
             // Do this first, so that clients do not wait on the sockets of a sidecar with an
@@ -173,7 +173,7 @@ fn exit_code(result: anyhow::Result<()>) -> ExitCode {
 }
 
 fn report_error(error: anyhow::Error) -> ExitCode {
-    stderr::say_last(&format!("maille-proxy: {error:#}\n"));
+    stderr::write_final(&format!("maille-proxy: {error:#}\n"));
     ExitCode::FAILURE
 }
 

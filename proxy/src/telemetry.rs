@@ -7,7 +7,7 @@ use tracing_subscriber::reload;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, Registry, fmt};
 use xds_api::log_filter::{self, LogFilterError};
-use xds_api::stderr::{self, Stderr};
+use xds_api::runtime::stderr::{self, Stderr};
 
 /// An error in setting up or reconfiguring logging.
 #[derive(Debug, thiserror::Error)]

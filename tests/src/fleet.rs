@@ -9,7 +9,7 @@ use anyhow::Context;
 use rustls::ClientConfig;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
-use xds_api::node::{Claim, NATIVE_AGENT};
+use xds_api::node::{NATIVE_AGENT, NodeInfo};
 use xds_api::testing::FakeClient;
 use xds_api::type_url::TypeUrl;
 
@@ -95,21 +95,22 @@ impl Fleet {
             };
             dialer.controllers.rotate_left(index);
             let channel = identity::channel(Arc::clone(&dialer.tls), dialer.controllers[0]).await?;
-            let claim = Claim {
+            let claim = NodeInfo {
                 namespace: namespace.to_owned(),
                 workload: format!("{ACCOUNT}-{number}"),
                 service_account: ACCOUNT.to_owned(),
                 agent: NATIVE_AGENT.to_owned(),
                 level: Some(level),
-                ..Claim::default()
+                ..NodeInfo::default()
             };
-            let mut client = FakeClient::new(claim.message());
+            let mut client = FakeClient::new(claim.to_node());
             client.subscribe(TypeUrl::Listener, &[listener]).await?;
             for kind in [TypeUrl::Cluster, TypeUrl::Endpoints, TypeUrl::Route] {
                 client.subscribe_all(kind).await?;
             }
             client.reconnect(channel).await?;
-            let first = client.take_until(|state| !state.held(TypeUrl::Route).is_empty());
+            let first =
+                client.ack_until(|state| !state.resource_versions(TypeUrl::Route).is_empty());
             first.await.context("the first responses")?;
             let updates = UpdateLog::default();
             fleet.updates.push(Arc::clone(&updates));

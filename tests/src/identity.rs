@@ -24,7 +24,7 @@ use tonic::codegen::http::Uri;
 use tonic::transport::{Channel, Endpoint};
 use xds_api::generated::maille::v1::identity_client::IdentityClient;
 use xds_api::generated::maille::v1::{BundleRequest, CertifyRequest, CertifyResponse};
-use xds_api::pem;
+use xds_api::runtime::pem;
 
 use crate::cluster::Cluster;
 

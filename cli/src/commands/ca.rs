@@ -8,7 +8,7 @@ use serde::Serialize;
 use xds_api::generated::maille::v1 as api;
 use xds_api::issuance::{Chain, ChainError};
 use xds_api::node::LEVEL;
-use xds_api::pem;
+use xds_api::runtime::pem;
 
 use crate::args::operate::{Ca, CaAction};
 use crate::cluster::Cluster;

@@ -5,7 +5,7 @@ use std::ffi::OsStr;
 
 use kube::Config;
 use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
-use xds_api::no_proxy::is_excepted;
+use xds_api::runtime::no_proxy::bypasses_proxy;
 
 /// Merges the kubeconfigs that `KUBECONFIG` lists, skipping those that do not exist.
 ///
@@ -31,7 +31,7 @@ pub(super) async fn client_config(
     let mut config = Config::from_custom_kubeconfig(file, options).await?;
     let env_var = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
     let no_proxy = env_var("NO_PROXY").or_else(|| env_var("no_proxy"));
-    if !has_explicit_proxy && is_excepted(&config.cluster_url, &no_proxy.unwrap_or_default()) {
+    if !has_explicit_proxy && bypasses_proxy(&config.cluster_url, &no_proxy.unwrap_or_default()) {
         config.proxy_url = None;
     }
     Ok(config)

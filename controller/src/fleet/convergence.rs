@@ -54,20 +54,23 @@ fn summarize(
     let clients = streams.iter().filter(|client| !is_agent(client)).count() + missing.len();
     let lagging = streams
         .into_iter()
-        .filter(|client| !client.has_taken(index));
+        .filter(|client| !client.has_acked(index));
     let mut behind: Vec<Proxy> = lagging.chain(missing).collect();
     let listed = nodes_with_agent(behind.iter());
     // An agent's own rejection must stay visible, because it ends the wait.
     behind.retain(|client| {
-        !is_agent(client) || !listed.contains(&client.node) || client.refuses(index)
+        !is_agent(client) || !listed.contains(&client.node) || client.has_nacked(index)
     });
     let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
     let total = count(behind.len());
     let (mut laggards, unseen): (Vec<Proxy>, Vec<Proxy>) =
         behind.into_iter().partition(|client| visible(&client.node));
-    laggards.sort_by_key(|client| !client.refuses(index));
+    laggards.sort_by_key(|client| !client.has_nacked(index));
     laggards.truncate(MAX_LISTED);
-    let nacks = unseen.iter().filter(|client| client.refuses(index)).count();
+    let nacks = unseen
+        .iter()
+        .filter(|client| client.has_nacked(index))
+        .count();
     AwaitLiveResponse {
         clients: count(clients),
         behind: total,
@@ -87,7 +90,11 @@ fn nodes_with_agent<'a>(proxies: impl Iterator<Item = &'a Proxy>) -> BTreeSet<St
 
 /// Returns whether a client has NACKed the index, so that waiting is pointless.
 pub(super) fn is_rejected(response: &AwaitLiveResponse, index: u64) -> bool {
-    response.unseen_refusals > 0 || response.laggards.iter().any(|client| client.refuses(index))
+    response.unseen_refusals > 0
+        || response
+            .laggards
+            .iter()
+            .any(|client| client.has_nacked(index))
 }
 
 /// Returns the registered workloads whose proxy has no stream at a reachable controller. The stream

@@ -7,7 +7,7 @@ use jiff::{SignedDuration, Timestamp};
 use rustls_pki_types::CertificateDer;
 use webpki::EndEntityCert;
 use webpki::aws_lc_rs::ECDSA_P256_SHA256;
-use xds_api::lapsed::signed;
+use xds_api::expired_renewal::message_to_sign;
 use xds_api::maille::v1::LapsedCertificate;
 
 use super::server_tls::ServerTls;
@@ -84,7 +84,9 @@ pub(super) fn verify(
     tls.verify_at(leaf, issuers, info.validity.not_after)
         .map_err(|error| unverified(&error))?;
     EndEntityCert::try_from(leaf)
-        .and_then(|leaf| leaf.verify_signature(ECDSA_P256_SHA256, &signed(csr), &expired.signature))
+        .and_then(|leaf| {
+            leaf.verify_signature(ECDSA_P256_SHA256, &message_to_sign(csr), &expired.signature)
+        })
         .map_err(|_| unverified(&"the request is not signed by the certificate's key"))?;
     Ok(info)
 }

@@ -134,7 +134,7 @@ fn resource_status(
             // just starting.
             match context.clients.filter(|_| !has_been_live(entry)) {
                 Some(clients) => {
-                    let acked = clients.iter().all(|item| item.has_taken(changed_at));
+                    let acked = clients.iter().all(|item| item.has_acked(changed_at));
                     conditions.push(live(acked));
                 }
                 // The object has already been live.

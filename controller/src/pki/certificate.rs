@@ -12,7 +12,7 @@ use rustls_pki_types::pem::PemObject;
 use x509_parser::der_parser::asn1_rs::Tag;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{AttributeTypeAndValue, FromDer, X509Certificate};
-use xds_api::pem;
+use xds_api::runtime::pem;
 
 use super::fingerprint;
 use crate::model::Mesh;

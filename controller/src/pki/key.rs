@@ -12,7 +12,7 @@ use rustls::sign::{Signer, SigningKey};
 use rustls::{SignatureAlgorithm, SignatureScheme};
 use rustls_pki_types::SubjectPublicKeyInfoDer;
 use rustls_pki_types::pem::PemObject;
-use xds_api::pem;
+use xds_api::runtime::pem;
 use zeroize::Zeroizing;
 
 /// An error generating, parsing or using a key.

@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use xds_api::delta::{Refusal, Response, Server, Verdict, View};
+use xds_api::delta::{AckResult, RequestError, Response, Server, View};
 use xds_api::envoy::service::discovery::v3::DeltaDiscoveryRequest;
 use xds_api::mesh_version::MeshVersion;
 use xds_api::resource::Resource;
@@ -200,7 +200,7 @@ impl Session {
 
     /// Returns the client's current NACK, if any, with its message.
     pub(crate) fn nack(&self) -> Option<String> {
-        let (kind, name, message) = self.server.refusal()?;
+        let (kind, name, message) = self.server.first_nack()?;
         Some(format!("{} {name}: {message}", kind.short()))
     }
 
@@ -211,7 +211,7 @@ impl Session {
 
     /// Returns the number of resources that the client has.
     pub(crate) fn resource_count(&self) -> usize {
-        self.server.held()
+        self.server.resource_count()
     }
 
     /// Returns the approximate memory use of the subscriptions and their dependencies, in bytes.
@@ -229,7 +229,7 @@ impl Session {
         &mut self,
         cache: &ResourceCache,
         request: DeltaDiscoveryRequest,
-    ) -> Result<Option<Verdict>, Refusal> {
+    ) -> Result<Option<AckResult>, RequestError> {
         let has_prior_state = !request.initial_resource_versions.is_empty();
         self.is_resuming |= has_prior_state && self.client.dialect == Dialect::Native;
         let outcome = self.server.request(request)?;
@@ -346,7 +346,7 @@ impl Session {
         if self.client.dialect != Dialect::Native {
             return None;
         }
-        self.server.beat(TypeUrl::Listener)
+        self.server.heartbeat(TypeUrl::Listener)
     }
 }
 

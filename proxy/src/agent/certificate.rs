@@ -5,8 +5,8 @@ use rustls::pki_types::CertificateDer;
 use xds_api::envoy::config::core::v3::DataSource;
 use xds_api::envoy::config::core::v3::data_source::Specifier;
 use xds_api::envoy::extensions::transport_sockets::tls::v3::{Secret, TlsCertificate, secret};
-use xds_api::pem;
 use xds_api::resource::Resource;
+use xds_api::runtime::pem;
 use zeroize::Zeroizing;
 
 /// The name of the only secret that the agent serves.

@@ -60,7 +60,7 @@ impl SecretDiscoveryService for SdsService {
 trait SdsProtocol: Send + 'static {
     type Request: Send + 'static;
     type Response: Send + 'static;
-    fn on_request(&mut self, request: Self::Request) -> Result<(), delta::Refusal>;
+    fn on_request(&mut self, request: Self::Request) -> Result<(), delta::RequestError>;
     fn changed(&mut self);
     fn next_response(&mut self, secret: Option<&Arc<Resource>>) -> Option<Self::Response>;
 }
@@ -69,7 +69,10 @@ impl SdsProtocol for delta::Server {
     type Request = DeltaDiscoveryRequest;
     type Response = DeltaDiscoveryResponse;
 
-    fn on_request(&mut self, mut request: DeltaDiscoveryRequest) -> Result<(), delta::Refusal> {
+    fn on_request(
+        &mut self,
+        mut request: DeltaDiscoveryRequest,
+    ) -> Result<(), delta::RequestError> {
         if request.type_url.is_empty() {
             // The type URL is optional on a single-type stream.
             request.type_url = TypeUrl::Secret.to_string();
@@ -92,7 +95,7 @@ impl SdsProtocol for sotw::SotwStream {
     type Request = DiscoveryRequest;
     type Response = DiscoveryResponse;
 
-    fn on_request(&mut self, request: DiscoveryRequest) -> Result<(), delta::Refusal> {
+    fn on_request(&mut self, request: DiscoveryRequest) -> Result<(), delta::RequestError> {
         self.request(&request);
         Ok(())
     }

@@ -9,7 +9,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore};
 use std::fmt;
 use std::sync::{Arc, LazyLock};
-use xds_api::lapsed::signed;
+use xds_api::expired_renewal::message_to_sign;
 use xds_api::maille::v1::LapsedCertificate;
 use xds_api::mesh_version::MeshVersion;
 
@@ -138,7 +138,7 @@ impl Credentials {
     pub(super) fn sign_expired_renewal(&self, csr: &[u8]) -> Result<LapsedCertificate, KeyError> {
         Ok(LapsedCertificate {
             chain: self.chain.iter().map(|der| der.to_vec().into()).collect(),
-            signature: self.key.sign(&signed(csr))?.into(),
+            signature: self.key.sign(&message_to_sign(csr))?.into(),
         })
     }
 

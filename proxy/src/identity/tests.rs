@@ -59,7 +59,7 @@ impl FakeIssuer {
         assert_eq!(spiffe_id_of(&leaf), Ok(&*self.id));
         let leaf = webpki::EndEntityCert::try_from(&leaf).unwrap();
         let algorithm = webpki::aws_lc_rs::ECDSA_P256_SHA256;
-        let signed = xds_api::lapsed::signed(csr);
+        let signed = xds_api::expired_renewal::message_to_sign(csr);
         leaf.verify_signature(algorithm, &signed, &expired.signature)
             .unwrap();
         self.expired_renewals.fetch_add(1, Ordering::SeqCst);
@@ -403,7 +403,7 @@ async fn pod_rereads_its_mounted_files_on_each_attempt() {
     std::fs::write(&token, "projected-1\n").unwrap();
     std::fs::write(&roots, "").unwrap();
     wait("contains no certificate").await;
-    let root = xds_api::pem::certificate(&fixture.issuer.authority.root);
+    let root = xds_api::runtime::pem::certificate(&fixture.issuer.authority.root);
     std::fs::write(&roots, root).unwrap();
     wait("the token has expired").await;
     std::fs::write(&token, "projected-2").unwrap();
@@ -428,7 +428,7 @@ async fn pod_falls_back_to_its_token_if_renewal_is_unauthenticated() {
         roots: mounted.path().join("roots"),
     };
     std::fs::write(&pod.token, "projected-2").unwrap();
-    let root = xds_api::pem::certificate(&fixture.issuer.authority.root);
+    let root = xds_api::runtime::pem::certificate(&fixture.issuer.authority.root);
     std::fs::write(&pod.roots, root).unwrap();
     fixture.issuer.renew_in.store(0, Ordering::SeqCst);
     let renewal_error = Status::unauthenticated("its pod is gone");

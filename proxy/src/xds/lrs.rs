@@ -25,7 +25,7 @@ use xds_api::envoy::config::endpoint::v3::{
 use xds_api::envoy::service::load_stats::v3::load_reporting_service_client::LoadReportingServiceClient;
 use xds_api::envoy::service::load_stats::v3::{LoadStatsRequest, LoadStatsResponse};
 use xds_api::google::protobuf;
-use xds_api::load_metrics::{ANSWER_SECONDS, SENDS_ALL};
+use xds_api::load_metrics::{RESPONSE_SECONDS, SEND_ALL_CLUSTERS};
 
 /// The backoff range between rounds over all controllers. Counts accumulate until reported.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
@@ -134,8 +134,8 @@ impl LoadReporter {
     > {
         let channel = connect(controller, credentials.controller_tls()).await?;
         let (reports, outgoing) = mpsc::channel(REQUEST_BUFFER);
-        let mut node = self.workload.claim(credentials).message();
-        node.client_features.push(SENDS_ALL.to_owned());
+        let mut node = self.workload.claim(credentials).to_node();
+        node.client_features.push(SEND_ALL_CLUSTERS.to_owned());
         let first = LoadStatsRequest {
             node: Some(node),
             cluster_stats: Vec::new(),
@@ -254,7 +254,7 @@ fn cluster_stats(counts: ClusterCounts, elapsed: Duration) -> ClusterStats {
 
 fn locality_stats(locality: &Locality, counts: &LocalityCounts) -> UpstreamLocalityStats {
     let timed = EndpointLoadMetricStats {
-        metric_name: ANSWER_SECONDS.to_owned(),
+        metric_name: RESPONSE_SECONDS.to_owned(),
         num_requests_finished_with_metric: counts.responses,
         total_metric_value: counts.response_time.as_secs_f64(),
     };

@@ -6,10 +6,10 @@ use crate::snapshot::Snapshot;
 use bytes::Bytes;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use xds_api::delta::{Arrived, Client, Received};
+use xds_api::delta::{Client, Received, ReceivedResource};
 use xds_api::envoy::service::discovery::v3::{DeltaDiscoveryRequest, DeltaDiscoveryResponse};
 use xds_api::mesh_version::MeshVersion;
-use xds_api::node::Claim;
+use xds_api::node::NodeInfo;
 use xds_api::type_url::TypeUrl;
 
 /// One resource, in raw and translated form.
@@ -150,10 +150,10 @@ impl XdsState {
     }
 
     /// Returns the initial requests of a stream. Fills in the claim's view.
-    pub(super) fn connect(&mut self, mut claim: Claim) -> Vec<DeltaDiscoveryRequest> {
+    pub(super) fn connect(&mut self, mut claim: NodeInfo) -> Vec<DeltaDiscoveryRequest> {
         self.min_version = self.version;
         claim.view = self.version;
-        self.client.connect(claim.message())
+        self.client.connect(claim.to_node())
     }
 
     pub(super) fn disconnect(&mut self) {
@@ -188,7 +188,8 @@ impl XdsState {
         reason: String,
     ) -> DeltaDiscoveryRequest {
         let kind = TypeUrl::Listener;
-        self.client.take_back(kind, &self.inbound, ack, reason)
+        self.client
+            .reject_accepted(kind, &self.inbound, ack, reason)
     }
 
     /// Unsubscribes from listeners and removes them.
@@ -299,8 +300,8 @@ impl XdsState {
         }
     }
 
-    fn apply(&mut self, kind: TypeUrl, arrived: &Arrived) -> Result<(), String> {
-        let Arrived {
+    fn apply(&mut self, kind: TypeUrl, arrived: &ReceivedResource) -> Result<(), String> {
+        let ReceivedResource {
             name,
             version,
             body,

@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::Level;
-use xds_api::delta::Verdict;
+use xds_api::delta::AckResult;
 use xds_api::maille::v1::Upstream;
 use xds_api::testing::FakeServer;
 use xds_api::type_url::TypeUrl;
@@ -130,10 +130,10 @@ impl Fixture {
     }
 
     fn first_nack(&self) -> Option<String> {
-        let verdicts = self.server.verdicts();
-        let nack = |(_, verdict): &(TypeUrl, Verdict)| match verdict {
-            Verdict::Rejected(text) => Some(text.clone()),
-            Verdict::Accepted => None,
+        let verdicts = self.server.acks();
+        let nack = |(_, verdict): &(TypeUrl, AckResult)| match verdict {
+            AckResult::Rejected(text) => Some(text.clone()),
+            AckResult::Accepted => None,
         };
         verdicts.borrow().iter().find_map(nack)
     }
@@ -439,8 +439,8 @@ async fn explicit_listeners_are_acknowledged_once_they_are_open() {
     };
     let resent = proxy.until("the resent listener", is_resent).await;
     let accepted = || {
-        let verdicts = fixture.server.verdicts();
-        let accepted = (TypeUrl::Listener, Verdict::Accepted);
+        let verdicts = fixture.server.acks();
+        let accepted = (TypeUrl::Listener, AckResult::Accepted);
         let verdicts = verdicts.borrow();
         verdicts
             .iter()
@@ -670,7 +670,7 @@ async fn a_lagging_controller_is_rejected() {
 async fn a_partitioned_controller_serves_but_does_not_count_as_fresh() {
     let fixture = Fixture::new().await;
     fixture.add_service();
-    fixture.server.cut_off(Some("c3 is cut off"));
+    fixture.server.set_partitioned(Some("c3 is cut off"));
     let proxy = fixture.start();
     proxy.warm_up().await;
     let update = || proxy.xds.status().borrow().cut_off.clone();
@@ -679,7 +679,7 @@ async fn a_partitioned_controller_serves_but_does_not_count_as_fresh() {
         "c3 is cut off"
     );
     assert_eq!(proxy.xds.last_response_at(), 0);
-    fixture.server.cut_off(None);
+    fixture.server.set_partitioned(None);
     fixture
         .server
         .set(PORT, &endpoints(PORT, &["10.0.0.2:8080"]));

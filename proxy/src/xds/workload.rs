@@ -1,7 +1,7 @@
 //! The xDS node identity that this proxy presents.
 
 use crate::identity::Credentials;
-use xds_api::node::{Claim, LEVEL, NATIVE_AGENT};
+use xds_api::node::{LEVEL, NATIVE_AGENT, NodeInfo};
 
 /// The workload that a proxy serves.
 #[derive(Debug, Clone)]
@@ -16,9 +16,9 @@ pub struct WorkloadInfo {
 
 impl WorkloadInfo {
     /// Builds the node claim, with the service account from the certificate.
-    pub(super) fn claim(&self, credentials: &Credentials) -> Claim {
+    pub(super) fn claim(&self, credentials: &Credentials) -> NodeInfo {
         let account = credentials.identity.rsplit_once("/sa/");
-        Claim {
+        NodeInfo {
             namespace: self.namespace.clone(),
             workload: self.name.clone(),
             service_account: account

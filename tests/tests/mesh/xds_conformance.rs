@@ -17,10 +17,10 @@ use maille_tests::cluster::{self, Cluster};
 use maille_tests::identity;
 use maille_tests::wait;
 use rustls::ClientConfig;
-use xds_api::conversation::Form;
-use xds_api::node::{Claim, NATIVE_AGENT};
+use xds_api::node::{NATIVE_AGENT, NodeInfo};
+use xds_api::server::XdsVariant;
 use xds_api::services::Service;
-use xds_api::testing::{Heard, Talk};
+use xds_api::testing::{ScriptedClient, ScriptedResponse};
 use xds_api::type_url::TypeUrl;
 
 const CDS: TypeUrl = TypeUrl::Cluster;
@@ -30,13 +30,13 @@ const RDS: TypeUrl = TypeUrl::Route;
 const ALL: [TypeUrl; 4] = [CDS, EDS, LDS, RDS];
 
 /// An xDS protocol variant: the form, and whether all types share one stream (ADS).
-type Variant = (Form, bool);
+type Variant = (XdsVariant, bool);
 
 const SOTW: [Variant; 2] = [
-    (Form::StateOfTheWorld, true),
-    (Form::StateOfTheWorld, false),
+    (XdsVariant::StateOfTheWorld, true),
+    (XdsVariant::StateOfTheWorld, false),
 ];
-const DELTA: [Variant; 2] = [(Form::Delta, true), (Form::Delta, false)];
+const DELTA: [Variant; 2] = [(XdsVariant::Delta, true), (XdsVariant::Delta, false)];
 const BOTH: [Variant; 4] = [SOTW[0], SOTW[1], DELTA[0], DELTA[1]];
 const AGGREGATED: [Variant; 2] = [SOTW[0], DELTA[0]];
 
@@ -67,27 +67,27 @@ impl Fixture {
     /// Opens a stream and subscribes to `names` of one type.
     async fn open_stream(
         &self,
-        client: &Claim,
+        client: &NodeInfo,
         (form, aggregated): Variant,
         kind: TypeUrl,
         names: &[String],
-    ) -> anyhow::Result<Talk> {
+    ) -> anyhow::Result<ScriptedClient> {
         let only_type = (!aggregated).then_some(kind);
         let service = Service::ALL.into_iter().find(|item| item.kind == only_type);
         let service = service.context("every type has a service")?;
         let server = self.cluster.controllers[0].address("xds");
         let channel = identity::channel(Arc::clone(&self.tls), server).await?;
-        Ok(Talk::open(channel, client.message(), &service, form, kind, names).await?)
+        Ok(ScriptedClient::open(channel, client.to_node(), &service, form, kind, names).await?)
     }
 }
 
-fn client(agent: &str, workload: &str) -> Claim {
-    Claim {
+fn client(agent: &str, workload: &str) -> NodeInfo {
+    NodeInfo {
         namespace: CLIENTS.to_owned(),
         workload: workload.to_owned(),
         service_account: CLIENTS.to_owned(),
         agent: agent.to_owned(),
-        ..Claim::default()
+        ..NodeInfo::default()
     }
 }
 
@@ -97,9 +97,9 @@ struct Case {
     admin: Client,
     /// The mesh index after the case's last write.
     index: u64,
-    client: Claim,
-    stream: Talk,
-    form: Form,
+    client: NodeInfo,
+    stream: ScriptedClient,
+    form: XdsVariant,
     kind: TypeUrl,
 }
 
@@ -184,7 +184,7 @@ impl Case {
         }
         // On ADS, the other types are served only after the listeners.
         let mut case = Case::open(fixture, native, variant, LDS, "ab").await?;
-        case.stream.take().await?;
+        case.stream.receive_and_ack().await?;
         (case.stream.requests, case.stream.responses) = (0, 0);
         case.kind = kind;
         case.subscribe(subscribed).await?;
@@ -197,7 +197,7 @@ impl Case {
 
     async fn subscribe(&mut self, services: &str) -> anyhow::Result<()> {
         let names = self.resources(services);
-        Ok(self.stream.want(self.kind, &names).await?)
+        Ok(self.stream.set_subscription(self.kind, &names).await?)
     }
 
     async fn apply_yaml(&mut self, yaml: &str) -> anyhow::Result<()> {
@@ -210,9 +210,10 @@ impl Case {
     }
 
     /// Expects a response with `all` if it must contain the full state, and otherwise with `new`.
-    async fn expect(&mut self, all: &str, new: &str) -> anyhow::Result<Heard> {
-        let response = self.stream.take().await?;
-        let is_full_state = self.form == Form::StateOfTheWorld && matches!(self.kind, CDS | LDS);
+    async fn expect(&mut self, all: &str, new: &str) -> anyhow::Result<ScriptedResponse> {
+        let response = self.stream.receive_and_ack().await?;
+        let is_full_state =
+            self.form == XdsVariant::StateOfTheWorld && matches!(self.kind, CDS | LDS);
         let names = self.resources(if is_full_state { all } else { new });
         ensure!(
             response.kind == self.kind && response.names() == names,
@@ -248,7 +249,7 @@ impl Case {
             });
             tokio::select! {
                 acked = acked => break acked?,
-                response = self.stream.take() => {
+                response = self.stream.receive_and_ack() => {
                     let response = response?;
                     ensure!(response.kind != self.kind, "unexpected response: {response:?}");
                 }
@@ -371,7 +372,7 @@ async fn two_types_share_a_stream(fixture: &Fixture) -> anyhow::Result<()> {
         case.change('a').await?;
         case.expect("a", "a").await?;
         case.apply_yaml(&change(LDS, 'b')).await?;
-        let response = case.stream.take().await?;
+        let response = case.stream.receive_and_ack().await?;
         ensure!(response.kind == LDS, "{response:?}");
         Ok(())
     })
@@ -381,9 +382,9 @@ async fn two_types_share_a_stream(fixture: &Fixture) -> anyhow::Result<()> {
 async fn a_nonce_of_another_type_is_ignored(fixture: &Fixture) -> anyhow::Result<()> {
     run_scenario(fixture, 1, (&[RDS], &[SOTW[0]]), "a", async |case| {
         let response = case.expect("a", "a").await?;
-        case.stream.say(LDS, &response.nonce).await?;
+        case.stream.send_with_nonce(LDS, &response.nonce).await?;
         case.apply_yaml(&change(LDS, 'b')).await?;
-        let response = case.stream.take().await?;
+        let response = case.stream.receive_and_ack().await?;
         ensure!(response.kind == LDS, "{response:?}");
         Ok(())
     })
@@ -443,13 +444,13 @@ async fn delta_reports_a_removal_and_a_recreation(fixture: &Fixture) -> anyhow::
         case.expect("ab", "ab").await?;
         let expected = case.resources("b");
         case.index = cluster::delete(&mut case.admin, "Service", &case.namespace, "b").await?;
-        let removal = case.stream.take_of(case.kind).await?;
+        let removal = case.stream.ack_until_type(case.kind).await?;
         ensure!(
             removal.removed == expected && removal.resources.is_empty(),
             "{removal:?}"
         );
         case.apply_yaml(&service('b', "http")).await?;
-        let recreation = case.stream.take_of(case.kind).await?;
+        let recreation = case.stream.ack_until_type(case.kind).await?;
         ensure!(recreation.names() == expected, "{recreation:?}");
         Ok(())
     })

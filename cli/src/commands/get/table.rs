@@ -68,7 +68,7 @@ fn split<'a>(cells: &'a [String], object: &api::Object) -> (&'a [String], &'a [S
 
 /// Describes whether all proxies have acknowledged the change at a mesh index.
 pub(in crate::commands) fn sync_status(changed_at: u64, proxies: &[api::Proxy]) -> String {
-    let lagging = proxies.iter().filter(|proxy| !proxy.has_taken(changed_at));
+    let lagging = proxies.iter().filter(|proxy| !proxy.has_acked(changed_at));
     let mut names: Vec<&str> = lagging.map(|proxy| proxy.node.as_str()).collect();
     names.dedup();
     if names.is_empty() {

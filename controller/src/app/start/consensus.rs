@@ -136,7 +136,7 @@ pub(super) fn read_token(path: &Path) -> Result<String, AppError> {
 fn exit_process(failure: &StoreError) {
     let text = failure.full_text();
     error!(failure = text, "fatal error; exiting immediately");
-    xds_api::stderr::say_last(&format!("error: {text}\n"));
+    xds_api::runtime::stderr::write_final(&format!("error: {text}\n"));
     std::process::exit(match failure {
         StoreError::Rejected(_) | StoreError::Foreign { .. } | StoreError::Corrupt { .. } => {
             EXIT_REFUSED

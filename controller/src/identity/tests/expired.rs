@@ -26,7 +26,7 @@ struct Credentials {
 impl Credentials {
     /// Builds the proof of possession that accompanies a CSR.
     fn sign(&self, request: &[u8]) -> LapsedCertificate {
-        let signed = xds_api::lapsed::signed(request);
+        let signed = xds_api::expired_renewal::message_to_sign(request);
         let signature = rcgen::SigningKey::sign(&self.key, &signed).unwrap();
         LapsedCertificate {
             chain: self.chain.iter().map(|der| der.to_vec().into()).collect(),

@@ -3,7 +3,7 @@
 
 use kube::Config;
 use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
-use xds_api::no_proxy::is_excepted;
+use xds_api::runtime::no_proxy::bypasses_proxy;
 
 /// Loads the current context of a kubeconfig.
 ///
@@ -13,7 +13,7 @@ pub(super) async fn load_config(file: Kubeconfig) -> Result<Config, KubeconfigEr
     let mut config = Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await?;
     let env_var = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
     let no_proxy = env_var("NO_PROXY").or_else(|| env_var("no_proxy"));
-    if !is_explicit && is_excepted(&config.cluster_url, &no_proxy.unwrap_or_default()) {
+    if !is_explicit && bypasses_proxy(&config.cluster_url, &no_proxy.unwrap_or_default()) {
         config.proxy_url = None;
     }
     Ok(config)

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use xds_api::envoy::config::endpoint::v3::{ClusterStats, UpstreamLocalityStats};
-use xds_api::load_metrics::ANSWER_SECONDS;
+use xds_api::load_metrics::RESPONSE_SECONDS;
 
 use crate::model::{Mesh, Name};
 use crate::xds::names::{PodPort, ServicePortRef};
@@ -232,7 +232,7 @@ fn response_times(
         ));
     }
     let mut metrics = locality.load_metric_stats.iter();
-    let metric = metrics.find(|metric| metric.metric_name == ANSWER_SECONDS);
+    let metric = metrics.find(|metric| metric.metric_name == RESPONSE_SECONDS);
     let Some(metric) = metric.filter(|_| dialect == Dialect::Native) else {
         return Ok((0, 0.0));
     };
@@ -240,7 +240,7 @@ fn response_times(
     let max_seconds = MAX_INTERVAL.as_secs_f64() * metric.num_requests_finished_with_metric as f64;
     if !(0.0..=max_seconds).contains(&seconds) {
         return Err(format!(
-            "{ANSWER_SECONDS} is {seconds}, which is not a valid duration"
+            "{RESPONSE_SECONDS} is {seconds}, which is not a valid duration"
         ));
     }
     Ok((metric.num_requests_finished_with_metric, seconds))

@@ -13,7 +13,7 @@ use xds_api::envoy::service::load_stats::v3::load_reporting_service_server::{
     LoadReportingService, LoadReportingServiceServer,
 };
 use xds_api::envoy::service::load_stats::v3::{LoadStatsRequest, LoadStatsResponse};
-use xds_api::load_metrics::SENDS_ALL;
+use xds_api::load_metrics::SEND_ALL_CLUSTERS;
 use xds_api::maille::v1 as api;
 
 use super::stream::{LrsStream, draining_status, initial_response};
@@ -164,9 +164,12 @@ impl LoadReportingService for LoadReportService {
         let node = first.node.as_ref();
         let (claim, client) = authorize(self.shared.state().mesh(), leaf, node)?;
         let features = first.node.iter().flat_map(|node| &node.client_features);
-        if !features.into_iter().any(|feature| feature == SENDS_ALL) {
+        if !features
+            .into_iter()
+            .any(|feature| feature == SEND_ALL_CLUSTERS)
+        {
             return Err(Status::failed_precondition(format!(
-                "the client does not support reporting all clusters (client feature {SENDS_ALL}); upgrade the client"
+                "the client does not support reporting all clusters (client feature {SEND_ALL_CLUSTERS}); upgrade the client"
             )));
         }
         let stream = LrsStream::open(self.shared.clone(), client, &claim, drain)?;

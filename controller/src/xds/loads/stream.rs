@@ -9,7 +9,7 @@ use tonic::{Status, Streaming};
 use tracing::{debug, info};
 use xds_api::envoy::service::load_stats::v3::{LoadStatsRequest, LoadStatsResponse};
 use xds_api::google::protobuf;
-use xds_api::node::Claim;
+use xds_api::node::NodeInfo;
 
 use super::report;
 use super::service::LrsShared;
@@ -58,7 +58,7 @@ impl LrsStream {
     pub(super) fn open(
         shared: Arc<LrsShared>,
         client: ClientIdentity,
-        claim: &Claim,
+        claim: &NodeInfo,
         drain: DrainHandle,
     ) -> Result<Self, Status> {
         let started = Instant::now();

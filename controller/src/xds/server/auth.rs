@@ -3,7 +3,7 @@
 
 use tonic::{Extensions, Status};
 use xds_api::envoy::config::core::v3::Node;
-use xds_api::node::{Claim, ENVOY_AGENT, GRPC_AGENTS, NATIVE_AGENT};
+use xds_api::node::{ENVOY_AGENT, GRPC_AGENTS, NATIVE_AGENT, NodeInfo};
 use xds_api::spiffe::SpiffeId;
 
 use crate::model::{FIRST_LEVEL, LEVELS, Mesh, Name};
@@ -33,7 +33,7 @@ pub(in crate::xds) fn authorize(
     mesh: &Mesh,
     leaf: &CertificateInfo,
     node: Option<&Node>,
-) -> Result<(Claim, ClientIdentity), Status> {
+) -> Result<(NodeInfo, ClientIdentity), Status> {
     let spiffe_id = leaf.spiffe_id().unwrap_or_default();
     let denied = |text: String| Err(Status::permission_denied(text));
     let id: SpiffeId = match spiffe_id.parse() {
@@ -55,7 +55,8 @@ pub(in crate::xds) fn authorize(
     }
     let node = node
         .ok_or_else(|| Status::invalid_argument("the first request of the stream has no node"))?;
-    let claim = Claim::read(node).map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let claim =
+        NodeInfo::from_node(node).map_err(|error| Status::invalid_argument(error.to_string()))?;
     let dialect = Dialect::from_agent(&claim.agent).ok_or_else(|| {
         Status::unimplemented(format!(
             "unsupported user agent {:?}; supported are {NATIVE_AGENT:?}, {ENVOY_AGENT:?} and names that start with {GRPC_AGENTS:?}",
@@ -92,7 +93,7 @@ pub(in crate::xds) fn authorize(
 
 /// Returns the feature level to serve a native client. A client below the lowest implemented level
 /// is served that level, and rejects what it does not know.
-fn client_level(claim: &Claim) -> u32 {
+fn client_level(claim: &NodeInfo) -> u32 {
     claim.level.unwrap_or(FIRST_LEVEL).max(*LEVELS.start())
 }
 

@@ -7,12 +7,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use prost::Message;
 use tokio::sync::mpsc;
 use tonic::Status;
-use xds_api::conversation::{Stand, Standing};
 use xds_api::envoy::admin::v3::{ClientResourceStatus, UpdateFailureState};
 use xds_api::envoy::config::core::v3::Node;
 use xds_api::envoy::service::status::v3::client_config::GenericXdsConfig;
 use xds_api::envoy::service::status::v3::{ClientConfig, ConfigStatus};
 use xds_api::google::protobuf::Any;
+use xds_api::server::{ResourceState, ResourceStatus};
 
 use super::XdsShared;
 use super::query::{StreamContext, StreamQuery};
@@ -129,14 +129,14 @@ fn client_config(stream: StreamContext<'_>, contents: bool) -> ClientConfig {
 
 /// Converts a resource's status. After a NACK the client keeps an older version, if any, but only
 /// the rejected one is known.
-fn generic_config(state: Stand, body: Option<Any>) -> GenericXdsConfig {
+fn generic_config(state: ResourceState, body: Option<Any>) -> GenericXdsConfig {
     use {ClientResourceStatus as Client, ConfigStatus as Server};
     let (client, server) = match &state.standing {
-        Standing::Requested => (Client::Requested, Server::NotSent),
-        Standing::Absent => (Client::DoesNotExist, Server::NotSent),
-        Standing::Sent => (Client::Requested, Server::Stale),
-        Standing::Accepted => (Client::Acked, Server::Synced),
-        Standing::Refused(_) => (Client::Nacked, Server::Error),
+        ResourceStatus::Requested => (Client::Requested, Server::NotSent),
+        ResourceStatus::Absent => (Client::DoesNotExist, Server::NotSent),
+        ResourceStatus::Sent => (Client::Requested, Server::Stale),
+        ResourceStatus::Accepted => (Client::Acked, Server::Synced),
+        ResourceStatus::Refused(_) => (Client::Nacked, Server::Error),
     };
     let version = state.version.map(|version| version.to_string());
     let mut resource = GenericXdsConfig {
@@ -147,7 +147,7 @@ fn generic_config(state: Stand, body: Option<Any>) -> GenericXdsConfig {
         ..GenericXdsConfig::default()
     };
     match state.standing {
-        Standing::Refused(details) => {
+        ResourceStatus::Refused(details) => {
             resource.error_state = Some(UpdateFailureState {
                 failed_configuration: body,
                 details: details.to_string(),

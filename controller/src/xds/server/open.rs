@@ -9,9 +9,9 @@ use http::{HeaderName, HeaderValue, header};
 use tonic::body::Body;
 use tonic::{Status, Streaming};
 use tracing::warn;
-use xds_api::conversation::Form;
 use xds_api::mesh_version::MeshVersion;
-use xds_api::node::Claim;
+use xds_api::node::NodeInfo;
+use xds_api::server::XdsVariant;
 use xds_api::services::Service;
 
 use super::XdsShared;
@@ -38,7 +38,7 @@ const STALE_HEADER_NAME: HeaderName = HeaderName::from_static(xds_api::mesh_vers
 pub(super) async fn open(
     shared: Arc<XdsShared>,
     service: Service,
-    variant: Form,
+    variant: XdsVariant,
     request: http::Request<Body>,
 ) -> Result<http::Response<Body>, Status> {
     let (head, body) = request.into_parts();
@@ -121,7 +121,7 @@ pub(in crate::xds) async fn first_request<T>(requests: &mut Streaming<T>) -> Res
 /// if that is unconfirmed but the client has no config, so stale config is harmless.
 async fn await_read_barrier(
     shared: &XdsShared,
-    claim: &Claim,
+    claim: &NodeInfo,
     first: &XdsRequest,
 ) -> Result<bool, Status> {
     let newest = match shared.read_barrier.read().await {
@@ -155,7 +155,7 @@ async fn await_read_barrier(
 }
 
 /// Fails if the client has seen a later version than `served`, so that it is never rolled back.
-fn check_not_ahead(claim: &Claim, served: MeshVersion) -> Result<(), Status> {
+fn check_not_ahead(claim: &NodeInfo, served: MeshVersion) -> Result<(), Status> {
     match claim.view.filter(|seen| *seen > served) {
         Some(seen) => Err(Status::unavailable(format!(
             "the client has seen version {seen}, but this controller is at {served}; connect to another controller"

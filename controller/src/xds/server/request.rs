@@ -3,9 +3,9 @@
 use prost::Message;
 use tonic::Status;
 use tonic::codec::{BufferSettings, DecodeBuf, Decoder};
-use xds_api::conversation::Form;
 use xds_api::envoy::config::core::v3::Node;
 use xds_api::envoy::service::discovery::v3::{DeltaDiscoveryRequest, DiscoveryRequest};
+use xds_api::server::XdsVariant;
 use xds_api::services::Service;
 
 /// Only the first request of a type is large. Big buffers would dominate the memory of ten thousand
@@ -66,7 +66,7 @@ impl XdsRequest {
 
 /// Decodes requests of one protocol variant.
 #[derive(Debug)]
-pub(super) struct RequestDecoder(pub(super) Form);
+pub(super) struct RequestDecoder(pub(super) XdsVariant);
 
 impl Decoder for RequestDecoder {
     type Item = XdsRequest;
@@ -74,8 +74,8 @@ impl Decoder for RequestDecoder {
 
     fn decode(&mut self, bytes: &mut DecodeBuf<'_>) -> Result<Option<XdsRequest>, Status> {
         let decoded = match self.0 {
-            Form::Delta => DeltaDiscoveryRequest::decode(bytes).map(XdsRequest::Delta),
-            Form::StateOfTheWorld => DiscoveryRequest::decode(bytes).map(XdsRequest::Sotw),
+            XdsVariant::Delta => DeltaDiscoveryRequest::decode(bytes).map(XdsRequest::Delta),
+            XdsVariant::StateOfTheWorld => DiscoveryRequest::decode(bytes).map(XdsRequest::Sotw),
         };
         let invalid = |error: prost::DecodeError| {
             Status::invalid_argument(format!("invalid discovery request: {error}"))

@@ -36,7 +36,7 @@ impl Service<http::Request<Body>> for DiscoveryService {
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let path = request.uri().path();
         let found = services::Service::find(path);
-        if found.is_none() && !services::Service::is_of_any(path) {
+        if found.is_none() && !services::Service::is_xds_path(path) {
             return Box::pin(self.fallback.call(request));
         }
         let shared = self.shared.clone();

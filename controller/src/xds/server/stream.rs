@@ -16,7 +16,7 @@ use http_body::{Body, Frame};
 use tokio::sync::watch;
 use tonic::{Code, Status, Streaming};
 use tracing::{debug, info, warn};
-use xds_api::delta::{Response, Verdict};
+use xds_api::delta::{AckResult, Response};
 use xds_api::envoy::config::core::v3::ControlPlane;
 use xds_api::services::Service;
 use xds_api::type_url::TypeUrl;
@@ -210,9 +210,9 @@ impl XdsStream {
             XdsRequest::Sotw(request) => self.session.request_sotw(cache, request),
         };
         let to_status =
-            |error: xds_api::delta::Refusal| Status::invalid_argument(error.to_string());
+            |error: xds_api::delta::RequestError| Status::invalid_argument(error.to_string());
         let verdict = result.map_err(to_status)?;
-        if let (Some(kind), Some(Verdict::Rejected(reason))) = (kind, verdict) {
+        if let (Some(kind), Some(AckResult::Rejected(reason))) = (kind, verdict) {
             warn!(
                 node = self.handle.node(),
                 kind = kind.short(),

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 
 use tonic::Code;
 use xds_api::mesh_version::MeshVersion;
-use xds_api::node::{Claim, ENVOY_AGENT, NATIVE_AGENT};
+use xds_api::node::{ENVOY_AGENT, NATIVE_AGENT, NodeInfo};
 use xds_api::testing::FakeClient;
 use xds_api::type_url::TypeUrl;
 
@@ -24,15 +24,15 @@ use crate::xds::translate::native::tests::sample;
 async fn proxy_receives_its_dependencies_and_then_only_changes() {
     let mut server = TestServer::start(Some(WEB)).await;
     let mut client = server.proxy(&["out/web.shop:80", "in/shop/web-1"]).await;
-    let responses = client.take_until(|state| {
-        state.held(TypeUrl::Listener).len() == 2
-            && state.held(TypeUrl::Route).len() == 1
-            && state.held(TypeUrl::Endpoints).len() == 3
+    let responses = client.ack_until(|state| {
+        state.resource_versions(TypeUrl::Listener).len() == 2
+            && state.resource_versions(TypeUrl::Route).len() == 1
+            && state.resource_versions(TypeUrl::Endpoints).len() == 3
     });
     let responses = responses.await.unwrap();
     assert_eq!(responses[0].version, server.version().to_string());
     server.set_health(2);
-    let change = client.take().await.unwrap();
+    let change = client.receive_and_ack().await.unwrap();
     assert_eq!(
         (change.kind, change.resources.len()),
         (TypeUrl::Endpoints, 1)
@@ -62,19 +62,19 @@ async fn reconnecting_client_is_not_resent_resources() {
     let server = TestServer::start(Some(WEB)).await;
     let mut client = server.proxy(&["out/web.shop:80"]).await;
     client
-        .take_until(|state| state.held(TypeUrl::Route).len() == 1)
+        .ack_until(|state| state.resource_versions(TypeUrl::Route).len() == 1)
         .await
         .unwrap();
     let before = client.resource_bytes();
     let other = TestServer::start(Some(WEB)).await;
-    let seen = Claim {
+    let seen = NodeInfo {
         view: Some(server.version()),
         ..claim()
     };
-    client.set_node(seen.message());
+    client.set_node(seen.to_node());
     other.connect(&mut client).await.unwrap();
     for _ in 0..3 {
-        assert!(client.take().await.unwrap().resources.is_empty());
+        assert!(client.receive_and_ack().await.unwrap().resources.is_empty());
     }
     assert_eq!(client.resource_bytes(), before);
 }
@@ -82,12 +82,12 @@ async fn reconnecting_client_is_not_resent_resources() {
 #[test]
 fn sidecar_without_a_feature_level_gets_the_first_level() {
     let log = sample();
-    let check = |claim: Claim, expected: Option<u32>| {
+    let check = |claim: NodeInfo, expected: Option<u32>| {
         let leaf = caller(Some(WEB), 4_000_000_000).leaf.unwrap();
-        let (_, identity) = authorize(log.state.mesh(), &leaf, Some(&claim.message())).unwrap();
+        let (_, identity) = authorize(log.state.mesh(), &leaf, Some(&claim.to_node())).unwrap();
         assert_eq!(identity.max_level, expected);
     };
-    let claim = |agent: &str, level| Claim {
+    let claim = |agent: &str, level| NodeInfo {
         agent: agent.into(),
         level,
         ..claim()
@@ -108,12 +108,12 @@ fn envoy_before_1_40_gets_no_access_log() {
         (ENVOY_AGENT, "2.0.0", true),
         (NATIVE_AGENT, "0.1.0", true),
     ] {
-        let claim = Claim {
+        let claim = NodeInfo {
             agent: agent.into(),
             agent_version: version.into(),
             ..claim()
         };
-        let (_, identity) = authorize(log.state.mesh(), &leaf, Some(&claim.message())).unwrap();
+        let (_, identity) = authorize(log.state.mesh(), &leaf, Some(&claim.to_node())).unwrap();
         assert_eq!(identity.supports_access_log, expected, "{agent} {version}");
     }
 }
@@ -159,7 +159,7 @@ async fn nack_is_recorded_in_the_client_registry() {
 async fn memory_quota_covers_all_streams_of_a_workload() {
     let server = TestServer::start(Some(WEB)).await;
     let mut client = server.proxy(&["host/web.shop"]).await;
-    client.take().await.unwrap();
+    client.receive_and_ack().await.unwrap();
     let holder = caller(Some(WEB), 0).leaf.unwrap().holder();
     let others = StreamMemory::new(&server.xds.shared.memory, holder).unwrap();
     others
@@ -179,16 +179,16 @@ async fn memory_quota_covers_all_streams_of_a_workload() {
         }
     };
     assert_eq!(status.code(), Code::ResourceExhausted, "{status}");
-    let mut next = FakeClient::new(claim().message());
+    let mut next = FakeClient::new(claim().to_node());
     next.subscribe(TypeUrl::Listener, &["in/shop/web-1"])
         .await
         .unwrap();
     server.connect(&mut next).await.unwrap();
 }
 
-async fn check_rejected(identity: Option<&str>, claim: Claim, code: Code, text: &str) {
+async fn check_rejected(identity: Option<&str>, claim: NodeInfo, code: Code, text: &str) {
     let server = TestServer::start(identity).await;
-    let mut client = FakeClient::new(claim.message());
+    let mut client = FakeClient::new(claim.to_node());
     client
         .subscribe(TypeUrl::Listener, &["in/shop/web-1"])
         .await
@@ -224,7 +224,7 @@ async fn node_must_match_its_certificate() {
         "does not match the identity",
     )
     .await;
-    let api = Claim {
+    let api = NodeInfo {
         service_account: "api".into(),
         ..claim()
     };
@@ -235,17 +235,17 @@ async fn node_must_match_its_certificate() {
         "belongs to",
     )
     .await;
-    let elsewhere = Claim {
+    let elsewhere = NodeInfo {
         namespace: "other".into(),
         ..claim()
     };
     check_rejected(Some(WEB), elsewhere, denied, "does not match the identity").await;
-    let other = Claim {
+    let other = NodeInfo {
         agent: "other".into(),
         ..claim()
     };
     check_rejected(Some(WEB), other, Code::Unimplemented, "other").await;
-    let unnamed = Claim {
+    let unnamed = NodeInfo {
         workload: String::new(),
         ..claim()
     };
@@ -254,7 +254,7 @@ async fn node_must_match_its_certificate() {
 
 #[tokio::test]
 async fn client_with_a_newer_version_is_rejected() {
-    let future = Claim {
+    let future = NodeInfo {
         view: Some(MeshVersion {
             incarnation: 7,
             index: 900,
@@ -276,14 +276,14 @@ async fn without_quorum_only_a_client_without_config_is_served() {
     server.consensus.quorum.store(false, Ordering::SeqCst);
     let mut fresh = server.proxy(&["host/web.shop"]).await;
     fresh
-        .take_until(|state| !state.held(TypeUrl::Listener).is_empty())
+        .ack_until(|state| !state.resource_versions(TypeUrl::Listener).is_empty())
         .await
         .unwrap();
-    let seen = Claim {
+    let seen = NodeInfo {
         view: Some(server.version()),
         ..claim()
     };
-    fresh.set_node(seen.message());
+    fresh.set_node(seen.to_node());
     let status = server.connect(&mut fresh).await.unwrap_err();
     assert_eq!(status.code(), Code::Unavailable, "{status}");
     assert!(
@@ -301,10 +301,10 @@ fn run_partitioned(xds: &XdsServer) -> usize {
 async fn partitioned_controller_sheds_its_clients() {
     let server = TestServer::start(Some(WEB)).await;
     let mut client = server.proxy(&["host/nope.shop"]).await;
-    client.take().await.unwrap();
+    client.receive_and_ack().await.unwrap();
     assert!(run_partitioned(&server.xds) > 0);
     let status = loop {
-        match client.take().await {
+        match client.receive_and_ack().await {
             Ok(_) => {}
             Err(status) => break status,
         }
@@ -339,10 +339,10 @@ async fn returning_clients_stop_a_partitioned_controller_from_shedding() {
 async fn shutdown_closes_streams_with_a_status() {
     let server = TestServer::start(Some(WEB)).await;
     let mut client = server.proxy(&["host/nope.shop"]).await;
-    client.take().await.unwrap();
+    client.receive_and_ack().await.unwrap();
     server.supervisor.stop().await;
     let status = loop {
-        match client.take().await {
+        match client.receive_and_ack().await {
             Ok(_) => {}
             Err(status) => break status,
         }
@@ -358,7 +358,7 @@ async fn busy_stream_closes_when_its_certificate_expires() {
     let mut client = server.proxy(&["out/web.shop:80"]).await;
     let mut health = 1;
     let status = loop {
-        match client.take().await {
+        match client.receive_and_ack().await {
             Ok(received) if received.kind == TypeUrl::Endpoints => {
                 health = 3 - health;
                 server.set_health(health);

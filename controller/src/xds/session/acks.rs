@@ -1,7 +1,7 @@
 //! A client's ACK/NACK progress, as mesh indexes.
 
-use xds_api::conversation::Progress;
-use xds_api::delta::{Response, Server, Verdict};
+use xds_api::delta::{AckResult, Response, Server};
+use xds_api::server::Progress;
 use xds_api::type_url::TypeUrl;
 
 /// Progress is tracked per type, because each is acknowledged separately. A client that receives
@@ -43,15 +43,15 @@ impl AckProgress {
     }
 
     /// Records the client's ACK or NACK of the in-flight response.
-    pub(super) fn record_verdict(&mut self, kind: TypeUrl, verdict: &Verdict) {
+    pub(super) fn record_verdict(&mut self, kind: TypeUrl, verdict: &AckResult) {
         let settles = self.settling[kind.index()].take();
         match verdict {
-            Verdict::Accepted => {
+            AckResult::Accepted => {
                 let settled = &mut self.settled[kind.index()];
                 *settled = settles.unwrap_or_default().max(*settled);
             }
             // It may not be known yet which of the response's resources were rejected.
-            Verdict::Rejected(_) => {
+            AckResult::Rejected(_) => {
                 self.nacked_through = self.sent[kind.index()].max(self.nacked_through);
             }
         }
@@ -64,7 +64,7 @@ impl AckProgress {
                 self.settled[kind.index()] = index;
             }
         }
-        if server.refusal().is_none() {
+        if server.first_nack().is_none() {
             self.nacked_through = 0;
             self.acked_through = self.answered_through();
         }

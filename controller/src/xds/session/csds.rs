@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use xds_api::conversation::Stand;
 use xds_api::delta::View;
 use xds_api::envoy::config::core::v3::Node;
 use xds_api::resource::Resource;
+use xds_api::server::ResourceState;
 
 use super::{ClientView, ResourceCache, Session, SubscribedView};
 
@@ -16,8 +16,8 @@ impl Session {
     }
 
     /// Returns the state of each resource that the client has or subscribes to by name.
-    pub(crate) fn resource_states(&self) -> Vec<Stand> {
-        self.server.stands()
+    pub(crate) fn resource_states(&self) -> Vec<ResourceState> {
+        self.server.resource_states()
     }
 
     /// Returns the resource at the version sent to the client. Returns `None` if it has changed
@@ -25,7 +25,7 @@ impl Session {
     pub(crate) fn sent_resource(
         &self,
         cache: &ResourceCache,
-        state: &Stand,
+        state: &ResourceState,
     ) -> Option<Arc<Resource>> {
         let view = SubscribedView {
             view: ClientView::new(cache, &self.published, &self.client),

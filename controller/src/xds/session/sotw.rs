@@ -1,23 +1,23 @@
 //! Session support for variants that the native proxy does not use: state-of-the-world (SotW) and
 //! single-type streams.
 
-use xds_api::conversation::Form;
 use xds_api::envoy::service::discovery::v3::DiscoveryRequest;
+use xds_api::server::XdsVariant;
 
 use super::{
-    ClientView, Refusal, ResourceCache, Response, Server, Session, SubscribedView, Verdict,
+    AckResult, ClientView, RequestError, ResourceCache, Response, Server, Session, SubscribedView,
 };
 
 impl Session {
     /// Sets the protocol variant, before the first request. With `names_only`, an empty name list
     /// is not a wildcard.
-    pub(crate) fn with_variant(mut self, variant: Form, names_only: bool) -> Self {
+    pub(crate) fn with_variant(mut self, variant: XdsVariant, names_only: bool) -> Self {
         let server = match variant {
-            Form::Delta => Server::new(),
-            Form::StateOfTheWorld => Server::of_the_world(),
+            XdsVariant::Delta => Server::new(),
+            XdsVariant::StateOfTheWorld => Server::state_of_the_world(),
         };
         self.server = if names_only {
-            server.names_only()
+            server.without_legacy_wildcard()
         } else {
             server
         };
@@ -29,8 +29,8 @@ impl Session {
         &mut self,
         cache: &ResourceCache,
         request: DiscoveryRequest,
-    ) -> Result<Option<Verdict>, Refusal> {
-        let request = self.server.differences(request);
+    ) -> Result<Option<AckResult>, RequestError> {
+        let request = self.server.to_delta(request);
         self.request(cache, request)
     }
 

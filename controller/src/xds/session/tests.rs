@@ -7,10 +7,10 @@ mod pods;
 use std::collections::BTreeSet;
 
 use prost::Message;
-use xds_api::conversation::Form;
 use xds_api::envoy::config::core::v3::Node;
 use xds_api::envoy::extensions::transport_sockets::tls::v3::{Secret, secret};
 use xds_api::google::rpc::Status;
+use xds_api::server::XdsVariant;
 
 use super::*;
 use crate::model::command::{MoveRollout, RolloutStep, StageObjects};
@@ -60,7 +60,7 @@ impl Fixture {
         });
     }
 
-    fn send(&mut self, request: DeltaDiscoveryRequest) -> Option<Verdict> {
+    fn send(&mut self, request: DeltaDiscoveryRequest) -> Option<AckResult> {
         self.session.request(&self.cache, request).unwrap()
     }
 
@@ -690,7 +690,7 @@ fn preview_shows_resources_removed_from_a_grpc_client() {
         ..fixture.session.client().clone()
     };
     let session = Session::new(client, &fixture.cache, fixture.cache.published());
-    fixture.session = session.with_variant(Form::StateOfTheWorld, true);
+    fixture.session = session.with_variant(XdsVariant::StateOfTheWorld, true);
     fixture.request(TypeUrl::Listener, &["cart.shop.mesh:80"]);
     assert_eq!(fixture.drain(), ["LDS +cart.shop.mesh:80"]);
     let lost = preview(&fixture, &service(8888));

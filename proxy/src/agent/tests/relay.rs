@@ -33,7 +33,7 @@ use tower_service::Service;
 use xds_api::envoy::config::core::v3::Node;
 use xds_api::envoy::config::listener::v3::Listener;
 use xds_api::envoy::service::discovery::v3::DeltaDiscoveryRequest;
-use xds_api::node::{Claim, NATIVE_AGENT};
+use xds_api::node::{NATIVE_AGENT, NodeInfo};
 use xds_api::testing::{FakeClient, FakeServer};
 use xds_api::type_url::TypeUrl;
 
@@ -254,7 +254,7 @@ async fn stream_fails_over_if_controller_dies_before_responding() {
     };
     let (opened, _second) = tokio::join!(client.reconnect(channel), kill_first);
     opened.unwrap();
-    assert_eq!(client.take().await.unwrap().resources.len(), 1);
+    assert_eq!(client.receive_and_ack().await.unwrap().resources.len(), 1);
 }
 
 #[tokio::test]
@@ -394,13 +394,13 @@ async fn concurrent_calls_are_limited() {
 }
 
 fn client() -> FakeClient {
-    let claim = Claim {
+    let claim = NodeInfo {
         namespace: "shop".into(),
         workload: "web-1".into(),
         agent: NATIVE_AGENT.into(),
-        ..Claim::default()
+        ..NodeInfo::default()
     };
-    FakeClient::new(claim.message())
+    FakeClient::new(claim.to_node())
 }
 
 #[tokio::test]
@@ -426,7 +426,7 @@ async fn ads_client_reconnects_to_another_controller() {
         .await
         .unwrap();
     client.reconnect(agent.channel().await).await.unwrap();
-    assert_eq!(client.take().await.unwrap().resources.len(), 1);
+    assert_eq!(client.receive_and_ack().await.unwrap().resources.len(), 1);
 
     let _second = tls_front_on(
         second_address,
@@ -435,7 +435,7 @@ async fn ads_client_reconnects_to_another_controller() {
     )
     .await;
     first.stop().await;
-    let end = client.take().await.unwrap_err();
+    let end = client.receive_and_ack().await.unwrap_err();
     assert_eq!(end.code(), Code::Unavailable);
     client.reconnect(agent.channel().await).await.unwrap();
     let renamed = Listener {
@@ -443,7 +443,7 @@ async fn ads_client_reconnects_to_another_controller() {
         ..Listener::default()
     };
     server.set("out/a:80", &renamed);
-    let received = client.take().await.unwrap();
+    let received = client.receive_and_ack().await.unwrap();
     assert_eq!(received.resources.len(), 1);
 }
 
@@ -461,9 +461,9 @@ async fn established_client_waits_out_a_control_plane_outage() {
         .await
         .unwrap();
     client.reconnect(channel.clone()).await.unwrap();
-    assert_eq!(client.take().await.unwrap().resources.len(), 1);
+    assert_eq!(client.receive_and_ack().await.unwrap().resources.len(), 1);
     let address = controller.stop().await;
-    let end = client.take().await.unwrap_err();
+    let end = client.receive_and_ack().await.unwrap_err();
     assert_eq!(end.code(), Code::Unavailable);
 
     let mut again = pin!(client.reconnect(channel));

@@ -82,7 +82,7 @@ fn names_must_match_their_resource_type() {
 #[test]
 fn roots_are_read_from_pem() {
     let root = crate::fakes::TestCa::new().root;
-    let pem = xds_api::pem::certificate(&root);
+    let pem = xds_api::runtime::pem::certificate(&root);
     let twice = format!("{pem}{pem}");
     let ResourceValue::Roots(found) =
         read("roots/mesh.test", &secret("roots/mesh.test", &twice)).unwrap()
@@ -102,7 +102,7 @@ fn roots_are_read_from_pem() {
 #[test]
 fn revocations_are_read_with_the_roots() {
     let root = crate::fakes::TestCa::new().root;
-    let pem = xds_api::pem::certificate(&root);
+    let pem = xds_api::runtime::pem::certificate(&root);
     let with = |digest: &'static [u8], name: &str| {
         let mut secret = secret("roots/x", &pem);
         let Some(tls::secret::Type::ValidationContext(context)) = &mut secret.r#type else {

@@ -24,7 +24,7 @@ async fn resources_of(
     let mut stream = fixture
         .open_stream(&native, DELTA[0], LDS, std::slice::from_ref(&host))
         .await?;
-    let mut listeners = names(&stream.take().await?);
+    let mut listeners = names(&stream.receive_and_ack().await?);
     ensure!(
         listeners.remove(&host) && !listeners.is_empty(),
         "{host}: {listeners:?}"
@@ -33,14 +33,14 @@ async fn resources_of(
 }
 
 /// Returns the resource names in a response.
-fn names(response: &Heard) -> BTreeSet<String> {
+fn names(response: &ScriptedResponse) -> BTreeSet<String> {
     response.resources.keys().cloned().collect()
 }
 
 /// Runs a case in which an Envoy subscribes to a type by wildcard.
 async fn check_wildcard(fixture: &Fixture, kind: TypeUrl, variant: Variant) -> anyhow::Result<()> {
     let mut case = Case::open(fixture, (ENVOY_AGENT, "ab"), variant, kind, "").await?;
-    let first = case.stream.take().await?;
+    let first = case.stream.receive_and_ack().await?;
     for name in ['a', 'b'] {
         let expected = resources_of(fixture, &case, name).await?;
         ensure!(
@@ -54,7 +54,7 @@ async fn check_wildcard(fixture: &Fixture, kind: TypeUrl, variant: Variant) -> a
         _ => service('b', "tcp"),
     })
     .await?;
-    let second = case.stream.take().await?;
+    let second = case.stream.receive_and_ack().await?;
     ensure!(names(&second) == names(&first), "{second:?}");
     ensure!(second.version != first.version, "{second:?}");
     let changed = |name: &&String| second.resources[*name] != first.resources[*name];
@@ -66,7 +66,7 @@ async fn check_wildcard(fixture: &Fixture, kind: TypeUrl, variant: Variant) -> a
     );
 
     case.apply_yaml(&service('c', "http")).await?;
-    let third = case.stream.take().await?;
+    let third = case.stream.receive_and_ack().await?;
     let new: BTreeSet<String> = names(&third).difference(&names(&first)).cloned().collect();
     let expected = resources_of(fixture, &case, 'c').await?;
     ensure!(new == expected, "expected {expected:?}, got {new:?}");

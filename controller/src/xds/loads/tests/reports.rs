@@ -6,7 +6,7 @@ use xds_api::envoy::config::endpoint::v3::{
     ClusterStats, EndpointLoadMetricStats, UpstreamLocalityStats,
 };
 use xds_api::google::protobuf;
-use xds_api::load_metrics::ANSWER_SECONDS;
+use xds_api::load_metrics::RESPONSE_SECONDS;
 
 use super::super::report::{
     InFlight, LoadCounts, LoadTarget, MAX_CLUSTERS, MAX_LOCALITIES, MAX_METRICS, TargetLoad, parse,
@@ -29,7 +29,7 @@ pub(super) fn locality() -> UpstreamLocalityStats {
         total_new_connections: 4,
         total_fail_connections: 6,
         load_metric_stats: vec![EndpointLoadMetricStats {
-            metric_name: ANSWER_SECONDS.to_owned(),
+            metric_name: RESPONSE_SECONDS.to_owned(),
             num_requests_finished_with_metric: 7,
             total_metric_value: 0.5,
         }],

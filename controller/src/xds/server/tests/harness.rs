@@ -11,7 +11,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 use xds_api::maille::v1::LeaseId;
 use xds_api::mesh_version::MeshVersion;
-use xds_api::node::{Claim, NATIVE_AGENT};
+use xds_api::node::{NATIVE_AGENT, NodeInfo};
 use xds_api::testing::FakeClient;
 use xds_api::type_url::TypeUrl;
 
@@ -142,7 +142,7 @@ impl TestServer {
 
     /// Returns a connected client with a native proxy's subscriptions.
     pub(super) async fn proxy(&self, listeners: &[&str]) -> FakeClient {
-        let mut client = FakeClient::new(claim().message());
+        let mut client = FakeClient::new(claim().to_node());
         client
             .subscribe(TypeUrl::Listener, listeners)
             .await
@@ -217,13 +217,13 @@ pub(super) fn caller(identity: Option<&str>, not_after: i64) -> Caller {
     }
 }
 
-pub(super) fn claim() -> Claim {
-    Claim {
+pub(super) fn claim() -> NodeInfo {
+    NodeInfo {
         namespace: "shop".into(),
         workload: "web-1".into(),
         service_account: "web".into(),
         agent: NATIVE_AGENT.into(),
         agent_version: "1.2.3".into(),
-        ..Claim::default()
+        ..NodeInfo::default()
     }
 }

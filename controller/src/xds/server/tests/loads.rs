@@ -7,7 +7,7 @@ use xds_api::envoy::config::core::v3::Node;
 use xds_api::envoy::config::endpoint::v3::{ClusterStats, UpstreamLocalityStats};
 use xds_api::envoy::service::load_stats::v3::load_reporting_service_client::LoadReportingServiceClient;
 use xds_api::envoy::service::load_stats::v3::{LoadStatsRequest, LoadStatsResponse};
-use xds_api::load_metrics::SENDS_ALL;
+use xds_api::load_metrics::SEND_ALL_CLUSTERS;
 use xds_api::maille::v1 as api;
 use xds_api::node::NATIVE_AGENT;
 
@@ -21,9 +21,9 @@ struct LrsClient {
     config: LoadStatsResponse,
 }
 
-fn node(claim: &Claim) -> Node {
-    let mut node = claim.message();
-    node.client_features.push(SENDS_ALL.to_owned());
+fn node(claim: &NodeInfo) -> Node {
+    let mut node = claim.to_node();
+    node.client_features.push(SEND_ALL_CLUSTERS.to_owned());
     node
 }
 
@@ -160,14 +160,20 @@ async fn node_must_match_the_certificate_as_for_xds() {
     .await;
     let no_node = request(None, vec![cluster_stats(1)]);
     check_rejected(Some(WEB), no_node, Code::InvalidArgument, "no node").await;
-    let unknown_agent = Claim {
+    let unknown_agent = NodeInfo {
         agent: "curl".into(),
         ..claim()
     };
     let first = request(Some(node(&unknown_agent)), Vec::new());
     check_rejected(Some(WEB), first, Code::Unimplemented, "curl").await;
-    let first = request(Some(claim().message()), Vec::new());
-    check_rejected(Some(WEB), first, Code::FailedPrecondition, SENDS_ALL).await;
+    let first = request(Some(claim().to_node()), Vec::new());
+    check_rejected(
+        Some(WEB),
+        first,
+        Code::FailedPrecondition,
+        SEND_ALL_CLUSTERS,
+    )
+    .await;
 }
 
 /// Sends `bad` on a valid stream. Expects the stream to close and the report to be discarded.
@@ -188,7 +194,7 @@ async fn check_closed(bad: LoadStatsRequest, code: Code, text: &str) {
 
 #[tokio::test]
 async fn invalid_report_closes_the_stream_and_is_discarded() {
-    let other = Claim {
+    let other = NodeInfo {
         workload: "web-2".into(),
         ..claim()
     };

@@ -13,19 +13,19 @@ use tonic::body::Body;
 use tonic::service::Routes;
 use tonic::{Code, Status};
 use tower_service::Service as _;
-use xds_api::conversation::Form;
 use xds_api::envoy::service::discovery::v3::{
     DeltaDiscoveryRequest, DeltaDiscoveryResponse, DiscoveryRequest, DiscoveryResponse,
 };
 use xds_api::google::rpc;
+use xds_api::server::XdsVariant;
 use xds_api::services::Service;
-use xds_api::testing::{RawStream, Talk};
+use xds_api::testing::{RawStream, ScriptedClient};
 use xds_api::type_url::TypeUrl;
 
 use super::harness::{TestServer, WEB, caller, claim};
 use crate::tls::DrainHandle;
 
-const VARIANTS: [Form; 2] = [Form::Delta, Form::StateOfTheWorld];
+const VARIANTS: [XdsVariant; 2] = [XdsVariant::Delta, XdsVariant::StateOfTheWorld];
 
 fn ads() -> Service {
     Service::ALL[0]
@@ -49,7 +49,7 @@ fn sample_name(kind: TypeUrl) -> Option<&'static str> {
 
 fn sotw_request(type_url: &str, names: &[&str]) -> DiscoveryRequest {
     DiscoveryRequest {
-        node: Some(claim().message()),
+        node: Some(claim().to_node()),
         type_url: type_url.into(),
         resource_names: names.iter().map(ToString::to_string).collect(),
         ..Default::default()
@@ -58,7 +58,7 @@ fn sotw_request(type_url: &str, names: &[&str]) -> DiscoveryRequest {
 
 fn delta_request(type_url: &str, names: &[&str]) -> DeltaDiscoveryRequest {
     DeltaDiscoveryRequest {
-        node: Some(claim().message()),
+        node: Some(claim().to_node()),
         type_url: type_url.into(),
         resource_names_subscribe: names.iter().map(ToString::to_string).collect(),
         ..Default::default()
@@ -71,7 +71,7 @@ async fn open_sotw(
     service: &Service,
     first: DiscoveryRequest,
 ) -> Result<RawStream<DiscoveryRequest, DiscoveryResponse>, Status> {
-    let path = service.path(Form::StateOfTheWorld);
+    let path = service.path(XdsVariant::StateOfTheWorld);
     RawStream::open(server.channel(), &path, first).await
 }
 
@@ -81,19 +81,19 @@ async fn open_delta(
     service: &Service,
     first: DeltaDiscoveryRequest,
 ) -> Result<RawStream<DeltaDiscoveryRequest, DeltaDiscoveryResponse>, Status> {
-    RawStream::open(server.channel(), &service.path(Form::Delta), first).await
+    RawStream::open(server.channel(), &service.path(XdsVariant::Delta), first).await
 }
 
 /// Opens a client that subscribes to `names` of one type.
 async fn open_client(
     server: &TestServer,
     service: &Service,
-    variant: Form,
+    variant: XdsVariant,
     kind: TypeUrl,
     names: &[&str],
-) -> Talk {
-    let node = claim().message();
-    let client = Talk::open(server.channel(), node, service, variant, kind, names);
+) -> ScriptedClient {
+    let node = claim().to_node();
+    let client = ScriptedClient::open(server.channel(), node, service, variant, kind, names);
     client.await.unwrap()
 }
 
@@ -104,12 +104,12 @@ async fn every_method_responds() {
         for variant in VARIANTS {
             let name = sample_name(kind).unwrap_or("nothing");
             let mut client = open_client(&server, &service(kind), variant, kind, &[name]).await;
-            let response = client.take().await.unwrap();
+            let response = client.receive_and_ack().await.unwrap();
             match sample_name(kind) {
                 Some(name) => assert_eq!(response.names(), [name], "{kind} {variant:?}"),
                 None => {
                     assert_eq!(response.missing, [name], "{kind} {variant:?}");
-                    let is_also_removed = variant == Form::Delta;
+                    let is_also_removed = variant == XdsVariant::Delta;
                     assert_eq!(response.removed.len(), usize::from(is_also_removed));
                 }
             }
@@ -193,7 +193,7 @@ async fn client_without_a_certificate_is_rejected_before_reading() {
     let server = TestServer::start(None).await;
     let mut services = server.xds.service(Routes::new(server.loads.server()));
     let loads = "/envoy.service.load_stats.v3.LoadReportingService/StreamLoadStats";
-    for path in [ads().path(Form::Delta), loads.to_owned()] {
+    for path in [ads().path(XdsVariant::Delta), loads.to_owned()] {
         let empty_body = StreamBody::new(pending::<Result<Frame<Bytes>, Infallible>>());
         let mut request = http::Request::post(&*path)
             .body(Body::new(empty_body))
@@ -218,11 +218,11 @@ async fn streams_of_one_node_are_independent() {
             .push(open_client(&server, &eds, variant, TypeUrl::Endpoints, &["shop/web:80"]).await);
     }
     for client in &mut clients {
-        client.take().await.unwrap();
+        client.receive_and_ack().await.unwrap();
     }
     drop(clients.remove(0));
     server.set_health(2);
-    let response = clients[0].take().await.unwrap();
+    let response = clients[0].receive_and_ack().await.unwrap();
     assert_eq!(response.names(), ["shop/web:80"]);
 }
 
@@ -233,7 +233,7 @@ async fn request_with_many_long_names_is_accepted() {
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     for variant in VARIANTS {
         let mut client = open_client(&server, &ads(), variant, TypeUrl::Secret, &names).await;
-        let response = client.take().await.unwrap();
+        let response = client.receive_and_ack().await.unwrap();
         assert!(response.resources.is_empty() && response.missing.len() > 1000);
     }
 }
@@ -241,27 +241,27 @@ async fn request_with_many_long_names_is_accepted() {
 #[tokio::test]
 async fn sotw_resends_all_clusters_and_endpoints_follow_their_cluster() {
     let mut server = TestServer::start(Some(WEB)).await;
-    let variant = Form::StateOfTheWorld;
+    let variant = XdsVariant::StateOfTheWorld;
     let names = ["out/web.shop:80"];
     let mut client = open_client(&server, &ads(), variant, TypeUrl::Listener, &names).await;
     for kind in [TypeUrl::Cluster, TypeUrl::Endpoints, TypeUrl::Route] {
-        client.want(kind, &["*"]).await.unwrap();
+        client.set_subscription(kind, &["*"]).await.unwrap();
     }
     let mut seen = std::collections::BTreeMap::new();
     while seen.len() < 4 {
-        let response = client.take().await.unwrap();
+        let response = client.receive_and_ack().await.unwrap();
         seen.insert(response.kind, response);
     }
     let clusters = ["shop/api:80", "shop/web-v2:80", "shop/web:80"];
     assert_eq!(seen[&TypeUrl::Cluster].names(), clusters);
     server.put("apiVersion: maille.dev/v1alpha1\nkind: TrafficPolicy\nmetadata: {name: api}\nspec: {targetRef: {kind: Service, name: api, port: 80}, limits: {maxConnections: 7}}\n");
-    let changed = client.take().await.unwrap();
+    let changed = client.receive_and_ack().await.unwrap();
     assert_eq!(
         (changed.kind, changed.names()),
         (TypeUrl::Cluster, clusters.to_vec())
     );
     assert_ne!(changed.version, seen[&TypeUrl::Cluster].version);
-    let endpoints = client.take().await.unwrap();
+    let endpoints = client.receive_and_ack().await.unwrap();
     assert_eq!(
         (endpoints.kind, endpoints.names()),
         (TypeUrl::Endpoints, vec!["shop/api:80"])
@@ -278,9 +278,9 @@ async fn two_controllers_report_the_same_version() {
     for _ in 0..2 {
         let server = TestServer::start(Some(WEB)).await;
         let names = ["out/web.shop:80", "host/web.shop"];
-        let variant = Form::StateOfTheWorld;
+        let variant = XdsVariant::StateOfTheWorld;
         let mut client = open_client(&server, &ads(), variant, TypeUrl::Listener, &names).await;
-        versions.push(client.take().await.unwrap().version);
+        versions.push(client.receive_and_ack().await.unwrap().version);
     }
     assert_eq!(versions[0], versions[1]);
 }
