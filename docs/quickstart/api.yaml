@@ -1,4 +1,4 @@
-# The sidecar of the server, whose application listens on 127.0.0.1:8080.
+# The server's sidecar. Its application listens on 127.0.0.1:8080.
 controllers: ["127.0.0.1:4700", "127.0.0.1:4800", "127.0.0.1:4900"]
 joinTokenFile: target/quickstart/api.token
 dataDir: target/quickstart/api

@@ -1,4 +1,4 @@
-# Controller 1 of the quickstart: three of them on one machine.
+# Controller 1 of the three that the quickstart runs on one machine.
 name: c1
 dataDir: target/quickstart/c1
 secrets: target/quickstart/secrets

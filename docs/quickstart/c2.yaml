@@ -1,4 +1,4 @@
-# Controller 2 of the quickstart: three of them on one machine.
+# Controller 2 of the three that the quickstart runs on one machine.
 name: c2
 dataDir: target/quickstart/c2
 secrets: target/quickstart/secrets

@@ -1,4 +1,4 @@
-# Controller 3 of the quickstart: three of them on one machine.
+# Controller 3 of the three that the quickstart runs on one machine.
 name: c3
 dataDir: target/quickstart/c3
 secrets: target/quickstart/secrets

@@ -1,4 +1,4 @@
-# A service, who may call it, and the listener by which the client reaches it.
+# A Service, its authorization policy, and the listener through which the client reaches it.
 apiVersion: v1
 kind: Service
 metadata: {namespace: shop, name: api}

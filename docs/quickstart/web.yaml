@@ -1,4 +1,4 @@
-# The sidecar of the client.
+# The client's sidecar.
 controllers: ["127.0.0.1:4700", "127.0.0.1:4800", "127.0.0.1:4900"]
 joinTokenFile: target/quickstart/web.token
 dataDir: target/quickstart/web

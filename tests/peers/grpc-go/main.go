@@ -1,4 +1,5 @@
-// A gRPC client and a server of the demo's service in Go: the same as tests/peers/grpc/peer.py, with the same arguments and the same output.
+// A gRPC client and server for the demo service: the Go equivalent of tests/peers/grpc/peer.py,
+// with the same arguments and output.
 package main
 
 import (
@@ -34,21 +35,22 @@ import (
 	anyproto "google.golang.org/protobuf/proto"
 )
 
-// Longer than a call takes when everything has to be asked for first; shorter than gRPC's own patience with a missing resource.
+// Longer than a first call, which must fetch its config, and shorter than the time that gRPC waits
+// for a missing resource.
 const limit = 10 * time.Second
-const errorsKept = 8
+const maxErrors = 8
 
-// Between two looks at what was told: a change lasts longer.
-const look = 3 * time.Millisecond
+// The polling interval for the xDS config. Each change lasts longer than this.
+const pollInterval = 3 * time.Millisecond
 
-// Messages are bytes here, whatever the type.
+// A codec that passes every message through as bytes.
 type raw struct{}
 
 func (raw) Marshal(v any) ([]byte, error)      { return *v.(*[]byte), nil }
 func (raw) Unmarshal(data []byte, v any) error { *v.(*[]byte) = data; return nil }
 func (raw) Name() string                       { return proto.Name }
 
-// A message whose fields 1, 2, … are these texts.
+// Encodes a message with these strings as fields 1, 2, and so on.
 func encode(texts ...string) []byte {
 	var out []byte
 	for at, text := range texts {
@@ -58,7 +60,7 @@ func encode(texts ...string) []byte {
 	return out
 }
 
-// The texts of a message's fields 1 to count.
+// Decodes the string fields 1 to count.
 func decode(message []byte, count int) []string {
 	texts := make([]string, count)
 	for len(message) > 0 {
@@ -92,11 +94,11 @@ func codeName(wanted codes.Code) string {
 	return wanted.String()
 }
 
-// What the metadata ask for, else who called.
+// Injects the delay or failure that the metadata requests. Otherwise returns the client's identity.
 func answer(name string, ctx context.Context, request []byte) ([]byte, error) {
-	asked, _ := metadata.FromIncomingContext(ctx)
+	incoming, _ := metadata.FromIncomingContext(ctx)
 	first := func(key, otherwise string) string {
-		if values := asked.Get(key); len(values) > 0 {
+		if values := incoming.Get(key); len(values) > 0 {
 			return values[0]
 		}
 		return otherwise
@@ -122,8 +124,8 @@ func answer(name string, ctx context.Context, request []byte) ([]byte, error) {
 
 func serve(byXds bool, arguments []string) error {
 	flags := flag.NewFlagSet("serve", flag.ExitOnError)
-	listen := flags.String("listen", "", "where")
-	name := flags.String("name", "", "who it says that it is")
+	listen := flags.String("listen", "", "the listen address")
+	name := flags.String("name", "", "the server name in responses")
 	flags.Parse(arguments)
 	everything := func(_ any, stream grpc.ServerStream) error {
 		var request []byte
@@ -163,7 +165,7 @@ type latency struct {
 	Max   int64 `json:"max"`
 }
 
-// What came of the calls.
+// The results of the calls.
 type tally struct {
 	Sent        int            `json:"sent"`
 	Ok          int            `json:"ok"`
@@ -204,9 +206,9 @@ func (t *tally) count(reply []byte, err error, took time.Duration) {
 	} else {
 		t.Failed++
 	}
-	if len(t.Errors) < errorsKept {
-		told := status.Convert(err)
-		t.Errors = append(t.Errors, fmt.Sprintf("at %d ms: %s: %s", time.Since(t.begun).Milliseconds(), codeName(told.Code()), told.Message()))
+	if len(t.Errors) < maxErrors {
+		failure := status.Convert(err)
+		t.Errors = append(t.Errors, fmt.Sprintf("at %d ms: %s: %s", time.Since(t.begun).Milliseconds(), codeName(failure.Code()), failure.Message()))
 	}
 }
 
@@ -230,25 +232,25 @@ func channelTo(target string, byXds bool) (*grpc.ClientConn, error) {
 	return grpc.NewClient(target, grpc.WithTransportCredentials(trust), grpc.WithDefaultCallOptions(grpc.ForceCodec(raw{})))
 }
 
-// Prints every change of the digits behind a mark in what it was told by xDS.
+// Prints every change of the digits that follow a marker in the xDS config.
 func watch(byXds bool, arguments []string) error {
 	flags := flag.NewFlagSet("watch", flag.ExitOnError)
-	target := flags.String("target", "", "whom")
-	text := flags.String("mark", "", "what stands before the digits")
+	target := flags.String("target", "", "the target to dial")
+	text := flags.String("mark", "", "the text that precedes the digits")
 	flags.Parse(arguments)
 	channel, err := channelTo(*target, byXds)
 	if err != nil {
 		return err
 	}
 	channel.Connect()
-	told, err := csds.NewClientStatusDiscoveryServer()
+	server, err := csds.NewClientStatusDiscoveryServer()
 	if err != nil {
 		return err
 	}
 	mark := regexp.MustCompile(regexp.QuoteMeta(*text) + `(\d+)`)
 	last := ""
-	for range time.Tick(look) {
-		state, err := told.FetchClientStatus(context.Background(), &v3statuspb.ClientStatusRequest{})
+	for range time.Tick(pollInterval) {
+		state, err := server.FetchClientStatus(context.Background(), &v3statuspb.ClientStatusRequest{})
 		if err != nil {
 			return err
 		}
@@ -266,11 +268,11 @@ func watch(byXds bool, arguments []string) error {
 
 func call(byXds bool, arguments []string) error {
 	flags := flag.NewFlagSet("call", flag.ExitOnError)
-	target := flags.String("target", "", "whom")
-	method := flags.String("method", "/demo.Greeter/Hello", "what")
-	count := flags.Int("count", 1, "how often")
-	connections := flags.Int("connections", 1, "how many at once")
-	body := flags.String("body", "hello", "what is said")
+	target := flags.String("target", "", "the target to dial")
+	method := flags.String("method", "/demo.Greeter/Hello", "the full method name")
+	count := flags.Int("count", 1, "the number of calls")
+	connections := flags.Int("connections", 1, "the number of concurrent calls")
+	body := flags.String("body", "hello", "the request body")
 	var headers []string
 	flags.Func("header", "name: value", func(one string) error { headers = append(headers, one); return nil })
 	flags.Parse(arguments)
@@ -309,13 +311,13 @@ func call(byXds bool, arguments []string) error {
 }
 
 func run() error {
-	bootstrap := flag.String("bootstrap", "", "has its configuration by xDS")
+	bootstrap := flag.String("bootstrap", "", "the xDS bootstrap file")
 	flag.Parse()
-	const told = "GRPC_XDS_BOOTSTRAP"
-	if *bootstrap != "" && os.Getenv(told) != *bootstrap {
-		// gRPC has read its environment before main: begin again with it.
-		// Without the second, grpc-go does not say in SNI which port it wants at a mesh port.
-		for name, value := range map[string]string{told: *bootstrap, "GRPC_EXPERIMENTAL_XDS_SNI": "true"} {
+	const variable = "GRPC_XDS_BOOTSTRAP"
+	if *bootstrap != "" && os.Getenv(variable) != *bootstrap {
+		// gRPC reads its environment before main, so re-execute with the variables set.
+		// Without the second variable, grpc-go does not send the target port in SNI.
+		for name, value := range map[string]string{variable: *bootstrap, "GRPC_EXPERIMENTAL_XDS_SNI": "true"} {
 			if err := os.Setenv(name, value); err != nil {
 				return err
 			}
@@ -329,7 +331,7 @@ func run() error {
 	roles := map[string]func(bool, []string) error{"serve": serve, "call": call, "watch": watch}
 	role, found := roles[flag.Arg(0)]
 	if !found {
-		return errors.New("say serve, call or watch")
+		return errors.New("expected serve, call or watch")
 	}
 	return role(*bootstrap != "", flag.Args()[1:])
 }

@@ -1,9 +1,15 @@
-"""A gRPC client and a server of the demo's service, its messages written by hand so that no code is generated.
+"""A gRPC client and server for the demo service. Messages are encoded without generated code.
 
-`serve` answers `Hello{body}` with `Reply{server, xfcc, echo}` on every method; `call` makes calls and prints what came of them as `maille dev-app client`
-does: a number of calls, or with `--rate` so many a second until its standard input ends. `watch` calls now and then, and prints every change of the
-digits behind `--mark` in what it was told by xDS. With `--bootstrap FILE` either has its configuration and its certificate by xDS. What a request's metadata ask for (`x-delay`, `x-code` with
-`x-fail-first` or `x-fail-at`) the server does. `tests/peers/grpc-go` is the same in Go.
+`serve` responds to `Hello{body}` with `Reply{server, xfcc, echo}` on every method. Request metadata
+can inject a delay (`x-delay`) or a failure (`x-code`, with `x-fail-first` or `x-fail-at`).
+
+`call` makes `--count` calls, or `--rate` calls per second until stdin closes. It prints the results
+in the format of `maille dev-app client`.
+
+`watch` connects, and prints every change of the digits that follow `--mark` in its xDS config.
+
+With `--bootstrap FILE`, the config and the certificate come from xDS. `tests/peers/grpc-go` is the
+Go equivalent.
 """
 
 import argparse
@@ -17,12 +23,13 @@ import time
 from concurrent import futures
 
 METHOD = "/demo.Greeter/Hello"
-# Longer than a call takes when everything has to be asked for first; shorter than gRPC's own patience with a missing resource.
-LIMIT_SECONDS = 10
+# Longer than a first call, which must fetch its config, and shorter than the time that gRPC waits
+# for a missing resource.
+TIMEOUT_SECONDS = 10
 WORKERS = 32
-# Between two looks at what was told: a change lasts longer.
-LOOK_SECONDS = 0.003
-ERRORS_KEPT = 8
+# The polling interval for the xDS config. Each change lasts longer than this.
+POLL_SECONDS = 0.003
+MAX_ERRORS = 8
 
 
 def varint(number):
@@ -34,13 +41,13 @@ def varint(number):
 
 
 def encode(*texts):
-    """A message whose fields 1, 2, … are these texts."""
+    """Encodes a message with these strings as fields 1, 2, and so on."""
     fields = enumerate((text.encode() for text in texts), start=1)
     return b"".join(bytes([tag << 3 | 2]) + varint(len(text)) + text for tag, text in fields)
 
 
 def decode(message, count):
-    """The texts of fields 1 to `count`."""
+    """Decodes the string fields 1 to `count`."""
     texts, at = [""] * count, 0
     while at < len(message):
         tag, length, shift = message[at] >> 3, 0, 0
@@ -56,22 +63,22 @@ def decode(message, count):
 
 
 def serve(grpc, options):
-    def answer(request, context):
-        asked = dict(context.invocation_metadata())
-        time.sleep(int(asked.get("x-delay", 0)) / 1000)
-        before = int(asked.get("grpc-previous-rpc-attempts", 0))
-        failing = asked.get("x-fail-at", options.name) == options.name
-        if "x-code" in asked and failing and before < int(asked.get("x-fail-first", 1000)):
-            context.abort(grpc.StatusCode[asked["x-code"]], f"attempt {before + 1}")
-        # Nothing stands before a program with xDS: it sees its caller itself.
+    def respond(request, context):
+        metadata = dict(context.invocation_metadata())
+        time.sleep(int(metadata.get("x-delay", 0)) / 1000)
+        before = int(metadata.get("grpc-previous-rpc-attempts", 0))
+        failing = metadata.get("x-fail-at", options.name) == options.name
+        if "x-code" in metadata and failing and before < int(metadata.get("x-fail-first", 1000)):
+            context.abort(grpc.StatusCode[metadata["x-code"]], f"attempt {before + 1}")
+        # A proxyless server terminates TLS itself, so it sees the client's identity directly.
         peer = context.auth_context().get("peer_spiffe_id", [])
         own = ",".join(f"URI={identity.decode()}" for identity in peer)
-        seen = own if options.bootstrap else asked.get("x-forwarded-client-cert", "")
+        seen = own if options.bootstrap else metadata.get("x-forwarded-client-cert", "")
         return encode(options.name, seen, decode(request, 1)[0])
 
     class Everything(grpc.GenericRpcHandler):
         def service(self, _details):
-            return grpc.unary_unary_rpc_method_handler(answer)
+            return grpc.unary_unary_rpc_method_handler(respond)
 
     pool = futures.ThreadPoolExecutor(WORKERS)
     server = grpc.server(pool, handlers=[Everything()], xds=bool(options.bootstrap))
@@ -86,15 +93,15 @@ def serve(grpc, options):
 
 
 class Tally:
-    """What came of the calls."""
+    """The results of the calls."""
 
     def __init__(self):
-        self.lock, self.begun = threading.Lock(), time.monotonic()
+        self.lock, self.started = threading.Lock(), time.monotonic()
         self.counts = collections.Counter(sent=0, ok=0, failed=0, refused=0)
         self.servers, self.identities = collections.Counter(), collections.Counter()
         self.errors, self.took = [], []
 
-    def answered(self, reply, took):
+    def succeeded(self, reply, took):
         server, xfcc, _ = decode(reply, 3)
         parts = xfcc.rsplit(",", 1)[-1].split(";")
         identity = next((part[4:].strip('"') for part in parts if part.startswith("URI=")), "-")
@@ -108,8 +115,8 @@ class Tally:
         outcome = "refused" if code == "PERMISSION_DENIED" else "failed"
         with self.lock:
             self.counts.update({"sent": 1, outcome: 1})
-            if len(self.errors) < ERRORS_KEPT:
-                since = int((time.monotonic() - self.begun) * 1000)
+            if len(self.errors) < MAX_ERRORS:
+                since = int((time.monotonic() - self.started) * 1000)
                 self.errors.append(f"at {since} ms: {code}: {details}")
 
     def line(self, target):
@@ -140,7 +147,7 @@ def watch(grpc, options):
         if found and found[1] != last:
             last = found[1]
             print("mark", last.decode(), flush=True)
-        time.sleep(LOOK_SECONDS)
+        time.sleep(POLL_SECONDS)
 
 
 def call(grpc, options):
@@ -150,10 +157,10 @@ def call(grpc, options):
     request = encode(options.body)
 
     def once(_):
-        begun = time.monotonic()
+        started = time.monotonic()
         try:
-            reply = method(request, timeout=LIMIT_SECONDS, metadata=metadata)
-            tally.answered(reply, time.monotonic() - begun)
+            reply = method(request, timeout=TIMEOUT_SECONDS, metadata=metadata)
+            tally.succeeded(reply, time.monotonic() - started)
         except grpc.RpcError as error:
             tally.failed(error.code().name, error.details())
 
@@ -162,13 +169,13 @@ def call(grpc, options):
             at_a_rate(pool, once, options, tally)
         else:
             list(pool.map(once, range(options.count)))
-        # What was called is reported from time to time, by a program that is there.
+        # Load reports are periodic, so the process must stay alive to send one.
         time.sleep(options.stay)
     print(tally.line(options.target), flush=True)
 
 
 def at_a_rate(pool, once, options, tally):
-    """Calls until standard input ends; counts are printed once a second."""
+    """Makes calls until stdin closes, and prints the counts once a second."""
     over = threading.Event()
 
     def listen():
@@ -181,8 +188,8 @@ def at_a_rate(pool, once, options, tally):
 
     for work in (listen, report):
         threading.Thread(target=work, daemon=True).start()
-    begun, number = time.monotonic(), 0
-    while not over.wait(max(0, begun + number / options.rate - time.monotonic())):
+    started, number = time.monotonic(), 0
+    while not over.wait(max(0, started + number / options.rate - time.monotonic())):
         pool.submit(once, number)
         number += 1
 

@@ -1,6 +1,7 @@
-"""Helm 4 as its own library has it: helm.py KUBECONFIG ACTION ARGUMENTS, with the arguments as JSON; answers JSON.
+"""Runs Helm 4 as a library: helm.py KUBECONFIG ACTION ARGUMENTS. ARGUMENTS and the output are JSON.
 
-ACTION is `lint` or `render`, which need no cluster, or what a `Config` of the library does: install, upgrade, rollback, uninstall, test, history ...
+ACTION is `lint` or `render`, which need no cluster, or a method of the library's `Config`: install,
+upgrade, rollback, uninstall, test, history and so on.
 """
 
 import json

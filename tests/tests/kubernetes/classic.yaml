@@ -1,4 +1,4 @@
-# For clusters that have no native sidecars: `maille-controller inject` makes the sidecars a container like others.
+# For clusters without native sidecars: `maille-controller inject` adds a regular container.
 apiVersion: apps/v1
 kind: Deployment
 metadata: {name: classic}
@@ -16,7 +16,7 @@ spec:
         ports: [{name: http, containerPort: 8080}]
         readinessProbe: {httpGet: {path: /, port: http}, periodSeconds: 1}
 ---
-# Says itself that its work is done.
+# Tells its sidecar when its work is done.
 apiVersion: batch/v1
 kind: Job
 metadata: {name: classic-job}

@@ -1,4 +1,5 @@
-# Workloads as people write them. Their pods are known by the label `app`; `workloads.rs` says what is to become of each.
+# Typical user workloads. The label `app` identifies their pods, and `workloads.rs` has the expected
+# result for each.
 apiVersion: v1
 kind: List
 items:
@@ -9,12 +10,12 @@ items:
   spec:
     mtls:
       mode: Strict
-      # Who comes by way of the node has no sidecar.
+      # Clients that connect through the node's port have no sidecar.
       overrides: [{namespace: kinds, matchLabels: {app: daemon-set}, ports: [8080], mode: Permissive}]
 
 - {apiVersion: v1, kind: ServiceAccount, metadata: {name: desk}}
 
-# Calls the others.
+# The client of the other workloads.
 - apiVersion: apps/v1
   kind: Deployment
   metadata: {name: desk}
@@ -31,7 +32,7 @@ items:
           imagePullPolicy: Never
           command: [/bin/sh, -c, "trap 'exit 0' TERM; sleep 1000000 & wait"]
 
-# Several containers, and a probe of every form.
+# Several containers, and every type of probe.
 - apiVersion: apps/v1
   kind: Deployment
   metadata: {name: deployment}
@@ -47,7 +48,7 @@ items:
           image: localhost/maille-controller:dev
           imagePullPolicy: Never
           command: [/usr/bin/maille, dev-app, api, "--listen=[::]:8080", --name=app]
-          # It works as long as its standard input is open.
+          # The application runs until its stdin closes.
           stdin: true
           ports: [{name: http, containerPort: 8080}]
           startupProbe: {tcpSocket: {port: 8080}, periodSeconds: 1, failureThreshold: 60}
@@ -67,7 +68,7 @@ items:
   metadata: {name: deployment}
   spec: {ipFamilyPolicy: RequireDualStack, selector: {app: deployment}, ports: [{port: 80, targetPort: http}]}
 
-# Each of its pods has a name of its own.
+# Each pod has its own DNS name.
 - apiVersion: apps/v1
   kind: StatefulSet
   metadata: {name: stateful-set}
@@ -83,7 +84,7 @@ items:
   metadata: {name: stateful-set}
   spec: {clusterIP: None, selector: {app: stateful-set}, ports: [{port: 8080}]}
 
-# Reached at a port of its node, too.
+# Also reachable through a hostPort.
 - apiVersion: apps/v1
   kind: DaemonSet
   metadata: {name: daemon-set}
@@ -96,7 +97,8 @@ items:
         - <<: *server
           ports: [{name: http, containerPort: 8080, hostPort: 8088}]
 
-# Needs the mesh before it begins, and comes to an end: a classic sidecar would not, so the annotation does not count.
+# Needs the mesh in an init container, and must complete. A classic sidecar would never exit, so the
+# annotation is ignored.
 - apiVersion: batch/v1
   kind: Job
   metadata: {name: job}
@@ -127,7 +129,7 @@ items:
           <<: *calling
           metadata: {labels: {app: cron-job}}
 
-# Asks a name server that knows nothing, of the mesh's controllers neither.
+# Uses a name server that resolves nothing, not even the controllers.
 - apiVersion: apps/v1
   kind: ReplicaSet
   metadata: {name: replica-set}
@@ -140,7 +142,7 @@ items:
         dnsConfig: {nameservers: [192.0.2.1]}
         containers: [*server]
 
-# May do nothing but serve.
+# Runs with a restricted security context.
 - apiVersion: v1
   kind: Pod
   metadata: {generateName: pod-, labels: {app: pod}}
@@ -160,7 +162,7 @@ items:
       metadata: {labels: {app: asked-classic}, annotations: {config.maille.dev/native-sidecar: disabled}}
       spec: {containers: [*server]}
 
-# Has the node's own network.
+# Uses the host network.
 - apiVersion: apps/v1
   kind: Deployment
   metadata: {name: host-network}

@@ -1,5 +1,5 @@
-// CoreDNS with the plugins that the tests' cluster asks for. All of its own would bring the clients of three clouds, which take half as long to compile as
-// the rest.
+// CoreDNS with only the plugins that the test cluster needs. The full set would pull in three cloud
+// SDKs, which add half to the compile time.
 package main
 
 import (
