@@ -17,7 +17,7 @@ fn main() -> anyhow::Result<()> {
     println!("Starting a single-node Kubernetes cluster, isolated in its own namespaces.");
     let interrupted = tokio::signal::ctrl_c();
     Kubernetes::run_until(interrupted, async |cluster| show(cluster).await)?;
-    println!("All of it is gone.");
+    println!("The cluster has been removed.");
     Ok(())
 }
 
@@ -28,7 +28,7 @@ async fn show(cluster: &Kubernetes) -> anyhow::Result<()> {
     cluster.apply(&manifests).await?;
     println!("$ maille check\n{}", cluster.maille(&["check"]).await?);
 
-    println!("$ kubectl create namespace {SHOP}, with an API and two callers that know of no mesh");
+    println!("$ kubectl create namespace {SHOP}, with an API and two mesh-unaware clients");
     cluster.kubectl(&["create", "namespace", SHOP]).await?;
     let mut shop = server("api", 2);
     shop.extend(caller("web", "api.shop:80", 50.0, false));
@@ -57,9 +57,11 @@ async fn show(cluster: &Kubernetes) -> anyhow::Result<()> {
         );
         for name in ["web", "batch"] {
             // A client that has just started may not have printed its counts yet.
-            let tally = wait::until_slow("a caller's counts", TALLY_TIMEOUT, async || {
-                cluster.client_tally(SHOP, name).await
-            });
+            let tally = wait::until_slow(
+                "the client has printed its counts",
+                TALLY_TIMEOUT,
+                async || cluster.client_tally(SHOP, name).await,
+            );
             let tally = tally.await?;
             let (sent, failed) = (&tally["sent"], &tally["failed"]);
             println!(
@@ -67,7 +69,7 @@ async fn show(cluster: &Kubernetes) -> anyhow::Result<()> {
                 tally["identities"]
             );
         }
-        println!("Ctrl-C ends it.\n");
+        println!("Press Ctrl-C to stop.\n");
         tokio::time::sleep(REFRESH_INTERVAL).await;
     }
 }

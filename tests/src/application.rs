@@ -30,11 +30,11 @@ type Body = BoxBody<Bytes, AbortReason>;
 /// The reason for aborting a request without a response.
 #[derive(Debug, thiserror::Error)]
 enum AbortReason {
-    #[error("the request told the application to close the connection")]
+    #[error("closing the connection, as requested")]
     Closed,
-    #[error("the request told the application to refuse the stream")]
+    #[error("refusing the stream, as requested")]
     Refused(#[source] h2::Error),
-    #[error("the request cannot be read, or asks for an answer that cannot be made")]
+    #[error("the request is unreadable, or specifies an invalid response")]
     Invalid,
 }
 

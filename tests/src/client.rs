@@ -47,7 +47,7 @@ impl HttpResponse {
         let json = serde_json::from_str(&self.body);
         json.map(EchoedRequest).with_context(|| {
             format!(
-                "not the application's answer: {} {}",
+                "the response is not from the application: {} {}",
                 self.status, self.body
             )
         })
@@ -139,7 +139,7 @@ async fn read(response: Response<Incoming>) -> anyhow::Result<HttpResponse> {
     let body = body
         .collect()
         .await
-        .context("the response body was cut short")?;
+        .context("the response body is truncated")?;
     let trailers = body.trailers().cloned().unwrap_or_default();
     let body = String::from_utf8_lossy(&body.to_bytes()).into_owned();
     Ok(HttpResponse {

@@ -302,7 +302,7 @@ impl Cluster {
     /// Waits until all running controllers follow one leader, are unsealed and have applied
     /// everything. Returns the leader's index. Fails on timeout, or if one exits.
     pub async fn ready(&mut self) -> anyhow::Result<usize> {
-        let what = "every controller follows one leader and has applied all";
+        let what = "every controller follows one leader and has applied the whole log";
         let limit = BOOTSTRAP_TIMEOUT;
         wait::until(what, limit, async || {
             let statuses = self.statuses().await?;

@@ -212,7 +212,7 @@ async fn serve(
             .unwrap_or_else(PoisonError::into_inner)
             .extend(batch);
         let result = match should_nack {
-            true => client.reject(received, "this client refuses it").await,
+            true => client.reject(received, "rejected by the test client").await,
             false => client.accept(received).await.map(drop),
         };
         if result.is_err() {

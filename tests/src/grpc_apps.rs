@@ -121,7 +121,7 @@ pub async fn call_until(
     what: &str,
     condition: impl Fn(&Tally) -> bool,
 ) -> anyhow::Result<Tally> {
-    let what = format!("a call of {} {what}", call.target);
+    let what = format!("a call to {} {what}", call.target);
     wait::until_slow(&what, REACHABLE_TIMEOUT, async || {
         let tally = call.execute().await?;
         ensure!(condition(&tally), "{tally:?}");

@@ -90,7 +90,7 @@ impl Process {
         match tokio::time::timeout(limit, self.child.wait()).await {
             Ok(status) => Ok(status?),
             Err(_) => bail!(
-                "{} did not end within {limit:?}\n{}",
+                "{} did not exit within {limit:?}\n{}",
                 self.name,
                 self.tail()
             ),
@@ -101,7 +101,7 @@ impl Process {
     pub fn ensure_alive(&mut self) -> anyhow::Result<()> {
         match self.child.try_wait()? {
             None => Ok(()),
-            Some(status) => bail!("{} ended: {status}\n{}", self.name, self.tail()),
+            Some(status) => bail!("{} exited: {status}\n{}", self.name, self.tail()),
         }
     }
 

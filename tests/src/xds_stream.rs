@@ -118,7 +118,7 @@ impl XdsStream {
         let body = self
             .body
             .as_mut()
-            .ok_or_else(|| Status::unknown("it was refused before"))?;
+            .ok_or_else(|| Status::unknown("the stream was already rejected"))?;
         loop {
             if let Some(message) = take_message(&mut self.buffer) {
                 return Ok(message);
@@ -126,7 +126,9 @@ impl XdsStream {
             let Some(data) = body.data().await else {
                 let trailers = body.trailers().await.map_err(to_status)?;
                 let status = trailers.and_then(|trailers| Status::from_header_map(&trailers));
-                return Err(status.unwrap_or_else(|| Status::unknown("it ended without a status")));
+                return Err(
+                    status.unwrap_or_else(|| Status::unknown("the stream closed without a status"))
+                );
             };
             let data = data.map_err(to_status)?;
             body.flow_control()
@@ -164,7 +166,7 @@ fn take_message(buffer: &mut BytesMut) -> Option<Bytes> {
 }
 
 fn to_status(error: h2::Error) -> Status {
-    Status::new(Code::Unknown, format!("the connection broke: {error}"))
+    Status::new(Code::Unknown, format!("the connection failed: {error}"))
 }
 
 /// Returns the xDS node of a native sidecar without a locality.

@@ -50,7 +50,7 @@ pub(crate) async fn compare(cluster: &Kubernetes) -> anyhow::Result<()> {
     );
     let [plain, meshed] = times.each_ref().map(|times| quantile(times, 0.99));
     row(
-        &format!("a pod is admitted, the injector asked ({plain:.1} ms without), p99 of {PODS}"),
+        &format!("pod admission latency ({plain:.1} ms without the injector), p99 of {PODS}"),
         &format!("{meshed:.1} ms"),
         "20 ms",
         "",
@@ -66,13 +66,13 @@ pub(crate) async fn compare(cluster: &Kubernetes) -> anyhow::Result<()> {
     let slow = requests - fast;
     let mean = |seconds: f64| format!("{:.2} ms", seconds * 1e3 / requests);
     row(
-        &format!("  the injector's part by the API server's count, mean of {requests}"),
+        &format!("  injector latency measured by the API server, mean of {requests}"),
         &mean(after.1 - before.1),
         "",
         "",
     );
     row(
-        &format!("  a controller's own part, mean ({slow} took above 5 ms)"),
+        &format!("  time spent in the controller, mean ({slow} took over 5 ms)"),
         &mean(seconds),
         "",
         "",

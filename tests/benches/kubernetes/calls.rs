@@ -33,7 +33,9 @@ pub(crate) async fn endpoint_latency(side: &mut Testbed, suffix: &str) -> anyhow
     let changed: Vec<_> = swaps.iter().map(|swap| swap.since_changed).collect();
     let format_ms = |times: &[Duration], q| format!("{:.0} ms", quantile(times, q));
     row(
-        &format!("a new endpoint answers once Kubernetes lists it{suffix}, p50 of {CHANGES}"),
+        &format!(
+            "time from listing a new endpoint to its first response{suffix}, p50 of {CHANGES}"
+        ),
         &format_ms(&listed, 0.5),
         "20 ms",
         "16 to 26 ms",
@@ -41,13 +43,13 @@ pub(crate) async fn endpoint_latency(side: &mut Testbed, suffix: &str) -> anyhow
     row("  p99", &format_ms(&listed, 0.99), "60 ms", "");
     note(&slowest(&swaps));
     note(&format!(
-        "during all of them {} requests were sent once more, {} streams to controllers opened anew",
+        "in total, {} requests were retried and {} xDS streams reconnected",
         after.retries - before.retries,
         after.streams - before.streams,
     ));
     row(
         &format!(
-            "  since the change itself, p50 (p99 {})",
+            "  measured from the change itself, p50 (p99 {})",
             format_ms(&changed, 0.99)
         ),
         &format_ms(&changed, 0.5),
@@ -67,9 +69,7 @@ fn slowest(swaps: &[EndpointSwap]) -> String {
     let (latency, before) = (swap.first.latency, swap.first.longest_before);
     let stalled = match swap.stalled {
         Some([cpu, disk]) => {
-            format!(
-                "; meanwhile somebody waited {cpu:.0?} for a processor and {disk:.0?} for a disk"
-            )
+            format!("; tasks stalled for {cpu:.0?} on CPU and {disk:.0?} on I/O")
         }
         None => String::new(),
     };
@@ -81,8 +81,9 @@ fn slowest(swaps: &[EndpointSwap]) -> String {
         .collect();
     let (passed_over, cpu_by_program) = (swap.missed_calls, cpu_by_program.join(", "));
     format!(
-        "the slowest was number {number}: its first call took {latency:.0?}, the longest before {before:.0?}, and others had answered {passed_over} since it was \
-         listed{stalled}; most CPU time was used by {cpu_by_program}"
+        "the slowest was change {number}: its first request took {latency:.0?}, the slowest \
+         earlier request took {before:.0?}, and other endpoints served {passed_over} requests \
+         after it was listed{stalled}; most CPU time was used by {cpu_by_program}"
     )
 }
 
@@ -109,14 +110,14 @@ pub(crate) async fn request_overhead(
     });
     row(
         &format!(
-            "a request takes longer by two sidecars, {RATE} a second ({plain:.2} ms without), p50"
+            "latency added by both sidecars at {RATE} requests/s ({plain:.2} ms without), p50"
         ),
         &format!("{:.2} ms", meshed - plain),
         "0.6 ms",
         "1.1 ms",
     );
     row(
-        "  CPU of both for one",
+        "  CPU time of both sidecars per request",
         &format!("{:.2} ms", cpu.as_secs_f64() * 1e3 / requests as f64),
         "",
         "0.98 ms",

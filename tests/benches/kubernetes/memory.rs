@@ -21,17 +21,17 @@ pub(crate) fn report_idle(side: &Testbed) -> anyhow::Result<()> {
     let [private, _] = usage(&side.idle_pod(), "maille-proxy")?;
     let text = |megabytes: f64| format!("{megabytes:.1} MB");
     row(
-        "private memory of an idle sidecar",
+        "idle sidecar, private memory",
         &text(private),
         "2.5 MB",
         "2.6 to 2.9 MB",
     );
     let [private, _] = usage(CONTROLLERS[0], "maille-controller")?;
     row(
-        "private memory of a controller",
+        "controller, private memory",
         &text(private),
         "40 MB",
-        "73 MB in all",
+        "73 MB in total",
     );
     Ok(())
 }

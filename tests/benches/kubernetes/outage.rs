@@ -30,21 +30,21 @@ pub(crate) async fn run(
     let format_secs = |time: Duration| format!("{:.1} s", time.as_secs_f64());
     let share = time_to_share(side).await?;
     row(
-        &format!("a second endpoint has its share of {RATE} requests a second after"),
+        &format!("time until a second endpoint serves its share of {RATE} requests/s"),
         &format_secs(share),
         "5 s",
         "",
     );
     let partitioned = partition_controller(cluster, side).await?;
     row(
-        "a change arrives though the caller's controller has gone silent, after",
+        "time until a change arrives when the client's controller stops responding",
         &format_secs(partitioned.since_changed),
         "5 s",
         "82 s",
     );
     let [native, envoy] = outage(cluster, [side, envoy]).await?;
     row(
-        "a change made while all controllers are away arrives after the first is back",
+        "time until a change made during an outage arrives, once a controller is back",
         &format_secs(native),
         "2 s",
         "14 to 18 s",

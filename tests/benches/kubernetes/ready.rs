@@ -23,14 +23,14 @@ pub(crate) async fn compare(cluster: &Kubernetes) -> anyhow::Result<()> {
     let pod = pod();
     let [plain, added] = alternate(cluster, &pod, &pod).await?;
     row(
-        &format!("a pod is ready later by its sidecar ({plain:.0} ms without), p50 of {ROUNDS}"),
+        &format!("added pod startup time ({plain:.0} ms without a sidecar), p50 of {ROUNDS}"),
         &format!("{added:.0} ms"),
         "600 ms",
         "2,800 ms",
     );
     let [plain, added] = alternate(cluster, &pod, &with_idle_init_container(&pod)).await?;
     row(
-        &format!("  by an init container that does nothing, no sidecar ({plain:.0} ms without)"),
+        &format!("  with only an init container that does nothing ({plain:.0} ms without)"),
         &format!("{added:.0} ms"),
         "",
         "",
@@ -40,7 +40,7 @@ pub(crate) async fn compare(cluster: &Kubernetes) -> anyhow::Result<()> {
     let [plain, added] = alternate(cluster, &pod, &redirected).await?;
     cluster.install_cni(true).await?;
     row(
-        &format!("  where its node redirects ({plain:.0} ms without)"),
+        &format!("  with the CNI plugin ({plain:.0} ms without)"),
         &format!("{added:.0} ms"),
         "600 ms",
         "",

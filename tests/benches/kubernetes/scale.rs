@@ -70,22 +70,15 @@ pub(crate) async fn run(cluster: &mut Kubernetes) -> anyhow::Result<()> {
     let entries = |all: &[MeshCounts]| all.iter().map(|one| one.observations).sum::<usize>();
     let entries = entries(&after).saturating_sub(entries(&before));
     row(
-        &format!(
-            "{SERVICES} services and {PODS} pods are known to all controllers, after the last"
-        ),
+        &format!("time until all controllers have the last of {SERVICES} Services and {PODS} pods"),
         &format!("{:.1} s", elapsed.as_secs_f64()),
         "",
         "",
     );
-    row(
-        "  entries of the log for them",
-        &entries.to_string(),
-        "",
-        "",
-    );
+    row("  Raft log entries written", &entries.to_string(), "", "");
     for name in CONTROLLERS {
         let [private, all] = memory::usage(name, "maille-controller")?;
-        let label = format!("  private memory of {name} (resident {all:.0} MB)");
+        let label = format!("  private memory of {name} (RSS {all:.0} MB)");
         row(&label, &format!("{private:.0} MB"), "", "");
     }
     Ok(())

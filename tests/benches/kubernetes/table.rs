@@ -2,7 +2,7 @@
 //! cluster.
 
 pub(crate) fn header() {
-    row("", "here", "goal", "Linkerd");
+    row("", "Maille", "goal", "Linkerd");
 }
 
 /// Prints a note on the previous row.

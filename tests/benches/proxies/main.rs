@@ -39,7 +39,7 @@ async fn main() -> anyhow::Result<()> {
     let backend = Backend::start("bench", "127.0.0.1:0".parse()?).await?;
     let maille = maille::start(backend.address()).await?;
     println!(
-        "maille: ready {:.0} ms after its start, median of {} starts",
+        "maille: ready {:.0} ms after startup, median of {} starts",
         maille.ready_millis,
         maille::STARTS
     );
@@ -69,7 +69,7 @@ async fn compare(pairs: &[ProxyPair], kind: LoadProtocol, workers: usize) -> any
         }
     }
     println!(
-        "\n{kind:?}, {workers} at once: CPU ms per 1,000 requests | requests/s | p50 µs | CPU to Envoy's"
+        "\n{kind:?}, concurrency {workers}: CPU ms per 1,000 requests | requests/s | p50 µs | CPU relative to Envoy"
     );
     let base = median(&samples[0], |sample| sample.cpu_millis);
     for (pair, samples) in pairs.iter().zip(&samples) {

@@ -51,7 +51,8 @@ async fn bench() -> anyhow::Result<()> {
     );
     let mut fixture = Fixture::prepare(envoys).await?;
     println!(
-        "Delta streams over mutual TLS at one of three controllers, {envoys} Envoys beside them; medians over {changes} changes of one endpoint"
+        "Delta xDS streams over mTLS to one of three controllers, plus {envoys} Envoys; medians \
+         over {changes} changes of one endpoint"
     );
     println!("{}", StreamResults::HEADER);
     for size in sizes.split(',') {

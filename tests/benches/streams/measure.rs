@@ -24,7 +24,7 @@ pub(crate) struct StreamResults {
 
 impl StreamResults {
     pub(crate) const HEADER: &str = "
-streams | CPU a push, µs | generator's | ACK p50, ms | p99 | last | all Envoys | RSS a stream, KiB | opened within, s | storm: all current, s | elections lost
+streams | CPU µs / push  | generator   | ACK p50, ms | p99 | last | all Envoys | RSS KiB / stream  | opened within, s | reconnect and sync, s | elections lost
    goal |             25 |             |             | 600 |      |            |                60 |                  |                    15 |              0";
 
     pub(crate) fn line(&self, size: usize) -> String {

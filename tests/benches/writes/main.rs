@@ -67,7 +67,7 @@ async fn compare(subjects: &mut [Subject; 2], clients: usize) -> anyhow::Result<
             latencies[index].push(p50);
         }
     }
-    println!("\n{clients} clients: durable writes/s | p50 ms | to etcd's");
+    println!("\n{clients} clients: durable writes/s | p50 ms | relative to etcd");
     let base = median(&mut rates[1]);
     for (index, subject) in subjects.iter().enumerate() {
         let rate = median(&mut rates[index]);

@@ -50,7 +50,7 @@ fn find_fetched(name: &str) -> anyhow::Result<PathBuf> {
     let mut found = dirs.map(|dir| dir.join(name));
     let found = found.find(|path| path.is_file());
     let found = found.with_context(|| {
-        format!("{name} is nowhere: run tests/peers/fetch kubernetes etcd coredns")
+        format!("{name} was not found; run tests/peers/fetch kubernetes etcd coredns")
     })?;
     found
         .canonicalize()

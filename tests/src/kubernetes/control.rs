@@ -30,7 +30,7 @@ impl Kubernetes {
     pub(super) async fn start_control_plane(&mut self) -> anyhow::Result<()> {
         let directory = self.sandbox.directory().to_owned();
         let client = self.client().await?;
-        self.ready("the API server answers", async |_| {
+        self.ready("the API server responds", async |_| {
             let request = http::Request::get("/readyz").body(Vec::new())?;
             Ok(client.request_text(request).await.map(drop)?)
         })
@@ -83,7 +83,7 @@ impl Kubernetes {
     /// Waits for the default service account, which every pod needs.
     pub(super) async fn await_default_account(&mut self) -> anyhow::Result<()> {
         let accounts: Api<ServiceAccount> = Api::namespaced(self.client().await?, "default");
-        self.ready("the default service account is there", async |_| {
+        self.ready("the default service account exists", async |_| {
             Ok(accounts.get("default").await.map(drop)?)
         })
         .await

@@ -34,7 +34,7 @@ impl Kubernetes {
         let plugins = configuration.join("plugins");
         std::fs::create_dir_all(&plugins)?;
         let installed = std::fs::read_dir(settings::CNI_PLUGIN_DIR)
-            .context("the CNI plugins are not installed: run tests/setup kubernetes")?;
+            .context("the CNI plugins are not installed: run tests/setup system")?;
         for plugin in installed {
             let plugin = plugin?;
             symlink(plugin.path(), plugins.join(plugin.file_name()))?;
@@ -49,7 +49,7 @@ impl Kubernetes {
         let base = Image::new(BASE_IMAGE, &["/bin/sh"])
             .busybox(busybox)?
             .archive(&images)?;
-        self.ready("containerd answers", async |cluster| {
+        self.ready("containerd responds", async |cluster| {
             let args = ["-a", SOCKET, "version"];
             let output = cluster.on_node(&cluster.programs.ctr, &args).await?;
             ensure!(output.code == Some(0), "{}", output.stderr);

@@ -71,7 +71,7 @@ impl PodWatcher {
         let deadline = Instant::now() + limit;
         while let Err(last) = condition(self) {
             let Ok(event) = timeout_at(deadline, self.events.next()).await else {
-                return Err(last.context(format!("{what}: not within {limit:?}")));
+                return Err(last.context(format!("{what}: timed out after {limit:?}")));
             };
             let Some(event) = event else {
                 // The API server closes every watch after a few minutes.

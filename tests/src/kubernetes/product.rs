@@ -169,7 +169,7 @@ fn helm_command(
     let python = repository("target/peers/helm-venv/bin/python");
     let missing = || {
         format!(
-            "{} is not there; run tests/peers/fetch helm",
+            "{} does not exist; run tests/peers/fetch helm",
             python.display()
         )
     };

@@ -17,7 +17,7 @@ use crate::calls::getting_started::identity;
 const SHOP: &str = "shop";
 const CLIENTS: [&str; 2] = ["web", "batch"];
 /// The last line of each frame.
-const FRAME_END: &str = "Ctrl-C ends it.";
+const FRAME_END: &str = "Press Ctrl-C to stop.";
 /// Time to start the cluster, the mesh and the shop on a busy machine.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
 /// Time from Ctrl-C until the demo exits.
@@ -145,7 +145,10 @@ fn the_demo_shows_mtls_requests_until_ctrl_c() -> anyhow::Result<()> {
     let should_interrupt = |_: &Path, printed: &str| shows_mutual_tls(printed);
     let (exit, printed) = run_and_interrupt("a picture shows mutual TLS", should_interrupt)?;
     ensure!(exit.success(), "{exit}: {printed}");
-    ensure!(printed.ends_with("All of it is gone.\n"), "{printed}");
+    ensure!(
+        printed.ends_with("The cluster has been removed.\n"),
+        "{printed}"
+    );
     Ok(())
 }
 

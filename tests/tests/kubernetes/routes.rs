@@ -611,7 +611,7 @@ async fn check_other_route_kinds(
             .await?;
         wait_for_status(cluster, kind, "other", ACCEPTED).await?;
     }
-    let condition = "each goes where its route says";
+    let condition = "each request follows its route";
     wait::until(condition, BOOTSTRAP_TIMEOUT, async || {
         let matched = client::call_grpc(calls, "/shop.Cart/Add x-key=cart").await?;
         let unmatched = client::call_grpc(calls, "/shop.Desk/Add").await?;

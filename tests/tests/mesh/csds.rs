@@ -122,7 +122,7 @@ async fn the_acks_and_nacks_of_native_and_envoy_clients_are_reported() -> anyhow
             let entries = client_config(&cluster, &fleet.node(number)).await?;
             let routes: Vec<&Value> = entries.iter().filter(|entry| is_route(entry)).collect();
             let is_nacked = |entry: &&Value| {
-                let has_message = entry["error"] == "this client refuses it";
+                let has_message = entry["error"] == "rejected by the test client";
                 entry["status"] == "NACKED"
                     && has_message
                     && entry["resource"].to_string().contains(NACK_MARKER)
@@ -253,7 +253,7 @@ async fn each_request_on_a_status_stream_gets_the_current_state() -> anyhow::Res
         let mut entries = configs.iter().flat_map(|entry| &entry.generic_xds_configs);
         let is_nacked = entries.any(|entry| {
             let state = entry.error_state.as_ref();
-            state.is_some_and(|state| state.details == "this client refuses it")
+            state.is_some_and(|state| state.details == "rejected by the test client")
         });
         ensure!(is_nacked, "{configs:?}");
         Ok::<_, anyhow::Error>(())

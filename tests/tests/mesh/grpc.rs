@@ -61,7 +61,7 @@ async fn an_app_calls_every_kind_of_server_with_its_identity(
         let server =
             GrpcServer::start(&cluster, grpc_apps::plan(&name, kind), server_library).await?;
         let call = GrpcCall::xds(library, &client, &target(&name));
-        let counts = call_until(&call, "is answered", |counts| counts.ok == 1).await?;
+        let counts = call_until(&call, "succeeds", |counts| counts.ok == 1).await?;
         let identities: Vec<_> = counts.identities.keys().collect();
         assert_eq!(
             identities,
@@ -87,7 +87,7 @@ async fn every_kind_of_sidecar_calls_an_app_with_its_identity(
     for kind in [SidecarKind::Native, SidecarKind::Envoy] {
         let (client, listen) = start_sidecar_client(&cluster, kind, "program").await?;
         let call = GrpcCall::plain(library, listen);
-        let counts = call_until(&call, "is answered", |counts| counts.ok == 1).await?;
+        let counts = call_until(&call, "succeeds", |counts| counts.ok == 1).await?;
         let identities: Vec<_> = counts.identities.keys().collect();
         assert_eq!(identities, [&client.identity()], "{kind:?}");
         server.deny(&cluster, &client.identity()).await?;
@@ -120,11 +120,11 @@ async fn an_app_prefers_endpoints_in_its_locality(library: GrpcLibrary) -> anyho
     let call = GrpcCall::xds(library, &client, &target("spread")).with_args("--count 20");
     let all_from =
         |name: &'static str| move |counts: &Tally| counts.ok == 20 && counts.share(name) == 1.0;
-    call_until(&call, "is answered in its zone", all_from("one")).await?;
+    call_until(&call, "succeeds in its zone", all_from("one")).await?;
     cluster.apply(&located("one", "us/a")).await?;
-    call_until(&call, "is answered in its region", all_from("two")).await?;
+    call_until(&call, "succeeds in its region", all_from("two")).await?;
     cluster.apply(&located("caller", "us/b")).await?;
-    call_until(&call, "is answered where it is now", all_from("one")).await?;
+    call_until(&call, "succeeds at the new location", all_from("one")).await?;
     Ok(())
 }
 
@@ -148,7 +148,7 @@ async fn an_app_joins_the_mesh_through_its_agents_tcp_port() -> anyhow::Result<(
     let server = format!("\"server_uri\": \"{agent}\"");
     ensure!(bootstrap.contains(&server), "{bootstrap}");
     let call = GrpcCall::xds(GrpcLibrary::C, &client, &target("server"));
-    let counts = call_until(&call, "is answered", |counts| counts.ok == 1).await?;
+    let counts = call_until(&call, "succeeds", |counts| counts.ok == 1).await?;
     let identities: Vec<_> = counts.identities.keys().collect();
     assert_eq!(identities, [&client.identity()]);
     Ok(())

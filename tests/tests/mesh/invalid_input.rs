@@ -102,7 +102,7 @@ async fn invalid_join_tokens_are_rejected() -> anyhow::Result<()> {
         let mut sidecar = Sidecar::prepare(&cluster, client(name), |_| ()).await?;
         std::fs::write(sidecar.config_path().with_file_name("token"), token)?;
         sidecar.restart().await?;
-        let condition = format!("the proxy says {expected:?}");
+        let condition = format!("the proxy reports {expected:?}");
         wait::until(&condition, TIMEOUT, async || {
             let process = sidecar
                 .process

@@ -236,7 +236,7 @@ async fn a_proxyless_client_reports_its_load() -> anyhow::Result<()> {
     let plan = grpc_apps::plan("greeter", SidecarKind::Native);
     let server = GrpcServer::start(&cluster, plan, GrpcLibrary::C).await?;
     let call = GrpcCall::xds(GrpcLibrary::C, &agent, &target("greeter"));
-    call_until(&call, "is answered", |result| result.ok == 1).await?;
+    call_until(&call, "succeeds", |result| result.ok == 1).await?;
     let succeeding = ["--count 20 --stay 4", "succeeded"];
     call_and_check(&cluster, &call, succeeding, |result| result.ok).await?;
     server.deny(&cluster, &agent.identity()).await?;

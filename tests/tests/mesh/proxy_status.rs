@@ -146,7 +146,7 @@ async fn a_nacking_client_is_named_with_its_message() -> anyhow::Result<()> {
         .await?;
     let has_nack = |proxy: &Value| {
         let text = proxy["lastNack"].as_str().unwrap_or_default();
-        text.contains("this client refuses it")
+        text.contains("rejected by the test client")
     };
     wait_for_proxy(cluster, &fleet.node(0), "has refused it", has_nack).await?;
     let check = cluster.cli(&["check"]).await?;
@@ -235,7 +235,7 @@ async fn check_lagging_and_nacking_grpc_app() -> anyhow::Result<()> {
 
     cluster.apply(&versioned_route(4, "/a{1000}")).await?;
     let is_fixed = |proxy: &Value| is_app(proxy) && proxy["lastNack"] == "";
-    wait_for_proxy(&cluster, &node, "has taken the mended one", is_fixed).await?;
+    wait_for_proxy(&cluster, &node, "has ACKed the corrected config", is_fixed).await?;
     // The app prints the version in effect shortly after its ACK.
     let mut versions = Vec::new();
     wait::until("the fixed route is in effect", STATUS_TIMEOUT, async || {

@@ -255,7 +255,7 @@ async fn a_nack_rolls_back_the_rollout_at_its_first_stage() -> anyhow::Result<()
     ensure!(
         failed.status.code() == Some(1)
             && message.contains("rejected the change: ")
-            && message.contains("this client refuses it")
+            && message.contains("rejected by the test client")
             && message.contains("was rolled back"),
         "{message}"
     );

@@ -135,7 +135,7 @@ async fn a_root_rotation_waits_for_native_envoy_and_grpc_clients_and_loses_no_ca
         await_ok(*listen).await?;
     }
     let grpc_call = GrpcCall::plain(GrpcLibrary::C, by_native[2]).with_args("--count 20");
-    call_until(&grpc_call, "is answered", |counts| counts.ok == 20).await?;
+    call_until(&grpc_call, "succeeds", |counts| counts.ok == 20).await?;
 
     let (stop, mut load) = (Arc::new(AtomicBool::new(false)), JoinSet::new());
     for listen in opaque {

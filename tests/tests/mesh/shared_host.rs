@@ -158,7 +158,7 @@ impl Host {
             .as_mut()
             .context("the sidecar is not running")?;
         let metrics = self.metrics;
-        let condition = format!("the host's sidecar says {status} {text}");
+        let condition = format!("the host's sidecar returned {status} {text}");
         let result = wait::until(&condition, TIMEOUT, async || {
             process.ensure_alive()?;
             let response = client::get(metrics, "/ready").await?;
@@ -234,7 +234,7 @@ async fn wait_for_response(
     status: u16,
     text: &str,
 ) -> anyhow::Result<()> {
-    let condition = format!("user {user} is answered with {status} {text} at {address}");
+    let condition = format!("user {user} received {status} {text} from {address}");
     wait::until(&condition, TIMEOUT, async || {
         let (actual, body) = call_as(user, address).await?;
         ensure!(actual == status && body.contains(text), "{actual} {body}");

@@ -31,7 +31,7 @@ async fn expect_exit(cluster: &mut Cluster, index: usize, expected: &[&str]) -> 
     let log = process.log().split_off(earlier);
     ensure!(
         !status.success(),
-        "it ended with success\n{}",
+        "the process exited successfully\n{}",
         process.tail()
     );
     for expected in expected {

@@ -29,7 +29,7 @@ fn run(command: &mut Command) -> String {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     assert!(
         output.status.success(),
-        "{command:?} ended with {}:\n{}{}",
+        "{command:?} exited with {}:\n{}{}",
         output.status,
         text(&output.stdout),
         text(&output.stderr)

@@ -182,7 +182,7 @@ async fn wait_for_responses(cluster: &Kubernetes, additional: u64) -> anyhow::Re
         let initial = wait::until_slow("the client reports its counts", TIMEOUT, sample)
             .await?
             .0;
-        let condition = format!("{name} of {namespace} is answered");
+        let condition = format!("{name} of {namespace} gets a response");
         let counts = wait::until_slow(&condition, TIMEOUT, async || {
             let (responses, counts) = sample().await?;
             ensure!(

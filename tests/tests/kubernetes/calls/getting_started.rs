@@ -37,7 +37,7 @@ pub(crate) async fn wait_for_responses(
     identity: &str,
     threshold: u64,
 ) -> anyhow::Result<Value> {
-    let condition = format!("{caller} is answered as {identity}");
+    let condition = format!("{caller} is identified as {identity}");
     wait::until_slow(&condition, SETTLE_TIMEOUT, async || {
         let counts = cluster.client_tally(namespace, caller).await?;
         let responses = counts["identities"][identity].as_u64().unwrap_or_default();

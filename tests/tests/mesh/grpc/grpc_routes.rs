@@ -45,7 +45,7 @@ async fn a_call_follows_the_most_specific_rule(library: GrpcLibrary) -> anyhow::
         ]
     };
     for (call, _) in calls() {
-        call_until(&call, "is answered", |counts| counts.ok == 1).await?;
+        call_until(&call, "succeeds", |counts| counts.ok == 1).await?;
     }
     let rules = json!([
         {"matches": [{"method": {"service": "demo.Greeter"}}], "backendRefs": backend_refs("one")},

@@ -126,7 +126,7 @@ pub(super) const ALL: [AbuseCase; 12] = [
         "300 streams in a storm",
         "storm",
         storm,
-        "300 first answers",
+        "300 first responses",
         None
     ),
 ];
@@ -367,5 +367,5 @@ async fn storm(fixture: &Fixture, node: &str) -> anyhow::Result<String> {
             }
         }
     }
-    Ok(format!("{completed} first answers"))
+    Ok(format!("{completed} first responses"))
 }
