@@ -15,9 +15,8 @@ use crate::shared_host::run_in_netns;
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[test]
-fn a_sidecar_starts_only_where_it_is_redirected_to_if_it_has_to_be() {
-    let test = "redirected::a_sidecar_starts_only_where_it_is_redirected_to_if_it_has_to_be";
-    run_in_netns(test, async {
+fn sidecar_that_requires_redirection_starts_only_with_the_rules() {
+    run_in_netns(async {
         let home = tempfile::tempdir()?;
         let path = |name: &str| home.path().join(name);
         // There is no controller and no token, so the sidecar retries for as long as it runs.

@@ -25,7 +25,7 @@ use maille_tests::wait;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-/// Set when the test runs inside its network namespace.
+/// Set when the test runs inside its network namespace. Names a file to create on success.
 const IN_NAMESPACE_VAR: &str = "MAILLE_TEST_IN_NAMESPACE";
 /// UIDs that no host has an account for: one for each workload, and one unclaimed.
 const WEB_UID: u32 = 61_001;
@@ -36,11 +36,12 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// Covers a drain: deregistration, `drainDelay` and `drainTimeout`.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Runs `body` in a network namespace that has only loopback. `test` is the test's full name.
-pub(crate) fn run_in_netns(test: &str, body: impl Future<Output = anyhow::Result<()>>) {
-    if std::env::var_os(IN_NAMESPACE_VAR).is_some() {
+/// Re-executes the current test to run `body` in a network namespace that has only loopback.
+pub(crate) fn run_in_netns(body: impl Future<Output = anyhow::Result<()>>) {
+    if let Some(marker) = std::env::var_os(IN_NAMESPACE_VAR) {
         let runtime = tokio::runtime::Runtime::new().unwrap();
-        return runtime.block_on(body).unwrap();
+        runtime.block_on(body).unwrap();
+        return std::fs::write(marker, "").unwrap();
     }
     let prerequisites = [
         "true",
@@ -58,15 +59,22 @@ pub(crate) fn run_in_netns(test: &str, body: impl Future<Output = anyhow::Result
     }
     // Build the binaries once, outside the namespace.
     Binaries::get();
+    // The test harness names each test's thread after the test.
+    let thread = std::thread::current();
+    let test = thread.name().unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let marker = directory.path().join("passed");
     let script = "ip link set lo up && exec \"$0\" \"$@\"";
     let status = Command::new("unshare")
         .args(["--net", "sh", "-c", script])
         .arg(std::env::current_exe().unwrap())
         .args(["--exact", test, "--nocapture"])
-        .env(IN_NAMESPACE_VAR, "1")
+        .env(IN_NAMESPACE_VAR, &marker)
         .status()
         .unwrap();
     assert!(status.success(), "{test} failed in its namespace");
+    // The harness also succeeds if the name matches no test.
+    assert!(marker.exists(), "{test} did not run in its namespace");
 }
 
 /// A host with the workloads `web` and `api`, and their applications.
@@ -317,9 +325,8 @@ impl Fixture {
 }
 
 #[test]
-fn two_workloads_of_a_host_are_two_members() {
-    let test = "shared_host::two_workloads_of_a_host_are_two_members";
-    run_in_netns(test, async {
+fn workloads_on_one_host_are_separate_mesh_members() {
+    run_in_netns(async {
         let mut fixture = Fixture::new().await?;
         fixture.check_inbound().await?;
         fixture.check_outbound().await?;
@@ -370,9 +377,8 @@ fn two_workloads_of_a_host_are_two_members() {
 }
 
 #[test]
-fn what_becomes_of_one_workload_leaves_the_other() {
-    let test = "shared_host::what_becomes_of_one_workload_leaves_the_other";
-    run_in_netns(test, async {
+fn one_workload_failing_does_not_affect_the_other() {
+    run_in_netns(async {
         let mut fixture = Fixture::new().await?;
         fixture.check_inbound().await?;
         let leaves = async |host: &Host| -> anyhow::Result<Vec<Value>> {
