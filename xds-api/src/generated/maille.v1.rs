@@ -4630,7 +4630,8 @@ pub struct LapsedCertificate {
     /// DER, the leaf first, then the issuing certificate.
     #[prost(bytes = "bytes", repeated, tag = "1")]
     pub chain: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-    /// The leaf key's signature over `xds_api::lapsed::signed` of `csr`: ECDSA with SHA-256, ASN.1.
+    /// The leaf key's signature over `xds_api::expired_renewal::message_to_sign` of `csr`: ECDSA with
+    /// SHA-256, ASN.1.
     #[prost(bytes = "bytes", tag = "2")]
     pub signature: ::prost::bytes::Bytes,
 }
@@ -5629,7 +5630,7 @@ impl ::prost::Name for Envelope {
         "type.googleapis.com/maille.v1.Envelope".into()
     }
 }
-/// `payload` is the versioned encoding of the Raft message, see `controller/src/raft/transport/wire.rs`.
+/// `payload` is the versioned Raft message; see `controller/src/raft/transport/wire.rs`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaftMessage {
     #[prost(message, optional, tag = "1")]

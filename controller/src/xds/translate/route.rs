@@ -142,7 +142,7 @@ impl RouteCandidate<'_> {
     }
 }
 
-/// Lists every match of every rule, by route name. `relations` ensures that all are of one kind.
+/// Lists every match of every rule, by route name. `references` ensures they are of one kind.
 fn candidates<'a>(mesh: &'a Mesh, routes: &[&'a ObjectKey]) -> Vec<RouteCandidate<'a>> {
     let expand = |route: &&'a ObjectKey| match route.kind() {
         Kind::HttpRoute => {
