@@ -9,7 +9,6 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Principal;
 use crate::consensus::Consensus;
-use crate::model::references::edit_distance;
 use crate::model::{Kind, Revocation, State};
 
 /// How long the search of the issuance log may delay the response. The log can hold millions of
@@ -98,7 +97,7 @@ fn nearest<'a>(
     let candidates = known.into_iter();
     let candidates = candidates.filter(|other| other.len().abs_diff(id.len()) <= max_distance);
     let (distance, near) = candidates
-        .map(|other| (edit_distance(id, other), other))
+        .map(|other| (strsim::levenshtein(id, other), other))
         .min()?;
     (distance <= max_distance).then_some(near)
 }

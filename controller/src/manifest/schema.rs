@@ -11,7 +11,6 @@ use super::{
     node::{Node, NodeExt, Value},
     problem::Findings,
 };
-use crate::model::references::edit_distance;
 
 /// The schema of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -335,7 +334,7 @@ pub(super) fn suggest<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
     let lower = word.to_lowercase();
     let candidate = known
         .iter()
-        .map(|known| (edit_distance(&lower, &known.to_lowercase()), *known));
+        .map(|known| (strsim::levenshtein(&lower, &known.to_lowercase()), *known));
     let (distance, candidate) = candidate.min_by_key(|(distance, _)| *distance)?;
     (distance <= 2.min(word.len() / 2).max(1)).then_some(candidate)
 }

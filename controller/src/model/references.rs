@@ -319,25 +319,9 @@ fn nearest_service(mesh: &Mesh, missing: &Name) -> Option<Name> {
             .services
             .keys()
             .filter(|name| name.namespace == missing.namespace);
-        local.find(|name| edit_distance(&name.name, &missing.name) <= 2)
+        local.find(|name| strsim::levenshtein(&name.name, &missing.name) <= 2)
     };
     same_name.or_else(similar).cloned()
-}
-
-/// Returns the Levenshtein distance between two strings.
-pub fn edit_distance(from: &str, to: &str) -> usize {
-    let to: Vec<char> = to.chars().collect();
-    let mut row: Vec<usize> = (0..=to.len()).collect();
-    for (line, letter) in from.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = line + 1;
-        for (column, other) in to.iter().enumerate() {
-            let replaced = diagonal + usize::from(letter != *other);
-            diagonal = row[column + 1];
-            row[column + 1] = replaced.min(row[column] + 1).min(diagonal + 1);
-        }
-    }
-    row[to.len()]
 }
 
 /// Returns the service account in a workload's SPIFFE id.
