@@ -1,6 +1,6 @@
 //! The client support matrix: which features each kind of client supports. Translators consult it
 //! to decide what to ignore or reject, and a test translates an example of each row for every kind
-//! of client (`xds/translate/tests/promises`). Warnings, conditions and
+//! of client (`xds/translate/tests/capabilities.rs`). Warnings, conditions and
 //! `docs/reference/client-support.md` are generated from it.
 //!
 //! A restriction that a client cannot enforce fails closed. Everything else is *tuning*: applied as
@@ -21,8 +21,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 pub(crate) use dialect::Dialect;
-pub(crate) use feature::Feature;
-pub(crate) use table::TABLE;
+pub(crate) use table::{Feature, TABLE};
 
 use crate::model::references::conditions::RouteCondition;
 use crate::model::{AnyObject, Kind, Mesh, MeshMode, Name};

@@ -2,6 +2,7 @@
 //! which not all clients support.
 
 use super::Feature;
+use crate::model::kinds::http_route::Filter;
 use crate::model::kinds::mesh_settings::{DefaultAuthorization, Defaults};
 use crate::model::kinds::traffic_policy::{Balancer, RetryOn};
 use crate::model::kinds::{
@@ -16,24 +17,19 @@ pub(super) fn filter(object: &AnyObject, feature: Feature) -> Option<String> {
         AnyObject::GrpcRoute(route) => route.spec.rules(),
         _ => return None,
     };
-    let mut lists = rules
-        .into_iter()
-        .enumerate()
-        .flat_map(|(rule_index, rule)| {
-            let path = format!("spec.rules[{rule_index}]");
-            let backends = rule.backend_refs.iter().enumerate();
-            let backend_filters = backends
-                .map(|(index, backend)| {
-                    (format!("{path}.backendRefs[{index}]"), &backend.filters[..])
-                })
-                .collect::<Vec<_>>();
-            std::iter::once((path, rule.filters)).chain(backend_filters)
-        });
-    lists.find_map(|(path, filters)| {
-        let index = filters
-            .iter()
-            .position(|filter| Feature::from_filter(filter) == feature)?;
+    let find = |path: String, filters: &[Filter]| {
+        let mut features = filters.iter().map(Feature::from_filter);
+        let index = features.position(|found| found == feature)?;
         Some(format!("{path}.filters[{index}]"))
+    };
+    rules.iter().enumerate().find_map(|(index, rule)| {
+        let path = format!("spec.rules[{index}]");
+        let mut backends = rule.backend_refs.iter().enumerate();
+        find(path.clone(), rule.filters).or_else(|| {
+            backends.find_map(|(index, backend)| {
+                find(format!("{path}.backendRefs[{index}]"), &backend.filters)
+            })
+        })
     })
 }
 
@@ -112,18 +108,12 @@ pub(super) fn denied_paths(object: &AnyObject) -> Option<String> {
     let AnyObject::AuthorizationPolicy(policy) = object else {
         return None;
     };
-    let rules = policy.spec.rules.iter().enumerate();
-    let mut operations = rules.flat_map(|(rule_index, rule)| {
-        let operations = rule.to.iter().enumerate();
-        operations.map(move |(index, operation)| {
-            (
-                format!("spec.rules[{rule_index}].to[{index}].paths"),
-                operation,
-            )
-        })
+    let mut rules = policy.spec.rules.iter().enumerate();
+    let path = rules.find_map(|(rule_index, rule)| {
+        let index = rule.to.iter().position(|to| !to.paths.is_empty())?;
+        Some(format!("spec.rules[{rule_index}].to[{index}].paths"))
     });
-    let (path, _) = operations.find(|(_, operation)| !operation.paths.is_empty())?;
-    (policy.spec.action == Action::Deny).then_some(path)
+    path.filter(|_| policy.spec.action == Action::Deny)
 }
 
 pub(super) fn audit_mode(object: &AnyObject) -> Option<String> {

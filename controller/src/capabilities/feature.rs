@@ -1,73 +1,42 @@
-//! The features of the client support matrix, and its row type.
+//! The row type of the client support matrix, and the macro that declares the rows.
 
-use super::table::TABLE;
-use super::{Dialect, SupportLevel};
+use super::{Dialect, Feature, SupportLevel, TABLE};
 use crate::model::AnyObject;
-use crate::model::kinds::http_route::Filter;
 
-/// A configurable feature, in the order of the table.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Feature {
-    Ports,
-    HttpMatches,
-    LongExpressions,
-    Weights,
-    AttemptLimits,
-    Redirects,
-    Rewrites,
-    HeaderChanges,
-    GrpcRoutes,
-    TcpRoutes,
-    TlsRoutes,
-    OpenConnections,
-    Mirrors,
-    Cors,
-    ConsumerRoutes,
-    Authorization,
-    DeniedPaths,
-    AuditMode,
-    PlainText,
-    AccessLogs,
-    RevokedIdentities,
-    RevokedCertificates,
-    Upstreams,
-    Timeouts,
-    ConnectTimeouts,
-    RequestLimits,
-    ConnectionLimits,
-    Ejection,
-    Retries,
-    RetryBudgets,
-    HttpStatuses,
-    Resets,
-    RoundRobin,
-    RingHash,
-    ClientAddresses,
-    LeastRequest,
-    PeakEwma,
-    Locality,
-    Telemetry,
-    LoadReports,
-    Agent,
+/// Declares `Feature` and `TABLE` from one list, so that a feature is the index of its row.
+macro_rules! features {
+    ($($feature:ident {
+        label: $label:expr,
+        envoy: $envoy:expr,
+        grpc: $grpc:expr,
+        $(detect: $detect:expr,)?
+    })*) => {
+        /// A configurable feature, in the order of the table.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub(crate) enum Feature {
+            $($feature,)*
+        }
+
+        pub(crate) static TABLE: [FeatureRow; [$(Feature::$feature),*].len()] = [$(
+            FeatureRow {
+                feature: Feature::$feature,
+                label: $label,
+                envoy: $envoy,
+                grpc: $grpc,
+                detect: |_| None,
+            }
+            $(.with_detector($detect))?,
+        )*];
+    };
 }
+pub(super) use features;
 
 impl Feature {
     /// Returns how far a dialect supports the feature.
     pub(crate) fn support(self, dialect: Dialect) -> SupportLevel {
-        TABLE[self as usize].support(dialect)
-    }
-
-    /// Returns the feature that a filter belongs to.
-    pub(crate) const fn from_filter(filter: &Filter) -> Self {
-        match filter {
-            Filter::RequestHeaderModifier { .. } | Filter::ResponseHeaderModifier { .. } => {
-                Self::HeaderChanges
-            }
-            Filter::RequestRedirect { .. } => Self::Redirects,
-            Filter::UrlRewrite { .. } => Self::Rewrites,
-            Filter::RequestMirror { .. } => Self::Mirrors,
-            Filter::Cors { .. } => Self::Cors,
-        }
+        let row = &TABLE[self as usize];
+        debug_assert_eq!(row.feature, self);
+        row.support(dialect)
     }
 }
 
@@ -77,8 +46,8 @@ pub(crate) struct FeatureRow {
     pub(crate) feature: Feature,
     /// The kinds and fields, as users know them.
     pub(crate) label: &'static str,
-    envoy: SupportLevel,
-    grpc: SupportLevel,
+    pub(super) envoy: SupportLevel,
+    pub(super) grpc: SupportLevel,
     /// Returns the field path at which an object uses the feature. Always `None` if all clients
     /// support it, or if it does not depend on the object.
     pub(super) detect: fn(&AnyObject) -> Option<String>,
@@ -95,21 +64,5 @@ impl FeatureRow {
 
     pub(super) const fn with_detector(self, detect: fn(&AnyObject) -> Option<String>) -> Self {
         Self { detect, ..self }
-    }
-}
-
-/// Creates a row without a detector.
-pub(super) const fn row(
-    feature: Feature,
-    label: &'static str,
-    envoy: SupportLevel,
-    grpc: SupportLevel,
-) -> FeatureRow {
-    FeatureRow {
-        feature,
-        label,
-        envoy,
-        grpc,
-        detect: |_| None,
     }
 }
