@@ -20,6 +20,7 @@ pub mod issuance;
 pub mod kinds;
 pub mod limits;
 pub mod mesh;
+mod multimap;
 pub mod name;
 pub mod k8s_sync;
 pub mod pod;
@@ -43,7 +44,7 @@ pub use issuance::IssuanceRecord;
 pub use k8s_sync::{K8sSource, ManagedBy, Observe, ObservedObject};
 pub use kinds::{AnyObject, Kind};
 pub use mesh::{InstanceEntry, Mesh, MeshChange, ObjectEntry, ObjectTable};
-pub use name::{Name, ObjectKey};
+pub use name::{Name, ObjectKey, in_namespace};
 pub use response::{
     ApplyResult, ObjectOutcome, ObjectProblem, Rejection, RejectionCode, WriteOutcome,
 };

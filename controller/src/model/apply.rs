@@ -142,8 +142,7 @@ impl State {
     }
 
     fn evict_oldest_client(&mut self) {
-        if let Some((log_index, client)) = self.clients_by_index.get_min().cloned() {
-            self.clients_by_index.remove(&(log_index, client.clone()));
+        if let Some((_, client)) = self.clients_by_index.remove_min() {
             self.clients.remove(&client);
         }
     }

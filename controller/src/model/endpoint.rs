@@ -2,11 +2,12 @@
 
 use std::{collections::BTreeMap, net::IpAddr};
 
-use imbl::{OrdMap, OrdSet};
+use imbl::OrdSet;
 
 use super::{
-    Health, Instance, Mesh, MeshMode, Name,
+    Health, Instance, Mesh, MeshMode, Name, in_namespace,
     kinds::{PortRef, ServicePort, WorkloadSpec, metadata::selects},
+    multimap::{self, MultiMap},
 };
 
 /// One endpoint of a Service port.
@@ -37,16 +38,15 @@ pub struct ServiceEndpoint {
 }
 
 /// Maps (namespace, key, value) to the workloads with that label. Derived, never stored.
-pub(super) type LabelIndex = OrdMap<(String, String, String), OrdSet<String>>;
+pub(super) type LabelIndex = MultiMap<(String, String, String), String>;
 
 impl Mesh {
     /// Returns the endpoints of a Service port, ready or not: first those that the selector
     /// matches, then those that EndpointSlices list.
     pub fn endpoints(&self, service: &Name, port: u16) -> Vec<ServiceEndpoint> {
-        let Some(entry) = self.services.get(service) else {
+        let Some(spec) = self.service(service) else {
             return Vec::new();
         };
-        let spec = &entry.object.spec;
         let Some(service_port) = spec.port(port) else {
             return Vec::new();
         };
@@ -121,9 +121,7 @@ impl Mesh {
         namespace: &str,
         labels: &BTreeMap<String, String>,
     ) -> Vec<&Name> {
-        let services = self.services.range(Name::new(namespace, "")..);
-        services
-            .take_while(|(name, _)| name.namespace == namespace)
+        in_namespace(&self.services, namespace)
             .filter(|(_, entry)| selects(&entry.object.spec.selector, labels))
             .map(|(name, _)| name)
             .collect()
@@ -132,11 +130,8 @@ impl Mesh {
     /// Merges the labels of the instance and the workload with this name. The workload's win,
     /// because an operator set them, while an instance reports its own.
     pub fn merged_labels(&self, name: &Name) -> BTreeMap<String, String> {
-        let mut labels = self
-            .instances
-            .get(name)
-            .map(|entry| entry.instance.labels.clone())
-            .unwrap_or_default();
+        let reported = self.instance(name).map(|instance| instance.labels.clone());
+        let mut labels = reported.unwrap_or_default();
         if let Some(workload) = self.workloads.get(name) {
             labels.extend(workload.object.metadata.labels.clone());
         }
@@ -146,26 +141,24 @@ impl Mesh {
     /// Updates the label index after the labels of `name` have changed.
     pub(super) fn reindex_labels(&mut self, name: &Name, before: BTreeMap<String, String>) {
         let after = self.merged_labels(name);
-        for (key, value) in before
-            .iter()
-            .filter(|(key, value)| after.get(*key) != Some(*value))
-        {
-            let label = (name.namespace.clone(), key.clone(), value.clone());
-            let mut names = self.labels.remove(&label).unwrap_or_default();
-            names.remove(&name.name);
-            if !names.is_empty() {
-                self.labels.insert(label, names);
+        let only_in = |labels: &BTreeMap<String, String>, other: &BTreeMap<String, String>| {
+            labels
+                .iter()
+                .filter(|(key, value)| other.get(*key) != Some(*value))
+                .map(|(key, value)| (name.namespace.clone(), key.clone(), value.clone()))
+                .collect::<Vec<_>>()
+        };
+        multimap::remove(&mut self.labels, only_in(&before, &after), &name.name);
+        multimap::insert(&mut self.labels, only_in(&after, &before), &name.name);
+    }
+
+    /// Resolves a Service port to its target port on a workload.
+    pub fn target_port(&self, workload: &Name, port: &ServicePort) -> Option<u16> {
+        match port.target() {
+            PortRef::Number(number) => Some(number),
+            PortRef::Name(name) => {
+                named_port(self.instance(workload), self.workload(workload), &name)
             }
-        }
-        for (key, value) in after
-            .iter()
-            .filter(|(key, value)| before.get(*key) != Some(*value))
-        {
-            let label = (name.namespace.clone(), key.clone(), value.clone());
-            self.labels
-                .entry(label)
-                .or_default()
-                .insert(name.name.clone());
         }
     }
 
@@ -226,11 +219,7 @@ fn instance_endpoint(
 ) -> Option<ServiceEndpoint> {
     let number = match service_port.target() {
         PortRef::Number(number) => number,
-        PortRef::Name(port_name) => {
-            let named = instance.ports.iter().find(|port| port.name == port_name);
-            let number = named.and_then(|port| u16::try_from(port.port).ok());
-            number.or_else(|| workload_port(workload?, &port_name))?
-        }
+        PortRef::Name(port_name) => named_port(Some(instance), workload, &port_name)?,
     };
     let health = instance.health_of(number)?;
     let locality = match workload {
@@ -265,7 +254,7 @@ fn workload_endpoint(
             let listed = spec.ports.is_empty() || spec.ports.iter().any(|port| port.port == number);
             listed.then_some(number)?
         }
-        PortRef::Name(port_name) => workload_port(spec, &port_name)?,
+        PortRef::Name(port_name) => named_port(None, Some(spec), &port_name)?,
     };
     (!spec.addresses.is_empty()).then(|| ServiceEndpoint {
         name: name.clone(),
@@ -282,9 +271,14 @@ fn workload_endpoint(
     })
 }
 
-fn workload_port(spec: &WorkloadSpec, name: &str) -> Option<u16> {
-    spec.ports
-        .iter()
-        .find(|port| port.name == name)
-        .map(|port| port.port)
+/// Resolves a port name. The instance's ports take precedence over the workload's.
+fn named_port(
+    instance: Option<&Instance>,
+    workload: Option<&WorkloadSpec>,
+    name: &str,
+) -> Option<u16> {
+    let registered = instance.and_then(|it| it.ports.iter().find(|port| port.name == name));
+    let declared = || workload?.ports.iter().find(|port| port.name == name);
+    let number = registered.and_then(|port| u16::try_from(port.port).ok());
+    number.or_else(|| Some(declared()?.port))
 }

@@ -5,75 +5,42 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use imbl::{OrdMap, OrdSet};
-
 use super::kinds::ServiceSpec;
+use super::multimap::{self, MultiMap};
 use super::{Instance, KUBE_PROXY_LEVEL, Mesh, MeshMode, Name};
 
 /// An index derived from Services and pods. It is never stored.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct ExposureIndex {
     /// Services can share an address if their ports differ.
-    addresses: OrdMap<IpAddr, OrdSet<Name>>,
+    addresses: MultiMap<IpAddr, Name>,
     /// Kubernetes can reassign a node port before the mesh has seen its last owner deleted.
-    node_ports: OrdMap<u16, OrdSet<Name>>,
+    node_ports: MultiMap<u16, Name>,
     /// The pods that run on the node with each address.
-    nodes: OrdMap<IpAddr, OrdSet<Name>>,
+    nodes: MultiMap<IpAddr, Name>,
 }
 
 impl ExposureIndex {
     pub(super) fn add_service(&mut self, name: &Name, spec: &ServiceSpec) {
-        let exposure = &spec.exposure;
-        add(
-            &mut self.addresses,
-            exposure.addresses.iter().copied(),
-            name,
-        );
-        add(
-            &mut self.node_ports,
-            exposure.node_ports.keys().copied(),
-            name,
-        );
+        let addresses = spec.exposure.addresses.iter().copied();
+        multimap::insert(&mut self.addresses, addresses, name);
+        let node_ports = spec.exposure.node_ports.keys().copied();
+        multimap::insert(&mut self.node_ports, node_ports, name);
     }
 
     pub(super) fn remove_service(&mut self, name: &Name, spec: &ServiceSpec) {
-        let exposure = &spec.exposure;
-        remove(
-            &mut self.addresses,
-            exposure.addresses.iter().copied(),
-            name,
-        );
-        remove(
-            &mut self.node_ports,
-            exposure.node_ports.keys().copied(),
-            name,
-        );
+        let addresses = spec.exposure.addresses.iter().copied();
+        multimap::remove(&mut self.addresses, addresses, name);
+        let node_ports = spec.exposure.node_ports.keys().copied();
+        multimap::remove(&mut self.node_ports, node_ports, name);
     }
 
     pub(super) fn add_pod(&mut self, pod: &Instance) {
-        add(&mut self.nodes, pod.node_ips(), &pod.name);
+        multimap::insert(&mut self.nodes, pod.node_ips(), &pod.name);
     }
 
     pub(super) fn remove_pod(&mut self, pod: &Instance) {
-        remove(&mut self.nodes, pod.node_ips(), &pod.name);
-    }
-}
-
-type Owners<K> = OrdMap<K, OrdSet<Name>>;
-
-fn add<K: Ord + Clone>(index: &mut Owners<K>, keys: impl Iterator<Item = K>, name: &Name) {
-    for key in keys {
-        index.entry(key).or_default().insert(name.clone());
-    }
-}
-
-fn remove<K: Ord + Clone>(index: &mut Owners<K>, keys: impl Iterator<Item = K>, name: &Name) {
-    for key in keys {
-        let mut names = index.remove(&key).unwrap_or_default();
-        names.remove(name);
-        if !names.is_empty() {
-            index.insert(key, names);
-        }
+        multimap::remove(&mut self.nodes, pod.node_ips(), &pod.name);
     }
 }
 
@@ -107,7 +74,7 @@ impl Mesh {
     fn at_external_ip(&self, address: SocketAddr) -> Option<(&Name, u16)> {
         let mut names = self.exposure.addresses.get(&address.ip())?.iter();
         names.find_map(|name| {
-            let port = self.services.get(name)?.object.spec.port(address.port())?;
+            let port = self.service_port(name, address.port())?;
             Some((name, port.port))
         })
     }

@@ -95,9 +95,10 @@ impl State {
         }
         let first = self.mesh.first_in_namespace(kind, namespace)?;
         let key = ObjectKey::new(kind, first.clone());
-        Some(match self.observed.contains_key(&key) {
-            true => ManagedBy::Kubernetes,
-            false => ManagedBy::Cli,
+        Some(if self.observed.contains_key(&key) {
+            ManagedBy::Kubernetes
+        } else {
+            ManagedBy::Cli
         })
     }
 

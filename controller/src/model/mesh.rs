@@ -11,11 +11,14 @@ use super::{
     attachment::AttachmentIndex,
     endpoint::LabelIndex,
     exposure::ExposureIndex,
+    in_namespace,
     kinds::{
         AuthorizationPolicySpec, GrpcRouteSpec, HttpRouteSpec, MeshSettingsSpec, Object,
-        ServiceSpec, Spec, TcpRouteSpec, TlsRouteSpec, TrafficPolicySpec, WorkloadSpec,
+        ServicePort, ServiceSpec, Spec, TcpRouteSpec, TlsRouteSpec, TrafficPolicySpec,
+        WorkloadSpec,
         mesh_settings::{SETTINGS_NAME, SETTINGS_NAMESPACE},
     },
+    multimap::{self, MultiMap},
     rollout::Rollout,
     vip::Vip,
 };
@@ -83,10 +86,10 @@ pub struct Mesh {
     pub(super) vip_owners: OrdMap<IpAddr, Name>,
     /// Derived from `services`: the Services with each cluster IP, by the mesh index of their last
     /// change. Kubernetes can reassign an address before the mesh has seen its last owner deleted.
-    pub(super) cluster_ips: OrdMap<IpAddr, OrdSet<(u64, Name)>>,
+    pub(super) cluster_ips: MultiMap<IpAddr, (u64, Name)>,
     /// Derived from `instances`: the pods with each address. A terminated pod may still be present
     /// when its address is reassigned.
-    pub(super) pod_ips: OrdMap<IpAddr, OrdSet<Name>>,
+    pub(super) pod_ips: MultiMap<IpAddr, Name>,
     /// Derived from `services` and `instances`.
     pub(super) exposure: ExposureIndex,
     /// The namespaces that Kubernetes manages.
@@ -151,6 +154,16 @@ impl Mesh {
         &self.services
     }
 
+    /// Returns a Service's spec.
+    pub fn service(&self, name: &Name) -> Option<&ServiceSpec> {
+        Some(&self.services.get(name)?.object.spec)
+    }
+
+    /// Returns a Service's port.
+    pub fn service_port(&self, name: &Name, port: u16) -> Option<&ServicePort> {
+        self.service(name)?.port(port)
+    }
+
     /// Returns all HTTP routes.
     pub const fn http_routes(&self) -> &ObjectTable<HttpRouteSpec> {
         &self.http_routes
@@ -176,6 +189,11 @@ impl Mesh {
         &self.workloads
     }
 
+    /// Returns a `Workload`'s spec.
+    pub fn workload(&self, name: &Name) -> Option<&WorkloadSpec> {
+        Some(&self.workloads.get(name)?.object.spec)
+    }
+
     /// Returns all authorization policies.
     pub const fn authorization_policies(&self) -> &ObjectTable<AuthorizationPolicySpec> {
         &self.authorization_policies
@@ -194,6 +212,11 @@ impl Mesh {
     /// Returns all registered instances.
     pub const fn instances(&self) -> &OrdMap<Name, Arc<InstanceEntry>> {
         &self.instances
+    }
+
+    /// Returns a registered instance.
+    pub fn instance(&self, name: &Name) -> Option<&Instance> {
+        Some(&self.instances.get(name)?.instance)
     }
 
     /// Returns the virtual IPs of all Services.
@@ -223,14 +246,10 @@ impl Mesh {
 
     /// Returns a Service's virtual IPs, followed by its cluster IPs.
     pub fn addresses_of(&self, service: &Name) -> Vec<IpAddr> {
-        let mesh_vips = self.vips.get(service).map(Vip::addresses);
-        let spec = self.services.get(service).map(|entry| &entry.object.spec);
-        let cluster_ips = spec.into_iter().flat_map(|spec| &spec.cluster_ips);
-        mesh_vips
-            .into_iter()
-            .flatten()
-            .chain(cluster_ips.copied())
-            .collect()
+        let vips = self.vips.get(service).into_iter().flat_map(Vip::addresses);
+        let spec = self.service(service).into_iter();
+        let cluster_ips = spec.flat_map(|spec| &spec.cluster_ips);
+        vips.chain(cluster_ips.copied()).collect()
     }
 
     /// Whether Kubernetes manages a namespace.
@@ -253,74 +272,35 @@ impl Mesh {
 
     /// Returns an object's stored JSON, with its `changed_at` and author.
     pub fn stored(&self, key: &ObjectKey) -> Option<StoredObject<'_>> {
-        fn in_table<'a, S>(table: &'a ObjectTable<S>, name: &Name) -> Option<StoredObject<'a>> {
-            table.get(name).map(|entry| stored(entry))
-        }
-        match key.kind() {
-            Kind::Service => in_table(&self.services, &key.name),
-            Kind::HttpRoute => in_table(&self.http_routes, &key.name),
-            Kind::GrpcRoute => in_table(&self.grpc_routes, &key.name),
-            Kind::TlsRoute => in_table(&self.tls_routes, &key.name),
-            Kind::TcpRoute => in_table(&self.tcp_routes, &key.name),
-            Kind::Workload => in_table(&self.workloads, &key.name),
-            Kind::AuthorizationPolicy => in_table(&self.authorization_policies, &key.name),
-            Kind::TrafficPolicy => in_table(&self.traffic_policies, &key.name),
-            Kind::MeshSettings => in_table(&self.settings, &key.name),
-        }
+        self.table(key.kind()).stored(&key.name)
     }
 
     /// Returns all objects of a kind, sorted by name.
     pub fn list_stored(&self, kind: Kind) -> Vec<(&Name, StoredObject<'_>)> {
-        fn in_table<S>(table: &ObjectTable<S>) -> Vec<(&Name, StoredObject<'_>)> {
-            table
-                .iter()
-                .map(|(name, entry)| (name, stored(entry)))
-                .collect()
-        }
-        match kind {
-            Kind::Service => in_table(&self.services),
-            Kind::HttpRoute => in_table(&self.http_routes),
-            Kind::GrpcRoute => in_table(&self.grpc_routes),
-            Kind::TlsRoute => in_table(&self.tls_routes),
-            Kind::TcpRoute => in_table(&self.tcp_routes),
-            Kind::Workload => in_table(&self.workloads),
-            Kind::AuthorizationPolicy => in_table(&self.authorization_policies),
-            Kind::TrafficPolicy => in_table(&self.traffic_policies),
-            Kind::MeshSettings => in_table(&self.settings),
-        }
+        self.table(kind).list()
     }
 
     /// Returns the first name of a kind in a namespace.
     pub fn first_in_namespace(&self, kind: Kind, namespace: &str) -> Option<&Name> {
-        fn in_table<'a, S>(table: &'a ObjectTable<S>, namespace: &str) -> Option<&'a Name> {
-            let (first, _) = table.range(Name::new(namespace, "")..).next()?;
-            (first.namespace == namespace).then_some(first)
-        }
-        match kind {
-            Kind::Service => in_table(&self.services, namespace),
-            Kind::HttpRoute => in_table(&self.http_routes, namespace),
-            Kind::GrpcRoute => in_table(&self.grpc_routes, namespace),
-            Kind::TlsRoute => in_table(&self.tls_routes, namespace),
-            Kind::TcpRoute => in_table(&self.tcp_routes, namespace),
-            Kind::Workload => in_table(&self.workloads, namespace),
-            Kind::AuthorizationPolicy => in_table(&self.authorization_policies, namespace),
-            Kind::TrafficPolicy => in_table(&self.traffic_policies, namespace),
-            Kind::MeshSettings => in_table(&self.settings, namespace),
-        }
+        self.table(kind).first_in(namespace)
     }
 
     /// Returns the number of objects of a kind.
     pub fn count(&self, kind: Kind) -> usize {
+        self.table(kind).count()
+    }
+
+    fn table(&self, kind: Kind) -> &dyn AnyTable {
         match kind {
-            Kind::Service => self.services.len(),
-            Kind::HttpRoute => self.http_routes.len(),
-            Kind::GrpcRoute => self.grpc_routes.len(),
-            Kind::TlsRoute => self.tls_routes.len(),
-            Kind::TcpRoute => self.tcp_routes.len(),
-            Kind::Workload => self.workloads.len(),
-            Kind::AuthorizationPolicy => self.authorization_policies.len(),
-            Kind::TrafficPolicy => self.traffic_policies.len(),
-            Kind::MeshSettings => self.settings.len(),
+            Kind::Service => &self.services,
+            Kind::HttpRoute => &self.http_routes,
+            Kind::GrpcRoute => &self.grpc_routes,
+            Kind::TlsRoute => &self.tls_routes,
+            Kind::TcpRoute => &self.tcp_routes,
+            Kind::Workload => &self.workloads,
+            Kind::AuthorizationPolicy => &self.authorization_policies,
+            Kind::TrafficPolicy => &self.traffic_policies,
+            Kind::MeshSettings => &self.settings,
         }
     }
 
@@ -345,10 +325,8 @@ impl Mesh {
         let existed = match object {
             AnyObject::Service(object) => {
                 self.unindex_addresses(&meta.name);
-                for address in &object.spec.cluster_ips {
-                    let services = self.cluster_ips.entry(*address).or_default();
-                    services.insert((changed_at, meta.name.clone()));
-                }
+                let (addresses, owner) = (object.spec.cluster_ips.clone(), meta.name.clone());
+                multimap::insert(&mut self.cluster_ips, addresses, &(changed_at, owner));
                 self.exposure.add_service(&meta.name, &object.spec);
                 meta.put(&mut self.services, object)
             }
@@ -404,13 +382,8 @@ impl Mesh {
         };
         self.exposure.remove_service(service, &entry.object.spec);
         let index_key = (entry.changed_at, service.clone());
-        for address in &entry.object.spec.cluster_ips {
-            let mut services = self.cluster_ips.remove(address).unwrap_or_default();
-            services.remove(&index_key);
-            if !services.is_empty() {
-                self.cluster_ips.insert(*address, services);
-            }
-        }
+        let addresses = entry.object.spec.cluster_ips.iter().copied();
+        multimap::remove(&mut self.cluster_ips, addresses, &index_key);
     }
 
     /// Stores an instance and updates the indexes.
@@ -419,13 +392,11 @@ impl Mesh {
         let before = self.merged_labels(&name);
         self.unindex_pod(&name);
         self.index_pod(&instance);
-        self.instances.insert(
-            name.clone(),
-            Arc::new(InstanceEntry {
-                instance,
-                changed_at,
-            }),
-        );
+        let entry = InstanceEntry {
+            instance,
+            changed_at,
+        };
+        self.instances.insert(name.clone(), Arc::new(entry));
         self.reindex_labels(&name, before);
     }
 
@@ -447,6 +418,33 @@ pub struct StoredObject<'a> {
     pub changed_at: u64,
     /// The author of its last change.
     pub author: &'a Arc<str>,
+}
+
+/// The table of any kind.
+trait AnyTable {
+    fn stored(&self, name: &Name) -> Option<StoredObject<'_>>;
+    fn list(&self) -> Vec<(&Name, StoredObject<'_>)>;
+    fn first_in(&self, namespace: &str) -> Option<&Name>;
+    fn count(&self) -> usize;
+}
+
+impl<S> AnyTable for ObjectTable<S> {
+    fn stored(&self, name: &Name) -> Option<StoredObject<'_>> {
+        self.get(name).map(|entry| stored(entry))
+    }
+
+    fn list(&self) -> Vec<(&Name, StoredObject<'_>)> {
+        let entries = self.iter().map(|(name, entry)| (name, stored(entry)));
+        entries.collect()
+    }
+
+    fn first_in(&self, namespace: &str) -> Option<&Name> {
+        in_namespace(self, namespace).next().map(|(name, _)| name)
+    }
+
+    fn count(&self) -> usize {
+        self.len()
+    }
 }
 
 fn stored<S>(entry: &ObjectEntry<S>) -> StoredObject<'_> {

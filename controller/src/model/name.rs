@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use imbl::OrdMap;
+
 use super::Kind;
 
 /// A namespaced name. Ordered by namespace first, so that a namespace is one range of a table.
@@ -29,6 +31,15 @@ impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.namespace, self.name)
     }
+}
+
+/// Iterates over the entries of one namespace, in order of name.
+pub fn in_namespace<'a, V>(
+    table: &'a OrdMap<Name, V>,
+    namespace: &str,
+) -> impl Iterator<Item = (&'a Name, &'a V)> {
+    let entries = table.range(Name::new(namespace, "")..);
+    entries.take_while(move |(name, _)| name.namespace == namespace)
 }
 
 /// The kind and name of an object.

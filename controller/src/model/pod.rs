@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::{
     Health, Instance, InstanceEntry, KUBE_PROXY_LEVEL, Mesh, MeshMode, Name,
     kinds::{ServicePort, ServiceSpec},
+    multimap,
 };
 
 impl Mesh {
@@ -62,17 +63,20 @@ impl Mesh {
     /// Returns the pods of a headless Kubernetes Service, whose addresses clients get from DNS and
     /// call directly. Empty for other Services.
     pub fn headless_pods(&self, service: &Name) -> Vec<Name> {
-        let spec = self.services.get(service).map(|entry| &entry.object.spec);
+        let spec = self.service(service);
         let Some(spec) = spec.filter(|spec| self.is_headless(&service.namespace, spec)) else {
             return Vec::new();
         };
-        let mut found = self.select(&service.namespace, &spec.selector);
-        found.retain(|name| {
-            let entry = self.instances.get(name);
-            entry.is_some_and(|entry| entry.instance.is_pod())
-        });
+        let mut found = self.selected_pods(service, spec);
         found.extend(self.pods_in_slices(service));
         found
+    }
+
+    /// Returns the pods that a Service's selector matches.
+    fn selected_pods(&self, service: &Name, spec: &ServiceSpec) -> Vec<Name> {
+        let mut selected = self.select(&service.namespace, &spec.selector);
+        selected.retain(|name| self.instance(name).is_some_and(Instance::is_pod));
+        selected
     }
 
     /// Returns the headless Service and its port that lead to a port of a pod. Services that select
@@ -81,7 +85,7 @@ impl Mesh {
         let labels = self.merged_labels(pod);
         let services = self.services_selecting(&pod.namespace, &labels);
         let selecting = services.into_iter().find_map(|name| {
-            let spec = &self.services.get(name)?.object.spec;
+            let spec = self.service(name)?;
             let targets_port = |item: &&ServicePort| {
                 let endpoint = self.endpoint(pod, item);
                 endpoint.is_some_and(|endpoint| endpoint.port == port)
@@ -108,12 +112,7 @@ impl Mesh {
             services.filter(|(name, entry)| self.is_headless(&name.namespace, &entry.object.spec));
         let endpoints = headless.flat_map(|(service, entry)| {
             let spec = &entry.object.spec;
-            let mut pods = self.select(&service.namespace, &spec.selector);
-            pods.retain(|name| {
-                self.instances
-                    .get(name)
-                    .is_some_and(|item| item.instance.is_pod())
-            });
+            let pods = self.selected_pods(service, spec);
             let mut endpoints = Vec::new();
             for port in &spec.ports {
                 endpoints.extend(pods.iter().filter_map(|pod| self.endpoint(pod, port)));
@@ -139,10 +138,7 @@ impl Mesh {
             return;
         }
         self.exposure.add_pod(instance);
-        for address in instance.ip_addresses() {
-            let pods = self.pod_ips.entry(address).or_default();
-            pods.insert(instance.name.clone());
-        }
+        multimap::insert(&mut self.pod_ips, instance.ip_addresses(), &instance.name);
     }
 
     /// Removes the addresses of the stored instance from the indexes.
@@ -151,14 +147,6 @@ impl Mesh {
             return;
         };
         self.exposure.remove_pod(&entry.instance);
-        for address in entry.instance.ip_addresses() {
-            let Some(mut pods) = self.pod_ips.remove(&address) else {
-                continue;
-            };
-            pods.remove(name);
-            if !pods.is_empty() {
-                self.pod_ips.insert(address, pods);
-            }
-        }
+        multimap::remove(&mut self.pod_ips, entry.instance.ip_addresses(), name);
     }
 }

@@ -6,8 +6,8 @@ pub mod routes;
 use std::collections::BTreeMap;
 
 use super::{
-    Kind, Mesh, Name, ObjectKey, ObjectProblem,
-    kinds::{Object, ServicePort, ServiceSpec, authorization_policy::TargetRef},
+    Kind, Mesh, Name, ObjectKey, ObjectProblem, in_namespace,
+    kinds::{ServicePort, ServiceSpec, authorization_policy::TargetRef, workload::Upstream},
 };
 
 /// Returns the errors that the `changed` objects cause in `after`.
@@ -40,9 +40,9 @@ struct ServiceReference {
 
 impl ServiceReference {
     /// Returns the referenced ports.
-    fn ports<'a>(&self, service: &'a Object<ServiceSpec>) -> impl Iterator<Item = &'a ServicePort> {
+    fn ports<'a>(&self, service: &'a ServiceSpec) -> impl Iterator<Item = &'a ServicePort> {
         let required = self.port;
-        let ports = service.spec.ports.iter();
+        let ports = service.ports.iter();
         ports.filter(move |port| required.is_none_or(|required| required == port.port))
     }
 }
@@ -89,7 +89,7 @@ impl ReferenceChecker<'_> {
     }
 
     fn check_authorization_policy(&mut self, key: &ObjectKey) {
-        for reference in policy_target(self.mesh, &key.name) {
+        if let Some(reference) = policy_target(self.mesh, &key.name) {
             self.check_reference(key, &reference);
         }
     }
@@ -100,12 +100,8 @@ impl ReferenceChecker<'_> {
         };
         let target = &entry.object.spec.target_ref;
         self.check_reference(key, &target_reference(&key.name, target));
-        let namespace = self
-            .mesh
-            .traffic_policies
-            .range(Name::new(key.name.namespace.as_str(), "")..);
-        let mut namespace = namespace.take_while(|(name, _)| name.namespace == key.name.namespace);
-        let duplicate = namespace.find(|(name, other)| {
+        let mut policies = in_namespace(&self.mesh.traffic_policies, &key.name.namespace);
+        let duplicate = policies.find(|(name, other)| {
             let other = &other.object.spec.target_ref;
             **name != key.name && other.name == target.name && other.port == target.port
         });
@@ -159,10 +155,7 @@ impl ReferenceChecker<'_> {
         reference: &ServiceReference,
         before: &Mesh,
     ) {
-        let has = |mesh: &Mesh, port: u16| {
-            let service = mesh.services.get(&key.name);
-            service.is_some_and(|entry| entry.object.spec.port(port).is_some())
-        };
+        let has = |mesh: &Mesh, port| mesh.service_port(&key.name, port).is_some();
         let lost = |port: u16| has(before, port) && !has(self.mesh, port);
         let current = self.mesh.services.get(&key.name);
         let broken = current.is_none() || reference.port.is_some_and(lost);
@@ -177,11 +170,8 @@ impl ReferenceChecker<'_> {
             "{referrer} still refers to {what} ({}); change or delete it first, or in the same apply",
             reference.path
         );
-        self.add(
-            key,
-            if current.is_some() { "spec.ports" } else { "" },
-            message,
-        );
+        let path = if current.is_some() { "spec.ports" } else { "" };
+        self.add(key, path, message);
     }
 }
 
@@ -191,8 +181,8 @@ fn lookup<'a>(
     mesh: &'a Mesh,
     reference: &ServiceReference,
     suggest: &mut bool,
-) -> Result<&'a Object<ServiceSpec>, (String, String)> {
-    let Some(entry) = mesh.services.get(&reference.service) else {
+) -> Result<&'a ServiceSpec, (String, String)> {
+    let Some(spec) = mesh.service(&reference.service) else {
         let nearest = std::mem::take(suggest).then(|| nearest_service(mesh, &reference.service));
         let hint = nearest
             .flatten()
@@ -204,7 +194,6 @@ fn lookup<'a>(
         );
         return Err((format!("{}.name", reference.path), message));
     };
-    let spec = &entry.object.spec;
     if let Some(port) = reference.port.filter(|port| spec.port(*port).is_none()) {
         let (field, missing, ports) = match port {
             // The port was referenced by name.
@@ -215,7 +204,16 @@ fn lookup<'a>(
         let message = format!("Service {service} has no {missing}; it has {ports}");
         return Err((format!("{}.{field}", reference.path), message));
     }
-    Ok(&entry.object)
+    Ok(spec)
+}
+
+/// Returns the Service of a workload's upstream, which defaults to the workload's namespace.
+pub fn upstream_service(workload: &Name, upstream: &Upstream) -> Name {
+    let namespace = upstream.service.namespace.as_ref();
+    Name::new(
+        namespace.unwrap_or(&workload.namespace),
+        &upstream.service.name,
+    )
 }
 
 fn upstreams(mesh: &Mesh, name: &Name) -> Vec<ServiceReference> {
@@ -225,26 +223,16 @@ fn upstreams(mesh: &Mesh, name: &Name) -> Vec<ServiceReference> {
     let upstreams = entry.object.spec.upstreams.iter().enumerate();
     upstreams
         .map(|(index, upstream)| ServiceReference {
-            service: in_namespace(
-                upstream.service.namespace.as_deref(),
-                &name.namespace,
-                &upstream.service.name,
-            ),
+            service: upstream_service(name, upstream),
             port: Some(upstream.service.port),
             path: format!("spec.upstreams[{index}].service"),
         })
         .collect()
 }
 
-fn policy_target(mesh: &Mesh, name: &Name) -> Vec<ServiceReference> {
-    let target = mesh
-        .authorization_policies
-        .get(name)
-        .and_then(|entry| entry.object.spec.target_ref.as_ref());
-    target
-        .map(|target| target_reference(name, target))
-        .into_iter()
-        .collect()
+fn policy_target(mesh: &Mesh, name: &Name) -> Option<ServiceReference> {
+    let spec = &mesh.authorization_policies.get(name)?.object.spec;
+    Some(target_reference(name, spec.target_ref.as_ref()?))
 }
 
 fn target_reference(policy: &Name, target: &TargetRef) -> ServiceReference {
@@ -266,11 +254,8 @@ fn all_references(mesh: &Mesh) -> impl Iterator<Item = (ObjectKey, ServiceRefere
     let policies = policies
         .flat_map(move |name| keyed(Kind::AuthorizationPolicy, name, policy_target(mesh, name)));
     let traffic = mesh.traffic_policies.iter().flat_map(|(name, entry)| {
-        keyed(
-            Kind::TrafficPolicy,
-            name,
-            vec![target_reference(name, &entry.object.spec.target_ref)],
-        )
+        let target = target_reference(name, &entry.object.spec.target_ref);
+        keyed(Kind::TrafficPolicy, name, [target])
     });
     let workloads = mesh.workloads.keys();
     let workloads =
@@ -281,25 +266,15 @@ fn all_references(mesh: &Mesh) -> impl Iterator<Item = (ObjectKey, ServiceRefere
 fn keyed(
     kind: Kind,
     name: &Name,
-    references: Vec<ServiceReference>,
+    references: impl IntoIterator<Item = ServiceReference>,
 ) -> Vec<(ObjectKey, ServiceReference)> {
-    references
-        .into_iter()
-        .map(|reference| (ObjectKey::new(kind, name.clone()), reference))
-        .collect()
-}
-
-fn in_namespace(namespace: Option<&str>, default: &str, name: &str) -> Name {
-    Name::new(namespace.unwrap_or(default), name)
+    let with_key = |reference| (ObjectKey::new(kind, name.clone()), reference);
+    references.into_iter().map(with_key).collect()
 }
 
 fn port_list(spec: &ServiceSpec) -> String {
-    let ports: Vec<String> = spec
-        .ports
-        .iter()
-        .map(|port| port.port.to_string())
-        .collect();
-    ports.join(", ")
+    let ports = spec.ports.iter().map(|port| port.port.to_string());
+    ports.collect::<Vec<_>>().join(", ")
 }
 
 fn named_port_list(spec: &ServiceSpec) -> String {
@@ -315,10 +290,7 @@ fn named_port_list(spec: &ServiceSpec) -> String {
 fn nearest_service(mesh: &Mesh, missing: &Name) -> Option<Name> {
     let same_name = mesh.services.keys().find(|name| name.name == missing.name);
     let similar = || {
-        let mut local = mesh
-            .services
-            .keys()
-            .filter(|name| name.namespace == missing.namespace);
+        let mut local = in_namespace(&mesh.services, &missing.namespace).map(|(name, _)| name);
         local.find(|name| strsim::levenshtein(&name.name, &missing.name) <= 2)
     };
     same_name.or_else(similar).cloned()

@@ -116,14 +116,6 @@ pub struct ObjectProblem {
 const RESPONSE_FORMAT: u16 = 1;
 
 impl ApplyResult {
-    /// Creates a successful result with only the index.
-    pub fn at_index(index: u64) -> Self {
-        Self {
-            index,
-            ..Self::default()
-        }
-    }
-
     /// Creates a rejected result.
     pub fn rejected(index: u64, rejection: Rejection) -> Self {
         Self {

@@ -50,16 +50,18 @@ impl Revocation {
 
     /// Returns the error message for a caller that this entry rejects.
     pub fn rejection_message(&self) -> String {
-        let subject = match self.is_certificate() {
-            true => format!("this certificate of {}", self.spiffe_id),
-            false => self.spiffe_id.clone(),
+        let subject = if self.is_certificate() {
+            format!("this certificate of {}", self.spiffe_id)
+        } else {
+            self.spiffe_id.clone()
         };
         format!(
             "{subject} was revoked: {}. See `maille ca revoked`; to keep running, the workload needs {}",
             self.reason,
-            match self.is_certificate() {
-                true => "a new certificate, obtained with a new join token",
-                false => "`maille ca unrevoke`, or another identity",
+            if self.is_certificate() {
+                "a new certificate, obtained with a new join token"
+            } else {
+                "`maille ca unrevoke`, or another identity"
             }
         )
     }

@@ -85,11 +85,8 @@ impl Mesh {
     /// Only Services in the pod's namespace count: another namespace must not decide how the pod's
     /// ports are handled.
     pub fn slice_ports(&self, pod: &Name) -> Vec<SlicePort<'_>> {
-        let entry = self.instances.get(pod);
-        let addresses = entry
-            .into_iter()
-            .flat_map(|item| item.instance.ip_addresses());
-        let addresses: Vec<_> = addresses.collect();
+        let addresses = self.instance(pod).into_iter();
+        let addresses: Vec<_> = addresses.flat_map(Instance::ip_addresses).collect();
         let names = addresses.iter().flat_map(|address| self.pods_at(address));
         let names = names.filter(|name| name.namespace == pod.namespace);
         let mut ports = Vec::new();

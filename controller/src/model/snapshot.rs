@@ -12,6 +12,7 @@ use std::{
 };
 
 use bytes::{BufMut, Bytes};
+use imbl::OrdMap;
 use prost::Message;
 
 use super::{
@@ -19,7 +20,6 @@ use super::{
     Revocation, RootPhase, SealedSecret, State, TokenPurpose, TokenRecord,
     codec::{DecodeError, check_enum, decode_strict, expect_version},
     command::check_instance_enums,
-    mesh::InstanceEntry,
     rollout::Rollout,
     state::ClientSession,
     vip::Vip,
@@ -67,6 +67,14 @@ fn row(table: u16, payload: &impl Message) -> EncodedRow {
         table,
         payload: payload.encode_to_vec(),
     }
+}
+
+/// Returns a row for each value of a table.
+fn rows_of<K: Ord, V: Message>(
+    table: u16,
+    values: &OrdMap<K, Arc<V>>,
+) -> impl Iterator<Item = EncodedRow> {
+    values.values().map(move |value| row(table, &**value))
 }
 
 /// Returns the SHA-256 of the mesh's rows.
@@ -142,14 +150,11 @@ impl State {
 
     fn load_row(&mut self, table: u16, payload: Bytes) -> Result<(), DecodeError> {
         match table {
-            table::MESH => self.load_mesh(decode_strict(payload, "the mesh's header")?),
-            table::OBJECT => self.load_object(decode_strict(payload, "an object")?),
-            table::VIP => self.load_vip(&decode_strict(payload, "a virtual address")?),
-            table::INSTANCE => self.load_instance(decode_strict(payload, "an instance")?),
-            table::STATE => {
-                self.load_state(decode_strict(payload, "the state's header")?);
-                Ok(())
-            }
+            table::MESH => self.load_mesh(decode_strict(payload, "the mesh's header")?)?,
+            table::OBJECT => self.load_object(decode_strict(payload, "an object")?)?,
+            table::VIP => self.load_vip(&decode_strict(payload, "a virtual address")?)?,
+            table::INSTANCE => self.load_instance(decode_strict(payload, "an instance")?)?,
+            table::STATE => self.load_state(decode_strict(payload, "the state's header")?),
             table::QUARANTINED_VIP => {
                 let row: QuarantinedVipRow = decode_strict(payload, "a released virtual IP")?;
                 let address = row
@@ -157,53 +162,48 @@ impl State {
                     .parse()
                     .map_err(|error| DecodeError::malformed("a released virtual IP", error))?;
                 self.vip_pool.quarantine(address, row.released);
-                Ok(())
             }
-            table::TOKEN => self.load_token(decode_strict(payload, "a token")?),
+            table::TOKEN => self.load_token(decode_strict(payload, "a token")?)?,
             table::SEALED => {
                 let sealed: SealedSecret = decode_strict(payload, "a sealed secret")?;
                 self.sealed.insert(sealed.name.clone(), Arc::new(sealed));
-                Ok(())
             }
             table::ISSUER => {
                 let issuer: Issuer = decode_strict(payload, "an issuer")?;
                 self.issuers.insert(issuer.serial.clone(), Arc::new(issuer));
-                Ok(())
             }
             table::ISSUANCE_RECORD => {
                 let record: IssuanceRecord = decode_strict(payload, "an issuance record")?;
                 self.issuance
                     .records
                     .insert(record.number, Arc::new(record));
-                Ok(())
             }
             table::MEMBER => {
                 let member: Member = decode_strict(payload, "a member")?;
                 self.members.insert(member.id, Arc::new(member));
-                Ok(())
             }
-            table::CLIENT => self.load_client(decode_strict(payload, "a client session")?),
+            table::CLIENT => self.load_client(decode_strict(payload, "a client session")?)?,
             table::OBSERVED => {
                 let row: ObservedRow = decode_strict(payload, "the observed Kubernetes state")?;
                 check_enum::<Kind>(row.key.kind, "kind")?;
                 self.observed.insert(row.key, row.source);
-                Ok(())
             }
             table::REVOCATION => {
                 let revocation: Revocation = decode_strict(payload, "a revocation")?;
                 self.put_revocation(revocation);
-                Ok(())
             }
             table::ROLLOUT => {
                 let rollout = Rollout::new(decode_strict(payload, "a rollout")?, &self.mesh)?;
                 self.mesh.rollout = Some(Arc::new(rollout));
-                Ok(())
             }
-            other => Err(DecodeError::Unknown {
-                what: "snapshot table",
-                number: other.into(),
-            }),
+            other => {
+                return Err(DecodeError::Unknown {
+                    what: "snapshot table",
+                    number: other.into(),
+                });
+            }
         }
+        Ok(())
     }
 
     fn load_mesh(&mut self, row: MeshRow) -> Result<(), DecodeError> {
@@ -335,56 +335,31 @@ fn mesh_rows(mesh: &Mesh) -> impl Iterator<Item = EncodedRow> + '_ {
         revoked_at: mesh.revoked_at,
     };
     let objects = Kind::ALL.into_iter().flat_map(|kind| {
-        mesh.list_stored(kind)
-            .into_iter()
-            .map(move |(name, stored)| {
-                let key = ObjectKey::new(kind, name.clone());
-                let (json, author) = (stored.json.to_string(), stored.author.to_string());
-                row(
-                    table::OBJECT,
-                    &ObjectRow {
-                        key,
-                        json,
-                        changed_at: stored.changed_at,
-                        author,
-                    },
-                )
-            })
+        let stored = mesh.list_stored(kind).into_iter();
+        stored.map(move |(name, stored)| ObjectRow {
+            key: ObjectKey::new(kind, name.clone()),
+            json: stored.json.to_string(),
+            changed_at: stored.changed_at,
+            author: stored.author.to_string(),
+        })
     });
-    let vips = mesh.vips.iter().map(|(service, vip)| {
-        let v6 = Bytes::copy_from_slice(&vip.v6.octets());
-        row(
-            table::VIP,
-            &VipRow {
-                service: service.clone(),
-                v4: vip.v4.to_bits(),
-                v6,
-            },
-        )
+    let vips = mesh.vips.iter().map(|(service, vip)| VipRow {
+        service: service.clone(),
+        v4: vip.v4.to_bits(),
+        v6: Bytes::copy_from_slice(&vip.v6.octets()),
     });
-    let instances = mesh.instances.values().map(|entry| {
-        let InstanceEntry {
-            instance,
-            changed_at,
-        } = &**entry;
-        row(
-            table::INSTANCE,
-            &InstanceRow {
-                instance: instance.clone(),
-                changed_at: *changed_at,
-            },
-        )
+    let instances = mesh.instances.values().map(|entry| InstanceRow {
+        instance: entry.instance.clone(),
+        changed_at: entry.changed_at,
     });
-    let revocations = mesh.revocations.values();
-    let revocations = revocations.map(|revocation| row(table::REVOCATION, &**revocation));
     // Must come last, because it is decoded on top of the other rows.
     let rollout = mesh.rollout.iter();
     let rollout = rollout.map(|rollout| row(table::ROLLOUT, &rollout.row));
     std::iter::once(row(table::MESH, &header))
-        .chain(objects)
-        .chain(vips)
-        .chain(instances)
-        .chain(revocations)
+        .chain(objects.map(|object| row(table::OBJECT, &object)))
+        .chain(vips.map(|vip| row(table::VIP, &vip)))
+        .chain(instances.map(|instance| row(table::INSTANCE, &instance)))
+        .chain(rows_of(table::REVOCATION, &mesh.revocations))
         .chain(rollout)
 }
 
@@ -400,65 +375,29 @@ fn state_rows(state: &State) -> impl Iterator<Item = EncodedRow> + '_ {
         next_vip_v6: state.vip_pool.next_v6,
         observed_term: state.observed_term,
     };
-    let quarantined = state
-        .vip_pool
-        .quarantined
-        .iter()
-        .map(|(address, released)| {
-            row(
-                table::QUARANTINED_VIP,
-                &QuarantinedVipRow {
-                    address: address.to_string(),
-                    released: *released,
-                },
-            )
-        });
-    let tokens = state
-        .tokens
-        .values()
-        .map(|token| row(table::TOKEN, &**token));
-    let sealed = state
-        .sealed
-        .values()
-        .map(|sealed| row(table::SEALED, &**sealed));
-    let issuers = state
-        .issuers
-        .values()
-        .map(|issuer| row(table::ISSUER, &**issuer));
-    let records = state
-        .issuance
-        .records
-        .values()
-        .map(|record| row(table::ISSUANCE_RECORD, &**record));
-    let members = state
-        .members
-        .values()
-        .map(|member| row(table::MEMBER, &**member));
-    let clients = state.clients.iter().map(|(client, cached)| {
-        let (sequence, log_index, applied) =
-            (cached.sequence, cached.log_index, cached.applied.encode());
-        row(
-            table::CLIENT,
-            &ClientRow {
-                client: client.clone(),
-                sequence,
-                log_index,
-                applied,
-            },
-        )
+    let observed = state.observed.iter().map(|(key, source)| ObservedRow {
+        key: key.clone(),
+        source: source.clone(),
     });
-    let observed = state.observed.iter().map(|(key, source)| {
-        let (key, source) = (key.clone(), source.clone());
-        row(table::OBSERVED, &ObservedRow { key, source })
+    let quarantined = state.vip_pool.quarantined.iter();
+    let quarantined = quarantined.map(|(address, released)| QuarantinedVipRow {
+        address: address.to_string(),
+        released: *released,
+    });
+    let clients = state.clients.iter().map(|(client, cached)| ClientRow {
+        client: client.clone(),
+        sequence: cached.sequence,
+        log_index: cached.log_index,
+        applied: cached.applied.encode(),
     });
     mesh_rows(&state.mesh)
-        .chain(std::iter::once(row(table::STATE, &header)))
-        .chain(observed)
-        .chain(quarantined)
-        .chain(tokens)
-        .chain(sealed)
-        .chain(issuers)
-        .chain(records)
-        .chain(members)
-        .chain(clients)
+        .chain([row(table::STATE, &header)])
+        .chain(observed.map(|observed| row(table::OBSERVED, &observed)))
+        .chain(quarantined.map(|vip| row(table::QUARANTINED_VIP, &vip)))
+        .chain(rows_of(table::TOKEN, &state.tokens))
+        .chain(rows_of(table::SEALED, &state.sealed))
+        .chain(rows_of(table::ISSUER, &state.issuers))
+        .chain(rows_of(table::ISSUANCE_RECORD, &state.issuance.records))
+        .chain(rows_of(table::MEMBER, &state.members))
+        .chain(clients.map(|client| row(table::CLIENT, &client)))
 }

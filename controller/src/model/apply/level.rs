@@ -14,13 +14,14 @@ impl State {
         let members = self.members.values();
         let older = members.filter(|member| member.max_level < level);
         let older: Vec<&str> = older.map(|member| member.name.as_str()).collect();
-        let message = match older.is_empty() {
-            true => "all controllers now support this; it is accepted one minute after the last one was upgraded"
-                .to_owned(),
-            false => format!(
+        let message = if older.is_empty() {
+            "all controllers now support this; it is accepted one minute after the last one was upgraded"
+                .to_owned()
+        } else {
+            format!(
                 "not all controllers support this field; upgrade {} first",
                 older.join(", ")
-            ),
+            )
         };
         Some((path.to_owned(), message))
     }

@@ -144,9 +144,10 @@ fn check_references(
     }
     // Bounded, because the response is cached.
     problems.truncate(MAX_PROBLEMS);
-    let message = match count > MAX_PROBLEMS {
-        true => format!("the objects do not fit together in {count} places; nothing was written"),
-        false => "the objects do not fit together; nothing was written".to_owned(),
+    let message = if count > MAX_PROBLEMS {
+        format!("the objects do not fit together in {count} places; nothing was written")
+    } else {
+        "the objects do not fit together; nothing was written".to_owned()
     };
     Err(Rejection {
         problems,
@@ -188,14 +189,12 @@ impl ObjectWriter<'_> {
             return Err(Rejection::new(RejectionCode::Invalid, message));
         }
         let existed = self.mesh.put(object, &put.json, self.index, self.author);
-        self.push_outcome(
-            &put.key,
-            if existed {
-                WriteOutcome::Configured
-            } else {
-                WriteOutcome::Created
-            },
-        );
+        let outcome = if existed {
+            WriteOutcome::Configured
+        } else {
+            WriteOutcome::Created
+        };
+        self.push_outcome(&put.key, outcome);
         Ok(())
     }
 
@@ -266,21 +265,16 @@ fn check_expected(
     expected: Option<u64>,
     actual: Option<u64>,
 ) -> Result<(), Rejection> {
-    match expected {
-        None => Ok(()),
-        Some(expected) if actual.unwrap_or(0) == expected => Ok(()),
-        Some(expected) => {
-            let message = match actual {
-                Some(actual) => {
-                    format!(
-                        "{key} was modified at index {actual}, expected {expected}; read it again and retry"
-                    )
-                }
-                None => format!("{key} does not exist, but was expected at index {expected}"),
-            };
-            Err(Rejection::new(RejectionCode::Conflict, message))
-        }
-    }
+    let Some(expected) = expected.filter(|expected| *expected != actual.unwrap_or(0)) else {
+        return Ok(());
+    };
+    let message = match actual {
+        Some(actual) => format!(
+            "{key} was modified at index {actual}, expected {expected}; read it again and retry"
+        ),
+        None => format!("{key} does not exist, but was expected at index {expected}"),
+    };
+    Err(Rejection::new(RejectionCode::Conflict, message))
 }
 
 /// Formats an error with its direct source only.

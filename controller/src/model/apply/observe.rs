@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crate::model::{
     AnyObject, ApplyResult, Instance, Kind, Mesh, Name, ObjectKey, Rejection, RejectionCode, State,
     command::{PutObject, WriteObjects},
+    in_namespace,
     k8s_sync::{K8sSource, ManagedBy, Observe, ObservedObject},
     limits::MAX_OBJECT_BYTES,
 };
@@ -145,17 +146,11 @@ impl BatchApplier<'_> {
         if mesh.is_k8s_namespace(namespace) {
             return;
         }
-        let first = Name::new(namespace, "");
-        let mut services = mesh.services.range(first..);
-        let has_services = services
-            .next()
-            .is_some_and(|(name, _)| name.namespace == namespace);
-        match has_services {
-            true => self.skipped += 1,
-            false => {
-                mesh.k8s_namespaces.insert(namespace.to_owned());
-                self.changed = true;
-            }
+        if mesh.first_in_namespace(Kind::Service, namespace).is_some() {
+            self.skipped += 1
+        } else {
+            mesh.k8s_namespaces.insert(namespace.to_owned());
+            self.changed = true;
         }
     }
 
@@ -165,17 +160,14 @@ impl BatchApplier<'_> {
             return;
         }
         self.changed = true;
-        let first = || Name::new(namespace, "");
-        let in_namespace = |name: &&Name| name.namespace == namespace;
         let observed = self.state.observed.keys();
-        let objects =
-            observed.filter(|key| in_namespace(&&key.name) && key.kind() != Kind::MeshSettings);
+        let objects = observed
+            .filter(|key| key.name.namespace == namespace && key.kind() != Kind::MeshSettings);
         for key in objects.cloned().collect::<Vec<_>>() {
             self.remove(&key);
         }
-        let instances = self.state.mesh.instances.range(first()..);
-        let instances = instances.map(|(name, _)| name).take_while(in_namespace);
-        for name in instances.cloned().collect::<Vec<_>>() {
+        let instances = in_namespace(&self.state.mesh.instances, namespace);
+        for name in instances.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
             self.remove_pod(&name);
         }
     }

@@ -54,9 +54,10 @@ impl State {
             let is_lower_hex = |byte: u8| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte);
             text.len() == 64 && text.bytes().all(is_lower_hex)
         };
-        let is_valid = match revocation.is_certificate() {
-            true => is_digest(&revocation.subject) && revocation.expires_at != 0,
-            false => revocation.subject.starts_with("spiffe://"),
+        let is_valid = if revocation.is_certificate() {
+            is_digest(&revocation.subject) && revocation.expires_at != 0
+        } else {
+            revocation.subject.starts_with("spiffe://")
         };
         if !is_valid || !revocation.spiffe_id.starts_with("spiffe://") {
             return invalid("a revocation needs either a SPIFFE ID, or a certificate's SHA-256 fingerprint, identity and expiry time".to_owned());

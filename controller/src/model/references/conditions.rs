@@ -64,10 +64,7 @@ fn affects_parent(mesh: &Mesh, key: &ObjectKey, parent: usize, error: &RouteErro
 fn is_effective_on_any_port(mesh: &Mesh, key: &ObjectKey, parent: usize) -> bool {
     let parent = &mesh.parents_of(key)[parent];
     let service = parent.service(&key.name);
-    let spec = mesh
-        .services()
-        .get(&service)
-        .map(|entry| &entry.object.spec);
+    let spec = mesh.service(&service);
     let ports = spec.into_iter().flat_map(|spec| &spec.ports);
     let mut matching = ports.filter(|port| parent.matches_port(port));
     matching.any(|port| {

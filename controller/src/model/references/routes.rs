@@ -5,7 +5,7 @@ use crate::model::{
     Kind, Mesh, Name, ObjectKey,
     attachment::supports_route_kind,
     kinds::{
-        Object, ServiceSpec,
+        ServiceSpec,
         http_route::{BackendRefusal, ParentRef},
     },
 };
@@ -89,7 +89,7 @@ fn backend_errors(mesh: &Mesh, key: &ObjectKey, suggest: &mut bool) -> Vec<Route
 fn backend_protocol_error(
     kind: Kind,
     reference: &ServiceReference,
-    service: &Object<ServiceSpec>,
+    service: &ServiceSpec,
 ) -> Option<RouteError> {
     let mut ports = reference.ports(service);
     let is_mismatch =
@@ -136,7 +136,7 @@ const fn protocol_hint(kind: Kind) -> (&'static str, &'static str, &'static str)
 fn parent_protocol_error(
     kind: Kind,
     reference: &ServiceReference,
-    service: &Object<ServiceSpec>,
+    service: &ServiceSpec,
 ) -> Option<RouteError> {
     let mut ports = reference.ports(service);
     let is_mismatch = ports.all(|port| !supports_route_kind(port, kind));
@@ -157,7 +157,7 @@ fn conflict(
     mesh: &Mesh,
     key: &ObjectKey,
     reference: &ServiceReference,
-    service: &Object<ServiceSpec>,
+    service: &ServiceSpec,
 ) -> Option<RouteError> {
     let is_exclusive = |other: &&ObjectKey| {
         let excludes = other.kind() != key.kind() || key.kind() == Kind::TcpRoute;
@@ -170,10 +170,8 @@ fn conflict(
                 && mesh.is_attached_to(other, &reference.service, port)
         })
     };
-    let candidates = mesh
-        .attached_routes(&reference.service)
-        .filter(is_exclusive);
-    let other = candidates.into_iter().find(shares_port)?;
+    let candidates = mesh.attached_routes(&reference.service);
+    let other = candidates.filter(is_exclusive).find(shares_port)?;
     let what = match reference.port {
         Some(port) => format!("port {port} of Service {}", reference.service),
         None => format!("Service {}", reference.service),
@@ -209,8 +207,7 @@ fn parents(mesh: &Mesh, route: &ObjectKey) -> Vec<ServiceReference> {
 /// matches.
 fn named_port(mesh: &Mesh, service: &Name, parent: &ParentRef) -> Option<u16> {
     parent.section_name.as_ref()?;
-    let entry = mesh.services.get(service)?;
-    let mut ports = entry.object.spec.ports.iter();
+    let mut ports = mesh.service(service)?.ports.iter();
     let found = ports.find(|port| parent.matches_port(port));
     Some(found.map_or(0, |port| port.port))
 }
