@@ -66,9 +66,10 @@ impl MeshSnapshot {
             key_count -= oldest.map_or(key_count, |(_, changes)| changes.key_count());
         }
         let invalidated = invalidate(&self.mesh, mesh);
-        let wildcards = match invalidated.affects_wildcard(mesh) {
-            true => self.wildcards.each_ref().map(LazyWildcardSet::successor),
-            false => self.wildcards.clone(),
+        let wildcards = if invalidated.affects_wildcard(mesh) {
+            self.wildcards.each_ref().map(LazyWildcardSet::successor)
+        } else {
+            self.wildcards.clone()
         };
         let changes = ChangeSet::new(invalidated);
         key_count += changes.key_count();

@@ -6,6 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use aws_lc_rs::digest::{Context, SHA256};
+use xds_api::resource::Version;
 use xds_api::type_url::TypeUrl;
 
 use super::cache::{MeshSnapshot, ResourceCache};
@@ -21,71 +22,68 @@ pub(crate) fn resource_hashes(
     published: &MeshSnapshot,
 ) -> BTreeMap<String, String> {
     let mesh = &published.mesh;
-    let hash = |dialect, kind: TypeUrl, names: BTreeSet<Arc<str>>| {
-        let scope = Scope::stable(dialect);
-        let localities = match kind {
-            TypeUrl::Endpoints => client_localities(mesh, dialect),
-            _ => BTreeSet::new(),
-        };
-        let mut hash = Context::new(&SHA256);
-        for name in names {
-            let shared = cache.get(scope, published, kind, &name);
-            let shared = shared.map(|found| found.resource.version());
-            if let Some(version) = &shared {
-                hash.update(name.as_bytes());
-                hash.update(&[0]);
-                hash.update(version.as_bytes());
-            }
-            let consumers = consumer_namespaces(mesh, kind, &name)
-                .into_iter()
-                .map(|namespace| {
-                    let client = ClientContext {
-                        namespace,
-                        locality: "",
-                    };
-                    (namespace, client)
-                });
-            let port = ServicePortRef::parse(&name);
-            let looked_at = |place| relevant_location(dialect, mesh, port.as_ref()?, place).into();
-            let relevant: BTreeSet<&str> = localities
-                .iter()
-                .filter_map(|place| looked_at(place))
-                .collect();
-            let relevant = relevant.into_iter().filter(|place| !place.is_empty());
-            let relevant = relevant.map(|place| {
-                let client = ClientContext {
-                    namespace: "",
-                    locality: place,
-                };
-                (place, client)
-            });
-            for (variant, client) in consumers.chain(relevant) {
-                let found = cache.get_for(client, scope, published, kind, &name);
-                let version = found.map(|found| found.resource.version());
-                if let Some(version) = version.filter(|_| version != shared) {
-                    hash.update(variant.as_bytes());
-                    hash.update(&[0]);
-                    hash.update(version.as_bytes());
-                }
+    let mut envoy_names = envoy_resources(cache, published);
+    let mut hashes = BTreeMap::new();
+    for dialect in Dialect::ALL {
+        for kind in TypeUrl::ALL {
+            let (prefix, names) = match dialect {
+                Dialect::Native => ("", all_names(mesh, kind)),
+                Dialect::Envoy => ("envoy ", envoy_names.remove(&kind).unwrap_or_default()),
+                Dialect::Grpc => ("grpc ", grpc_names(mesh, kind)),
+            };
+            let hash = hash_resources(cache, published, dialect, kind, names);
+            hashes.insert(format!("{prefix}{}", kind.short()), hash);
+        }
+    }
+    hashes
+}
+
+/// Hashes the named resources, and those of their per-client variants that differ.
+fn hash_resources(
+    cache: &ResourceCache,
+    published: &MeshSnapshot,
+    dialect: Dialect,
+    kind: TypeUrl,
+    names: BTreeSet<Arc<str>>,
+) -> String {
+    let (mesh, scope) = (&published.mesh, Scope::stable(dialect));
+    let localities = match kind {
+        TypeUrl::Endpoints => client_localities(mesh, dialect),
+        _ => BTreeSet::new(),
+    };
+    let mut hash = Context::new(&SHA256);
+    let mut add = |label: &str, version: Version| {
+        hash.update(label.as_bytes());
+        hash.update(&[0]);
+        hash.update(version.as_bytes());
+    };
+    for name in names {
+        let shared = cache.get(scope, published, kind, &name);
+        let shared = shared.map(|found| found.resource.version());
+        if let Some(version) = shared {
+            add(&name, version);
+        }
+        let port = ServicePortRef::parse(&name);
+        let relevant: BTreeSet<&str> = localities
+            .iter()
+            .filter_map(|client| Some(relevant_location(dialect, mesh, port.as_ref()?, client)))
+            .filter(|locality| !locality.is_empty())
+            .collect();
+        let by_locality = relevant.into_iter().map(|locality| ("", locality));
+        let by_namespace = consumer_namespaces(mesh, kind, &name).into_iter();
+        for (namespace, locality) in by_namespace.map(|name| (name, "")).chain(by_locality) {
+            let client = ClientContext {
+                namespace,
+                locality,
+            };
+            let found = cache.get_for(client, scope, published, kind, &name);
+            let version = found.map(|found| found.resource.version());
+            if let Some(version) = version.filter(|_| version != shared) {
+                add(&format!("{namespace}{locality}"), version);
             }
         }
-        hex::encode(hash.finish())
-    };
-    let native = TypeUrl::ALL.map(|kind| {
-        let hash = hash(Dialect::Native, kind, all_names(mesh, kind));
-        (kind.short().to_owned(), hash)
-    });
-    let mut reached = envoy_resources(cache, published);
-    let envoy = TypeUrl::ALL.map(|kind| {
-        let names = reached.remove(&kind).unwrap_or_default();
-        let hash = hash(Dialect::Envoy, kind, names);
-        (format!("envoy {}", kind.short()), hash)
-    });
-    let grpc = TypeUrl::ALL.map(|kind| {
-        let hash = hash(Dialect::Grpc, kind, grpc_names(mesh, kind));
-        (format!("grpc {}", kind.short()), hash)
-    });
-    native.into_iter().chain(envoy).chain(grpc).collect()
+    }
+    hex::encode(hash.finish())
 }
 
 /// Returns the namespaces with consumer routes for this resource.
@@ -167,32 +165,20 @@ pub(crate) fn all_names(mesh: &Mesh, kind: TypeUrl) -> BTreeSet<Arc<str>> {
 
 fn ports(mesh: &Mesh) -> impl Iterator<Item = ServicePortRef> + '_ {
     mesh.services().iter().flat_map(|(name, entry)| {
-        let port = |port: u16| ServicePortRef {
-            service: name.clone(),
-            port,
-        };
-        entry
-            .object
-            .spec
-            .ports
-            .iter()
-            .map(move |declared| port(declared.port))
+        let ports = entry.object.spec.ports.iter();
+        ports.map(|port| ServicePortRef::new(&name.namespace, &name.name, port.port))
     })
 }
 
 fn listener_names(mesh: &Mesh) -> BTreeSet<Arc<str>> {
-    let workloads = mesh
-        .workloads()
-        .keys()
-        .chain(mesh.instances().keys())
-        .cloned();
+    let workloads = mesh.workloads().keys().chain(mesh.instances().keys());
     let hosts = mesh.services().keys().cloned().map(ListenerName::Host);
     let addresses = ports(mesh).flat_map(|port| {
         let addresses = mesh.addresses_of(&port.service).into_iter();
         addresses.map(move |address| ListenerName::Address(SocketAddr::new(address, port.port)))
     });
     workloads
-        .map(ListenerName::Inbound)
+        .map(|name| ListenerName::Inbound(name.clone()))
         .chain(hosts)
         .chain(ports(mesh).map(ListenerName::Port))
         .chain(addresses)

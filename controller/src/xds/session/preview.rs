@@ -44,23 +44,15 @@ impl Session {
         let mut updates = Vec::new();
         for response in responses {
             let kind = response.kind;
-            updates.extend(response.removed.into_iter().map(|name| ResourceUpdate {
+            let removed = response.removed.into_iter().map(|name| (name, None));
+            let sent = response.resources.into_iter();
+            let sent = sent.map(|resource| (resource.name().clone(), Some(resource)));
+            updates.extend(removed.chain(sent).map(|(name, after)| ResourceUpdate {
                 before: before(kind, &name),
                 kind,
                 name,
-                after: None,
+                after,
             }));
-            updates.extend(
-                response
-                    .resources
-                    .into_iter()
-                    .map(|resource| ResourceUpdate {
-                        before: before(kind, resource.name()),
-                        kind,
-                        name: resource.name().clone(),
-                        after: Some(resource),
-                    }),
-            );
         }
         updates
     }
@@ -69,9 +61,10 @@ impl Session {
         let mut responses = Vec::new();
         loop {
             self.server.assume_accepted();
-            let response = match single_type {
-                true => self.next_single_type(cache),
-                false => self.next(cache),
+            let response = if single_type {
+                self.next_single_type(cache)
+            } else {
+                self.next(cache)
             };
             match response {
                 Some(response) => responses.push(response),
