@@ -1,24 +1,21 @@
 //! Route attachment: which routes apply to which Service.
 
-use std::collections::BTreeSet;
-
-use imbl::{OrdMap, OrdSet};
-
 use super::{
     Kind, Mesh, Name, ObjectKey,
     kinds::{
         Metadata, RouteSpec, ServicePort, Spec,
         http_route::{
-            BackendRef, ParentRef, cors,
+            BackendRef, Filter, ParentRef,
             mirror::{BackendPosition, all_backends},
         },
         route::AnyRule,
     },
     mesh::ObjectTable,
+    multimap::{self, MultiMap},
 };
 
 /// Maps a Service to the routes that name it as a parent. Derived, never stored.
-pub(super) type AttachmentIndex = OrdMap<Name, OrdSet<ObjectKey>>;
+pub(super) type AttachmentIndex = MultiMap<Name, ObjectKey>;
 
 /// Precedence of route kinds on a port that has several.
 const PRECEDENCE: [Kind; 4] = [
@@ -93,8 +90,7 @@ impl Mesh {
     /// in `PRECEDENCE` that is present applies (GEP-1294), and only one `TCPRoute`, because it
     /// matches every connection.
     pub fn routes_at(&self, service: &Name, port: u16, namespace: &str) -> Vec<&ObjectKey> {
-        let spec = self.services.get(service).map(|entry| &entry.object.spec);
-        let Some(port) = spec.and_then(|spec| spec.port(port)) else {
+        let Some(port) = self.service_port(service, port) else {
             return Vec::new();
         };
         let local = self
@@ -150,20 +146,13 @@ impl Mesh {
         namespace != service.namespace && routes.any(|route| route.name.namespace == namespace)
     }
 
-    /// Returns the namespaces that have a route with a CORS filter attached to this Service.
-    pub fn namespaces_with_cors(&self, service: &Name) -> BTreeSet<&str> {
-        let has_cors = |route: &&ObjectKey| {
-            let entry = match route.kind() {
-                Kind::HttpRoute => self.http_routes.get(&route.name),
-                _ => None,
-            };
-            entry.is_some_and(|entry| {
-                let mut rules = entry.object.spec.rules.iter();
-                rules.any(|rule| cors::find_cors(&rule.filters).is_some())
-            })
-        };
-        let routes = self.attached_routes(service).filter(has_cors);
-        routes.map(|route| route.name.namespace.as_str()).collect()
+    /// Returns the rule filters of a Service's routes, each with its route's namespace.
+    pub fn attached_filters(&self, service: &Name) -> impl Iterator<Item = (&str, &Filter)> {
+        self.attached_routes(service).flat_map(|route| {
+            let rules = self.rules_of(route).into_iter();
+            let filters = rules.flat_map(|rule| rule.filters);
+            filters.map(|filter| (route.name.namespace.as_str(), filter))
+        })
     }
 
     /// Whether a Service has a `TCPRoute` or `TLSRoute`.
@@ -174,21 +163,14 @@ impl Mesh {
 
     /// Adds a route to the index. Does nothing for other kinds.
     pub(super) fn attach(&mut self, route: &ObjectKey) {
-        for service in self.services_routed_by(route) {
-            let routes = self.attachments.entry(service).or_default();
-            routes.insert(route.clone());
-        }
+        let services = self.services_routed_by(route);
+        multimap::insert(&mut self.attachments, services, route);
     }
 
     /// Removes a route from the index. Call it before the route is changed or deleted.
     pub(super) fn detach(&mut self, route: &ObjectKey) {
-        for service in self.services_routed_by(route) {
-            let mut routes = self.attachments.remove(&service).unwrap_or_default();
-            routes.remove(route);
-            if !routes.is_empty() {
-                self.attachments.insert(service, routes);
-            }
-        }
+        let services = self.services_routed_by(route);
+        multimap::remove(&mut self.attachments, services, route);
     }
 
     /// Returns the Services that a route names as parents.

@@ -3,13 +3,15 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use xds_api::type_url::TypeUrl;
 
 use super::names::{self, ListenerName};
 use super::scope::Dialect;
-use crate::model::{Kind, Mesh, MeshChange, Name, ObjectKey, Rollout};
+use super::translate::envoy_filters_in_use;
+use crate::model::references::upstream_service;
+use crate::model::{Instance, Kind, Mesh, MeshChange, Name, ObjectKey, Rollout, in_namespace};
 
 /// A group of resources that are built from the same inputs.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -40,106 +42,54 @@ pub(crate) enum NamePattern {
 impl InvalidationKey {
     /// Returns the patterns of this key's resources in a dialect, by type.
     pub(crate) fn names(&self, dialect: Dialect) -> Vec<(TypeUrl, NamePattern)> {
+        use TypeUrl::{Cluster, Endpoints, Extension, Listener, Route, Secret};
+        let prefix = |kind, prefix: String| (kind, NamePattern::Prefix(prefix));
+        let exact = |kind, name: Arc<str>| (kind, NamePattern::Exact(name.to_string()));
         match self {
-            Self::Service(service) => {
-                let host = ListenerName::Host(service.clone()).resource();
-                vec![
-                    (
-                        TypeUrl::Cluster,
-                        NamePattern::Prefix(names::service_prefix(service)),
-                    ),
-                    (TypeUrl::Listener, NamePattern::Exact(host.to_string())),
-                    (
-                        TypeUrl::Listener,
-                        NamePattern::Prefix(names::port_prefix(service)),
-                    ),
-                    (
-                        TypeUrl::Listener,
-                        NamePattern::Prefix(names::target_prefix(service)),
-                    ),
-                ]
-            }
-            Self::Address(address) => {
-                vec![(
-                    TypeUrl::Listener,
-                    NamePattern::Prefix(names::address_prefix(*address)),
-                )]
-            }
-            Self::Pod(namespace, address) => {
-                let pod_names = || NamePattern::Prefix(names::pod_prefix(namespace, *address));
-                vec![
-                    (
-                        TypeUrl::Listener,
-                        NamePattern::Prefix(names::address_prefix(*address)),
-                    ),
-                    (TypeUrl::Route, pod_names()),
-                    (TypeUrl::Cluster, pod_names()),
-                    (TypeUrl::Endpoints, pod_names()),
-                ]
-            }
-            Self::Routes(service) => {
-                vec![
-                    (
-                        TypeUrl::Route,
-                        NamePattern::Prefix(names::service_prefix(service)),
-                    ),
-                    (
-                        TypeUrl::Extension,
-                        NamePattern::Prefix(names::split_prefix(service)),
-                    ),
-                ]
-            }
+            Self::Service(service) => vec![
+                prefix(Cluster, names::service_prefix(service)),
+                exact(Listener, ListenerName::Host(service.clone()).resource()),
+                prefix(Listener, names::port_prefix(service)),
+                prefix(Listener, names::target_prefix(service)),
+            ],
+            Self::Address(address) => vec![prefix(Listener, names::address_prefix(*address))],
+            Self::Pod(namespace, address) => vec![
+                prefix(Listener, names::address_prefix(*address)),
+                prefix(Route, names::pod_prefix(namespace, *address)),
+                prefix(Cluster, names::pod_prefix(namespace, *address)),
+                prefix(Endpoints, names::pod_prefix(namespace, *address)),
+            ],
+            Self::Routes(service) => vec![
+                prefix(Route, names::service_prefix(service)),
+                prefix(Extension, names::split_prefix(service)),
+            ],
             Self::Endpoints(service) => {
-                let ports = || NamePattern::Prefix(names::service_prefix(service));
                 let peers = match dialect {
                     // For gRPC, a service's expected peer identities are in its clusters.
-                    Dialect::Grpc => (TypeUrl::Cluster, ports()),
-                    _ => {
-                        let peers = names::peers_secret(service);
-                        (TypeUrl::Secret, NamePattern::Exact(peers.to_string()))
-                    }
+                    Dialect::Grpc => prefix(Cluster, names::service_prefix(service)),
+                    _ => exact(Secret, names::peers_secret(service)),
                 };
-                vec![(TypeUrl::Endpoints, ports()), peers]
+                vec![prefix(Endpoints, names::service_prefix(service)), peers]
             }
-            Self::Workload(workload) => {
-                let inbound = ListenerName::Inbound(workload.clone()).resource();
-                let outbound = ListenerName::Outbound(workload.clone()).resource();
-                vec![
-                    (TypeUrl::Listener, NamePattern::Exact(inbound.to_string())),
-                    (TypeUrl::Listener, NamePattern::Exact(outbound.to_string())),
-                    (
-                        TypeUrl::Listener,
-                        NamePattern::Prefix(format!("up/{workload}/")),
-                    ),
-                    (
-                        TypeUrl::Listener,
-                        NamePattern::Prefix(format!("serve/{workload}/")),
-                    ),
-                    (
-                        TypeUrl::Cluster,
-                        NamePattern::Prefix(format!("app/{workload}:")),
-                    ),
-                    (
-                        TypeUrl::Extension,
-                        NamePattern::Prefix(format!("authz/{workload}:")),
-                    ),
-                    (
-                        TypeUrl::Secret,
-                        NamePattern::Prefix(format!("callers/{workload}:")),
-                    ),
-                ]
-            }
+            Self::Workload(name) => vec![
+                exact(Listener, ListenerName::Inbound(name.clone()).resource()),
+                exact(Listener, ListenerName::Outbound(name.clone()).resource()),
+                prefix(Listener, format!("up/{name}/")),
+                prefix(Listener, format!("serve/{name}/")),
+                prefix(Cluster, format!("app/{name}:")),
+                prefix(Extension, format!("authz/{name}:")),
+                prefix(Secret, format!("callers/{name}:")),
+            ],
             Self::TrustRoots => vec![
-                (
-                    TypeUrl::Secret,
-                    NamePattern::Prefix(names::roots_secret("").to_string()),
-                ),
-                (TypeUrl::Secret, NamePattern::Prefix("peers/".to_owned())),
-                (TypeUrl::Secret, NamePattern::Prefix("callers/".to_owned())),
+                prefix(Secret, names::roots_secret("").to_string()),
+                prefix(Secret, "peers/".to_owned()),
+                prefix(Secret, "callers/".to_owned()),
             ],
         }
     }
 }
+
+type Keys = BTreeSet<InvalidationKey>;
 
 /// The resources that a change may affect.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -161,7 +111,7 @@ impl Invalidation {
         }
     }
 
-    /// Returns whether Envoy's wildcard set (`roots`) may have changed. It covers service addresses
+    /// Returns whether Envoy's wildcard set may have changed. It covers service addresses
     /// and the pod addresses of headless services. `mesh` is the newer mesh.
     pub(crate) fn affects_wildcard(&self, mesh: &Mesh) -> bool {
         let Self::Keys(keys) = self else {
@@ -260,16 +210,11 @@ impl ChangeSet {
             }
             index
         });
-        let workload_key = index
-            .workloads
-            .get(workload)
-            .cloned()
-            .map(InvalidationKey::Workload);
+        let affected = index.workloads.get(workload);
+        let names = affected.map(|name| InvalidationKey::Workload(name.clone()).names(dialect));
         Some(AffectedNames {
             shared: &index.shared,
-            workload: workload_key
-                .map(|workload_key| workload_key.names(dialect))
-                .unwrap_or_default(),
+            workload: names.unwrap_or_default(),
         })
     }
 }
@@ -328,7 +273,7 @@ fn diff_keys(older: &Mesh, newer: &Mesh) -> Invalidation {
     Invalidation::Keys(keys)
 }
 
-fn add_object(meshes: &[&Mesh; 2], key: &ObjectKey, keys: &mut BTreeSet<InvalidationKey>) {
+fn add_object(meshes: &[&Mesh; 2], key: &ObjectKey, keys: &mut Keys) {
     let name = &key.name;
     match key.kind() {
         Kind::TrafficPolicy => {
@@ -360,7 +305,7 @@ fn add_services(
     meshes: &[&Mesh; 2],
     changed: BTreeSet<Name>,
     mut routed: BTreeSet<Name>,
-    keys: &mut BTreeSet<InvalidationKey>,
+    keys: &mut Keys,
 ) {
     for name in &changed {
         add_headless_pods(meshes, name, keys);
@@ -387,9 +332,9 @@ fn add_services(
         add_namespace_workloads(meshes, namespace, keys);
     }
     let mut listening = changed;
-    // Envoy listeners include CORS and L4 route filters only where a route needs them.
+    // Envoy listeners include HTTP filters and L4 route filters only where a route needs them.
     let have_filters = |service: &&Name| {
-        let [before, after] = meshes.map(|mesh| mesh.namespaces_with_cors(service));
+        let [before, after] = meshes.map(|mesh| envoy_filters_in_use(mesh, service));
         before != after || meshes.iter().any(|mesh| mesh.has_l4_routes(service))
     };
     listening.extend(routed.iter().filter(have_filters).cloned());
@@ -398,11 +343,7 @@ fn add_services(
 }
 
 /// Adds the services' listeners, including explicit upstream listeners.
-fn add_listeners(
-    meshes: &[&Mesh; 2],
-    services: &BTreeSet<Name>,
-    keys: &mut BTreeSet<InvalidationKey>,
-) {
+fn add_listeners(meshes: &[&Mesh; 2], services: &BTreeSet<Name>, keys: &mut Keys) {
     if services.is_empty() {
         return;
     }
@@ -412,34 +353,23 @@ fn add_listeners(
     for mesh in meshes {
         let callers = mesh.workloads().iter().filter(|(name, entry)| {
             let mut upstreams = entry.object.spec.upstreams.iter();
-            upstreams.any(|upstream| {
-                let namespace = upstream.service.namespace.as_ref();
-                let namespace = namespace.unwrap_or(&name.namespace).as_str();
-                services.contains(&Name::new(namespace, upstream.service.name.as_str()))
-            })
+            upstreams.any(|upstream| services.contains(&upstream_service(name, upstream)))
         });
         keys.extend(callers.map(|(name, _)| InvalidationKey::Workload(name.clone())));
     }
 }
 
-fn add_service_addresses(
-    meshes: &[&Mesh; 2],
-    service: &Name,
-    keys: &mut BTreeSet<InvalidationKey>,
-) {
+fn add_service_addresses(meshes: &[&Mesh; 2], service: &Name, keys: &mut Keys) {
     keys.insert(InvalidationKey::Service(service.clone()));
     for mesh in meshes {
         let addresses = mesh.addresses_of(service).into_iter();
-        keys.extend(
-            addresses
-                .chain(mesh.exposed_ips(service))
-                .map(InvalidationKey::Address),
-        );
+        let addresses = addresses.chain(mesh.exposed_ips(service));
+        keys.extend(addresses.map(InvalidationKey::Address));
     }
 }
 
 /// Adds the pods of a headless service, which are addressed by IP but configured by the service.
-fn add_headless_pods(meshes: &[&Mesh; 2], service: &Name, keys: &mut BTreeSet<InvalidationKey>) {
+fn add_headless_pods(meshes: &[&Mesh; 2], service: &Name, keys: &mut Keys) {
     for mesh in meshes {
         let pods = mesh.headless_pods(service);
         pods.iter()
@@ -448,13 +378,9 @@ fn add_headless_pods(meshes: &[&Mesh; 2], service: &Name, keys: &mut BTreeSet<In
 }
 
 /// Adds a pod's addresses, and all other pods with those addresses, since ownership may have moved.
-fn add_pod_addresses(mesh: &Mesh, name: &Name, keys: &mut BTreeSet<InvalidationKey>) {
-    let entry = mesh.instances().get(name);
-    let pod = entry.filter(|entry| entry.instance.source.is_some());
-    let addresses = pod
-        .into_iter()
-        .flat_map(|entry| entry.instance.ip_addresses());
-    for address in addresses {
+fn add_pod_addresses(mesh: &Mesh, name: &Name, keys: &mut Keys) {
+    let pod = mesh.instance(name).filter(|pod| pod.source.is_some());
+    for address in pod.into_iter().flat_map(Instance::ip_addresses) {
         for pod in mesh.pods_at(&address) {
             keys.insert(InvalidationKey::Pod(pod.namespace.clone(), address));
             // A pod decides how an EndpointSlice endpoint at its address is called, and that
@@ -468,18 +394,11 @@ fn add_pod_addresses(mesh: &Mesh, name: &Name, keys: &mut BTreeSet<InvalidationK
 }
 
 /// Adds the endpoints of every Service that selects a workload, or lists it in an EndpointSlice.
-fn add_endpoints(mesh: &Mesh, name: &Name, keys: &mut BTreeSet<InvalidationKey>) {
-    let labels = mesh.merged_labels(name);
-    let services = mesh.services_selecting(&name.namespace, &labels);
-    keys.extend(
-        services
-            .into_iter()
-            .cloned()
-            .map(InvalidationKey::Endpoints),
-    );
-    let entry = mesh.instances().get(name);
-    let listing = entry.and_then(|entry| entry.instance.slice_service());
-    keys.extend(listing.map(InvalidationKey::Endpoints));
+fn add_endpoints(mesh: &Mesh, name: &Name, keys: &mut Keys) {
+    let selecting = mesh.services_selecting(&name.namespace, &mesh.merged_labels(name));
+    let listing = mesh.instance(name).and_then(Instance::slice_service);
+    let services = selecting.into_iter().cloned().chain(listing);
+    keys.extend(services.map(InvalidationKey::Endpoints));
 }
 
 fn sends_to(mesh: &Mesh, route: &ObjectKey, services: &BTreeSet<Name>) -> bool {
@@ -490,7 +409,7 @@ fn sends_to(mesh: &Mesh, route: &ObjectKey, services: &BTreeSet<Name>) -> bool {
 }
 
 /// Adds a service's backend workloads, which receive its port declarations and its policies.
-fn add_backends(meshes: &[&Mesh; 2], service: &Name, keys: &mut BTreeSet<InvalidationKey>) {
+fn add_backends(meshes: &[&Mesh; 2], service: &Name, keys: &mut Keys) {
     let declared = meshes.map(|mesh| {
         let spec = &mesh.services().get(service)?.object.spec;
         Some((&spec.selector, &spec.ports))
@@ -501,16 +420,13 @@ fn add_backends(meshes: &[&Mesh; 2], service: &Name, keys: &mut BTreeSet<Invalid
     for (mesh, declared) in meshes.iter().zip(declared) {
         let backends = declared.map(|(selector, _)| mesh.select(&service.namespace, selector));
         let backends = backends.into_iter().flatten();
-        keys.extend(
-            backends
-                .chain(mesh.pods_in_slices(service))
-                .map(InvalidationKey::Workload),
-        );
+        let backends = backends.chain(mesh.pods_in_slices(service));
+        keys.extend(backends.map(InvalidationKey::Workload));
     }
 }
 
 /// Adds a workload's own resources, and the endpoints of services that select or selected it.
-fn add_workload(meshes: &[&Mesh; 2], name: &Name, keys: &mut BTreeSet<InvalidationKey>) {
+fn add_workload(meshes: &[&Mesh; 2], name: &Name, keys: &mut Keys) {
     keys.insert(InvalidationKey::Workload(name.clone()));
     for mesh in meshes {
         add_endpoints(mesh, name, keys);
@@ -523,28 +439,11 @@ fn add_workload(meshes: &[&Mesh; 2], name: &Name, keys: &mut BTreeSet<Invalidati
     keys.extend(changed.map(InvalidationKey::Address));
 }
 
-fn add_namespace_workloads(
-    meshes: &[&Mesh; 2],
-    namespace: &str,
-    keys: &mut BTreeSet<InvalidationKey>,
-) {
-    let first = Name::new(namespace, "");
+fn add_namespace_workloads(meshes: &[&Mesh; 2], namespace: &str, keys: &mut Keys) {
     for mesh in meshes {
-        let workloads = mesh
-            .workloads()
-            .range(first.clone()..)
-            .map(|(name, _)| name);
-        let workloads = workloads.take_while(|name| name.namespace == namespace);
-        let instances = mesh
-            .instances()
-            .range(first.clone()..)
-            .map(|(name, _)| name);
-        let instances = instances.take_while(|name| name.namespace == namespace);
-        keys.extend(
-            workloads
-                .chain(instances)
-                .cloned()
-                .map(InvalidationKey::Workload),
-        );
+        let workloads = in_namespace(mesh.workloads(), namespace).map(|(name, _)| name);
+        let instances = in_namespace(mesh.instances(), namespace).map(|(name, _)| name);
+        let names = workloads.chain(instances).cloned();
+        keys.extend(names.map(InvalidationKey::Workload));
     }
 }

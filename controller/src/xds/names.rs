@@ -7,6 +7,7 @@ use std::sync::Arc;
 use xds_api::type_url::TypeUrl;
 
 use crate::model::Name;
+use crate::model::kinds::http_route::BackendRef;
 
 /// A service port, which names routes, clusters and endpoints.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -20,6 +21,14 @@ impl ServicePortRef {
         Self {
             service: Name::new(namespace, service),
             port,
+        }
+    }
+
+    /// Returns the port that a backend of `route` refers to.
+    pub(crate) fn of_backend(route: &Name, backend: &BackendRef) -> Self {
+        Self {
+            service: backend.service(route),
+            port: backend.port,
         }
     }
 

@@ -1,42 +1,32 @@
-//! Translation of the mesh into xDS resources: shared code, plus one folder per dialect.
+//! Translation of the mesh into xDS resources.
+//!
+//! `native`, `envoy` and `grpc` are the dialects. They share `route` (routes and their filters),
+//! `authz` (authorization and trust), `upstream` (clusters and endpoints) and `workload`.
 
-mod action;
-mod any;
-mod grpc_route;
-mod l4_route;
-mod cors;
-mod declared;
+mod messages;
 mod upstream;
-mod cluster_policy;
-mod matching;
-mod locality;
-mod pods;
-mod policy;
-mod protocol;
-mod rbac;
-mod readiness;
-mod revoked;
-mod rewrite;
-mod authorization;
+mod authz;
 mod workload;
-
 mod route;
 
 pub(crate) mod envoy;
 pub(crate) mod grpc;
 pub(crate) mod native;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use xds_api::resource::Resource;
-use xds_api::type_url::TypeUrl;
+use xds_api::type_url::{Served, TypeUrl};
 
 use super::names::{ListenerName, ServicePortRef, SplitName};
 use super::scope::Dialect;
 use crate::model::{Mesh, Name};
-pub(crate) use locality::{relevant_location, workload_location};
-pub(super) use pods::PodTarget;
-pub(crate) use policy::CONNECT_TIMEOUT;
+
+pub(super) use route::filter::envoy_filters_in_use;
+pub(crate) use upstream::locality::{relevant_location, workload_location};
+pub(super) use upstream::pods::PodTarget;
+pub(crate) use upstream::policy::CONNECT_TIMEOUT;
 pub(crate) use workload::{identity, mtls_at};
 
 /// Translates the named resource for a dialect. Returns `None` if the mesh has no such resource.
@@ -56,8 +46,8 @@ pub(crate) fn translate(
     }
 }
 
-/// Returns the service whose routes affect a resource. Only L4 routes and routes with a CORS filter
-/// affect listeners and Envoy's ECDS resources.
+/// Returns the service whose routes affect a resource. Only L4 routes and routes that need an Envoy
+/// HTTP filter affect listeners and Envoy's ECDS resources.
 ///
 /// If `client` is set, that namespace must have consumer routes for the service.
 pub(crate) fn routing_service(
@@ -82,7 +72,7 @@ pub(crate) fn routing_service(
     }
     let depends_on_routes = kind == TypeUrl::Route
         || mesh.has_l4_routes(&service)
-        || !mesh.namespaces_with_cors(&service).is_empty();
+        || !envoy_filters_in_use(mesh, &service).is_empty();
     depends_on_routes.then_some(service)
 }
 
@@ -94,15 +84,13 @@ pub(crate) fn locality_endpoints(
     port: &ServicePortRef,
     client_locality: &str,
 ) -> Option<TranslatedResource> {
-    match dialect {
-        Dialect::Native => native::endpoints::translate(mesh, name, port, client_locality),
-        Dialect::Envoy => envoy::endpoints::translate(mesh, name, port, client_locality),
-        Dialect::Grpc => grpc::endpoints::translate(mesh, name, port, client_locality),
-    }
+    let convert = match dialect {
+        Dialect::Native => native::endpoints::lb_endpoint,
+        Dialect::Envoy => envoy::endpoints::lb_endpoint,
+        Dialect::Grpc => return grpc::endpoints::translate(mesh, name, port, client_locality),
+    };
+    upstream::locality::endpoints(mesh, name, port, client_locality, convert)
 }
-
-#[cfg(test)]
-mod tests;
 
 /// A reference to a resource that another resource depends on.
 pub(crate) type ResourceRef = (TypeUrl, Arc<str>);
@@ -115,10 +103,24 @@ pub(crate) struct TranslatedResource {
 }
 
 impl TranslatedResource {
-    pub(crate) fn new(resource: Resource, links: Vec<ResourceRef>) -> Self {
+    /// Encodes a resource that depends on `links`.
+    fn new(name: Arc<str>, message: &impl Served, links: Vec<ResourceRef>) -> Self {
         Self {
-            resource: Arc::new(resource),
+            resource: Arc::new(Resource::new(name, message)),
             links: links.into(),
         }
     }
+
+    /// Encodes a resource without dependencies.
+    fn leaf(name: Arc<str>, message: &impl Served) -> Self {
+        Self::new(name, message, Vec::new())
+    }
 }
+
+fn cluster_links(clusters: BTreeSet<Arc<str>>) -> Vec<ResourceRef> {
+    let links = clusters.into_iter().map(|name| (TypeUrl::Cluster, name));
+    links.collect()
+}
+
+#[cfg(test)]
+mod tests;

@@ -7,7 +7,6 @@
 //! workload in their name.
 
 mod access_log;
-pub(in crate::xds) mod action;
 mod authorization;
 mod allowed_peers;
 mod chain;
@@ -26,14 +25,14 @@ use std::fmt::Display;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use xds_api::envoy::config::core::v3::TypedExtensionConfig;
-use xds_api::envoy::config::endpoint::v3::ClusterLoadAssignment;
 use xds_api::envoy::config::route::v3::RouteConfiguration;
 use xds_api::resource::Resource;
 use xds_api::type_url::TypeUrl;
 
-use super::l4_route::BLACKHOLE;
-use super::{ResourceRef, TranslatedResource, pods, route, workload};
+use super::messages::extension;
+use super::route::l4::BLACKHOLE;
+use super::upstream::{assignment, locality, pods};
+use super::{ResourceRef, TranslatedResource, route};
 use crate::model::{Instance, Mesh, Name};
 use crate::xds::names::{
     AllowedPeersName, AppClusterName, AuthzName, ListenerName, PodPort, ServicePortRef, SplitName,
@@ -43,7 +42,9 @@ use crate::xds::scope::Dialect;
 /// The original-destination cluster for connections that leave the mesh.
 const PASSTHROUGH: &str = "passthrough";
 /// The name suffix of a cluster that carries opaque connections.
-pub(in crate::xds) const OPAQUE_SUFFIX: &str = "/tcp";
+pub(crate) const OPAQUE_SUFFIX: &str = "/tcp";
+/// The ALPN protocol of an opaque connection carried in a dedicated TLS connection.
+const OPAQUE_ALPN: &str = "maille-tcp";
 /// Listeners for node ports in one Envoy. Each pair of node address and port needs its own, at
 /// about 100 KiB. Connections to further node ports are passed through.
 const MAX_NODE_PORT_LISTENERS: usize = 128;
@@ -59,7 +60,7 @@ pub(crate) fn translate(
     match kind {
         TypeUrl::Listener => listener(mesh, name, client),
         TypeUrl::Route => match PodPort::parse(&name) {
-            Some(port) => pods::routes(Dialect::Envoy, mesh, name, &port),
+            Some(port) => route::translate_pod(Dialect::Envoy, mesh, name, &port),
             None => {
                 let port = ServicePortRef::parse(&name)?;
                 route::translate(Dialect::Envoy, mesh, name, &port, client)
@@ -68,7 +69,10 @@ pub(crate) fn translate(
         TypeUrl::Cluster => cluster::translate(mesh, name),
         TypeUrl::Endpoints => match PodPort::parse(&name) {
             Some(port) => pods::endpoint(mesh, name, &port, endpoints::lb_endpoint),
-            None => endpoints::translate(mesh, name.clone(), &ServicePortRef::parse(&name)?, ""),
+            None => {
+                let port = ServicePortRef::parse(&name)?;
+                locality::endpoints(mesh, name, &port, "", endpoints::lb_endpoint)
+            }
         },
         TypeUrl::Secret => match AllowedPeersName::parse(&name) {
             Some(callers) => allowed_peers::translate(mesh, name, &callers),
@@ -87,8 +91,12 @@ fn listener(mesh: &Mesh, name: Arc<str>, client: Option<&str>) -> Option<Transla
         ListenerName::Outbound(workload) => outbound::redirect_listener(mesh, name, &workload),
         ListenerName::Address(addr) => match mesh.service_at(addr) {
             Some((service, port)) => {
-                let service = service.clone();
-                outbound::at_address(mesh, name, &ServicePortRef { service, port }, addr, client)
+                let port = ServicePortRef {
+                    service: service.clone(),
+                    port,
+                };
+                let listener = outbound::virtual_listener(addr);
+                outbound::service_listener(mesh, name, &port, client, listener)
             }
             None => pod::listener(mesh, name, addr),
         },
@@ -138,7 +146,7 @@ pub(crate) fn workload_listeners(mesh: &Mesh, workload_name: &Name) -> BTreeSet<
         ListenerName::Inbound(workload_name.clone()),
         ListenerName::Outbound(workload_name.clone()),
     ];
-    let workload_spec = workload::spec(mesh, workload_name);
+    let workload_spec = mesh.workload(workload_name);
     let upstreams = workload_spec.iter().flat_map(|spec| &spec.upstreams);
     let explicit =
         upstreams.map(|upstream| ListenerName::Upstream(workload_name.clone(), upstream.listen));
@@ -153,39 +161,29 @@ pub(crate) fn workload_listeners(mesh: &Mesh, workload_name: &Name) -> BTreeSet<
 /// Envoy never becomes ready if a route config or extension is removed, and responds 500 to every
 /// request once an extension is gone. Without endpoints it keeps waiting (measured on 1.40).
 pub(crate) fn placeholder(kind: TypeUrl, name: &Arc<str>) -> Option<Arc<Resource>> {
-    Some(Arc::new(match kind {
-        TypeUrl::Route => Resource::new(
-            name.clone(),
-            &RouteConfiguration {
+    let name = name.clone();
+    let placeholder = match kind {
+        TypeUrl::Route => {
+            let routes = RouteConfiguration {
                 name: name.to_string(),
                 ..Default::default()
-            },
-        ),
-        TypeUrl::Endpoints => Resource::new(
-            name.clone(),
-            &ClusterLoadAssignment {
-                cluster_name: name.to_string(),
-                ..Default::default()
-            },
-        ),
+            };
+            TranslatedResource::leaf(name, &routes)
+        }
+        TypeUrl::Endpoints => assignment(name, Vec::new()),
         TypeUrl::Extension => {
-            let authorization = AuthzName::parse(name)?;
-            let deny_all = authorization::deny_all(authorization.is_http);
-            Resource::new(
-                name.clone(),
-                &TypedExtensionConfig {
-                    name: name.to_string(),
-                    typed_config: Some(deny_all),
-                },
-            )
+            let deny_all = authorization::deny_all(AuthzName::parse(&name)?.is_http);
+            TranslatedResource::leaf(name.clone(), &extension(&name, deny_all))
         }
         _ => return None,
-    }))
+    };
+    Some(placeholder.resource)
 }
 
 /// Returns a workload's registered instance if its sidecar is an Envoy.
 fn envoy_instance<'a>(mesh: &'a Mesh, workload: &Name) -> Option<&'a Instance> {
-    workload::instance(mesh, workload).filter(|instance| instance.envoy.is_some())
+    mesh.instance(workload)
+        .filter(|instance| instance.envoy.is_some())
 }
 
 /// Returns the address at which a workload's Envoy reaches the application.

@@ -18,11 +18,10 @@ use std::sync::Arc;
 use xds_api::type_url::TypeUrl;
 
 use super::TranslatedResource;
+use super::route::l4::BLACKHOLE;
+use super::upstream::assignment;
 use crate::model::{Mesh, MeshMode, ServiceEndpoint};
 use crate::xds::names::{ListenerName, ServicePortRef};
-
-/// A cluster without endpoints, for the share of a service that does not exist.
-const BLACKHOLE: &str = "nowhere";
 
 /// See `super::translate`.
 pub(crate) fn translate(
@@ -45,7 +44,7 @@ pub(crate) fn translate(
         }
         TypeUrl::Cluster if *name == *BLACKHOLE => Some(cluster::blackhole(mesh)),
         TypeUrl::Cluster => cluster::translate(mesh, name.clone(), &ServicePortRef::parse(&name)?),
-        TypeUrl::Endpoints if *name == *BLACKHOLE => Some(endpoints::blackhole()),
+        TypeUrl::Endpoints if *name == *BLACKHOLE => Some(assignment(name, Vec::new())),
         TypeUrl::Endpoints => {
             endpoints::translate(mesh, name.clone(), &ServicePortRef::parse(&name)?, "")
         }

@@ -21,7 +21,8 @@ use std::sync::Arc;
 
 use xds_api::type_url::TypeUrl;
 
-use super::{TranslatedResource, pods, route};
+use super::upstream::{locality, pods};
+use super::{TranslatedResource, route};
 use crate::model::Mesh;
 use crate::xds::names::{ListenerName, PodPort, ServicePortRef};
 use crate::xds::scope::Dialect;
@@ -38,7 +39,7 @@ pub(crate) fn translate(
     let pod = PodPort::parse(&name).filter(|_| kind != TypeUrl::Listener);
     if let Some(port) = pod {
         return match kind {
-            TypeUrl::Route => pods::routes(Dialect::Native, mesh, name, &port),
+            TypeUrl::Route => route::translate_pod(Dialect::Native, mesh, name, &port),
             TypeUrl::Cluster => pod::cluster(mesh, name, &port),
             TypeUrl::Endpoints => pods::endpoint(mesh, name, &port, endpoints::lb_endpoint),
             TypeUrl::Listener | TypeUrl::Secret | TypeUrl::Extension => None,
@@ -64,7 +65,8 @@ pub(crate) fn translate(
         }
         TypeUrl::Cluster => cluster::translate(mesh, name.clone(), &ServicePortRef::parse(&name)?),
         TypeUrl::Endpoints => {
-            endpoints::translate(mesh, name.clone(), &ServicePortRef::parse(&name)?, "")
+            let port = ServicePortRef::parse(&name)?;
+            locality::endpoints(mesh, name, &port, "", endpoints::lb_endpoint)
         }
         TypeUrl::Secret => secret::translate(mesh, name),
         TypeUrl::Extension => None,

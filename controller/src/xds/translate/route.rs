@@ -1,27 +1,33 @@
-//! RDS: the HTTP routes of a service port.
+//! RDS: the HTTP routes of a service port. `l4` routes opaque connections.
+
+pub(super) mod matching;
+pub(super) mod grpc_match;
+mod retry;
+mod action;
+pub(super) mod filter;
+pub(super) mod l4;
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use xds_api::envoy::config::route::v3::route::Action;
-use xds_api::envoy::config::route::v3::{Route, RouteConfiguration, VirtualHost};
-use xds_api::resource::Resource;
+use xds_api::envoy::config::route::v3::{Route, RouteConfiguration};
 use xds_api::type_url::TypeUrl;
 
-use super::TranslatedResource;
-use super::action::{ActionBuilder, NO_BACKEND_STATUS, UNAVAILABLE};
-use super::matching::{Precedence, precedence, route_match};
-use super::policy::policy;
-use super::protocol::{may_be_http, protocol_of};
-use super::{cors, grpc_route};
+use self::action::{ActionBuilder, NO_BACKEND_STATUS, UNAVAILABLE};
+use self::filter::RuleRoutes;
+use self::matching::{Precedence, precedence, route_match};
+use super::messages::route_configuration;
+use super::upstream::pods::PodTarget;
+use super::upstream::policy::policy;
+use super::upstream::protocol::{may_be_http, protocol_of};
+use super::{TranslatedResource, cluster_links};
 use crate::capabilities::{Feature, SupportLevel};
-use crate::model::kinds::http_route::cors::find_cors;
 use crate::model::kinds::http_route::{Filter, Match, Rule};
 use crate::model::kinds::tcp_route::TcpRule;
 use crate::model::kinds::{GrpcRouteSpec, HttpRouteSpec, TcpRouteSpec};
 use crate::model::{Kind, Mesh, Name, ObjectKey};
-use crate::xds::names::ServicePortRef;
+use crate::xds::names::{PodPort, ServicePortRef};
 use crate::xds::scope::Dialect;
 
 /// One match of one rule, the unit that Gateway API orders by precedence.
@@ -36,7 +42,7 @@ struct RouteCandidate<'a> {
 }
 
 /// Translates a port's routes. `client` is the clients' namespace, if it has consumer routes.
-pub(in crate::xds) fn translate(
+pub(crate) fn translate(
     dialect: Dialect,
     mesh: &Mesh,
     name: Arc<str>,
@@ -44,16 +50,12 @@ pub(in crate::xds) fn translate(
     client: Option<&str>,
 ) -> Option<TranslatedResource> {
     let (configuration, clusters) = route_config(dialect, mesh, &name, port, client)?;
-    let links = clusters.into_iter().map(|name| (TypeUrl::Cluster, name));
-    let links = links.collect();
-    Some(TranslatedResource::new(
-        Resource::new(name, &configuration),
-        links,
-    ))
+    let links = cluster_links(clusters);
+    Some(TranslatedResource::new(name, &configuration, links))
 }
 
 /// Builds a port's route config and returns it with the clusters that it references.
-pub(in crate::xds) fn route_config(
+pub(crate) fn route_config(
     dialect: Dialect,
     mesh: &Mesh,
     name: &str,
@@ -64,7 +66,12 @@ pub(in crate::xds) fn route_config(
         return None;
     }
     let policy = policy(mesh, port);
-    let mut actions = ActionBuilder::new(dialect, mesh, port, &policy);
+    let actions = ActionBuilder {
+        dialect,
+        mesh,
+        port,
+        policy: &policy,
+    };
     let mut effective = mesh.effective_routes(&port.service, port.port, client);
     if dialect != Dialect::Grpc {
         // Other dialects receive L4 routes in the port's listener.
@@ -76,73 +83,72 @@ pub(in crate::xds) fn route_config(
     }
     // The stable sort leaves ties in order of route name, then position within the route.
     candidates.sort_by_key(|candidate| candidate.precedence);
-    let mut routes: Vec<Route> = candidates
-        .iter()
-        .flat_map(|candidate| candidate.routes(&mut actions))
-        .collect();
+    let (mut routes, mut clusters) = (Vec::new(), BTreeSet::new());
+    for candidate in &candidates {
+        let translated = candidate.translate(&actions);
+        routes.extend(translated.routes);
+        clusters.extend(translated.clusters);
+    }
     // A service with routes serves only the requests that they match.
     if effective.is_empty() {
-        routes.push(Route {
-            name: "default".to_owned(),
-            r#match: Some(route_match(&Match::default())),
-            action: Some(actions.default_action()),
-            ..Default::default()
-        });
+        routes.push(actions.default_route());
+        clusters.insert(port.resource());
     }
-    let host = VirtualHost {
-        name: name.to_owned(),
-        domains: vec!["*".to_owned()],
-        routes,
+    Some((route_configuration(name, routes), clusters))
+}
+
+/// Translates the routes of a pod's port, which send all requests to the pod.
+pub(crate) fn translate_pod(
+    dialect: Dialect,
+    mesh: &Mesh,
+    name: Arc<str>,
+    port: &PodPort,
+) -> Option<TranslatedResource> {
+    let pod = PodTarget::new(mesh, port).filter(|pod| may_be_http(pod.protocol))?;
+    let actions = ActionBuilder {
+        dialect,
+        mesh,
+        port: &ServicePortRef::parse(&name)?,
+        policy: &pod.policy(mesh, port),
     };
-    let configuration = RouteConfiguration {
-        name: name.to_owned(),
-        virtual_hosts: vec![host],
-    };
-    Some((configuration, actions.clusters()))
+    let configuration = route_configuration(&name, vec![actions.default_route()]);
+    let links = vec![(TypeUrl::Cluster, name.clone())];
+    Some(TranslatedResource::new(name, &configuration, links))
 }
 
 impl RouteCandidate<'_> {
-    fn routes(&self, actions: &mut ActionBuilder<'_>) -> Vec<Route> {
+    fn translate<'a>(&'a self, actions: &'a ActionBuilder<'a>) -> RuleRoutes<'a> {
         let name = match &self.rule.name {
             Some(rule) => format!("{}#{rule}", self.route),
             None => format!("{}#{}", self.route, self.rule_number),
         };
-        let mut variants = actions.for_rule(
+        let mut clusters = BTreeSet::new();
+        let action = actions.for_rule(
             self.route,
             &self.rule,
-            &self.condition,
             self.no_backend_status,
+            &mut clusters,
         );
-        let mut changes = actions.header_changes(&self.rule.filters);
-        actions.order_header_changes(&mut variants, &mut changes);
-        let cors = find_cors(&self.rule.filters);
-        if cors.is_some() {
-            changes.response_add.push(cors::vary_origin());
-            let replaced = cors::REPLACED_HEADERS.map(str::to_owned);
-            changes.response_remove.extend(replaced);
-        }
-        let policies = cors.map(cors::policies).unwrap_or_default();
-        let route = |(path, action): (Option<_>, Action)| {
-            let mut condition = route_match(&self.condition);
-            if path.is_some() {
-                condition.path_specifier = path;
-            }
-            Route {
-                name: name.clone(),
-                r#match: Some(condition),
-                action: Some(action),
-                request_headers_to_add: changes.request_add.clone(),
-                request_headers_to_remove: changes.request_remove.clone(),
-                response_headers_to_add: changes.response_add.clone(),
-                response_headers_to_remove: changes.response_remove.clone(),
-                typed_per_filter_config: policies.clone(),
-            }
+        let route = Route {
+            name,
+            r#match: Some(route_match(&self.condition)),
+            action: Some(action),
+            ..Default::default()
         };
-        variants.into_iter().map(route).collect()
+        let mut out = RuleRoutes {
+            actions,
+            owner: self.route,
+            rule: &self.rule,
+            condition: &self.condition,
+            routes: vec![route],
+            clusters,
+        };
+        out.apply_filters();
+        out
     }
 }
 
-/// Lists every match of every rule, by route name. `relations` ensures that all are of one kind.
+/// Lists every match of every rule, by route name. All routes of a port are of one kind.
 fn candidates<'a>(mesh: &'a Mesh, routes: &[&'a ObjectKey]) -> Vec<RouteCandidate<'a>> {
     let expand = |route: &&'a ObjectKey| match route.kind() {
         Kind::HttpRoute => {
@@ -186,13 +192,13 @@ fn grpc_candidates<'a>(
     let mut out = Vec::new();
     for (rule_number, rule) in spec.rules.iter().enumerate() {
         let conditions = or_match_all(&rule.matches)
-            .map(|grpc_match| grpc_route::without_leading_dot(grpc_match, level));
+            .map(|condition| grpc_match::without_leading_dot(condition, level));
         out.extend(conditions.map(|condition| RouteCandidate {
             route,
             rule_number,
             rule: Cow::Owned(rule.to_http_rule()),
-            precedence: grpc_route::precedence(&condition),
-            condition: grpc_route::to_http_match(&condition),
+            precedence: grpc_match::precedence(&condition),
+            condition: grpc_match::to_http_match(&condition),
             no_backend_status: UNAVAILABLE,
         }));
     }

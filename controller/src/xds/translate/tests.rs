@@ -13,7 +13,7 @@ use xds_api::envoy::extensions::filters::http::cors::v3::CorsPolicy;
 use xds_api::envoy::extensions::filters::network::tcp_proxy::v3::TcpProxy;
 use xds_api::envoy::extensions::filters::network::tcp_proxy::v3::tcp_proxy::ClusterSpecifier;
 
-use super::l4_route::BLACKHOLE;
+use super::route::l4::BLACKHOLE;
 use super::*;
 use crate::model::tests::observe::{pod, shop, source, too_many_services, user_settings};
 use crate::model::tests::{TestLog, puts};

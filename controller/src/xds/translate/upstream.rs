@@ -1,17 +1,30 @@
-//! Upstream addresses, SNI and expected peer identities for Envoy and gRPC clients.
+//! Clusters and endpoints. This file has their addresses, SNI and expected peer identities.
+
+pub(super) mod protocol;
+pub(super) mod policy;
+pub(super) mod cluster;
+mod readiness;
+pub(super) mod locality;
+pub(super) mod pods;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use xds_api::envoy::config::core::v3::address::Address as AddressKind;
 use xds_api::envoy::config::core::v3::socket_address::PortSpecifier;
-use xds_api::envoy::config::core::v3::{Address, SocketAddress};
+use xds_api::envoy::config::core::v3::{Address, HealthStatus, SocketAddress};
+use xds_api::envoy::config::endpoint::v3::lb_endpoint::HostIdentifier;
+use xds_api::envoy::config::endpoint::v3::{
+    ClusterLoadAssignment, Endpoint, LbEndpoint, LocalityLbEndpoints,
+};
 
-use crate::model::{Mesh, MeshMode, ServiceEndpoint};
+use super::TranslatedResource;
+use crate::model::{Health, Mesh, MeshMode, ServiceEndpoint};
 
 /// Returns the mesh port for a sidecar or Envoy, or the application's port for a gRPC server or an
 /// unmeshed endpoint.
-pub(in crate::xds) fn dial_address(endpoint: &ServiceEndpoint) -> Option<SocketAddr> {
+pub(crate) fn dial_address(endpoint: &ServiceEndpoint) -> Option<SocketAddr> {
     let port = match endpoint.mesh {
         MeshMode::Native | MeshMode::Envoy => endpoint.mesh_port,
         MeshMode::None | MeshMode::Grpc => endpoint.port,
@@ -20,11 +33,11 @@ pub(in crate::xds) fn dial_address(endpoint: &ServiceEndpoint) -> Option<SocketA
 }
 
 /// Returns the SNI that selects an application port.
-pub(in crate::xds) fn sni(port: u16) -> String {
+pub(crate) fn sni(port: u16) -> String {
     format!("{port}.maille")
 }
 
-pub(in crate::xds) fn address(address: SocketAddr) -> Option<Address> {
+pub(crate) fn address(address: SocketAddr) -> Option<Address> {
     let socket = SocketAddress {
         address: address.ip().to_string(),
         port_specifier: Some(PortSpecifier::PortValue(u32::from(address.port()))),
@@ -34,9 +47,48 @@ pub(in crate::xds) fn address(address: SocketAddr) -> Option<Address> {
     })
 }
 
+/// Builds an endpoint without a health status. `hostname` is its SNI, or empty.
+pub(crate) fn endpoint_at(addr: SocketAddr, hostname: String) -> LbEndpoint {
+    let address = address(addr);
+    LbEndpoint {
+        host_identifier: Some(HostIdentifier::Endpoint(Endpoint { address, hostname })),
+        ..Default::default()
+    }
+}
+
+/// Converts an endpoint for Envoy and gRPC, which select a meshed endpoint's port by SNI.
+pub(crate) fn dialled_endpoint(endpoint: &ServiceEndpoint) -> Option<LbEndpoint> {
+    let hostname = match endpoint.mesh {
+        MeshMode::None => String::new(),
+        _ => sni(endpoint.port),
+    };
+    Some(endpoint_at(dial_address(endpoint)?, hostname))
+}
+
+/// Returns `None` while an endpoint's health is unknown, so that it gets no traffic.
+pub(crate) fn health_status(endpoint: &ServiceEndpoint) -> Option<HealthStatus> {
+    match endpoint.health {
+        Health::Unknown => None,
+        Health::Healthy => Some(HealthStatus::Healthy),
+        Health::Unhealthy => Some(HealthStatus::Unhealthy),
+    }
+}
+
+/// Builds an EDS resource.
+pub(crate) fn assignment(
+    name: Arc<str>,
+    endpoints: Vec<LocalityLbEndpoints>,
+) -> TranslatedResource {
+    let assignment = ClusterLoadAssignment {
+        cluster_name: name.to_string(),
+        endpoints,
+    };
+    TranslatedResource::leaf(name, &assignment)
+}
+
 /// Returns the endpoints' identities. If there are none, returns one that matches no certificate,
 /// because an empty list would accept any peer.
-pub(in crate::xds) fn identities(
+pub(crate) fn identities(
     mesh: &Mesh,
     endpoints: impl IntoIterator<Item = ServiceEndpoint>,
 ) -> BTreeSet<String> {
@@ -50,6 +102,6 @@ pub(in crate::xds) fn identities(
 }
 
 /// Returns a SPIFFE ID that no certificate has.
-pub(in crate::xds) fn unmatchable_identity(mesh: &Mesh) -> String {
+pub(crate) fn unmatchable_identity(mesh: &Mesh) -> String {
     format!("spiffe://{}/nobody", mesh.trust_domain())
 }

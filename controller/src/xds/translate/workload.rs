@@ -1,10 +1,13 @@
 //! A workload's effective settings: identity, locality, port protocols, mTLS modes and access log.
 
+pub(super) mod declared;
+
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use xds_api::maille::v1::Protocol;
 
-use super::protocol::protocol;
+use super::upstream::protocol::protocol;
 use crate::model::kinds::mesh_settings::MtlsOverride;
 use crate::model::kinds::metadata::selects;
 use crate::model::kinds::{AccessLog, MtlsMode, WorkloadSpec};
@@ -15,10 +18,10 @@ const DEFAULT_SERVICE_ACCOUNT: &str = "default";
 
 /// Returns a workload's SPIFFE ID: the one that its sidecar registered with, else its spec's.
 pub(crate) fn identity(mesh: &Mesh, workload: &Name) -> Option<String> {
-    if let Some(instance) = instance(mesh, workload) {
+    if let Some(instance) = mesh.instance(workload) {
         return Some(instance.identity.clone());
     }
-    let account = spec(mesh, workload)?.service_account.as_deref();
+    let account = mesh.workload(workload)?.service_account.as_deref();
     Some(format!(
         "spiffe://{}/ns/{}/sa/{}",
         mesh.trust_domain(),
@@ -27,27 +30,21 @@ pub(crate) fn identity(mesh: &Mesh, workload: &Name) -> Option<String> {
     ))
 }
 
-pub(in crate::xds) fn instance<'a>(mesh: &'a Mesh, workload: &Name) -> Option<&'a Instance> {
-    mesh.instances().get(workload).map(|entry| &entry.instance)
-}
-
-pub(in crate::xds) fn spec<'a>(mesh: &'a Mesh, workload: &Name) -> Option<&'a WorkloadSpec> {
-    mesh.workloads()
-        .get(workload)
-        .map(|entry| &entry.object.spec)
-}
-
 /// Returns a workload's `<region>/<zone>` from its spec, else from its sidecar. May be empty.
 pub(crate) fn locality<'a>(mesh: &'a Mesh, workload: &Name) -> &'a str {
-    let configured = spec(mesh, workload).map_or("", |spec| spec.locality.as_str());
-    match configured.is_empty() {
-        true => instance(mesh, workload).map_or("", |instance| instance.locality.as_str()),
-        false => configured,
+    let configured = mesh
+        .workload(workload)
+        .map_or("", |spec| spec.locality.as_str());
+    if configured.is_empty() {
+        mesh.instance(workload)
+            .map_or("", |instance| instance.locality.as_str())
+    } else {
+        configured
     }
 }
 
 /// Returns the protocol of every known port. The workload's spec overrides its sidecar.
-pub(in crate::xds) fn protocols(
+pub(crate) fn protocols(
     instance: Option<&Instance>,
     spec: Option<&WorkloadSpec>,
 ) -> BTreeMap<u16, Protocol> {
@@ -79,30 +76,23 @@ fn registered_protocol(protocol: model::Protocol) -> Protocol {
 }
 
 /// Returns the mTLS overrides that select a workload.
-pub(in crate::xds) fn overrides<'a>(
+pub(crate) fn overrides<'a>(
     mesh: &'a Mesh,
     workload: &Name,
     labels: &BTreeMap<String, String>,
 ) -> Vec<&'a MtlsOverride> {
-    let all = mesh
-        .settings()
-        .into_iter()
-        .flat_map(|entry| &entry.object.spec.mtls.overrides);
-    let applicable = all.filter(|candidate| candidate.namespace == workload.namespace);
-    applicable
-        .filter(|candidate| {
-            candidate.match_labels.is_empty() || selects(&candidate.match_labels, labels)
-        })
-        .collect()
+    let settings = mesh.settings().into_iter();
+    let all = settings.flat_map(|entry| &entry.object.spec.mtls.overrides);
+    all.filter(|candidate| {
+        candidate.namespace == workload.namespace
+            && (candidate.match_labels.is_empty() || selects(&candidate.match_labels, labels))
+    })
+    .collect()
 }
 
 /// Returns the mTLS mode. Port overrides beat workload overrides, which beat namespace overrides.
 /// Ties go to the first.
-pub(in crate::xds) fn mtls_mode(
-    mesh: &Mesh,
-    overrides: &[&MtlsOverride],
-    port: Option<u16>,
-) -> MtlsMode {
+pub(crate) fn mtls_mode(mesh: &Mesh, overrides: &[&MtlsOverride], port: Option<u16>) -> MtlsMode {
     let applies = |candidate: &&MtlsOverride| {
         candidate.ports.is_empty() || port.is_some_and(|port| candidate.ports.contains(&port))
     };
@@ -113,13 +103,7 @@ pub(in crate::xds) fn mtls_mode(
         )
     };
     let applicable = overrides.iter().copied().filter(applies);
-    let best = applicable.reduce(|best, candidate| {
-        if specificity(candidate) > specificity(best) {
-            candidate
-        } else {
-            best
-        }
-    });
+    let best = applicable.min_by_key(|candidate| Reverse(specificity(candidate)));
     let mesh_default = || {
         mesh.settings()
             .map(|entry| entry.object.spec.mtls.mode)
@@ -130,7 +114,7 @@ pub(in crate::xds) fn mtls_mode(
 
 /// Returns the mTLS mode of a workload's port, or `None` if the workload has no sidecar.
 pub(crate) fn mtls_at(mesh: &Mesh, workload: &Name, port: u16) -> Option<MtlsMode> {
-    let sidecar = instance(mesh, workload)?.mesh();
+    let sidecar = mesh.instance(workload)?.mesh();
     matches!(sidecar, MeshMode::Native | MeshMode::Envoy).then(|| {
         let labels = mesh.merged_labels(workload);
         mtls_mode(mesh, &overrides(mesh, workload, &labels), Some(port))
@@ -139,14 +123,14 @@ pub(crate) fn mtls_at(mesh: &Mesh, workload: &Name, port: u16) -> Option<MtlsMod
 
 /// Returns the inbound access log format from the workload's spec, else its pod, else the mesh
 /// settings.
-pub(in crate::xds) fn access_log(
+pub(crate) fn access_log(
     mesh: &Mesh,
     workload: &Name,
     labels: &BTreeMap<String, String>,
 ) -> AccessLog {
-    let configured = spec(mesh, workload).and_then(|spec| spec.access_log);
+    let configured = mesh.workload(workload).and_then(|spec| spec.access_log);
     let from_pod = || {
-        let instance = instance(mesh, workload)?;
+        let instance = mesh.instance(workload)?;
         instance.access_log.map(|_| instance.access_log())
     };
     let mesh_default = || {
@@ -155,10 +139,8 @@ pub(in crate::xds) fn access_log(
             candidate.namespace == workload.namespace
                 && (candidate.match_labels.is_empty() || selects(&candidate.match_labels, labels))
         });
-        let best = applicable.reduce(|best, candidate| match best.match_labels.is_empty() {
-            true if !candidate.match_labels.is_empty() => candidate,
-            _ => best,
-        });
+        // An override with labels beats one without. Ties go to the first.
+        let best = applicable.min_by_key(|candidate| candidate.match_labels.is_empty());
         Some(best.map_or(settings.format, |candidate| candidate.format))
     };
     let format = configured.or_else(from_pod).or_else(mesh_default);

@@ -1,8 +1,6 @@
 //! Envoy access log config. Fields have the same names and meanings as in the native proxy
 //! (`proxy/src/access_log`).
 
-use std::collections::BTreeMap;
-
 use xds_api::envoy::config::accesslog::v3::{AccessLog, access_log};
 use xds_api::envoy::config::core::v3::data_source::Specifier;
 use xds_api::envoy::config::core::v3::substitution_format_string::Format;
@@ -12,10 +10,9 @@ use xds_api::envoy::config::core::v3::{
 use xds_api::envoy::extensions::access_loggers::stream::v3::StdoutAccessLog;
 use xds_api::envoy::extensions::access_loggers::stream::v3::stdout_access_log::AccessLogFormat;
 use xds_api::envoy::extensions::formatter::cel::v3::Cel;
-use xds_api::google::protobuf::{Struct, Value, value};
 
-use super::super::any::pack;
-use crate::model::kinds::AccessLog as Form;
+use crate::model::kinds::AccessLog as LogFormat;
+use crate::xds::translate::messages::{extension, pack, string_struct};
 
 /// Fields of both requests and connections. The client address comes from the connection, because a
 /// client can forge `x-forwarded-for`.
@@ -68,7 +65,7 @@ const CONNECTION_POLICY: &str = "%TYPED_CEL(connection.termination_details.conta
 
 /// Builder for the access log of one port.
 pub(super) struct AccessLogBuilder {
-    pub(super) format: Form,
+    pub(super) format: LogFormat,
     /// `<namespace>/<workload>:<port>`.
     pub(super) service: String,
     /// `mesh` or `none`.
@@ -104,17 +101,13 @@ impl AccessLogBuilder {
 
     fn build(&self, fields: &[(&str, &str)], request: &str, suffix: &str) -> Vec<AccessLog> {
         let format = match self.format {
-            Form::None => return Vec::new(),
-            Form::Json => {
+            LogFormat::None => return Vec::new(),
+            LogFormat::Json => {
                 let port_fields = [("service", self.service.as_str()), ("tls", self.tls)];
                 let all = COMMON_FIELDS.iter().chain(fields).chain(&port_fields);
-                Format::JsonFormat(Struct {
-                    fields: all
-                        .map(|(name, text)| (name.to_string(), value(text)))
-                        .collect::<BTreeMap<_, _>>(),
-                })
+                Format::JsonFormat(string_struct(all.copied()))
             }
-            Form::Apache => {
+            LogFormat::Apache => {
                 let line = format!(
                     "%DOWNSTREAM_DIRECT_REMOTE_ADDRESS_WITHOUT_PORT% - %DOWNSTREAM_PEER_URI_SAN% [%START_TIME(%d/%b/%Y:%H:%M:%S %z)%] \"{request}\" {suffix}\n"
                 );
@@ -147,20 +140,11 @@ fn cel_formatter() -> TypedExtensionConfig {
             enable_string_functions: true,
         }),
     };
-    TypedExtensionConfig {
-        name: "envoy.formatter.cel".to_owned(),
-        typed_config: Some(pack(&config)),
-    }
+    extension("envoy.formatter.cel", pack(&config))
 }
 
 /// Escapes a client-supplied attribute for use in quotes. Envoy would log it verbatim.
 fn quoted(attribute: &str) -> String {
     let escapes = r#".replace('\\', '\\\\').replace('"', '\\"').replace('\t', '\\t')"#;
     format!("%CEL({attribute}{escapes})%")
-}
-
-fn value(text: &str) -> Value {
-    Value {
-        kind: Some(value::Kind::StringValue(text.to_owned())),
-    }
 }

@@ -15,13 +15,14 @@ use xds_api::maille::v1::AuthorizationRule;
 use xds_api::maille::v1::authorization_rule::Action;
 
 use self::names::NameSet;
-use super::super::authorization::WorkloadRules;
-use super::super::upstream::unmatchable_identity;
-use super::super::{TranslatedResource, rbac, revoked};
 use super::tls::uri_san;
 use super::{envoy_instance, secret};
 use crate::model::{Mesh, Name};
 use crate::xds::names::AllowedPeersName;
+use crate::xds::translate::TranslatedResource;
+use crate::xds::translate::authz::rules::WorkloadRules;
+use crate::xds::translate::authz::{rbac, revoked};
+use crate::xds::translate::upstream::unmatchable_identity;
 
 pub(super) fn translate(
     mesh: &Mesh,
@@ -46,7 +47,6 @@ pub(super) fn allows_plaintext(mesh: &Mesh, workload: &Name, port: u16) -> bool 
 /// A port's authorization rules as they apply to opaque connections.
 struct OpaqueRules<'a> {
     mesh: &'a Mesh,
-    domain: &'a str,
     /// Deny rules. Requests are not visible, so a rule that denies some denies the connection.
     deny_rules: Vec<AuthorizationRule>,
     /// Allow rules without request conditions. `None` if the port allows by default.
@@ -64,7 +64,6 @@ impl<'a> OpaqueRules<'a> {
         allow_rules.retain(|rule| allows(rule) && !rbac::has_http_conditions(rule));
         Self {
             mesh,
-            domain: mesh.trust_domain(),
             deny_rules,
             allow_rules: rules.denies_by_default(Some(port)).then_some(allow_rules),
         }
@@ -90,31 +89,28 @@ impl<'a> OpaqueRules<'a> {
     }
 
     fn allows_anonymous(&self) -> bool {
-        let matches_anyone =
-            |rule: &AuthorizationRule| rbac::source_patterns(self.domain, rule).is_empty();
+        let matches_anyone = |rule: &AuthorizationRule| {
+            rbac::source_patterns(self.mesh.trust_domain(), rule).is_empty()
+        };
         let is_allowed = |rules: &Vec<AuthorizationRule>| rules.iter().any(matches_anyone);
         !self.deny_rules.iter().any(matches_anyone)
             && self.allow_rules.as_ref().is_none_or(is_allowed)
     }
 
     fn trust_domain_ids(&self) -> NameSet {
-        NameSet::Prefix(format!("spiffe://{}/", self.domain))
+        NameSet::Prefix(format!("spiffe://{}/", self.mesh.trust_domain()))
     }
 
     /// Returns the identities in this trust domain that match all of a rule's source lists.
     fn matched_ids(&self, rule: &AuthorizationRule) -> Vec<NameSet> {
-        let lists = rbac::source_patterns(self.domain, rule).into_iter();
+        let lists = rbac::source_patterns(self.mesh.trust_domain(), rule).into_iter();
         lists.fold(vec![self.trust_domain_ids()], |matched, list| {
             let list: Vec<NameSet> = list.into_iter().filter_map(NameSet::from_pattern).collect();
-            let intersect = |set: &NameSet| {
-                list.iter()
-                    .filter_map(|other| set.intersect(other))
-                    .collect()
-            };
-            matched
-                .iter()
-                .flat_map(|set| -> Vec<NameSet> { intersect(set) })
-                .collect()
+            let mut both = Vec::new();
+            for set in &matched {
+                both.extend(list.iter().filter_map(|other| set.intersect(other)));
+            }
+            both
         })
     }
 }

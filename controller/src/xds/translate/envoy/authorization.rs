@@ -3,25 +3,24 @@
 //!
 //! An Envoy filter has one action, so deny and allow rules are separate filters. On an opaque
 //! connection they run when the first bytes arrive. They then deny only clients admitted under
-//! older rules, because `callers` rejects all others.
+//! older rules, because `allowed_peers` rejects all others.
 
 use std::sync::Arc;
 
 use prost::Name as MessageName;
-use xds_api::envoy::config::core::v3::TypedExtensionConfig;
 use xds_api::envoy::config::listener::v3::Filter;
 use xds_api::envoy::config::rbac::v3::Rbac;
 use xds_api::envoy::extensions::filters::http::rbac::v3::Rbac as HttpRbac;
 use xds_api::envoy::extensions::filters::network::rbac::v3::Rbac as NetworkRbac;
 use xds_api::google::protobuf::Any;
-use xds_api::resource::Resource;
 
-use super::super::any::pack;
-use super::super::{TranslatedResource, rbac};
 use super::{chain, envoy_instance};
 use crate::model::{Mesh, Name};
 use crate::xds::names::AuthzName;
 use crate::xds::scope::Dialect;
+use crate::xds::translate::TranslatedResource;
+use crate::xds::translate::authz::rbac;
+use crate::xds::translate::messages::{extension, pack};
 
 /// Returns the names of a port's deny and allow filters.
 pub(super) fn names(workload: &Name, port: u16, is_http: bool) -> [AuthzName; 2] {
@@ -49,18 +48,10 @@ pub(super) fn translate(
     authorization: &AuthzName,
 ) -> Option<TranslatedResource> {
     envoy_instance(mesh, &authorization.workload)?.port(authorization.port)?;
-    let extension = TypedExtensionConfig {
-        name: name.to_string(),
-        typed_config: Some(rbac_filter(
-            authorization.is_http,
-            rbac::enforced_rules(mesh, authorization, Dialect::Envoy),
-            rbac::shadow_rules(mesh, authorization),
-        )),
-    };
-    Some(TranslatedResource::new(
-        Resource::new(name, &extension),
-        Vec::new(),
-    ))
+    let enforced = rbac::enforced_rules(mesh, authorization, Dialect::Envoy);
+    let shadow = rbac::shadow_rules(mesh, authorization);
+    let config = extension(&name, rbac_filter(authorization.is_http, enforced, shadow));
+    Some(TranslatedResource::leaf(name, &config))
 }
 
 fn rbac_filter(is_http: bool, rules: Option<Rbac>, shadow_rules: Option<Rbac>) -> Any {

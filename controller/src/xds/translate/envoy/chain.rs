@@ -20,10 +20,9 @@ use xds_api::envoy::extensions::filters::listener::tls_inspector::v3::TlsInspect
 use xds_api::envoy::extensions::filters::network::tcp_proxy::v3::TcpProxy;
 use xds_api::envoy::extensions::filters::network::tcp_proxy::v3::tcp_proxy::ClusterSpecifier;
 use xds_api::envoy::r#type::v3::Int32Range;
-use xds_api::google::protobuf::{self, BoolValue};
 
-use super::super::any::{pack, uint32};
-use super::super::upstream::address;
+use crate::xds::translate::messages::{TCP_PROXY, network_filter, pack, proto_duration, uint32};
+use crate::xds::translate::upstream::address;
 
 /// Protocol detection timeout. A server-speaks-first protocol on an undeclared port is delayed by
 /// this long.
@@ -38,14 +37,6 @@ pub(super) fn ads() -> Option<ConfigSource> {
         resource_api_version: ApiVersion::V3 as i32,
         ..Default::default()
     })
-}
-
-pub(super) fn enabled() -> Option<BoolValue> {
-    Some(BoolValue { value: true })
-}
-
-pub(super) fn disabled() -> Option<BoolValue> {
-    Some(BoolValue { value: false })
 }
 
 /// Builds a listener bound to `addresses`. Returns `None` if there is no valid address.
@@ -69,24 +60,20 @@ pub(super) fn cidr_range(address: IpAddr, length: u8) -> CidrRange {
     }
 }
 
-/// Builds a network filter with an inline config.
-pub(super) fn filter<M: Name>(name: &str, config: &M) -> Filter {
-    Filter {
-        name: name.to_owned(),
-        config_type: Some(filter::ConfigType::TypedConfig(pack(config))),
+/// Returns the source of a filter config that is fetched by ECDS.
+pub(super) fn ecds_source(type_url: String) -> ExtensionConfigSource {
+    ExtensionConfigSource {
+        config_source: ads(),
+        type_urls: vec![type_url],
+        ..Default::default()
     }
 }
 
 /// Builds a network filter that fetches its config by ECDS, under the filter's name.
 pub(super) fn ecds_filter(name: String, type_url: String) -> Filter {
-    let source = ExtensionConfigSource {
-        config_source: ads(),
-        type_urls: vec![type_url],
-        ..Default::default()
-    };
     Filter {
         name,
-        config_type: Some(filter::ConfigType::ConfigDiscovery(source)),
+        config_type: Some(filter::ConfigType::ConfigDiscovery(ecds_source(type_url))),
     }
 }
 
@@ -106,7 +93,7 @@ pub(super) fn logged_tcp_proxy(
         stat_prefix: stat_prefix.to_owned(),
         cluster_specifier: Some(ClusterSpecifier::Cluster(cluster.to_owned())),
     };
-    filter("envoy.filters.network.tcp_proxy", &proxy)
+    network_filter(TCP_PROXY, &proxy)
 }
 
 /// Builds the listener filter that restores a redirected connection's original destination.
@@ -136,13 +123,6 @@ pub(super) fn http_inspector(ports: Option<&[u16]>) -> ListenerFilter {
 pub(super) fn set_detect_timeout(listener: &mut Listener) {
     listener.listener_filters_timeout = Some(proto_duration(DETECT_TIMEOUT));
     listener.continue_on_listener_filters_timeout = true;
-}
-
-pub(super) fn proto_duration(span: Duration) -> protobuf::Duration {
-    protobuf::Duration {
-        seconds: span.as_secs().cast_signed(),
-        nanos: span.subsec_nanos().cast_signed(),
-    }
 }
 
 fn listener_filter<M: Name>(

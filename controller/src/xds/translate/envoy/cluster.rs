@@ -14,10 +14,7 @@ use xds_api::envoy::config::cluster::v3::cluster::{
 };
 use xds_api::envoy::config::cluster::v3::{CircuitBreakers, Cluster, OutlierDetection};
 use xds_api::envoy::config::core::v3::{Http1ProtocolOptions, Http2ProtocolOptions};
-use xds_api::envoy::config::endpoint::v3::lb_endpoint::HostIdentifier;
-use xds_api::envoy::config::endpoint::v3::{
-    ClusterLoadAssignment, Endpoint, LbEndpoint, LocalityLbEndpoints,
-};
+use xds_api::envoy::config::endpoint::v3::{ClusterLoadAssignment, LocalityLbEndpoints};
 use xds_api::envoy::extensions::upstreams::http::v3::HttpProtocolOptions;
 use xds_api::envoy::extensions::upstreams::http::v3::http_protocol_options::explicit_http_config::ProtocolConfig;
 use xds_api::envoy::extensions::upstreams::http::v3::http_protocol_options::{
@@ -26,29 +23,27 @@ use xds_api::envoy::extensions::upstreams::http::v3::http_protocol_options::{
 use xds_api::envoy::r#type::v3::Percent;
 use xds_api::google::protobuf::{Any, Struct};
 use xds_api::maille::v1::Protocol;
-use xds_api::resource::Resource;
-use xds_api::type_url::TypeUrl;
 
-use super::super::any::{duration, pack, uint32};
-use super::super::cluster_policy::{
-    BUDGET_PERCENT, closest_lb_policy, retry_budget, thresholds, to_outlier_detection,
-};
-use super::super::policy::{PortPolicy, policy};
-use super::super::protocol::{may_be_opaque, protocol_of};
-use super::super::workload::{protocols, spec};
-use super::super::{TranslatedResource, upstream};
 use super::endpoints::mtls_match;
 use super::tls::{raw_buffer, upstream};
 use super::{
-    BLACKHOLE, OPAQUE_SUFFIX, PASSTHROUGH, application_address, chain, envoy_instance,
+    BLACKHOLE, OPAQUE_ALPN, OPAQUE_SUFFIX, PASSTHROUGH, application_address, chain, envoy_instance,
     opaque_cluster, pod,
 };
 use crate::model::Mesh;
 use crate::model::kinds::traffic_policy::RetryBudget;
 use crate::xds::names::{self, AppClusterName, PodPort, ServicePortRef};
+use crate::xds::translate::TranslatedResource;
+use crate::xds::translate::messages::{duration, pack, proto_duration, uint32};
+use crate::xds::translate::upstream::cluster::{
+    BUDGET_PERCENT, base_eds_cluster, closest_lb_policy, eds_resource, retry_budget, thresholds,
+    to_outlier_detection,
+};
+use crate::xds::translate::upstream::endpoint_at;
+use crate::xds::translate::upstream::policy::{PortPolicy, policy};
+use crate::xds::translate::upstream::protocol::{may_be_opaque, protocol_of};
+use crate::xds::translate::workload::protocols;
 
-/// The ALPN protocol of an opaque connection carried in a dedicated TLS connection.
-const OPAQUE_ALPN: &str = "maille-tcp";
 /// Connect timeout for the local application and for destinations outside the mesh.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Concurrent retries allowed when an endpoint disappears. With Envoy's default of three, the
@@ -134,9 +129,10 @@ pub(super) fn eds_cluster(
     policy: &PortPolicy,
     opaque: bool,
 ) -> TranslatedResource {
-    let stat_name = match opaque {
-        true => opaque_cluster(port),
-        false => port.to_string(),
+    let stat_name = if opaque {
+        opaque_cluster(port)
+    } else {
+        port.to_string()
     };
     let eds = EdsClusterConfig {
         eds_config: chain::ads(),
@@ -144,12 +140,11 @@ pub(super) fn eds_cluster(
     };
     let alpn: &[&str] = if opaque { &[OPAQUE_ALPN] } else { &[] };
     let cluster = Cluster {
-        name: name.to_string(),
-        alt_stat_name: match *name == *stat_name {
-            true => String::new(),
-            false => stat_name,
+        alt_stat_name: if *name == *stat_name {
+            String::new()
+        } else {
+            stat_name
         },
-        cluster_discovery_type: Some(ClusterDiscoveryType::Type(DiscoveryType::Eds as i32)),
         eds_cluster_config: Some(eds),
         connect_timeout: Some(duration(policy.connect_timeout)),
         lb_policy: closest_lb_policy(&policy.balancer) as i32,
@@ -159,7 +154,7 @@ pub(super) fn eds_cluster(
                 value: PANIC_THRESHOLD,
             }),
             // By default, Envoy delays endpoint health changes by up to a second.
-            update_merge_window: Some(chain::proto_duration(Duration::ZERO)),
+            update_merge_window: Some(proto_duration(Duration::ZERO)),
         }),
         outlier_detection: policy.ejection.as_ref().map(|ejection| OutlierDetection {
             enforcing_consecutive_gateway_failure: uint32(ENFORCE_PERCENT),
@@ -184,15 +179,10 @@ pub(super) fn eds_cluster(
         } else {
             protocol_options(downstream_protocol())
         },
-        ..Default::default()
+        ..base_eds_cluster(&name)
     };
     let peers = names::peers_secret(&port.service);
-    let links = vec![
-        (TypeUrl::Endpoints, endpoints.clone()),
-        (TypeUrl::Secret, peers),
-    ];
-    let resource = Resource::new(name, &cluster).with_endpoints(endpoints);
-    TranslatedResource::new(resource, links)
+    eds_resource(name, &cluster, endpoints, Some(peers))
 }
 
 /// Translates the cluster of the application behind an Envoy.
@@ -203,8 +193,8 @@ fn local_application(
 ) -> Option<TranslatedResource> {
     let workload = &application.workload;
     let instance = envoy_instance(mesh, workload)?;
-    let address = self::application_address(instance, application.port)?;
-    let declared = protocols(Some(instance), spec(mesh, workload));
+    let address = application_address(instance, application.port)?;
+    let declared = protocols(Some(instance), mesh.workload(workload));
     let options = match declared.get(&application.port)? {
         Protocol::Http1 => Some(explicit_protocol(ProtocolConfig::HttpProtocolOptions(
             Http1ProtocolOptions {},
@@ -218,58 +208,41 @@ fn local_application(
         Protocol::Tcp | Protocol::Tls => None,
     };
     let cluster = Cluster {
-        cluster_discovery_type: Some(ClusterDiscoveryType::Type(DiscoveryType::Static as i32)),
         load_assignment: Some(single_endpoint(&name, address)),
         typed_extension_protocol_options: options.map(protocol_options).unwrap_or_default(),
-        ..base_cluster(&name)
+        ..base_cluster(&name, DiscoveryType::Static)
     };
-    Some(TranslatedResource::new(
-        Resource::new(name, &cluster),
-        Vec::new(),
-    ))
+    Some(TranslatedResource::leaf(name, &cluster))
 }
 
 fn original_destination(name: Arc<str>) -> TranslatedResource {
-    let kind = ClusterDiscoveryType::Type(DiscoveryType::OriginalDst as i32);
     let cluster = Cluster {
-        cluster_discovery_type: Some(kind),
         lb_policy: LbPolicy::ClusterProvided as i32,
-        ..base_cluster(&name)
+        ..base_cluster(&name, DiscoveryType::OriginalDst)
     };
-    TranslatedResource::new(Resource::new(name, &cluster), Vec::new())
+    TranslatedResource::leaf(name, &cluster)
 }
 
 fn blackhole(name: Arc<str>) -> TranslatedResource {
-    let kind = ClusterDiscoveryType::Type(DiscoveryType::Static as i32);
-    let cluster = Cluster {
-        cluster_discovery_type: Some(kind),
-        ..base_cluster(&name)
-    };
-    TranslatedResource::new(Resource::new(name, &cluster), Vec::new())
+    let cluster = base_cluster(&name, DiscoveryType::Static);
+    TranslatedResource::leaf(name, &cluster)
 }
 
-fn base_cluster(name: &str) -> Cluster {
+fn base_cluster(name: &str, discovery: DiscoveryType) -> Cluster {
     Cluster {
         name: name.to_owned(),
-        connect_timeout: Some(chain::proto_duration(CONNECT_TIMEOUT)),
+        cluster_discovery_type: Some(ClusterDiscoveryType::Type(discovery as i32)),
+        connect_timeout: Some(proto_duration(CONNECT_TIMEOUT)),
         circuit_breakers: Some(unlimited_by_default(Thresholds::default())),
         ..Default::default()
     }
 }
 
 fn single_endpoint(cluster: &str, address: SocketAddr) -> ClusterLoadAssignment {
-    let endpoint = Endpoint {
-        address: upstream::address(address),
-        ..Default::default()
-    };
-    let endpoint = LbEndpoint {
-        host_identifier: Some(HostIdentifier::Endpoint(endpoint)),
-        ..Default::default()
-    };
     ClusterLoadAssignment {
         cluster_name: cluster.to_owned(),
         endpoints: vec![LocalityLbEndpoints {
-            lb_endpoints: vec![endpoint],
+            lb_endpoints: vec![endpoint_at(address, String::new())],
             ..Default::default()
         }],
     }

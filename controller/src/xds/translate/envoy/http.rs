@@ -2,39 +2,33 @@
 
 use std::time::Duration;
 
+use prost::Name;
 use xds_api::envoy::config::accesslog::v3::AccessLog;
-use xds_api::envoy::config::common::mutation_rules::v3::header_mutation::RemoveOnMatch;
 use xds_api::envoy::config::common::mutation_rules::v3::{HeaderMutation, header_mutation};
-use xds_api::envoy::config::core::v3::{
-    ExtensionConfigSource, Http2ProtocolOptions, TypedExtensionConfig,
-};
+use xds_api::envoy::config::common::mutation_rules::v3::header_mutation::RemoveOnMatch;
+use xds_api::envoy::config::core::v3::{Http2ProtocolOptions, TypedExtensionConfig};
 use xds_api::envoy::config::listener::v3::Filter;
+use xds_api::envoy::config::route::v3::{Route, RouteAction};
 use xds_api::envoy::config::route::v3::route::Action;
 use xds_api::envoy::config::route::v3::route_action::ClusterSpecifier;
-use xds_api::envoy::config::route::v3::route_match::PathSpecifier;
-use xds_api::envoy::config::route::v3::{
-    Route, RouteAction, RouteConfiguration, RouteMatch, VirtualHost,
-};
+use xds_api::envoy::extensions::filters::http::rbac::v3::Rbac;
 use xds_api::envoy::extensions::filters::http::router::v3::Router;
+use xds_api::envoy::extensions::filters::network::http_connection_manager::v3::{
+    HttpConnectionManager, HttpFilter, Rds, http_filter,
+};
 use xds_api::envoy::extensions::filters::network::http_connection_manager::v3::http_connection_manager::{
     ForwardClientCertDetails, RouteSpecifier, ServerHeaderTransformation,
     SetCurrentClientCertDetails, UpgradeConfig,
 };
-use xds_api::envoy::extensions::filters::network::http_connection_manager::v3::{
-    HttpConnectionManager, HttpFilter, Rds, http_filter,
-};
 use xds_api::envoy::extensions::http::early_header_mutation::header_mutation::v3 as early;
-use xds_api::envoy::r#type::matcher::v3::string_matcher::MatchPattern;
-use xds_api::envoy::r#type::matcher::v3::{RegexMatcher, StringMatcher};
 
-use super::super::any::pack;
-use super::super::cors;
-use super::chain::{ads, disabled, enabled, filter, proto_duration};
-use prost::Name;
-use xds_api::envoy::extensions::filters::http::cors::v3::Cors;
-use xds_api::envoy::extensions::filters::http::rbac::v3::Rbac;
+use super::chain::{ads, ecds_source};
+use crate::xds::translate::messages::{
+    self, HTTP_CONNECTION_MANAGER, boolean, extension, network_filter, pack, proto_duration,
+    regex_matcher, route_configuration,
+};
+use crate::xds::translate::route::matching::catch_all_route;
 
-const NAME: &str = "envoy.filters.network.http_connection_manager";
 /// Header names that an application may read as `x-forwarded-client-cert`: lighttpd treats every
 /// non-alphanumeric character as `-`. Envoy lowercases names.
 const XFCC_PATTERN: &str = "x[^a-z0-9]forwarded[^a-z0-9]client[^a-z0-9]cert";
@@ -51,105 +45,72 @@ const XFCC_VARIANTS: [&str; 7] = [
 ];
 
 /// Builds the outbound filter, which fetches `routes` by RDS and strips the application's
-/// `x-forwarded-client-cert`. Set `cors` if any route has a CORS filter.
-pub(super) fn outbound_filter(stat_prefix: &str, routes: &str, cors: bool) -> Filter {
+/// `x-forwarded-client-cert`. `filters` are the HTTP filters that the routes need.
+pub(super) fn outbound_filter(stat_prefix: &str, routes: &str, filters: Vec<HttpFilter>) -> Filter {
     let rds = Rds {
         config_source: ads(),
         route_config_name: routes.to_owned(),
     };
-    let cors = cors.then(|| HttpFilter {
-        name: cors::FILTER.to_owned(),
-        config_type: Some(http_filter::ConfigType::TypedConfig(pack(&Cors {}))),
-    });
-    let filters = cors.into_iter().collect();
     let manager = connection_manager(stat_prefix, RouteSpecifier::Rds(rds), filters);
-    filter(NAME, &manager)
+    network_filter(HTTP_CONNECTION_MANAGER, &manager)
 }
 
 /// Builds the inbound filter, which forwards authorized requests to the application with the peer's
 /// identity. For `modern`, see `inbound::translate`.
 pub(super) fn inbound_filter(
-    stat_prefix: &str,
     cluster: &str,
     rbac_filters: Vec<HttpFilter>,
     access_log: Vec<AccessLog>,
     modern: bool,
 ) -> Filter {
-    let (extensions, removed) = match modern {
-        true => (vec![strip_xfcc_variants()], Vec::new()),
-        false => (Vec::new(), XFCC_VARIANTS.map(str::to_owned).to_vec()),
+    let (extensions, removed) = if modern {
+        (vec![strip_xfcc_variants()], Vec::new())
+    } else {
+        (Vec::new(), XFCC_VARIANTS.map(str::to_owned).to_vec())
     };
-    let route = Route {
-        r#match: Some(RouteMatch {
-            path_specifier: Some(PathSpecifier::Prefix("/".to_owned())),
-            ..Default::default()
-        }),
-        action: Some(Action::Route(RouteAction {
-            cluster_specifier: Some(ClusterSpecifier::Cluster(cluster.to_owned())),
-            // The client's proxy enforces the timeout.
-            timeout: Some(proto_duration(Duration::ZERO)),
-            ..Default::default()
-        })),
-        request_headers_to_remove: removed,
+    let action = Action::Route(RouteAction {
+        cluster_specifier: Some(ClusterSpecifier::Cluster(cluster.to_owned())),
+        // The client's proxy enforces the timeout.
+        timeout: Some(proto_duration(Duration::ZERO)),
         ..Default::default()
+    });
+    let route = Route {
+        request_headers_to_remove: removed,
+        ..catch_all_route(action)
     };
-    let routes = RouteConfiguration {
-        name: cluster.to_owned(),
-        virtual_hosts: vec![VirtualHost {
-            name: cluster.to_owned(),
-            domains: vec!["*".to_owned()],
-            routes: vec![route],
-        }],
-    };
-    let mut manager = connection_manager(
-        stat_prefix,
-        RouteSpecifier::RouteConfig(routes),
-        rbac_filters,
-    );
+    let routes = RouteSpecifier::RouteConfig(route_configuration(cluster, vec![route]));
+    let mut manager = connection_manager(cluster, routes, rbac_filters);
     manager.forward_client_cert_details = ForwardClientCertDetails::SanitizeSet as i32;
     manager.set_current_client_cert_details = Some(SetCurrentClientCertDetails { uri: true });
     manager.early_header_mutation_extensions = extensions;
     // Path rules must see the same path as the application.
-    manager.normalize_path = enabled();
+    manager.normalize_path = boolean(true);
     manager.merge_slashes = true;
     manager.access_log = access_log;
-    filter(NAME, &manager)
+    network_filter(HTTP_CONNECTION_MANAGER, &manager)
 }
 
 /// Strips every spelling of `x-forwarded-client-cert`. Must be an early mutation, because the
 /// pattern also matches the header that Envoy adds.
 fn strip_xfcc_variants() -> TypedExtensionConfig {
-    let name = StringMatcher {
-        match_pattern: Some(MatchPattern::SafeRegex(RegexMatcher {
-            regex: XFCC_PATTERN.to_owned(),
-        })),
-        ..StringMatcher::default()
-    };
     let removal = header_mutation::Action::RemoveOnMatch(RemoveOnMatch {
-        key_matcher: Some(name),
+        key_matcher: Some(regex_matcher(XFCC_PATTERN)),
     });
     let config = early::HeaderMutation {
         mutations: vec![HeaderMutation {
             action: Some(removal),
         }],
     };
-    TypedExtensionConfig {
-        name: "envoy.http.early_header_mutation.header_mutation".to_owned(),
-        typed_config: Some(pack(&config)),
-    }
+    let name = "envoy.http.early_header_mutation.header_mutation";
+    extension(name, pack(&config))
 }
 
 /// Builds an RBAC filter that fetches its rules by ECDS.
 pub(super) fn rbac_filter(name: String) -> HttpFilter {
+    let source = ecds_source(Rbac::type_url());
     HttpFilter {
         name,
-        config_type: Some(http_filter::ConfigType::ConfigDiscovery(
-            ExtensionConfigSource {
-                config_source: ads(),
-                type_urls: vec![Rbac::type_url()],
-                ..Default::default()
-            },
-        )),
+        config_type: Some(http_filter::ConfigType::ConfigDiscovery(source)),
     }
 }
 
@@ -161,10 +122,10 @@ fn connection_manager(
     let router = Router {
         suppress_envoy_headers: true,
     };
-    filters.push(HttpFilter {
-        name: "envoy.filters.http.router".to_owned(),
-        config_type: Some(http_filter::ConfigType::TypedConfig(pack(&router))),
-    });
+    filters.push(messages::http_filter(
+        "envoy.filters.http.router",
+        pack(&router),
+    ));
     HttpConnectionManager {
         stat_prefix: stat_prefix.to_owned(),
         route_specifier: Some(routes),
@@ -176,7 +137,7 @@ fn connection_manager(
         server_header_transformation: ServerHeaderTransformation::PassThrough as i32,
         // The mesh imposes no stream idle timeout.
         stream_idle_timeout: Some(proto_duration(Duration::ZERO)),
-        generate_request_id: disabled(),
+        generate_request_id: boolean(false),
         skip_xff_append: true,
         upgrade_configs: vec![UpgradeConfig {
             upgrade_type: "websocket".to_owned(),

@@ -3,33 +3,34 @@
 //! Mesh connections arrive at the mesh port, where SNI selects the application port and ALPN the
 //! protocol. Plaintext arrives by redirection and is accepted only on permissive ports.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use xds_api::envoy::config::accesslog::v3;
 use xds_api::envoy::config::core::v3::TrafficDirection;
 use xds_api::envoy::config::listener::v3::{Filter, FilterChain, FilterChainMatch};
 use xds_api::maille::v1::Protocol;
-use xds_api::resource::Resource;
 use xds_api::type_url::TypeUrl;
 
-use super::super::any::uint32;
-use super::super::declared::port_protocols;
-use super::super::protocol::{may_be_http, may_be_opaque};
-use super::super::upstream::sni;
-use super::super::workload::{access_log, mtls_mode, overrides, protocols, spec};
-use super::super::{ResourceRef, TranslatedResource, revoked};
 use super::access_log::AccessLogBuilder;
 use super::tls::{accept_allowed_peers, accept_trust_domain};
 use super::{
-    BLACKHOLE, allowed_peers, application_cluster, authorization, chain, envoy_instance, http,
+    BLACKHOLE, OPAQUE_ALPN, allowed_peers, application_cluster, authorization, chain,
+    envoy_instance, http,
 };
 use crate::model::kinds::{AccessLog, MtlsMode};
 use crate::model::{Mesh, Name};
 use crate::xds::names::{self, AllowedPeersName};
+use crate::xds::translate::authz::revoked;
+use crate::xds::translate::messages::uint32;
+use crate::xds::translate::upstream::protocol::{may_be_http, may_be_opaque};
+use crate::xds::translate::upstream::sni;
+use crate::xds::translate::workload::declared::port_protocols;
+use crate::xds::translate::workload::{access_log, mtls_mode, overrides, protocols};
+use crate::xds::translate::{ResourceRef, TranslatedResource};
 
 /// The ALPN protocols of mesh connections.
 const HTTP_ALPNS: [&str; 2] = ["h2", "http/1.1"];
-const OPAQUE_ALPN: &str = "maille-tcp";
 const ALL_ALPNS: [&str; 3] = [HTTP_ALPNS[0], HTTP_ALPNS[1], OPAQUE_ALPN];
 /// The stat prefix of connections that are denied because they have no identity.
 const DENIED_STAT_PREFIX: &str = "denied";
@@ -61,19 +62,15 @@ pub(super) fn translate(
 ) -> Option<TranslatedResource> {
     let instance = envoy_instance(mesh, workload)?;
     let listeners = instance.envoy.as_ref()?;
-    let mesh_port = listeners
-        .mesh
-        .first()?
-        .parse::<std::net::SocketAddr>()
-        .ok()?
-        .port();
+    let mesh_port = listeners.mesh.first()?.parse::<SocketAddr>().ok()?.port();
     let labels = mesh.merged_labels(workload);
     let overrides = overrides(mesh, workload, &labels);
-    let access_log = match modern {
-        true => access_log(mesh, workload, &labels),
-        false => AccessLog::None,
+    let access_log = if modern {
+        access_log(mesh, workload, &labels)
+    } else {
+        AccessLog::None
     };
-    let declared = protocols(Some(instance), spec(mesh, workload));
+    let declared = protocols(Some(instance), mesh.workload(workload));
     let ports: Vec<InboundPort> = port_protocols(mesh, workload, &labels)
         .into_iter()
         .filter(|(number, _)| instance.port(*number).is_some())
@@ -115,10 +112,7 @@ pub(super) fn translate(
     }
     chain::set_detect_timeout(&mut listener);
     let links = links(mesh, &ports);
-    Some(TranslatedResource::new(
-        Resource::new(name, &listener),
-        links,
-    ))
+    Some(TranslatedResource::new(name, &listener, links))
 }
 
 impl InboundPort<'_> {
@@ -176,16 +170,13 @@ impl InboundPort<'_> {
         let opaque = may_be_opaque(self.protocol).then(|| {
             // Plaintext has no identity to check in a handshake. If the rules change to deny all
             // plaintext, replacing this chain rightly closes its connections.
-            let filters =
-                match allowed_peers::allows_plaintext(self.mesh, self.workload, self.number) {
-                    true => {
-                        let log = self.log(TLS_NONE).connections();
-                        self.tcp_filters(&self.cluster(), &self.cluster(), log)
-                    }
-                    false => {
-                        self.tcp_filters(DENIED_STAT_PREFIX, BLACKHOLE, self.log(TLS_NONE).denied())
-                    }
-                };
+            let log = self.log(TLS_NONE);
+            let filters = if allowed_peers::allows_plaintext(self.mesh, self.workload, self.number)
+            {
+                self.tcp_filters(&self.cluster(), &self.cluster(), log.connections())
+            } else {
+                self.tcp_filters(DENIED_STAT_PREFIX, BLACKHOLE, log.denied())
+            };
             chain("tcp", &[], filters)
         });
         http.into_iter().chain(opaque).collect()
@@ -201,7 +192,7 @@ impl InboundPort<'_> {
             .map(|name| http::rbac_filter(name.to_string()))
             .to_vec();
         let log = self.log(tls).requests();
-        http::inbound_filter(&self.cluster(), &self.cluster(), rules, log, self.modern)
+        http::inbound_filter(&self.cluster(), rules, log, self.modern)
     }
 
     fn log(&self, tls: &'static str) -> AccessLogBuilder {

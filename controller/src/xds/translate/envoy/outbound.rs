@@ -8,20 +8,19 @@ use ipnet::{Ipv4Net, Ipv6Net};
 use xds_api::envoy::config::core::v3::TrafficDirection;
 use xds_api::envoy::config::listener::v3::{Filter, FilterChain, FilterChainMatch, Listener};
 use xds_api::maille::v1::Protocol;
-use xds_api::resource::Resource;
 use xds_api::type_url::TypeUrl;
 
-use super::super::any::uint32;
-use super::super::l4_route::{effective_protocol, has_tcp_route, tls_routes_by_sni};
-use super::super::protocol::{may_be_http, may_be_opaque};
-use super::super::upstream::address;
-use super::super::workload::spec;
-use super::super::{ResourceRef, TranslatedResource};
-use super::chain::{self, disabled, enabled};
-use super::{BLACKHOLE, PASSTHROUGH, envoy_instance, http, opaque_cluster, split};
+use super::{BLACKHOLE, PASSTHROUGH, chain, envoy_instance, http, opaque_cluster, split};
+use crate::model::references::upstream_service;
 use crate::model::vip::ranges;
 use crate::model::{Mesh, Name};
 use crate::xds::names::{self, ServicePortRef};
+use crate::xds::translate::messages::{boolean, uint32};
+use crate::xds::translate::route::filter::envoy_filters;
+use crate::xds::translate::route::l4::{effective_protocol, has_tcp_route, tls_routes_by_sni};
+use crate::xds::translate::upstream::address;
+use crate::xds::translate::upstream::protocol::{may_be_http, may_be_opaque};
+use crate::xds::translate::{ResourceRef, TranslatedResource};
 
 /// Translates the listener that receives redirected connections and hands each to the listener of
 /// its original destination. Other traffic is passed through, except that connections to unassigned
@@ -36,61 +35,38 @@ pub(super) fn redirect_listener(
     let bind_addr: SocketAddr = listeners.outbound.first()?.parse().ok()?;
     listener.name = name.to_string();
     listener.traffic_direction = TrafficDirection::Outbound as i32;
-    listener.use_original_dst = enabled();
+    listener.use_original_dst = boolean(true);
     let blackhole = |name: &str, condition| FilterChain {
-        name: name.to_owned(),
         filter_chain_match: Some(condition),
-        filters: vec![chain::tcp_proxy(BLACKHOLE, BLACKHOLE)],
-        ..Default::default()
+        ..chain(name, chain::tcp_proxy(BLACKHOLE, BLACKHOLE))
     };
     let (v4, v6) = vip_ranges(mesh);
     let ranges = vec![
         chain::cidr_range(v4.network().into(), v4.prefix_len()),
         chain::cidr_range(v6.network().into(), v6.prefix_len()),
     ];
-    listener.filter_chains = vec![
-        blackhole(
-            "itself",
-            FilterChainMatch {
-                destination_port: uint32(u32::from(bind_addr.port())),
-                ..Default::default()
-            },
-        ),
-        blackhole(
-            "no service",
-            FilterChainMatch {
-                prefix_ranges: ranges,
-                ..Default::default()
-            },
-        ),
-    ];
-    listener.default_filter_chain = Some(FilterChain {
-        name: PASSTHROUGH.to_owned(),
-        filters: vec![chain::tcp_proxy(PASSTHROUGH, PASSTHROUGH)],
+    let itself = FilterChainMatch {
+        destination_port: uint32(u32::from(bind_addr.port())),
         ..Default::default()
-    });
-    Some(TranslatedResource::new(
-        Resource::new(name, &listener),
-        Vec::new(),
-    ))
-}
-
-/// Translates the listener of a Service port at one of the Service's addresses.
-pub(super) fn at_address(
-    mesh: &Mesh,
-    name: Arc<str>,
-    port: &ServicePortRef,
-    addr: SocketAddr,
-    client: Option<&str>,
-) -> Option<TranslatedResource> {
-    service_listener(mesh, name, port, client, virtual_listener(addr))
+    };
+    let any_vip = FilterChainMatch {
+        prefix_ranges: ranges,
+        ..Default::default()
+    };
+    listener.filter_chains = vec![
+        blackhole("itself", itself),
+        blackhole("no service", any_vip),
+    ];
+    let passthrough = chain::tcp_proxy(PASSTHROUGH, PASSTHROUGH);
+    listener.default_filter_chain = Some(chain(PASSTHROUGH, passthrough));
+    Some(TranslatedResource::leaf(name, &listener))
 }
 
 /// Builds an unbound listener that receives its connections from `redirect_listener`.
 pub(super) fn virtual_listener(addr: SocketAddr) -> Listener {
     Listener {
         address: address(addr),
-        bind_to_port: disabled(),
+        bind_to_port: boolean(false),
         ..Default::default()
     }
 }
@@ -103,17 +79,12 @@ pub(super) fn explicit_listener(
     listen: SocketAddr,
 ) -> Option<TranslatedResource> {
     envoy_instance(mesh, workload)?;
-    let spec = spec(mesh, workload)?;
-    let upstream = spec
-        .upstreams
-        .iter()
-        .find(|upstream| upstream.listen == listen)?;
-    let namespace = upstream.service.namespace.as_deref();
-    let port = ServicePortRef::new(
-        namespace.unwrap_or(&workload.namespace),
-        &upstream.service.name,
-        upstream.service.port,
-    );
+    let mut upstreams = mesh.workload(workload)?.upstreams.iter();
+    let upstream = upstreams.find(|upstream| upstream.listen == listen)?;
+    let port = ServicePortRef {
+        service: upstream_service(workload, upstream),
+        port: upstream.service.port,
+    };
     let listener = Listener {
         address: address(listen),
         ..Default::default()
@@ -122,7 +93,7 @@ pub(super) fn explicit_listener(
 }
 
 /// Completes a listener for a service port.
-fn service_listener(
+pub(super) fn service_listener(
     mesh: &Mesh,
     name: Arc<str>,
     port: &ServicePortRef,
@@ -134,15 +105,8 @@ fn service_listener(
     let mut links: Vec<ResourceRef> = Vec::new();
     let http = may_be_http(protocol).then(|| {
         links.push((TypeUrl::Route, target.as_str().into()));
-        // Toggling the CORS filter closes connections, so a consumer route enables it only for its
-        // own namespace.
-        let cors_namespaces = mesh.namespaces_with_cors(&port.service);
-        let namespaces = [Some(port.service.namespace.as_str()), client];
-        let cors = namespaces
-            .into_iter()
-            .flatten()
-            .any(|namespace| cors_namespaces.contains(namespace));
-        http::outbound_filter(&target, &target, cors)
+        let filters = envoy_filters(mesh, &port.service, client);
+        http::outbound_filter(&target, &target, filters)
     });
     let tls_routes = tls_routes_by_sni(mesh, port, client);
     let opaque = (may_be_opaque(protocol) && tls_routes.is_empty()).then(|| {
@@ -170,10 +134,7 @@ fn service_listener(
             ..chain(&format!("tls {route}"), split::filter(&split))
         });
     }
-    Some(TranslatedResource::new(
-        Resource::new(name, &listener),
-        links,
-    ))
+    Some(TranslatedResource::new(name, &listener, links))
 }
 
 /// Sets a listener's name and its HTTP and opaque filter chains.

@@ -4,15 +4,14 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use xds_api::resource::Resource;
 use xds_api::type_url::TypeUrl;
 
-use super::super::pods::{self, PodTarget};
-use super::super::protocol::{may_be_http, may_be_opaque};
-use super::super::{ResourceRef, TranslatedResource};
 use super::{chain, cluster, http, opaque_cluster, outbound};
 use crate::model::Mesh;
 use crate::xds::names::PodPort;
+use crate::xds::translate::upstream::pods::{self, PodTarget};
+use crate::xds::translate::upstream::protocol::{may_be_http, may_be_opaque};
+use crate::xds::translate::{ResourceRef, TranslatedResource};
 
 /// Translates a pod port's listener, which is unbound like that of a virtual IP.
 pub(super) fn listener(
@@ -27,7 +26,7 @@ pub(super) fn listener(
     let mut links: Vec<ResourceRef> = Vec::new();
     let http = may_be_http(pod_target.protocol).then(|| {
         links.push((TypeUrl::Route, target.as_str().into()));
-        http::outbound_filter(&service, &target, false)
+        http::outbound_filter(&service, &target, Vec::new())
     });
     let opaque = may_be_opaque(pod_target.protocol).then(|| {
         let cluster = opaque_cluster(&port);
@@ -36,10 +35,7 @@ pub(super) fn listener(
     });
     let mut listener = outbound::virtual_listener(addr);
     outbound::set_filter_chains(&mut listener, &name, pod_target.protocol, http, opaque);
-    Some(TranslatedResource::new(
-        Resource::new(name, &listener),
-        links,
-    ))
+    Some(TranslatedResource::new(name, &listener, links))
 }
 
 /// Translates a pod port's cluster. `opaque` selects the one for opaque connections.

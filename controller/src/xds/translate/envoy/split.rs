@@ -4,19 +4,16 @@
 use std::sync::Arc;
 
 use prost::Name;
-use xds_api::envoy::config::core::v3::TypedExtensionConfig;
 use xds_api::envoy::config::listener::v3::Filter;
 use xds_api::envoy::extensions::filters::network::tcp_proxy::v3::TcpProxy;
-use xds_api::resource::Resource;
-use xds_api::type_url::TypeUrl;
 
-use super::super::TranslatedResource;
-use super::super::any::pack;
-use super::super::l4_route::TcpSplit;
-use super::super::protocol::{may_be_opaque, protocol_of};
 use super::{chain, opaque_cluster};
 use crate::model::Mesh;
 use crate::xds::names;
+use crate::xds::translate::messages::{extension, pack};
+use crate::xds::translate::route::l4::TcpSplit;
+use crate::xds::translate::upstream::protocol::{may_be_opaque, protocol_of};
+use crate::xds::translate::{TranslatedResource, cluster_links};
 
 /// Builds the filter that fetches a split by ECDS.
 pub(super) fn filter(split: &names::SplitName) -> Filter {
@@ -39,14 +36,7 @@ pub(super) fn translate(
         cluster_specifier: Some(split.specifier),
         ..Default::default()
     };
-    let extension = TypedExtensionConfig {
-        name: name.to_string(),
-        typed_config: Some(pack(&proxy)),
-    };
-    let clusters = split.clusters.into_iter();
-    let links = clusters.map(|name| (TypeUrl::Cluster, name)).collect();
-    Some(TranslatedResource::new(
-        Resource::new(name, &extension),
-        links,
-    ))
+    let config = extension(&name, pack(&proxy));
+    let links = cluster_links(split.clusters);
+    Some(TranslatedResource::new(name, &config, links))
 }

@@ -13,6 +13,7 @@ use std::fmt::Write;
 use prost::{Message, Name as MessageName};
 use xds_api::envoy::config::cluster::v3::Cluster;
 use xds_api::envoy::config::common::mutation_rules::v3::header_mutation::Action;
+use xds_api::envoy::config::core::v3::TypedExtensionConfig;
 use xds_api::envoy::config::endpoint::v3::ClusterLoadAssignment;
 use xds_api::envoy::config::listener::v3::{Listener, filter};
 use xds_api::envoy::config::rbac::v3::Rbac;

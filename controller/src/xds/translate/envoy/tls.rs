@@ -3,13 +3,12 @@
 
 use std::time::Duration;
 
-use prost::Name as MessageName;
 use xds_api::envoy::config::core::v3::api_config_source::ApiType;
 use xds_api::envoy::config::core::v3::config_source::ConfigSourceSpecifier;
 use xds_api::envoy::config::core::v3::grpc_service::{EnvoyGrpc, TargetSpecifier};
 use xds_api::envoy::config::core::v3::{
     ApiConfigSource, ApiVersion, BackoffStrategy, ConfigSource, GrpcService, RetryPolicy,
-    TransportSocket, transport_socket,
+    TransportSocket,
 };
 use xds_api::envoy::extensions::transport_sockets::raw_buffer::v3::RawBuffer;
 use xds_api::envoy::extensions::transport_sockets::tls::v3::common_tls_context::{
@@ -22,19 +21,19 @@ use xds_api::envoy::extensions::transport_sockets::tls::v3::{
     CertificateValidationContext, CommonTlsContext, DownstreamTlsContext, SdsSecretConfig,
     SubjectAltNameMatcher, TlsParameters, UpstreamTlsContext,
 };
-use xds_api::envoy::r#type::matcher::v3::StringMatcher;
 use xds_api::envoy::r#type::matcher::v3::string_matcher::MatchPattern;
 
-use super::super::any::pack;
-use super::chain::{ads, enabled, proto_duration};
+use super::chain::ads;
 use crate::model::{Mesh, Name};
 use crate::xds::names::{self, AllowedPeersName};
+use crate::xds::translate::messages::{
+    TLS_SOCKET, boolean, proto_duration, string_matcher, transport_socket,
+};
 
 /// The local agent's cluster, which every bootstrap defines.
 const AGENT_CLUSTER: &str = "agent";
 /// The secret name under which the agent serves the Envoy's certificate.
 const OWN_CERTIFICATE: &str = "own";
-const TLS: &str = "envoy.transport_sockets.tls";
 /// Backoff for reconnecting to the agent. Envoy's default grows to 30 seconds.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
@@ -47,7 +46,7 @@ pub(super) fn upstream(service: &Name, alpn: &[&str]) -> TransportSocket {
         common_tls_context: Some(common_context(peers, alpn)),
         auto_host_sni: true,
     };
-    socket(TLS, &context)
+    transport_socket(TLS_SOCKET, &context)
 }
 
 /// Builds a mesh port socket that accepts any certificate from this trust domain.
@@ -57,11 +56,10 @@ pub(super) fn accept_trust_domain(mesh: &Mesh, alpn: &[&str]) -> TransportSocket
         match_typed_subject_alt_names: vec![uri_san(MatchPattern::Prefix(domain))],
         ..Default::default()
     };
+    let roots = names::roots_secret(mesh.trust_domain());
     let validation = CombinedCertificateValidationContext {
         default_validation_context: Some(in_trust_domain),
-        validation_context_sds_secret_config: Some(ads_secret(&names::roots_secret(
-            mesh.trust_domain(),
-        ))),
+        validation_context_sds_secret_config: Some(ads_secret(&roots)),
     };
     let validation = ValidationContextType::CombinedValidationContext(validation);
     downstream(validation, alpn)
@@ -84,29 +82,26 @@ fn ads_secret(name: &str) -> SdsSecretConfig {
 fn downstream(validation: ValidationContextType, alpn: &[&str]) -> TransportSocket {
     let context = DownstreamTlsContext {
         common_tls_context: Some(common_context(validation, alpn)),
-        require_client_certificate: enabled(),
+        require_client_certificate: boolean(true),
         // A resumed session skips certificate verification and could outlive the certificate.
         session_ticket_keys_type: Some(SessionTicketKeysType::DisableStatelessSessionResumption(
             true,
         )),
         disable_stateful_session_resumption: true,
     };
-    socket(TLS, &context)
+    transport_socket(TLS_SOCKET, &context)
 }
 
 /// Builds a plaintext socket.
 pub(super) fn raw_buffer() -> TransportSocket {
-    socket("envoy.transport_sockets.raw_buffer", &RawBuffer {})
+    transport_socket("envoy.transport_sockets.raw_buffer", &RawBuffer {})
 }
 
 /// Builds a matcher for a URI SAN, the type that holds SPIFFE IDs.
 pub(super) fn uri_san(pattern: MatchPattern) -> SubjectAltNameMatcher {
     SubjectAltNameMatcher {
         san_type: SanType::Uri as i32,
-        matcher: Some(StringMatcher {
-            match_pattern: Some(pattern),
-            ..StringMatcher::default()
-        }),
+        matcher: Some(string_matcher(pattern)),
     }
 }
 
@@ -150,12 +145,5 @@ fn agent_source() -> ConfigSource {
         // Wait indefinitely for the certificate before serving.
         initial_fetch_timeout: Some(proto_duration(Duration::ZERO)),
         resource_api_version: ApiVersion::V3 as i32,
-    }
-}
-
-fn socket<M: MessageName>(name: &str, context: &M) -> TransportSocket {
-    TransportSocket {
-        name: name.to_owned(),
-        config_type: Some(transport_socket::ConfigType::TypedConfig(pack(context))),
     }
 }

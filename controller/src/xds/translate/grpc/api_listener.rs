@@ -5,15 +5,14 @@ use std::sync::Arc;
 use xds_api::envoy::config::listener::v3::{ApiListener, Listener};
 use xds_api::envoy::extensions::filters::network::http_connection_manager::v3::Rds;
 use xds_api::envoy::extensions::filters::network::http_connection_manager::v3::http_connection_manager::RouteSpecifier;
-use xds_api::resource::Resource;
 use xds_api::type_url::TypeUrl;
 
-use super::super::TranslatedResource;
-use super::super::any::{ads, pack};
-use super::super::protocol::{may_be_http, protocol_of};
 use super::hcm::connection_manager;
 use crate::model::Mesh;
 use crate::xds::names::ServicePortRef;
+use crate::xds::translate::TranslatedResource;
+use crate::xds::translate::messages::{ads, pack};
+use crate::xds::translate::upstream::protocol::{may_be_http, protocol_of};
 
 /// Returns `None` if the port is declared as a protocol other than HTTP.
 pub(super) fn translate(
@@ -29,19 +28,14 @@ pub(super) fn translate(
         config_source: ads(),
         route_config_name: routes.to_string(),
     };
+    let manager = connection_manager(RouteSpecifier::Rds(rds), Vec::new());
     let listener = Listener {
         name: name.to_string(),
         api_listener: Some(ApiListener {
-            api_listener: Some(pack(&connection_manager(
-                RouteSpecifier::Rds(rds),
-                Vec::new(),
-            ))),
+            api_listener: Some(pack(&manager)),
         }),
         ..Default::default()
     };
     let links = vec![(TypeUrl::Route, routes)];
-    Some(TranslatedResource::new(
-        Resource::new(name, &listener),
-        links,
-    ))
+    Some(TranslatedResource::new(name, &listener, links))
 }

@@ -3,24 +3,22 @@
 use std::sync::Arc;
 
 use xds_api::envoy::config::cluster::v3::circuit_breakers::Thresholds;
-use xds_api::envoy::config::cluster::v3::cluster::{
-    ClusterDiscoveryType, DiscoveryType, EdsClusterConfig, LbPolicy,
-};
+use xds_api::envoy::config::cluster::v3::cluster::LbPolicy;
 use xds_api::envoy::config::cluster::v3::{CircuitBreakers, Cluster, OutlierDetection};
-use xds_api::resource::Resource;
-use xds_api::type_url::TypeUrl;
 
-use super::super::TranslatedResource;
-use super::super::any::{ads, self_source, uint32};
-use super::super::cluster_policy::to_outlier_detection;
-use super::super::policy::policy;
-use super::super::protocol::protocol_of;
-use super::super::upstream::identities;
 use super::tls::upstream;
 use super::{BLACKHOLE, upstream_endpoints};
 use crate::model::Mesh;
 use crate::model::kinds::traffic_policy::Ejection;
 use crate::xds::names::ServicePortRef;
+use crate::xds::translate::TranslatedResource;
+use crate::xds::translate::messages::{self_source, uint32};
+use crate::xds::translate::upstream::cluster::{
+    base_eds_cluster, eds_resource, to_outlier_detection,
+};
+use crate::xds::translate::upstream::identities;
+use crate::xds::translate::upstream::policy::policy;
+use crate::xds::translate::upstream::protocol::protocol_of;
 
 /// Failure percentage above which gRPC ejects an endpoint: it failed for the whole interval.
 const FAILURE_THRESHOLD: u32 = 99;
@@ -37,9 +35,10 @@ pub(super) fn translate(
     protocol_of(mesh, port)?;
     let policy = policy(mesh, port);
     let selected = upstream_endpoints(mesh, port);
-    let lb_policy = match policy.balancer.algorithm.uses_hash() {
-        true => LbPolicy::RingHash,
-        false => LbPolicy::RoundRobin,
+    let lb_policy = if policy.balancer.algorithm.uses_hash() {
+        LbPolicy::RingHash
+    } else {
+        LbPolicy::RoundRobin
     };
     let breakers = |limit: u32| CircuitBreakers {
         thresholds: vec![Thresholds {
@@ -55,7 +54,7 @@ pub(super) fn translate(
             .then(|| upstream(identities(mesh, selected.endpoints))),
         ..base_cluster(&name)
     };
-    Some(translated(name, &cluster))
+    Some(eds_resource(name.clone(), &cluster, name, None))
 }
 
 /// Builds the cluster that fails requests immediately. gRPC would wait for a missing cluster.
@@ -64,26 +63,14 @@ pub(super) fn blackhole(mesh: &Mesh) -> TranslatedResource {
         transport_socket: Some(upstream(identities(mesh, []))),
         ..base_cluster(BLACKHOLE)
     };
-    translated(BLACKHOLE.into(), &cluster)
+    eds_resource(BLACKHOLE.into(), &cluster, BLACKHOLE.into(), None)
 }
 
 fn base_cluster(name: &str) -> Cluster {
     Cluster {
-        name: name.to_owned(),
-        cluster_discovery_type: Some(ClusterDiscoveryType::Type(DiscoveryType::Eds as i32)),
-        eds_cluster_config: Some(EdsClusterConfig {
-            eds_config: ads(),
-            service_name: String::new(),
-        }),
         lrs_server: Some(self_source()),
-        ..Default::default()
+        ..base_eds_cluster(name)
     }
-}
-
-fn translated(name: Arc<str>, cluster: &Cluster) -> TranslatedResource {
-    let links = vec![(TypeUrl::Endpoints, name.clone())];
-    let resource = Resource::new(name.clone(), cluster).with_endpoints(name);
-    TranslatedResource::new(resource, links)
 }
 
 /// Approximates consecutive errors, which gRPC does not count: ejects an endpoint that had at least

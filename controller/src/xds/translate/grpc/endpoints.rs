@@ -5,21 +5,18 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use xds_api::envoy::config::core::v3::HealthStatus;
-use xds_api::envoy::config::endpoint::v3::lb_endpoint::HostIdentifier;
-use xds_api::envoy::config::endpoint::v3::{
-    ClusterLoadAssignment, Endpoint as EnvoyEndpoint, LbEndpoint, LocalityLbEndpoints,
-};
-use xds_api::resource::Resource;
+use xds_api::envoy::config::endpoint::v3::{LbEndpoint, LocalityLbEndpoints};
 
-use super::super::any::uint32;
-use super::super::protocol::protocol_of;
-use super::super::{TranslatedResource, locality, upstream};
-use super::{BLACKHOLE, upstream_endpoints};
-use crate::model::{Health, Mesh, MeshMode, ServiceEndpoint};
+use super::upstream_endpoints;
+use crate::model::{Health, Mesh, ServiceEndpoint};
 use crate::xds::names::ServicePortRef;
+use crate::xds::translate::TranslatedResource;
+use crate::xds::translate::messages::uint32;
+use crate::xds::translate::upstream::protocol::protocol_of;
+use crate::xds::translate::upstream::{self, assignment, dialled_endpoint, locality};
 
 /// Translates a port's endpoints, prioritized for clients in the given locality.
-pub(in crate::xds::translate) fn translate(
+pub(crate) fn translate(
     mesh: &Mesh,
     name: Arc<str>,
     port: &ServicePortRef,
@@ -40,19 +37,6 @@ pub(in crate::xds::translate) fn translate(
     Some(assignment(name, groups.into_iter().map(weighted).collect()))
 }
 
-/// Builds the empty assignment of the blackhole cluster.
-pub(super) fn blackhole() -> TranslatedResource {
-    assignment(BLACKHOLE.into(), Vec::new())
-}
-
-fn assignment(name: Arc<str>, endpoints: Vec<LocalityLbEndpoints>) -> TranslatedResource {
-    let assignment = ClusterLoadAssignment {
-        cluster_name: name.to_string(),
-        endpoints,
-    };
-    TranslatedResource::new(Resource::new(name, &assignment), Vec::new())
-}
-
 /// Weights a locality by its endpoint count, to share load within a priority.
 fn weighted(group: LocalityLbEndpoints) -> LocalityLbEndpoints {
     LocalityLbEndpoints {
@@ -63,18 +47,10 @@ fn weighted(group: LocalityLbEndpoints) -> LocalityLbEndpoints {
     }
 }
 
+/// Converts an endpoint, which is healthy or still serves while it drains.
 fn lb_endpoint(endpoint: &ServiceEndpoint) -> Option<LbEndpoint> {
-    let hostname = match endpoint.mesh {
-        MeshMode::None => String::new(),
-        _ => upstream::sni(endpoint.port),
-    };
-    let host = EnvoyEndpoint {
-        address: upstream::address(upstream::dial_address(endpoint)?),
-        hostname,
-    };
     Some(LbEndpoint {
-        host_identifier: Some(HostIdentifier::Endpoint(host)),
         health_status: HealthStatus::Healthy as i32,
-        ..Default::default()
+        ..dialled_endpoint(endpoint)?
     })
 }

@@ -9,24 +9,19 @@ use xds_api::envoy::config::route::v3::retry_policy::RetryBackOff;
 use xds_api::envoy::config::route::v3::route::Action;
 use xds_api::envoy::config::route::v3::route_action::{ClusterSpecifier, MaxStreamDuration};
 use xds_api::envoy::config::route::v3::route_match::PathSpecifier;
-use xds_api::envoy::config::route::v3::weighted_cluster::ClusterWeight;
 use xds_api::envoy::config::route::v3::{
     HeaderMatcher, NonForwardingAction, RetryPolicy, Route, RouteAction, RouteMatch,
-    WeightedCluster,
 };
 use xds_api::envoy::r#type::matcher::v3::string_matcher::MatchPattern;
 use xds_api::google::protobuf::Duration;
-use xds_api::resource::Resource;
-use xds_api::type_url::TypeUrl;
 
-use super::super::grpc_route::POST;
-use super::super::matching::{METHOD, route_match};
-use super::super::{TranslatedResource, route};
 use super::BLACKHOLE;
 use crate::model::Mesh;
-use crate::model::kinds::http_route::Match;
 use crate::xds::names::ServicePortRef;
 use crate::xds::scope::Dialect;
+use crate::xds::translate::route::grpc_match::POST;
+use crate::xds::translate::route::matching::{METHOD, catch_all_route};
+use crate::xds::translate::{TranslatedResource, cluster_links, route};
 
 /// The retry conditions that gRPC supports.
 const RETRYABLE_CODES: [&str; 5] = [
@@ -43,7 +38,7 @@ const MIN_BACKOFF: Duration = Duration {
     nanos: 10_000_000,
 };
 
-pub(in super::super) fn translate(
+pub(crate) fn translate(
     mesh: &Mesh,
     name: Arc<str>,
     port: &ServicePortRef,
@@ -58,22 +53,14 @@ pub(in super::super) fn translate(
             .collect();
         if host.routes.is_empty() {
             // No route can match, but gRPC NACKs an empty route list.
-            host.routes.push(Route {
-                r#match: Some(route_match(&Match::default())),
-                action: Some(unavailable()),
-                ..Default::default()
-            });
+            host.routes.push(catch_all_route(unavailable()));
         }
         if host.routes.iter().any(uses_blackhole) {
             clusters.insert(BLACKHOLE.into());
         }
     }
-    let links = clusters.into_iter().map(|name| (TypeUrl::Cluster, name));
-    let links = links.collect();
-    Some(TranslatedResource::new(
-        Resource::new(name, &configuration),
-        links,
-    ))
+    let links = cluster_links(clusters);
+    Some(TranslatedResource::new(name, &configuration, links))
 }
 
 /// Adapts a route to gRPC. Returns nothing if no gRPC request can match it.
@@ -139,22 +126,21 @@ fn unavailable() -> Action {
 }
 
 fn forward(action: RouteAction, clusters: &BTreeSet<Arc<str>>) -> Action {
-    let or_blackhole = |name: String| match clusters.contains(name.as_str()) {
-        true => name,
-        false => BLACKHOLE.to_owned(),
-    };
-    let specifier = action.cluster_specifier.map(|specifier| match specifier {
-        ClusterSpecifier::Cluster(name) => ClusterSpecifier::Cluster(or_blackhole(name)),
-        ClusterSpecifier::WeightedClusters(weighted) => {
-            let share = |cluster: ClusterWeight| ClusterWeight {
-                name: or_blackhole(cluster.name),
-                ..cluster
-            };
-            ClusterSpecifier::WeightedClusters(WeightedCluster {
-                clusters: weighted.clusters.into_iter().map(share).collect(),
-            })
+    let or_blackhole = |name: &mut String| {
+        if !clusters.contains(name.as_str()) {
+            *name = BLACKHOLE.to_owned();
         }
-    });
+    };
+    let mut specifier = action.cluster_specifier;
+    match &mut specifier {
+        Some(ClusterSpecifier::Cluster(name)) => or_blackhole(name),
+        Some(ClusterSpecifier::WeightedClusters(weighted)) => {
+            for cluster in &mut weighted.clusters {
+                or_blackhole(&mut cluster.name);
+            }
+        }
+        None => {}
+    }
     let per_try_timeout = action
         .retry_policy
         .as_ref()
@@ -200,11 +186,8 @@ fn retry(policy: RetryPolicy) -> Option<RetryPolicy> {
 
 fn clamp_backoff(back_off: RetryBackOff) -> RetryBackOff {
     let clamp = |interval: Option<Duration>| {
-        let intervals = interval
-            .map(|interval| [interval, MIN_BACKOFF])
-            .into_iter()
-            .flatten();
-        intervals.max_by_key(|interval| (interval.seconds, interval.nanos))
+        let both = [interval?, MIN_BACKOFF].into_iter();
+        both.max_by_key(|interval| (interval.seconds, interval.nanos))
     };
     RetryBackOff {
         base_interval: clamp(back_off.base_interval),

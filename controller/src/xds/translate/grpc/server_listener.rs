@@ -6,26 +6,24 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use xds_api::envoy::config::listener::v3::{Filter, FilterChain, Listener, filter};
+use xds_api::envoy::config::listener::v3::{FilterChain, Listener};
+use xds_api::envoy::config::route::v3::NonForwardingAction;
 use xds_api::envoy::config::route::v3::route::Action;
-use xds_api::envoy::config::route::v3::{
-    NonForwardingAction, Route, RouteConfiguration, VirtualHost,
-};
 use xds_api::envoy::extensions::filters::http::rbac::v3::Rbac as HttpRbac;
 use xds_api::envoy::extensions::filters::network::http_connection_manager::v3::HttpFilter;
 use xds_api::envoy::extensions::filters::network::http_connection_manager::v3::http_connection_manager::RouteSpecifier;
-use xds_api::resource::Resource;
 
-use super::super::any::pack;
-use super::super::matching::route_match;
-use super::super::workload::instance;
-use super::super::{TranslatedResource, rbac, upstream};
-use super::hcm::{connection_manager, filter as http_filter};
+use super::hcm::connection_manager;
 use super::tls::downstream;
-use crate::model::kinds::http_route::Match;
 use crate::model::{Mesh, MeshMode, Name};
 use crate::xds::names::AuthzName;
 use crate::xds::scope::Dialect;
+use crate::xds::translate::authz::rbac;
+use crate::xds::translate::messages::{
+    HTTP_CONNECTION_MANAGER, http_filter, network_filter, pack, route_configuration,
+};
+use crate::xds::translate::route::matching::catch_all_route;
+use crate::xds::translate::{TranslatedResource, upstream};
 
 /// Returns `None` unless the workload is registered as a proxyless gRPC app with this port.
 pub(super) fn translate(
@@ -34,47 +32,25 @@ pub(super) fn translate(
     workload: &Name,
     addr: SocketAddr,
 ) -> Option<TranslatedResource> {
-    let instance = instance(mesh, workload).filter(|instance| instance.mesh() == MeshMode::Grpc)?;
+    let instance = mesh
+        .instance(workload)
+        .filter(|instance| instance.mesh() == MeshMode::Grpc)?;
     instance.port(addr.port())?;
-    let manager = connection_manager(
-        RouteSpecifier::RouteConfig(local_routes(&name)),
-        rbac_filters(mesh, workload, addr.port()),
-    );
-    let filter = Filter {
-        name: "envoy.filters.network.http_connection_manager".to_owned(),
-        config_type: Some(filter::ConfigType::TypedConfig(pack(&manager))),
-    };
+    // The server itself handles every request.
+    let route = catch_all_route(Action::NonForwardingAction(NonForwardingAction {}));
+    let routes = RouteSpecifier::RouteConfig(route_configuration(&name, vec![route]));
+    let manager = connection_manager(routes, rbac_filters(mesh, workload, addr.port()));
     let listener = Listener {
         name: name.to_string(),
         address: upstream::address(addr),
         filter_chains: vec![FilterChain {
-            filters: vec![filter],
+            filters: vec![network_filter(HTTP_CONNECTION_MANAGER, &manager)],
             transport_socket: Some(downstream()),
             ..Default::default()
         }],
         ..Default::default()
     };
-    Some(TranslatedResource::new(
-        Resource::new(name, &listener),
-        Vec::new(),
-    ))
-}
-
-/// Builds the routes that hand every request to the server itself.
-fn local_routes(name: &str) -> RouteConfiguration {
-    let route = Route {
-        r#match: Some(route_match(&Match::default())),
-        action: Some(Action::NonForwardingAction(NonForwardingAction {})),
-        ..Default::default()
-    };
-    RouteConfiguration {
-        name: name.to_owned(),
-        virtual_hosts: vec![VirtualHost {
-            name: name.to_owned(),
-            domains: vec!["*".to_owned()],
-            routes: vec![route],
-        }],
-    }
+    Some(TranslatedResource::leaf(name, &listener))
 }
 
 /// Builds the deny and allow filters, in that order. Omits a filter that would pass everything.

@@ -23,8 +23,8 @@ use super::*;
 use crate::model::kinds::http_route::Match;
 use crate::model::tests::{TestLog, instance, puts};
 use crate::model::{Command, Instance, Name};
-use crate::xds::translate::matching::route_match;
 use crate::xds::translate::native::tests::sample;
+use crate::xds::translate::route::matching::route_match;
 
 const SERVER_LISTENER: &str = "serve/shop/api-1/0.0.0.0:50051";
 

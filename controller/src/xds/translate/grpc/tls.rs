@@ -1,10 +1,9 @@
 //! Mutual TLS for gRPC. The agent writes the key, certificate and roots to files, which the
 //! application's bootstrap declares as one certificate provider.
 
-use prost::Name as MessageName;
 use std::collections::BTreeSet;
 
-use xds_api::envoy::config::core::v3::{TransportSocket, transport_socket};
+use xds_api::envoy::config::core::v3::TransportSocket;
 use xds_api::envoy::extensions::transport_sockets::tls::v3::common_tls_context::{
     CombinedCertificateValidationContext, ValidationContextType,
 };
@@ -13,10 +12,8 @@ use xds_api::envoy::extensions::transport_sockets::tls::v3::{
     DownstreamTlsContext, UpstreamTlsContext,
 };
 use xds_api::envoy::r#type::matcher::v3::StringMatcher;
-use xds_api::envoy::r#type::matcher::v3::string_matcher::MatchPattern;
-use xds_api::google::protobuf::BoolValue;
 
-use super::super::any::pack;
+use crate::xds::translate::messages::{TLS_SOCKET, boolean, exact_matcher, transport_socket};
 
 /// The certificate provider instance that `maille grpc bootstrap` configures.
 const PROVIDER: &str = "maille";
@@ -24,15 +21,12 @@ const PROVIDER: &str = "maille";
 /// Builds the client socket for meshed endpoints. It sends the endpoint's host name as SNI and
 /// requires one of `identities`.
 pub(super) fn upstream(identities: BTreeSet<String>) -> TransportSocket {
-    let exact = |identity| StringMatcher {
-        match_pattern: Some(MatchPattern::Exact(identity)),
-        ..StringMatcher::default()
-    };
+    let names = identities.into_iter().map(exact_matcher).collect();
     let context = UpstreamTlsContext {
-        common_tls_context: Some(common_context(identities.into_iter().map(exact).collect())),
+        common_tls_context: Some(common_context(names)),
         auto_host_sni: true,
     };
-    socket(&context)
+    transport_socket(TLS_SOCKET, &context)
 }
 
 /// Builds the server socket. gRPC accepts no SAN matchers here, but another mesh's certificates do
@@ -43,10 +37,10 @@ pub(super) fn upstream(identities: BTreeSet<String>) -> TransportSocket {
 pub(super) fn downstream() -> TransportSocket {
     let context = DownstreamTlsContext {
         common_tls_context: Some(common_context(Vec::new())),
-        require_client_certificate: Some(BoolValue { value: true }),
+        require_client_certificate: boolean(true),
         ..Default::default()
     };
-    socket(&context)
+    transport_socket(TLS_SOCKET, &context)
 }
 
 /// Builds the common TLS context. gRPC NACKs nearly every other field.
@@ -69,12 +63,5 @@ fn common_context(names: Vec<StringMatcher>) -> CommonTlsContext {
         tls_certificate_provider_instance: provider(),
         validation_context_type: Some(ValidationContextType::CombinedValidationContext(validation)),
         ..Default::default()
-    }
-}
-
-fn socket<M: MessageName>(context: &M) -> TransportSocket {
-    TransportSocket {
-        name: "envoy.transport_sockets.tls".to_owned(),
-        config_type: Some(transport_socket::ConfigType::TypedConfig(pack(context))),
     }
 }

@@ -2,32 +2,25 @@
 
 use std::sync::Arc;
 
-use xds_api::envoy::config::cluster::v3::cluster::{
-    ClusterDiscoveryType, DiscoveryType, EdsClusterConfig,
-};
 use xds_api::envoy::config::cluster::v3::{CircuitBreakers, Cluster};
 use xds_api::maille::v1::{self, Destination};
-use xds_api::resource::Resource;
-use xds_api::type_url::TypeUrl;
 
-use super::super::TranslatedResource;
-use super::super::any::{ads, duration, metadata};
-use super::super::cluster_policy::{closest_lb_policy, thresholds, to_outlier_detection};
-use super::super::policy::{PortPolicy, policy};
 use crate::model::Mesh;
 use crate::model::kinds::traffic_policy::{Algorithm, Balancer};
 use crate::xds::names::ServicePortRef;
+use crate::xds::translate::TranslatedResource;
+use crate::xds::translate::messages::{duration, metadata};
+use crate::xds::translate::upstream::cluster::{
+    base_eds_cluster, closest_lb_policy, eds_resource, thresholds, to_outlier_detection,
+};
+use crate::xds::translate::upstream::policy::{PortPolicy, policy};
 
 pub(super) fn translate(
     mesh: &Mesh,
     name: Arc<str>,
     port: &ServicePortRef,
 ) -> Option<TranslatedResource> {
-    mesh.services()
-        .get(&port.service)?
-        .object
-        .spec
-        .port(port.port)?;
+    mesh.service_port(&port.service, port.port)?;
     Some(eds_cluster(name, port, &policy(mesh, port)))
 }
 
@@ -44,14 +37,7 @@ pub(super) fn eds_cluster(
         balancer: balancer(&policy.balancer) as i32,
         hash_header: hash_header(&policy.balancer),
     };
-    let eds = EdsClusterConfig {
-        eds_config: ads(),
-        service_name: String::new(),
-    };
     let cluster = Cluster {
-        name: name.to_string(),
-        cluster_discovery_type: Some(ClusterDiscoveryType::Type(DiscoveryType::Eds as i32)),
-        eds_cluster_config: Some(eds),
         connect_timeout: Some(duration(policy.connect_timeout)),
         lb_policy: closest_lb_policy(&policy.balancer) as i32,
         circuit_breakers: thresholds(policy).map(|thresholds| CircuitBreakers {
@@ -59,10 +45,9 @@ pub(super) fn eds_cluster(
         }),
         outlier_detection: policy.ejection.as_ref().map(to_outlier_detection),
         metadata: metadata(&destination),
-        ..Default::default()
+        ..base_eds_cluster(&name)
     };
-    let resource = Resource::new(name.clone(), &cluster).with_endpoints(name.clone());
-    TranslatedResource::new(resource, vec![(TypeUrl::Endpoints, name)])
+    eds_resource(name.clone(), &cluster, name, None)
 }
 
 fn balancer(balancer: &Balancer) -> v1::Balancer {

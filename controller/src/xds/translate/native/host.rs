@@ -5,24 +5,20 @@ use std::sync::Arc;
 
 use xds_api::envoy::config::listener::v3::Listener;
 use xds_api::maille::v1::Host;
-use xds_api::resource::Resource;
 use xds_api::type_url::TypeUrl;
 
-use super::super::TranslatedResource;
-use super::super::any::metadata;
 use crate::model::{Mesh, Name};
 use crate::xds::names::ListenerName;
+use crate::xds::translate::TranslatedResource;
+use crate::xds::translate::messages::metadata;
 
 /// The DNS TTL if the mesh settings specify none.
 pub(crate) const DEFAULT_TTL_SECONDS: u32 = 5;
 
 pub(super) fn translate(mesh: &Mesh, name: Arc<str>, service: &Name) -> Option<TranslatedResource> {
-    let spec = &mesh.services().get(service)?.object.spec;
-    let addresses = mesh
-        .vips()
-        .get(service)
-        .map(|vip| vip.addresses().to_vec())
-        .unwrap_or_default();
+    let spec = mesh.service(service)?;
+    let vip = mesh.vips().get(service);
+    let addresses = vip.map(|vip| vip.addresses().to_vec()).unwrap_or_default();
     let host = Host {
         namespace: service.namespace.clone(),
         service: service.name.clone(),
@@ -41,10 +37,7 @@ pub(super) fn translate(mesh: &Mesh, name: Arc<str>, service: &Name) -> Option<T
     let links = links
         .map(|name| (TypeUrl::Listener, name.resource()))
         .collect();
-    Some(TranslatedResource::new(
-        Resource::new(name, &listener),
-        links,
-    ))
+    Some(TranslatedResource::new(name, &listener, links))
 }
 
 fn ttl_seconds(mesh: &Mesh) -> u32 {

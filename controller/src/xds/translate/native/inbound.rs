@@ -1,20 +1,19 @@
 //! The inbound listener, `in/<namespace>/<workload>`: a workload's mTLS modes, authorization rules
 //! and explicit upstreams.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use xds_api::envoy::config::listener::v3::Listener;
 use xds_api::maille::v1::{self, Inbound, InboundPort, Protocol};
-use xds_api::resource::Resource;
 
-use super::super::TranslatedResource;
-use super::super::any::metadata;
-use super::super::authorization::WorkloadRules;
-use super::super::declared::port_protocols;
-use super::super::workload::{access_log, identity, mtls_mode, overrides, spec};
 use crate::model::kinds::{AccessLog, MtlsMode, WorkloadSpec};
-use crate::model::{self, Mesh, Name};
+use crate::model::references::upstream_service;
+use crate::model::{Mesh, Name};
+use crate::xds::translate::TranslatedResource;
+use crate::xds::translate::authz::rules::WorkloadRules;
+use crate::xds::translate::messages::metadata;
+use crate::xds::translate::workload::declared::port_protocols;
+use crate::xds::translate::workload::{access_log, identity, mtls_mode, overrides};
 
 pub(super) fn translate(
     mesh: &Mesh,
@@ -22,7 +21,7 @@ pub(super) fn translate(
     workload: &Name,
 ) -> Option<TranslatedResource> {
     let identity = identity(mesh, workload)?;
-    let spec = spec(mesh, workload);
+    let spec = mesh.workload(workload);
     let labels = mesh.merged_labels(workload);
     let rules = WorkloadRules::new(mesh, workload, &labels);
     let overrides = overrides(mesh, workload, &labels);
@@ -32,12 +31,8 @@ pub(super) fn translate(
     };
 
     let mut protocols = port_protocols(mesh, workload, &labels);
-    let named_ports = rules.named_ports().chain(
-        overrides
-            .iter()
-            .flat_map(|entry| entry.ports.iter().copied()),
-    );
-    for port in named_ports.collect::<BTreeSet<u16>>() {
+    let overridden = overrides.iter().flat_map(|entry| &entry.ports);
+    for port in rules.named_ports().chain(overridden.copied()) {
         protocols.entry(port).or_insert(Protocol::Detect);
     }
     let ports = protocols.into_iter().map(|(port, protocol)| InboundPort {
@@ -71,22 +66,18 @@ pub(super) fn translate(
         metadata: metadata(&inbound),
         ..Default::default()
     };
-    Some(TranslatedResource::new(
-        Resource::new(name, &listener),
-        Vec::new(),
-    ))
+    Some(TranslatedResource::leaf(name, &listener))
 }
 
 fn upstreams(workload: &Name, spec: &WorkloadSpec) -> Vec<v1::Upstream> {
-    let upstream = |declared: &model::kinds::workload::Upstream| v1::Upstream {
-        listen: declared.listen.to_string(),
-        namespace: declared
-            .service
-            .namespace
-            .clone()
-            .unwrap_or_else(|| workload.namespace.clone()),
-        service: declared.service.name.clone(),
-        port: u32::from(declared.service.port),
-    };
-    spec.upstreams.iter().map(upstream).collect()
+    let upstreams = spec.upstreams.iter().map(|upstream| {
+        let service = upstream_service(workload, upstream);
+        v1::Upstream {
+            listen: upstream.listen.to_string(),
+            namespace: service.namespace,
+            service: service.name,
+            port: u32::from(upstream.service.port),
+        }
+    });
+    upstreams.collect()
 }

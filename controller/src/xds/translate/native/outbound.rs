@@ -2,28 +2,23 @@
 
 use std::sync::Arc;
 
-use xds_api::envoy::config::listener::v3::{
-    Filter, FilterChain, FilterChainMatch, Listener, filter,
-};
+use xds_api::envoy::config::listener::v3::{Filter, FilterChain, FilterChainMatch, Listener};
 use xds_api::envoy::extensions::filters::network::http_connection_manager::v3::{
-    HttpConnectionManager, Rds, http_connection_manager::RouteSpecifier,
+    HttpConnectionManager, Rds,
 };
+use xds_api::envoy::extensions::filters::network::http_connection_manager::v3::http_connection_manager::RouteSpecifier;
 use xds_api::envoy::extensions::filters::network::tcp_proxy::v3::TcpProxy;
-use xds_api::envoy::extensions::filters::network::tcp_proxy::v3::tcp_proxy::ClusterSpecifier;
-use xds_api::google::protobuf::Any;
-use xds_api::maille::v1::Outbound;
-use xds_api::resource::Resource;
+use xds_api::maille::v1::{Outbound, Protocol};
 use xds_api::type_url::TypeUrl;
 
-use super::super::any::{ads, metadata, pack};
-use super::super::l4_route::{TcpSplit, effective_protocol, tls_routes_by_sni};
-use super::super::protocol::{may_be_http, may_be_opaque};
-use super::super::{ResourceRef, TranslatedResource};
 use crate::model::Mesh;
 use crate::xds::names::ServicePortRef;
-
-const HTTP_FILTER: &str = "envoy.filters.network.http_connection_manager";
-const TCP_FILTER: &str = "envoy.filters.network.tcp_proxy";
+use crate::xds::translate::messages::{
+    HTTP_CONNECTION_MANAGER, TCP_PROXY, ads, metadata, network_filter,
+};
+use crate::xds::translate::route::l4::{TcpSplit, effective_protocol, tls_routes_by_sni};
+use crate::xds::translate::upstream::protocol::{may_be_http, may_be_opaque};
+use crate::xds::translate::{TranslatedResource, cluster_links};
 
 pub(super) fn translate(
     mesh: &Mesh,
@@ -32,29 +27,18 @@ pub(super) fn translate(
     client: Option<&str>,
 ) -> Option<TranslatedResource> {
     let protocol = effective_protocol(mesh, port, client)?;
-    let outbound = Outbound {
-        namespace: port.service.namespace.clone(),
-        service: port.service.name.clone(),
-        port: u32::from(port.port),
-        protocol: protocol as i32,
-    };
-    let by_sni = tls_routes_by_sni(mesh, port, client)
+
+    let cluster = ServicePortRef::to_string;
+    let by_sni: Vec<_> = tls_routes_by_sni(mesh, port, client)
         .into_iter()
-        .map(|(route, names)| {
-            let split = TcpSplit::for_tls_route(mesh, route, ServicePortRef::to_string);
-            (names, split)
-        });
-    let by_sni: Vec<_> = by_sni.collect();
-    let opaque = match by_sni.is_empty() {
-        true => OpaqueRouting::All(TcpSplit::for_port(
-            mesh,
-            port,
-            client,
-            ServicePortRef::to_string,
-        )),
-        false => OpaqueRouting::BySni(by_sni),
+        .map(|(route, names)| (names, TcpSplit::for_tls_route(mesh, route, cluster)))
+        .collect();
+    let opaque = if by_sni.is_empty() {
+        OpaqueRouting::All(TcpSplit::for_port(mesh, port, client, cluster))
+    } else {
+        OpaqueRouting::BySni(by_sni)
     };
-    Some(listener(name, outbound, port.resource(), opaque))
+    Some(listener(name, port, protocol, port.resource(), opaque))
 }
 
 /// The routing of non-HTTP connections.
@@ -64,79 +48,76 @@ pub(super) enum OpaqueRouting {
     BySni(Vec<(Vec<String>, TcpSplit)>),
 }
 
-/// Builds a listener that routes HTTP by the route config `target`, and the rest by `opaque`.
+/// Builds a listener that routes HTTP by the route config `target`, and the rest by `opaque`. It
+/// reports metrics under `port`.
 pub(super) fn listener(
     name: Arc<str>,
-    outbound: Outbound,
+    port: &ServicePortRef,
+    protocol: Protocol,
     target: Arc<str>,
     opaque: OpaqueRouting,
 ) -> TranslatedResource {
-    let protocol = outbound.protocol();
-    let http = may_be_http(protocol).then(|| chain(HTTP_FILTER, http_manager(&target)));
-    let mut links: Vec<ResourceRef> = Vec::new();
-    links.extend(http.iter().map(|_| (TypeUrl::Route, target.clone())));
-    let mut tcp_chain = |split: TcpSplit| {
-        let clusters = split.clusters.into_iter();
-        links.extend(clusters.map(|name| (TypeUrl::Cluster, name)));
-        chain(TCP_FILTER, tcp_proxy(&target, split.specifier))
+    let outbound = Outbound {
+        namespace: port.service.namespace.clone(),
+        service: port.service.name.clone(),
+        port: u32::from(port.port),
+        protocol: protocol as i32,
     };
-    let mut filter_chains: Vec<FilterChain> = http.into_iter().collect();
-    let mut default_filter_chain = None;
-    match opaque {
-        OpaqueRouting::All(split) if may_be_opaque(protocol) => {
-            default_filter_chain = Some(tcp_chain(split))
-        }
-        OpaqueRouting::All(_) => {}
-        OpaqueRouting::BySni(by_sni) => {
-            filter_chains.extend(by_sni.into_iter().map(|(names, split)| {
-                let filter_chain_match = FilterChainMatch {
-                    server_names: names,
-                    ..Default::default()
-                };
-                FilterChain {
-                    filter_chain_match: Some(filter_chain_match),
-                    ..tcp_chain(split)
-                }
-            }))
-        }
-    }
-    let listener = Listener {
+    let mut listener = Listener {
         name: name.to_string(),
-        filter_chains,
-        default_filter_chain,
         metadata: metadata(&outbound),
         ..Default::default()
     };
-    TranslatedResource::new(Resource::new(name, &listener), links)
+    let mut links = Vec::new();
+    if may_be_http(protocol) {
+        listener.filter_chains.push(chain(http_manager(&target)));
+        links.push((TypeUrl::Route, target.clone()));
+    }
+    let mut tcp_chain = |split: TcpSplit| {
+        links.extend(cluster_links(split.clusters));
+        let proxy = TcpProxy {
+            stat_prefix: target.to_string(),
+            cluster_specifier: Some(split.specifier),
+            ..Default::default()
+        };
+        chain(network_filter(TCP_PROXY, &proxy))
+    };
+    match opaque {
+        OpaqueRouting::All(split) => {
+            listener.default_filter_chain = may_be_opaque(protocol).then(|| tcp_chain(split));
+        }
+        OpaqueRouting::BySni(by_sni) => {
+            for (server_names, split) in by_sni {
+                let condition = FilterChainMatch {
+                    server_names,
+                    ..Default::default()
+                };
+                listener.filter_chains.push(FilterChain {
+                    filter_chain_match: Some(condition),
+                    ..tcp_chain(split)
+                });
+            }
+        }
+    }
+    TranslatedResource::new(name, &listener, links)
 }
 
-fn http_manager(target: &str) -> Any {
+fn http_manager(target: &str) -> Filter {
     let rds = Rds {
         config_source: ads(),
         route_config_name: target.to_owned(),
     };
-    pack(&HttpConnectionManager {
+    let manager = HttpConnectionManager {
         stat_prefix: target.to_owned(),
         route_specifier: Some(RouteSpecifier::Rds(rds)),
         ..Default::default()
-    })
+    };
+    network_filter(HTTP_CONNECTION_MANAGER, &manager)
 }
 
-fn tcp_proxy(target: &str, specifier: ClusterSpecifier) -> Any {
-    pack(&TcpProxy {
-        stat_prefix: target.to_owned(),
-        cluster_specifier: Some(specifier),
-        ..Default::default()
-    })
-}
-
-fn chain(name: &str, config: Any) -> FilterChain {
-    let config_type = Some(filter::ConfigType::TypedConfig(config));
+fn chain(filter: Filter) -> FilterChain {
     FilterChain {
-        filters: vec![Filter {
-            name: name.to_owned(),
-            config_type,
-        }],
+        filters: vec![filter],
         ..Default::default()
     }
 }

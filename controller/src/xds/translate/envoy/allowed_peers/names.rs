@@ -203,9 +203,10 @@ fn group_regex(group: &[Branch]) -> String {
             char::from(FIRST_CHAR),
             char::from(LAST_CHAR)
         );
-        match branch.terminal {
-            true => format!("{text}(?:{more})?"),
-            false => format!("{text}{more}"),
+        if branch.terminal {
+            format!("{text}(?:{more})?")
+        } else {
+            format!("{text}{more}")
         }
     };
     let alternatives: Vec<String> = group.iter().map(alternative).collect();
@@ -257,9 +258,12 @@ mod tests {
     }
 
     fn names() -> impl Strategy<Value = NameSet> {
-        ("[ab._/-]{0,5}", any::<bool>()).prop_map(|(text, is_exact)| match is_exact {
-            true => NameSet::Exact(text),
-            false => NameSet::Prefix(text),
+        ("[ab._/-]{0,5}", any::<bool>()).prop_map(|(text, is_exact)| {
+            if is_exact {
+                NameSet::Exact(text)
+            } else {
+                NameSet::Prefix(text)
+            }
         })
     }
 

@@ -4,22 +4,23 @@ use std::cmp::Reverse;
 
 use xds_api::envoy::config::route::v3::header_matcher::HeaderMatchSpecifier;
 use xds_api::envoy::config::route::v3::query_parameter_matcher::QueryParameterMatchSpecifier;
+use xds_api::envoy::config::route::v3::route::Action;
 use xds_api::envoy::config::route::v3::route_match::PathSpecifier;
-use xds_api::envoy::config::route::v3::{HeaderMatcher, QueryParameterMatcher, RouteMatch};
-use xds_api::envoy::r#type::matcher::v3::string_matcher::MatchPattern;
+use xds_api::envoy::config::route::v3::{HeaderMatcher, QueryParameterMatcher, Route, RouteMatch};
 use xds_api::envoy::r#type::matcher::v3::{RegexMatcher, StringMatcher};
 
 use crate::model::kinds::http_route::{
     Match, PathMatch, PathMatchType, ValueMatch, ValueMatchType,
 };
+use crate::xds::translate::messages::{exact_matcher, regex_matcher};
 
 /// The pseudo-header that holds the method.
-pub(in crate::xds) const METHOD: &str = ":method";
+pub(crate) const METHOD: &str = ":method";
 
 /// A sort key: smaller is tried first. For HTTP: exact paths, then regexes, then prefixes; longer
 /// before shorter; then a method (which has no length), more headers, and more query parameters.
-/// For gRPC, see `calls`.
-pub(in crate::xds) type Precedence = (
+/// For gRPC, see `grpc_match`.
+pub(crate) type Precedence = (
     u8,
     Reverse<usize>,
     u8,
@@ -29,7 +30,7 @@ pub(in crate::xds) type Precedence = (
 );
 
 /// Returns the precedence of an HTTP match.
-pub(in crate::xds) fn precedence(condition: &Match) -> Precedence {
+pub(crate) fn precedence(condition: &Match) -> Precedence {
     let (class, length) = match &condition.path {
         Some(path) => match path.match_type {
             PathMatchType::Exact => (0, path.value.len()),
@@ -49,7 +50,7 @@ pub(in crate::xds) fn precedence(condition: &Match) -> Precedence {
 }
 
 /// Converts a match to Envoy's `RouteMatch`.
-pub(in crate::xds) fn route_match(condition: &Match) -> RouteMatch {
+pub(crate) fn route_match(condition: &Match) -> RouteMatch {
     let path = match &condition.path {
         Some(path) => match path.match_type {
             PathMatchType::Exact => PathSpecifier::Path(path.value.clone()),
@@ -63,21 +64,19 @@ pub(in crate::xds) fn route_match(condition: &Match) -> RouteMatch {
     };
     let method = condition.method.iter().map(|method| HeaderMatcher {
         name: METHOD.to_owned(),
-        header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(exact(method))),
+        header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(exact_matcher(method))),
     });
     let headers = condition.headers.iter().map(|header| HeaderMatcher {
         name: header.name.to_ascii_lowercase(),
         header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(value_matcher(header))),
     });
-    let query = condition
-        .query_params
-        .iter()
-        .map(|parameter| QueryParameterMatcher {
+    let query = condition.query_params.iter().map(|parameter| {
+        let value = QueryParameterMatchSpecifier::StringMatch(value_matcher(parameter));
+        QueryParameterMatcher {
             name: parameter.name.clone(),
-            query_parameter_match_specifier: Some(QueryParameterMatchSpecifier::StringMatch(
-                value_matcher(parameter),
-            )),
-        });
+            query_parameter_match_specifier: Some(value),
+        }
+    });
     RouteMatch {
         path_specifier: Some(path),
         headers: method.chain(headers).collect(),
@@ -85,25 +84,24 @@ pub(in crate::xds) fn route_match(condition: &Match) -> RouteMatch {
     }
 }
 
+/// Builds a route that matches every request.
+pub(crate) fn catch_all_route(action: Action) -> Route {
+    Route {
+        r#match: Some(route_match(&Match::default())),
+        action: Some(action),
+        ..Default::default()
+    }
+}
+
 /// Returns a path prefix without trailing slashes. `""` matches every path.
-pub(in crate::xds) fn prefix(path: &PathMatch) -> &str {
+fn prefix(path: &PathMatch) -> &str {
     path.value.trim_end_matches('/')
 }
 
 fn value_matcher(condition: &ValueMatch) -> StringMatcher {
     match condition.match_type {
-        ValueMatchType::Exact => exact(&condition.value),
-        ValueMatchType::RegularExpression => StringMatcher {
-            match_pattern: Some(MatchPattern::SafeRegex(regex(&condition.value))),
-            ..StringMatcher::default()
-        },
-    }
-}
-
-fn exact(text: &str) -> StringMatcher {
-    StringMatcher {
-        match_pattern: Some(MatchPattern::Exact(text.to_owned())),
-        ..StringMatcher::default()
+        ValueMatchType::Exact => exact_matcher(&condition.value),
+        ValueMatchType::RegularExpression => regex_matcher(regex(&condition.value).regex),
     }
 }
 
@@ -115,6 +113,15 @@ fn regex(pattern: &str) -> RegexMatcher {
     };
     RegexMatcher {
         regex: pattern.to_owned(),
+    }
+}
+
+/// Returns the matched prefix without its trailing slash. Other match types have no prefix to
+/// replace, and `apply` rejects such a modifier.
+pub(super) fn matched_prefix(condition: &Match) -> &str {
+    match &condition.path {
+        Some(path) if path.match_type == PathMatchType::PathPrefix => prefix(path),
+        _ => "",
     }
 }
 

@@ -1,98 +1,103 @@
-//! CORS policies for Envoy's CORS filter. The native proxy reads the same messages.
-
-use std::collections::BTreeMap;
+//! The `CORS` filter, as policies for Envoy's CORS filter. The native proxy reads them too.
 
 use xds_api::envoy::config::core::v3::header_value_option::HeaderAppendAction;
-use xds_api::envoy::config::core::v3::{HeaderValue, HeaderValueOption};
-use xds_api::envoy::extensions::filters::http::cors::v3::CorsPolicy;
-use xds_api::envoy::r#type::matcher::v3::string_matcher::MatchPattern;
-use xds_api::envoy::r#type::matcher::v3::{RegexMatcher, StringMatcher};
-use xds_api::google::protobuf::{Any, BoolValue};
+use xds_api::envoy::extensions::filters::http::cors::v3::{self, CorsPolicy};
+use xds_api::envoy::r#type::matcher::v3::StringMatcher;
+use xds_api::google::protobuf::BoolValue;
 
-use super::any::pack;
-use crate::model::kinds::http_route::cors::{Cors, WILDCARD};
+use super::headers::header_option;
+use super::{EnvoyFilter, RouteFilter, RuleRoutes};
+use crate::capabilities::Feature;
+use crate::model::kinds::http_route::cors::{Cors, WILDCARD, find_cors};
+use crate::xds::translate::messages::{boolean, exact_matcher, pack, regex_matcher};
 
-/// The name of Envoy's CORS filter.
-pub(in crate::xds) const FILTER: &str = "envoy.filters.http.cors";
+pub(super) const FILTER: RouteFilter = RouteFilter {
+    feature: Feature::Cors,
+    apply,
+    envoy_filter: Some(EnvoyFilter {
+        name: ENVOY_FILTER,
+        config: || pack(&v3::Cors {}),
+    }),
+};
+
+const ENVOY_FILTER: &str = "envoy.filters.http.cors";
+/// The application's CORS response headers, which the route's policy replaces.
+const REPLACED_HEADERS: [&str; 3] = [
+    "access-control-allow-origin",
+    "access-control-allow-credentials",
+    "access-control-expose-headers",
+];
 /// Gateway API's default preflight cache lifetime, in seconds.
 const DEFAULT_MAX_AGE: u32 = 5;
 /// The regex for a host name or address, without a port.
 const HOST_NAME: &str = "[a-zA-Z0-9._-]+";
 const ANY_HOST: &str = r"(?:[a-zA-Z0-9._-]+|\[[0-9a-f:.]+\])";
 
-/// Builds a route's per-filter CORS config.
-pub(in crate::xds) fn policies(cors: &Cors) -> BTreeMap<String, Any> {
-    let exposes_all = cors.expose_headers == [WILDCARD];
-    let exposed = match exposes_all && cors.allow_credentials {
-        // With credentials, browsers treat `*` as a literal header name.
-        true => String::new(),
-        false => cors.expose_headers.join(", "),
+fn apply(out: &mut RuleRoutes<'_>) {
+    let Some(cors) = find_cors(&out.rule.filters) else {
+        return;
     };
-    let policy = CorsPolicy {
-        allow_origin_string_match: cors
-            .allow_origins
-            .iter()
-            .map(|allowed| origin_matcher(allowed))
-            .collect(),
+    // Caches must know that responses depend on the origin.
+    let append = HeaderAppendAction::AppendIfExistsOrAdd;
+    let vary = header_option(out.actions.dialect, "vary", "origin", append);
+    for route in &mut out.routes {
+        route.response_headers_to_add.push(vary.clone());
+        let replaced = REPLACED_HEADERS.map(str::to_owned);
+        route.response_headers_to_remove.extend(replaced);
+        let configs = &mut route.typed_per_filter_config;
+        configs.insert(ENVOY_FILTER.to_owned(), pack(&cors_policy(cors)));
+    }
+}
+
+fn cors_policy(cors: &Cors) -> CorsPolicy {
+    let exposes_all = cors.expose_headers == [WILDCARD];
+    let exposed = if exposes_all && cors.allow_credentials {
+        // With credentials, browsers treat `*` as a literal header name.
+        String::new()
+    } else {
+        cors.expose_headers.join(", ")
+    };
+    let origins = cors.allow_origins.iter();
+    CorsPolicy {
+        allow_origin_string_match: origins.map(|origin| origin_matcher(origin)).collect(),
         allow_methods: cors.allow_methods.join(", "),
         allow_headers: cors.allow_headers.join(", "),
         expose_headers: exposed,
         max_age: cors.max_age.unwrap_or(DEFAULT_MAX_AGE).to_string(),
         allow_credentials: cors.allow_credentials.then_some(BoolValue { value: true }),
-        forward_not_matching_preflights: Some(BoolValue { value: false }),
-    };
-    BTreeMap::from([(FILTER.to_owned(), pack(&policy))])
-}
-
-/// The application's CORS response headers, which the route's policy replaces.
-pub(in crate::xds) const REPLACED_HEADERS: [&str; 3] = [
-    "access-control-allow-origin",
-    "access-control-allow-credentials",
-    "access-control-expose-headers",
-];
-
-/// Returns `Vary: Origin`, so that caches know that responses depend on the origin.
-pub(in crate::xds) fn vary_origin() -> HeaderValueOption {
-    HeaderValueOption {
-        header: Some(HeaderValue {
-            key: "vary".to_owned(),
-            value: "origin".to_owned(),
-        }),
-        append_action: HeaderAppendAction::AppendIfExistsOrAdd as i32,
+        forward_not_matching_preflights: boolean(false),
     }
 }
 
 /// Builds an origin matcher. Browsers send the host in lower case and omit the default port.
 fn origin_matcher(allowed: &str) -> StringMatcher {
     let text = allowed.to_ascii_lowercase();
-    let default_port = match text.starts_with("https:") {
-        true => ":443",
-        false => ":80",
+    let default_port = if text.starts_with("https:") {
+        ":443"
+    } else {
+        ":80"
     };
     let text = text.strip_suffix(default_port).unwrap_or(&text);
-    let pattern = match text.split_once('*') {
-        None => MatchPattern::Exact(text.to_owned()),
-        Some(("", "")) => MatchPattern::SafeRegex(RegexMatcher {
-            regex: ".*".to_owned(),
-        }),
+    match text.split_once('*') {
+        None => exact_matcher(text),
+        Some(("", "")) => regex_matcher(".*"),
         Some((scheme, rest)) => {
-            let host = match rest.starts_with('.') {
-                true => HOST_NAME,
-                false => ANY_HOST,
+            let host = if rest.starts_with('.') {
+                HOST_NAME
+            } else {
+                ANY_HOST
             };
-            let regex = format!("{scheme}{host}{}", regex::escape(rest));
-            MatchPattern::SafeRegex(RegexMatcher { regex })
+            regex_matcher(format!("{scheme}{host}{}", regex::escape(rest)))
         }
-    };
-    StringMatcher {
-        match_pattern: Some(pattern),
-        ..StringMatcher::default()
     }
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+
+    use xds_api::envoy::r#type::matcher::v3::RegexMatcher;
+    use xds_api::envoy::r#type::matcher::v3::string_matcher::MatchPattern;
 
     use super::*;
 

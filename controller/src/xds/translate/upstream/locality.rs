@@ -8,20 +8,17 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use xds_api::envoy::config::endpoint::v3::{
-    ClusterLoadAssignment, LbEndpoint, LocalityLbEndpoints,
-};
-use xds_api::resource::Resource;
+use xds_api::envoy::config::endpoint::v3::{LbEndpoint, LocalityLbEndpoints};
 
-use super::TranslatedResource;
-use super::any::locality;
+use super::assignment;
 use super::policy::policy;
 use super::readiness::retain_eligible;
-use super::workload;
 use crate::model::kinds::{InternalTrafficPolicy, TrafficDistribution};
 use crate::model::{Mesh, Name, ServiceEndpoint};
 use crate::xds::names::ServicePortRef;
 use crate::xds::scope::Dialect;
+use crate::xds::translate::messages::locality;
+use crate::xds::translate::{TranslatedResource, workload};
 
 /// Separates the locality from the node in a location.
 const NODE_SEPARATOR: char = '@';
@@ -35,7 +32,7 @@ fn location<'a>(locality: &'a str, node: &str) -> Cow<'a, str> {
 
 /// Returns a workload's location, or an empty string if it is unknown.
 pub(crate) fn workload_location<'a>(mesh: &'a Mesh, name: &Name) -> Cow<'a, str> {
-    let node = workload::instance(mesh, name).map_or("", |instance| &instance.node);
+    let node = mesh.instance(name).map_or("", |instance| &instance.node);
     location(workload::locality(mesh, name), node)
 }
 
@@ -53,10 +50,10 @@ pub(crate) fn relevant_location<'a>(
     client: &'a str,
 ) -> &'a str {
     // A pod that is dialled by address is the only endpoint.
-    let Some(service) = mesh.services().get(&port.service) else {
+    let Some(service) = mesh.service(&port.service) else {
         return "";
     };
-    match (service.object.spec.traffic_distribution, dialect) {
+    match (service.traffic_distribution, dialect) {
         _ if is_node_local(mesh, port) => client,
         (None, Dialect::Native) => "",
         (Some(TrafficDistribution::PreferSameNode), _) => client,
@@ -66,35 +63,28 @@ pub(crate) fn relevant_location<'a>(
 
 /// Returns whether clients of a port may use only endpoints on their own node.
 fn is_node_local(mesh: &Mesh, port: &ServicePortRef) -> bool {
-    let service = mesh.services().get(&port.service);
-    let policy = service.map(|entry| entry.object.spec.internal_traffic_policy);
+    let service = mesh.service(&port.service);
+    let policy = service.map(|spec| spec.internal_traffic_policy);
     policy == Some(InternalTrafficPolicy::Local)
 }
 
 /// Builds the EDS resource of a service port. Returns `None` if the port does not exist.
-pub(super) fn endpoints(
+pub(crate) fn endpoints(
     mesh: &Mesh,
     name: Arc<str>,
     port: &ServicePortRef,
     client: &str,
     convert: impl Fn(&ServiceEndpoint) -> Option<LbEndpoint>,
 ) -> Option<TranslatedResource> {
-    let service = mesh.services().get(&port.service)?;
-    service.object.spec.port(port.port)?;
+    mesh.service_port(&port.service, port.port)?;
     let endpoints = mesh.endpoints(&port.service, port.port);
-    let assignment = ClusterLoadAssignment {
-        cluster_name: name.to_string(),
-        endpoints: prioritized(mesh, port, client, endpoints, convert),
-    };
-    Some(TranslatedResource::new(
-        Resource::new(name, &assignment),
-        Vec::new(),
-    ))
+    let groups = prioritized(mesh, port, client, endpoints, convert);
+    Some(assignment(name, groups))
 }
 
 /// Filters and prioritizes a port's endpoints for a client's location, converting each with
 /// `convert`.
-pub(super) fn prioritized(
+pub(crate) fn prioritized(
     mesh: &Mesh,
     port: &ServicePortRef,
     client: &str,
@@ -116,9 +106,10 @@ pub(super) fn prioritized(
 /// Ignores the client's location under a hashing balancer, which must pick the same endpoint for
 /// all clients.
 fn effective_location<'a>(mesh: &Mesh, port: &ServicePortRef, client: &'a str) -> &'a str {
-    match policy(mesh, port).balancer.algorithm.uses_hash() {
-        true => "",
-        false => client,
+    if policy(mesh, port).balancer.algorithm.uses_hash() {
+        ""
+    } else {
+        client
     }
 }
 
@@ -139,9 +130,12 @@ fn group_by_locality(
         let group = localities.entry((server.to_owned(), same_node));
         group.or_default().push(endpoint);
     }
-    let distance = |(server, same_node): &(String, bool)| match same_node {
-        true => Distance::Node,
-        false => distance(client, server),
+    let distance = |(server, same_node): &(String, bool)| {
+        if *same_node {
+            Distance::Node
+        } else {
+            distance(client, server)
+        }
     };
     let distances = localities.keys().map(distance);
     let nearest_first: BTreeSet<Distance> = distances.collect();

@@ -10,49 +10,43 @@ use xds_api::envoy::config::rbac::v3::{
 use xds_api::envoy::config::route::v3::HeaderMatcher;
 use xds_api::envoy::config::route::v3::header_matcher::HeaderMatchSpecifier;
 use xds_api::envoy::r#type::matcher::v3::string_matcher::MatchPattern;
-use xds_api::envoy::r#type::matcher::v3::{PathMatcher, RegexMatcher, StringMatcher, path_matcher};
+use xds_api::envoy::r#type::matcher::v3::{PathMatcher, StringMatcher, path_matcher};
 use xds_api::maille::v1::AuthorizationRule;
 use xds_api::maille::v1::authorization_rule::Action;
 
-use super::authorization::WorkloadRules;
-use super::revoked;
+use super::rules::WorkloadRules;
+use super::{any_peer, authenticated_peer, rbac_policy, revoked, to_principal};
 use crate::model::Mesh;
 use crate::xds::names::AuthzName;
 use crate::xds::scope::Dialect;
+use crate::xds::translate::messages::{exact_matcher, regex_matcher, string_matcher};
 
 /// Builds a port's enforced deny or allow rules. Returns `None` if they pass everything.
-pub(in crate::xds) fn enforced_rules(
-    mesh: &Mesh,
-    filter: &AuthzName,
-    dialect: Dialect,
-) -> Option<Rbac> {
+pub(crate) fn enforced_rules(mesh: &Mesh, filter: &AuthzName, dialect: Dialect) -> Option<Rbac> {
     let rules = rules(mesh, filter);
     let must_match = !filter.is_deny && rules.denies_by_default(Some(filter.port));
-    let mut policies = match filter.is_deny {
-        true => policies(mesh, filter, &rules, Action::Deny),
-        false => policies(mesh, filter, &rules, Action::Allow),
-    };
-    if filter.is_deny {
+    let policies = if filter.is_deny {
+        let mut policies = policies(mesh, filter, &rules, Action::Deny);
         policies.extend(revoked::policies(mesh, dialect));
         policies.extend(deny_traversal(filter, &rules));
-    }
+        policies
+    } else {
+        policies(mesh, filter, &rules, Action::Allow)
+    };
     let is_needed = must_match || !policies.is_empty();
     is_needed.then(|| to_rbac(filter, policies))
 }
 
 /// Builds the audit-mode counterpart as shadow rules. Returns `None` if they would deny nothing, as
 /// is the case for extra allow rules on a port that already denies by default.
-pub(in crate::xds) fn shadow_rules(mesh: &Mesh, filter: &AuthzName) -> Option<Rbac> {
+pub(crate) fn shadow_rules(mesh: &Mesh, filter: &AuthzName) -> Option<Rbac> {
     let (rules, port) = (rules(mesh, filter), Some(filter.port));
-    let policies = match filter.is_deny {
-        true => policies(mesh, filter, &rules, Action::WouldDeny),
-        false => policies(mesh, filter, &rules, Action::WouldAllow),
-    };
-    let would_deny = match filter.is_deny {
-        true => !policies.is_empty(),
-        false => !rules.denies_by_default(port) && !rules.audited_by(port).is_empty(),
-    };
-    would_deny.then(|| to_rbac(filter, policies))
+    if filter.is_deny {
+        let policies = policies(mesh, filter, &rules, Action::WouldDeny);
+        return (!policies.is_empty()).then(|| to_rbac(filter, policies));
+    }
+    let would_deny = !rules.denies_by_default(port) && !rules.audited_by(port).is_empty();
+    would_deny.then(|| to_rbac(filter, policies(mesh, filter, &rules, Action::WouldAllow)))
 }
 
 fn rules<'a>(mesh: &'a Mesh, filter: &AuthzName) -> WorkloadRules<'a> {
@@ -76,9 +70,10 @@ fn policies(
 }
 
 fn to_rbac(filter: &AuthzName, policies: BTreeMap<String, Policy>) -> Rbac {
-    let action = match filter.is_deny {
-        true => RbacAction::Deny,
-        false => RbacAction::Allow,
+    let action = if filter.is_deny {
+        RbacAction::Deny
+    } else {
+        RbacAction::Allow
     };
     Rbac {
         action: action as i32,
@@ -87,7 +82,7 @@ fn to_rbac(filter: &AuthzName, policies: BTreeMap<String, Policy>) -> Rbac {
 }
 
 /// Builds rules that deny everything.
-pub(in crate::xds) fn deny_all() -> Rbac {
+pub(crate) fn deny_all() -> Rbac {
     Rbac {
         action: RbacAction::Allow as i32,
         policies: BTreeMap::new(),
@@ -97,20 +92,19 @@ pub(in crate::xds) fn deny_all() -> Rbac {
 /// Translates one rule. An opaque connection has no visible method or path, so a deny rule with
 /// such conditions denies it, and such an allow rule is dropped (`None`).
 fn policy(trust_domain: &str, rule: &AuthorizationRule, filter: &AuthzName) -> Option<Policy> {
-    let permission = match filter.is_http {
-        true => request_permission(rule, filter.is_deny),
-        false if has_http_conditions(rule) && !filter.is_deny => return None,
-        false => any_permission(),
+    let permission = if filter.is_http {
+        request_rule(rule, filter.is_deny)
+    } else if filter.is_deny || !has_http_conditions(rule) {
+        permission::Rule::Any(true)
+    } else {
+        return None;
     };
-    Some(Policy {
-        permissions: vec![permission],
-        principals: vec![peer_principal(trust_domain, rule)],
-        condition: None,
-    })
+    let peers = peer_principal(trust_domain, rule);
+    Some(rbac_policy(permission, vec![peers]))
 }
 
 /// Returns whether a rule has method or path conditions.
-pub(in crate::xds) fn has_http_conditions(rule: &AuthorizationRule) -> bool {
+pub(crate) fn has_http_conditions(rule: &AuthorizationRule) -> bool {
     !rule.methods.is_empty() || !rule.paths.is_empty()
 }
 
@@ -126,19 +120,13 @@ fn deny_traversal(filter: &AuthzName, rules: &WorkloadRules<'_>) -> Option<(Stri
         rule.action() == Action::Allow && rule.paths.iter().any(|path| path.ends_with('*'))
     };
     let rules = rules.for_port(filter.port);
-    let policy = || Policy {
-        permissions: vec![Permission {
-            rule: Some(path_rule(string_matcher(regex_pattern(
-                TRAVERSAL_PATTERN.to_owned(),
-            )))),
-        }],
-        principals: vec![Principal {
-            identifier: Some(principal::Identifier::Any(true)),
-        }],
-        condition: None,
-    };
-    (filter.is_http && rules.iter().any(allows_prefix))
-        .then(|| ("hidden/paths".to_owned(), policy()))
+    (filter.is_http && rules.iter().any(allows_prefix)).then(|| {
+        let rule = path_rule(regex_matcher(TRAVERSAL_PATTERN));
+        (
+            "hidden/paths".to_owned(),
+            rbac_policy(rule, vec![any_peer()]),
+        )
+    })
 }
 
 /// Returns matchers for everything that a server may treat as one of the denied paths. Many servers
@@ -148,12 +136,9 @@ fn deny_path_matchers(paths: &[String]) -> Vec<StringMatcher> {
         ignore_case: true,
         ..string_matcher(pattern)
     };
-    let variants = paths
-        .iter()
-        .flat_map(|path| path_variants(path))
-        .map(caseless);
-    let evasion = (!paths.is_empty()).then(|| string_matcher(evasion_pattern(paths)));
-    variants.chain(evasion).collect()
+    let variants = paths.iter().flat_map(|path| path_variants(path));
+    let evasion = (!paths.is_empty()).then(|| evasion_matcher(paths));
+    variants.map(caseless).chain(evasion).collect()
 }
 
 /// Returns a path as configured, with its trailing `/` toggled if it is exact, and with parameters
@@ -162,9 +147,12 @@ fn path_variants(path: &str) -> Vec<MatchPattern> {
     let configured = path.trim_end_matches('*');
     let name = configured.trim_end_matches('/');
     let is_exact = configured == path && !name.is_empty();
-    let toggled_slash = is_exact.then(|| match name == configured {
-        true => format!("{name}/"),
-        false => name.to_owned(),
+    let toggled_slash = is_exact.then(|| {
+        if name == configured {
+            format!("{name}/")
+        } else {
+            name.to_owned()
+        }
     });
     let inner = configured.match_indices('/').map(|(end, _)| end);
     let last = (is_exact && name == configured).then_some(name.len());
@@ -180,7 +168,7 @@ fn path_variants(path: &str) -> Vec<MatchPattern> {
 /// Matches paths that could bypass a deny rule: those that percent-encode one of its characters,
 /// and those with parameters but no segment name (`/;a/`, `/..;/`). Envoy decodes only unreserved
 /// characters, and an application may decode more.
-fn evasion_pattern(paths: &[String]) -> MatchPattern {
+fn evasion_matcher(paths: &[String]) -> StringMatcher {
     let configured = paths
         .iter()
         .flat_map(|path| path.trim_end_matches('*').bytes());
@@ -191,11 +179,7 @@ fn evasion_pattern(paths: &[String]) -> MatchPattern {
         .map(|byte| format!("{byte:02x}"))
         .collect();
     let codes: Vec<String> = codes.into_iter().collect();
-    regex_pattern(format!("(?i).*(?:%(?:{})|/[.]{{0,2}};).*", codes.join("|")))
-}
-
-fn regex_pattern(regex: String) -> MatchPattern {
-    MatchPattern::SafeRegex(RegexMatcher { regex })
+    regex_matcher(format!("(?i).*(?:%(?:{})|/[.]{{0,2}};).*", codes.join("|")))
 }
 
 fn path_rule(text: StringMatcher) -> permission::Rule {
@@ -204,86 +188,61 @@ fn path_rule(text: StringMatcher) -> permission::Rule {
     })
 }
 
-fn request_permission(rule: &AuthorizationRule, denies: bool) -> Permission {
+/// Builds the rule that matches requests with one of a rule's methods and one of its paths.
+fn request_rule(rule: &AuthorizationRule, denies: bool) -> permission::Rule {
     let method = |method: &String| {
         permission::Rule::Header(HeaderMatcher {
             name: ":method".to_owned(),
             header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(StringMatcher {
                 // Some servers treat `delete` as DELETE.
                 ignore_case: denies,
-                ..string_matcher(MatchPattern::Exact(method.clone()))
+                ..exact_matcher(method)
             })),
         })
     };
-    let configured = rule
-        .paths
-        .iter()
-        .map(|value| string_matcher(pattern(value, "/")));
-    let paths = match denies {
-        true => deny_path_matchers(&rule.paths),
-        false => configured.collect(),
+    let paths = if denies {
+        deny_path_matchers(&rule.paths)
+    } else {
+        let matcher = |path: &String| string_matcher(pattern(path, "/"));
+        rule.paths.iter().map(matcher).collect()
     };
-    let conditions: Vec<Permission> = [
-        rule.methods.iter().map(method).collect::<Vec<_>>(),
-        paths.into_iter().map(path_rule).collect(),
-    ]
-    .into_iter()
-    .filter(|one_of| !one_of.is_empty())
-    .map(|one_of| Permission {
-        rule: Some(permission::Rule::OrRules(permission::Set {
-            rules: one_of
-                .into_iter()
-                .map(|rule| Permission { rule: Some(rule) })
-                .collect(),
-        })),
-    })
-    .collect();
+    let methods: Vec<_> = rule.methods.iter().map(method).collect();
+    let conditions: Vec<_> = [methods, paths.into_iter().map(path_rule).collect()]
+        .into_iter()
+        .filter(|one_of| !one_of.is_empty())
+        .map(|one_of| permission::Rule::OrRules(permission_set(one_of)))
+        .collect();
     if conditions.is_empty() {
-        return any_permission();
+        return permission::Rule::Any(true);
     }
-    Permission {
-        rule: Some(permission::Rule::AndRules(permission::Set {
-            rules: conditions,
-        })),
-    }
+    permission::Rule::AndRules(permission_set(conditions))
 }
 
-fn any_permission() -> Permission {
-    Permission {
-        rule: Some(permission::Rule::Any(true)),
-    }
+fn permission_set(rules: Vec<permission::Rule>) -> permission::Set {
+    let to_permission = |rule| Permission { rule: Some(rule) };
+    let rules = rules.into_iter().map(to_permission).collect();
+    permission::Set { rules }
 }
 
 /// Builds a rule's principal. A peer without a verified certificate has no identity, so it matches
 /// no rule with sources.
 fn peer_principal(trust_domain: &str, rule: &AuthorizationRule) -> Principal {
-    let named = |pattern| Principal {
-        identifier: Some(principal::Identifier::Authenticated(
-            principal::Authenticated {
-                principal_name: Some(string_matcher(pattern)),
-            },
-        )),
+    let one_of = |patterns: Vec<MatchPattern>| {
+        let names = patterns.into_iter().map(string_matcher);
+        let ids = names.map(authenticated_peer).collect();
+        to_principal(principal::Identifier::OrIds(principal::Set { ids }))
     };
-    let conditions: Vec<Principal> = source_patterns(trust_domain, rule)
-        .into_iter()
-        .map(|one_of| Principal {
-            identifier: Some(principal::Identifier::OrIds(principal::Set {
-                ids: one_of.into_iter().map(named).collect(),
-            })),
-        })
-        .collect();
-    let identifier = match conditions.is_empty() {
-        true => principal::Identifier::Any(true),
-        false => principal::Identifier::AndIds(principal::Set { ids: conditions }),
-    };
-    Principal {
-        identifier: Some(identifier),
+    let lists = source_patterns(trust_domain, rule);
+    if lists.is_empty() {
+        return any_peer();
     }
+    let ids = lists.into_iter().map(one_of).collect();
+    to_principal(principal::Identifier::AndIds(principal::Set { ids }))
 }
 
 /// Returns a rule's source patterns. A peer must match one pattern in each list. Without lists, the
 /// rule matches every peer, including anonymous ones.
-pub(in crate::xds) fn source_patterns(
+pub(crate) fn source_patterns(
     trust_domain: &str,
     rule: &AuthorizationRule,
 ) -> Vec<Vec<MatchPattern>> {
@@ -304,12 +263,5 @@ fn pattern(configured: &str, common_prefix: &str) -> MatchPattern {
         Some("") => MatchPattern::Prefix(common_prefix.to_owned()),
         Some(prefix) => MatchPattern::Prefix(prefix.to_owned()),
         None => MatchPattern::Exact(configured.to_owned()),
-    }
-}
-
-fn string_matcher(pattern: MatchPattern) -> StringMatcher {
-    StringMatcher {
-        match_pattern: Some(pattern),
-        ..StringMatcher::default()
     }
 }

@@ -8,12 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use xds_api::maille::v1::Protocol;
 use xds_api::maille::v1::authorization_rule::Action;
 
-use super::authorization::{WorkloadRules, target_port};
-use super::protocol::{may_be_opaque, protocol};
-use super::rbac::has_http_conditions;
-use super::workload::{instance, protocols, spec};
+use super::protocols;
 use crate::model::kinds::ServicePort;
-use crate::model::{Kind, Mesh, Name, ObjectKey};
+use crate::model::{Kind, Mesh, Name, ObjectKey, in_namespace};
+use crate::xds::translate::authz::rbac::has_http_conditions;
+use crate::xds::translate::authz::rules::WorkloadRules;
+use crate::xds::translate::upstream::protocol::{may_be_opaque, protocol};
 
 /// The feature level from which a Service's opaque ports are opaque to the server's sidecar too.
 const OPAQUE_PORTS_LEVEL: u32 = 2;
@@ -23,7 +23,7 @@ const OPAQUE_PORTS_LEVEL: u32 = 2;
 /// The workload's own declaration comes first. Otherwise a port is HTTP or opaque if all Services
 /// that declare it agree. An opaque port is still inspected if an authorization rule needs to see
 /// its methods or paths.
-pub(super) fn port_protocols(
+pub(crate) fn port_protocols(
     mesh: &Mesh,
     workload: &Name,
     labels: &BTreeMap<String, String>,
@@ -37,7 +37,7 @@ pub(super) fn port_protocols(
             _ => http.insert(*target),
         };
     }
-    let mut by_port = protocols(instance(mesh, workload), spec(mesh, workload));
+    let mut by_port = protocols(mesh.instance(workload), mesh.workload(workload));
     let mut declare = |port: u16, declared: Protocol| {
         let protocol = by_port.entry(port).or_insert(declared);
         if *protocol == Protocol::Detect {
@@ -72,9 +72,11 @@ fn service_ports<'a>(
 ) -> Vec<(&'a Name, &'a ServicePort, u16)> {
     let mut found = Vec::new();
     for service in mesh.services_selecting(&workload.namespace, labels) {
-        let entry = mesh.services().get(service);
-        for port in entry.into_iter().flat_map(|entry| &entry.object.spec.ports) {
-            found.extend(target_port(mesh, workload, port).map(|target| (service, port, target)));
+        for port in ports_of(mesh, service) {
+            found.extend(
+                mesh.target_port(workload, port)
+                    .map(|target| (service, port, target)),
+            );
         }
     }
     let listed = mesh.slice_ports(workload).into_iter();
@@ -82,30 +84,24 @@ fn service_ports<'a>(
     found
 }
 
+fn ports_of<'a>(mesh: &'a Mesh, service: &Name) -> &'a [ServicePort] {
+    mesh.service(service).map_or(&[], |spec| &spec.ports)
+}
+
 /// Returns the parent and backend ports of a namespace's TCPRoutes and TLSRoutes. Consumer routes
 /// and routes that are not in effect do not count.
 fn l4_routed_ports(mesh: &Mesh, namespace: &str) -> BTreeSet<(Name, u16)> {
-    let first = || Name::new(namespace, "");
-    let in_namespace = |name: &&Name| name.namespace == namespace;
-    let tcp = mesh.tcp_routes().range(first()..).map(|(name, _)| name);
-    let tcp = tcp
-        .take_while(in_namespace)
-        .map(|name| (Kind::TcpRoute, name));
-    let tls = mesh.tls_routes().range(first()..).map(|(name, _)| name);
-    let tls = tls
-        .take_while(in_namespace)
-        .map(|name| (Kind::TlsRoute, name));
+    let is_local = |name: &&Name| name.namespace == namespace;
+    let tcp = in_namespace(mesh.tcp_routes(), namespace).map(|(name, _)| (Kind::TcpRoute, name));
+    let tls = in_namespace(mesh.tls_routes(), namespace).map(|(name, _)| (Kind::TlsRoute, name));
     let mut routed = BTreeSet::new();
     for (kind, name) in tcp.chain(tls) {
         let route = ObjectKey::new(kind, name.clone());
         let mut parents = Vec::new();
-        for service in mesh.services_routed_by(&route).iter().filter(in_namespace) {
-            let entry = mesh.services().get(service);
-            for port in entry.into_iter().flat_map(|entry| &entry.object.spec.ports) {
-                if mesh
-                    .routes_at(service, port.port, namespace)
-                    .contains(&&route)
-                {
+        for service in mesh.services_routed_by(&route).iter().filter(is_local) {
+            for port in ports_of(mesh, service) {
+                let effective = mesh.routes_at(service, port.port, namespace);
+                if effective.contains(&&route) {
                     parents.push((service.clone(), port.port));
                 }
             }

@@ -7,17 +7,13 @@ use crate::model::kinds::AppProtocol;
 use crate::xds::names::ServicePortRef;
 
 /// Returns a port's protocol, or `None` if the port does not exist.
-pub(in crate::xds) fn protocol_of(mesh: &Mesh, port: &ServicePortRef) -> Option<Protocol> {
-    let service = mesh.services().get(&port.service)?;
-    service
-        .object
-        .spec
-        .port(port.port)
-        .map(|port| protocol(port.app_protocol))
+pub(crate) fn protocol_of(mesh: &Mesh, port: &ServicePortRef) -> Option<Protocol> {
+    let port = mesh.service_port(&port.service, port.port)?;
+    Some(protocol(port.app_protocol))
 }
 
 /// Converts a declared `appProtocol` to the native dialect's protocol.
-pub(in crate::xds) fn protocol(declared: Option<AppProtocol>) -> Protocol {
+pub(crate) fn protocol(declared: Option<AppProtocol>) -> Protocol {
     match declared {
         None => Protocol::Detect,
         Some(AppProtocol::Http | AppProtocol::WebSocket) => Protocol::Http1,
@@ -29,10 +25,10 @@ pub(in crate::xds) fn protocol(declared: Option<AppProtocol>) -> Protocol {
 }
 
 /// Returns whether a port with this protocol may carry HTTP.
-pub(in crate::xds) fn may_be_http(protocol: Protocol) -> bool {
+pub(crate) fn may_be_http(protocol: Protocol) -> bool {
     !matches!(protocol, Protocol::Tcp | Protocol::Tls)
 }
 
-pub(in crate::xds) fn may_be_opaque(protocol: Protocol) -> bool {
+pub(crate) fn may_be_opaque(protocol: Protocol) -> bool {
     matches!(protocol, Protocol::Detect | Protocol::Tcp | Protocol::Tls)
 }

@@ -9,7 +9,7 @@ use crate::model::{Health, KUBE_PROXY_LEVEL, Mesh, Name, ServiceEndpoint};
 /// The others are omitted, not marked unhealthy. Clients fall back to unhealthy endpoints when no
 /// healthy one is left, and Envoy counts them when it decides to spill over to another zone.
 /// Services outside Kubernetes keep that fallback.
-pub(super) fn retain_eligible(mesh: &Mesh, service: &Name, endpoints: &mut Vec<ServiceEndpoint>) {
+pub(crate) fn retain_eligible(mesh: &Mesh, service: &Name, endpoints: &mut Vec<ServiceEndpoint>) {
     if mesh.level() < KUBE_PROXY_LEVEL || !mesh.is_k8s_namespace(&service.namespace) {
         return;
     }

@@ -2,7 +2,7 @@
 
 use crate::model::kinds::traffic_policy::{Algorithm, Balancer, Ejection, Limits, Retries};
 use crate::model::kinds::{Duration, SessionAffinity, TrafficPolicySpec};
-use crate::model::{Mesh, Name};
+use crate::model::{Mesh, in_namespace};
 use crate::xds::names::ServicePortRef;
 
 /// Default timeout for connect plus handshake: far above any normal round trip, and well below
@@ -11,18 +11,18 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The effective traffic settings of one port.
 #[derive(Debug, Default)]
-pub(in crate::xds) struct PortPolicy {
-    pub(in crate::xds) balancer: Balancer,
-    pub(in crate::xds) retries: Option<Retries>,
-    pub(in crate::xds) timeout: Option<Duration>,
-    pub(in crate::xds) connect_timeout: Duration,
-    pub(in crate::xds) ejection: Option<Ejection>,
-    pub(in crate::xds) limits: Limits,
+pub(crate) struct PortPolicy {
+    pub(crate) balancer: Balancer,
+    pub(crate) retries: Option<Retries>,
+    pub(crate) timeout: Option<Duration>,
+    pub(crate) connect_timeout: Duration,
+    pub(crate) ejection: Option<Ejection>,
+    pub(crate) limits: Limits,
 }
 
 /// Returns a port's effective policy. A port-specific policy overrides a service-wide one. Ties go
 /// to the first by name.
-pub(in crate::xds) fn policy(mesh: &Mesh, port: &ServicePortRef) -> PortPolicy {
+pub(crate) fn policy(mesh: &Mesh, port: &ServicePortRef) -> PortPolicy {
     let configured = matching_spec(mesh, port).cloned().unwrap_or_default();
     let defaults = mesh
         .settings()
@@ -51,7 +51,7 @@ pub(in crate::xds) fn policy(mesh: &Mesh, port: &ServicePortRef) -> PortPolicy {
 /// Returns the balancer for `sessionAffinity: ClientIP`, which pins a client address to an
 /// endpoint.
 fn affinity(mesh: &Mesh, port: &ServicePortRef) -> Option<Balancer> {
-    let spec = &mesh.services().get(&port.service)?.object.spec;
+    let spec = mesh.service(&port.service)?;
     (spec.session_affinity == SessionAffinity::ClientIP).then(|| Balancer {
         algorithm: Algorithm::RingHash,
         ..Balancer::default()
@@ -59,12 +59,8 @@ fn affinity(mesh: &Mesh, port: &ServicePortRef) -> Option<Balancer> {
 }
 
 fn matching_spec<'a>(mesh: &'a Mesh, port: &ServicePortRef) -> Option<&'a TrafficPolicySpec> {
-    let namespace = &port.service.namespace;
-    let policies = mesh
-        .traffic_policies()
-        .range(Name::new(namespace.as_str(), "")..);
-    let in_namespace = policies.take_while(|(name, _)| name.namespace == *namespace);
-    let specs = in_namespace.map(|(_, entry)| &entry.object.spec);
+    let policies = in_namespace(mesh.traffic_policies(), &port.service.namespace);
+    let specs = policies.map(|(_, entry)| &entry.object.spec);
     let targeting = specs.filter(|spec| spec.target_ref.name == port.service.name);
     let mut service_wide = None;
     for spec in targeting {

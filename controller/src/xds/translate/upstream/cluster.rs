@@ -1,19 +1,26 @@
 //! Translation of a traffic policy to cluster settings: load balancing, circuit breakers, retry
 //! budget and outlier ejection.
 
-use xds_api::envoy::config::cluster::v3::OutlierDetection;
+use std::sync::Arc;
+
 use xds_api::envoy::config::cluster::v3::circuit_breakers::Thresholds;
 use xds_api::envoy::config::cluster::v3::circuit_breakers::thresholds::RetryBudget;
-use xds_api::envoy::config::cluster::v3::cluster::LbPolicy;
+use xds_api::envoy::config::cluster::v3::cluster::{
+    ClusterDiscoveryType, DiscoveryType, EdsClusterConfig, LbPolicy,
+};
+use xds_api::envoy::config::cluster::v3::{Cluster, OutlierDetection};
 use xds_api::envoy::r#type::v3::Percent;
+use xds_api::resource::Resource;
+use xds_api::type_url::TypeUrl;
 
-use super::any::{duration, uint32};
 use super::policy::PortPolicy;
 use crate::model::kinds::Duration;
 use crate::model::kinds::traffic_policy::{self, Algorithm, Balancer, Ejection};
+use crate::xds::translate::TranslatedResource;
+use crate::xds::translate::messages::{ads, duration, uint32};
 
 /// Default retry budget, as a percentage of active requests. Same as Envoy's default.
-pub(in crate::xds) const BUDGET_PERCENT: u32 = 20;
+pub(crate) const BUDGET_PERCENT: u32 = 20;
 /// Concurrent retries always allowed, so that a low-traffic service can retry. Envoy's default.
 const BUDGET_MIN_CONCURRENCY: u32 = 3;
 /// Ejection defaults: Envoy's times, but up to half of the endpoints, as small services have few.
@@ -22,8 +29,36 @@ const EJECTION_BASE: Duration = Duration::from_secs(30);
 const EJECTION_MAX: Duration = Duration::from_secs(300);
 const EJECTION_PERCENT: u32 = 50;
 
+/// Builds a cluster that fetches the endpoints of the same name by EDS.
+pub(crate) fn base_eds_cluster(name: &str) -> Cluster {
+    Cluster {
+        name: name.to_owned(),
+        cluster_discovery_type: Some(ClusterDiscoveryType::Type(DiscoveryType::Eds as i32)),
+        eds_cluster_config: Some(EdsClusterConfig {
+            eds_config: ads(),
+            service_name: String::new(),
+        }),
+        ..Default::default()
+    }
+}
+
+/// Encodes an EDS cluster, which depends on its endpoints and optionally on a secret.
+pub(crate) fn eds_resource(
+    name: Arc<str>,
+    cluster: &Cluster,
+    endpoints: Arc<str>,
+    secret: Option<Arc<str>>,
+) -> TranslatedResource {
+    let mut links = vec![(TypeUrl::Endpoints, endpoints.clone())];
+    links.extend(secret.map(|secret| (TypeUrl::Secret, secret)));
+    TranslatedResource {
+        resource: Arc::new(Resource::new(name, cluster).with_endpoints(endpoints)),
+        links: links.into(),
+    }
+}
+
 /// Returns the Envoy load balancing policy closest to `balancer`.
-pub(in crate::xds) fn closest_lb_policy(balancer: &Balancer) -> LbPolicy {
+pub(crate) fn closest_lb_policy(balancer: &Balancer) -> LbPolicy {
     match balancer.algorithm {
         Algorithm::PeakEwma | Algorithm::LeastRequest => LbPolicy::LeastRequest,
         Algorithm::RoundRobin => LbPolicy::RoundRobin,
@@ -33,7 +68,7 @@ pub(in crate::xds) fn closest_lb_policy(balancer: &Balancer) -> LbPolicy {
 }
 
 /// Returns the circuit breaker thresholds, or `None` if the policy sets none.
-pub(in crate::xds) fn thresholds(policy: &PortPolicy) -> Option<Thresholds> {
+pub(crate) fn thresholds(policy: &PortPolicy) -> Option<Thresholds> {
     let wrap = |limit: Option<u32>| limit.and_then(uint32);
     let thresholds = Thresholds {
         max_connections: wrap(policy.limits.max_connections),
@@ -48,7 +83,7 @@ pub(in crate::xds) fn thresholds(policy: &PortPolicy) -> Option<Thresholds> {
 }
 
 /// Converts a retry budget, filling in the defaults.
-pub(in crate::xds) fn retry_budget(configured: Option<traffic_policy::RetryBudget>) -> RetryBudget {
+pub(crate) fn retry_budget(configured: Option<traffic_policy::RetryBudget>) -> RetryBudget {
     let percent = configured.map_or(BUDGET_PERCENT, |budget| budget.percent);
     let min_concurrency = configured.and_then(|budget| budget.min_concurrency);
     RetryBudget {
@@ -60,7 +95,7 @@ pub(in crate::xds) fn retry_budget(configured: Option<traffic_policy::RetryBudge
 }
 
 /// Converts an ejection policy to Envoy's outlier detection.
-pub(in crate::xds) fn to_outlier_detection(ejection: &Ejection) -> OutlierDetection {
+pub(crate) fn to_outlier_detection(ejection: &Ejection) -> OutlierDetection {
     // Either time may be set alone, and Envoy NACKs a cluster whose maximum is below the base.
     let configured_base = ejection.base_time.unwrap_or_default();
     let max_time = ejection

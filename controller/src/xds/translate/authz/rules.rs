@@ -10,8 +10,8 @@ use crate::model::kinds::authorization_policy::{
 };
 use crate::model::kinds::mesh_settings::DefaultAuthorization;
 use crate::model::kinds::metadata::selects;
-use crate::model::kinds::{Kind, PortRef, ServicePort};
-use crate::model::{Mesh, Name};
+use crate::model::kinds::{Kind, ServicePort};
+use crate::model::{Mesh, Name, in_namespace};
 
 /// The ports that a policy applies to.
 #[derive(Debug)]
@@ -30,7 +30,7 @@ struct AppliedPolicy<'a> {
 
 /// The authorization policies of one workload.
 #[derive(Debug)]
-pub(in crate::xds) struct WorkloadRules<'a> {
+pub(crate) struct WorkloadRules<'a> {
     /// Sorted with deny policies first, then by name.
     policies: Vec<AppliedPolicy<'a>>,
     /// The mesh default, which applies if there is no allow policy.
@@ -39,17 +39,9 @@ pub(in crate::xds) struct WorkloadRules<'a> {
 
 impl<'a> WorkloadRules<'a> {
     /// Collects the policies that select a workload.
-    pub(in crate::xds) fn new(
-        mesh: &'a Mesh,
-        workload: &Name,
-        labels: &BTreeMap<String, String>,
-    ) -> Self {
-        let namespace = workload.namespace.as_str();
-        let all = mesh
-            .authorization_policies()
-            .range(Name::new(namespace, "")..);
-        let in_namespace = all.take_while(|(name, _)| name.namespace == namespace);
-        let applied = in_namespace.filter_map(|(name, entry)| {
+    pub(crate) fn new(mesh: &'a Mesh, workload: &Name, labels: &BTreeMap<String, String>) -> Self {
+        let candidates = in_namespace(mesh.authorization_policies(), &workload.namespace);
+        let applied = candidates.filter_map(|(name, entry)| {
             let spec = &entry.object.spec;
             let scope = port_scope(mesh, workload, labels, spec)?;
             Some(AppliedPolicy {
@@ -69,7 +61,7 @@ impl<'a> WorkloadRules<'a> {
     }
 
     /// Returns every port that a policy mentions.
-    pub(in crate::xds) fn named_ports(&self) -> impl Iterator<Item = u16> + '_ {
+    pub(crate) fn named_ports(&self) -> impl Iterator<Item = u16> + '_ {
         self.policies.iter().flat_map(|policy| {
             let targeted = match &policy.scope {
                 PortScope::All => BTreeSet::new(),
@@ -82,36 +74,33 @@ impl<'a> WorkloadRules<'a> {
     }
 
     /// Returns the rules for a port.
-    pub(in crate::xds) fn for_port(&self, port: u16) -> Vec<v1::AuthorizationRule> {
-        let applies = |policy: &&AppliedPolicy| policy.covers(Some(port));
-        let applies_to_port =
-            |operation: &Operation| operation.ports.is_empty() || operation.ports.contains(&port);
-        self.policies
-            .iter()
-            .filter(applies)
-            .flat_map(|policy| policy.rules(&applies_to_port))
-            .collect()
+    pub(crate) fn for_port(&self, port: u16) -> Vec<v1::AuthorizationRule> {
+        self.rules(Some(port))
     }
 
     /// Returns the rules for the ports that no policy mentions.
-    pub(in crate::xds) fn for_other_ports(&self) -> Vec<v1::AuthorizationRule> {
-        let applies = |policy: &&AppliedPolicy| policy.covers(None);
-        let applies_to_port = |operation: &Operation| operation.ports.is_empty();
-        self.policies
-            .iter()
-            .filter(applies)
-            .flat_map(|policy| policy.rules(&applies_to_port))
-            .collect()
+    pub(crate) fn for_other_ports(&self) -> Vec<v1::AuthorizationRule> {
+        self.rules(None)
+    }
+
+    fn rules(&self, port: Option<u16>) -> Vec<v1::AuthorizationRule> {
+        let mut rules = Vec::new();
+        for policy in self.policies.iter().filter(|policy| policy.covers(port)) {
+            for rule in &policy.spec.rules {
+                rules.extend(policy.expand(rule, port));
+            }
+        }
+        rules
     }
 
     /// Returns whether traffic to a port must match an allow rule. `None` means unmentioned ports.
-    pub(in crate::xds) fn denies_by_default(&self, port: Option<u16>) -> bool {
+    pub(crate) fn denies_by_default(&self, port: Option<u16>) -> bool {
         let is_default = self.default == DefaultAuthorization::Deny;
         is_default || self.allow_policies(port).any(|policy| !policy.spec.audit)
     }
 
     /// Returns the audit-mode policy or setting that would make a port deny by default, or `""`.
-    pub(in crate::xds) fn audited_by(&self, port: Option<u16>) -> String {
+    pub(crate) fn audited_by(&self, port: Option<u16>) -> String {
         let audited = self.allow_policies(port).find(|policy| policy.spec.audit);
         match (audited, self.default) {
             (Some(policy), _) => policy.name.clone(),
@@ -135,22 +124,9 @@ impl AppliedPolicy<'_> {
         }
     }
 
-    /// Returns one rule for each pair of source and applicable operation.
-    fn rules(&self, applies_to_port: &impl Fn(&Operation) -> bool) -> Vec<v1::AuthorizationRule> {
-        self.spec
-            .rules
-            .iter()
-            .flat_map(|rule| self.expand(rule, applies_to_port))
-            .collect()
-    }
-
-    fn expand(
-        &self,
-        rule: &AuthorizationRule,
-        applies_to_port: &impl Fn(&Operation) -> bool,
-    ) -> Vec<v1::AuthorizationRule> {
-        let any_source = [Source::default()];
-        let any_operation = [Operation::default()];
+    /// Returns one rule for each pair of source and operation that applies to a port.
+    fn expand(&self, rule: &AuthorizationRule, port: Option<u16>) -> Vec<v1::AuthorizationRule> {
+        let (any_source, any_operation) = ([Source::default()], [Operation::default()]);
         let from = if rule.from.is_empty() {
             &any_source[..]
         } else {
@@ -161,18 +137,17 @@ impl AppliedPolicy<'_> {
         } else {
             &rule.to
         };
-        let pairs = to
-            .iter()
-            .filter(|operation| applies_to_port(operation))
-            .flat_map(|operation| from.iter().map(move |source| (source, operation)));
-        pairs
+        let action = match (self.spec.action, self.spec.audit) {
+            (Action::Allow, false) => RuleAction::Allow,
+            (Action::Allow, true) => RuleAction::WouldAllow,
+            (Action::Deny, false) => RuleAction::Deny,
+            (Action::Deny, true) => RuleAction::WouldDeny,
+        };
+        to.iter()
+            .filter(|to| to.ports.is_empty() || port.is_some_and(|port| to.ports.contains(&port)))
+            .flat_map(|operation| from.iter().map(move |source| (source, operation)))
             .map(|(source, operation)| v1::AuthorizationRule {
-                action: match (self.spec.action, self.spec.audit) {
-                    (Action::Allow, false) => RuleAction::Allow,
-                    (Action::Allow, true) => RuleAction::WouldAllow,
-                    (Action::Deny, false) => RuleAction::Deny,
-                    (Action::Deny, true) => RuleAction::WouldDeny,
-                } as i32,
+                action: action as i32,
                 policy: self.name.clone(),
                 identities: source.identities.clone(),
                 namespaces: source.namespaces.clone(),
@@ -210,11 +185,11 @@ fn targeted_ports(
     target: &TargetRef,
 ) -> Option<BTreeSet<u16>> {
     let service = Name::new(workload.namespace.as_str(), target.name.as_str());
-    let spec = &mesh.services().get(&service)?.object.spec;
+    let spec = mesh.service(&service)?;
     let is_targeted = |port: &ServicePort| target.port.is_none_or(|number| number == port.port);
     let mut found = selects(&spec.selector, labels).then(|| {
         let ports = spec.ports.iter().filter(|port| is_targeted(port));
-        let ports = ports.filter_map(|port| target_port(mesh, workload, port));
+        let ports = ports.filter_map(|port| mesh.target_port(workload, port));
         ports.collect::<BTreeSet<_>>()
     });
     for listed in mesh.slice_ports(workload) {
@@ -223,29 +198,4 @@ fn targeted_ports(
         }
     }
     found
-}
-
-/// Resolves a service port to its target port on a workload.
-pub(super) fn target_port(mesh: &Mesh, workload: &Name, port: &ServicePort) -> Option<u16> {
-    match port.target() {
-        PortRef::Number(number) => Some(number),
-        PortRef::Name(name) => named_port(mesh, workload, &name),
-    }
-}
-
-fn named_port(mesh: &Mesh, workload: &Name, name: &str) -> Option<u16> {
-    let instance = mesh.instances().get(workload).and_then(|entry| {
-        let port = entry.instance.ports.iter().find(|port| port.name == name)?;
-        u16::try_from(port.port).ok()
-    });
-    instance.or_else(|| {
-        let workload = mesh.workloads().get(workload)?;
-        let port = workload
-            .object
-            .spec
-            .ports
-            .iter()
-            .find(|port| port.name == name)?;
-        Some(port.port)
-    })
 }

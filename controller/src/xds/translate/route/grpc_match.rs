@@ -8,14 +8,14 @@ use crate::model::kinds::grpc_route::{GrpcMatch, MethodMatch};
 use crate::model::kinds::http_route::{Match, PathMatch, PathMatchType, ValueMatchType};
 
 /// The HTTP method of every gRPC call.
-pub(in crate::xds) const POST: &str = "POST";
+pub(crate) const POST: &str = "POST";
 /// The regex for an absent or empty service or method name, which matches anything.
 const ANY_SEGMENT: &str = "[^/]+";
 /// The feature level from which a leading dot in a service name is ignored.
 const LEADING_DOT_LEVEL: u32 = 2;
 
 /// Removes the dot that starts a fully qualified Protobuf name. A call's path does not have it.
-pub(in crate::xds) fn without_leading_dot(mut grpc_match: GrpcMatch, level: u32) -> GrpcMatch {
+pub(crate) fn without_leading_dot(mut grpc_match: GrpcMatch, level: u32) -> GrpcMatch {
     if level >= LEADING_DOT_LEVEL
         && let Some(method) = &mut grpc_match.method
         && method.match_type == ValueMatchType::Exact
@@ -28,7 +28,7 @@ pub(in crate::xds) fn without_leading_dot(mut grpc_match: GrpcMatch, level: u32)
 }
 
 /// Converts a gRPC match to an HTTP match on `POST /<service>/<method>`.
-pub(in crate::xds) fn to_http_match(grpc_match: &GrpcMatch) -> Match {
+pub(crate) fn to_http_match(grpc_match: &GrpcMatch) -> Match {
     Match {
         path: grpc_match.method.as_ref().and_then(path),
         headers: grpc_match.headers.clone(),
@@ -61,7 +61,7 @@ fn path(method: &MethodMatch) -> Option<PathMatch> {
 
 /// Ranks a match by service, then method, then header count. An exact name precedes a regex, and
 /// both precede no name. Gateway API ranks by length, which also orders regexes.
-pub(in crate::xds) fn precedence(grpc_match: &GrpcMatch) -> Precedence {
+pub(crate) fn precedence(grpc_match: &GrpcMatch) -> Precedence {
     let unset = MethodMatch::default();
     let method = grpc_match.method.as_ref().unwrap_or(&unset);
     let rank = |text: &Option<String>| match (text.as_deref(), method.match_type) {

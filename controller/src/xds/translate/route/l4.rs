@@ -10,26 +10,26 @@ use xds_api::envoy::extensions::filters::network::tcp_proxy::v3::tcp_proxy::{
 };
 use xds_api::maille::v1::Protocol;
 
-use super::protocol::protocol_of;
 use crate::model::attachment::supports_route_kind;
 use crate::model::kinds::http_route::BackendRef;
 use crate::model::kinds::tcp_route::TcpRule;
 use crate::model::{Kind, Mesh, Name};
 use crate::xds::names::ServicePortRef;
+use crate::xds::translate::upstream::protocol::protocol_of;
 
 /// A cluster without endpoints, for connections that must be dropped.
-pub(in crate::xds) const BLACKHOLE: &str = "nowhere";
+pub(crate) const BLACKHOLE: &str = "nowhere";
 
 /// The cluster, or weighted clusters, that connections are forwarded to.
-pub(in crate::xds) struct TcpSplit {
-    pub(in crate::xds) specifier: ClusterSpecifier,
+pub(crate) struct TcpSplit {
+    pub(crate) specifier: ClusterSpecifier,
     /// The clusters that the split references.
-    pub(in crate::xds) clusters: BTreeSet<Arc<str>>,
+    pub(crate) clusters: BTreeSet<Arc<str>>,
 }
 
 impl TcpSplit {
     /// Forwards all connections to one cluster.
-    pub(in crate::xds) fn single(cluster: String) -> Self {
+    pub(crate) fn single(cluster: String) -> Self {
         Self {
             clusters: BTreeSet::from([cluster.as_str().into()]),
             specifier: ClusterSpecifier::Cluster(cluster),
@@ -37,7 +37,7 @@ impl TcpSplit {
     }
 
     /// Builds the split for a client's connections to a port. `cluster` names a port's cluster.
-    pub(in crate::xds) fn for_port(
+    pub(crate) fn for_port(
         mesh: &Mesh,
         port: &ServicePortRef,
         client: Option<&str>,
@@ -55,7 +55,7 @@ impl TcpSplit {
     }
 
     /// Builds the split of a `TLSRoute`. Drops all connections if the route does not exist.
-    pub(in crate::xds) fn for_tls_route(
+    pub(crate) fn for_tls_route(
         mesh: &Mesh,
         route: &Name,
         cluster: impl Fn(&ServicePortRef) -> String,
@@ -96,7 +96,7 @@ impl TcpSplit {
 }
 
 /// Returns a port's protocol for a client. An L4 route replaces protocol detection with TCP or TLS.
-pub(in crate::xds) fn effective_protocol(
+pub(crate) fn effective_protocol(
     mesh: &Mesh,
     port: &ServicePortRef,
     client: Option<&str>,
@@ -114,17 +114,13 @@ pub(in crate::xds) fn effective_protocol(
 }
 
 /// Returns whether a `TCPRoute` applies to a client's connections to a port.
-pub(in crate::xds) fn has_tcp_route(
-    mesh: &Mesh,
-    port: &ServicePortRef,
-    client: Option<&str>,
-) -> bool {
+pub(crate) fn has_tcp_route(mesh: &Mesh, port: &ServicePortRef, client: Option<&str>) -> bool {
     !effective_routes(mesh, port, client, Kind::TcpRoute).is_empty()
 }
 
 /// Returns the `TLSRoute`s that apply to a client's connections to a port, each with the hostnames
 /// that no earlier route claims.
-pub(in crate::xds) fn tls_routes_by_sni<'a>(
+pub(crate) fn tls_routes_by_sni<'a>(
     mesh: &'a Mesh,
     port: &ServicePortRef,
     client: Option<&str>,
@@ -158,12 +154,8 @@ fn effective_routes<'a>(
 
 /// Resolves a backend to its service port. Returns `None` if its share must be dropped.
 fn target(mesh: &Mesh, route: &Name, backend: &BackendRef) -> Option<ServicePortRef> {
-    let service = backend.service(route);
-    let spec = &mesh.services().get(&service)?.object.spec;
-    let port = spec.port(backend.port)?;
+    let target = ServicePortRef::of_backend(route, backend);
+    let port = mesh.service_port(&target.service, target.port)?;
     let is_usable = backend.refused.is_none() && supports_route_kind(port, Kind::TcpRoute);
-    is_usable.then_some(ServicePortRef {
-        service,
-        port: port.port,
-    })
+    is_usable.then_some(target)
 }
