@@ -11,7 +11,6 @@ use schemars::JsonSchema;
 use crate::model::{
     Kind,
     kinds::{Metadata, StringFormat},
-    references::edit_distance,
 };
 pub(super) use walk::walk;
 
@@ -132,7 +131,7 @@ pub(super) fn suggest<'a>(word: &str, known: &'a [impl AsRef<str>]) -> Option<&'
     let candidate = known
         .iter()
         .map(AsRef::<str>::as_ref)
-        .map(|known| (edit_distance(&lower, &known.to_lowercase()), known));
+        .map(|known| (strsim::levenshtein(&lower, &known.to_lowercase()), known));
     let (distance, candidate) = candidate.min_by_key(|(distance, _)| *distance)?;
     (distance <= 2.min(word.len() / 2).max(1)).then_some(candidate)
 }
