@@ -1,5 +1,5 @@
-//! Leader transfer (section 3.10 of the Raft dissertation): the leader makes a voter start an
-//! election at once. An operator, a graceful shutdown and a full disk each request one.
+//! Leader transfer: the leader makes a voter start an election at once. An operator, a graceful
+//! shutdown and a full disk each request one.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
