@@ -320,10 +320,8 @@ fn read_join_token(fields: &mut FieldReader<'_>) -> Option<JoinTokenSource> {
     let inline: Option<String> = fields.string("joinToken");
     let file: Option<PathBuf> = fields.string("joinTokenFile");
     if inline.is_some() && file.is_some() {
-        fields.error(
-            "joinToken",
-            "cannot be combined with joinTokenFile; remove one of them",
-        );
+        let text = "cannot be combined with joinTokenFile; remove one of them";
+        fields.error("joinToken", text);
     }
     inline
         .map(JoinTokenSource::Inline)
@@ -381,12 +379,9 @@ fn validate_workload(
         fields.error("listen.mesh", text);
     }
     for port in &workload.ports {
-        let is_application = |bind: &&BindAddress| Some(bind.address) == port.application;
-        if let Some(bind) = listen.mesh.iter().find(is_application) {
-            let text = format!(
-                "application {} is the proxy's own listen address",
-                bind.address
-            );
+        let is_own = |address: &SocketAddr| listen.mesh.iter().any(|it| it.address == *address);
+        if let Some(address) = port.application.filter(is_own) {
+            let text = format!("application {address} is the proxy's own listen address");
             fields.error(&format!("{path}.ports"), text);
         }
     }

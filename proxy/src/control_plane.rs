@@ -67,11 +67,8 @@ impl Controllers {
     /// down or shed load. Controllers that are probably gone or unreachable come at the very end.
     pub async fn shuffled_after(&self, last: Option<&HostPort>) -> Vec<HostPort> {
         let resolvers = self.resolvers.as_ref();
-        let found = self
-            .configured
-            .iter()
-            .map(|addr| resolve::addresses(addr, resolvers));
-        let found = join_all(found).await;
+        let seeds = self.configured.iter();
+        let found = join_all(seeds.map(|addr| resolve::addresses(addr, resolvers))).await;
         let (mut discovered, reached) = self.discovered.members();
         // Reported addresses may be unroutable from here, so a client behind a load balancer keeps
         // using it.

@@ -36,19 +36,20 @@ const HEADER_LEN: usize = 12;
 /// The upstream resolvers: a fixed list, or those of `resolv.conf`, which is reloaded when it
 /// changes.
 #[derive(Debug, Clone)]
-pub struct DnsUpstreams {
-    source: Arc<ResolverSource>,
-}
+pub struct DnsUpstreams(Arc<ResolverSource>);
 
 #[derive(Debug)]
 enum ResolverSource {
     Static(Vec<SocketAddr>),
-    File {
-        path: PathBuf,
-        /// The proxy's own addresses, which are excluded to prevent loops.
-        own_addresses: Vec<SocketAddr>,
-        cache: Mutex<CachedResolvers>,
-    },
+    File(ResolvConf),
+}
+
+#[derive(Debug)]
+struct ResolvConf {
+    path: PathBuf,
+    /// The proxy's own addresses, which are excluded to prevent loops.
+    own_addresses: Vec<SocketAddr>,
+    cache: Mutex<CachedResolvers>,
 }
 
 #[derive(Debug, Default)]
@@ -60,42 +61,32 @@ struct CachedResolvers {
 impl DnsUpstreams {
     /// Uses a fixed list of resolvers.
     pub fn from_addresses(resolvers: Vec<SocketAddr>) -> Self {
-        Self {
-            source: Arc::new(ResolverSource::Static(resolvers)),
-        }
+        Self(Arc::new(ResolverSource::Static(resolvers)))
     }
 
     /// Uses the resolvers of a `resolv.conf`, except `own_addresses`.
     pub fn from_resolv_conf(path: PathBuf, own_addresses: Vec<SocketAddr>) -> Self {
-        let cache = Mutex::default();
-        Self {
-            source: Arc::new(ResolverSource::File {
-                path,
-                own_addresses,
-                cache,
-            }),
-        }
+        Self(Arc::new(ResolverSource::File(ResolvConf {
+            path,
+            own_addresses,
+            cache: Mutex::default(),
+        })))
     }
 
     fn current(&self) -> Vec<SocketAddr> {
-        let (path, own_addresses, cache) = match &*self.source {
+        let file = match &*self.0 {
             ResolverSource::Static(resolvers) => return resolvers.clone(),
-            ResolverSource::File {
-                path,
-                own_addresses,
-                cache,
-            } => (path, own_addresses, cache),
+            ResolverSource::File(file) => file,
         };
-        let modified = std::fs::metadata(path).and_then(|found| found.modified());
-        let mut cache = cache
-            .lock()
-            .expect("no code panics while it holds the list");
+        let modified = std::fs::metadata(&file.path).and_then(|found| found.modified());
+        let cache = file.cache.lock();
+        let mut cache = cache.expect("no code panics while it holds the list");
         let modified = modified.ok();
         if modified.is_some() && modified == cache.modified {
             return cache.resolvers.clone();
         }
-        if let Ok(text) = std::fs::read_to_string(path) {
-            cache.resolvers = parse(&text, own_addresses);
+        if let Ok(text) = std::fs::read_to_string(&file.path) {
+            cache.resolvers = parse(&text, &file.own_addresses);
             cache.modified = modified;
         }
         cache.resolvers.clone()
@@ -153,10 +144,8 @@ fn parse(text: &str, own_addresses: &[SocketAddr]) -> Vec<SocketAddr> {
         parse_nameserver(fields.next()?)
     };
     let resolvers = text.lines().filter_map(resolver);
-    resolvers
-        .filter(|it| !own_addresses.contains(it))
-        .take(MAX_RESOLVERS)
-        .collect()
+    let others = resolvers.filter(|it| !own_addresses.contains(it));
+    others.take(MAX_RESOLVERS).collect()
 }
 
 /// Parses a name server's address. A link-local one, as home routers announce, includes its
@@ -231,9 +220,8 @@ async fn query_tcp(resolver: SocketAddr, packet: &[u8]) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(resolver).await?;
     let query = with_id(packet, rand::rng().random());
     let length = u16::try_from(query.len()).map_err(io::Error::other)?;
-    stream
-        .write_all(&[&length.to_be_bytes()[..], &query].concat())
-        .await?;
+    let framed = [&length.to_be_bytes()[..], &query].concat();
+    stream.write_all(&framed).await?;
     let length = stream.read_u16().await?;
     let mut response = vec![0; usize::from(length)];
     stream.read_exact(&mut response).await?;
@@ -265,12 +253,8 @@ pub(crate) fn is_response_to(query: &[u8], response: &[u8]) -> bool {
     }
     // A resolver that refuses the query may omit the question.
     let questions = u16::from_be_bytes([response[4], response[5]]);
-    let same = || {
-        response
-            .get(HEADER_LEN..end)
-            .is_some_and(|found| found.eq_ignore_ascii_case(&query[HEADER_LEN..end]))
-    };
-    questions == 0 || same()
+    let question = response.get(HEADER_LEN..end);
+    questions == 0 || question.is_some_and(|it| it.eq_ignore_ascii_case(&query[HEADER_LEN..end]))
 }
 
 /// Returns whether a response is inconclusive: SERVFAIL, NOTIMP or REFUSED (RFC 1035 §4.1.1).

@@ -81,12 +81,9 @@ async fn run_probe(probe: &HealthProbe, targets: &[SocketAddr]) -> Result<(), He
     };
     for target in others {
         let result = probe_address(probe, *target).await;
-        if !matches!(
-            result,
-            Err(HealthCheckError::Io(_) | HealthCheckError::Connect(_))
-        ) {
+        let Err(HealthCheckError::Io(_) | HealthCheckError::Connect(_)) = result else {
             return result;
-        }
+        };
     }
     probe_address(probe, *last).await
 }

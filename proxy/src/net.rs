@@ -85,11 +85,8 @@ pub fn is_public(address: IpAddr) -> bool {
 /// Binds a listener. With `reuse_port`, several sockets may listen on one address, and the kernel
 /// balances connections across them.
 pub fn listen(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
-    let socket = Socket::new(
-        Domain::for_address(address),
-        Type::STREAM,
-        Some(Protocol::TCP),
-    )?;
+    let domain = Domain::for_address(address);
+    let socket = Socket::new(domain, Type::STREAM, Some(Protocol::TCP))?;
     socket.set_nonblocking(true)?;
     socket.set_reuse_address(true)?;
     if reuse_port {
@@ -163,10 +160,8 @@ pub fn original_destination(stream: &TcpStream) -> io::Result<SocketAddr> {
         socket.original_dst_v4()
     };
     // Without connection tracking, or without an entry, there was no redirection.
-    Ok(original
-        .ok()
-        .and_then(|address| address.as_socket())
-        .unwrap_or(local))
+    let original = original.ok().and_then(|address| address.as_socket());
+    Ok(original.unwrap_or(local))
 }
 
 /// Connects with a timeout.

@@ -100,13 +100,11 @@ impl Tasks {
     }
 
     /// Spawns a vital task that can return an error.
-    pub fn spawn_vital_fallible<E>(
+    pub fn spawn_vital_fallible<E: Error + Send + Sync + 'static>(
         &self,
         task: &'static str,
         future: impl Future<Output = Result<(), E>> + Send + 'static,
-    ) where
-        E: Error + Send + Sync + 'static,
-    {
+    ) {
         self.spawn_boxed(task, Box::pin(future.err_into()));
     }
 

@@ -78,9 +78,8 @@ impl EnvoyScraper {
             if !status.is_success() {
                 return Err(format!("Envoy returned HTTP status {status}").into());
             }
-            let text = Limited::new(response.into_body(), MAX_RESPONSE_BYTES)
-                .collect()
-                .await?;
+            let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES);
+            let text = body.collect().await?;
             Ok(String::from_utf8(text.to_bytes().into())?)
         };
         let mut fetching = std::pin::pin!(fetching);

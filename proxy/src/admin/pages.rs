@@ -75,9 +75,7 @@ impl AdminWorkloads {
         match self {
             Self::Single(workload) => show(workload),
             Self::Multiple(workloads) => {
-                let rendered = workloads
-                    .iter()
-                    .map(|(name, workload)| (name.clone(), show(workload)));
+                let rendered = workloads.iter().map(|(name, it)| (name.clone(), show(it)));
                 json!({ "workloads": rendered.collect::<Map<_, _>>() })
             }
         }

@@ -118,9 +118,8 @@ impl PendingCall {
     /// full.
     pub(super) fn prepare_retry(&mut self) -> bool {
         let now = Instant::now();
-        let deadline = *self
-            .deadline
-            .get_or_insert(now + self.client.failover_timeout());
+        let timeout = self.client.failover_timeout();
+        let deadline = *self.deadline.get_or_insert(now + timeout);
         now < deadline && self.replay.end_attempt()
     }
 

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
+use tokio::time::sleep;
 use tracing::warn;
 use zeroize::Zeroizing;
 
@@ -92,7 +93,7 @@ impl CertificateFiles {
             };
             tokio::select! {
                 changed = credentials.changed() => if changed.is_err() { return },
-                () = sleep_or_pend(retry_delay) => {}
+                () = sleep(retry_delay.unwrap_or_default()), if retry_delay.is_some() => {}
             }
         }
     }
@@ -141,28 +142,16 @@ impl CertificateFiles {
 
     fn remove_old_generations(&self, retained: &[Option<PathBuf>]) {
         let entries = fs::read_dir(&self.directory).into_iter().flatten();
-        let names = entries.flatten().map(|entry| entry.file_name());
-        let generations =
-            names.filter(|name| name.to_string_lossy().starts_with(GENERATION_PREFIX));
-        let old = |name: &std::ffi::OsString| {
-            !retained
-                .iter()
-                .flatten()
-                .any(|retained| retained.as_os_str() == name)
-        };
-        for name in generations.filter(old) {
+        for name in entries.flatten().map(|entry| entry.file_name()) {
+            let is_retained = retained.iter().flatten().any(|it| it.as_os_str() == name);
+            if is_retained || !name.to_string_lossy().starts_with(GENERATION_PREFIX) {
+                continue;
+            }
             let path = self.directory.join(name);
             if let Err(error) = fs::remove_dir_all(&path) {
                 warn!(path = %path.display(), %error, "cannot remove an old key directory");
             }
         }
-    }
-}
-
-async fn sleep_or_pend(delay: Option<Duration>) {
-    match delay {
-        Some(delay) => tokio::time::sleep(delay).await,
-        None => std::future::pending().await,
     }
 }
 
@@ -173,10 +162,8 @@ fn generation(files: &[(&str, &String)]) -> String {
         hash.update(&text.len().to_be_bytes());
         hash.update(text.as_bytes());
     }
-    format!(
-        "{GENERATION_PREFIX}{}",
-        hex::encode(&hash.finish().as_ref()[..16])
-    )
+    let hash = hex::encode(&hash.finish().as_ref()[..16]);
+    format!("{GENERATION_PREFIX}{hash}")
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 
 use super::failover::{PendingCall, StartedResponse};
 use super::upstream::ControllerConnection;
+use ::http::response::Parts;
 use ::http::{HeaderMap, Response};
 use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
@@ -44,14 +45,17 @@ struct UpstreamBody {
 }
 
 impl UpstreamBody {
-    fn new(body: Incoming, call: PendingCall, connection: ControllerConnection) -> Self {
-        Self {
+    /// Splits a response into its head and its body.
+    fn split(started: StartedResponse) -> (Parts, Self) {
+        let (head, body) = started.response.into_parts();
+        let body = Self {
             body,
-            closed: Box::pin(connection.closed.clone().cancelled_owned()),
-            close_reason: connection.close_reason(),
-            retryable: Some(call),
-            connection,
-        }
+            closed: Box::pin(started.connection.closed.clone().cancelled_owned()),
+            close_reason: started.connection.close_reason(),
+            retryable: Some(started.call),
+            connection: started.connection,
+        };
+        (head, body)
     }
 
     /// Starts a failover if the RPC ends, with this frame or with none, before any response.
@@ -85,19 +89,15 @@ impl RelayedBody {
         started: StartedResponse,
         permit: OwnedSemaphorePermit,
     ) -> Response<tonic::body::Body> {
-        let StartedResponse {
-            call,
-            connection,
-            response,
-        } = started;
-        let relayed = |body| Self {
-            source: UpstreamBody::new(body, call, connection),
+        let (head, source) = UpstreamBody::split(started);
+        let relayed = Self {
+            source,
             failover: None,
             status_sent: false,
             finished: false,
             _permit: permit,
         };
-        response.map(|body| tonic::body::Body::new(relayed(body)))
+        Response::from_parts(head, tonic::body::Body::new(relayed))
     }
 
     /// Ends the body. The first call returns trailers with `status`, unless a status was forwarded.
@@ -136,11 +136,7 @@ impl Body for RelayedBody {
                 self.failover = None;
                 match result {
                     // Discard the new headers, which equal those already sent.
-                    Ok(StartedResponse {
-                        call,
-                        connection,
-                        response,
-                    }) => self.source = UpstreamBody::new(response.into_body(), call, connection),
+                    Ok(started) => self.source = UpstreamBody::split(started).1,
                     Err(last) => {
                         let status = self.source.final_status(last);
                         return Poll::Ready(self.finish(&status).map(Ok));

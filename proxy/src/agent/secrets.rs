@@ -4,6 +4,7 @@
 use super::certificate::{self, SECRET_NAME};
 use super::sotw;
 use crate::identity::Credentials;
+use futures_util::stream::unfold;
 use std::sync::Arc;
 use tokio::sync::watch;
 use tokio_stream::Stream;
@@ -23,12 +24,27 @@ type Responses<T> = std::pin::Pin<Box<dyn Stream<Item = Result<T, Status>> + Sen
 /// The SDS service. Streams that open before a certificate exists wait for it.
 #[derive(Debug, Clone)]
 pub(super) struct SdsService {
-    credentials: watch::Receiver<Option<Arc<Credentials>>>,
+    pub(super) credentials: watch::Receiver<Option<Arc<Credentials>>>,
 }
 
 impl SdsService {
-    pub(super) fn new(credentials: watch::Receiver<Option<Arc<Credentials>>>) -> Self {
-        Self { credentials }
+    fn serve<C: SdsProtocol + Unpin>(
+        &self,
+        requests: Streaming<C::Request>,
+        state: C,
+    ) -> Responses<C::Response> {
+        let mut stream = SdsStream {
+            requests,
+            state,
+            credentials: self.credentials.clone(),
+            secret: None,
+            closed: false,
+        };
+        stream.refresh();
+        Box::pin(unfold(stream, |mut stream| async move {
+            let response = stream.next().await?;
+            Some((response, stream))
+        }))
     }
 }
 
@@ -42,8 +58,7 @@ impl SecretDiscoveryService for SdsService {
         request: Request<Streaming<DeltaDiscoveryRequest>>,
     ) -> Result<Response<Self::DeltaSecretsStream>, Status> {
         let state = delta::Server::new();
-        let stream = SdsStream::new(request.into_inner(), state, self.credentials.clone());
-        Ok(Response::new(stream.responses()))
+        Ok(Response::new(self.serve(request.into_inner(), state)))
     }
 
     async fn stream_secrets(
@@ -51,8 +66,7 @@ impl SecretDiscoveryService for SdsService {
         request: Request<Streaming<DiscoveryRequest>>,
     ) -> Result<Response<Self::StreamSecretsStream>, Status> {
         let state = sotw::SotwStream::default();
-        let stream = SdsStream::new(request.into_inner(), state, self.credentials.clone());
-        Ok(Response::new(stream.responses()))
+        Ok(Response::new(self.serve(request.into_inner(), state)))
     }
 }
 
@@ -117,22 +131,6 @@ struct SdsStream<C: SdsProtocol> {
 }
 
 impl<C: SdsProtocol + Unpin> SdsStream<C> {
-    fn new(
-        requests: Streaming<C::Request>,
-        state: C,
-        credentials: watch::Receiver<Option<Arc<Credentials>>>,
-    ) -> Self {
-        let mut stream = Self {
-            requests,
-            state,
-            credentials,
-            secret: None,
-            closed: false,
-        };
-        stream.refresh();
-        stream
-    }
-
     /// Loads the current certificate. An expired one stays until it is replaced, as Envoy would
     /// keep it anyway.
     fn refresh(&mut self) {
@@ -142,16 +140,6 @@ impl<C: SdsProtocol + Unpin> SdsStream<C> {
         }
     }
 
-    fn responses(self) -> Responses<C::Response> {
-        Box::pin(futures_util::stream::unfold(
-            self,
-            |mut stream| async move {
-                let response = stream.next().await?;
-                Some((response, stream))
-            },
-        ))
-    }
-
     async fn next(&mut self) -> Option<Result<C::Response, Status>> {
         while !self.closed {
             if let Some(response) = self.state.next_response(self.secret.as_ref()) {
@@ -159,12 +147,9 @@ impl<C: SdsProtocol + Unpin> SdsStream<C> {
             }
             tokio::select! {
                 // A client that disconnects, for any reason, needs no response.
-                request = self.requests.message() => match self.state.on_request(request.ok()??) {
-                    Ok(()) => {}
-                    Err(error) => {
-                        self.closed = true;
-                        return Some(Err(Status::invalid_argument(error.to_string())));
-                    }
+                request = self.requests.message() => if let Err(error) = self.state.on_request(request.ok()??) {
+                    self.closed = true;
+                    return Some(Err(Status::invalid_argument(error.to_string())));
                 },
                 changed = self.credentials.changed() => {
                     changed.ok()?;

@@ -55,15 +55,9 @@ pub fn start(
     files_written: ReadinessGuard,
     tasks: &Tasks,
 ) {
-    let AgentSettings {
-        socket,
-        loopback,
-        identity,
-        relay,
-        files,
-    } = settings;
-    let credentials = identity.credentials();
-    match files {
+    let (socket, relay) = (settings.socket, settings.relay);
+    let credentials = settings.identity.credentials();
+    match settings.files {
         Some(files) => {
             let writing = files.run(credentials.clone(), files_written);
             tasks.spawn_vital_until_stopped("agent files", writing);
@@ -73,11 +67,11 @@ pub fn start(
     tasks.spawn_vital_until_stopped("agent renewals", relay.clone().follow_renewals());
     tasks.spawn(relay.clone().follow_withdrawal());
     let router = AgentRouter {
-        secrets: SecretDiscoveryServiceServer::new(SdsService::new(credentials)),
+        secrets: SecretDiscoveryServiceServer::new(SdsService { credentials }),
         relay,
     };
     info!(path = %socket.path().display(), "listening on the agent socket");
-    let serving = serve(socket, loopback, router, listening, tasks.clone());
+    let serving = serve(socket, settings.loopback, router, listening, tasks.clone());
     tasks.spawn_vital_until_stopped("agent socket", serving);
 }
 
@@ -154,10 +148,8 @@ impl AgentRouter {
     async fn handle(mut self, client: ClientHistory, request: Request<Incoming>) -> Response<Body> {
         let path = request.uri().path();
         if path.starts_with(SDS_PREFIX) {
-            return match self.secrets.call(request).await {
-                Ok(response) => response,
-                Err(never) => match never {},
-            };
+            let Ok(response) = self.secrets.call(request).await;
+            return response;
         }
         if Relay::handles(path) {
             return self.relay.forward(client, request).await;

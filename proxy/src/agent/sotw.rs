@@ -23,10 +23,7 @@ impl SotwStream {
         if !current {
             return;
         }
-        let subscribed = request
-            .resource_names
-            .iter()
-            .any(|name| name == SECRET_NAME);
+        let subscribed = request.resource_names.iter().any(|it| it == SECRET_NAME);
         if !subscribed {
             // Resend the secret if the client subscribes again.
             self.sent = None;

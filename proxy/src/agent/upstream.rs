@@ -208,10 +208,8 @@ impl RelayUpstream {
             match self.open_to(controller, credentials).await {
                 Ok(connection) => return Ok(connection),
                 Err(error) => {
-                    if self
-                        .failure_log
-                        .should_log(describe(&error), Instant::now())
-                    {
+                    let reason = describe(&error);
+                    if self.failure_log.should_log(reason, Instant::now()) {
                         let error_report = &error as &dyn std::error::Error;
                         warn!(error = error_report, "cannot reach controller");
                     }

@@ -40,9 +40,8 @@ pub(super) async fn serve(
     let socket = socket?;
     let loopback = settings.port.map(LoopbackListener::bind).transpose()?;
     common.start_dns(&FdStore::default()).await?;
-    common
-        .tasks
-        .spawn(workload.clone().await_certificate(certificate));
+    let awaiting = workload.clone().await_certificate(certificate);
+    common.tasks.spawn(awaiting);
     let mesh = match settings.kind {
         AgentKind::Envoy => Mesh::Envoy,
         AgentKind::Grpc => Mesh::Grpc,

@@ -90,6 +90,7 @@ impl Components {
         let status_metrics = Box::new(workloads.clone());
         self.metrics
             .register(|registry| registry.register_collector(status_metrics));
+        let (config, tasks) = (&self.config, &self.tasks);
         let admin = Arc::new(Admin {
             readiness: self.readiness.clone(),
             registration: self.registration.clone(),
@@ -99,13 +100,9 @@ impl Components {
             workloads,
             configuration,
             drain: self.drain_request.clone(),
-            probes: ContainerProbes::new(
-                &self.config.workload,
-                envoy.is_some(),
-                &self.config.probes,
-            ),
+            probes: ContainerProbes::new(&config.workload, envoy.is_some(), &config.probes),
         });
-        let listen = &self.config.listen;
+        let listen = &config.listen;
         let loopback = [BindAddress {
             address: listen.admin,
             required: true,
@@ -115,15 +112,9 @@ impl Components {
             Some(_) => AdminScope::Loopback,
             None => AdminScope::Host,
         };
-        let (tasks, metrics_binds) = (&self.tasks, &listen.metrics);
         admin::bind("listen.admin", &loopback, scope, &admin, tasks)?;
-        admin::bind(
-            "listen.metrics",
-            metrics_binds,
-            AdminScope::Public,
-            &admin,
-            tasks,
-        )?;
+        let public = AdminScope::Public;
+        admin::bind("listen.metrics", &listen.metrics, public, &admin, tasks)?;
         Ok(())
     }
 

@@ -15,7 +15,7 @@ use crate::rate_limit::LogThrottle;
 use crate::shared::{ProcessContext, WorkerContext};
 use crate::snapshot::{DestinationResolver, Locality};
 use crate::supervise::{ReadinessGuard, Tasks};
-use crate::tls::{DenyList, TlsContext};
+use crate::tls::{DenyList, TlsContext, TlsError};
 use anyhow::Context;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -57,15 +57,12 @@ struct ServedWorkload {
 
 impl From<&RunningWorkload> for ServedWorkload {
     fn from(state: &RunningWorkload) -> Self {
+        let deny = deny_list(&state.xds, &state.tasks);
         Self {
             config: state.config.clone(),
             addresses: state.addresses.clone(),
             resolver: Arc::new(state.xds.clone()),
-            tls: watch_tls_context(
-                &state.identity,
-                deny_list(&state.xds, &state.tasks),
-                &state.tasks,
-            ),
+            tls: watch_tls_context(&state.identity, deny, &state.tasks),
             metrics: state.metrics.clone(),
             tasks: state.tasks.clone(),
             rejection_log: Arc::default(),
@@ -107,11 +104,8 @@ fn watch_tls_context(
     tasks.spawn_vital_until_stopped("mesh tls", async move {
         loop {
             let current = credentials.borrow_and_update().clone();
-            match current
-                .as_deref()
-                .map(|credentials| tls_context(credentials, &deny))
-                .transpose()
-            {
+            let context = current.as_deref().map(|it| tls_context(it, &deny));
+            match context.transpose() {
                 Ok(context) => {
                     publish.send_replace(context.map(Arc::new));
                 }
@@ -131,17 +125,10 @@ fn watch_tls_context(
     receiver
 }
 
-fn tls_context(
-    credentials: &Credentials,
-    deny: &Arc<DenyList>,
-) -> Result<TlsContext, crate::tls::TlsError> {
+fn tls_context(credentials: &Credentials, deny: &Arc<DenyList>) -> Result<TlsContext, TlsError> {
     let roots = (**credentials.root_store()).clone();
-    TlsContext::new(
-        credentials.chain.clone(),
-        &credentials.key(),
-        roots,
-        deny.clone(),
-    )
+    let chain = credentials.chain.clone();
+    TlsContext::new(chain, &credentials.key(), roots, deny.clone())
 }
 
 /// One worker's sockets, bound before it starts serving.
@@ -229,11 +216,8 @@ impl DataPath {
                     inbound.clone().run(listener)
                 });
                 self.accept_all("outbound", listeners.outbound, |listener| {
-                    accept_until_handover(
-                        outbound.clone().run(listener),
-                        drain.clone(),
-                        is_inherited,
-                    )
+                    let accepting = outbound.clone().run(listener);
+                    accept_until_handover(accepting, drain.clone(), is_inherited)
                 });
                 self.follow_upstreams(outbound, pending.pop());
             }
@@ -259,11 +243,8 @@ impl DataPath {
                 });
                 let outbound_demux = OutboundDemux::new(process, source.clone(), outbounds);
                 self.accept_all("outbound", listeners.outbound, |listener| {
-                    accept_until_handover(
-                        outbound_demux.clone().run(listener),
-                        drain.clone(),
-                        is_inherited,
-                    )
+                    let accepting = outbound_demux.clone().run(listener);
+                    accept_until_handover(accepting, drain.clone(), is_inherited)
                 });
             }
         }
@@ -313,10 +294,8 @@ impl DataPath {
             source_resolver: source,
             log_throttle: workload.rejection_log.clone(),
         };
-        (
-            Inbound::new(shared(), inbound),
-            Outbound::new(shared(), outbound),
-        )
+        let inbound = Inbound::new(shared(), inbound);
+        (inbound, Outbound::new(shared(), outbound))
     }
 
     /// Maintains a workload's explicit listeners. Drops `pending` once the initial ones are open.
@@ -332,26 +311,21 @@ impl DataPath {
         });
     }
 
-    fn accept_all<F>(
+    /// Spawns each listener's accept loop as a vital task. An inbound loop returns when the drain
+    /// starts, which must not stop the process.
+    fn accept_all<F: Future<Output = ()> + Send + 'static>(
         &self,
         name: &'static str,
         listeners: Vec<TcpListener>,
         run: impl Fn(TcpListener) -> F,
-    ) where
-        F: Future<Output = ()> + Send + 'static,
-    {
+    ) {
         for listener in listeners {
-            self.accept(name, run(listener));
+            let accepting = run(listener);
+            self.tasks.spawn_vital_until_stopped(name, async move {
+                accepting.await;
+                std::future::pending().await
+            });
         }
-    }
-
-    /// Spawns an accept loop as a vital task. An inbound loop returns when the drain starts, which
-    /// must not stop the process.
-    fn accept(&self, name: &'static str, accepting: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.spawn_vital_until_stopped(name, async move {
-            accepting.await;
-            std::future::pending().await
-        });
     }
 
     fn bind(&self) -> anyhow::Result<WorkerListeners> {
@@ -401,9 +375,7 @@ fn source_resolver(
     metrics: &Metrics,
 ) -> anyhow::Result<Arc<SourceResolver>> {
     let names = states.iter().map(RunningWorkload::node).collect();
-    let users = states
-        .iter()
-        .map(|state| state.config.workload.users.ranges());
+    let users = states.iter().map(|it| it.config.workload.users.ranges());
     let source = SourceResolver::new(names, UidMap::new(users), metrics.clone());
     source.context("several workloads cannot share this sidecar: the kernel does not report socket owners (SOCK_DIAG for TCP, modules inet_diag and tcp_diag); load the modules or run one sidecar per workload")
 }

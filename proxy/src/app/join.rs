@@ -48,10 +48,8 @@ pub enum JoinError {
 pub(super) fn join(config: &Config) -> Result<(JoinMethod, Controllers), JoinError> {
     if let Some(pod) = &config.pod {
         let joining = JoinMethod::Pod(projected_token(config, pod));
-        return Ok((
-            joining,
-            build_controllers(config, config.controllers.clone()),
-        ));
+        let controllers = build_controllers(config, config.controllers.clone());
+        return Ok((joining, controllers));
     }
     let token = match &config.join_token {
         None => None,
@@ -66,10 +64,8 @@ pub(super) fn join(config: &Config) -> Result<(JoinMethod, Controllers), JoinErr
     if controllers.is_empty() {
         return Err(JoinError::NoControllers);
     }
-    Ok((
-        JoinMethod::Token(token),
-        build_controllers(config, controllers),
-    ))
+    let controllers = build_controllers(config, controllers);
+    Ok((JoinMethod::Token(token), controllers))
 }
 
 /// Returns and saves the token's controllers. A token is single-use and may be deleted; then this
@@ -87,16 +83,10 @@ fn token_controllers(token: Option<&JoinToken>, stored: &Path) -> Result<Vec<Hos
         let text = String::from_utf8(text.unwrap_or_default()).unwrap_or_default();
         return text.lines().map(parse_address).collect();
     };
-    let addresses = token
-        .controllers
-        .iter()
-        .map(|addresses| parse_address(addresses));
+    let addresses = token.controllers.iter().map(|text| parse_address(text));
     let addresses = addresses.collect::<Result<_, _>>()?;
-    if let Err(error) = files::write(
-        stored,
-        CONTROLLERS_FORMAT,
-        token.controllers.join("\n").as_bytes(),
-    ) {
+    let text = token.controllers.join("\n");
+    if let Err(error) = files::write(stored, CONTROLLERS_FORMAT, text.as_bytes()) {
         let error = &error as &dyn Error;
         tracing::warn!(
             error,
@@ -117,11 +107,9 @@ fn projected_token(config: &Config, pod: &PodConfig) -> PodIdentity {
     let trust_domain = config.trust_domain.as_deref().unwrap_or_default();
     let account = config.workload.service_account.as_ref();
     let account = account.map_or("", |account| account.as_str());
+    let namespace = &config.workload.namespace;
     PodIdentity {
-        identity: format!(
-            "spiffe://{trust_domain}/ns/{}/sa/{account}",
-            config.workload.namespace
-        ),
+        identity: format!("spiffe://{trust_domain}/ns/{namespace}/sa/{account}"),
         token: pod.token.clone(),
         roots: pod.roots.clone(),
     }
@@ -130,36 +118,25 @@ fn projected_token(config: &Config, pod: &PodConfig) -> PodIdentity {
 /// Like [`join`], for one of several workloads. The token is read on demand, and the controllers
 /// come from the configuration.
 pub(super) fn join_shared(config: &Config) -> Result<(JoinMethod, Controllers), JoinError> {
-    let joining = match &config.join_token {
-        None => JoinMethod::Source(Box::new(NoToken)),
+    let source: Box<dyn TokenSource> = match &config.join_token {
+        None => Box::new(FixedToken(None)),
         // An invalid inline token cannot be corrected at run time, so fail immediately.
-        Some(Where::Inline(text)) => JoinMethod::Source(Box::new(InlineToken(text.parse()?))),
-        Some(Where::File(path)) => JoinMethod::Source(Box::new(FileToken(path.clone()))),
+        Some(Where::Inline(text)) => Box::new(FixedToken(Some(text.parse()?))),
+        Some(Where::File(path)) => Box::new(FileToken(path.clone())),
     };
-    Ok((
-        joining,
-        build_controllers(config, config.controllers.clone()),
-    ))
+    let controllers = build_controllers(config, config.controllers.clone());
+    Ok((JoinMethod::Source(source), controllers))
 }
 
 #[derive(Debug)]
-struct NoToken;
-
-#[derive(Debug)]
-struct InlineToken(JoinToken);
+struct FixedToken(Option<JoinToken>);
 
 #[derive(Debug)]
 struct FileToken(PathBuf);
 
-impl TokenSource for NoToken {
+impl TokenSource for FixedToken {
     fn read(&self) -> Result<Option<JoinToken>, Box<dyn Error + Send + Sync>> {
-        Ok(None)
-    }
-}
-
-impl TokenSource for InlineToken {
-    fn read(&self) -> Result<Option<JoinToken>, Box<dyn Error + Send + Sync>> {
-        Ok(Some(self.0.clone()))
+        Ok(self.0.clone())
     }
 }
 

@@ -47,12 +47,8 @@ pub fn wait_until_ready(address: SocketAddr, limit: Duration) -> Result<Register
     let remaining = limit.saturating_sub(started.elapsed());
     // A sidecar of the previous release has no such page.
     let done = ["200", "404"];
-    match poll(
-        address,
-        "/registered",
-        &done,
-        remaining.min(REGISTRATION_TIMEOUT),
-    ) {
+    let limit = remaining.min(REGISTRATION_TIMEOUT);
+    match poll(address, "/registered", &done, limit) {
         Ok(()) => Ok(Registered::Yes),
         Err(_) => Ok(Registered::NotYet),
     }

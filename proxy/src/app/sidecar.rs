@@ -96,12 +96,8 @@ impl ReadyConditions {
             configuration: readiness.wait_for(format!("the control plane's configuration{suffix}")),
             listeners: readiness.wait_for(format!("listeners{suffix}")),
         };
-        configs
-            .workloads()
-            .iter()
-            .map(name)
-            .map(conditions)
-            .collect()
+        let suffixes = configs.workloads().iter().map(name);
+        suffixes.map(conditions).collect()
     }
 }
 
@@ -114,9 +110,7 @@ async fn track_readiness(
 ) {
     workload.clone().await_certificate(certificate).await;
     let mut snapshots = workload.xds.snapshots().clone();
-    let result = snapshots
-        .wait_for(|snapshot| snapshot.inbound.is_some())
-        .await;
+    let result = snapshots.wait_for(|it| it.inbound.is_some()).await;
     // An error means that the xDS client has stopped, so the process is exiting.
     if result.is_ok() {
         drop(configuration);

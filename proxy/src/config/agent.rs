@@ -64,9 +64,7 @@ impl AgentConfig {
             AgentKind::Envoy => data_directory.join(SOCKET_FILE),
             AgentKind::Grpc => abstract_name(data_directory, workload),
         });
-        for text in validate_socket(&socket, kind) {
-            fields.error("socket", text);
-        }
+        validate_socket(&fields, &socket, kind);
         let files: Option<PathBuf> = fields.string("files");
         if files.is_some() && kind == AgentKind::Envoy {
             let text =
@@ -75,10 +73,8 @@ impl AgentConfig {
         }
         let port = fields.number("port", PORT);
         if port.is_some() && kind == AgentKind::Envoy {
-            fields.error(
-                "port",
-                "is only valid with kind grpc; Envoy connects to the socket",
-            );
+            let text = "is only valid with kind grpc; Envoy connects to the socket";
+            fields.error("port", text);
         }
         let grpc = kind == AgentKind::Grpc;
         let default = || grpc.then(|| data_directory.join("certificates"));
@@ -105,41 +101,35 @@ fn abstract_name(data_directory: &Path, workload: Option<&WorkloadConfig>) -> Pa
     let label = label.unwrap_or_default();
     let directory = std::path::absolute(data_directory);
     let directory = directory.unwrap_or_else(|_| data_directory.to_owned());
-    let hash = digest(
-        &SHA256,
-        format!("{label}\0{}", directory.display()).as_bytes(),
-    );
-    let hash = hex::encode(&hash.as_ref()[..8]);
+    let input = format!("{label}\0{}", directory.display());
+    let hash = hex::encode(&digest(&SHA256, input.as_bytes()).as_ref()[..8]);
     let readable = &label[..label.len().min(MAX_READABLE_LEN)];
     format!("{ABSTRACT_PREFIX}maille-{readable}-{hash}").into()
 }
 
-/// Returns the validation errors of a socket path for an agent of this kind.
-fn validate_socket(socket: &Path, kind: AgentKind) -> Vec<String> {
-    let mut errors = Vec::new();
+/// Reports the errors of a socket path for an agent of this kind.
+fn validate_socket(fields: &FieldReader<'_>, socket: &Path, kind: AgentKind) {
     let (shown, length) = (socket.display(), socket.as_os_str().len());
     if length > MAX_SOCKET_PATH {
-        errors.push(format!(
-            "{shown}: is {length} bytes long; the limit for a socket path is {MAX_SOCKET_PATH}"
-        ));
+        let text =
+            format!("is {length} bytes long; the limit for a socket path is {MAX_SOCKET_PATH}");
+        fields.error("socket", format!("{shown}: {text}"));
     }
-    let name = socket
-        .to_str()
-        .and_then(|text| text.strip_prefix(ABSTRACT_PREFIX));
-    match (kind, name) {
-        (AgentKind::Envoy, Some(_)) => errors.push(format!(
-            "{shown}: an abstract socket is only valid with kind grpc; use a file path"
-        )),
+    let path = socket.to_str().unwrap_or_default();
+    let text = match (kind, path.strip_prefix(ABSTRACT_PREFIX)) {
+        (AgentKind::Envoy, Some(_)) => {
+            "an abstract socket is only valid with kind grpc; use a file path"
+        }
         // gRPC's C core sends the path or name as `:authority`, where `%` and `/` are invalid.
-        (AgentKind::Grpc, None) => errors.push(format!(
-            "{shown}: kind grpc requires an abstract socket; use '@<name>', or omit the field"
-        )),
-        (AgentKind::Grpc, Some(name)) if !is_valid_host(name) => errors.push(format!(
-            "{shown}: the name must consist of letters, digits, dots, dashes and underscores"
-        )),
-        _ => {}
-    }
-    errors
+        (AgentKind::Grpc, None) => {
+            "kind grpc requires an abstract socket; use '@<name>', or omit the field"
+        }
+        (AgentKind::Grpc, Some(name)) if !is_valid_host(name) => {
+            "the name must consist of letters, digits, dots, dashes and underscores"
+        }
+        _ => return,
+    };
+    fields.error("socket", format!("{shown}: {text}"));
 }
 
 fn is_valid_host(name: &str) -> bool {

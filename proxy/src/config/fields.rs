@@ -28,10 +28,8 @@ impl<'a> FieldReader<'a> {
             Value::Object(map) => map,
             Value::Null => Map::new(),
             other => {
-                errors.add(
-                    path.clone(),
-                    format!("must be a mapping, not {}", kind_of(&other)),
-                );
+                let text = format!("must be a mapping, not {}", kind_of(&other));
+                errors.add(path.clone(), text);
                 Map::new()
             }
         };
@@ -75,11 +73,7 @@ impl<'a> FieldReader<'a> {
 
     /// Reports a conflict if more than one of the fields is present.
     pub(super) fn at_most_one_of(&self, names: &[&str]) {
-        let present: Vec<_> = names
-            .iter()
-            .copied()
-            .filter(|name| self.has(name))
-            .collect();
+        let present: Vec<_> = names.iter().copied().filter(|it| self.has(it)).collect();
         if present.len() > 1 {
             let others = present[1..].join(" and ");
             let text = format!("cannot be combined with {others}; remove one of them");
@@ -127,11 +121,7 @@ impl<'a> FieldReader<'a> {
     }
 
     /// Reads a string and parses it as `T`.
-    pub(super) fn string<T>(&mut self, name: &'static str) -> Option<T>
-    where
-        T: FromStr,
-        T::Err: Display,
-    {
+    pub(super) fn string<T: FromStr<Err: Display>>(&mut self, name: &'static str) -> Option<T> {
         let value = self.take(name)?;
         self.parse(self.path_of(name), value)
     }
@@ -150,11 +140,10 @@ impl<'a> FieldReader<'a> {
     }
 
     /// Reads a list of strings, or a single string. Returns `None` if the field is absent.
-    pub(super) fn strings<T>(&mut self, name: &'static str) -> Option<Vec<T>>
-    where
-        T: FromStr,
-        T::Err: Display,
-    {
+    pub(super) fn strings<T: FromStr<Err: Display>>(
+        &mut self,
+        name: &'static str,
+    ) -> Option<Vec<T>> {
         let path = self.path_of(name);
         if self.map.get(name).is_some_and(Value::is_string) {
             return self.string(name).map(|value| vec![value]);
@@ -165,11 +154,10 @@ impl<'a> FieldReader<'a> {
     }
 
     /// Like `strings`, but also accepts unsigned integers.
-    pub(super) fn strings_or_numbers<T>(&mut self, name: &'static str) -> Option<Vec<T>>
-    where
-        T: FromStr,
-        T::Err: Display,
-    {
+    pub(super) fn strings_or_numbers<T: FromStr<Err: Display>>(
+        &mut self,
+        name: &'static str,
+    ) -> Option<Vec<T>> {
         let stringify = |value: &mut Value| {
             if value.is_u64() {
                 *value = Value::String(value.to_string());
@@ -194,17 +182,11 @@ impl<'a> FieldReader<'a> {
         inner.map.into_iter().filter_map(item).collect()
     }
 
-    fn parse<T>(&self, path: String, value: Value) -> Option<T>
-    where
-        T: FromStr,
-        T::Err: Display,
-    {
+    fn parse<T: FromStr<Err: Display>>(&self, path: String, value: Value) -> Option<T> {
         let Value::String(text) = value else {
             let kind = kind_of(&value);
-            self.errors.add(
-                path,
-                format!("must be a string, not {kind}; put it in quotes"),
-            );
+            let text = format!("must be a string, not {kind}; put it in quotes");
+            self.errors.add(path, text);
             return None;
         };
         match text.parse() {

@@ -93,9 +93,7 @@ impl HealthProbe {
 }
 
 fn read_http(mut fields: FieldReader<'_>) -> HealthProbe {
-    let path = fields
-        .string::<String>("path")
-        .unwrap_or_else(|| "/".into());
+    let path = fields.string("path").unwrap_or_else(|| "/".to_owned());
     if !path.starts_with('/') || !path.bytes().all(|byte| byte.is_ascii_graphic()) {
         let text = format!("{path:?}: must start with / and be plain ASCII");
         fields.error("path", text);
@@ -116,31 +114,30 @@ fn read_grpc(mut fields: FieldReader<'_>) -> HealthProbe {
 
 fn read_exec(mut fields: FieldReader<'_>) -> HealthProbe {
     let command: Vec<String> = fields.strings("command").unwrap_or_default();
-    for text in validate_command(&command) {
-        fields.error("command", text);
-    }
+    validate_command(&fields, &command);
     fields.finish();
     HealthProbe::Exec { command }
 }
 
-fn validate_command(command: &[String]) -> impl Iterator<Item = String> {
+fn validate_command(fields: &FieldReader<'_>, command: &[String]) {
     let program = command.first().map_or("", String::as_str);
-    let relative = program.contains('/') && !program.starts_with('/');
-    let errors = [
-        program
-            .is_empty()
-            .then(|| "must be a program followed by its arguments".to_owned()),
-        relative.then(|| {
-            format!("{program:?}: must be an absolute path, or a name to look up in PATH")
-        }),
-        (command.len() == 1 && program.contains(' ')).then(|| {
-            format!("{program:?}: must be a list with one entry per argument; the command is not run by a shell")
-        }),
-        (command.len() > MAX_COMMAND_ARGS).then(|| format!("has {} entries; the limit is {MAX_COMMAND_ARGS}", command.len())),
-        command
-            .iter()
-            .any(|arg| arg.contains('\0'))
-            .then(|| "must not contain a NUL byte".to_owned()),
-    ];
-    errors.into_iter().flatten()
+    let entries = command.len();
+    if program.is_empty() {
+        fields.error("command", "must be a program followed by its arguments");
+    }
+    if program.contains('/') && !program.starts_with('/') {
+        let text = "must be an absolute path, or a name to look up in PATH";
+        fields.error("command", format!("{program:?}: {text}"));
+    }
+    if entries == 1 && program.contains(' ') {
+        let text = "must be a list with one entry per argument; the command is not run by a shell";
+        fields.error("command", format!("{program:?}: {text}"));
+    }
+    if entries > MAX_COMMAND_ARGS {
+        let text = format!("has {entries} entries; the limit is {MAX_COMMAND_ARGS}");
+        fields.error("command", text);
+    }
+    if command.iter().any(|arg| arg.contains('\0')) {
+        fields.error("command", "must not contain a NUL byte");
+    }
 }

@@ -84,11 +84,10 @@ impl ListenConfig {
         let mut used: BTreeMap<SocketAddr, &str> = BTreeMap::new();
         for (name, binds) in listeners {
             for bind in binds {
-                let Some(other) = used.insert(bind.address, name) else {
-                    continue;
-                };
-                let text = format!("{} is already used by listen.{other}", bind.address);
-                fields.error(name, text);
+                if let Some(other) = used.insert(bind.address, name) {
+                    let text = format!("{} is already used by listen.{other}", bind.address);
+                    fields.error(name, text);
+                }
             }
         }
     }
@@ -113,21 +112,17 @@ fn read_binds(
 }
 
 fn loopback(port: u16) -> Vec<BindAddress> {
-    dual_stack(Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into(), port)
+    dual_stack(Ipv4Addr::LOCALHOST, Ipv6Addr::LOCALHOST, port)
 }
 
 fn unspecified(port: u16) -> Vec<BindAddress> {
-    dual_stack(
-        Ipv4Addr::UNSPECIFIED.into(),
-        Ipv6Addr::UNSPECIFIED.into(),
-        port,
-    )
+    dual_stack(Ipv4Addr::UNSPECIFIED, Ipv6Addr::UNSPECIFIED, port)
 }
 
-fn dual_stack(v4: IpAddr, v6: IpAddr, port: u16) -> Vec<BindAddress> {
-    let bind = |ip, required| BindAddress {
+fn dual_stack(v4: Ipv4Addr, v6: Ipv6Addr, port: u16) -> Vec<BindAddress> {
+    let bind = |ip: IpAddr, required| BindAddress {
         address: SocketAddr::new(ip, port),
         required,
     };
-    vec![bind(v4, true), bind(v6, false)]
+    vec![bind(v4.into(), true), bind(v6.into(), false)]
 }

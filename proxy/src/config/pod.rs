@@ -23,20 +23,18 @@ impl PodConfig {
     pub(super) fn read(fields: &mut FieldReader<'_>) -> Option<Self> {
         let token = fields.string("serviceAccountTokenFile");
         let roots = fields.string("rootsFile");
-        match (token, roots) {
-            (Some(token), Some(roots)) => Some(Self { token, roots }),
+        let text = match (token, roots) {
+            (Some(token), Some(roots)) => return Some(Self { token, roots }),
+            (None, None) => return None,
             (Some(_), None) => {
-                let text = "is missing; a pod needs the root certificates to verify the first controller that it contacts";
-                fields.error("rootsFile", text);
-                None
+                "is missing; a pod needs the root certificates to verify the first controller that it contacts"
             }
             (None, Some(_)) => {
-                let text = "is only valid with serviceAccountTokenFile; a join token identifies the root CA itself";
-                fields.error("rootsFile", text);
-                None
+                "is only valid with serviceAccountTokenFile; a join token identifies the root CA itself"
             }
-            (None, None) => None,
-        }
+        };
+        fields.error("rootsFile", text);
+        None
     }
 
     /// Checks that the configuration has the values that a join token would otherwise supply.

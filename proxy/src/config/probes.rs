@@ -119,17 +119,12 @@ impl fmt::Display for ProbeKind {
 
 /// Reads `probes`.
 pub(super) fn read(fields: &mut FieldReader<'_>) -> Vec<ContainerProbe> {
-    let entries = fields.mappings("probes");
-    let probes: Vec<_> = entries
-        .into_iter()
-        .filter_map(ContainerProbe::read)
-        .collect();
+    let entries = fields.mappings("probes").into_iter();
+    let probes: Vec<_> = entries.filter_map(ContainerProbe::read).collect();
     fields.limit_entries("probes", probes.len(), MAX_PROBES);
     let mut seen = BTreeSet::new();
-    for ContainerProbe {
-        container, kind, ..
-    } in &probes
-    {
+    for probe in &probes {
+        let (container, kind) = (&probe.container, probe.kind);
         if !seen.insert((container.as_str(), kind)) {
             let text = format!("the {kind} probe of {container} is listed twice");
             fields.error("probes", text);
@@ -186,15 +181,11 @@ impl ProbeAction {
 impl HttpGetAction {
     fn read(mut fields: FieldReader<'_>) -> Option<Self> {
         let port = read_port(&mut fields);
-        let path = fields
-            .string::<String>("path")
-            .filter(|path| !path.is_empty());
+        let mut path: String = fields.string("path").unwrap_or_default();
         // Kubernetes accepts a path without a leading slash.
-        let path = match path {
-            Some(path) if path.starts_with('/') => path,
-            Some(path) => format!("/{path}"),
-            None => "/".to_owned(),
-        };
+        if !path.starts_with('/') {
+            path.insert(0, '/');
+        }
         if path.parse::<http::uri::PathAndQuery>().is_err() {
             fields.error("path", format!("{path:?}: is not a valid request path"));
         }

@@ -45,15 +45,12 @@ impl UidSet {
 
     /// Returns the first range of UIDs that both sets contain.
     pub(super) fn first_overlap(&self, other: &Self) -> Option<String> {
-        let pairs = self
-            .0
-            .iter()
-            .flat_map(|a| other.0.iter().map(move |b| (a, b)));
-        let overlap = |(a, b): (&RangeInclusive<u32>, &RangeInclusive<u32>)| {
-            let (first, last) = (a.start().max(b.start()), a.end().min(b.end()));
-            (first <= last).then(|| format_range(&(*first..=*last)))
+        let overlap = |a: &RangeInclusive<u32>, b: &RangeInclusive<u32>| {
+            let (first, last) = (*a.start().max(b.start()), *a.end().min(b.end()));
+            (first <= last).then(|| format_range(&(first..=last)))
         };
-        pairs.into_iter().find_map(overlap)
+        let mut ranges = self.0.iter();
+        ranges.find_map(|a| other.0.iter().find_map(|b| overlap(a, b)))
     }
 }
 
@@ -77,7 +74,9 @@ impl FromStr for UserEntry {
 
     fn from_str(text: &str) -> Result<Self, String> {
         if !text.starts_with(|first: char| first.is_ascii_digit()) {
-            return lookup_user(text, &read_passwd()?);
+            let passwd = std::fs::read_to_string(PASSWD);
+            let passwd = passwd.map_err(|error| format!("cannot read {PASSWD}: {error}"))?;
+            return lookup_user(text, &passwd);
         }
         let (first, last) = text.split_once('-').unwrap_or((text, text));
         let number = |text: &str| text.parse().ok().filter(|uid| *uid != INVALID_UID);
@@ -90,10 +89,6 @@ impl FromStr for UserEntry {
             )),
         }
     }
-}
-
-fn read_passwd() -> Result<String, String> {
-    std::fs::read_to_string(PASSWD).map_err(|error| format!("cannot read {PASSWD}: {error}"))
 }
 
 /// Looks up a user's UID in `passwd(5)` text.

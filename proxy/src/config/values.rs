@@ -226,11 +226,9 @@ impl FromStr for ConfigAddress {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let localhost = |port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let address = match text.strip_prefix("localhost:") {
-            Some(port) => port
-                .parse()
-                .ok()
-                .map(|port| (Ipv4Addr::LOCALHOST, port).into()),
+            Some(port) => port.parse().ok().map(localhost),
             None => text.parse().ok(),
         };
         address

@@ -85,10 +85,8 @@ impl WorkloadConfig {
         fields.require("name");
         let has_addresses = fields.has("addresses");
         if layout == WorkloadLayout::Pod && !has_addresses {
-            fields.error(
-                "addresses",
-                "is missing; set it to the pod's IP addresses (status.podIPs)",
-            );
+            let text = "is missing; set it to the pod's IP addresses (status.podIPs)";
+            fields.error("addresses", text);
         }
         let namespace = fields.string("namespace");
         let name = match layout {
@@ -98,10 +96,8 @@ impl WorkloadConfig {
             }
         };
         if layout == WorkloadLayout::Pod && !fields.has("serviceAccount") {
-            fields.error(
-                "serviceAccount",
-                "is missing; it determines the pod's identity",
-            );
+            let text = "is missing; it determines the pod's identity";
+            fields.error("serviceAccount", text);
         }
         let service_account = fields.string("serviceAccount");
         let (users, join_token, data_directory) = match layout {
@@ -120,11 +116,8 @@ impl WorkloadConfig {
             fields.error("addresses", "must contain at least one address");
         }
         let locality = fields.string::<String>("locality").unwrap_or_default();
-        let ports = fields
-            .mappings("ports")
-            .into_iter()
-            .filter_map(PortConfig::read);
-        let ports: Vec<PortConfig> = ports.collect();
+        let ports = fields.mappings("ports").into_iter();
+        let ports: Vec<PortConfig> = ports.filter_map(PortConfig::read).collect();
         validate_ports(&fields, &ports);
         fields.finish();
         let workload = Self {
@@ -173,9 +166,7 @@ impl PortConfig {
         let name = fields.string::<String>("name").unwrap_or_default();
         let port = fields.number("port", PORT);
         let protocol = fields.string("protocol").unwrap_or_default();
-        let application = fields
-            .string("application")
-            .map(|ConfigAddress(address)| address);
+        let application = fields.string("application").map(|ConfigAddress(it)| it);
         let health = fields.optional_mapping("health").map(HealthCheck::read);
         fields.finish();
         Some(Self {

@@ -187,11 +187,10 @@ pub(super) fn read(fields: &mut FieldReader<'_>, data_directory: &Path) -> Vec<P
 /// Returns the conflicts between two workloads. Each message names both and suggests a fix.
 fn conflicts(first: &PerWorkload, second: &PerWorkload) -> Vec<String> {
     let (a, b) = (first.workload.node(), second.workload.node());
-    let mut errors = Vec::new();
     if a == b {
-        errors.push(format!("{a} is listed twice"));
-        return errors;
+        return vec![format!("{a} is listed twice")];
     }
+    let mut errors = Vec::new();
     if first.data_directory == second.data_directory {
         let directory = first.data_directory.display();
         errors.push(format!(

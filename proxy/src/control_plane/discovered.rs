@@ -46,10 +46,7 @@ impl DiscoveredControllers {
         let stored = text.is_some();
         let text = String::from_utf8(text.unwrap_or_default()).unwrap_or_default();
         let state = DiscoveryState {
-            members: text
-                .lines()
-                .filter_map(|entry| entry.parse().ok())
-                .collect(),
+            members: text.lines().filter_map(|line| line.parse().ok()).collect(),
             stored,
             ..DiscoveryState::default()
         };
@@ -72,10 +69,7 @@ impl DiscoveredControllers {
     /// Records the members. If they changed or are not yet saved, writes them in the background,
     /// because that may take seconds.
     pub(super) fn update(self: &Arc<Self>, members: &[String], via: &HostPort) {
-        let members: Vec<HostPort> = members
-            .iter()
-            .filter_map(|entry| entry.parse().ok())
-            .collect();
+        let members: Vec<HostPort> = members.iter().filter_map(|it| it.parse().ok()).collect();
         // Controllers in pods, and older versions, report no members.
         if members.is_empty() {
             return;

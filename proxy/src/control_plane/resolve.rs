@@ -49,11 +49,8 @@ pub(super) async fn addresses(
 
 /// Resolves a controller's name with the system resolver.
 pub(crate) async fn system_lookup(controller: &HostPort) -> Vec<IpAddr> {
-    let found = timeout(
-        LOOKUP_TIMEOUT,
-        lookup_host((controller.host.as_str(), controller.port)),
-    )
-    .await;
+    let address = (controller.host.as_str(), controller.port);
+    let found = timeout(LOOKUP_TIMEOUT, lookup_host(address)).await;
     let found = found.ok().and_then(Result::ok).into_iter().flatten();
     found.map(|address| address.ip()).collect()
 }

@@ -188,18 +188,13 @@ impl DnsQuery {
     fn ptr_record(&self, host: &Host) -> Option<Record> {
         let name = format!("{}.{}.{ZONE}.", host.service, host.namespace);
         let data = RData::PTR(PTR(Name::from_ascii(name).ok()?));
-        Some(Record::from_rdata(
-            self.name.clone(),
-            host.ttl_seconds,
-            data,
-        ))
+        let record = Record::from_rdata(self.name.clone(), host.ttl_seconds, data);
+        Some(record)
     }
 
     fn udp_limit(&self) -> usize {
         let advertised = self.message.edns.as_ref().map(Edns::max_payload);
-        advertised
-            .map_or(DEFAULT_UDP_SIZE, usize::from)
-            .max(DEFAULT_UDP_SIZE)
+        advertised.map_or(0, usize::from).max(DEFAULT_UDP_SIZE)
     }
 }
 

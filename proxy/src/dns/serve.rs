@@ -103,10 +103,8 @@ async fn bind_sockets(
             source,
         }
     };
-    let udp = fd_store
-        .bind_udp(address)
-        .await
-        .map_err(bind_error("UDP"))?;
+    let udp = fd_store.bind_udp(address).await;
+    let udp = udp.map_err(bind_error("UDP"))?;
     let tcp = fd_store.listen(address, false).map_err(bind_error("TCP"))?;
     Ok((udp, tcp))
 }
@@ -199,19 +197,10 @@ impl DnsServer {
         };
         let (outcome, response) = match query.target() {
             QueryTarget::Service(name) => self.resolve_service(&query, &name, udp).await,
-            QueryTarget::EmptyNode => (
-                QueryOutcome::Answered,
-                query.encode_response(DnsLookup::NoData, udp),
-            ),
-            QueryTarget::Nonexistent => (
-                QueryOutcome::Missing,
-                query.encode_response(DnsLookup::NxDomain, udp),
-            ),
+            QueryTarget::EmptyNode => answer(&query, DnsLookup::NoData, udp),
+            QueryTarget::Nonexistent => answer(&query, DnsLookup::NxDomain, udp),
             QueryTarget::Reverse(address) => match self.reverse_lookup(address) {
-                Some(host) => {
-                    let lookup = DnsLookup::Pointer(&host);
-                    (QueryOutcome::Answered, query.encode_response(lookup, udp))
-                }
+                Some(host) => answer(&query, DnsLookup::Pointer(&host), udp),
                 None => self.forward(&query, packet, udp).await,
             },
             QueryTarget::Upstream => self.forward(&query, packet, udp).await,
@@ -220,46 +209,24 @@ impl DnsServer {
         response
     }
 
-    async fn forward(
-        &self,
-        query: &DnsQuery,
-        packet: &[u8],
-        udp: bool,
-    ) -> (QueryOutcome, Option<Vec<u8>>) {
+    async fn forward(&self, query: &DnsQuery, packet: &[u8], udp: bool) -> Answer {
         let Ok(_permit) = self.forwarded.try_acquire() else {
             return (QueryOutcome::Dropped, None);
         };
         match self.resolvers.query(packet, udp).await {
             Some(response) => (QueryOutcome::Forwarded, Some(response)),
-            None => (
-                QueryOutcome::Unavailable,
-                query.encode_response(DnsLookup::Unavailable, udp),
-            ),
+            None => answer(query, DnsLookup::Unavailable, udp),
         }
     }
 
-    async fn resolve_service(
-        &self,
-        query: &DnsQuery,
-        name: &str,
-        udp: bool,
-    ) -> (QueryOutcome, Option<Vec<u8>>) {
+    async fn resolve_service(&self, query: &DnsQuery, name: &str, udp: bool) -> Answer {
         match self.lookup_host(name).await {
             XdsLookup::Found(host) => {
                 let host = self.filter_redirected(host);
-                (
-                    QueryOutcome::Answered,
-                    query.encode_response(DnsLookup::Host(&host), udp),
-                )
+                answer(query, DnsLookup::Host(&host), udp)
             }
-            XdsLookup::Missing => (
-                QueryOutcome::Missing,
-                query.encode_response(DnsLookup::NxDomain, udp),
-            ),
-            XdsLookup::Unavailable => (
-                QueryOutcome::Unavailable,
-                query.encode_response(DnsLookup::Unavailable, udp),
-            ),
+            XdsLookup::Missing => answer(query, DnsLookup::NxDomain, udp),
+            XdsLookup::Unavailable => answer(query, DnsLookup::Unavailable, udp),
         }
     }
 
@@ -281,9 +248,8 @@ impl DnsServer {
         self.clients.iter().find_map(|xds| {
             let snapshot = xds.current();
             let mut hosts = snapshot.hosts.values();
-            hosts
-                .find(|host| host.addresses.contains(&address))
-                .cloned()
+            let found = hosts.find(|host| host.addresses.contains(&address));
+            found.cloned()
         })
     }
 
@@ -310,6 +276,18 @@ impl DnsServer {
     }
 }
 
+/// The outcome to count, and the response to send, if any.
+type Answer = (QueryOutcome, Option<Vec<u8>>);
+
+fn answer(query: &DnsQuery, lookup: DnsLookup<'_>, udp: bool) -> Answer {
+    let outcome = match lookup {
+        DnsLookup::Host(_) | DnsLookup::Pointer(_) | DnsLookup::NoData => QueryOutcome::Answered,
+        DnsLookup::NxDomain => QueryOutcome::Missing,
+        DnsLookup::Unavailable => QueryOutcome::Unavailable,
+    };
+    (outcome, query.encode_response(lookup, udp))
+}
+
 /// Reads a length-prefixed packet from a TCP connection.
 async fn read_framed(reader: &mut OwnedReadHalf) -> io::Result<Vec<u8>> {
     let length = usize::from(timeout(IDLE_TIMEOUT, reader.read_u16()).await??);
@@ -325,10 +303,8 @@ async fn read_framed(reader: &mut OwnedReadHalf) -> io::Result<Vec<u8>> {
 /// missing only if all report so.
 async fn resolve_any(clients: Vec<&XdsHandle>, name: &str) -> XdsLookup<Arc<Host>> {
     let deadline = Instant::now() + RESOLVE_TIMEOUT;
-    let mut responses: FuturesUnordered<_> = clients
-        .into_iter()
-        .map(|xds| xds.host(name, deadline))
-        .collect();
+    let lookups = clients.into_iter().map(|xds| xds.host(name, deadline));
+    let mut responses: FuturesUnordered<_> = lookups.collect();
     let mut all_missing = true;
     while let Some(response) = responses.next().await {
         match response {

@@ -35,15 +35,9 @@ impl HealthThresholds {
         }
         // An unknown state cannot flap. A failure may come from an application that is still
         // starting.
-        let needed = match (self.state, passed) {
-            (Health::Unknown, true) => 1,
-            _ => needed,
-        };
-        self.consecutive = match (self.state, passed) {
-            (Health::Unknown, true) => 1,
-            _ => self.consecutive + 1,
-        };
-        if self.consecutive < needed {
+        let is_initial_success = passed && self.state == Health::Unknown;
+        self.consecutive += 1;
+        if self.consecutive < needed && !is_initial_success {
             return None;
         }
         self.consecutive = 0;

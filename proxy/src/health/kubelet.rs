@@ -47,10 +47,8 @@ pub(super) async fn http(
         if !(200..=399).contains(&status.as_u16()) {
             return Err(HealthCheckError::Status(status.as_u16()));
         }
-        let next = response
-            .headers()
-            .get(LOCATION)
-            .filter(|_| is_redirect(status));
+        let location = response.headers().get(LOCATION);
+        let next = location.filter(|_| is_redirect(status));
         // A redirect to another host counts as a success and is not followed.
         match next.and_then(|next| url.redirect_target(next.to_str().ok()?)) {
             Some(next) => url = next,
@@ -128,14 +126,12 @@ impl ProbeUrl {
             _ => return None,
         };
         let host = uri.host()?.trim_start_matches('[').trim_end_matches(']');
+        let path = uri.path_and_query().map_or("/", |path| path.as_str());
         (host == self.host).then(|| Self {
             scheme,
             host: host.to_owned(),
             port: uri.port_u16().unwrap_or(port),
-            path: uri
-                .path_and_query()
-                .map_or("/", |path| path.as_str())
-                .to_owned(),
+            path: path.to_owned(),
         })
     }
 

@@ -1,6 +1,6 @@
 //! TCP and HTTP health checks, and the error type of all checks.
 
-use std::error::Error as _;
+use std::error::Error;
 use std::io;
 use std::net::SocketAddr;
 use std::process::ExitStatus;
@@ -41,13 +41,11 @@ pub(super) enum HealthCheckError {
 
 /// Returns the innermost cause, because tonic's own message is only "transport error".
 fn root_cause(error: &tonic::transport::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        text = error.to_string();
-        cause = error.source();
+    let mut cause: &dyn Error = error;
+    while let Some(source) = cause.source() {
+        cause = source;
     }
-    text
+    cause.to_string()
 }
 
 /// Succeeds if the application accepts a connection.

@@ -2,7 +2,8 @@
 
 use super::key::{KeyError, PrivateKey};
 use super::verify::{BootstrapVerifier, SpiffeVerifier};
-use rustls::client::Resumption;
+use rustls::client::danger::ServerCertVerifier;
+use rustls::client::{Resumption, WantsClientCert};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -185,8 +186,8 @@ fn controller_config(
 }
 
 fn client_builder(
-    verifier: Arc<dyn rustls::client::danger::ServerCertVerifier>,
-) -> rustls::ConfigBuilder<ClientConfig, rustls::client::WantsClientCert> {
+    verifier: Arc<dyn ServerCertVerifier>,
+) -> rustls::ConfigBuilder<ClientConfig, WantsClientCert> {
     ClientConfig::builder_with_provider(PROVIDER.clone())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect("the provider has suites for TLS 1.3")
@@ -211,9 +212,7 @@ pub(super) fn bootstrap_config() -> Arc<ClientConfig> {
     without_client_auth(Arc::new(BootstrapVerifier::new(&PROVIDER)))
 }
 
-fn without_client_auth(
-    verifier: Arc<dyn rustls::client::danger::ServerCertVerifier>,
-) -> Arc<ClientConfig> {
+fn without_client_auth(verifier: Arc<dyn ServerCertVerifier>) -> Arc<ClientConfig> {
     let mut config = client_builder(verifier).with_no_client_auth();
     config.alpn_protocols = vec![ALPN.to_vec()];
     config.resumption = Resumption::disabled();

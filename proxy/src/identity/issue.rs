@@ -185,10 +185,8 @@ pub(super) async fn renew(
 ) -> Result<Credentials, IssueError> {
     let csr = key.csr()?;
     let (tls, expired) = if is_expired {
-        (
-            credentials::anonymous_config(&current.roots, &requested.trust_domain),
-            Some(current.sign_expired_renewal(&csr)?),
-        )
+        let tls = credentials::anonymous_config(&current.roots, &requested.trust_domain);
+        (tls, Some(current.sign_expired_renewal(&csr)?))
     } else {
         (current.controller_tls(), None)
     };

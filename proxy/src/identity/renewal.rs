@@ -295,11 +295,8 @@ impl Renewer {
     /// Waits until renewal is due or the roots change.
     async fn next_trigger(&mut self, current: &Arc<Credentials>) -> RenewalTrigger {
         loop {
-            let update = newer_roots(
-                &self.snapshots.borrow_and_update(),
-                current,
-                self.rejected_version,
-            );
+            let rejected = self.rejected_version;
+            let update = newer_roots(&self.snapshots.borrow_and_update(), current, rejected);
             if let Some(update) = update {
                 return RenewalTrigger::Roots(update);
             }
@@ -307,16 +304,12 @@ impl Renewer {
                 self.persist(current).await;
             }
             let remaining = u64::try_from(current.renew_at - now()).unwrap_or(0);
-            let throttled_for = self
-                .throttled_until
-                .saturating_duration_since(Instant::now());
-            let remaining = Duration::from_secs(remaining).max(throttled_for);
+            let until = |at: Instant| at.saturating_duration_since(Instant::now());
+            let remaining = Duration::from_secs(remaining).max(until(self.throttled_until));
             if remaining.is_zero() {
                 return RenewalTrigger::Scheduled;
             }
-            let until_stored = self
-                .store_retry_at
-                .map_or(MAX_SLEEP, |at| at.saturating_duration_since(Instant::now()));
+            let until_stored = self.store_retry_at.map_or(MAX_SLEEP, until);
             let sleep = remaining.min(MAX_SLEEP).min(until_stored);
             tokio::select! {
                 () = tokio::time::sleep(sleep) => {}
@@ -488,12 +481,8 @@ fn newer_roots(
         index: snapshot.index,
     };
     let update = snapshot.roots.get(&current.trust_domain)?;
-    let roots = update
-        .certificates
-        .iter()
-        .cloned()
-        .map(CertificateDer::from);
-    let roots: Vec<_> = roots.collect();
+    let certificates = update.certificates.iter().cloned();
+    let roots: Vec<_> = certificates.map(CertificateDer::from).collect();
     let differs = !roots.is_empty() && roots != current.roots;
     let is_newer = version > current.roots_version.max(rejected_version);
     let is_valid = now() < current.not_after;

@@ -30,10 +30,7 @@ struct Series<M> {
     last_used: Instant,
 }
 
-impl<M> Series<M>
-where
-    M: Default,
-{
+impl<M: Default> Series<M> {
     fn new() -> Self {
         Self {
             metric: Arc::default(),
@@ -56,11 +53,7 @@ where
     }
 }
 
-impl<L, M> BoundedFamily<L, M>
-where
-    L: Folded,
-    M: Default,
-{
+impl<L: Folded, M: Default> BoundedFamily<L, M> {
     pub(super) fn new(limit: usize, folded: Counter) -> Self {
         Self {
             series: Arc::default(),
@@ -84,7 +77,7 @@ where
         let mut series = self.series.write().unwrap_or_else(PoisonError::into_inner);
         if series.len() >= self.limit && !series.contains_key(&key) {
             self.folded.inc();
-            key.labels = labels.folded();
+            key.labels.fold();
         }
         series.entry(key).or_insert_with(Series::new).get()
     }
@@ -98,11 +91,7 @@ where
     }
 }
 
-impl<L, M> EncodeMetric for BoundedFamily<L, M>
-where
-    L: Folded,
-    M: EncodeMetric + TypedMetric + Default,
-{
+impl<L: Folded, M: EncodeMetric + TypedMetric + Default> EncodeMetric for BoundedFamily<L, M> {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> Result<(), std::fmt::Error> {
         let series = self.series.read().unwrap_or_else(PoisonError::into_inner);
         for (labels, entry) in &*series {

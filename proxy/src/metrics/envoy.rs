@@ -257,11 +257,8 @@ impl StatsTranslator {
 fn parse_bin(text: &str) -> Option<(f64, f64, u64)> {
     let (bounds, count) = text.split_once(':')?;
     let (lower, width) = bounds.split_once(',')?;
-    Some((
-        lower.parse().ok()?,
-        width.parse().ok()?,
-        count.parse().ok()?,
-    ))
+    let (lower, width) = (lower.parse().ok()?, width.parse().ok()?);
+    Some((lower, width, count.parse().ok()?))
 }
 
 /// Returns the `route` and `backend` labels: empty for inbound, and `other` for outbound, where

@@ -13,13 +13,6 @@ pub(super) trait Folded:
 {
     /// Replaces the labels of unbounded cardinality with `other`.
     fn fold(&mut self);
-
-    /// Returns a folded copy.
-    fn folded(&self) -> Self {
-        let mut folded = self.clone();
-        folded.fold();
-        folded
-    }
 }
 
 /// A label set plus, on a multi-workload host, the `workload` label (`<namespace>/<name>`).

@@ -231,11 +231,11 @@ impl InFlightGuard {
 impl Drop for InFlightGuard {
     fn drop(&mut self) {
         self.load.in_progress.fetch_sub(1, Relaxed);
-        let count = match self.succeeded {
-            true => &self.load.succeeded,
-            false => &self.load.failed,
-        };
-        count.fetch_add(1, Relaxed);
+        if self.succeeded {
+            self.load.succeeded.fetch_add(1, Relaxed);
+        } else {
+            self.load.failed.fetch_add(1, Relaxed);
+        }
     }
 }
 

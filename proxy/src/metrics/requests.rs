@@ -39,12 +39,10 @@ impl RequestMetrics {
     pub fn finished(&self, status: Option<StatusCode>, duration: Duration) {
         let class = status.map(|status| usize::from(status.as_u16() / 100));
         let class = class.filter(|class| *class < CLASSES.len()).unwrap_or(0);
-        self.classes[class]
-            .get_or_init(|| self.class_counter(class))
-            .inc();
-        self.latency
-            .get_or_init(|| self.histogram())
-            .observe(duration, 1);
+        let counter = self.classes[class].get_or_init(|| self.class_counter(class));
+        counter.inc();
+        let latency = self.latency.get_or_init(|| self.histogram());
+        latency.observe(duration, 1);
     }
 
     /// Returns the metrics that these belong to.
@@ -55,13 +53,10 @@ impl RequestMetrics {
     /// Counts the final status of a gRPC request.
     pub fn grpc(&self, status: u32) {
         // gRPC treats an undefined code as UNKNOWN (2).
-        let index = usize::try_from(status)
-            .ok()
-            .filter(|index| *index < GRPC_STATUSES)
-            .unwrap_or(2);
-        self.grpc[index]
-            .get_or_init(|| self.grpc_counter(index))
-            .inc();
+        let index = usize::try_from(status).ok();
+        let index = index.filter(|index| *index < GRPC_STATUSES).unwrap_or(2);
+        let counter = self.grpc[index].get_or_init(|| self.grpc_counter(index));
+        counter.inc();
     }
 
     fn class_counter(&self, class: usize) -> Arc<Counter> {

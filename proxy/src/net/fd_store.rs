@@ -11,7 +11,7 @@ use std::os::fd::{AsFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::net::{UnixDatagram, UnixStream};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::net::{TcpListener, UdpSocket};
 
@@ -39,10 +39,8 @@ impl FdStore {
     pub fn from_env() -> Self {
         let get_env = |name: &str| env::var(name).ok();
         let pid = std::process::id();
-        let (inherited, manager) = (
-            adopt_fds(&passed_fds(pid, get_env)),
-            find_notify_socket(pid, get_env),
-        );
+        let inherited = adopt_fds(&passed_fds(pid, get_env));
+        let manager = find_notify_socket(pid, get_env);
         if let Some(manager) = &manager
             && !inherited.is_empty()
         {
@@ -83,19 +81,12 @@ impl FdStore {
 
     /// Returns whether the next process will inherit the sockets opened so far.
     pub fn is_active(&self) -> bool {
-        let manager = self
-            .notify_socket
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        manager.is_some()
+        lock(&self.notify_socket).is_some()
     }
 
     /// Takes the inherited socket that is bound to exactly this address.
     fn take_inherited(&self, address: SocketAddr, kind: Type) -> Option<Socket> {
-        let mut inherited = self
-            .inherited
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut inherited = lock(&self.inherited);
         let is_match = |socket: &Socket| {
             local_address(socket) == Some(address) && socket.r#type().is_ok_and(|it| it == kind)
         };
@@ -110,10 +101,7 @@ impl FdStore {
 
     /// Sends a duplicate of the socket to systemd.
     fn store_fd(&self, socket: BorrowedFd<'_>) {
-        let mut manager = self
-            .notify_socket
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut manager = lock(&self.notify_socket);
         let Some(path) = &*manager else {
             return;
         };
@@ -134,6 +122,10 @@ pub fn notify_ready() {
     if let Err(error) = sd_notify(&manager, "READY=1", None) {
         tracing::warn!(%error, "cannot notify systemd of startup; systemd may stop this process");
     }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn local_address(socket: &Socket) -> Option<SocketAddr> {

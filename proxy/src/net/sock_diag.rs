@@ -133,11 +133,8 @@ impl NetlinkSocket {
     /// Looks up one socket. The kernel responds during the send, so this never blocks.
     fn query(&mut self, local: SocketAddr, remote: SocketAddr) -> io::Result<Option<SocketInfo>> {
         self.sequence = self.sequence.wrapping_add(1);
-        let family = family(remote);
-        send(
-            &self.socket,
-            &encode_request(family, NLM_F_REQUEST, self.sequence, local, remote),
-        )?;
+        let request = encode_request(family(remote), NLM_F_REQUEST, self.sequence, local, remote);
+        send(&self.socket, &request)?;
         let mut buffer = [0; 512];
         loop {
             let (_, length) = recv(&self.socket, &mut buffer, RecvFlags::DONTWAIT)?;
@@ -167,10 +164,8 @@ fn dump(family: AddressFamily, remote: SocketAddr) -> io::Result<Vec<SocketInfo>
     let socket = open()?;
     let wildcard = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), 0);
     let target = SocketAddr::new(wildcard.ip(), remote.port());
-    send(
-        &socket,
-        &encode_request(family, NLM_F_REQUEST | NLM_F_DUMP, 1, wildcard, target),
-    )?;
+    let request = encode_request(family, NLM_F_REQUEST | NLM_F_DUMP, 1, wildcard, target);
+    send(&socket, &request)?;
     let mut found = Vec::new();
     let mut buffer = vec![0; RECV_BUFFER];
     loop {
@@ -189,22 +184,13 @@ fn dump(family: AddressFamily, remote: SocketAddr) -> io::Result<Vec<SocketInfo>
 }
 
 fn open() -> io::Result<OwnedFd> {
-    let kind = (SocketType::DGRAM, SocketFlags::CLOEXEC);
-    Ok(socket_with(
-        AddressFamily::NETLINK,
-        kind.0,
-        kind.1,
-        Some(SOCK_DIAG),
-    )?)
+    let (kind, flags) = (SocketType::DGRAM, SocketFlags::CLOEXEC);
+    socket_with(AddressFamily::NETLINK, kind, flags, Some(SOCK_DIAG)).map_err(io::Error::from)
 }
 
 fn send(socket: &OwnedFd, request: &[u8]) -> io::Result<()> {
-    sendto(
-        socket,
-        request,
-        SendFlags::empty(),
-        &SocketAddrNetlink::new(0, 0),
-    )?;
+    let kernel = SocketAddrNetlink::new(0, 0);
+    sendto(socket, request, SendFlags::empty(), &kernel)?;
     Ok(())
 }
 

@@ -13,19 +13,13 @@ pub fn build_instance(
     health: &PortHealth,
 ) -> Instance {
     let workload = &config.workload;
-    let labels = workload.labels.iter();
+    let ports = workload.ports.iter();
     Instance {
         namespace: workload.namespace.to_string(),
         name: workload.name.to_string(),
         addresses: addresses.iter().map(ToString::to_string).collect(),
-        labels: labels
-            .map(|(key, value)| (key.clone(), value.clone()))
-            .collect(),
-        ports: workload
-            .ports
-            .iter()
-            .map(|it| instance_port(it, health))
-            .collect(),
+        labels: workload.labels.clone().into_iter().collect(),
+        ports: ports.map(|port| instance_port(port, health)).collect(),
         mesh: mesh.into(),
         mesh_port: config.advertise.mesh_port.into(),
         locality: workload.locality.clone(),
@@ -35,10 +29,9 @@ pub fn build_instance(
 
 /// Returns the addresses that Envoy should bind.
 fn envoy_listeners(config: &Config) -> EnvoyListeners {
+    let is_bindable = |bind: &&BindAddress| bind.required || is_local_address(bind.address.ip());
     let addresses = |binds: &[BindAddress]| {
-        let bindable = binds
-            .iter()
-            .filter(|bind| bind.required || is_local_address(bind.address.ip()));
+        let bindable = binds.iter().filter(is_bindable);
         bindable.map(|bind| bind.address.to_string()).collect()
     };
     EnvoyListeners {

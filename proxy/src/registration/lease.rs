@@ -252,10 +252,9 @@ impl LeaseTask {
     async fn wait(&mut self, next: LeaseAction, at: Instant) -> LeaseAction {
         let policy_arrived = wait_for_policy(&mut self.settings.snapshots);
         let health_changed = async {
-            match self.health.changed().await {
-                Ok(()) => {}
+            if self.health.changed().await.is_err() {
                 // Health checks have stopped, so the last reported health stays.
-                Err(_) => std::future::pending().await,
+                std::future::pending::<()>().await;
             }
         };
         tokio::select! {
@@ -429,10 +428,7 @@ impl LeaseTask {
 /// `None`.
 async fn wait_for_policy(snapshots: &mut Option<watch::Receiver<Arc<Snapshot>>>) {
     let arrived = match snapshots {
-        Some(snapshots) => snapshots
-            .wait_for(|snapshots| snapshots.inbound.is_some())
-            .await
-            .is_ok(),
+        Some(snapshots) => snapshots.wait_for(|it| it.inbound.is_some()).await.is_ok(),
         None => false,
     };
     if !arrived {

@@ -77,33 +77,20 @@ pub fn start(
     if let Some(state) = &restored {
         let is_on_demand = |name: &&Arc<str>| !name.starts_with("in/");
         let listeners = state.store().by_type(TypeUrl::Listener).keys();
-        xds.shared
-            .subscriptions
-            .restore(listeners.filter(is_on_demand).cloned());
+        let on_demand = listeners.filter(is_on_demand).cloned();
+        xds.shared.subscriptions.restore(on_demand);
     }
-    let task = run_client(
-        settings,
-        identity,
-        disk,
-        restored,
-        xds.clone(),
-        tasks.stopping(),
-    );
+    let stopping = tasks.stopping();
+    let task = run_client(settings, identity, disk, restored, xds.clone(), stopping);
     tasks.spawn_vital("xds", task);
     xds
 }
 
 fn new_state(settings: &XdsSettings, credentials: &Credentials) -> XdsState {
-    let inbound = format!(
-        "in/{}/{}",
-        settings.workload.namespace, settings.workload.name
-    );
+    let workload = &settings.workload;
+    let inbound = format!("in/{}/{}", workload.namespace, workload.name);
     let roots = format!("roots/{}", credentials.trust_domain);
-    XdsState::new(
-        Arc::clone(&credentials.identity),
-        inbound.into(),
-        roots.into(),
-    )
+    XdsState::new(credentials.identity.clone(), inbound.into(), roots.into())
 }
 
 fn restore(state: &mut XdsState, disk: &ConfigCache, credentials: &Credentials) {
@@ -238,10 +225,8 @@ impl ClientTask {
         let changes = self.xds.shared.subscriptions.take_changes();
         self.state.unsubscribe(&changes.removed);
         self.state.subscribe(&changes.added);
-        for request in self
-            .state
-            .connect(self.settings.workload.claim(credentials))
-        {
+        let claim = self.settings.workload.claim(credentials);
+        for request in self.state.connect(claim) {
             if requests.try_send(request).is_err() {
                 return XdsStreamError::Closed;
             }
@@ -259,10 +244,8 @@ impl ClientTask {
         self.xds.shared.status.send_modify(|status| {
             status.controller = Some(controller.to_string());
         });
-        match self.event_loop(credentials, &requests, responses).await {
-            Ok(never) => match never {},
-            Err(reason) => reason,
-        }
+        let Err(reason) = self.event_loop(credentials, &requests, responses).await;
+        reason
     }
 
     async fn event_loop(
@@ -335,12 +318,9 @@ impl ClientTask {
         let outcome = self.state.receive(response)?;
         let shared = &self.xds.shared;
         let now = Instant::now();
-        shared
-            .subscriptions
-            .record_response(&outcome.found, false, now);
-        shared
-            .subscriptions
-            .record_response(&outcome.missing, true, now);
+        let subscriptions = &shared.subscriptions;
+        subscriptions.record_response(&outcome.found, false, now);
+        subscriptions.record_response(&outcome.missing, true, now);
         shared.snapshots.send_replace(self.state.snapshot());
         shared
             .responses

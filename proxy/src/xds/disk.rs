@@ -120,14 +120,9 @@ impl ConfigCache {
             index: record.index,
         };
         // Skip types that this version does not know, since it never subscribes to them.
-        let parse = |resource: Resource| {
-            let kind = TypeUrl::parse(&resource.type_url)?;
-            Some((
-                kind,
-                Arc::from(resource.name),
-                resource.version,
-                resource.body,
-            ))
+        let parse = |stored: Resource| {
+            let kind = TypeUrl::parse(&stored.type_url)?;
+            Some((kind, Arc::from(stored.name), stored.version, stored.body))
         };
         let resources = record.resources.into_iter().filter_map(parse).collect();
         Ok(Some(CachedConfig { version, resources }))

@@ -1,6 +1,6 @@
 //! The load reporting (LRS) client. Uses a separate connection, so that it never delays xDS.
 
-use super::stream::{OPEN_TIMEOUT, SEND_TIMEOUT, XdsStreamError};
+use super::stream::{OPEN_TIMEOUT, SEND_TIMEOUT, XdsStreamError, expect_response};
 use super::workload::WorkloadInfo;
 use crate::backoff::Backoff;
 use crate::config::HostPort;
@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Status, Streaming};
+use tonic::Streaming;
 use tracing::{debug, info};
 use xds_api::envoy::config::core::v3 as core;
 use xds_api::envoy::config::endpoint::v3::{
@@ -78,6 +78,12 @@ struct LrsConfig {
     clusters: Option<Vec<String>>,
 }
 
+struct LrsStream {
+    config: LrsConfig,
+    responses: Streaming<LoadStatsResponse>,
+    reports: mpsc::Sender<LoadStatsRequest>,
+}
+
 impl LoadReporter {
     /// Opens one stream after another, for the lifetime of the process.
     async fn run(&mut self) {
@@ -100,19 +106,12 @@ impl LoadReporter {
         let Some(credentials) = self.credentials.borrow_and_update().clone() else {
             return false;
         };
-        let mut opened = false;
-        let error = match self.open(controller, &credentials).await {
-            Err(error) => error,
-            Ok((reports, responses, config)) => {
-                opened = true;
-                info!(%controller, every = ?config.interval, "sending load reports");
-                match self
-                    .report_loop(&credentials, &reports, responses, config)
-                    .await
-                {
-                    Ok(never) => match never {},
-                    Err(error) => error,
-                }
+        let (opened, error) = match self.open(controller, &credentials).await {
+            Err(error) => (false, error),
+            Ok(stream) => {
+                info!(%controller, every = ?stream.config.interval, "sending load reports");
+                let Err(error) = self.report_loop(&credentials, stream).await;
+                (true, error)
             }
         };
         // The xDS stream to the same controllers already logs a warning.
@@ -124,14 +123,7 @@ impl LoadReporter {
         &self,
         controller: &HostPort,
         credentials: &Arc<Credentials>,
-    ) -> Result<
-        (
-            mpsc::Sender<LoadStatsRequest>,
-            Streaming<LoadStatsResponse>,
-            LrsConfig,
-        ),
-        XdsStreamError,
-    > {
+    ) -> Result<LrsStream, XdsStreamError> {
         let channel = connect(controller, credentials.controller_tls()).await?;
         let (reports, outgoing) = mpsc::channel(REQUEST_BUFFER);
         let mut node = self.workload.claim(credentials).to_node();
@@ -146,35 +138,36 @@ impl LoadReporter {
         let mut client =
             LoadReportingServiceClient::new(channel).max_decoding_message_size(MAX_RESPONSE_SIZE);
         let opening = async {
-            let responses = client
-                .stream_load_stats(ReceiverStream::new(outgoing))
-                .await;
+            let requests = ReceiverStream::new(outgoing);
+            let responses = client.stream_load_stats(requests).await;
             let mut responses = responses.map_err(XdsStreamError::Status)?.into_inner();
             let first = expect_response(responses.message().await)?;
             Ok::<_, XdsStreamError>((responses, first))
         };
         let opened = timeout(OPEN_TIMEOUT, opening).await;
         let (responses, first) = opened.map_err(|_| XdsStreamError::Timeout(OPEN_TIMEOUT))??;
-        Ok((reports, responses, parse_config(first)))
+        Ok(LrsStream {
+            config: parse_config(first),
+            responses,
+            reports,
+        })
     }
 
     async fn report_loop(
         &mut self,
         credentials: &Arc<Credentials>,
-        reports: &mpsc::Sender<LoadStatsRequest>,
-        mut responses: Streaming<LoadStatsResponse>,
-        mut config: LrsConfig,
+        mut stream: LrsStream,
     ) -> Result<Infallible, XdsStreamError> {
-        let mut due = Instant::now() + config.interval;
+        let mut due = Instant::now() + stream.config.interval;
         loop {
             tokio::select! {
-                response = responses.message() => {
-                    config = parse_config(expect_response(response)?);
-                    due = due.min(Instant::now() + config.interval);
+                response = stream.responses.message() => {
+                    stream.config = parse_config(expect_response(response)?);
+                    due = due.min(Instant::now() + stream.config.interval);
                 }
                 () = tokio::time::sleep_until(due) => {
-                    send(reports, self.next_report(&config)).await?;
-                    due = Instant::now() + config.interval;
+                    send(&stream.reports, self.next_report(&stream.config)).await?;
+                    due = Instant::now() + stream.config.interval;
                 }
                 _ = self.credentials.changed() => {
                     let current = self.credentials.borrow_and_update().clone();
@@ -199,9 +192,7 @@ impl LoadReporter {
         let counts = self.loads.take().into_iter().filter(is_requested);
         LoadStatsRequest {
             node: None,
-            cluster_stats: counts
-                .map(|cluster| cluster_stats(cluster, elapsed))
-                .collect(),
+            cluster_stats: counts.map(|it| cluster_stats(it, elapsed)).collect(),
         }
     }
 }
@@ -215,14 +206,6 @@ fn parse_config(response: LoadStatsResponse) -> LrsConfig {
         interval: interval.clamp(INTERVAL_BOUNDS.0, INTERVAL_BOUNDS.1),
         clusters: (!response.send_all_clusters).then_some(response.clusters),
     }
-}
-
-fn expect_response(
-    response: Result<Option<LoadStatsResponse>, Status>,
-) -> Result<LoadStatsResponse, XdsStreamError> {
-    response
-        .map_err(XdsStreamError::Status)?
-        .ok_or(XdsStreamError::Closed)
 }
 
 async fn send(
@@ -271,10 +254,7 @@ fn locality_stats(locality: &Locality, counts: &LocalityCounts) -> UpstreamLocal
         total_active_connections: counts.open,
         total_new_connections: counts.opened,
         total_fail_connections: counts.connect_failures,
-        load_metric_stats: (counts.responses > 0)
-            .then_some(timed)
-            .into_iter()
-            .collect(),
+        load_metric_stats: Vec::from_iter((counts.responses > 0).then_some(timed)),
         priority: 0,
     }
 }

@@ -69,13 +69,8 @@ impl DependencyGraph {
                 TypeUrl::Endpoints => TypeUrl::Cluster,
                 other => other,
             };
-            stack.extend(
-                self.dependents
-                    .get(&(kind, name))
-                    .into_iter()
-                    .flatten()
-                    .cloned(),
-            );
+            let dependents = self.dependents.get(&(kind, name));
+            stack.extend(dependents.into_iter().flatten().cloned());
         }
         found
     }
@@ -109,10 +104,7 @@ impl SnapshotBuilder<'_> {
     }
 
     fn value(&self, (kind, name): &Key) -> Option<&ResourceValue> {
-        self.store
-            .by_type(*kind)
-            .get(name)
-            .map(|resource| &resource.value)
+        Some(&self.store.by_type(*kind).get(name)?.value)
     }
 
     fn update(&self, next: &mut Snapshot, key: &Key) {
@@ -182,23 +174,20 @@ impl SnapshotBuilder<'_> {
     /// Counts a cluster that was never sent as resolved. The server sends clusters before the
     /// listeners and routes that use them, so it does not exist, and the data path handles that.
     fn is_resolved(&self, cluster: &Arc<str>, next: &Snapshot) -> bool {
-        let rejected = |kind| self.rejected.contains(&(kind, Arc::clone(cluster)));
         if next.clusters.contains_key(cluster) {
             next.endpoints.contains_key(cluster)
         } else {
-            !rejected(TypeUrl::Cluster)
+            !self.rejected.contains(&cluster_key(cluster))
         }
     }
 }
 
 fn clusters_of(routes: &Routes) -> impl Iterator<Item = &Arc<str>> {
-    let forwards = routes
-        .routes
-        .iter()
-        .filter_map(|route| match &route.action {
-            RouteAction::Forward(forward) => Some(forward),
-            RouteAction::Redirect(_) | RouteAction::Respond(_) => None,
-        });
+    let actions = routes.routes.iter().map(|route| &route.action);
+    let forwards = actions.filter_map(|action| match action {
+        RouteAction::Forward(forward) => Some(forward),
+        RouteAction::Redirect(_) | RouteAction::Respond(_) => None,
+    });
     forwards.flat_map(|forward| {
         let mirrors = forward.filters.mirrors().map(|mirror| &mirror.cluster);
         cluster_names(&forward.backends).chain(mirrors)
@@ -215,9 +204,7 @@ fn cluster_key(name: &Arc<str>) -> Key {
 
 fn dependencies_of(listener: &Listener) -> impl Iterator<Item = Key> {
     let routes = listener.routes.iter().cloned();
-    let clusters = listener
-        .opaque_backends()
-        .flat_map(cluster_names)
-        .map(cluster_key);
-    routes.map(|name| (TypeUrl::Route, name)).chain(clusters)
+    let routes = routes.map(|name| (TypeUrl::Route, name));
+    let clusters = listener.opaque_backends().flat_map(cluster_names);
+    routes.chain(clusters.map(cluster_key))
 }

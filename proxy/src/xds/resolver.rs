@@ -45,7 +45,7 @@ pub enum XdsLookup<T> {
 }
 
 /// The state shared between the handles and the client task.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct XdsShared {
     pub(super) snapshots: watch::Sender<Arc<Snapshot>>,
     pub(super) status: watch::Sender<XdsStatus>,
@@ -69,18 +69,12 @@ pub struct XdsHandle {
 impl XdsHandle {
     pub(super) fn new(publish: watch::Sender<Arc<Snapshot>>) -> Self {
         let snapshots = publish.subscribe();
-        let subscriptions = Subscriptions::default();
-        // A stream may never open, for example without a certificate.
-        subscriptions.set_connected(false);
         let shared = XdsShared {
             snapshots: publish,
-            status: watch::Sender::default(),
-            subscriptions,
-            wakeup: Notify::new(),
-            responses: watch::Sender::default(),
-            last_response: AtomicI64::default(),
-            upstreams: Upstreams::default(),
+            ..XdsShared::default()
         };
+        // A stream may never open, for example without a certificate.
+        shared.subscriptions.set_connected(false);
         Self {
             shared: Arc::new(shared),
             snapshots,
@@ -106,10 +100,8 @@ impl XdsHandle {
     /// Looks up the DNS records of `<service>.<namespace>`.
     pub async fn host(&self, name: &str, deadline: Instant) -> XdsLookup<Arc<Host>> {
         let name = format!("host/{name}");
-        self.lookup(&name, deadline, |snapshot| {
-            snapshot.hosts.get(name.as_str()).cloned()
-        })
-        .await
+        let find = |snapshot: &Snapshot| snapshot.hosts.get(name.as_str()).cloned();
+        self.lookup(&name, deadline, find).await
     }
 
     /// Finds a name in the snapshot, or else subscribes to it and waits for the response.

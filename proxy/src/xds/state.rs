@@ -47,7 +47,7 @@ pub(super) struct StaleController {
 }
 
 /// The result of applying a response.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct ResponseOutcome {
     /// The ACK or NACK.
     pub(super) request: DeltaDiscoveryRequest,
@@ -218,10 +218,7 @@ impl XdsState {
                 return Ok(ResponseOutcome {
                     request: *rejected.request,
                     rejection: Some(rejected.reason),
-                    changed: false,
-                    has_inbound: false,
-                    found: Vec::new(),
-                    missing: Vec::new(),
+                    ..ResponseOutcome::default()
                 });
             }
         };
@@ -254,18 +251,12 @@ impl XdsState {
 
     fn advance(&mut self, theirs: MeshVersion) -> Result<(), StaleController> {
         let same_incarnation = |ours: &MeshVersion| ours.incarnation == theirs.incarnation;
-        if let Some(ours) = self
-            .min_version
-            .filter(same_incarnation)
-            .filter(|ours| theirs < *ours)
-        {
+        let minimum = self.min_version.filter(same_incarnation);
+        if let Some(ours) = minimum.filter(|ours| theirs < *ours) {
             return Err(StaleController { theirs, ours });
         }
-        let newest = self
-            .version
-            .filter(same_incarnation)
-            .map(|ours| ours.max(theirs));
-        self.version = Some(newest.unwrap_or(theirs));
+        let newest = self.version.filter(same_incarnation);
+        self.version = Some(newest.map_or(theirs, |ours| ours.max(theirs)));
         Ok(())
     }
 
@@ -301,23 +292,17 @@ impl XdsState {
     }
 
     fn apply(&mut self, kind: TypeUrl, arrived: &ReceivedResource) -> Result<(), String> {
-        let ReceivedResource {
-            name,
-            version,
-            body,
-        } = arrived;
+        let name = &arrived.name;
         let key = (kind, Arc::clone(name));
-        match self.decode(kind, name, body) {
+        match self.decode(kind, name, &arrived.body) {
             Ok(value) => {
                 self.rejected.remove(&key);
                 let resource = StoredResource {
-                    version: version.clone(),
-                    body: body.clone(),
+                    version: arrived.version.clone(),
+                    body: arrived.body.clone(),
                     value,
                 };
-                self.store
-                    .by_type_mut(kind)
-                    .insert(Arc::clone(name), resource);
+                self.store.by_type_mut(kind).insert(name.clone(), resource);
                 Ok(())
             }
             Err(error) => {
@@ -370,9 +355,6 @@ fn listeners(received: &Received) -> (Vec<Arc<str>>, Vec<Arc<str>>) {
     if received.kind != TypeUrl::Listener {
         return (Vec::new(), Vec::new());
     }
-    let updated = received
-        .resources
-        .iter()
-        .map(|resource| Arc::clone(&resource.name));
+    let updated = received.resources.iter().map(|it| Arc::clone(&it.name));
     (updated.collect(), received.removed.clone())
 }

@@ -60,12 +60,14 @@ pub(super) async fn recv(
     message: impl Future<Output = Result<Option<DeltaDiscoveryResponse>, Status>>,
     deadline: Instant,
 ) -> Result<DeltaDiscoveryResponse, XdsStreamError> {
-    match timeout_at(deadline, message).await {
-        Ok(Ok(Some(response))) => Ok(response),
-        Ok(Ok(None)) => Err(XdsStreamError::Closed),
-        Ok(Err(status)) => Err(XdsStreamError::Status(status)),
-        Err(_) => Err(XdsStreamError::Timeout(IDLE_TIMEOUT)),
-    }
+    let received = timeout_at(deadline, message).await;
+    expect_response(received.map_err(|_| XdsStreamError::Timeout(IDLE_TIMEOUT))?)
+}
+
+/// Treats the end of a stream as an error.
+pub(super) fn expect_response<T>(received: Result<Option<T>, Status>) -> Result<T, XdsStreamError> {
+    let response = received.map_err(XdsStreamError::Status)?;
+    response.ok_or(XdsStreamError::Closed)
 }
 
 pub(super) async fn send(

@@ -101,12 +101,7 @@ impl Subscriptions {
 
     /// Marks a name as recently used.
     pub(super) fn touch(&self, name: &str) {
-        let mut inner = self.locked();
-        inner.clock += 1;
-        let last_used = inner.clock;
-        if let Some(entry) = inner.entries.get_mut(name) {
-            entry.last_used = last_used;
-        }
+        self.locked().touch(name);
     }
 
     /// Returns a guard. While it lives, other names are evicted first.
@@ -119,10 +114,7 @@ impl Subscriptions {
     /// Subscribes to a name, unless it is already subscribed.
     pub(super) fn subscribe(&self, name: &str) -> SubscriptionState {
         let mut inner = self.locked();
-        inner.clock += 1;
-        let last_used = inner.clock;
-        if let Some(entry) = inner.entries.get_mut(name) {
-            entry.last_used = last_used;
+        if let Some(entry) = inner.touch(name) {
             return if entry.missing {
                 SubscriptionState::Missing
             } else {
@@ -132,7 +124,7 @@ impl Subscriptions {
         if inner.entries.len() >= MAX_SUBSCRIPTIONS && !inner.evict_one() {
             return SubscriptionState::Full;
         }
-        inner.insert(name.into(), last_used);
+        inner.insert(name.into());
         SubscriptionState::New
     }
 
@@ -153,8 +145,7 @@ impl Subscriptions {
         let new_names: Vec<_> = inner.pinned.iter().filter(missing).cloned().collect();
         for name in new_names {
             inner.clock += 1;
-            let last_used = inner.clock;
-            inner.insert(name, last_used);
+            inner.insert(name);
         }
     }
 
@@ -177,7 +168,7 @@ impl Subscriptions {
     /// Requests a subscribed name again. Returns whether the caller must wake the client task.
     pub(super) fn revalidate(&self, name: &str, now: Instant) -> bool {
         let mut inner = self.locked();
-        let Some((name, entry)) = inner.entries.get_key_value(name) else {
+        let Some(entry) = inner.entries.get_mut(name) else {
             return false;
         };
         let skip = match entry.freshness {
@@ -188,11 +179,8 @@ impl Subscriptions {
         if skip {
             return false;
         }
-        let name = Arc::clone(name);
-        if let Some(entry) = inner.entries.get_mut(&name) {
-            entry.freshness = Freshness::Revalidating;
-        }
-        inner.added.push(name);
+        entry.freshness = Freshness::Revalidating;
+        inner.added.push(name.into());
         true
     }
 
@@ -234,17 +222,12 @@ impl Subscriptions {
     /// Returns the changes since the last call.
     pub(super) fn take_changes(&self) -> SubscriptionChanges {
         let mut inner = self.locked();
-        let added = std::mem::take(&mut inner.added);
-        let removed = std::mem::take(&mut inner.removed);
+        let mut added = std::mem::take(&mut inner.added);
+        let mut removed = std::mem::take(&mut inner.removed);
         // A name may have been evicted and added again since the last call, or the reverse.
-        let is_subscribed = |name: &Arc<str>| inner.entries.contains_key(name);
-        SubscriptionChanges {
-            added: added.into_iter().filter(is_subscribed).collect(),
-            removed: removed
-                .into_iter()
-                .filter(|name| !is_subscribed(name))
-                .collect(),
-        }
+        added.retain(|name| inner.entries.contains_key(name));
+        removed.retain(|name| !inner.entries.contains_key(name));
+        SubscriptionChanges { added, removed }
     }
 
     /// Returns the number of subscriptions.
@@ -254,8 +237,16 @@ impl Subscriptions {
 }
 
 impl Inner {
-    fn insert(&mut self, name: Arc<str>, last_used: u64) {
-        self.entries.insert(name.clone(), Entry::new(last_used));
+    /// Advances the clock, and marks the name as used now if it is subscribed.
+    fn touch(&mut self, name: &str) -> Option<&Entry> {
+        self.clock += 1;
+        let entry = self.entries.get_mut(name)?;
+        entry.last_used = self.clock;
+        Some(entry)
+    }
+
+    fn insert(&mut self, name: Arc<str>) {
+        self.entries.insert(name.clone(), Entry::new(self.clock));
         self.added.push(name);
     }
 
@@ -265,10 +256,8 @@ impl Inner {
         if !self.connected {
             return false;
         }
-        let unpinned = self
-            .entries
-            .iter()
-            .filter(|(name, _)| !self.pinned.contains(*name));
+        let entries = self.entries.iter();
+        let unpinned = entries.filter(|(name, _)| !self.pinned.contains(*name));
         let Some(oldest) = unpinned.min_by_key(|(_, entry)| entry.eviction_order()) else {
             return false;
         };

@@ -38,33 +38,27 @@ pub(super) fn translate(
     body: &Bytes,
 ) -> Result<ResourceValue, ValidationError> {
     let body = body.clone();
-    match kind {
+    Ok(match kind {
         TypeUrl::Listener if name.starts_with("in/") => {
-            inbound::translate(name, body).map(|value| ResourceValue::Inbound(value.into()))
+            ResourceValue::Inbound(inbound::translate(name, body)?.into())
         }
         TypeUrl::Listener if name.starts_with("host/") => {
-            listener::host(name, body).map(|value| ResourceValue::Host(value.into()))
+            ResourceValue::Host(listener::host(name, body)?.into())
         }
         TypeUrl::Listener if name.starts_with("out/") => {
-            listener::outbound(name, body).map(|value| ResourceValue::Listener(value.into()))
+            ResourceValue::Listener(listener::outbound(name, body)?.into())
         }
-        TypeUrl::Listener => Err(ValidationError::new(
-            "a listener name must start with `in/`, `host/` or `out/`",
-        )),
-        TypeUrl::Route => {
-            route::translate(name, body).map(|value| ResourceValue::Routes(value.into()))
+        TypeUrl::Listener => {
+            let text = "a listener name must start with `in/`, `host/` or `out/`";
+            return Err(ValidationError::new(text));
         }
-        TypeUrl::Cluster => {
-            cluster::translate(name, body).map(|value| ResourceValue::Cluster(value.into()))
+        TypeUrl::Route => ResourceValue::Routes(route::translate(name, body)?.into()),
+        TypeUrl::Cluster => ResourceValue::Cluster(cluster::translate(name, body)?.into()),
+        TypeUrl::Endpoints => ResourceValue::Endpoints(endpoints::translate(name, body)?.into()),
+        TypeUrl::Secret => ResourceValue::Roots(secret::translate(name, body)?.into()),
+        TypeUrl::Extension => {
+            let text = "extension configs are only for Envoy; this proxy did not request one";
+            return Err(ValidationError::new(text));
         }
-        TypeUrl::Endpoints => {
-            endpoints::translate(name, body).map(|value| ResourceValue::Endpoints(value.into()))
-        }
-        TypeUrl::Secret => {
-            secret::translate(name, body).map(|value| ResourceValue::Roots(value.into()))
-        }
-        TypeUrl::Extension => Err(ValidationError::new(
-            "extension configs are only for Envoy; this proxy did not request one",
-        )),
-    }
+    })
 }

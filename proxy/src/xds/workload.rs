@@ -21,9 +21,7 @@ impl WorkloadInfo {
         NodeInfo {
             namespace: self.namespace.clone(),
             workload: self.name.clone(),
-            service_account: account
-                .map(|(_, account)| account.to_owned())
-                .unwrap_or_default(),
+            service_account: account.map_or("", |(_, account)| account).to_owned(),
             agent: NATIVE_AGENT.to_owned(),
             agent_version: env!("CARGO_PKG_VERSION").to_owned(),
             locality: self.locality.clone(),

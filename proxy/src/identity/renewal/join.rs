@@ -50,12 +50,8 @@ impl Renewer {
         let changed = async {
             loop {
                 tokio::time::sleep(TOKEN_POLL_INTERVAL).await;
-                if self
-                    .settings
-                    .join_method
-                    .token()
-                    .is_ok_and(|now| last.as_ref() != Some(&now))
-                {
+                let token = self.settings.join_method.token();
+                if token.is_ok_and(|now| last.as_ref() != Some(&now)) {
                     return;
                 }
             }

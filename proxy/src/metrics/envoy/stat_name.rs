@@ -51,9 +51,10 @@ impl StatScope {
             return None;
         }
         let service = format!("{rest}:{port}");
-        Some(match is_inbound {
-            true => Self::Inbound { service, port },
-            false => Self::Service(service),
+        Some(if is_inbound {
+            Self::Inbound { service, port }
+        } else {
+            Self::Service(service)
         })
     }
 

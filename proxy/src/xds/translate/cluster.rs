@@ -37,14 +37,10 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Cluster, Validat
         return invalid("lb_policy", format!("unknown value {}", cluster.lb_policy));
     }
     let outlier = cluster.outlier_detection.as_ref().map(outlier).transpose();
-    let mut thresholds = cluster
-        .circuit_breakers
-        .unwrap_or_default()
-        .thresholds
-        .into_iter();
-    let limits = match (thresholds.next(), thresholds.next()) {
-        (None, _) => ClusterLimits::default(),
-        (Some(entry), None) => limits(&entry).within("circuit_breakers.thresholds[0]")?,
+    let breakers = cluster.circuit_breakers.unwrap_or_default();
+    let limits = match breakers.thresholds.as_slice() {
+        [] => ClusterLimits::default(),
+        [entry] => limits(entry).within("circuit_breakers.thresholds[0]")?,
         _ => return invalid("circuit_breakers.thresholds", "must have at most one entry"),
     };
     Ok(Cluster {
@@ -108,20 +104,15 @@ fn outlier(proto: &envoy::OutlierDetection) -> Result<OutlierConfig, ValidationE
     };
     let percent = number(proto.max_ejection_percent.as_ref()).unwrap_or(DEFAULT_EJECTION_PERCENT);
     if percent > 100 {
-        return invalid(
-            "max_ejection_percent",
-            format!("{percent} is greater than 100"),
-        );
+        let text = format!("{percent} is greater than 100");
+        return invalid("max_ejection_percent", text);
     }
     let interval = duration_or("interval", proto.interval.as_ref(), DEFAULT_INTERVAL)?;
     if interval.is_zero() {
         return invalid("interval", "must be greater than zero");
     }
-    let base = duration_or(
-        "base_ejection_time",
-        proto.base_ejection_time.as_ref(),
-        DEFAULT_BASE_EJECTION,
-    )?;
+    let base = proto.base_ejection_time.as_ref();
+    let base = duration_or("base_ejection_time", base, DEFAULT_BASE_EJECTION)?;
     let max = proto.max_ejection_time.as_ref();
     Ok(OutlierConfig {
         consecutive_5xx: number(proto.consecutive_5xx.as_ref()).unwrap_or(0),
@@ -135,23 +126,18 @@ fn outlier(proto: &envoy::OutlierDetection) -> Result<OutlierConfig, ValidationE
 }
 
 fn limits(proto: &Thresholds) -> Result<ClusterLimits, ValidationError> {
-    let retry_budget = match &proto.retry_budget {
-        None => RetryBudget::default(),
-        Some(budget) => {
-            let default = RetryBudget::default();
-            let percent = budget.budget_percent.as_ref().map(|percent| percent.value);
-            let percent = percent.unwrap_or(default.percent);
-            if !(0.0..=100.0).contains(&percent) {
-                let text = format!("{percent} is not between 0 and 100");
-                return invalid("retry_budget.budget_percent", text);
-            }
-            let min = number(budget.min_retry_concurrency.as_ref());
-            RetryBudget {
-                percent,
-                min_concurrency: min.unwrap_or(default.min_concurrency),
-            }
+    let mut retry_budget = RetryBudget::default();
+    if let Some(budget) = &proto.retry_budget {
+        let percent = budget.budget_percent.as_ref().map(|percent| percent.value);
+        let percent = percent.unwrap_or(retry_budget.percent);
+        if !(0.0..=100.0).contains(&percent) {
+            let text = format!("{percent} is not between 0 and 100");
+            return invalid("retry_budget.budget_percent", text);
         }
-    };
+        let min = number(budget.min_retry_concurrency.as_ref());
+        retry_budget.percent = percent;
+        retry_budget.min_concurrency = min.unwrap_or(retry_budget.min_concurrency);
+    }
     Ok(ClusterLimits {
         max_connections: number(proto.max_connections.as_ref()),
         max_pending_requests: number(proto.max_pending_requests.as_ref()),

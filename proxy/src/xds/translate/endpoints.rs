@@ -85,10 +85,8 @@ fn socket_address(address: Option<core::Address>) -> Result<SocketAddr, Validati
     let ip = ip.or_else(|_| invalid("socket_address.address", text()))?;
     let PortSpecifier::PortValue(number) =
         required("socket_address.port_value", proto.port_specifier)?;
-    Ok(SocketAddr::new(
-        ip,
-        port("socket_address.port_value", number)?,
-    ))
+    let port = port("socket_address.port_value", number)?;
+    Ok(SocketAddr::new(ip, port))
 }
 
 /// Returns the endpoint's mTLS address. A proxyless gRPC app serves mTLS on `app_port`.

@@ -23,11 +23,8 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<InboundResource,
     check_no_chains(&listener)?;
     let inbound: v1::Inbound = metadata(listener.metadata)?;
     let (namespace, workload) = (&inbound.namespace, &inbound.workload);
-    check_name(
-        "namespace and workload",
-        &format!("in/{namespace}/{workload}"),
-        name,
-    )?;
+    let claimed = format!("in/{namespace}/{workload}");
+    check_name("namespace and workload", &claimed, name)?;
     not_empty("identity", &inbound.identity)?;
     let default = InboundPort {
         protocol: Protocol::Detect,
@@ -131,13 +128,10 @@ fn patterns(field: &str, list: &[String]) -> Result<Vec<Pattern>, ValidationErro
 }
 
 fn upstream(proto: &v1::Upstream) -> Result<ExplicitListener, ValidationError> {
-    let listen = proto.listen.parse();
-    let listen = listen.or_else(|_| {
-        invalid(
-            "listen",
-            format!("{:?} is not a valid ip:port", proto.listen),
-        )
-    })?;
+    let Ok(listen) = proto.listen.parse() else {
+        let text = format!("{:?} is not a valid ip:port", proto.listen);
+        return invalid("listen", text);
+    };
     not_empty("namespace", &proto.namespace)?;
     not_empty("service", &proto.service)?;
     let port = port("port", proto.port)?;

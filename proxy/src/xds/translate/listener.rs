@@ -13,6 +13,7 @@ use std::sync::Arc;
 use xds_api::envoy::config::listener::v3 as envoy;
 use xds_api::envoy::extensions::filters::network::http_connection_manager::v3 as http;
 use xds_api::envoy::extensions::filters::network::tcp_proxy::v3 as tcp;
+use xds_api::google::protobuf::Any;
 use xds_api::maille::v1;
 
 /// Translates the protocol of a port.
@@ -88,15 +89,11 @@ pub(super) fn outbound(name: &Arc<str>, body: Bytes) -> Result<Listener, Validat
     };
     let opaque = listener.default_filter_chain.map(tcp_backends);
     let opaque = opaque.transpose().within("default_filter_chain")?;
-    match sni_routes.is_empty() {
-        true => check_protocol(protocol, routes.is_some(), opaque.is_some())?,
-        false if protocol == Protocol::Tls && routes.is_none() && opaque.is_none() => {}
-        false => {
-            return invalid(
-                "filter_chains",
-                "can match server names only on a TLS-only listener",
-            );
-        }
+    if sni_routes.is_empty() {
+        check_protocol(protocol, routes.is_some(), opaque.is_some())?;
+    } else if protocol != Protocol::Tls || routes.is_some() || opaque.is_some() {
+        let text = "can match server names only on a TLS-only listener";
+        return invalid("filter_chains", text);
     }
     Ok(Listener {
         name: Arc::clone(name),
@@ -141,9 +138,7 @@ fn check_protocol(protocol: Protocol, routes: bool, opaque: bool) -> Result<(), 
     Ok(())
 }
 
-fn only_filter(
-    chain: envoy::FilterChain,
-) -> Result<xds_api::google::protobuf::Any, ValidationError> {
+fn only_filter(chain: envoy::FilterChain) -> Result<Any, ValidationError> {
     unsupported::check(&chain)?;
     let mut filters = chain.filters.into_iter();
     let (Some(filter), None) = (filters.next(), filters.next()) else {

@@ -22,10 +22,8 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Roots, Validatio
     };
     let secret::Type::ValidationContext(context) = required("validation_context", message.r#type)?
     else {
-        return invalid(
-            "tls_certificate",
-            "private keys are not accepted from the control plane",
-        );
+        let text = "private keys are not accepted from the control plane";
+        return invalid("tls_certificate", text);
     };
     unsupported::check(&context).within("validation_context")?;
     let revoked = context.custom_validator_config.map(revoked).transpose();

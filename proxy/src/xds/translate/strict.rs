@@ -97,11 +97,8 @@ pub(super) fn unpack<M: Message + Name + Default>(
     if any.type_url == M::type_url() {
         return decode(any.value);
     }
-    let expected = M::NAME;
-    Err(ValidationError::new(format!(
-        "has type {:?}, expected {expected}",
-        any.type_url
-    )))
+    let text = format!("has type {:?}, expected {}", any.type_url, M::NAME);
+    Err(ValidationError::new(text))
 }
 
 /// Extracts the dialect's message from a resource's metadata, and rejects any other entry.
@@ -127,10 +124,8 @@ pub(super) fn check_name(field: &str, found: &str, name: &str) -> Result<(), Val
     if found == name {
         return Ok(());
     }
-    invalid(
-        field,
-        format!("{found:?} differs from the resource's name {name:?}"),
-    )
+    let text = format!("{found:?} differs from the resource's name {name:?}");
+    invalid(field, text)
 }
 
 pub(super) fn required<T>(field: &str, value: Option<T>) -> Result<T, ValidationError> {
@@ -165,14 +160,10 @@ pub(super) fn duration(
     field: &str,
     value: &protobuf::Duration,
 ) -> Result<Duration, ValidationError> {
-    let seconds = u64::try_from(value.seconds)
-        .ok()
-        .filter(|seconds| *seconds <= MAX_DURATION_SECS);
-    let nanos = u32::try_from(value.nanos)
-        .ok()
-        .filter(|nanos| *nanos < 1_000_000_000);
-    match (seconds, nanos) {
-        (Some(seconds), Some(nanos)) => Ok(Duration::new(seconds, nanos)),
+    match (u64::try_from(value.seconds), u32::try_from(value.nanos)) {
+        (Ok(seconds @ ..=MAX_DURATION_SECS), Ok(nanos @ ..1_000_000_000)) => {
+            Ok(Duration::new(seconds, nanos))
+        }
         _ => invalid(field, "must be a valid, non-negative duration"),
     }
 }
@@ -202,9 +193,7 @@ fn compile(field: &str, pattern: &str, translated: &str) -> Result<Regex, Valida
         .size_limit(MAX_REGEX_SIZE)
         .build();
     compiled.or_else(|error| {
-        invalid(
-            field,
-            format!("{pattern:?} is not a valid regular expression: {error}"),
-        )
+        let text = format!("{pattern:?} is not a valid regular expression: {error}");
+        invalid(field, text)
     })
 }

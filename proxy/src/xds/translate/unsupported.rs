@@ -28,10 +28,8 @@ pub(super) fn check<M: StripSupported>(message: &M) -> Result<(), ValidationErro
     if rest == M::default() {
         return Ok(());
     }
-    invalid(
-        "",
-        "contains fields that are only supported by Envoy or gRPC",
-    )
+    let text = "contains fields that are only supported by Envoy or gRPC";
+    invalid("", text)
 }
 
 impl StripSupported for Listener {
