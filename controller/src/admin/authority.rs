@@ -35,11 +35,6 @@ impl AuthorityHandler {
         Self { authority, stage }
     }
 
-    /// Returns whether this controller cannot sign.
-    fn is_sealed(&self) -> bool {
-        *self.authority.state().borrow() != CaState::Issuing
-    }
-
     /// Describes the CA from the local state, to work without a quorum.
     pub(super) fn describe(&self) -> Result<AuthorityResponse, Status> {
         let state = self.authority.consensus().state().borrow().clone();
@@ -49,17 +44,15 @@ impl AuthorityHandler {
             .values()
             .map(|issuer| certificate(&issuer.certificate, &issuer.controller))
             .collect();
+        let leaf_lifetime = self.authority.leaf_lifetime(state.mesh());
         Ok(AuthorityResponse {
             trust_domain: state.mesh().trust_domain().to_owned(),
             roots: roots?,
             issuers: issuers?,
-            sealed: self.is_sealed(),
+            sealed: *self.authority.state().borrow() != CaState::Issuing,
             issued: state.issuance().count(),
             chain_head: hex::encode(state.issuance().head()),
-            leaf_lifetime_seconds: u32::try_from(
-                self.authority.leaf_lifetime(state.mesh()).as_secs(),
-            )
-            .unwrap_or(u32::MAX),
+            leaf_lifetime_seconds: u32::try_from(leaf_lifetime.as_secs()).unwrap_or(u32::MAX),
         })
     }
 

@@ -59,12 +59,9 @@ impl MemoryPool {
         let queued = self.queued.try_acquire_many(permits(bytes)).map_err(|_| {
             Status::resource_exhausted("the controller is busy with other large inputs; try again")
         })?;
-        let parsed = self
-            .parsed
-            .acquire_many(permits(Budget::for_input(bytes).limit()));
-        let parsed = parsed
-            .await
-            .map_err(|error| Status::internal(error.to_string()))?;
+        let limit = permits(Budget::for_input(bytes).limit());
+        let parsed = self.parsed.acquire_many(limit).await;
+        let parsed = parsed.map_err(|error| Status::internal(error.to_string()))?;
         Ok(Reservation {
             _queued: queued,
             parsed,

@@ -94,11 +94,8 @@ impl ClusterBackend for RaftClusterBackend {
         author: &Principal,
         request: RemoveMemberRequest,
     ) -> Result<RemoveMemberResponse, Status> {
-        let id = self
-            .raft
-            .remove_member(&request.member)
-            .await
-            .map_err(to_status)?;
+        let removed = self.raft.remove_member(&request.member).await;
+        let id = removed.map_err(to_status)?;
         tracing::info!(member = request.member, id, %author, "removed a member");
         Ok(RemoveMemberResponse { id })
     }
@@ -109,11 +106,8 @@ impl ClusterBackend for RaftClusterBackend {
         request: TransferLeadershipRequest,
     ) -> Result<TransferLeadershipResponse, Status> {
         let target = (!request.member.is_empty()).then_some(request.member.as_str());
-        let leader = self
-            .raft
-            .transfer_leadership(target)
-            .await
-            .map_err(to_status)?;
+        let transferred = self.raft.transfer_leadership(target).await;
+        let leader = transferred.map_err(to_status)?;
         tracing::info!(leader, %author, "transferred leadership");
         Ok(TransferLeadershipResponse { leader })
     }

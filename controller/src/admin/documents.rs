@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
 use prost::{Message, Name as _};
 use tokio::sync::SemaphorePermit;
 use tonic::{Code, Status};
@@ -33,7 +32,7 @@ use crate::{
 const MAX_REPORTED_ERRORS: usize = 100;
 
 /// The write that a request would perform, with the source positions of its objects.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct WritePlan {
     pub(super) write: WriteObjects,
     pub(super) warnings: Vec<String>,
@@ -84,10 +83,7 @@ pub(super) fn plan_deletes(request: &api::DeleteRequest) -> Result<WritePlan, St
             let name = qualify(kind, &object.namespace, &object.name);
             Ok(ObjectKey::new(kind, name))
         });
-        return Ok(delete_plan(
-            keys.collect::<Result<_, Status>>()?,
-            Vec::new(),
-        ));
+        return Ok(delete_plan(keys.collect::<Result<_, Status>>()?));
     }
     if request.documents.is_empty() {
         let kind = parse_kind(&request.kind)?;
@@ -97,7 +93,7 @@ pub(super) fn plan_deletes(request: &api::DeleteRequest) -> Result<WritePlan, St
             ));
         }
         let key = ObjectKey::new(kind, qualify(kind, &request.namespace, &request.name));
-        return Ok(delete_plan([key].into(), Vec::new()));
+        return Ok(delete_plan(vec![key]));
     }
     // Only the names matter, but an invalid document may name an unintended object.
     let manifests = parse_documents(&request.documents, &request.namespace)?;
@@ -106,30 +102,19 @@ pub(super) fn plan_deletes(request: &api::DeleteRequest) -> Result<WritePlan, St
     Ok(WritePlan {
         memory: manifests.memory,
         skipped: manifests.skipped_keys,
-        ..delete_plan(keys, manifests.objects)
+        objects: manifests.objects,
+        ..delete_plan(keys)
     })
 }
 
-fn delete_plan(keys: Vec<ObjectKey>, objects: Vec<ParsedObject>) -> WritePlan {
-    let deletes = keys
-        .into_iter()
-        .map(|key| DeleteObject {
-            key,
-            expected: None,
-        })
-        .collect();
-    let write = WriteObjects {
-        puts: Vec::new(),
-        deletes,
+fn delete_plan(keys: Vec<ObjectKey>) -> WritePlan {
+    let delete = |key| DeleteObject {
+        key,
+        expected: None,
     };
-    WritePlan {
-        write,
-        warnings: Vec::new(),
-        objects,
-        skipped: Vec::new(),
-        memory: 0,
-        permit: None,
-    }
+    let mut plan = WritePlan::default();
+    plan.write.deletes = keys.into_iter().map(delete).collect();
+    plan
 }
 
 fn parse_documents(
@@ -143,11 +128,10 @@ fn parse_documents(
         );
         return Err(Status::invalid_argument(message));
     }
-    let mut manifests = manifest::read(
-        documents
-            .iter()
-            .map(|document| (document.file.as_str(), document.text.as_str())),
-    );
+    let files = documents
+        .iter()
+        .map(|document| (document.file.as_str(), document.text.as_str()));
+    let mut manifests = manifest::read(files);
     manifests.require_namespace(namespace);
     if !manifests.problems.is_empty() {
         return Err(validation_status(manifests.problems));
@@ -157,11 +141,8 @@ fn parse_documents(
             "the input contains no objects; check the file",
         ));
     }
-    let mut seen: BTreeSet<_> = manifests
-        .objects
-        .iter()
-        .map(|object| object.key.clone())
-        .collect();
+    let keys = manifests.objects.iter().map(|object| object.key.clone());
+    let mut seen: BTreeSet<_> = keys.collect();
     manifests.skipped_keys.retain_mut(|key| {
         if key.name.namespace.is_empty() {
             key.name = qualify(key.kind(), namespace, &key.name.name);
@@ -231,8 +212,14 @@ impl WritePlan {
         state.dry_run(author_name, self.command()).1
     }
 
+    /// Returns the result of an accepted write, or the gRPC status of its rejection.
+    pub(super) fn accepted(&self, applied: ApplyResult) -> Result<ApplyResult, Status> {
+        let result = applied.into_result();
+        result.map_err(|rejection| self.to_status(&rejection))
+    }
+
     /// Converts a rejection to a gRPC status with source positions.
-    pub(super) fn to_status(&self, rejection: &Rejection) -> Status {
+    fn to_status(&self, rejection: &Rejection) -> Status {
         if rejection.code() != RejectionCode::BrokenReferences {
             return rejection_status(rejection);
         }
@@ -270,13 +257,10 @@ fn validation_status(mut problems: Vec<ManifestProblem>) -> Status {
             path: problem.path,
             message: problem.message,
         });
+    let problems = problems.collect();
     let details = Any {
         type_url: api::Problems::type_url(),
-        value: api::Problems {
-            problems: problems.collect(),
-        }
-        .encode_to_vec()
-        .into(),
+        value: api::Problems { problems }.encode_to_vec().into(),
     };
     let status = rpc::Status {
         code: Code::InvalidArgument as i32,
@@ -286,7 +270,7 @@ fn validation_status(mut problems: Vec<ManifestProblem>) -> Status {
     Status::with_details(
         Code::InvalidArgument,
         message,
-        Bytes::from(status.encode_to_vec()),
+        status.encode_to_vec().into(),
     )
 }
 
@@ -305,17 +289,11 @@ pub(super) fn parse_kind(name: &str) -> Result<Kind, Status> {
 
 /// Qualifies an object name. `MeshSettings` has a fixed namespace; others default to `default`.
 pub(super) fn qualify(kind: Kind, namespace: &str, name: &str) -> Name {
-    if kind == Kind::MeshSettings {
-        return Name::new(settings_name().namespace, name);
+    match (kind, namespace) {
+        (Kind::MeshSettings, _) => Name::new(settings_name().namespace, name),
+        (_, "") => Name::new(DEFAULT_NAMESPACE, name),
+        _ => Name::new(namespace, name),
     }
-    Name::new(
-        if namespace.is_empty() {
-            DEFAULT_NAMESPACE
-        } else {
-            namespace
-        },
-        name,
-    )
 }
 
 /// Returns the outcome for each object.

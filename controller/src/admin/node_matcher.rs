@@ -33,11 +33,8 @@ impl NodeMatchers {
                 "at most {MAX_MATCHERS} matchers are allowed"
             )));
         }
-        matchers
-            .iter()
-            .map(compile_pattern)
-            .collect::<Result<_, _>>()
-            .map(Self)
+        let patterns = matchers.iter().map(compile_pattern);
+        patterns.collect::<Result<_, _>>().map(Self)
     }
 
     /// Returns whether any pattern matches a node ID, or the set is empty.

@@ -91,9 +91,7 @@ impl MeshObjects {
             let proposal = principal.proposal(idempotency_key, plan.command());
             self.consensus.propose(proposal).await?
         };
-        applied
-            .into_result()
-            .map_err(|rejection| plan.to_status(&rejection))
+        plan.accepted(applied)
     }
 }
 

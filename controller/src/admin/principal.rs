@@ -101,9 +101,8 @@ impl Authenticator {
     fn check_not_revoked(&self, leaf: &CertificateInfo, id: &SpiffeId) -> Result<(), Status> {
         let issued_at = leaf.validity.not_before + pki::BACKDATE_SECS;
         let state = self.state.borrow();
-        let revoked = state
-            .mesh()
-            .administrator_revocation(id.as_str(), issued_at);
+        let mesh = state.mesh();
+        let revoked = mesh.administrator_revocation(id.as_str(), issued_at);
         revoked.map_or(Ok(()), |revocation| {
             Err(Status::permission_denied(format!(
                 "this certificate of {id} was revoked: {}. Newly issued certificates are accepted: \
@@ -199,14 +198,12 @@ impl Principal {
         key: &ObjectKey,
         permission: Permission,
     ) -> Result<(), Status> {
-        match (&self.authorizer, key.kind()) {
+        let namespace = match (&self.authorizer, key.kind()) {
             // MeshSettings are cluster-scoped in Kubernetes.
-            (Authorizer::Rbac(_), Kind::MeshSettings) => self.require(permission).await,
-            _ => {
-                self.require_in_namespace(&key.name.namespace, permission)
-                    .await
-            }
-        }
+            (Authorizer::Rbac(_), Kind::MeshSettings) => "",
+            _ => key.name.namespace.as_str(),
+        };
+        self.require_in_namespace(namespace, permission).await
     }
 
     /// Returns this principal restricted to the namespaces in which it has a permission. Fails if

@@ -108,12 +108,10 @@ impl RevocationHandler {
         let committed = committed.map_or(requested, |committed| Revocation::clone(committed));
         let unknown =
             unknown_identity::warning(&*self.consensus, &state, principal, &committed).await;
+        let warnings = unknown.into_iter().chain(warnings(&state, &committed));
         Ok(api::RevokeResponse {
             index,
-            warnings: unknown
-                .into_iter()
-                .chain(warnings(&state, &committed))
-                .collect(),
+            warnings: warnings.collect(),
             revocation: Some(to_proto(&committed)),
         })
     }
@@ -228,10 +226,9 @@ fn warnings(state: &State, revocation: &Revocation) -> Vec<String> {
         return warnings;
     }
     let count_instances = |mode| {
-        let entries = state.mesh().instances().values();
-        entries
-            .filter(|entry| entry.instance.mesh() == mode)
-            .count()
+        let instances = state.mesh().instances().values();
+        let modes = instances.map(|entry| entry.instance.mesh());
+        modes.filter(|other| *other == mode).count()
     };
     if revocation.is_certificate() {
         let successors = successors(state, revocation);

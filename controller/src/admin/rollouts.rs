@@ -9,7 +9,7 @@ use xds_api::maille::v1 as api;
 use xds_api::maille::v1::move_rollout_request::Step;
 
 use super::documents::{self, WritePlan};
-use super::{Principal, permissions};
+use super::{Principal, budget, permissions};
 use crate::consensus::{Consensus, accepted};
 use crate::fleet::ClientsBackend;
 use crate::model::command::{MoveRollout, RolloutStep, StageObjects, WriteObjects};
@@ -69,13 +69,11 @@ impl RolloutHandler {
         principal: &Principal,
         request: &api::PreviewRequest,
     ) -> Result<api::PreviewResponse, Status> {
-        let plan =
-            super::budget::plan_puts(request.documents.clone(), request.namespace.clone()).await?;
+        let plan = budget::plan_puts(request.documents.clone(), request.namespace.clone()).await?;
         plan.authorize(principal).await?;
         let viewer = principal.scoped_to(permissions::VIEW_PROXIES).await?;
         let state = self.consensus.read().await?;
-        let applied = plan.dry_run(&state, principal.as_str()).into_result();
-        let applied = applied.map_err(|rejection| plan.to_status(&rejection))?;
+        let applied = plan.accepted(plan.dry_run(&state, principal.as_str()))?;
         let index = state.mesh().index();
         let preview = self.clients.preview(plan.command(), index).await?;
         Ok(api::PreviewResponse {
@@ -97,7 +95,7 @@ impl RolloutHandler {
         request: api::StageRequest,
     ) -> Result<api::StageResponse, Status> {
         check_share(request.share)?;
-        let plan = super::budget::plan_puts(request.documents, request.namespace).await?;
+        let plan = budget::plan_puts(request.documents, request.namespace).await?;
         plan.authorize(principal).await?;
         let write = plan.write.clone();
         let salt = salt(&request.client, request.sequence);
@@ -112,23 +110,19 @@ impl RolloutHandler {
         let state = self.consensus.read().await?;
         if let Some(applied) = principal.cached_response(&state, &request.client, request.sequence)
         {
-            return replayed_stage_response(&plan, &state, applied.clone());
+            let applied = plan.accepted(applied.clone())?;
+            return Ok(stage_response(&plan, &state, &applied));
         }
         let full_rollout = stage(write.clone(), u32::MAX, request.share);
         let (_, dry_run) = state.dry_run(principal.as_str(), full_rollout.clone());
-        dry_run
-            .into_result()
-            .map_err(|rejection| plan.to_status(&rejection))?;
-        let preview = self
-            .clients
-            .preview(full_rollout, state.mesh().index())
-            .await?;
+        plan.accepted(dry_run)?;
+        let index = state.mesh().index();
+        let preview = self.clients.preview(full_rollout, index).await?;
         let affected = AffectedClients::new(salt, &[preview]);
         let through = affected.cutoff_bucket(request.share);
         let command = stage(write, through, request.share);
         let proposal = principal.proposal((request.client, request.sequence), command);
-        let applied = self.consensus.propose(proposal).await?.into_result();
-        let applied = applied.map_err(|rejection| plan.to_status(&rejection))?;
+        let applied = plan.accepted(self.consensus.propose(proposal).await?)?;
         Ok(api::StageResponse {
             stage: Some(affected.stage(through)),
             ..stage_response(&plan, &state, &applied)
@@ -234,11 +228,9 @@ fn redact(principal: &Principal, mut preview: api::Preview) -> api::Preview {
     preview.hidden_clients = u32::try_from(hidden).unwrap_or(u32::MAX);
     let visible = preview.clients.iter().flat_map(|client| &client.resources);
     let visible: BTreeSet<u32> = visible.copied().collect();
-    let mut indices = 0..;
-    preview.resources.retain(|_| {
-        let resource = indices.next();
-        resource.is_some_and(|resource| visible.contains(&resource))
-    });
+    let resources = preview.resources.into_iter().zip(0_u32..);
+    let kept = resources.filter(|(_, index)| visible.contains(index));
+    preview.resources = kept.map(|(resource, _)| resource).collect();
     // The remaining resources keep their order.
     let new_indices: BTreeMap<u32, u32> = visible.into_iter().zip(0..).collect();
     for client in &mut preview.clients {
@@ -270,18 +262,6 @@ fn stage_response(plan: &WritePlan, state: &State, applied: &ApplyResult) -> api
         warnings: warnings(plan, state),
         stage: None,
     }
-}
-
-/// Builds the response to a retried request.
-fn replayed_stage_response(
-    plan: &WritePlan,
-    state: &State,
-    applied: ApplyResult,
-) -> Result<api::StageResponse, Status> {
-    let applied = applied
-        .into_result()
-        .map_err(|rejection| plan.to_status(&rejection))?;
-    Ok(stage_response(plan, state, &applied))
 }
 
 fn warnings(plan: &WritePlan, state: &State) -> Vec<String> {

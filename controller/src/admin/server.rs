@@ -24,7 +24,11 @@ use xds_api::maille::v1::{
 use super::authority::{AuthorityHandler, RecordStream};
 use super::backends::{ChunkStream, ClusterBackend, ObjectBackend};
 use super::health::HealthHandler;
-use super::permissions::{self, Permission};
+use super::permissions::{
+    self, ADD_CONTROLLER, CREATE_TOKEN, Permission, REMOVE_CONTROLLER, REVOKE, REVOKE_TOKEN,
+    ROTATE, SAVE_SNAPSHOT, TRANSFER_LEADERSHIP, UNREVOKE, VIEW_AUTHORITY, VIEW_CERTIFICATES,
+    VIEW_CONTROLLERS, VIEW_LOADS, VIEW_PROXIES, VIEW_REVOCATIONS, VIEW_TOKENS,
+};
 use super::read_batcher::ReadBatcher;
 use super::revocations::RevocationHandler;
 use super::rollouts::RolloutHandler;
@@ -243,14 +247,12 @@ impl Admin for AdminService {
     }
 
     async fn status(&self, request: Request<StatusRequest>) -> RpcResult<StatusResponse> {
-        self.authorize(&request, permissions::VIEW_CONTROLLERS)
-            .await?;
+        self.authorize(&request, VIEW_CONTROLLERS).await?;
         self.health.status().await.map(Response::new)
     }
 
     async fn health(&self, request: Request<HealthRequest>) -> RpcResult<HealthResponse> {
-        self.authorize(&request, permissions::VIEW_CONTROLLERS)
-            .await?;
+        self.authorize(&request, VIEW_CONTROLLERS).await?;
         let health = self.health.health(request.into_inner()).await;
         health.map(Response::new)
     }
@@ -281,11 +283,8 @@ impl Admin for AdminService {
         request: Request<StrictPortsRequest>,
     ) -> RpcResult<StrictPortsResponse> {
         let permission = permissions::view(Kind::Service);
-        let principal = self
-            .authenticator
-            .authenticate(&request)?
-            .scoped_to(permission)
-            .await?;
+        let principal = self.authenticator.authenticate(&request)?;
+        let principal = principal.scoped_to(permission).await?;
         let request = request.into_inner();
         for port in request.service_ports.iter().chain(&request.workload_ports) {
             principal
@@ -297,8 +296,7 @@ impl Admin for AdminService {
     }
 
     async fn members(&self, request: Request<MembersRequest>) -> RpcResult<MembersResponse> {
-        self.authorize(&request, permissions::VIEW_CONTROLLERS)
-            .await?;
+        self.authorize(&request, VIEW_CONTROLLERS).await?;
         self.cluster.members().await.map(Response::new)
     }
 
@@ -306,9 +304,7 @@ impl Admin for AdminService {
         &self,
         request: Request<RemoveMemberRequest>,
     ) -> RpcResult<RemoveMemberResponse> {
-        let principal = self
-            .authorize(&request, permissions::REMOVE_CONTROLLER)
-            .await?;
+        let principal = self.authorize(&request, REMOVE_CONTROLLER).await?;
         let response = self.cluster.remove_member(&principal, request.into_inner());
         response.await.map(Response::new)
     }
@@ -317,12 +313,9 @@ impl Admin for AdminService {
         &self,
         request: Request<TransferLeadershipRequest>,
     ) -> RpcResult<TransferLeadershipResponse> {
-        let principal = self
-            .authorize(&request, permissions::TRANSFER_LEADERSHIP)
-            .await?;
-        let response = self
-            .cluster
-            .transfer_leadership(&principal, request.into_inner());
+        let principal = self.authorize(&request, TRANSFER_LEADERSHIP).await?;
+        let request = request.into_inner();
+        let response = self.cluster.transfer_leadership(&principal, request);
         response.await.map(Response::new)
     }
 
@@ -335,10 +328,10 @@ impl Admin for AdminService {
             Purpose::Workload => {
                 let namespace = &request.get_ref().namespace;
                 principal
-                    .require_in_namespace(namespace, permissions::CREATE_TOKEN)
+                    .require_in_namespace(namespace, CREATE_TOKEN)
                     .await?;
             }
-            _ => principal.require(permissions::ADD_CONTROLLER).await?,
+            _ => principal.require(ADD_CONTROLLER).await?,
         }
         let response = self.tokens.create(&principal, request.into_inner());
         response.await.map(Response::new)
@@ -349,9 +342,7 @@ impl Admin for AdminService {
         request: Request<ListTokensRequest>,
     ) -> RpcResult<ListTokensResponse> {
         let principal = self.authenticator.authenticate(&request)?;
-        principal
-            .require_in_namespace("", permissions::VIEW_TOKENS)
-            .await?;
+        principal.require_in_namespace("", VIEW_TOKENS).await?;
         self.tokens.list().await.map(Response::new)
     }
 
@@ -359,14 +350,13 @@ impl Admin for AdminService {
         &self,
         request: Request<RevokeTokenRequest>,
     ) -> RpcResult<RevokeTokenResponse> {
-        let principal = self.authorize(&request, permissions::REVOKE_TOKEN).await?;
+        let principal = self.authorize(&request, REVOKE_TOKEN).await?;
         let response = self.tokens.revoke(&principal, request.into_inner());
         response.await.map(Response::new)
     }
 
     async fn authority(&self, request: Request<AuthorityRequest>) -> RpcResult<AuthorityResponse> {
-        self.authorize(&request, permissions::VIEW_AUTHORITY)
-            .await?;
+        self.authorize(&request, VIEW_AUTHORITY).await?;
         self.authority.describe().map(Response::new)
     }
 
@@ -375,20 +365,20 @@ impl Admin for AdminService {
     async fn issuance_log(&self, request: Request<IssuanceLogRequest>) -> RpcResult<RecordStream> {
         let principal = self.authenticator.authenticate(&request)?;
         principal
-            .require_in_namespace("", permissions::VIEW_CERTIFICATES)
+            .require_in_namespace("", VIEW_CERTIFICATES)
             .await?;
         let response = self.authority.issuance_log(request.into_inner());
         response.await.map(Response::new)
     }
 
     async fn revoke(&self, request: Request<RevokeRequest>) -> RpcResult<RevokeResponse> {
-        let principal = self.authorize(&request, permissions::REVOKE).await?;
+        let principal = self.authorize(&request, REVOKE).await?;
         let response = self.revocations.revoke(&principal, request.into_inner());
         response.await.map(Response::new)
     }
 
     async fn unrevoke(&self, request: Request<UnrevokeRequest>) -> RpcResult<UnrevokeResponse> {
-        let principal = self.authorize(&request, permissions::UNREVOKE).await?;
+        let principal = self.authorize(&request, UNREVOKE).await?;
         let response = self.revocations.unrevoke(&principal, request.into_inner());
         response.await.map(Response::new)
     }
@@ -398,29 +388,25 @@ impl Admin for AdminService {
         request: Request<RevocationsRequest>,
     ) -> RpcResult<RevocationsResponse> {
         let principal = self.authenticator.authenticate(&request)?;
-        principal
-            .require_in_namespace("", permissions::VIEW_REVOCATIONS)
-            .await?;
+        principal.require_in_namespace("", VIEW_REVOCATIONS).await?;
         self.revocations.list().await.map(Response::new)
     }
 
     async fn rotate(&self, request: Request<RotateRequest>) -> RpcResult<RotateResponse> {
-        let principal = self.authorize(&request, permissions::ROTATE).await?;
+        let principal = self.authorize(&request, ROTATE).await?;
         let response = self.rotation.rotate(&principal, request.into_inner()).await;
         response.map(Response::new)
     }
 
     async fn rotation(&self, request: Request<RotationRequest>) -> RpcResult<RotationResponse> {
-        let principal = self
-            .authorize(&request, permissions::VIEW_AUTHORITY)
-            .await?;
-        let principal = principal.scoped_to(permissions::VIEW_PROXIES).await?;
+        let principal = self.authorize(&request, VIEW_AUTHORITY).await?;
+        let principal = principal.scoped_to(VIEW_PROXIES).await?;
         self.rotation.describe(principal).await.map(Response::new)
     }
 
     async fn proxies(&self, request: Request<ProxiesRequest>) -> RpcResult<ProxiesResponse> {
         let principal = self.authenticator.authenticate(&request)?;
-        let principal = principal.scoped_to(permissions::VIEW_PROXIES).await?;
+        let principal = principal.scoped_to(VIEW_PROXIES).await?;
         let mut response = self.clients.proxies().await?;
         response
             .proxies
@@ -430,7 +416,7 @@ impl Admin for AdminService {
 
     async fn await_live(&self, request: Request<AwaitLiveRequest>) -> RpcResult<AwaitLiveResponse> {
         let principal = self.authenticator.authenticate(&request)?;
-        let principal = principal.scoped_to(permissions::VIEW_PROXIES).await?;
+        let principal = principal.scoped_to(VIEW_PROXIES).await?;
         let request = request.into_inner();
         let timeout = Duration::from_millis(u64::from(request.limit_millis)).min(MAX_WAIT);
         let visible = Box::new(move |node: &str| principal.can_view_node(node));
@@ -440,7 +426,7 @@ impl Admin for AdminService {
 
     async fn loads(&self, request: Request<LoadsRequest>) -> RpcResult<LoadsResponse> {
         let principal = self.authenticator.authenticate(&request)?;
-        let principal = principal.scoped_to(permissions::VIEW_LOADS).await?;
+        let principal = principal.scoped_to(VIEW_LOADS).await?;
         let visible = Box::new(move |namespace: &str| principal.can_view(namespace));
         let response = self.clients.loads(request.into_inner(), visible).await;
         response.map(Response::new)
@@ -449,7 +435,7 @@ impl Admin for AdminService {
     type SaveSnapshotStream = ChunkStream;
 
     async fn save_snapshot(&self, request: Request<SaveSnapshotRequest>) -> RpcResult<ChunkStream> {
-        self.authorize(&request, permissions::SAVE_SNAPSHOT).await?;
+        self.authorize(&request, SAVE_SNAPSHOT).await?;
         self.cluster.save_snapshot().await
     }
 }

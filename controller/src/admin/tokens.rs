@@ -92,10 +92,8 @@ impl TokenHandler {
         let idempotency_key = (request.client, request.sequence);
         let command = Command::RevokeToken(RevokeToken { id: request.id });
         let proposal = principal.proposal(idempotency_key, command);
-        let applied = accepted(self.consensus.propose(proposal).await?)?;
-        Ok(RevokeTokenResponse {
-            index: applied.index,
-        })
+        let index = accepted(self.consensus.propose(proposal).await?)?.index;
+        Ok(RevokeTokenResponse { index })
     }
 }
 

@@ -122,10 +122,8 @@ fn is_unhealthy(mesh: &Mesh, name: &Name) -> bool {
         is_routed && selects_nothing() && !routes.any(|route| is_backend(mesh, route, name))
     };
     let lacks_endpoints = spec.ports.iter().any(|port| {
-        let endpoints = mesh.endpoints(name, port.port);
-        !endpoints
-            .iter()
-            .any(|endpoint| endpoint.health == Health::Healthy)
+        let mut endpoints = mesh.endpoints(name, port.port).into_iter();
+        !endpoints.any(|endpoint| endpoint.health == Health::Healthy)
     });
     lacks_endpoints && !is_only_a_parent()
 }
@@ -167,11 +165,8 @@ fn affected_services(old: &Mesh, new: &Mesh) -> BTreeSet<Name> {
         if sets.len() > MAX_LABEL_SETS {
             let from = new.services().range(Name::new(namespace.as_str(), "")..);
             let names = from.map(|(name, _)| name);
-            services.extend(
-                names
-                    .take_while(|name| name.namespace == namespace)
-                    .cloned(),
-            );
+            let local = names.take_while(|name| name.namespace == namespace);
+            services.extend(local.cloned());
         } else {
             for labels in sets {
                 let selecting = new.services_selecting(&namespace, &labels);

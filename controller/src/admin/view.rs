@@ -96,10 +96,8 @@ fn to_proto(
     let parsed = AnyObject::from_json(kind, stored.json).ok();
     let condition = parsed.as_ref().and_then(|any| audience.condition(any));
     if let Some(condition) = condition {
-        add_condition(
-            &mut view.status,
-            &routes::condition_json(&condition, stored.changed_at),
-        );
+        let condition = routes::condition_json(&condition, stored.changed_at);
+        add_condition(&mut view.status, &condition);
     }
     let mut text = stored.json.to_string();
     if !view.status.is_null() {
@@ -111,12 +109,8 @@ fn to_proto(
     let warnings = parsed.map(|any| warnings(audience, &any));
     wide.push(("warnings", warnings.unwrap_or_default()));
     let wide_columns = u32::try_from(wide.len()).unwrap_or(u32::MAX);
-    let (columns, cells) = view
-        .cells
-        .into_iter()
-        .chain(wide)
-        .map(|(column, cell)| (column.to_owned(), cell))
-        .unzip();
+    let all = view.cells.into_iter().chain(wide);
+    let (columns, cells) = all.map(|(column, cell)| (column.to_owned(), cell)).unzip();
     api::Object {
         kind: kind.name().to_owned(),
         namespace: name.namespace.clone(),
@@ -156,18 +150,14 @@ fn service_view(mesh: &Mesh, name: &Name, entry: &ObjectEntry<ServiceSpec>) -> O
     let addresses = mesh.addresses_of(name);
     let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
     let ports = &entry.object.spec.ports;
-    let endpoints: Vec<(u16, ServiceEndpoint)> = ports
-        .iter()
-        .flat_map(|port| {
-            mesh.endpoints(name, port.port)
-                .into_iter()
-                .map(|endpoint| (port.port, endpoint))
-        })
-        .collect();
-    let healthy = endpoints
-        .iter()
-        .filter(|(_, endpoint)| endpoint.health == Health::Healthy)
-        .count();
+    let mut endpoints = Vec::new();
+    let mut healthy = 0;
+    for port in ports {
+        for endpoint in mesh.endpoints(name, port.port) {
+            healthy += usize::from(endpoint.health == Health::Healthy);
+            endpoints.push(endpoint_json(mesh, port.port, &endpoint));
+        }
+    }
     let port_texts: Vec<String> = ports
         .iter()
         .map(|port| match port.target() {
@@ -183,10 +173,7 @@ fn service_view(mesh: &Mesh, name: &Name, entry: &ObjectEntry<ServiceSpec>) -> O
             ("healthy", format!("{healthy}/{}", endpoints.len())),
         ],
         wide: Vec::new(),
-        status: json!({
-            "virtualIPs": addresses,
-            "endpoints": endpoints.iter().map(|(port, endpoint)| endpoint_json(mesh, *port, endpoint)).collect::<Vec<_>>(),
-        }),
+        status: json!({ "virtualIPs": addresses, "endpoints": endpoints }),
     }
 }
 
@@ -273,20 +260,14 @@ fn authorization_policy_view(
     let spec = &entry.object.spec;
     let (target, workloads) = match (&spec.selector, &spec.target_ref) {
         (Some(selector), _) => {
-            let labels: Vec<String> = selector
-                .match_labels
-                .iter()
-                .map(|(key, value)| format!("{key}={value}"))
-                .collect();
-            (
-                labels.join(","),
-                mesh.select(&name.namespace, &selector.match_labels),
-            )
+            let labels = &selector.match_labels;
+            let pairs = labels.iter().map(|(key, value)| format!("{key}={value}"));
+            let text = pairs.collect::<Vec<_>>().join(",");
+            (text, mesh.select(&name.namespace, labels))
         }
         (None, Some(target)) => {
-            let service = mesh
-                .services()
-                .get(&Name::new(name.namespace.as_str(), target.name.as_str()));
+            let service = Name::new(name.namespace.as_str(), target.name.as_str());
+            let service = mesh.services().get(&service);
             let found =
                 service.map(|entry| mesh.select(&name.namespace, &entry.object.spec.selector));
             (target_text(target), found.unwrap_or_default())
@@ -296,21 +277,12 @@ fn authorization_policy_view(
             workloads_of(mesh, &name.namespace),
         ),
     };
-    let workloads: Vec<String> = workloads
-        .into_iter()
-        .map(|workload| workload.name)
-        .collect();
+    let workloads: Vec<String> = workloads.into_iter().map(|item| item.name).collect();
+    let audit = if spec.audit { " (audit)" } else { "" };
     ObjectView {
         cells: vec![
             ("target", target),
-            (
-                "action",
-                if spec.audit {
-                    format!("{:?} (audit)", spec.action)
-                } else {
-                    format!("{:?}", spec.action)
-                },
-            ),
+            ("action", format!("{:?}{audit}", spec.action)),
             ("rules", spec.rules.len().to_string()),
             ("workloads", workloads.len().to_string()),
         ],
@@ -322,10 +294,8 @@ fn authorization_policy_view(
 /// Returns the sorted names of a namespace's workloads and instances.
 fn workloads_of(mesh: &Mesh, namespace: &str) -> Vec<Name> {
     let start = Name::new(namespace, "");
-    let workloads = mesh
-        .workloads()
-        .range(start.clone()..)
-        .map(|(name, _)| name);
+    let workloads = mesh.workloads().range(start.clone()..);
+    let workloads = workloads.map(|(name, _)| name);
     let workloads = workloads.take_while(|name| name.namespace == namespace);
     let instances = mesh.instances().range(start..).map(|(name, _)| name);
     let instances = instances.take_while(|name| name.namespace == namespace);
@@ -348,27 +318,17 @@ fn traffic_policy_view(
     let spec = &entry.object.spec;
     let key = ObjectKey::new(Kind::TrafficPolicy, name.clone());
     let problem = references::check(mesh, mesh, &[key]).into_iter().next();
-    let balancer = spec
-        .balancer
-        .as_ref()
-        .map(|balancer| format!("{:?}", balancer.algorithm));
+    let balancer = spec.balancer.as_ref();
+    let balancer = balancer.map(|balancer| format!("{:?}", balancer.algorithm));
+    let retries = spec.retries.as_ref();
+    let retries = retries.map(|retries| retries.attempts.to_string());
+    let timeout = spec.timeout.map(|timeout| timeout.to_string());
     ObjectView {
         cells: vec![
             ("service", target_text(&spec.target_ref)),
             ("balancer", balancer.unwrap_or_default()),
-            (
-                "retries",
-                spec.retries
-                    .as_ref()
-                    .map(|retries| retries.attempts.to_string())
-                    .unwrap_or_default(),
-            ),
-            (
-                "timeout",
-                spec.timeout
-                    .map(|timeout| timeout.to_string())
-                    .unwrap_or_default(),
-            ),
+            ("retries", retries.unwrap_or_default()),
+            ("timeout", timeout.unwrap_or_default()),
         ],
         wide: Vec::new(),
         status: json!({

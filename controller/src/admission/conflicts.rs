@@ -7,7 +7,7 @@ use super::annotations::{
 };
 use super::envoy::ADMIN_PORT;
 use super::settings::{SettingError, SidecarKind, SidecarSettings};
-use super::skip::containers;
+use super::skip::{containers, items};
 
 /// Returns all conflicts that prevent injection.
 pub(super) fn conflicts(spec: &Value, settings: &SidecarSettings) -> Vec<SettingError> {
@@ -41,43 +41,34 @@ pub(super) fn conflicts(spec: &Value, settings: &SidecarSettings) -> Vec<Setting
             let text = "this name is reserved for the sidecar; choose another name".to_owned();
             problems.push(problem(format!("container {name}"), text));
         }
-        let user = container["securityContext"]["runAsUser"]
-            .as_u64()
-            .or(pod_user);
-        if user == Some(settings.uid.into()) {
+        let user = container["securityContext"]["runAsUser"].as_u64();
+        if user.or(pod_user) == Some(settings.uid.into()) {
             let text = format!(
                 "runs as user {}, the same as the sidecar, so its traffic would bypass the mesh; choose another user, or set config.maille.dev/proxy-uid",
                 settings.uid
             );
             problems.push(problem(format!("container {name}"), text));
         }
-        let ports = container["ports"].as_array().into_iter().flatten();
-        let is_tcp = |port: &&Value| {
-            port["protocol"]
-                .as_str()
-                .is_none_or(|protocol| protocol == "TCP")
-        };
-        for port in ports
-            .filter(is_tcp)
-            .filter_map(|port| port["containerPort"].as_u64())
-        {
-            let is_envoy_admin =
-                settings.sidecar == SidecarKind::Envoy && port == u64::from(ADMIN_PORT);
-            if is_envoy_admin
-                || SIDECAR_PORTS
-                    .iter()
-                    .any(|reserved| u64::from(*reserved) == port)
-            {
+        for port in items(&container["ports"]).iter().filter_map(tcp_port) {
+            let is_envoy_admin = settings.sidecar == SidecarKind::Envoy && port == ADMIN_PORT;
+            if is_envoy_admin || SIDECAR_PORTS.contains(&port) {
                 let text = format!("port {port} is reserved for the sidecar; choose another port");
                 problems.push(problem(format!("container {name}"), text));
             }
         }
     }
-    for volume in spec["volumes"].as_array().into_iter().flatten() {
+    for volume in items(&spec["volumes"]) {
         if let Some(name @ (IDENTITY_VOLUME | DATA_VOLUME)) = volume["name"].as_str() {
             let text = "this name is reserved for the sidecar; choose another name".to_owned();
             problems.push(problem(format!("volume {name}"), text));
         }
     }
     problems
+}
+
+/// Returns the number of a container port, unless its protocol is not TCP.
+fn tcp_port(port: &Value) -> Option<u16> {
+    let number = port["containerPort"].as_u64()?.try_into().ok()?;
+    let protocol = port["protocol"].as_str().unwrap_or("TCP");
+    (protocol == "TCP").then_some(number)
 }

@@ -7,13 +7,11 @@ use super::annotations::{
 };
 use super::proxy_config::{DATA_PATH, IDENTITY_PATH};
 use super::settings::{SidecarKind, SidecarSettings};
+use crate::identity::AUDIENCE;
+use crate::k8s::ROOTS_CONFIG_MAP;
 
-/// The audience that the control plane requires in a pod's token.
-const AUDIENCE: &str = crate::identity::AUDIENCE;
 /// The kubelet refreshes the token at 80 % of this. Only the first certificate needs a token.
 const TOKEN_SECONDS: u32 = 3_600;
-/// The ConfigMap with the mesh's roots, which the leader writes to every namespace.
-const ROOTS_CONFIG_MAP: &str = crate::k8s::ROOTS_CONFIG_MAP;
 /// Ample for the key, the certificate and a large mesh's cached config. Counts as pod memory.
 const DATA_LIMIT: &str = "64Mi";
 /// Where Kubernetes mounts its API token unless the path is taken. The sidecar must not get the
@@ -41,10 +39,8 @@ pub(super) fn data_volume() -> Value {
 pub(super) fn redirect_args(settings: &SidecarSettings) -> Vec<String> {
     let mut arguments = vec!["--mode=pod".to_owned()];
     arguments.push(format!("--proxy-uid={}", settings.uid));
-    let flags = settings
-        .redirection
-        .iter()
-        .filter(|(_, value)| !value.is_empty());
+    let flags = settings.redirection.iter();
+    let flags = flags.filter(|(_, value)| !value.is_empty());
     arguments.extend(flags.map(|(flag, value)| format!("--{flag}={value}")));
     if settings.native_only.preserves_source() {
         arguments.push("--preserve-source".to_owned());
@@ -112,10 +108,8 @@ pub(super) fn proxy_container(
     };
     set("args", json!([command, "--inline", configuration]));
     set("env", environment());
-    set(
-        "ports",
-        json!([{"name": "maille-metrics", "containerPort": METRICS_PORT}]),
-    );
+    let port = json!({"name": "maille-metrics", "containerPort": METRICS_PORT});
+    set("ports", json!([port]));
     set("livenessProbe", http_probe("/live", 10));
     // A short period, because it restarts within seconds after a crash.
     set("readinessProbe", http_probe("/ready", 2));
@@ -179,10 +173,8 @@ fn lifecycle(settings: &SidecarSettings, blocks_start: bool) -> Map<String, Valu
     let mut lifecycle = Map::new();
     if blocks_start {
         // The next container starts when this returns. A probe would add up to a second.
-        lifecycle.insert(
-            "postStart".to_owned(),
-            json!({"exec": {"command": AWAIT_COMMAND}}),
-        );
+        let exec = json!({"exec": {"command": AWAIT_COMMAND}});
+        lifecycle.insert("postStart".to_owned(), exec);
     }
     if settings.wait_before_exit > 0 {
         let sleep = json!({"sleep": {"seconds": settings.wait_before_exit}});

@@ -47,10 +47,8 @@ pub(super) fn envoy_container(settings: &SidecarSettings, image: &str, account: 
     let security = containers::restricted_context(settings);
     let mut container: Map<String, Value> = container(ENVOY_CONTAINER, image, settings, security);
     let mut set = |name: &str, value: Value| container.insert(name.to_owned(), value);
-    let workers = settings
-        .proxy
-        .get("workers")
-        .map_or("1".to_owned(), Value::to_string);
+    let workers = settings.proxy.get("workers");
+    let workers = workers.map_or("1".to_owned(), Value::to_string);
     let arguments = [
         "--config-yaml",
         &bootstrap(account).to_string(),

@@ -87,14 +87,11 @@ pub fn inject_file(
 
 /// Removes injected sidecars. Fails if the text cannot be parsed.
 pub fn uninject_file(text: &str) -> Result<(String, Vec<InjectionReport>), InjectFileError> {
-    Ok(rewrite(
-        text,
-        parse_documents(text)?,
-        |_, pod| match uninject(pod) {
-            Some((pod, _)) => (Some(pod), "sidecar removed".to_owned()),
-            None => (None, "skipped: no sidecar to remove".to_owned()),
-        },
-    ))
+    let documents = parse_documents(text)?;
+    Ok(rewrite(text, documents, |_, pod| match uninject(pod) {
+        Some((pod, _)) => (Some(pod), "sidecar removed".to_owned()),
+        None => (None, "skipped: no sidecar to remove".to_owned()),
+    }))
 }
 
 /// A document with its byte range in the text.
@@ -115,10 +112,8 @@ fn parse_documents(text: &str) -> Result<Vec<SourceDocument>, InjectFileError> {
             value: document.root.merged().to_json(),
         })
     };
-    yaml::parse(text, &mut budget)
-        .enumerate()
-        .map(convert)
-        .collect()
+    let documents = yaml::parse(text, &mut budget).enumerate();
+    documents.map(convert).collect()
 }
 
 fn namespaces(documents: &[SourceDocument]) -> BTreeMap<String, Value> {
@@ -162,9 +157,8 @@ fn rewrite(
 
 /// Visits an object, or each item of a `List`.
 fn for_each_object(value: &mut Value, transform: &mut dyn FnMut(&mut Value)) {
-    let is_list = value["kind"]
-        .as_str()
-        .is_some_and(|kind| kind.ends_with("List"));
+    let kind = value["kind"].as_str().unwrap_or_default();
+    let is_list = kind.ends_with("List");
     match value.get_mut("items").and_then(Value::as_array_mut) {
         Some(items) if is_list => items
             .iter_mut()
@@ -181,11 +175,8 @@ fn rewrite_object(
 ) -> bool {
     let metadata = &object["metadata"];
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let name = format!(
-        "{} {}",
-        text(&object["kind"]).to_lowercase(),
-        text(&metadata["name"])
-    );
+    let kind = text(&object["kind"]).to_lowercase();
+    let name = format!("{kind} {}", text(&metadata["name"]));
     let namespace = text(&metadata["namespace"]);
     let mut has_changed = false;
     for path in pod_templates::find(object) {

@@ -14,7 +14,7 @@ use super::resources::{InjectedResources, ResourceSizer};
 use super::settings::{
     PRESERVE_SOURCE, SettingError, SidecarKind, SidecarSettings, linkerd_warnings,
 };
-use super::skip::{SkipReason, ineligible_reason, is_copied, is_injected};
+use super::skip::{SkipReason, ineligible_reason, is_copied, is_injected, items};
 use super::undo::UndoRecord;
 use super::{containers as parts, envoy, order, pre_stop, probes, uninject};
 use crate::config::InjectionConfig;
@@ -227,7 +227,7 @@ impl Injector {
                  {POD_SECURITY_LABEL}=privileged"
             ));
         }
-        let has_inits = count(&pod["spec"], "initContainers") > 0;
+        let has_inits = !items(&pod["spec"]["initContainers"]).is_empty();
         if settings.use_cni && has_inits && !settings.native_sidecar {
             let text = "the pod's init containers cannot open TCP connections: the CNI plugin redirects traffic from the start, but a non-native sidecar starts after them; use a native sidecar";
             warnings.push(text.to_owned());
@@ -263,13 +263,12 @@ impl Injector {
         }
         let spec = &pod.value()["spec"];
         // The API server defaults it, but a file may omit it.
-        let account = spec["serviceAccountName"]
-            .as_str()
-            .filter(|name| !name.is_empty());
+        let account = spec["serviceAccountName"].as_str();
+        let account = account.filter(|name| !name.is_empty());
         let account = account.unwrap_or("default").to_owned();
         let configuration = proxy_config::render(&self.mesh, settings, &account, spec, &probes);
         let init = with_resources(select_init_container(settings), &resources.init);
-        let volumes = count(spec, "volumes");
+        let volumes = items(&spec["volumes"]).len();
 
         pod.insert(&["spec", "volumes"], volumes, parts::identity_volume());
         pod.insert(&["spec", "volumes"], volumes + 1, parts::data_volume());
@@ -286,19 +285,18 @@ impl Injector {
         } else {
             insert_classic(settings, pod, &mut original, init, proxy);
         }
-        pod.set(
-            &["metadata", "annotations", INJECTED],
-            json!(settings.sidecar.name()),
-        );
+        let mut annotate = |key: &str, text: &str| {
+            pod.set(&["metadata", "annotations", key], json!(text));
+        };
+        annotate(INJECTED, settings.sidecar.name());
         if settings.use_cni {
-            let text = parts::redirect_args(settings).join(" ");
-            pod.set(&["metadata", "annotations", REDIRECTION], json!(text));
+            annotate(REDIRECTION, &parts::redirect_args(settings).join(" "));
         }
         if let Some(format) = &settings.access_log {
-            pod.set(&["metadata", "annotations", ACCESS_LOG], json!(format));
+            annotate(ACCESS_LOG, format);
         }
         if let Some(text) = original.to_annotation() {
-            pod.set(&["metadata", "annotations", ORIGINAL], json!(text));
+            annotate(ORIGINAL, &text);
         }
     }
 }
@@ -375,7 +373,7 @@ fn insert_classic(
     let index = if settings.use_cni {
         0
     } else {
-        count(&pod.value()["spec"], "initContainers")
+        items(&pod.value()["spec"]["initContainers"]).len()
     };
     pod.insert(&["spec", "initContainers"], index, init);
     let first = pod.value()["spec"]["containers"][0]["name"].clone();
@@ -393,16 +391,12 @@ fn validate_shape(pod: &Value) -> Vec<SettingError> {
     let (metadata, spec) = (&pod["metadata"], &pod["spec"]);
     let is_map = |value: &Value| value.is_null() || value.is_object();
     let is_list = |value: &Value| value.is_null() || value.is_array();
-    let annotations = &metadata["annotations"];
+    let (annotations, inits) = (&metadata["annotations"], &spec["initContainers"]);
     let checks = [
         ("metadata", "map", is_map(metadata)),
         ("metadata.annotations", "map", is_map(annotations)),
         ("spec.volumes", "list", is_list(&spec["volumes"])),
-        (
-            "spec.initContainers",
-            "list",
-            is_list(&spec["initContainers"]),
-        ),
+        ("spec.initContainers", "list", is_list(inits)),
         ("spec.containers", "list", spec["containers"].is_array()),
     ];
     let failed = checks.into_iter().filter(|(.., is_valid)| !is_valid);
@@ -412,8 +406,4 @@ fn validate_shape(pod: &Value) -> Vec<SettingError> {
         text: format!("must be a {expected}"),
     });
     problems.collect()
-}
-
-fn count(spec: &Value, list: &str) -> usize {
-    spec[list].as_array().map_or(0, Vec::len)
 }

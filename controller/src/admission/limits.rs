@@ -61,10 +61,8 @@ impl RequestLimiter {
         let body = Limited::new(body, MAX_BODY_BYTES).collect();
         let body = tokio::time::timeout(BODY_TIMEOUT, body).await;
         let body = body.map_err(|_| {
-            (
-                StatusCode::REQUEST_TIMEOUT,
-                "timed out reading the request body".to_owned(),
-            )
+            let text = "timed out reading the request body".to_owned();
+            (StatusCode::REQUEST_TIMEOUT, text)
         })?;
         let body = body.map_err(|error| (StatusCode::PAYLOAD_TOO_LARGE, error.to_string()))?;
         let body = body.to_bytes();
@@ -83,10 +81,8 @@ impl RequestLimiter {
 
 /// Returns an upper bound on the values in a JSON text: each follows a `[`, a `{` or a comma.
 fn count_values(text: &[u8]) -> usize {
-    let separators = text
-        .iter()
-        .filter(|byte| matches!(byte, b'[' | b'{' | b','));
-    separators.count()
+    let is_separator = |byte: &&u8| matches!(byte, b'[' | b'{' | b',');
+    text.iter().filter(is_separator).count()
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use serde_json::Value;
 
 use super::annotations::{INIT_CONTAINER, INJECTED_CONTAINERS, PROXY_CONTAINER, REDIRECTION};
 use super::patch::PatchBuilder;
+use super::skip::items;
 
 /// Restores the order that injection creates. The containers themselves stay as they are, because
 /// another webhook may have changed them, for example to pull from a mirror.
@@ -14,7 +15,7 @@ pub(super) fn restore(pod: &mut PatchBuilder) {
         move_to_front(pod, "initContainers");
     } else if let Some(&from) = positions(pod, "initContainers", &[INIT_CONTAINER]).first() {
         // No sidecar runs yet, so an init container after the redirection could not connect.
-        let last = items(pod, "initContainers").len() - 1;
+        let last = items(&pod.value()["spec"]["initContainers"]).len() - 1;
         pod.move_item(&["spec", "initContainers"], from, last);
     }
     move_to_front(pod, "containers");
@@ -22,22 +23,16 @@ pub(super) fn restore(pod: &mut PatchBuilder) {
 
 fn move_to_front(pod: &mut PatchBuilder, list: &str) {
     // One move for each name at most: the caller may send any number of duplicates.
-    let injected = positions(pod, list, &INJECTED_CONTAINERS)
-        .into_iter()
-        .take(INJECTED_CONTAINERS.len());
-    for (to, from) in injected.enumerate() {
+    let injected = positions(pod, list, &INJECTED_CONTAINERS).into_iter();
+    for (to, from) in injected.take(INJECTED_CONTAINERS.len()).enumerate() {
         pod.move_item(&["spec", list], from, to);
     }
 }
 
-fn positions(pod: &PatchBuilder, list: &str, names: &[&str]) -> Vec<usize> {
+/// Returns the indices of the items with one of `names` in a list of the pod's spec.
+pub(super) fn positions(pod: &PatchBuilder, list: &str, names: &[&str]) -> Vec<usize> {
     let is_named = |item: &Value| names.iter().any(|name| item["name"] == *name);
-    let items = items(pod, list).iter().enumerate();
-    let named = items.filter(|(_, item)| is_named(item));
+    let all = items(&pod.value()["spec"][list]).iter().enumerate();
+    let named = all.filter(|(_, item)| is_named(item));
     named.map(|(position, _)| position).collect()
-}
-
-fn items<'a>(pod: &'a PatchBuilder, list: &str) -> &'a [Value] {
-    let items = pod.value()["spec"][list].as_array();
-    items.map_or(&[], Vec::as_slice)
 }

@@ -42,12 +42,8 @@ pub(super) fn add(
     if has_sleep && !settings.native_sidecar && settings.wait_before_exit == 0 {
         settings.wait_before_exit = seconds;
     }
-    let sidecar = settings.wait_before_exit;
-    let longest = if has_sleep {
-        seconds.max(sidecar)
-    } else {
-        sidecar
-    };
+    let sleep = if has_sleep { seconds } else { 0 };
+    let longest = sleep.max(settings.wait_before_exit);
     if longest > 0 {
         let extended = json!(grace.saturating_add(i64::from(longest)));
         original.grace = vec![extended.clone()];

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 
 use super::annotations::{INJECTED_CONTAINERS, METRICS_PORT};
 use super::patch::PatchBuilder;
+use super::skip::items;
 use super::undo::UndoRecord;
 
 /// Each container field, its name in the proxy, and its network handlers.
@@ -73,10 +74,8 @@ pub(super) fn rewrite(pod: &mut PatchBuilder, original: &mut UndoRecord) -> Vec<
     for found in find(&pod.value()["spec"]) {
         let (list, field, handler_type) = (found.list, found.field, found.handler_type);
         let (index, probe) = (found.index.to_string(), found.probe);
-        let probe_path: Vec<&str> = ["spec", list, &index]
-            .into_iter()
-            .chain(field.split('/'))
-            .collect();
+        let mut probe_path: Vec<&str> = vec!["spec", list, &index];
+        probe_path.extend(field.split('/'));
         let handler = [&probe_path[..], &[handler_type]].concat();
         let before = pod.get(&handler).cloned().unwrap_or_default();
         original.record_probe(&probe.container, field, json!({handler_type: before}));
@@ -104,40 +103,39 @@ pub(super) fn has_unproxied(spec: &Value) -> bool {
 fn find(spec: &Value) -> Vec<ProbeLocation> {
     let mut locations = Vec::new();
     for list in ["initContainers", "containers"] {
-        let containers = spec[list].as_array().into_iter().flatten();
-        for (index, container) in containers.enumerate() {
+        for (index, container) in items(&spec[list]).iter().enumerate() {
             let Some(name) = container["name"].as_str() else {
                 continue;
             };
             if INJECTED_CONTAINERS.contains(&name) {
                 continue;
             }
-            let locate =
-                |(field, kind, handler_types): (&'static str, &'static str, &[&'static str])| {
-                    let probe = container.pointer(&format!("/{field}"))?;
-                    let (handler_type, action) = parse_action(container, probe, handler_types)?;
-                    // Kubernetes waits for a hook as long as the pod's grace period allows.
-                    let default = if field.contains('/') {
-                        MAX_TIMEOUT_SECONDS
-                    } else {
-                        1
-                    };
-                    let timeout = probe["timeoutSeconds"].as_u64().unwrap_or(default);
-                    let probe = ProxiedProbe {
-                        container: name.to_owned(),
-                        kind,
-                        timeout: format!("{}s", timeout.clamp(1, MAX_TIMEOUT_SECONDS)),
-                        action,
-                    };
-                    Some(ProbeLocation {
-                        list,
-                        index,
-                        field,
-                        handler_type,
-                        probe,
-                    })
+            for (field, kind, handler_types) in PROBE_KINDS {
+                let Some(probe) = container.pointer(&format!("/{field}")) else {
+                    continue;
                 };
-            locations.extend(PROBE_KINDS.into_iter().filter_map(locate));
+                let Some((handler_type, action)) = parse_action(container, probe, handler_types)
+                else {
+                    continue;
+                };
+                // Kubernetes waits for a hook as long as the pod's grace period allows.
+                let is_hook = field.contains('/');
+                let default = if is_hook { MAX_TIMEOUT_SECONDS } else { 1 };
+                let timeout = probe["timeoutSeconds"].as_u64().unwrap_or(default);
+                let probe = ProxiedProbe {
+                    container: name.to_owned(),
+                    kind,
+                    timeout: format!("{}s", timeout.clamp(1, MAX_TIMEOUT_SECONDS)),
+                    action,
+                };
+                locations.push(ProbeLocation {
+                    list,
+                    index,
+                    field,
+                    handler_type,
+                    probe,
+                });
+            }
         }
     }
     locations
@@ -159,12 +157,10 @@ fn parse_action(
         return None;
     }
     let handler = &probe[handler_type];
-    let is_remote = handler["host"]
-        .as_str()
-        .is_some_and(|host| !host.is_empty());
+    let host = handler["host"].as_str().unwrap_or_default();
     let port = resolve_port(container, &handler["port"])?;
     // A probe on the proxy's port has already been rewritten.
-    if is_remote || port == METRICS_PORT {
+    if !host.is_empty() || port == METRICS_PORT {
         return None;
     }
     let action = match handler_type {
@@ -180,19 +176,13 @@ fn parse_action(
 
 fn http_action(handler: &Value, port: u16) -> Option<Value> {
     let path = handler["path"].as_str().unwrap_or("/");
-    let path = if path.starts_with('/') {
-        path.to_owned()
-    } else {
-        format!("/{path}")
-    };
+    let path = format!("/{}", path.strip_prefix('/').unwrap_or(path));
     path.parse::<PathAndQuery>().ok()?;
     let mut action = json!({"port": port, "path": path});
     if handler["scheme"] == "HTTPS" {
         action["scheme"] = json!("HTTPS");
     }
-    let entries = handler["httpHeaders"]
-        .as_array()
-        .map_or(&[][..], Vec::as_slice);
+    let entries = items(&handler["httpHeaders"]);
     let header = |header: &Value| {
         let (name, value) = (header["name"].as_str()?, header["value"].as_str()?);
         name.parse::<HeaderName>().ok()?;
@@ -211,7 +201,7 @@ fn http_action(handler: &Value, port: u16) -> Option<Value> {
 fn resolve_port(container: &Value, port: &Value) -> Option<u16> {
     let number = match port {
         Value::String(name) => {
-            let mut ports = container["ports"].as_array().into_iter().flatten();
+            let mut ports = items(&container["ports"]).iter();
             let named = ports.find(|entry| entry["name"] == name.as_str());
             named.and_then(|entry| entry["containerPort"].as_u64())
         }

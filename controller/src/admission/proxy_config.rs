@@ -55,10 +55,8 @@ pub(super) fn render(
     line("serviceAccountTokenFile", escaped_json(&json!(token)));
     let roots = format!("{IDENTITY_PATH}/roots.pem");
     line("rootsFile", escaped_json(&json!(roots)));
-    line(
-        "dataDir",
-        escaped_json(&json!(format!("{DATA_PATH}/proxy"))),
-    );
+    let data = format!("{DATA_PATH}/proxy");
+    line("dataDir", escaped_json(&json!(data)));
     // Several addresses form one string: `10.0.0.7,fd00::7`. Ports are omitted, so that traffic
     // goes to its original address and not to loopback, which many applications trust.
     let workload = format!(

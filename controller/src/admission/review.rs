@@ -133,11 +133,9 @@ impl AdmissionResponse {
 
     /// Adds warnings for the client that sent the object.
     pub(super) fn warn(mut self, warnings: impl IntoIterator<Item = String>) -> Self {
-        self.warnings.extend(
-            warnings
-                .into_iter()
-                .map(|text| truncate(format!("maille: {text}"))),
-        );
+        for text in warnings {
+            self.warnings.push(truncate(format!("maille: {text}")));
+        }
         self
     }
 
@@ -153,10 +151,7 @@ impl AdmissionResponse {
 
 fn truncate(mut text: String) -> String {
     if text.len() > MAX_WARNING_BYTES {
-        let end = (0..=MAX_WARNING_BYTES - '…'.len_utf8())
-            .rev()
-            .find(|index| text.is_char_boundary(*index));
-        text.truncate(end.unwrap_or_default());
+        text.truncate(text.floor_char_boundary(MAX_WARNING_BYTES - '…'.len_utf8()));
         text.push('…');
     }
     text

@@ -28,7 +28,7 @@ use tracing::{debug, info, warn};
 
 use super::inject::{InjectOutcome, InjectionContext, Injector};
 use super::limits::{BODY_TIMEOUT, HttpError, RequestLimiter};
-use super::review::{self, AdmissionResponse};
+use super::review::{AdmissionRequest, AdmissionResponse};
 use super::settings::SettingError;
 use super::skip::SkipReason;
 use super::update::keep_injected;
@@ -174,9 +174,8 @@ impl AdmissionServer {
         match path.as_str() {
             "/inject" => {
                 let reply = self.inject(&review).await;
-                self.metrics
-                    .seconds
-                    .observe(started.elapsed().as_secs_f64());
+                let elapsed = started.elapsed();
+                self.metrics.seconds.observe(elapsed.as_secs_f64());
                 reply
             }
             "/update" => {
@@ -189,7 +188,7 @@ impl AdmissionServer {
     }
 
     /// Validates an object. One that is deleted or terminating is always allowed.
-    fn validate(&self, review: &review::AdmissionRequest) -> AdmissionResponse {
+    fn validate(&self, review: &AdmissionRequest) -> AdmissionResponse {
         let object = &review.object;
         if object.is_null() || !object["metadata"]["deletionTimestamp"].is_null() {
             return review.allow();
@@ -209,25 +208,16 @@ impl AdmissionServer {
         }
     }
 
-    async fn inject(
-        &self,
-        review: &review::AdmissionRequest,
-    ) -> Result<AdmissionResponse, HttpError> {
+    async fn inject(&self, review: &AdmissionRequest) -> Result<AdmissionResponse, HttpError> {
         let cached = self.namespaces.metadata(&review.namespace).await;
         let fresh = self.namespaces.fetch_metadata(&review.namespace);
         let state = self.state.borrow().clone();
         let settings = state.mesh().settings();
         let vip_range = settings.map(|entry| &entry.object.spec.vip_range);
         let policy = self.resource_policies.for_namespace(&review.namespace);
-        let outcome = inject_with_fallback(
-            &self.injector,
-            &review.object,
-            vip_range,
-            &policy,
-            cached,
-            fresh,
-        )
-        .await;
+        let (injector, object) = (&self.injector, &review.object);
+        let outcome =
+            inject_with_fallback(injector, object, vip_range, &policy, cached, fresh).await;
         let outcome = outcome.map_err(|error| {
             let text = format!("cannot look up namespace {}: {error}", review.namespace);
             (StatusCode::SERVICE_UNAVAILABLE, text)
@@ -235,8 +225,7 @@ impl AdmissionServer {
         let pod = pod_name(&review.object);
         let publish = |kind, text| {
             if review.dry_run != Some(true) {
-                self.events
-                    .publish(&review.namespace, &review.object, kind, text);
+                self.events.publish(&review.namespace, object, kind, text);
             }
         };
         let (reply, outcome, reason) = match outcome {
@@ -244,16 +233,11 @@ impl AdmissionServer {
                 patch, warnings, ..
             } => {
                 debug!(namespace = review.namespace, pod, "injected");
-                let text = ["sidecar injected"].into_iter().map(str::to_owned);
-                publish(
-                    InjectionEventKind::Injected,
-                    text.chain(warnings.clone()).collect::<Vec<_>>().join("; "),
-                );
-                (
-                    review.allow().with_patch(&patch).warn(warnings),
-                    "injected",
-                    "",
-                )
+                let mut notes = vec!["sidecar injected".to_owned()];
+                notes.extend_from_slice(&warnings);
+                publish(InjectionEventKind::Injected, notes.join("; "));
+                let reply = review.allow().with_patch(&patch).warn(warnings);
+                (reply, "injected", "")
             }
             InjectOutcome::Skipped(skip) => {
                 let text = format!("sidecar not injected: {skip}");
@@ -364,10 +348,8 @@ pub(super) async fn inject_with_fallback(
 /// Returns a pod's name. A pod from a template has only a `generateName` prefix yet.
 fn pod_name(pod: &Value) -> &str {
     let metadata = &pod["metadata"];
-    let name = metadata["name"]
-        .as_str()
-        .or(metadata["generateName"].as_str());
-    name.unwrap_or_default()
+    let prefix = metadata["generateName"].as_str();
+    metadata["name"].as_str().or(prefix).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -182,11 +182,8 @@ impl SidecarSettings {
             self.redirection.insert("virtual-range", ranges.join(","));
         }
         // The sidecar treats an address family without a range as not redirected.
-        let is_v4_only = self
-            .redirection
-            .get("ipv6")
-            .is_some_and(|value| value == "off");
-        if is_v4_only {
+        let ipv6 = self.redirection.get("ipv6");
+        if ipv6.is_some_and(|value| value == "off") {
             self.proxy.insert("virtualRanges", json!([ranges[0]]));
         } else if range.is_some() {
             self.proxy.insert("virtualRanges", json!(ranges));

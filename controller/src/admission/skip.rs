@@ -113,10 +113,10 @@ pub(super) fn ineligible_reason(pod: &Value) -> Option<SkipReason> {
     if spec["schedulerName"] == FARGATE_SCHEDULER {
         return Some(SkipReason::Fargate);
     }
-    let names = containers(spec).filter_map(|container| container["name"].as_str());
+    let mut names = containers(spec).filter_map(|container| container["name"].as_str());
     let other = |name: &str| OTHER_MESHES.iter().find(|(other, _)| *other == name);
-    let other = names.into_iter().find_map(other);
-    other.map(|(_, mesh)| SkipReason::OtherMesh(mesh))
+    let (_, mesh) = names.find_map(other)?;
+    Some(SkipReason::OtherMesh(mesh))
 }
 
 /// Returns whether a pod has the injected containers and annotation.
@@ -130,14 +130,18 @@ pub(super) fn is_injected(pod: &Value) -> bool {
 /// lacks the annotations and perhaps the init containers, but keeps the identity volume, whose name
 /// no other projected volume uses.
 pub(super) fn is_copied(pod: &Value) -> bool {
-    let mut volumes = pod["spec"]["volumes"].as_array().into_iter().flatten();
+    let mut volumes = items(&pod["spec"]["volumes"]).iter();
     volumes.any(|item| item["name"] == IDENTITY_VOLUME && item["projected"].is_object())
 }
 
 /// The containers and the init containers of a pod.
 pub(super) fn containers(spec: &Value) -> impl Iterator<Item = &Value> {
-    let lists = ["initContainers", "containers"];
-    lists
-        .into_iter()
-        .flat_map(|list| spec[list].as_array().into_iter().flatten())
+    items(&spec["initContainers"])
+        .iter()
+        .chain(items(&spec["containers"]))
+}
+
+/// Returns the items of a list. Any other value has none.
+pub(super) fn items(list: &Value) -> &[Value] {
+    list.as_array().map_or(&[], Vec::as_slice)
 }

@@ -7,6 +7,7 @@ use super::annotations::{
     ACCESS_LOG, DATA_VOLUME, IDENTITY_VOLUME, INJECTED, INJECTED_CONTAINERS, METRICS_PORT,
     ORIGINAL, REDIRECTION,
 };
+use super::order::positions;
 use super::patch::PatchBuilder;
 use super::pre_stop;
 use super::skip::is_injected;
@@ -31,7 +32,9 @@ pub fn uninject(pod: &Value) -> Option<(Value, Patch)> {
 pub(super) fn undo(pod: &mut PatchBuilder) {
     let original = UndoRecord::from_pod(pod.value());
     for (list, names) in ADDED {
-        remove_named(pod, list, names);
+        for index in positions(pod, list, names).into_iter().rev() {
+            pod.remove(&["spec", list, &index.to_string()]);
+        }
     }
     for list in ["initContainers", "containers"] {
         restore_probes(pod, list, &original);
@@ -50,36 +53,18 @@ pub(super) fn undo(pod: &mut PatchBuilder) {
     original.restore_empty(pod);
 }
 
-fn remove_named(pod: &mut PatchBuilder, list: &str, names: &[&str]) {
-    let items = pod.value()["spec"][list].as_array().into_iter().flatten();
-    let is_injected_item = |item: &Value| {
-        item["name"]
-            .as_str()
-            .is_some_and(|name| names.contains(&name))
-    };
-    let indices = items.enumerate().filter(|(_, item)| is_injected_item(item));
-    let indices: Vec<usize> = indices.map(|(index, _)| index).collect();
-    for index in indices.into_iter().rev() {
-        pod.remove(&["spec", list, &index.to_string()]);
-    }
-}
-
 /// Restores the original probes, unless they were changed after injection.
 fn restore_probes(pod: &mut PatchBuilder, list: &str, original: &UndoRecord) {
     let containers = pod.value()["spec"][list].as_array().cloned();
     for (index, container) in containers.unwrap_or_default().iter().enumerate() {
-        let Some(saved) = container["name"]
-            .as_str()
-            .and_then(|name| original.probes(name))
-        else {
+        let name = container["name"].as_str();
+        let Some(saved) = name.and_then(|name| original.probes(name)) else {
             continue;
         };
         for (field, before) in saved {
             let index = index.to_string();
-            let path: Vec<&str> = ["spec", list, &index]
-                .into_iter()
-                .chain(field.split('/'))
-                .collect();
+            let mut path: Vec<&str> = vec!["spec", list, &index];
+            path.extend(field.split('/'));
             // The field names are user-controlled, so check the same path that is then patched.
             let current_port = pod.get(&[&path[..], &["httpGet", "port"]].concat());
             if current_port.is_none_or(|port| *port != METRICS_PORT) {

@@ -11,6 +11,7 @@ use serde_json::Value;
 use super::patch::PatchBuilder;
 use super::pre_stop::GRACE_PERIOD_PATH;
 use super::probes::{NETWORK_HANDLERS, fields};
+use super::skip::items;
 use super::undo::UndoRecord;
 
 /// Returns the patch for `updated` that keeps the injected values of the `stored` pod.
@@ -25,8 +26,7 @@ pub(super) fn keep_injected(stored: &Value, updated: &Value) -> Patch {
     }
     for list in ["initContainers", "containers"] {
         // An update cannot add, remove or reorder containers.
-        let containers = stored["spec"][list].as_array().into_iter().flatten();
-        for (index, container) in containers.enumerate() {
+        for (index, container) in items(&stored["spec"][list]).iter().enumerate() {
             let name = container["name"].as_str().unwrap_or_default();
             let index = index.to_string();
             for field in fields() {

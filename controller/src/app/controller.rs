@@ -155,16 +155,7 @@ async fn start(
     let identity = IdentityService::server(authority.clone(), config.secrets.clone());
     let others = Routes::new(loads.server()).add_service(identity);
     let services = xds.service(others.add_service(registration));
-    let metrics = &context.metrics;
-    mesh_port::serve(
-        &stage,
-        ports.xds,
-        tls.config(),
-        config,
-        &audit,
-        metrics,
-        services,
-    );
+    mesh_port::serve(&stage, ports.xds, tls.config(), &context, &audit, services);
     authority.start_rotation(&stage, Arc::clone(&clients) as _);
 
     if let Some(client) = &context.kubernetes {

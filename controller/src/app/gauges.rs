@@ -1,5 +1,7 @@
 //! Gauges read at scrape time: Raft progress, mesh size, issuance, and conditions to alert on.
 
+use std::fmt;
+
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
@@ -7,7 +9,7 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
 use crate::identity::{Authority, CaState};
-use crate::model::{Kind, Mesh, RootPhase};
+use crate::model::{Kind, Mesh};
 use crate::pki;
 use crate::raft::Raft;
 use crate::xds::XdsServer;
@@ -16,124 +18,61 @@ use crate::xds::XdsServer;
 pub(super) struct StateGauges(pub(super) Raft);
 
 impl Collector for StateGauges {
-    fn encode(&self, mut encoder: DescriptorEncoder) -> Result<(), std::fmt::Error> {
+    fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
+        let out = &mut encoder;
         let status = self.0.status();
         let state = self.0.state().borrow().clone();
         let leadership = self.0.leadership().borrow().clone();
+        let (has_leader, silence) = (leadership.leader.is_some(), self.0.staleness());
         let mesh = state.mesh();
         let objects: usize = Kind::ALL.iter().map(|kind| mesh.count(*kind)).sum();
-        let gauges = [
-            ("raft_term", "Current Raft term", status.term),
-            (
-                "raft_leads",
-                "1 if this controller is the leader, otherwise 0",
-                u64::from(leadership.is_leader),
-            ),
-            (
-                "raft_has_leader",
-                "1 if this controller knows the current leader, otherwise 0",
-                u64::from(leadership.leader.is_some()),
-            ),
-            (
-                "raft_silence_seconds",
-                "Seconds since the last contact with the leader or, on the leader, with a quorum",
-                self.0.staleness().as_secs(),
-            ),
-            (
-                "raft_differs",
-                "1 if this controller's state has diverged from the leader's, otherwise 0",
-                u64::from(self.0.has_diverged()),
-            ),
-            (
-                "raft_last_log",
-                "Index of the last entry in this controller's Raft log",
-                status.last_log,
-            ),
-            (
-                "raft_committed",
-                "Index of the last committed Raft log entry",
-                status.committed,
-            ),
-            (
-                "raft_applied",
-                "Index of the last Raft log entry that this controller applied",
-                status.applied,
-            ),
-            (
-                "raft_snapshot",
-                "Index of the last Raft log entry in the newest snapshot",
-                status.snapshot,
-            ),
-            (
-                "raft_purged",
-                "Index of the last entry purged from the Raft log",
-                status.purged,
-            ),
-            (
-                "disk_bytes",
-                "Bytes on disk used by the Raft log, the database and the newest snapshot",
-                status.disk_bytes,
-            ),
-            (
-                "members",
-                "Number of controllers in the Raft cluster",
-                state.members().len() as u64,
-            ),
-            (
-                "mesh_index",
-                "Current mesh index (the version of the mesh configuration)",
-                mesh.index(),
-            ),
-            (
-                "mesh_incarnation",
-                "Incarnation of the mesh, which changes on restore and recovery",
-                mesh.incarnation(),
-            ),
-            (
-                "mesh_level",
-                "Feature level of the mesh",
-                u64::from(mesh.level()),
-            ),
-            (
-                "mesh_objects",
-                "Number of configuration objects of all kinds",
-                objects as u64,
-            ),
-            (
-                "mesh_instances",
-                "Number of registered workload instances",
-                mesh.instances().len() as u64,
-            ),
-            (
-                "join_tokens",
-                "Number of join tokens, used and unused",
-                state.tokens().len() as u64,
-            ),
-        ];
-        encode(&mut encoder, &gauges)?;
+        let help = "Current Raft term";
+        gauge(out, "raft_term", help, status.term)?;
+        let help = "1 if this controller is the leader, otherwise 0";
+        gauge(out, "raft_leads", help, leadership.is_leader.into())?;
+        let help = "1 if this controller knows the current leader, otherwise 0";
+        gauge(out, "raft_has_leader", help, has_leader.into())?;
+        let help =
+            "Seconds since the last contact with the leader or, on the leader, with a quorum";
+        gauge(out, "raft_silence_seconds", help, silence.as_secs())?;
+        let help = "1 if this controller's state has diverged from the leader's, otherwise 0";
+        gauge(out, "raft_differs", help, self.0.has_diverged().into())?;
+        let help = "Index of the last entry in this controller's Raft log";
+        gauge(out, "raft_last_log", help, status.last_log)?;
+        let help = "Index of the last committed Raft log entry";
+        gauge(out, "raft_committed", help, status.committed)?;
+        let help = "Index of the last Raft log entry that this controller applied";
+        gauge(out, "raft_applied", help, status.applied)?;
+        let help = "Index of the last Raft log entry in the newest snapshot";
+        gauge(out, "raft_snapshot", help, status.snapshot)?;
+        let help = "Index of the last entry purged from the Raft log";
+        gauge(out, "raft_purged", help, status.purged)?;
+        let help = "Bytes on disk used by the Raft log, the database and the newest snapshot";
+        gauge(out, "disk_bytes", help, status.disk_bytes)?;
+        let help = "Number of controllers in the Raft cluster";
+        gauge(out, "members", help, state.members().len() as u64)?;
+        let help = "Current mesh index (the version of the mesh configuration)";
+        gauge(out, "mesh_index", help, mesh.index())?;
+        let help = "Incarnation of the mesh, which changes on restore and recovery";
+        gauge(out, "mesh_incarnation", help, mesh.incarnation())?;
+        let help = "Feature level of the mesh";
+        gauge(out, "mesh_level", help, mesh.level().into())?;
+        let help = "Number of configuration objects of all kinds";
+        gauge(out, "mesh_objects", help, objects as u64)?;
+        let help = "Number of registered workload instances";
+        gauge(out, "mesh_instances", help, mesh.instances().len() as u64)?;
+        let help = "Number of join tokens, used and unused";
+        gauge(out, "join_tokens", help, state.tokens().len() as u64)?;
         if let Some(space) = self.0.disk_space() {
-            let disk = [
-                (
-                    "disk_free_bytes",
-                    "Free bytes on the file system of the data directory",
-                    space.free,
-                ),
-                (
-                    "disk_reserved_bytes",
-                    "Free bytes below which a leader rejects writes",
-                    space.reserve,
-                ),
-            ];
-            encode(&mut encoder, &disk)?;
+            let help = "Free bytes on the file system of the data directory";
+            gauge(out, "disk_free_bytes", help, space.free)?;
+            let help = "Free bytes below which a leader rejects writes";
+            gauge(out, "disk_reserved_bytes", help, space.reserve)?;
         }
-        let issued = ConstCounter::new(state.issuance().count());
-        let metric = encoder.encode_descriptor(
-            "certificates_issued",
-            "Certificates recorded in the issuance log",
-            None,
-            MetricType::Counter,
-        )?;
-        issued.encode(metric)
+        let help = "Certificates recorded in the issuance log";
+        let metric =
+            out.encode_descriptor("certificates_issued", help, None, MetricType::Counter)?;
+        ConstCounter::new(state.issuance().count()).encode(metric)
     }
 }
 
@@ -145,69 +84,37 @@ pub(super) struct AlertGauges {
 }
 
 impl Collector for AlertGauges {
-    fn encode(&self, mut encoder: DescriptorEncoder) -> Result<(), std::fmt::Error> {
+    fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
+        let out = &mut encoder;
         let state = self.authority.consensus().state().borrow().clone();
         let is_sealed = matches!(*self.authority.state().borrow(), CaState::Sealed(_));
         let streams = self.xds.unhealthy();
-        let gauges = [
-            (
-                "authority_sealed",
-                "1 if this controller cannot decrypt the CA key, otherwise 0",
-                u64::from(is_sealed),
-            ),
-            (
-                "xds_behind_streams",
-                "xDS streams on this controller whose client has not acknowledged an update for more than 30 s",
-                streams.lagging,
-            ),
-            (
-                "xds_refusing_streams",
-                "xDS streams on this controller whose client rejects (NACKs) its configuration",
-                streams.rejecting,
-            ),
-            (
-                "xds_older_streams",
-                "xDS streams on this controller whose client supports a lower feature level than the mesh's",
-                streams.outdated,
-            ),
-        ];
-        encode(&mut encoder, &gauges)?;
-        let expiries = [
-            (
-                "root_end_seconds",
-                "Expiry of the active root CA certificate, in Unix seconds",
-                root_expiry(state.mesh()),
-            ),
-            (
-                "issuer_end_seconds",
-                "Expiry of this controller's issuing certificate, in Unix seconds",
-                self.authority.issuer_expiry(),
-            ),
-        ];
-        let known = expiries.into_iter().filter_map(|(name, help, expiry)| {
-            let expiry = u64::try_from(expiry?).ok()?;
-            Some((name, help, expiry))
-        });
-        encode(&mut encoder, &known.collect::<Vec<_>>())
+        let help = "1 if this controller cannot decrypt the CA key, otherwise 0";
+        gauge(out, "authority_sealed", help, is_sealed.into())?;
+        let help = "xDS streams on this controller whose client has not acknowledged an update for more than 30 s";
+        gauge(out, "xds_behind_streams", help, streams.lagging)?;
+        let help = "xDS streams on this controller whose client rejects (NACKs) its configuration";
+        gauge(out, "xds_refusing_streams", help, streams.rejecting)?;
+        let help = "xDS streams on this controller whose client supports a lower feature level than the mesh's";
+        gauge(out, "xds_older_streams", help, streams.outdated)?;
+        if let Some(Ok(expiry)) = root_expiry(state.mesh()).map(u64::try_from) {
+            let help = "Expiry of the active root CA certificate, in Unix seconds";
+            gauge(out, "root_end_seconds", help, expiry)?;
+        }
+        if let Some(Ok(expiry)) = self.authority.issuer_expiry().map(u64::try_from) {
+            let help = "Expiry of this controller's issuing certificate, in Unix seconds";
+            gauge(out, "issuer_end_seconds", help, expiry)?;
+        }
+        Ok(())
     }
 }
 
 fn root_expiry(mesh: &Mesh) -> Option<i64> {
-    let mut roots = mesh.roots().iter();
-    let active = roots.find(|root| root.phase() == RootPhase::Active)?;
-    let info = pki::parse(&active.certificate).ok()?;
+    let info = pki::parse(&mesh.active_root()?.certificate).ok()?;
     Some(info.validity.not_after)
 }
 
-/// Encodes gauges given as name, help and value.
-fn encode(
-    encoder: &mut DescriptorEncoder,
-    gauges: &[(&str, &str, u64)],
-) -> Result<(), std::fmt::Error> {
-    for (name, help, value) in gauges {
-        let gauge = ConstGauge::new(i64::try_from(*value).unwrap_or(i64::MAX));
-        let metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-        gauge.encode(metric)?;
-    }
-    Ok(())
+fn gauge(out: &mut DescriptorEncoder, name: &str, help: &str, value: u64) -> fmt::Result {
+    let metric = out.encode_descriptor(name, help, None, MetricType::Gauge)?;
+    ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX)).encode(metric)
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join};
+use tokio::time::Instant;
 use tonic::{Status, async_trait};
 use xds_api::envoy::service::status::v3::ClientConfig;
 use xds_api::maille::v1::{
@@ -100,10 +101,8 @@ impl TrustProgress for ClusterClients {
 impl ClientsBackend for ClusterClients {
     async fn proxies(&self) -> Result<ProxiesResponse, Status> {
         let state = self.raft.state().borrow().clone();
-        let ClusterStreams {
-            mut proxies,
-            unreachable,
-        } = self.all().await;
+        let streams = self.all().await;
+        let mut proxies = streams.proxies;
         let mut absent = convergence::disconnected(state.mesh(), &proxies);
         let expiries = certificate_expiries(&state, &absent);
         for proxy in &mut absent {
@@ -116,7 +115,7 @@ impl ClientsBackend for ClusterClients {
         Ok(ProxiesResponse {
             state: Some(StateRead { state, age }.to_proto(&self.controller)),
             proxies,
-            silent_controllers: unreachable,
+            silent_controllers: streams.unreachable,
         })
     }
 
@@ -126,7 +125,7 @@ impl ClientsBackend for ClusterClients {
         timeout: Duration,
         visible: NodeFilter,
     ) -> Result<AwaitLiveResponse, Status> {
-        let deadline = tokio::time::Instant::now() + timeout;
+        let deadline = Instant::now() + timeout;
         loop {
             let streams = self.all().await;
             let state = self.raft.state().borrow().clone();
@@ -134,7 +133,7 @@ impl ClientsBackend for ClusterClients {
                 convergence::evaluate(state.mesh(), streams.proxies, index, &visible);
             response.silent_controllers = streams.unreachable;
             let rejected = convergence::is_rejected(&response, index);
-            if response.behind == 0 || rejected || tokio::time::Instant::now() >= deadline {
+            if response.behind == 0 || rejected || Instant::now() >= deadline {
                 return Ok(response);
             }
             tokio::time::sleep(CONVERGENCE_INTERVAL).await;
@@ -196,10 +195,8 @@ impl ClientsBackend for ClusterClients {
 
     /// Returns nothing if the xDS server has moved past the state: other hashes would mislead.
     async fn resource_hashes(&self, state: &Arc<State>) -> BTreeMap<String, String> {
-        let (index, deadline) = (
-            state.mesh().index(),
-            tokio::time::Instant::now() + CATCH_UP_TIMEOUT,
-        );
+        let index = state.mesh().index();
+        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
         loop {
             let xds = self.local.xds.clone();
             // This translates resources that no client has requested yet, which would block the
@@ -207,7 +204,7 @@ impl ClientsBackend for ClusterClients {
             let found = tokio::task::spawn_blocking(move || xds.resource_hashes(index)).await;
             match found {
                 Ok(ResourceHashes::Ready(hashes)) => return hashes,
-                Ok(ResourceHashes::Behind) if tokio::time::Instant::now() < deadline => {}
+                Ok(ResourceHashes::Behind) if Instant::now() < deadline => {}
                 Ok(ResourceHashes::Behind | ResourceHashes::Ahead) | Err(_) => {
                     return BTreeMap::new();
                 }

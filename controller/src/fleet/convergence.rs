@@ -67,16 +67,13 @@ fn summarize(
         behind.into_iter().partition(|client| visible(&client.node));
     laggards.sort_by_key(|client| !client.has_nacked(index));
     laggards.truncate(MAX_LISTED);
-    let nacks = unseen
-        .iter()
-        .filter(|client| client.has_nacked(index))
-        .count();
+    let nacks = unseen.iter().filter(|client| client.has_nacked(index));
     AwaitLiveResponse {
         clients: count(clients),
         behind: total,
         laggards,
         unseen: count(unseen.len()),
-        unseen_refusals: count(nacks),
+        unseen_refusals: count(nacks.count()),
         silent_controllers: Vec::new(),
     }
 }
@@ -90,11 +87,8 @@ fn nodes_with_agent<'a>(proxies: impl Iterator<Item = &'a Proxy>) -> BTreeSet<St
 
 /// Returns whether a client has NACKed the index, so that waiting is pointless.
 pub(super) fn is_rejected(response: &AwaitLiveResponse, index: u64) -> bool {
-    response.unseen_refusals > 0
-        || response
-            .laggards
-            .iter()
-            .any(|client| client.has_nacked(index))
+    let mut laggards = response.laggards.iter();
+    response.unseen_refusals > 0 || laggards.any(|client| client.has_nacked(index))
 }
 
 /// Returns the registered workloads whose proxy has no stream at a reachable controller. The stream
@@ -162,10 +156,7 @@ fn is_deleted_pod(mesh: &Mesh, node: &str) -> bool {
 /// connects only while it makes calls. A pod that is starting, terminating or on a lost node may
 /// have no sidecar.
 fn expects_stream(instance: &Instance) -> bool {
-    let is_up = match (&instance.source, instance.other_ports()) {
-        (Some(_), health) => health == Health::Healthy,
-        (None, _) => true,
-    };
+    let is_up = instance.source.is_none() || instance.other_ports() == Health::Healthy;
     match instance.mesh() {
         MeshMode::None => false,
         MeshMode::Grpc => is_up && !instance.ports.is_empty(),

@@ -13,7 +13,7 @@ const MAX_ROWS: usize = 20_000;
 /// Service, port, pod and client.
 type LoadKey = (String, u32, String, String);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct MergedLoads {
     loads: BTreeMap<LoadKey, Load>,
     reporters: BTreeMap<String, Reporter>,
@@ -22,14 +22,8 @@ pub(super) struct MergedLoads {
 
 impl MergedLoads {
     pub(super) fn new(first: LoadsResponse) -> Self {
-        let mut merged = Self {
-            loads: BTreeMap::new(),
-            reporters: BTreeMap::new(),
-            response: LoadsResponse {
-                window_seconds: first.window_seconds,
-                ..LoadsResponse::default()
-            },
-        };
+        let mut merged = Self::default();
+        merged.response.window_seconds = first.window_seconds;
         merged.add(first);
         merged
     }
@@ -105,19 +99,13 @@ impl MergedLoads {
     }
 
     fn add_reporter(&mut self, reporter: Reporter) {
-        match self.reporters.entry(reporter.client.clone()) {
-            Entry::Vacant(vacant) => {
-                vacant.insert(reporter);
+        match self.reporters.get_mut(&reporter.client) {
+            Some(_) if !reporter.reports => {}
+            Some(existing) if existing.reports => {
+                existing.age_millis = existing.age_millis.min(reporter.age_millis);
             }
-            Entry::Occupied(mut occupied) => {
-                let existing = occupied.get_mut();
-                match (existing.reports, reporter.reports) {
-                    (false, true) => *existing = reporter,
-                    (true, true) => {
-                        existing.age_millis = existing.age_millis.min(reporter.age_millis)
-                    }
-                    (_, false) => {}
-                }
+            _ => {
+                self.reporters.insert(reporter.client.clone(), reporter);
             }
         }
     }

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
-use tokio_util::sync::CancellationToken;
 
 use crate::raft::Raft;
 use crate::supervise::Stage;
@@ -19,22 +18,16 @@ const REQUIRED_POLLS: u32 = 3;
 /// Returns a watch of whether this controller is partitioned, updated until the stage stops.
 pub fn start_partition_detection(stage: &Stage, raft: &Raft) -> watch::Receiver<bool> {
     let (sender, partitioned) = watch::channel(false);
-    stage.spawn_critical(
-        "partition detection",
-        poll(raft.clone(), sender, stage.stopping()),
-    );
+    stage.spawn_until_stopped("partition detection", poll(raft.clone(), sender));
     partitioned
 }
 
-async fn poll(raft: Raft, sender: watch::Sender<bool>, stopping: CancellationToken) {
+async fn poll(raft: Raft, sender: watch::Sender<bool>) {
     let mut ticks = interval(POLL_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut streak = 0;
     loop {
-        tokio::select! {
-            () = stopping.cancelled() => return,
-            _ = ticks.tick() => {}
-        }
+        ticks.tick().await;
         streak = next_streak(streak, raft.staleness());
         let is_partitioned = streak >= REQUIRED_POLLS;
         sender

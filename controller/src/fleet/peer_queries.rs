@@ -61,13 +61,8 @@ pub(super) async fn previews(
             command: command.clone(),
             index,
         };
-        decode(
-            link.client
-                .preview_here(request)
-                .await?
-                .into_inner()
-                .preview,
-        )
+        let response = link.client.preview_here(request).await?;
+        decode(response.into_inner().preview)
     };
     fan_out::unary(raft, PREVIEW_TIMEOUT, call).await
 }

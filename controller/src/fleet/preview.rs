@@ -12,7 +12,7 @@ const MAX_BODY_BYTES: usize = 2 << 20;
 
 type ResourceKey = (String, String, String, String, String);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct MergedPreview {
     preview: Preview,
     indices: BTreeMap<ResourceKey, u32>,
@@ -21,11 +21,7 @@ pub(super) struct MergedPreview {
 
 impl MergedPreview {
     pub(super) fn new(first: Preview) -> Self {
-        let mut merged = Self {
-            preview: Preview::default(),
-            indices: BTreeMap::new(),
-            bytes: 0,
-        };
+        let mut merged = Self::default();
         merged.add(first);
         merged
     }

@@ -41,11 +41,8 @@ impl Leases {
             let text =
                 "Instances whose lease has expired but that are retained because too many leases expired at once";
             registry.register("leases_held", text, retained.clone());
-            registry.register(
-                "leases_ended",
-                "Instances removed because their lease expired",
-                expired.clone(),
-            );
+            let text = "Instances removed because their lease expired";
+registry.register("leases_ended", text, expired.clone());
         });
         let inner = Inner {
             table: Mutex::default(),
@@ -64,10 +61,8 @@ impl Leases {
     }
 
     fn table(&self) -> MutexGuard<'_, LeaseTable> {
-        self.inner
-            .table
-            .lock()
-            .expect("no code panics while it holds the table")
+        let table = self.inner.table.lock();
+        table.expect("no code panics while it holds the table")
     }
 
     /// Checks for expired leases and returns the removals to propose.
@@ -76,20 +71,14 @@ impl Leases {
         let expiry = self.table().expire(state.mesh(), now);
         let retained = i64::try_from(expiry.retained).unwrap_or(i64::MAX);
         log_mass_expiry(self.inner.retained.set(retained), retained);
-        let removals: Vec<InstanceRemoval> = expiry
-            .expired
-            .into_iter()
-            .map(|lease| InstanceRemoval {
-                name: lease.name,
-                generation: lease.generation,
-            })
-            .collect();
-        removals
-            .chunks(BATCH_SIZE)
-            .map(|removals| RemoveInstances {
-                removals: removals.to_vec(),
-            })
-            .collect()
+        let removal = |lease: &LeaseKey| InstanceRemoval {
+            name: lease.name.clone(),
+            generation: lease.generation,
+        };
+        let batch = |leases: &[LeaseKey]| RemoveInstances {
+            removals: leases.iter().map(removal).collect(),
+        };
+        expiry.expired.chunks(BATCH_SIZE).map(batch).collect()
     }
 }
 
@@ -111,12 +100,8 @@ impl LeaseSink for Leases {
         let mut table = self.table();
         let mut unknown = Vec::new();
         for id in leases {
-            let name = Name {
-                namespace: id.namespace.clone(),
-                name: id.name.clone(),
-            };
             let lease = LeaseKey {
-                name,
+                name: Name::new(id.namespace.as_str(), id.name.as_str()),
                 generation: id.generation,
             };
             if !table.contains(&lease) {
@@ -150,11 +135,8 @@ async fn expire_loop(leases: &Leases, consensus: &dyn Consensus, author: &str) {
         ticker.tick().await;
         for batch in leases.collect_expired(consensus, Instant::now()) {
             let count = batch.removals.len() as u64;
-            let names: Vec<String> = batch
-                .removals
-                .iter()
-                .map(|removal| removal.name.to_string())
-                .collect();
+            let removals = batch.removals.iter();
+            let names: Vec<String> = removals.map(|removal| removal.name.to_string()).collect();
             let proposal = Proposal {
                 author: author.to_owned(),
                 client: String::new(),

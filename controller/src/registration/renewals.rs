@@ -57,10 +57,8 @@ impl RenewalBatcher {
     /// Spawns the forwarding task.
     pub(super) fn start(stage: &Stage, consensus: Arc<dyn Consensus>) -> Self {
         let renewals = Self::default();
-        stage.spawn_critical(
-            "lease renewals",
-            run(renewals.clone(), consensus, stage.stopping()),
-        );
+        let task = run(renewals.clone(), consensus, stage.stopping());
+        stage.spawn_critical("lease renewals", task);
         renewals
     }
 
@@ -88,9 +86,8 @@ impl RenewalBatcher {
     }
 
     fn shedder(&self) -> MutexGuard<'_, LoadShedder> {
-        self.shedder
-            .lock()
-            .expect("no code panics while it holds the shedder")
+        let shedder = self.shedder.lock();
+        shedder.expect("no code panics while it holds the shedder")
     }
 
     fn drain(&self) -> Vec<LeaseId> {

@@ -16,7 +16,7 @@ use xds_api::spiffe::SpiffeId;
 
 use super::LEASE_TTL;
 use super::renewals::RenewalBatcher;
-use crate::consensus::{Consensus, rejection_status};
+use crate::consensus::{Consensus, accepted};
 use crate::model::command::{InstanceRemoval, RemoveInstances};
 use crate::model::{
     ApplyResult, Command, EnvoyListeners, Health, Instance, InstancePort, MeshMode, Name, Proposal,
@@ -114,10 +114,7 @@ impl RegistrationService {
             time_millis: 0,
             command,
         };
-        let applied = self.consensus.propose(proposal).await?;
-        applied
-            .into_result()
-            .map_err(|rejection| rejection_status(&rejection))
+        accepted(self.consensus.propose(proposal).await?)
     }
 
     /// Returns whether the instance is registered with this identity and generation. Confirms a
@@ -177,15 +174,9 @@ impl WriteContext<'_> {
     /// process has its own, so its requests apply in order. The ID includes the identity, so that
     /// other callers cannot advance its sequence.
     fn client_id(&self) -> String {
-        let Self {
-            caller,
-            name,
-            generation,
-            sequence,
-        } = self;
-        match sequence {
+        match self.sequence {
             0 => String::new(),
-            _ => format!("{caller} {name} {generation}"),
+            _ => format!("{} {} {}", self.caller, self.name, self.generation),
         }
     }
 }
@@ -301,16 +292,10 @@ impl Registration for RegistrationService {
             name: name.clone(),
             generation,
         }];
-        let applied = self
-            .propose(
-                context,
-                Command::RemoveInstances(RemoveInstances { removals }),
-            )
-            .await?;
-        info!(instance = %name, identity = %caller, generation, index = applied.index, "withdrawn");
-        Ok(Response::new(WithdrawResponse {
-            index: applied.index,
-        }))
+        let command = Command::RemoveInstances(RemoveInstances { removals });
+        let index = self.propose(context, command).await?.index;
+        info!(instance = %name, identity = %caller, generation, index, "withdrawn");
+        Ok(Response::new(WithdrawResponse { index }))
     }
 }
 
@@ -398,29 +383,22 @@ fn parse_instance(
     let mesh = MeshMode::try_from(instance.mesh);
     let mesh = mesh.map_err(|_| unknown("mesh mode", instance.mesh))?;
     validate_mesh_mode(mesh, instance.mesh_port)?;
-    let ports: Result<Vec<InstancePort>, Status> = instance
-        .ports
-        .into_iter()
-        .map(|port| {
-            Protocol::try_from(port.protocol).map_err(|_| unknown("protocol", port.protocol))?;
-            Health::try_from(port.health).map_err(|_| unknown("health", port.health))?;
-            Ok(InstancePort {
-                name: port.name,
-                port: port.port,
-                protocol: port.protocol,
-                health: port.health,
-                app_address: port.application,
-            })
+    let ports = instance.ports.into_iter().map(|port| {
+        Protocol::try_from(port.protocol).map_err(|_| unknown("protocol", port.protocol))?;
+        Health::try_from(port.health).map_err(|_| unknown("health", port.health))?;
+        Ok(InstancePort {
+            name: port.name,
+            port: port.port,
+            protocol: port.protocol,
+            health: port.health,
+            app_address: port.application,
         })
-        .collect();
+    });
     Ok(Instance {
-        name: Name {
-            namespace: instance.namespace,
-            name: instance.name,
-        },
+        name: Name::new(instance.namespace, instance.name),
         addresses: instance.addresses,
         labels: instance.labels.into_iter().collect(),
-        ports: ports?,
+        ports: ports.collect::<Result<_, Status>>()?,
         mesh: instance.mesh,
         mesh_port: instance.mesh_port,
         locality: instance.locality,
@@ -430,11 +408,6 @@ fn parse_instance(
             mesh: listeners.mesh,
             outbound: listeners.outbound,
         }),
-        other_ports: None,
-        source: None,
-        access_log: None,
-        draining: false,
-        node_addresses: Vec::new(),
-        node: String::new(),
+        ..Instance::default()
     })
 }

@@ -62,13 +62,11 @@ impl LeaseTable {
 
     /// Syncs the table with the mesh and returns the leases that have expired at `now`.
     pub(super) fn expire(&mut self, mesh: &Mesh, now: Instant) -> ExpiredLeases {
-        if self
-            .last_check
-            .is_some_and(|last| now.duration_since(last) > STALL_THRESHOLD)
-        {
-            self.expires_at
-                .values_mut()
-                .for_each(|deadline| *deadline = now + LEASE_TTL);
+        let gap = self.last_check.map(|last| now.duration_since(last));
+        if gap.is_some_and(|gap| gap > STALL_THRESHOLD) {
+            for deadline in self.expires_at.values_mut() {
+                *deadline = now + LEASE_TTL;
+            }
         }
         self.last_check = Some(now);
         let mut current = HashMap::with_capacity(mesh.instances().len());
@@ -80,11 +78,8 @@ impl LeaseTable {
                 name: name.clone(),
                 generation: entry.instance.generation,
             };
-            let deadline = self
-                .expires_at
-                .get(&lease)
-                .copied()
-                .unwrap_or(now + LEASE_TTL);
+            let known = self.expires_at.get(&lease).copied();
+            let deadline = known.unwrap_or(now + LEASE_TTL);
             if deadline <= now {
                 expired.push(lease.clone());
             }

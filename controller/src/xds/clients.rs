@@ -76,9 +76,8 @@ impl StreamRecord {
     }
 
     fn progress(&self) -> MutexGuard<'_, StreamProgress> {
-        self.progress
-            .lock()
-            .expect("no code panics while it holds a stream's record")
+        let progress = self.progress.lock();
+        progress.expect("no code panics while it holds a stream's record")
     }
 }
 
@@ -179,9 +178,8 @@ impl ClientRegistry {
         let mut stuck = Vec::new();
         for record in self.snapshot() {
             let mut progress = record.progress();
-            if progress
-                .sending_since
-                .is_some_and(|since| now > since + send_timeout)
+            if let Some(since) = progress.sending_since
+                && now > since + send_timeout
             {
                 progress.sending_since = None;
                 record.drain.start_drain();
@@ -233,9 +231,8 @@ impl ClientRegistry {
     }
 
     fn records(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<StreamRecord>>> {
-        self.records
-            .lock()
-            .expect("no code panics while it holds the registry")
+        let records = self.records.lock();
+        records.expect("no code panics while it holds the registry")
     }
 }
 

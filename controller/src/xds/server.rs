@@ -127,10 +127,8 @@ impl XdsServer {
             hashes: Mutex::default(),
         });
         stage.spawn_critical("xds read index", barrier_task);
-        stage.spawn_critical(
-            "xds publish",
-            publish(shared.clone(), states, stage.stopping()),
-        );
+        let publish_task = publish(shared.clone(), states, stage.stopping());
+        stage.spawn_critical("xds publish", publish_task);
         stage.spawn_critical("xds clock", tick_loop(shared.clone(), stage.stopping()));
         Self { shared }
     }
@@ -202,11 +200,8 @@ impl XdsServer {
     /// and type (`CDS`, `envoy CDS`, …). This translates all uncached resources, once per index and
     /// under a lock, so call it on a blocking thread.
     pub fn resource_hashes(&self, index: u64) -> ResourceHashes {
-        let mut cached = self
-            .shared
-            .hashes
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let cached = self.shared.hashes.lock();
+        let mut cached = cached.unwrap_or_else(PoisonError::into_inner);
         let published = self.shared.cache.published();
         match published.version.index.cmp(&index) {
             Ordering::Less => return ResourceHashes::Behind,
@@ -266,11 +261,8 @@ async fn tick_loop(shared: Arc<XdsShared>, stopping: CancellationToken) {
         }
         for node in shared.clients.tick(Instant::now(), STUCK_TIMEOUT) {
             shared.metrics.stuck.inc();
-            info!(
-                node,
-                reason = stuck_status("read").message(),
-                "closing xDS stream"
-            );
+            let status = stuck_status("read");
+            info!(node, reason = status.message(), "closing xDS stream");
         }
     }
 }

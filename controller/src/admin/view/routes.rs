@@ -30,17 +30,12 @@ pub(super) fn route_view(mesh: &Mesh, key: &ObjectKey, changed_at: u64) -> Objec
     let faults = route_errors(mesh, key);
     let parents = mesh.parents_of(key);
     let conditions = route_conditions(mesh, key);
-    let parent_names: Vec<String> = parents
-        .iter()
-        .map(|parent| parent_text(parent, &key.name))
-        .collect();
-    let reasons = parent_names
-        .iter()
-        .zip(&conditions)
-        .map(|(name, conditions)| {
-            let reasons: Vec<&str> = conditions.iter().map(|item| item.reason).collect();
-            format!("{name}: {}", reasons.join(", "))
-        });
+    let names = parents.iter().map(|parent| parent_text(parent, &key.name));
+    let names: Vec<String> = names.collect();
+    let reasons = names.iter().zip(&conditions).map(|(name, conditions)| {
+        let reasons: Vec<&str> = conditions.iter().map(|item| item.reason).collect();
+        format!("{name}: {}", reasons.join(", "))
+    });
     let reasons: Vec<String> = reasons.collect();
     let status = parents.iter().zip(&conditions).map(|(parent, conditions)| {
         let conditions = conditions
@@ -59,7 +54,7 @@ pub(super) fn route_view(mesh: &Mesh, key: &ObjectKey, changed_at: u64) -> Objec
     let resolved = if faults.is_empty() { "yes" } else { "no" };
     ObjectView {
         cells: vec![
-            ("services", parent_names.join(",")),
+            ("services", names.join(",")),
             ("backends by rule", rules.join(" | ")),
             ("resolved", resolved.to_owned()),
         ],
@@ -70,14 +65,11 @@ pub(super) fn route_view(mesh: &Mesh, key: &ObjectKey, changed_at: u64) -> Objec
 
 fn rule_text(backends: &[BackendRef], kind: Kind) -> String {
     let backend_text = |backend: &BackendRef| format!("{}:{}", backend.name, backend.weight);
+    let texts: Vec<String> = backends.iter().map(backend_text).collect();
     match backends {
         [] if kind == Kind::HttpRoute => "redirect".to_owned(),
         [] => "none".to_owned(),
-        backends => backends
-            .iter()
-            .map(backend_text)
-            .collect::<Vec<_>>()
-            .join(","),
+        _ => texts.join(","),
     }
 }
 

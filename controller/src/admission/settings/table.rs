@@ -262,9 +262,8 @@ pub(super) const SETTINGS: &[Setting] = &[
         default: "1",
         meaning: "The number of worker threads in the sidecar.",
         read: |settings, text| {
-            settings
-                .proxy
-                .insert("workers", number(text, 1..=MAX_WORKERS)?);
+            let workers = number(text, 1..=MAX_WORKERS)?;
+            settings.proxy.insert("workers", workers);
             Ok(())
         },
     },
@@ -364,10 +363,8 @@ pub(super) const SETTINGS: &[Setting] = &[
         default: "`accessLog` of `MeshSettings`",
         meaning: "The access log format. The sidecar logs each inbound request and opaque connection to standard output (`docs/reference/access-log.md`).",
         read: |settings, text| {
-            assign(
-                &mut settings.access_log,
-                one_of(text, &AccessLog::NAMES).map(Some),
-            )
+            settings.access_log = Some(one_of(text, &AccessLog::NAMES)?);
+            Ok(())
         },
     },
     Setting {
@@ -563,19 +560,16 @@ pub(super) fn unsupported_reason(annotation: &str) -> Option<&'static str> {
     let (prefix, _) = annotation.split_once('/')?;
     let (name, wildcard) = (strip_linkerd_prefix(annotation), format!("{prefix}/*"));
     let is_named = |entry: &&str| name == Some(entry) || *entry == wildcard;
-    let unsupported = UNSUPPORTED
-        .iter()
-        .find(|entry| entry.linkerd.iter().any(is_named));
+    let mut entries = UNSUPPORTED.iter();
+    let unsupported = entries.find(|entry| entry.linkerd.iter().any(is_named));
     let reason = unsupported.map(|entry| entry.reason);
     reason.or(name.map(|_| "unknown annotation"))
 }
 
 /// Returns the error message for an unknown setting.
 pub(super) fn unknown_setting_error(name: &str) -> String {
-    if let Some(unsupported) = UNSUPPORTED
-        .iter()
-        .find(|entry| entry.linkerd.contains(&name))
-    {
+    let mut entries = UNSUPPORTED.iter();
+    if let Some(unsupported) = entries.find(|entry| entry.linkerd.contains(&name)) {
         return format!("unknown setting: {}", unsupported.reason);
     }
     let names: Vec<&str> = SETTINGS.iter().map(|entry| entry.name).collect();

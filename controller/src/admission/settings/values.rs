@@ -20,10 +20,8 @@ pub(super) fn one_of(text: &str, words: &[&str]) -> Result<String, String> {
     if words.contains(&text) {
         return Ok(text.to_owned());
     }
-    Err(format!(
-        "`{text}` is not valid; use one of {}",
-        words.join(", ")
-    ))
+    let words = words.join(", ");
+    Err(format!("`{text}` is not valid; use one of {words}"))
 }
 
 /// Accepts a non-empty image reference without whitespace. Only the node can resolve it.
@@ -82,10 +80,8 @@ pub(super) fn networks(text: &str) -> Result<String, String> {
 }
 
 fn comma_list(text: &str, read: impl Fn(&str) -> Result<String, String>) -> Result<String, String> {
-    let items = text
-        .split(',')
-        .map(str::trim)
-        .filter(|item| !item.is_empty());
+    let items = text.split(',').map(str::trim);
+    let items = items.filter(|item| !item.is_empty());
     let read: Result<Vec<String>, String> = items.map(read).collect();
     Ok(read?.join(","))
 }
@@ -126,10 +122,8 @@ pub(super) fn bounded_duration(text: &str, max: Duration) -> Result<Duration, St
     let duration = crate::manifest::duration::parse_setting(text);
     let duration = duration.ok_or_else(|| format!("`{text}` is not a duration such as 30s"))?;
     if duration > max {
-        return Err(format!(
-            "`{text}` exceeds the maximum of {}s",
-            max.as_secs()
-        ));
+        let max = max.as_secs();
+        return Err(format!("`{text}` exceeds the maximum of {max}s"));
     }
     Ok(duration)
 }

@@ -1,13 +1,12 @@
 //! The implementations of the subcommands.
 
-use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use clap::CommandFactory;
 use tracing::info;
 
 use super::arguments::{self, Arguments, Command, RoleName, SnapshotCommand};
-use super::{block_on, inject, inspect, recover, restore};
+use super::{block_on, inject, inspect, print, recover, restore};
 use crate::app::controller;
 use crate::app::signals::Signals;
 use crate::app::{AppError, RaftOptions};
@@ -85,12 +84,8 @@ fn init_in_pod(arguments: &arguments::Init) -> Result<(), AppError> {
     let cluster = block_on(async {
         let client = k8s::connect(None).await?;
         let endpoints = &arguments.admin.endpoint;
-        let secrets = k8s::ensure_secrets(
-            client,
-            &arguments.secrets,
-            &arguments.trust_domain,
-            endpoints,
-        );
+        let (directory, trust_domain) = (&arguments.secrets, &arguments.trust_domain);
+        let secrets = k8s::ensure_secrets(client, directory, trust_domain, endpoints);
         Ok::<_, AppError>(secrets.await?)
     })?;
     info!(cluster, directory = %arguments.secrets.display(), "wrote the secrets");
@@ -130,10 +125,4 @@ fn admin_request(
         directory,
         endpoints: arguments.endpoint,
     }
-}
-
-fn print(text: &str) -> Result<(), AppError> {
-    std::io::stdout()
-        .write_all(text.as_bytes())
-        .map_err(AppError::Output)
 }

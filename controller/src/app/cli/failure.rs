@@ -12,6 +12,8 @@ use crate::peer_ca::{InitError, SecretsError};
 use crate::supervise::CriticalTaskExit;
 use xds_api::join_token::JoinTokenError;
 
+pub(in crate::app) type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
 /// The exit code section of `--help`.
 pub const EXIT_CODES: &str = "Exit codes:
   0  success, or stopped by a signal
@@ -23,39 +25,29 @@ pub const EXIT_CODES: &str = "Exit codes:
 /// The reason why the process exits with an error.
 #[derive(Debug, thiserror::Error)]
 pub enum AppError {
-    /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The man pages cannot be written.
     #[error("cannot write the man pages")]
     ManPages(#[source] io::Error),
-    /// Logging cannot be set up.
     #[error("cannot set up logging")]
     Log(#[from] crate::telemetry::LogError),
-    /// The secrets cannot be used.
     #[error("cannot use the secrets")]
     Secrets(#[from] SecretsError),
-    /// The secrets could not be fetched with the join token.
     #[error("cannot fetch the secrets with the join token")]
     FetchSecrets(#[from] TrustBootstrapError),
     /// The join token is invalid.
     #[error("cannot use the join token in {path}")]
     Token {
-        /// The file.
         path: PathBuf,
-        /// The cause.
         source: JoinTokenError,
     },
     /// The Kubernetes API cannot be reached.
     #[error("cannot watch Kubernetes")]
     Kubernetes(#[from] crate::k8s::K8sClientError),
-    /// The secrets cannot be set up in Kubernetes.
     #[error("cannot set up the secrets in Kubernetes")]
     KubernetesSecrets(#[from] crate::k8s::EnsureSecretsError),
-    /// `init` failed.
     #[error(transparent)]
     Init(#[from] InitError),
-    /// The injection settings are invalid.
     #[error("the `injection` section of the configuration is invalid:\n{}", indented_lines(.0))]
     Injection(Vec<SettingError>),
     /// Workload manifests cannot be parsed or injected.
@@ -67,50 +59,36 @@ pub enum AppError {
          created for {actual}; correct trustDomain, or use the matching secrets"
     )]
     TrustDomain {
-        /// The configured trust domain.
         configured: String,
         /// The trust domain of the secrets.
         actual: String,
-        /// The secrets directory.
         secrets: PathBuf,
     },
-    /// A port cannot be bound.
     #[error("cannot listen on {address} ({name}); {remedy}")]
     Port {
         /// The configuration field of the address.
         name: &'static str,
-        /// The listen address.
         address: SocketAddr,
-        /// How to fix it.
         remedy: &'static str,
-        /// The cause.
         source: io::Error,
     },
-    /// A file cannot be read.
     #[error("cannot read {path}; {remedy}")]
     Read {
-        /// The file.
         path: PathBuf,
-        /// How to fix it.
         remedy: &'static str,
-        /// The cause.
         source: io::Error,
     },
-    /// A component could not start.
     #[error("cannot start {part}")]
     Start {
-        /// The component.
         part: &'static str,
-        /// The cause.
-        source: Box<dyn std::error::Error + Send + Sync>,
+        source: BoxError,
     },
     /// The data on disk is unusable, or has another owner.
     #[error("cannot {action}")]
     Refused {
         /// The attempted action, as a verb phrase.
         action: &'static str,
-        /// The cause.
-        source: Box<dyn std::error::Error + Send + Sync>,
+        source: BoxError,
     },
     /// A vital task exited.
     #[error(transparent)]
@@ -118,7 +96,6 @@ pub enum AppError {
     /// Signals cannot be received.
     #[error("cannot install signal handlers")]
     Signals(#[source] io::Error),
-    /// The runtime cannot be created.
     #[error("cannot start the runtime threads")]
     Runtime(#[source] io::Error),
     /// Standard output is closed.
@@ -127,14 +104,17 @@ pub enum AppError {
 }
 
 fn indented_lines(problems: &[SettingError]) -> String {
-    let lines: Vec<String> = problems
-        .iter()
-        .map(|problem| format!("  {problem}"))
-        .collect();
-    lines.join("\n")
+    let lines = problems.iter().map(|problem| format!("  {problem}"));
+    lines.collect::<Vec<_>>().join("\n")
 }
 
 impl AppError {
+    /// Creates an [`AppError::Refused`].
+    pub(in crate::app) fn refused(action: &'static str, source: impl Into<BoxError>) -> Self {
+        let source = source.into();
+        Self::Refused { action, source }
+    }
+
     /// Returns the exit code, as documented in `EXIT_CODES`.
     pub fn exit_code(&self) -> ExitCode {
         ExitCode::from(match self {

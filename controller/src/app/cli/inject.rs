@@ -1,8 +1,6 @@
 //! The `inject` and `uninject` subcommands: filter manifests from stdin to stdout, and report on
 //! stderr.
 
-use std::io::Write;
-
 use super::arguments::ConfigArgs;
 use crate::admission::{InjectFileError, InjectionReport, Injector, inject_file, uninject_file};
 use crate::app::AppError;
@@ -30,7 +28,5 @@ fn filter(
     for report in reports {
         eprintln!("{report}");
     }
-    std::io::stdout()
-        .write_all(text.as_bytes())
-        .map_err(AppError::Output)
+    super::print(&text)
 }

@@ -33,21 +33,17 @@ struct SnapshotSummary {
 }
 
 pub(in crate::app) fn inspect(file: &Path, output: Output) -> Result<String, AppError> {
-    let read_error = |source: Box<dyn std::error::Error + Send + Sync>| AppError::Refused {
-        action: "read the snapshot",
-        source,
-    };
-    let snapshot =
-        SnapshotFile::open(file).map_err(|error| read_error(error.for_backup().into()))?;
-    let chunks = snapshot
-        .chunks()
-        .map_err(|error| read_error(error.for_backup().into()))?;
+    let action = "read the snapshot";
+    let snapshot = SnapshotFile::open(file);
+    let snapshot = snapshot.map_err(|error| AppError::refused(action, error.for_backup()))?;
+    let chunks = snapshot.chunks();
+    let chunks = chunks.map_err(|error| AppError::refused(action, error.for_backup()))?;
     let body: Vec<u8> = chunks
         .iter()
         .flat_map(|chunk| chunk.iter().copied())
         .collect();
-    let state =
-        State::decode(body.as_slice().reader()).map_err(|error| read_error(error.into()))?;
+    let state = State::decode(body.as_slice().reader());
+    let state = state.map_err(|error| AppError::refused(action, error))?;
     let summary = summarize(file, &snapshot, &state);
     Ok(match output {
         Output::Json => {
@@ -60,6 +56,8 @@ pub(in crate::app) fn inspect(file: &Path, output: Output) -> Result<String, App
 
 fn summarize(file: &Path, snapshot: &SnapshotFile, state: &State) -> SnapshotSummary {
     let mesh = state.mesh();
+    let counts = Kind::ALL.map(|kind| (kind.name().to_owned(), mesh.count(kind) as u64));
+    let members = state.members().values();
     SnapshotSummary {
         file: file.display().to_string(),
         bytes: snapshot.info().bytes,
@@ -71,16 +69,9 @@ fn summarize(file: &Path, snapshot: &SnapshotFile, state: &State) -> SnapshotSum
         log_index: state.log_index(),
         mesh_index: mesh.index(),
         mesh_hash: hex::encode(state.mesh_hash()),
-        objects: Kind::ALL
-            .iter()
-            .map(|kind| (kind.name().to_owned(), mesh.count(*kind) as u64))
-            .collect(),
+        objects: counts.into(),
         instances: mesh.instances().len() as u64,
-        members: state
-            .members()
-            .values()
-            .map(|member| member.name.clone())
-            .collect(),
+        members: members.map(|member| member.name.clone()).collect(),
         tokens: state.tokens().len() as u64,
         certificates_issued: state.issuance().count(),
         sealed_secrets: state.sealed().keys().cloned().collect(),
@@ -89,11 +80,9 @@ fn summarize(file: &Path, snapshot: &SnapshotFile, state: &State) -> SnapshotSum
 
 fn table(summary: &SnapshotSummary) -> String {
     let mut text = String::new();
-    let objects: Vec<String> = summary
-        .objects
-        .iter()
-        .map(|(kind, count)| format!("{kind} {count}"))
-        .collect();
+    let objects = summary.objects.iter();
+    let objects = objects.map(|(kind, count)| format!("{kind} {count}"));
+    let issued = summary.certificates_issued;
     let rows = [
         ("file", summary.file.clone()),
         ("bytes", summary.bytes.to_string()),
@@ -105,14 +94,11 @@ fn table(summary: &SnapshotSummary) -> String {
         ("log index", summary.log_index.to_string()),
         ("mesh index", summary.mesh_index.to_string()),
         ("mesh hash", summary.mesh_hash.clone()),
-        ("objects", objects.join(", ")),
+        ("objects", objects.collect::<Vec<_>>().join(", ")),
         ("instances", summary.instances.to_string()),
         ("members", summary.members.join(", ")),
         ("tokens", summary.tokens.to_string()),
-        (
-            "certificates issued",
-            summary.certificates_issued.to_string(),
-        ),
+        ("certificates issued", issued.to_string()),
         ("sealed secrets", summary.sealed_secrets.join(", ")),
     ];
     for (name, value) in rows {

@@ -9,7 +9,8 @@ use std::sync::Arc;
 use jiff::Timestamp;
 
 use crate::app::controller::check_trust_domain;
-use crate::app::start::{consensus, hardening};
+use crate::app::start::consensus::{self, directory_error};
+use crate::app::start::hardening;
 use crate::app::{AppError, RaftOptions};
 use crate::config::Config;
 use crate::model::{Kind, State};
@@ -52,17 +53,12 @@ pub(in crate::app) fn recover(config: &Config, yes: bool) -> Result<String, AppE
 /// Requires the data directory's owner: the controller could not read files written by another
 /// user.
 fn check_owner(data_dir: &Path) -> Result<(), AppError> {
-    let directory_error = |reason: String| AppError::Refused {
-        action: "use the data directory",
-        source: reason.into(),
-    };
     let path = data_dir.display();
     let owner = match std::fs::metadata(log::log_dir(data_dir)) {
         Ok(log) => log.uid(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            return Err(directory_error(format!(
-                "{path} contains no controller data"
-            )));
+            let reason = format!("{path} contains no controller data");
+            return Err(directory_error(reason));
         }
         Err(error) => return Err(directory_error(format!("cannot read {path}: {error}"))),
     };

@@ -50,10 +50,7 @@ fn check_user(secrets: &Path, euid: u32) -> Result<(), AppError> {
          controller's user (with the Debian packages: `runuser -u maille -- maille-controller \
          restore …`). If the controller runs as root, make root the owner of the secrets"
     );
-    Err(AppError::Refused {
-        action: "restore the snapshot",
-        source: reason.into(),
-    })
+    Err(AppError::refused("restore the snapshot", reason))
 }
 
 /// Creates a file without overwriting one, which might be the snapshot being piped in.
@@ -63,10 +60,7 @@ fn create_temp_file(path: &Path) -> Result<File, AppError> {
         let reason = format!(
             "cannot create the temporary file {path} for the snapshot from standard input: {error}; move any existing file away, or pass it with --snapshot"
         );
-        AppError::Refused {
-            action: "restore the snapshot",
-            source: reason.into(),
-        }
+        AppError::refused("restore the snapshot", reason)
     })
 }
 

@@ -60,14 +60,8 @@ impl AppContext {
     ) -> watch::Receiver<bool> {
         let raft = &self.node.raft;
         let partitioned = fleet::start_partition_detection(stage, raft);
-        readiness::watch(
-            stage,
-            &self.ready,
-            raft,
-            authority,
-            &self.config.name,
-            partitioned.clone(),
-        );
+        let (ready, name) = (&self.ready, &self.config.name);
+        readiness::watch(stage, ready, raft, authority, name, partitioned.clone());
         partitioned
     }
 
@@ -77,12 +71,8 @@ impl AppContext {
     ) -> (Leases, RegistrationServer<RegistrationService>) {
         let leases = Leases::new(&self.metrics);
         leases.start(stage, Arc::clone(&self.consensus), &self.config.name);
-        let service = RegistrationService::server(
-            stage,
-            Arc::clone(&self.consensus),
-            self.config.is_pod(),
-            &self.metrics,
-        );
+        let (consensus, in_pod) = (Arc::clone(&self.consensus), self.config.is_pod());
+        let service = RegistrationService::server(stage, consensus, in_pod, &self.metrics);
         (leases, service)
     }
 
@@ -100,13 +90,9 @@ impl AppContext {
             xds: xds.clone(),
         };
         metrics.register(|registry| registry.register_collector(Box::new(alerts)));
-        let loads = LoadReportService::new(
-            stage,
-            self.consensus.state(),
-            &config.name,
-            Duration::from_secs(config.load_report_seconds),
-            metrics,
-        );
+        let states = self.consensus.state();
+        let interval = Duration::from_secs(config.load_report_seconds);
+        let loads = LoadReportService::new(stage, states, &config.name, interval, metrics);
         let ready = self.ready.clone();
         let local = LocalClients { xds, loads, ready };
         let raft = &self.node.raft;
@@ -165,26 +151,20 @@ impl AppContext {
             socket: config.admin_socket.clone(),
         };
         let served = admin::serve(stage, listeners, services).await;
-        served.map_err(|source| AppError::Refused {
-            action: "use the local admin socket",
-            source,
-        })
+        served.map_err(|source| AppError::refused("use the local admin socket", source))
     }
 }
 
 fn authority_settings(config: &Config, kubernetes: Option<Client>) -> AuthoritySettings {
     let accounts =
         kubernetes.map(|client| Arc::new(K8sTokenReviewer::new(client)) as Arc<dyn TokenReviewer>);
+    let webhook = config.webhook.iter();
     AuthoritySettings {
         controller: config.name.clone(),
         leaf_lifetime: Duration::from_secs(config.leaf_lifetime_seconds),
         renew_expired_for: Duration::from_secs(config.renew_expired_for_seconds),
         root: config.root.clone(),
-        dns_names: config
-            .webhook
-            .iter()
-            .map(|webhook| webhook.service.clone())
-            .collect(),
+        dns_names: webhook.map(|webhook| webhook.service.clone()).collect(),
         token_reviewer: accounts,
     }
 }

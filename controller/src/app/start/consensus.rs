@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tracing::error;
 
+use crate::app::cli::failure::BoxError;
 use crate::app::{AppError, RaftOptions};
 use crate::config::Config;
 use crate::peer_ca::{ClusterSecrets, PeerTls};
@@ -64,14 +65,13 @@ pub(in crate::app) fn open_directory(
 ) -> Result<DataDirectory, AppError> {
     let directory = DataDirectory::open(path, Arc::new(Disk)).map_err(directory_error)?;
     match directory.identity().membership {
-        Some(membership) if membership.cluster != secrets.cluster_id() => Err(AppError::Refused {
-            action: "use the data directory",
-            source: Box::new(ForeignDirectory {
+        Some(membership) if membership.cluster != secrets.cluster_id() => {
+            Err(directory_error(ForeignDirectory {
                 path: path.to_owned(),
                 found: membership.cluster,
                 expected: secrets.cluster_id().to_owned(),
-            }),
-        }),
+            }))
+        }
         _ => Ok(directory),
     }
 }
@@ -145,20 +145,14 @@ fn exit_process(failure: &StoreError) {
     });
 }
 
-fn directory_error(source: StoreError) -> AppError {
-    AppError::Refused {
-        action: "use the data directory",
-        source: Box::new(source),
-    }
+pub(in crate::app) fn directory_error(source: impl Into<BoxError>) -> AppError {
+    AppError::refused("use the data directory", source)
 }
 
 pub(in crate::app) fn start_error(failure: RaftError) -> AppError {
     match failure {
         RaftError::Store(source) => directory_error(source),
-        RaftError::Rejected(_) => AppError::Refused {
-            action: "set up this cluster member",
-            source: Box::new(failure),
-        },
+        RaftError::Rejected(_) => AppError::refused("set up this cluster member", failure),
         _ => AppError::Start {
             part: "Raft",
             source: Box::new(failure),

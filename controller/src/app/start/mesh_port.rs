@@ -6,11 +6,10 @@ use std::time::Duration;
 use rustls::ServerConfig;
 use tokio::net::TcpListener;
 
+use super::components::AppContext;
 use crate::audit::Audit;
-use crate::config::Config;
 use crate::quota::Quota;
 use crate::supervise::Stage;
-use crate::telemetry::Metrics;
 use crate::tls::{self, AcceptLimits, Http2Limits};
 use crate::xds::DiscoveryService;
 
@@ -32,19 +31,18 @@ pub(in crate::app) fn serve(
     stage: &Stage,
     listener: TcpListener,
     tls: Arc<ServerConfig>,
-    config: &Config,
+    context: &AppContext,
     audit: &Audit,
-    metrics: &Metrics,
     services: DiscoveryService,
 ) {
     let limits = AcceptLimits {
         handshakes: MAX_HANDSHAKES,
-        per_second: config.accept_per_second,
-        burst: config.accept_burst,
+        per_second: context.config.accept_per_second,
+        burst: context.config.accept_burst,
     };
     let connections = tls::accept(stage, "xds", listener, tls, limits);
     let quota = Quota::new("connections", MAX_CONNECTIONS);
-    quota.register_metrics(metrics, "connections_over_limit");
+    quota.register_metrics(&context.metrics, "connections_over_limit");
     let serving = stage.clone();
     let service = audit.wrap("xds", services);
     stage.spawn_critical("xds port", async move {

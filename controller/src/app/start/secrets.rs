@@ -16,13 +16,11 @@ pub(in crate::app) async fn load_or_fetch(config: &Config) -> Result<ClusterSecr
         (Err(SecretsError::Missing { path }), Some(token)) => (path, token),
         (loaded, _) => return Ok(loaded?),
     };
-    let token: JoinToken =
-        consensus::read_token(file)?
-            .parse()
-            .map_err(|source| AppError::Token {
-                path: file.clone(),
-                source,
-            })?;
+    let token = consensus::read_token(file)?.parse::<JoinToken>();
+    let token = token.map_err(|source| AppError::Token {
+        path: file.clone(),
+        source,
+    })?;
     let fetched = identity::fetch_secrets(&token).await?;
     peer_ca::write_bundle(&directory, &fetched)?;
     info!(directory = %directory.display(), "fetched the cluster's secrets with the join token");

@@ -108,9 +108,8 @@ pub(super) fn parse(
     for cluster in stats {
         let invalid =
             |reason: String| format!("cluster {}: {reason}", truncate(&cluster.cluster_name));
-        report.interval = report
-            .interval
-            .max(report_interval(cluster).map_err(invalid)?);
+        let interval = report_interval(cluster).map_err(invalid)?;
+        report.interval = report.interval.max(interval);
         if cluster.upstream_locality_stats.len() > MAX_LOCALITIES {
             return Err(invalid(format!(
                 "the report has {} localities; the limit is {MAX_LOCALITIES}",
@@ -165,10 +164,8 @@ fn report_interval(cluster: &ClusterStats) -> Result<Duration, String> {
     let Some(interval) = cluster.load_report_interval else {
         return Ok(Duration::ZERO);
     };
-    let (Ok(seconds), Ok(nanos)) = (
-        u64::try_from(interval.seconds),
-        u32::try_from(interval.nanos),
-    ) else {
+    let seconds = u64::try_from(interval.seconds);
+    let (Ok(seconds), Ok(nanos)) = (seconds, u32::try_from(interval.nanos)) else {
         return Err("load_report_interval is negative".to_owned());
     };
     if nanos >= 1_000_000_000 || seconds > MAX_INTERVAL.as_secs() {

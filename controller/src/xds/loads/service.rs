@@ -106,15 +106,13 @@ impl LoadReportService {
         let window = query_window(request)?;
         let query = LoadQuery { window, request };
         let (loads, reporters, full) = self.shared.table().query(&query, Instant::now());
+        let full = full.then(|| self.shared.controller.clone());
         Ok(api::LoadsResponse {
             window_seconds: u32::try_from(window.as_secs()).unwrap_or(u32::MAX),
             loads,
             reporters,
             silent_controllers: Vec::new(),
-            full_controllers: full
-                .then(|| self.shared.controller.clone())
-                .into_iter()
-                .collect(),
+            full_controllers: full.into_iter().collect(),
         })
     }
 }
@@ -163,11 +161,8 @@ impl LoadReportingService for LoadReportService {
         let first = first_request(&mut reports).await?;
         let node = first.node.as_ref();
         let (claim, client) = authorize(self.shared.state().mesh(), leaf, node)?;
-        let features = first.node.iter().flat_map(|node| &node.client_features);
-        if !features
-            .into_iter()
-            .any(|feature| feature == SEND_ALL_CLUSTERS)
-        {
+        let mut features = first.node.iter().flat_map(|node| &node.client_features);
+        if !features.any(|feature| feature == SEND_ALL_CLUSTERS) {
             return Err(Status::failed_precondition(format!(
                 "the client does not support reporting all clusters (client feature {SEND_ALL_CLUSTERS}); upgrade the client"
             )));

@@ -164,11 +164,8 @@ impl LoadTable {
             // Add rather than replace, because Envoy has a separate cluster for a port's opaque
             // connections.
             if line.in_flight != InFlight::default() {
-                series
-                    .in_flight
-                    .entry(stream)
-                    .or_default()
-                    .add(line.in_flight);
+                let in_flight = series.in_flight.entry(stream).or_default();
+                in_flight.add(line.in_flight);
             }
             series.add(&line.counts, now);
         }
@@ -244,11 +241,8 @@ impl LoadTable {
             });
             client.streams > 0 || !client.targets.is_empty()
         });
-        self.pairs = self
-            .clients
-            .values()
-            .map(|client| client.targets.len())
-            .sum();
+        let clients = self.clients.values();
+        self.pairs = clients.map(|client| client.targets.len()).sum();
     }
 }
 
@@ -324,10 +318,10 @@ impl LoadSeries {
         let within = |bucket: &&LoadBucket| span.cutoff.is_none_or(|cutoff| bucket.until > cutoff);
         let mut buckets = self.buckets.iter().filter(within).peekable();
         buckets.peek()?;
-        let counts = buckets.fold(LoadCounts::default(), |mut sum, bucket| {
-            sum.add(&bucket.counts);
-            sum
-        });
+        let mut counts = LoadCounts::default();
+        for bucket in buckets {
+            counts.add(&bucket.counts);
+        }
         let mut in_flight = InFlight::default();
         for reported in self.in_flight.values() {
             in_flight.add(*reported);

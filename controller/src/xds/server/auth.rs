@@ -36,22 +36,16 @@ pub(in crate::xds) fn authorize(
 ) -> Result<(NodeInfo, ClientIdentity), Status> {
     let spiffe_id = leaf.spiffe_id().unwrap_or_default();
     let denied = |text: String| Err(Status::permission_denied(text));
-    let id: SpiffeId = match spiffe_id.parse() {
-        Ok(id) => id,
-        Err(failure) => {
-            return denied(format!(
-                "invalid identity in the client certificate: {failure}"
-            ));
-        }
-    };
+    let id = spiffe_id.parse::<SpiffeId>().map_err(|failure| {
+        let text = format!("invalid identity in the client certificate: {failure}");
+        Status::permission_denied(text)
+    })?;
     let (Some(namespace), Some(account)) = (id.namespace(), id.service_account()) else {
         return denied(format!("{id} is not a workload identity"));
     };
-    if id.trust_domain() != mesh.trust_domain() {
-        return denied(format!(
-            "{id} is not in the trust domain {:?}",
-            mesh.trust_domain()
-        ));
+    let trust_domain = mesh.trust_domain();
+    if id.trust_domain() != trust_domain {
+        return denied(format!("{id} is not in the trust domain {trust_domain:?}"));
     }
     let node = node
         .ok_or_else(|| Status::invalid_argument("the first request of the stream has no node"))?;
@@ -71,24 +65,21 @@ pub(in crate::xds) fn authorize(
         ));
     }
     let workload = Name::new(claim.namespace.as_str(), claim.workload.as_str());
-    match identity(mesh, &workload) {
-        Some(expected) if expected != spiffe_id => denied(format!(
-            "the workload {workload} belongs to {expected}, not to {id}"
-        )),
-        _ => {
-            let client = ClientIdentity {
-                dialect,
-                max_level: (dialect == Dialect::Native).then(|| client_level(&claim)),
-                supports_access_log: dialect != Dialect::Envoy
-                    || supports_access_log(&claim.agent_version),
-                workload,
-                identity: spiffe_id.to_owned(),
-                certificate: leaf.sha256,
-            };
-            check_not_revoked(mesh, &client)?;
-            Ok((claim, client))
-        }
+    if let Some(expected) = identity(mesh, &workload).filter(|expected| *expected != spiffe_id) {
+        let text = format!("the workload {workload} belongs to {expected}, not to {id}");
+        return denied(text);
     }
+
+    let client = ClientIdentity {
+        dialect,
+        max_level: (dialect == Dialect::Native).then(|| client_level(&claim)),
+        supports_access_log: dialect != Dialect::Envoy || supports_access_log(&claim.agent_version),
+        workload,
+        identity: spiffe_id.to_owned(),
+        certificate: leaf.sha256,
+    };
+    check_not_revoked(mesh, &client)?;
+    Ok((claim, client))
 }
 
 /// Returns the feature level to serve a native client. A client below the lowest implemented level

@@ -29,24 +29,20 @@ pub(super) fn frames(
     version: MeshVersion,
     control_plane: Option<ControlPlane>,
 ) -> Vec<Bytes> {
+    let resources = || response.resources.iter();
     match response.version {
         None => {
+            let removed = response.removed.iter();
             let head = DeltaDiscoveryResponse {
                 system_version_info: version.to_string(),
                 type_url: response.kind.to_string(),
-                removed_resources: response
-                    .removed
-                    .iter()
-                    .map(|name| name.to_string())
-                    .collect(),
+                removed_resources: removed.map(|name| name.to_string()).collect(),
                 nonce: response.nonce.to_string(),
                 control_plane,
                 resource_errors: resource_errors(response),
                 ..Default::default()
             };
-            assemble(&head, || {
-                response.resources.iter().map(|resource| resource.segment())
-            })
+            assemble(&head, || resources().map(|resource| resource.segment()))
         }
         Some(version) => {
             let head = DiscoveryResponse {
@@ -57,9 +53,7 @@ pub(super) fn frames(
                 resource_errors: resource_errors(response),
                 ..Default::default()
             };
-            assemble(&head, || {
-                response.resources.iter().map(|resource| resource.any())
-            })
+            assemble(&head, || resources().map(|resource| resource.any()))
         }
     }
 }

@@ -44,11 +44,9 @@ struct MemoryUsage {
 impl StreamMemory {
     /// Charges a new stream to `workload`. Fails if the quota is exhausted.
     pub(super) fn new(quota: &Arc<Quota>, workload: String) -> Result<Arc<Self>, Status> {
-        let permit = quota
-            .acquire(workload, STREAM_OVERHEAD)
-            .map_err(to_status)?;
+        let permit = quota.acquire(workload, STREAM_OVERHEAD);
         Ok(Arc::new(Self(Mutex::new(MemoryUsage {
-            permit,
+            permit: permit.map_err(to_status)?,
             request: 0,
             buffer: 0,
             names: 0,

@@ -42,29 +42,18 @@ impl XdsMetrics {
         metrics.register(|registry| {
             registry.register("xds_streams", "Number of open xDS streams", this.streams.clone());
             registry.register("xds_responses", "xDS responses sent, by type", responses);
-            registry.register(
-                "xds_resource_bytes",
-                "Bytes of resources sent over xDS",
-                this.resource_bytes.clone(),
-            );
-            registry.register(
-                "xds_nacks",
-                "xDS responses rejected (NACKed) by clients, by type",
-                this.nacks.clone(),
-            );
-            registry.register(
-                "xds_stuck_streams",
-                "xDS streams closed because the client stopped reading or acknowledging responses",
-                this.stuck.clone(),
-            );
-            registry.register(
-                "xds_moved_streams",
-                "xDS streams closed to move clients to other controllers, because this controller had more than its share or was partitioned",
-                this.moved.clone(),
-            );
+            let help = "Bytes of resources sent over xDS";
+            registry.register("xds_resource_bytes", help, this.resource_bytes.clone());
+            let help = "xDS responses rejected (NACKed) by clients, by type";
+            registry.register("xds_nacks", help, this.nacks.clone());
+            let help = "xDS streams closed because the client stopped reading or acknowledging responses";
+            registry.register("xds_stuck_streams", help, this.stuck.clone());
+            let help = "xDS streams closed to move clients to other controllers, because this controller had more than its share or was partitioned";
+            registry.register("xds_moved_streams", help, this.moved.clone());
         });
         this
     }
+
     /// Returns the response counter for a type.
     pub(super) fn responses(&self, kind: TypeUrl) -> &Counter {
         &self.responses[kind.index()]

@@ -176,10 +176,8 @@ pub(in crate::xds) fn time_until(unix: i64) -> Duration {
 fn response(stream: XdsStream, stale: bool) -> http::Response<Body> {
     let mut response = http::Response::new(Body::new(stream));
     let headers = response.headers_mut();
-    headers.insert(
-        header::CONTENT_TYPE,
-        HeaderValue::from_static("application/grpc"),
-    );
+    let grpc = HeaderValue::from_static("application/grpc");
+    headers.insert(header::CONTENT_TYPE, grpc);
     if stale {
         headers.insert(STALE_HEADER_NAME, HeaderValue::from_static("true"));
     }

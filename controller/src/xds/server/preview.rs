@@ -8,6 +8,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::Status;
 use xds_api::maille::v1 as api;
+use xds_api::resource::Resource;
 
 use super::XdsShared;
 use super::query::{StreamContext, StreamQuery};
@@ -131,10 +132,8 @@ impl<'a> PreviewCollector<'a> {
 
     fn add(&mut self, reply: PreviewReply) {
         let dialect = reply.dialect;
-        let indexes = reply
-            .updates
-            .into_iter()
-            .map(|update| self.intern(dialect, update));
+        let updates = reply.updates.into_iter();
+        let indexes = updates.map(|update| self.intern(dialect, update));
         let mut resources: Vec<u32> = indexes.collect();
         resources.sort_unstable();
         resources.dedup();
@@ -150,21 +149,11 @@ impl<'a> PreviewCollector<'a> {
     }
 
     fn intern(&mut self, dialect: Dialect, update: ResourceUpdate) -> u32 {
-        let version = |resource: &Option<Arc<xds_api::resource::Resource>>| {
-            resource
-                .as_ref()
-                .map(|resource| resource.version().to_string())
-                .unwrap_or_default()
-        };
-        let (before, after) = (version(&update.before), version(&update.after));
-        let kind = update.kind.as_str();
-        let key = (
-            dialect,
-            kind,
-            update.name.clone(),
-            before.clone(),
-            after.clone(),
-        );
+        let version = |resource: &Arc<Resource>| resource.version().to_string();
+        let before = update.before.as_ref().map(version).unwrap_or_default();
+        let after = update.after.as_ref().map(version).unwrap_or_default();
+        let (kind, name) = (update.kind.as_str(), update.name.clone());
+        let key = (dialect, kind, name, before.clone(), after.clone());
         if let Some(index) = self.indexes.get(&key) {
             return *index;
         }
@@ -177,12 +166,9 @@ impl<'a> PreviewCollector<'a> {
             ..Default::default()
         };
         if resource.before_version != resource.after_version {
-            let body = |resource: Option<Arc<xds_api::resource::Resource>>| {
-                resource
-                    .map(|resource| resource.body().clone())
-                    .unwrap_or_default()
-            };
-            let (before, after) = (body(update.before), body(update.after));
+            let body = |resource: Arc<Resource>| resource.body().clone();
+            let before = update.before.map(body).unwrap_or_default();
+            let after = update.after.map(body).unwrap_or_default();
             self.bytes += before.len() + after.len();
             resource.left_out = self.bytes > MAX_BODY_BYTES;
             if !resource.left_out {
