@@ -4,6 +4,9 @@
 //! It listens on a Unix socket, and on a loopback port for libraries that cannot use that. It
 //! serves SDS itself, so that the private key never leaves the host or its user. ADS and load
 //! reports are relayed to a controller over the agent's mutual TLS connection.
+//!
+//! The agent also has an xDS stream of its own, for DNS and the trust roots. That stream is
+//! independent of the relayed ones, and does not show what the Envoy or gRPC app subscribes to.
 
 mod certificate;
 mod executor;

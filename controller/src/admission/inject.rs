@@ -1,4 +1,8 @@
 //! Sidecar injection into one pod, or the reason to skip or reject it. No I/O.
+//!
+//! The kubelet notices the exit of an init container up to a second late. No container order avoids
+//! that delay, because the kubelet checks a pod at once only after it has itself started or stopped
+//! one of the pod's containers.
 
 use json_patch::Patch;
 use serde_json::{Value, json};

@@ -1,4 +1,7 @@
 //! CNI request parsing and error responses. Pure.
+//!
+//! A pod's annotation is parsed as `Args`, which has only redirection settings. It never reaches
+//! `CommandLine`, so a pod cannot select any other action on its node.
 
 use std::{io, iter, path::PathBuf};
 
