@@ -191,11 +191,8 @@ fn error_count(errors: &[FieldError]) -> String {
 }
 
 fn lines(errors: &[FieldError]) -> String {
-    errors
-        .iter()
-        .map(|error| format!("  {error}"))
-        .collect::<Vec<_>>()
-        .join("\n")
+    let lines: Vec<_> = errors.iter().map(|error| format!("  {error}")).collect();
+    lines.join("\n")
 }
 
 impl Config {

@@ -71,16 +71,13 @@ const PEER_KEEPALIVE: Duration = Duration::from_secs(15);
 /// An error that prevents this controller from taking part in the cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum RaftError {
-    /// A storage error.
     #[error("cannot use the store")]
     Store(#[from] StoreError),
     /// The runtime or the peer port could not be set up.
     #[error("cannot {0}")]
     Io(&'static str, #[source] std::io::Error),
-    /// The settings are inconsistent.
     #[error("invalid Raft settings: {0}")]
     Settings(String),
-    /// openraft failed to start.
     #[error("cannot start Raft: {0}")]
     Engine(String),
     /// The cluster rejected this controller.

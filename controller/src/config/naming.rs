@@ -139,11 +139,8 @@ pub(super) fn numbered_peers(
 ) -> Option<Vec<String>> {
     let (stem, _) = split_ordinal(name)?;
     let (domain, port) = (advertised.domain.as_deref()?, listen.peers.port());
-    Some(
-        (0..expect.min(MAX_BOOTSTRAP_EXPECT))
-            .map(|number| format!("{stem}-{number}.{domain}:{port}"))
-            .collect(),
-    )
+    let address = |number| format!("{stem}-{number}.{domain}:{port}");
+    Some((0..expect.min(MAX_BOOTSTRAP_EXPECT)).map(address).collect())
 }
 
 pub(super) fn parse_host_port(text: &str) -> Result<String, String> {

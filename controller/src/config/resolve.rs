@@ -54,8 +54,7 @@ const MAX_LOAD_REPORT_SECONDS: u32 = 60;
 
 /// Parses and validates a configuration. Returns all errors together.
 pub fn resolve(text: &str) -> Result<Config, Vec<FieldError>> {
-    let host = naming::host_name();
-    resolve_on(&host, text)
+    resolve_on(&naming::host_name(), text)
 }
 
 /// Like [`resolve`], with an explicit host name.
@@ -83,19 +82,10 @@ fn read(mut file: FieldReader, host: &str) -> Option<Config> {
     let move_streams_above = read_count(&mut file, "moveStreamsAbove", MOVE_STREAMS_ABOVE, None);
     let max = Some(MAX_LOAD_REPORT_SECONDS);
     let load_report_seconds = read_count(&mut file, "loadReportSeconds", LOAD_REPORT_SECONDS, max);
-    let leaf_lifetime = read_duration(&mut file, "leafLifetime", LEAF_LIFETIME_RANGE, "1m to 48h");
-    let renew_expired_for = read_duration(
-        &mut file,
-        "renewExpiredFor",
-        RENEW_EXPIRED_RANGE,
-        "0s to 720h",
-    );
-    let keep_issuance = read_duration(
-        &mut file,
-        "keepIssuance",
-        KEEP_ISSUANCE_RANGE,
-        "1h to 87600h",
-    );
+    let mut duration = |name, range, text| read_duration(&mut file, name, range, text);
+    let leaf_lifetime = duration("leafLifetime", LEAF_LIFETIME_RANGE, "1m to 48h");
+    let renew_expired_for = duration("renewExpiredFor", RENEW_EXPIRED_RANGE, "0s to 720h");
+    let keep_issuance = duration("keepIssuance", KEEP_ISSUANCE_RANGE, "1h to 87600h");
     let root = read_root(&mut file);
     let kubernetes = read_kubernetes(&mut file);
     let webhook = admission::read_webhook(&mut file, &listen, kubernetes.is_some());

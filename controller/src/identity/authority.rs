@@ -106,7 +106,6 @@ impl Authority {
         Self { inner }
     }
 
-    /// Subscribes to the CA's state.
     pub fn state(&self) -> watch::Receiver<CaState> {
         self.inner.state.subscribe()
     }

@@ -30,15 +30,12 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 /// A failure to fetch the cluster's secrets.
 #[derive(Debug, thiserror::Error)]
 pub enum TrustBootstrapError {
-    /// The token lists no controllers.
     #[error(
         "the join token lists no controllers; create a new one with `maille token create --controller`"
     )]
     NoControllers,
-    /// The cluster rejected the token.
     #[error("{}", .0.message())]
     Rejected(Status),
-    /// No controller could be reached.
     #[error("no controller returned the secrets; the last one tried was {controller}")]
     Unreachable {
         /// The last controller tried, as `host:port`.
@@ -112,10 +109,8 @@ async fn fetch_from(controller: &str, token: &JoinToken) -> Result<SecretsRespon
     let request = SecretsRequest {
         join_token: token.to_string(),
     };
-    Ok(IdentityClient::new(trusted)
-        .secrets(request)
-        .await?
-        .into_inner())
+    let response = IdentityClient::new(trusted).secrets(request).await?;
+    Ok(response.into_inner())
 }
 
 fn connect(controller: &str, trust: ServerTrust) -> Result<Channel, AttemptError> {
@@ -158,8 +153,7 @@ impl ServerCertVerifier for ServerTrust {
         let parsed = ParsedCertificate::try_from(leaf)?;
         let algorithms = tls::ALGORITHMS.all;
         verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, algorithms)?;
-        let info = pki::parse(leaf)
-            .map_err(|_| Error::InvalidCertificate(CertificateError::BadEncoding))?;
+        let info = pki::parse(leaf).map_err(|_| CertificateError::BadEncoding)?;
         match info.uris.as_slice() {
             [uri] if uri == identity => Ok(ServerCertVerified::assertion()),
             _ => Err(Error::General(format!("the server is not {identity}"))),

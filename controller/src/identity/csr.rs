@@ -15,13 +15,10 @@ const POINT_LEN: usize = 65;
 /// Why a CSR is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CsrError {
-    /// Too long, or not PKCS#10.
     #[error("the certificate request must be PKCS#10 in DER, of at most {MAX_CSR_LEN} bytes")]
     Format,
-    /// The key is not P-256.
     #[error("the certificate request has an unsupported key type; use a P-256 (prime256v1) key")]
     Key,
-    /// The CSR is not signed by its own key.
     #[error("the certificate request is not signed by its own key")]
     Signature,
 }
@@ -46,11 +43,8 @@ impl VerifiedCsr {
             return Err(CsrError::Format);
         }
         let info = &request.certification_request_info.subject_pki;
-        let curve = info
-            .algorithm
-            .parameters
-            .as_ref()
-            .and_then(|parameters| parameters.as_oid().ok());
+        let parameters = info.algorithm.parameters.as_ref();
+        let curve = parameters.and_then(|parameters| parameters.as_oid().ok());
         let point = info.subject_public_key.data.as_ref();
         let is_p256 = info.algorithm.algorithm == OID_KEY_TYPE_EC_PUBLIC_KEY
             && curve == Some(OID_EC_P256)

@@ -30,7 +30,6 @@ pub enum ExpiredRenewalError {
     TooLate {
         /// Time since expiry.
         ago: SignedDuration,
-        /// The grace period.
         grace: SignedDuration,
     },
     /// The certificate belongs to another workload.

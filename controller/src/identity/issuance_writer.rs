@@ -37,7 +37,6 @@ struct PendingRecord {
 }
 
 impl IssuanceWriter {
-    /// Starts the writer task.
     pub(super) fn start(stage: &Stage, consensus: Arc<dyn Consensus>, controller: &str) -> Self {
         let (sender, mut queue) = mpsc::channel(QUEUE_CAPACITY);
         let mut writer = BatchProposer {

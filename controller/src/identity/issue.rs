@@ -23,19 +23,15 @@ const RENEW_TO: f64 = 0.6;
 /// Why no certificate was issued.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IssueError {
-    /// The CSR is invalid.
     #[error(transparent)]
     Csr(#[from] CsrError),
-    /// The join token is invalid.
     #[error(transparent)]
     Token(#[from] TokenError),
-    /// The service account token was not accepted.
     #[error(transparent)]
     TokenReview(#[from] TokenReviewError),
     /// The certificate has expired and cannot be renewed.
     #[error(transparent)]
     Expired(#[from] ExpiredRenewalError),
-    /// The request has no credentials.
     #[error(
         "the request has no credentials: send a join token or a service account token for the \
          first certificate, or connect with the current certificate to renew it"
@@ -44,7 +40,6 @@ pub enum IssueError {
     /// This kind of certificate cannot be renewed.
     #[error("the certificate cannot be renewed: {0}")]
     NotRenewable(String),
-    /// The certificate's pod does not exist.
     #[error(
         "the certificate was issued for pod {0}, which no longer exists; a running pod must authenticate with its service account token"
     )]
@@ -54,20 +49,16 @@ pub enum IssueError {
         "{caller} ({reason}) requested a certificate for {requested:?}, which is another identity; remove that name from the request, or use a token that grants it"
     )]
     IdentityMismatch {
-        /// The caller's identity.
         caller: String,
         /// The credential that proves it.
         reason: String,
         /// The identity in the CSR.
         requested: String,
     },
-    /// The workload name is invalid or too long.
     #[error("`workload` must be `<namespace>/<name>` with at most {0} characters")]
     InvalidWorkload(usize),
-    /// This controller cannot currently sign.
     #[error("this controller cannot issue certificates: {0}")]
     NotIssuing(String),
-    /// The issuance record could not be committed.
     #[error("cannot record the certificate in the issuance log: {0}")]
     Consensus(#[from] ConsensusError),
     /// The issuance record was rejected.
@@ -79,10 +70,8 @@ pub enum IssueError {
     /// The issuance queue is full.
     #[error("too many certificates are being issued at once; retry in a second")]
     Busy,
-    /// The caller exceeded its rate limit.
     #[error(transparent)]
     RateLimited(#[from] RateLimited),
-    /// Signing failed.
     #[error("cannot sign the certificate: {0}")]
     Sign(String),
 }
@@ -188,14 +177,8 @@ pub(super) fn sign_leaf(
         dns: grant.dns,
         ..SubjectNames::default()
     };
-    let leaf = pki::issue(
-        &names,
-        CertificatePurpose::Leaf,
-        validity,
-        key,
-        &issuer.certificate,
-        &issuer.key,
-    )?;
+    let (ca, ca_key) = (&issuer.certificate, &issuer.key);
+    let leaf = pki::issue(&names, CertificatePurpose::Leaf, validity, key, ca, ca_key)?;
     let info = pki::parse(&leaf)?;
     let record = IssuanceRecord {
         spiffe_id: grant.spiffe_id.to_owned(),

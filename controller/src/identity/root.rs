@@ -1,7 +1,7 @@
 //! The root CA, which the leader generates at bootstrap or imports from files. Its key is sealed
 //! before it is proposed.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use rustls_pki_types::CertificateDer;
@@ -19,30 +19,23 @@ const ROOT_LIFETIME: i64 = 10 * 365 * 86_400;
 /// A failure to generate, import or unseal the root.
 #[derive(Debug, thiserror::Error)]
 pub enum RootError {
-    /// A file cannot be read.
     #[error("cannot read the root CA file {path}")]
     Read {
         path: PathBuf,
         source: std::io::Error,
     },
-    /// The files do not contain a usable root.
     #[error("cannot use the root CA in {path}: {reason}")]
     Unusable { path: PathBuf, reason: String },
-    /// The cluster has no root yet.
     #[error(
         "the cluster has no root CA yet; the leader creates it within seconds of the first election"
     )]
     Missing,
-    /// The key does not match the certificate.
     #[error("the sealed root key does not match the active root certificate")]
     KeyMismatch,
-    /// Sealing failed.
     #[error(transparent)]
     Seal(#[from] SealError),
-    /// A key operation failed.
     #[error(transparent)]
     Key(#[from] KeyError),
-    /// A certificate operation failed.
     #[error(transparent)]
     Certificate(#[from] CertificateError),
 }
@@ -80,6 +73,17 @@ impl UnsealedRoot {
         }
     }
 
+    /// Signs an issuing certificate for `key`.
+    pub(super) fn issue_intermediate(
+        &self,
+        names: &SubjectNames,
+        validity: Validity,
+        key: &P256Key,
+    ) -> Result<CertificateDer<'static>, CertificateError> {
+        let purpose = pki::CertificatePurpose::Intermediate;
+        pki::issue(names, purpose, validity, key, &self.certificate, &self.key)
+    }
+
     /// Encrypts the root's key with the data key.
     pub(super) fn seal(
         &self,
@@ -107,10 +111,8 @@ pub(super) fn import_or_generate(
         return generate(trust_domain);
     };
     let root = import(files)?;
-    trial::verify(&root, trust_domain, extra_dns).map_err(|error| RootError::Unusable {
-        path: files.certificate.clone(),
-        reason: error.to_string(),
-    })?;
+    trial::verify(&root, trust_domain, extra_dns)
+        .map_err(|error| unusable(&files.certificate, error))?;
     Ok(root)
 }
 
@@ -135,35 +137,31 @@ fn import(files: &RootFiles) -> Result<UnsealedRoot, RootError> {
             source,
         })
     };
-    let unusable = |path: &PathBuf, reason: String| RootError::Unusable {
-        path: path.clone(),
-        reason,
-    };
-    let certificates = pki::parse_pem(&read(&files.certificate)?)
-        .map_err(|e| unusable(&files.certificate, e.to_string()))?;
+    let certificates =
+        pki::parse_pem(&read(&files.certificate)?).map_err(|e| unusable(&files.certificate, e))?;
     let pem = zeroize::Zeroizing::new(read(&files.key)?);
-    let key = P256Key::from_pem(&pem).map_err(|e| unusable(&files.key, e.to_string()))?;
+    let key = P256Key::from_pem(&pem).map_err(|e| unusable(&files.key, e))?;
     let certificate = certificates.into_iter().next().ok_or(RootError::Missing)?;
-    let info = pki::parse(&certificate).map_err(|e| unusable(&files.certificate, e.to_string()))?;
+    let info = pki::parse(&certificate).map_err(|e| unusable(&files.certificate, e))?;
     if !info.is_ca {
         return Err(unusable(
             &files.certificate,
-            "it cannot sign issuing certificates; its basicConstraints must have CA:TRUE and must not have a pathlen of 0".to_owned(),
+            "it cannot sign issuing certificates; its basicConstraints must have CA:TRUE and must not have a pathlen of 0",
         ));
     }
     if info.key_sha256 != pki::fingerprint(key.spki()) {
-        return Err(unusable(
-            &files.key,
-            "the key does not match the certificate".to_owned(),
-        ));
+        let reason = "the key does not match the certificate";
+        return Err(unusable(&files.key, reason));
     }
     if info.validity.not_after < now() + super::authority::ISSUER_LIFETIME {
-        return Err(unusable(
-            &files.certificate,
-            "it expires within three days".to_owned(),
-        ));
+        return Err(unusable(&files.certificate, "it expires within three days"));
     }
     Ok(UnsealedRoot { certificate, key })
+}
+
+fn unusable(path: &Path, reason: impl ToString) -> RootError {
+    let (path, reason) = (path.to_owned(), reason.to_string());
+    RootError::Unusable { path, reason }
 }
 
 /// Checks that the key-encryption key can unseal the root key, if there is a root.

@@ -21,15 +21,12 @@ const CLOCK_SKEW: i64 = 30;
 /// Why a rotation step is not possible.
 #[derive(Debug, thiserror::Error)]
 pub enum RotationError {
-    /// Another rotation is in progress.
     #[error(
         "a root rotation is already in progress; follow it with `maille ca rotation`, and start the next one after it finishes"
     )]
     InProgress,
-    /// There is no rotation to cancel.
     #[error("no root rotation is in progress, so there is nothing to cancel")]
     NotInProgress,
-    /// The new root already signs certificates.
     #[error(
         "cannot cancel the rotation: the new root is already trusted everywhere and signs \
          certificates; once the old root is retired, run `maille ca rotate` to replace the new one"
@@ -172,25 +169,18 @@ pub(super) fn retire(state: &State) -> SetTrust {
 }
 
 fn current_trust(state: &State) -> SetTrust {
+    let sealed = state.sealed().values();
     SetTrust {
         expected_revision: state.trust_revision(),
         roots: state.mesh().roots().to_vec(),
-        sealed: state
-            .sealed()
-            .values()
-            .map(|secret| SealedSecret::clone(secret))
-            .collect(),
+        sealed: sealed.map(|secret| SealedSecret::clone(secret)).collect(),
     }
 }
 
 /// Removes the root in `phase` and its key.
 fn remove_phase(state: &State, phase: RootPhase) -> SetTrust {
     let mut trust = current_trust(state);
-    let removed = state
-        .mesh()
-        .roots()
-        .iter()
-        .filter(|root| root.phase() == phase);
+    let removed = trust.roots.iter().filter(|root| root.phase() == phase);
     let keys: Vec<String> = removed
         .map(|root| root::secret_name(&root.certificate))
         .collect();

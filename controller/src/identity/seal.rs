@@ -35,7 +35,6 @@ pub enum SealError {
         /// Id of this controller's KEK.
         ours: String,
     },
-    /// There is no such secret.
     #[error("the cluster has no sealed secret `{0}`")]
     Missing(String),
     /// A wrong key, another cluster's secret or modified bytes. An AEAD cannot distinguish these.
@@ -43,7 +42,6 @@ pub enum SealError {
         "cannot decrypt the sealed secret `{0}`: it was modified, was swapped with another, or has a newer format"
     )]
     Decrypt(String),
-    /// Encryption failed.
     #[error("cannot encrypt the sealed secret `{0}`")]
     Encrypt(String),
 }
@@ -62,7 +60,6 @@ pub(super) struct DataKey {
 }
 
 impl Keyring {
-    /// Creates a keyring for `kek`.
     pub fn new(kek: Kek) -> Self {
         let id = key_id("kek", kek.bytes());
         Self { kek, id }
@@ -84,13 +81,8 @@ impl Keyring {
             id: key_id("data-key", &bytes),
             bytes,
         };
-        let wrapped = encrypt(
-            self.kek.bytes(),
-            cluster_id,
-            DATA_KEY,
-            &self.id,
-            &*key.bytes,
-        )?;
+        let kek = self.kek.bytes();
+        let wrapped = encrypt(kek, cluster_id, DATA_KEY, &self.id, &*key.bytes)?;
         Ok((key, wrapped))
     }
 
@@ -206,12 +198,9 @@ fn encrypt(
         plaintext.len() + AES_256_GCM_SIV.tag_len(),
     ));
     sealed.extend_from_slice(plaintext);
+    let aad = Aad::from(aad(&scope, name, sealed_by));
     cipher(key)
-        .seal_in_place_append_tag(
-            Nonce::assume_unique_for_key(nonce),
-            Aad::from(aad(&scope, name, sealed_by)),
-            &mut *sealed,
-        )
+        .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), aad, &mut *sealed)
         .map_err(|_| failed())?;
     let mut blob = BytesMut::with_capacity(1 + SCOPE_LEN + NONCE_LEN + sealed.len());
     blob.put_u8(FORMAT);
@@ -237,12 +226,9 @@ fn decrypt(key: &[u8; KEY_LEN], sealed: &SealedSecret) -> Result<Zeroizing<Vec<u
     let scope: [u8; SCOPE_LEN] = head[1..=SCOPE_LEN].try_into().map_err(|_| failed())?;
     let nonce: [u8; NONCE_LEN] = head[1 + SCOPE_LEN..].try_into().map_err(|_| failed())?;
     let mut plaintext = Zeroizing::new(body.to_vec());
+    let aad = Aad::from(aad(&scope, &sealed.name, &sealed.sealed_by));
     let length = cipher(key)
-        .open_in_place(
-            Nonce::assume_unique_for_key(nonce),
-            Aad::from(aad(&scope, &sealed.name, &sealed.sealed_by)),
-            &mut plaintext,
-        )
+        .open_in_place(Nonce::assume_unique_for_key(nonce), aad, &mut plaintext)
         .map_err(|_| failed())?
         .len();
     plaintext.truncate(length);

@@ -76,22 +76,17 @@ impl Identity for IdentityService {
             info!(?remote, workload = message.workload, refusal = %error, "cannot issue a certificate");
             issue_status(&error)
         })?;
+        let chain = issued.chain.iter().map(|der| Bytes::copy_from_slice(der));
+        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
+        let millis = since_epoch.unwrap_or_default().as_millis();
         Ok(Response::new(CertifyResponse {
             spiffe_id: issued.spiffe_id,
-            chain: issued
-                .chain
-                .iter()
-                .map(|der| Bytes::copy_from_slice(der))
-                .collect(),
+            chain: chain.collect(),
             roots: roots(&issued.state),
             not_before: issued.not_before,
             not_after: issued.not_after,
             renew_at: issued.renew_at,
-            server_time_millis: SystemTime::now()
-                .duration_since(UNIX_EPOCH)
-                .map_or(0, |since| {
-                    i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
-                }),
+            server_time_millis: i64::try_from(millis).unwrap_or(i64::MAX),
             incarnation: issued.state.mesh().incarnation(),
             index: issued.state.mesh().index(),
         }))
@@ -101,10 +96,8 @@ impl Identity for IdentityService {
         &self,
         request: Request<SecretsRequest>,
     ) -> Result<Response<SecretsResponse>, Status> {
-        let remote = request
-            .extensions()
-            .get::<Caller>()
-            .and_then(|caller| caller.remote);
+        let caller = request.extensions().get::<Caller>();
+        let remote = caller.and_then(|caller| caller.remote);
         let token = request.into_inner().join_token;
         // Linearizable read: the token may have just been created through another controller.
         let state = self.authority.consensus().read().await?;
@@ -132,12 +125,8 @@ fn secrets_status(error: &SecretsRequestError) -> Status {
 }
 
 fn roots(state: &State) -> Vec<Bytes> {
-    state
-        .mesh()
-        .roots()
-        .iter()
-        .map(|root| root.certificate.clone())
-        .collect()
+    let roots = state.mesh().roots().iter();
+    roots.map(|root| root.certificate.clone()).collect()
 }
 
 fn issue_status(error: &IssueError) -> Status {

@@ -23,20 +23,13 @@ pub struct ServiceAccount {
 /// Why a service account token was not accepted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenReviewError {
-    /// The mesh is not connected to Kubernetes.
     #[error("this mesh is not connected to Kubernetes; use a join token")]
     NoKubernetes,
-    /// The token is invalid.
     #[error("the service account token was rejected: {0}")]
     Rejected(String),
     /// The token is valid, but not for the claimed identity.
     #[error("the service account token belongs to {proved}, not {claimed}")]
-    IdentityMismatch {
-        /// The identity that the token proves.
-        proved: String,
-        /// The identity that the caller claims.
-        claimed: String,
-    },
+    IdentityMismatch { proved: String, claimed: String },
     /// The namespace is for hosts, whose identities come from join tokens.
     #[error("namespace `{0}` is not managed by Kubernetes; use a join token")]
     UnmanagedNamespace(String),

@@ -19,20 +19,17 @@ const MAX_LIFETIME: i64 = 30 * 86_400;
 /// Why a join token is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    /// The text is not a join token.
     #[error("{0}")]
     Malformed(#[from] xds_api::join_token::JoinTokenError),
     /// The token is unknown or has another purpose.
     #[error(transparent)]
     Invalid(#[from] InvalidToken),
-    /// The token has expired.
     #[error("the join token {id} expired {ago} s ago; create a new one with `maille token create`")]
     Expired {
         id: String,
         /// Seconds since expiry.
         ago: i64,
     },
-    /// The token was already used.
     #[error(
         "the join token {id} was already used (by {by}), and tokens are single-use. Create a new \
          one with `maille token create`. If that use was unexpected, revoke the certificate that \
@@ -43,7 +40,6 @@ pub enum TokenError {
         /// The leaf's serial or the controller's name.
         by: String,
     },
-    /// The token pins other roots.
     #[error(
         "the join token {0} does not match this mesh's trust roots (root hash mismatch): it \
          belongs to another mesh, or predates the last root rotation. Create a new one with \
@@ -72,12 +68,7 @@ pub struct TokenSpec {
 
 /// Creates a token. Returns the record to propose and the join token, which is shown only once.
 pub fn new_token(state: &State, spec: &TokenSpec) -> Result<(TokenRecord, JoinToken), TokenError> {
-    let roots: Vec<[u8; 32]> = state
-        .mesh()
-        .roots()
-        .iter()
-        .map(|root| pki::fingerprint(&root.certificate))
-        .collect();
+    let roots = root_fingerprints(state);
     if roots.is_empty() {
         return Err(TokenError::NoRoot);
     }
@@ -119,6 +110,11 @@ pub fn new_token(state: &State, spec: &TokenSpec) -> Result<(TokenRecord, JoinTo
     Ok((token, join_token))
 }
 
+fn root_fingerprints(state: &State) -> Vec<[u8; 32]> {
+    let certificates = state.mesh().roots().iter().map(|root| &root.certificate);
+    certificates.map(|der| pki::fingerprint(der)).collect()
+}
+
 fn granted_identity(
     state: &State,
     namespace: &str,
@@ -156,13 +152,9 @@ pub(super) fn validate(
             ago: now - stored.expires_at,
         });
     }
-    let roots = state.mesh().roots();
-    let is_mesh_root = |hash: &[u8; 32]| {
-        roots
-            .iter()
-            .any(|root| pki::fingerprint(&root.certificate) == *hash)
-    };
-    if !join_token.roots_sha256.iter().any(is_mesh_root) {
+    let roots = root_fingerprints(state);
+    let pinned = &join_token.roots_sha256;
+    if !pinned.iter().any(|hash| roots.contains(hash)) {
         return Err(TokenError::RootMismatch(join_token.id.clone()));
     }
     Ok(stored.spiffe_id.clone())

@@ -67,22 +67,10 @@ fn issue_chain(
 ) -> Result<(CertificateDer<'static>, CertificateDer<'static>), TrialError> {
     let validity = Validity::starting_at(now(), pki::BACKDATE_SECS);
     let (issuer_key, leaf_key) = (P256Key::generate()?, P256Key::generate()?);
-    let issuer = pki::issue(
-        &issuer_names("trial", trust_domain),
-        CertificatePurpose::Intermediate,
-        validity,
-        &issuer_key,
-        &root.certificate,
-        &root.key,
-    )?;
-    let leaf = pki::issue(
-        names,
-        CertificatePurpose::Leaf,
-        validity,
-        &leaf_key,
-        &issuer,
-        &issuer_key,
-    )?;
+    let issuer_names = issuer_names("trial", trust_domain);
+    let issuer = root.issue_intermediate(&issuer_names, validity, &issuer_key)?;
+    let purpose = CertificatePurpose::Leaf;
+    let leaf = pki::issue(names, purpose, validity, &leaf_key, &issuer, &issuer_key)?;
     Ok((leaf, issuer))
 }
 

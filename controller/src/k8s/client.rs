@@ -22,7 +22,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A failure to create the Kubernetes client.
 #[derive(Debug, thiserror::Error)]
 pub enum K8sClientError {
-    /// The kubeconfig is unusable.
     #[error("cannot use the kubeconfig {0}")]
     Kubeconfig(std::path::PathBuf, #[source] kube::config::KubeconfigError),
     /// The process is not in a pod, or the pod has no token.

@@ -64,11 +64,8 @@ impl EventPublisher {
         text: String,
     ) {
         let owners = pod["metadata"]["ownerReferences"].as_array();
-        let Some(owner) = owners
-            .into_iter()
-            .flatten()
-            .find(|owner| owner["controller"] == true)
-        else {
+        let mut owners = owners.into_iter().flatten();
+        let Some(owner) = owners.find(|owner| owner["controller"] == true) else {
             return;
         };
         let text_of = |name: &str| owner[name].as_str().map(str::to_owned);

@@ -146,15 +146,9 @@ fn root_config_maps(
     ]);
     let backoff = Arc::new(NamespaceBackoff::default());
     Reconciler::new("root certificate ConfigMaps", triggers, move || {
-        let (namespace_cache, config_maps) = (namespace_cache.snapshot(), config_maps.snapshot());
-        let backoff = Arc::clone(&backoff);
-        roots::reconcile(
-            client.clone(),
-            bundle(&state),
-            namespace_cache,
-            config_maps,
-            backoff,
-        )
+        let (namespaces, config_maps) = (namespace_cache.snapshot(), config_maps.snapshot());
+        let (client, backoff) = (client.clone(), Arc::clone(&backoff));
+        roots::reconcile(client, bundle(&state), namespaces, config_maps, backoff)
     })
 }
 

@@ -108,11 +108,7 @@ fn route_status(
         })
     });
     let desired: Vec<Value> = desired.collect();
-    let differs = ours.len() != desired.len()
-        || ours
-            .iter()
-            .zip(&desired)
-            .any(|(current, desired)| *current != desired);
+    let differs = ours.iter().copied().ne(&desired);
     differs.then(|| {
         let all = others.into_iter().cloned().chain(desired);
         json!({"parents": all.collect::<Vec<_>>()})

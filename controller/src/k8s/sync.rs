@@ -123,9 +123,8 @@ impl K8sSyncer {
             };
             let Some(restored) = restored else { return };
             version = restored;
-            pending = PendingChanges::after_restore(etcd_restore::newest_version(
-                &committed_state(&states),
-            ));
+            let newest = etcd_restore::newest_version(&committed_state(&states));
+            pending = PendingChanges::after_restore(newest);
         }
     }
 

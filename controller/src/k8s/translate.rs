@@ -13,6 +13,7 @@ use std::net::IpAddr;
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use kube::ResourceExt;
 use serde::Deserialize;
 use serde::de::IntoDeserializer;
 use serde::de::value::{Error as ValueError, StrDeserializer};
@@ -142,12 +143,7 @@ fn parse_enum<'a, T: Deserialize<'a>>(value: Option<&'a str>) -> Option<T> {
 
 /// Returns a node's `<region>/<zone>`, or an empty string if it has neither label.
 pub(super) fn locality(node: &core::Node) -> String {
-    let labels = node.metadata.labels.as_ref();
-    let label = |key| {
-        labels
-            .and_then(|labels| labels.get(key))
-            .map_or("", String::as_str)
-    };
+    let label = |key: &str| node.labels().get(key).map_or("", String::as_str);
     match (label(REGION), label(ZONE)) {
         ("", "") => String::new(),
         (region, zone) => format!("{region}/{zone}"),
@@ -167,14 +163,10 @@ pub(super) fn pod(pod: &core::Pod, trust_domain: &str, locality: &str) -> Option
     if has_terminated {
         return None;
     }
-    let addresses: Vec<IpAddr> = status
-        .pod_ips
-        .iter()
-        .flatten()
-        .filter_map(|item| item.ip.parse().ok())
-        .collect();
-    let annotations = pod.metadata.annotations.as_ref();
-    let injected = annotations.and_then(|all| all.get(INJECTED));
+    let pod_ips = status.pod_ips.iter().flatten();
+    let addresses: Vec<IpAddr> = pod_ips.filter_map(|item| item.ip.parse().ok()).collect();
+    let injected = pod.annotations().get(INJECTED);
+    let access_log = pod.annotations().get(ACCESS_LOG);
     // A `hostNetwork` pod has no sidecar, whatever its annotations say.
     let is_host_network = spec.host_network.unwrap_or(false);
     let mesh = match injected.map(String::as_str) {
@@ -209,8 +201,7 @@ pub(super) fn pod(pod: &core::Pod, trust_domain: &str, locality: &str) -> Option
         envoy: (mesh == MeshMode::Envoy).then(|| envoy_listeners(&addresses)),
         other_ports: Some(health as i32),
         source: Some(source(&pod.metadata)?),
-        access_log: annotations
-            .and_then(|all| all.get(ACCESS_LOG))
+        access_log: access_log
             .and_then(|name| AccessLog::from_name(name))
             .map(|format| format as i32),
         node: spec.node_name.clone().unwrap_or_default(),

@@ -51,12 +51,9 @@ pub fn read_bundle(directory: &Path) -> Result<SecretsResponse, SecretsError> {
 /// Returns the name, mode and contents of each file of a secrets directory.
 pub fn bundle_files(bundle: &SecretsResponse) -> [(&'static str, u32, Bytes); 5] {
     let line = |text: &str| Bytes::from(format!("{text}\n"));
+    let certificate = bundle.peer_ca_certificate.clone();
     [
-        (
-            names::CA_CERTIFICATE,
-            0o444,
-            bundle.peer_ca_certificate.clone(),
-        ),
+        (names::CA_CERTIFICATE, 0o444, certificate),
         (names::CA_KEY, 0o400, bundle.peer_ca_key.clone()),
         (names::KEK, 0o400, bundle.key_encryption_key.clone()),
         (names::CLUSTER_ID, 0o444, line(&bundle.cluster_id)),

@@ -68,11 +68,10 @@ impl PeerTls {
         let peers = PeerVerifier::new(secrets.roots(), allowed).map_err(invalid)?;
         let admins =
             PeerVerifier::new(secrets.roots(), AcceptPolicy::AnyIdentity).map_err(invalid)?;
-        let certificate = RotatingCertificate::empty();
         let inner = Arc::new(Inner {
             directory: directory.to_owned(),
             identity,
-            certificate,
+            certificate: RotatingCertificate::empty(),
             issued_at: AtomicI64::default(),
             peers,
             admins,
@@ -97,10 +96,8 @@ impl PeerTls {
             let mut repeats = RepeatFilter::default();
             loop {
                 tokio::time::sleep(POLL_INTERVAL).await;
-                match peer_tls
-                    .renew_if_due(now())
-                    .map_err(|error| error_chain(&error))
-                {
+                let renewed = peer_tls.renew_if_due(now());
+                match renewed.map_err(|error| error_chain(&error)) {
                     Ok(()) => repeats.reset(),
                     Err(failure) if repeats.should_log(&failure) => warn!(
                         failure,

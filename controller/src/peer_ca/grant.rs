@@ -22,7 +22,6 @@ pub enum Role {
 }
 
 impl Role {
-    /// All roles.
     pub const ALL: [Role; 3] = [Role::Viewer, Role::Editor, Role::Admin];
 
     /// Returns the role's name in certificates and on the command line.

@@ -21,12 +21,10 @@ const ADMIN_LIFETIME: i64 = 365 * 86_400;
 /// A failure of `init`. Files that it had already created are removed.
 #[derive(Debug, thiserror::Error)]
 pub enum InitError {
-    /// The target already exists.
     #[error(
         "{path} exists and is not empty; init never overwrites files. Use the existing files, or choose another directory"
     )]
     Exists { path: PathBuf },
-    /// A write failed.
     #[error("cannot write {path}")]
     Write { path: PathBuf, source: io::Error },
     /// The administrator's name is not valid in a SPIFFE id.
@@ -35,16 +33,12 @@ pub enum InitError {
     /// The trust domain is not valid in a SPIFFE id.
     #[error("{0}")]
     TrustDomain(String),
-    /// A key could not be generated.
     #[error(transparent)]
     Key(#[from] KeyError),
-    /// A certificate could not be issued.
     #[error(transparent)]
     Certificate(#[from] CertificateError),
-    /// The requested grant is invalid.
     #[error("{0}")]
     Grant(String),
-    /// The existing secrets are unusable.
     #[error(transparent)]
     Secrets(#[from] SecretsError),
 }
@@ -164,18 +158,13 @@ pub fn admin_files(
 }
 
 pub(super) fn check_unused(path: &Path) -> Result<(), InitError> {
-    match is_absent_or_empty(path) {
+    let path = path.to_owned();
+    match is_absent_or_empty(&path) {
         Ok(true) => Ok(()),
-        Ok(false) => Err(InitError::Exists {
-            path: path.to_owned(),
-        }),
-        Err(error) if error.kind() == io::ErrorKind::NotADirectory => Err(InitError::Exists {
-            path: path.to_owned(),
-        }),
-        Err(source) => Err(InitError::Write {
-            path: path.to_owned(),
-            source,
-        }),
+        Err(source) if source.kind() != io::ErrorKind::NotADirectory => {
+            Err(InitError::Write { path, source })
+        }
+        Ok(false) | Err(_) => Err(InitError::Exists { path }),
     }
 }
 

@@ -16,7 +16,6 @@ use crate::pki::{self, CertificateError, CertificatePurpose, P256Key, SubjectNam
 /// A failure to load the secrets directory.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretsError {
-    /// The directory has no secrets.
     #[error(
         "no secrets found at {path}: create them once with `maille-controller init`, then copy the \
          directory to each controller's host; a controller that joins with joinTokenFile fetches \
@@ -29,20 +28,16 @@ pub enum SecretsError {
          owner of the directory (with the Debian packages: `chown -R maille: {directory}`)"
     )]
     PermissionDenied {
-        /// The unreadable file.
         path: PathBuf,
         /// The secrets directory.
         directory: PathBuf,
         /// The process's effective user id.
         user: u32,
     },
-    /// A file cannot be read.
     #[error("cannot read {path}")]
     Read { path: PathBuf, source: io::Error },
-    /// Other users on this host can read a secret.
     #[error("{path} has mode {mode:04o}, so other users can read it; run `chmod 0400 {path}`")]
     InsecureMode { path: PathBuf, mode: u32 },
-    /// A file has invalid contents.
     #[error(
         "{path} is corrupt ({reason}); copy the secrets directory again from another controller or from your backup"
     )]
@@ -99,18 +94,14 @@ impl ClusterSecrets {
             .map_err(|error| corrupt(&key_path, error))?;
         let signer = pki::parse(&roots[0]).map_err(|error| corrupt(&roots_path, error))?;
         if signer.key_sha256 != pki::fingerprint(key.spki()) {
-            return Err(corrupt(
-                &key_path,
-                "the key does not match the first certificate in peer-ca.crt",
-            ));
+            let reason = "the key does not match the first certificate in peer-ca.crt";
+            return Err(corrupt(&key_path, reason));
         }
         let kek_path = directory.join(names::KEK);
         let kek = read_secret(&kek_path)?;
         let kek: [u8; 32] = kek.as_slice().try_into().map_err(|_| {
-            corrupt(
-                &kek_path,
-                format!("its length is {} instead of 32 bytes", kek.len()),
-            )
+            let reason = format!("its length is {} instead of 32 bytes", kek.len());
+            corrupt(&kek_path, reason)
         })?;
         let id_path = directory.join(names::CLUSTER_ID);
         let cluster_id = read_text(&id_path)?;

@@ -18,7 +18,6 @@ const SCHEME: &str = "maille-peer://";
 /// The identity in a peer certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerIdentity {
-    /// The cluster ID.
     pub cluster_id: String,
     /// The controller's name.
     pub name: String,
@@ -103,13 +102,10 @@ impl PeerVerifier {
         let AcceptPolicy::Peers(cluster_id) = &self.policy else {
             return Ok(());
         };
-        let info = pki::parse(leaf)
-            .map_err(|_| Error::InvalidCertificate(CertificateError::BadEncoding))?;
+        let info = pki::parse(leaf).map_err(|_| CertificateError::BadEncoding)?;
         match PeerIdentity::from_certificate(&info) {
             Some(peer) if peer.cluster_id == *cluster_id => Ok(()),
-            _ => Err(Error::InvalidCertificate(
-                CertificateError::ApplicationVerificationFailure,
-            )),
+            _ => Err(CertificateError::ApplicationVerificationFailure.into()),
         }
     }
 }

@@ -32,15 +32,11 @@ pub enum CertificateError {
     /// Building or signing the certificate failed.
     #[error("cannot create the certificate for {subject}")]
     Create {
-        /// The certificate's subject.
         subject: String,
-        /// The cause.
         source: rcgen::Error,
     },
-    /// The input is not a DER certificate.
     #[error("not a valid X.509 certificate: {0}")]
     Parse(String),
-    /// The input is not PEM.
     #[error("not a valid PEM certificate file: {0}")]
     Pem(String),
 }
@@ -112,7 +108,6 @@ pub struct CertificateInfo {
     pub uris: Vec<String>,
     /// The serial number in hex, without leading zeros.
     pub serial: String,
-    /// The validity period.
     pub validity: Validity,
     /// Whether this is a CA that may sign intermediates.
     pub is_ca: bool,
@@ -166,15 +161,12 @@ fn params(
             params.distinguished_name.push(kind, name.clone());
         }
     }
+    let sans = &mut params.subject_alt_names;
     for uri in &names.uris {
-        params
-            .subject_alt_names
-            .push(SanType::URI(uri.as_str().try_into()?));
+        sans.push(SanType::URI(uri.as_str().try_into()?));
     }
     for name in &names.dns {
-        params
-            .subject_alt_names
-            .push(SanType::DnsName(name.as_str().try_into()?));
+        sans.push(SanType::DnsName(name.as_str().try_into()?));
     }
     // The maximum number of intermediates between this certificate and a leaf.
     let path_len = match purpose {
@@ -251,11 +243,8 @@ pub fn cross_signed(
     };
     let sign = || {
         let issuer = Issuer::from_ca_cert_der(old_root, old_root_key)?;
-        let mut params = params(
-            &SubjectNames::default(),
-            CertificatePurpose::CrossSigned,
-            validity,
-        )?;
+        let names = SubjectNames::default();
+        let mut params = params(&names, CertificatePurpose::CrossSigned, validity)?;
         params.distinguished_name = subject(root)?;
         params.signed_by(key, &issuer)
     };
@@ -295,10 +284,8 @@ pub fn parse(der: &[u8]) -> Result<CertificateInfo, CertificateError> {
     let (rest, certificate) =
         X509Certificate::from_der(der).map_err(|e| CertificateError::Parse(e.to_string()))?;
     if !rest.is_empty() {
-        return Err(CertificateError::Parse(format!(
-            "trailing data of length {}",
-            rest.len()
-        )));
+        let reason = format!("trailing data of length {}", rest.len());
+        return Err(CertificateError::Parse(reason));
     }
     let names = certificate
         .subject_alternative_name()

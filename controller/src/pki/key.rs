@@ -21,7 +21,6 @@ pub enum KeyError {
     /// The system could not provide randomness or memory.
     #[error("cannot generate a P-256 key; the system's random number generator failed")]
     Generate,
-    /// The input is not a PKCS#8 P-256 key.
     #[error("not a PKCS#8 P-256 private key; convert it with `openssl pkcs8 -topk8 -nocrypt`")]
     Format,
 }
@@ -35,7 +34,6 @@ pub struct P256Key {
 }
 
 impl P256Key {
-    /// Generates a new key.
     pub fn generate() -> Result<Self, KeyError> {
         let pair = EcdsaKeyPair::generate(&ECDSA_P256_SHA256_ASN1_SIGNING)
             .map_err(|_| KeyError::Generate)?;

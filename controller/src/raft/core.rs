@@ -41,7 +41,6 @@ pub struct Leadership {
     pub leader: Option<NodeId>,
     /// Whether this controller is the leader.
     pub is_leader: bool,
-    /// The election term.
     pub term: u64,
 }
 

@@ -45,9 +45,7 @@ impl std::fmt::Debug for OpenLog {
 /// Raft timeouts, and one unsafe option.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Timing {
-    /// The heartbeat interval.
     pub heartbeat: Duration,
-    /// The minimum election timeout.
     pub election_min: Duration,
     /// The maximum election timeout, which is also the leader lease.
     pub election_max: Duration,
@@ -120,7 +118,6 @@ pub struct RaftSettings {
 }
 
 impl RaftSettings {
-    /// The default size of a log segment.
     pub const SEGMENT_BYTES: u64 = SEGMENT_BYTES;
 
     /// Returns the configured peer addresses, except this controller's.

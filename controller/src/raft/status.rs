@@ -20,7 +20,6 @@ const RENEWAL_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct RaftStatus {
     /// The leader's name, or empty if there is none.
     pub leader: String,
-    /// The election term.
     pub term: u64,
     /// The index of the last entry in the local log.
     pub last_log: u64,
@@ -39,14 +38,12 @@ pub struct RaftStatus {
 /// A member's status, as seen by this controller.
 #[derive(Debug, Clone, PartialEq)]
 pub struct MemberStatus {
-    /// The node ID.
     pub id: NodeId,
     /// The member's record. Holds only the peer address until the member has written it.
     pub member: Member,
     /// Whether the member is a voter. A promotion counts only once fully committed, because until
     /// then losing another voter may cost the quorum.
     pub is_voter: bool,
-    /// Whether the member is the leader.
     pub is_leader: bool,
     /// Whether the member responded within the leader lease. Known only on the leader.
     pub is_reachable: bool,

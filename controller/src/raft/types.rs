@@ -86,11 +86,8 @@ impl<'de> Deserialize<'de> for BatchResults {
         let encoded = Vec::<Vec<u8>>::deserialize(deserializer)?;
         let decode =
             |bytes: Vec<u8>| ApplyResult::decode(bytes.into()).map_err(serde::de::Error::custom);
-        encoded
-            .into_iter()
-            .map(decode)
-            .collect::<Result<_, _>>()
-            .map(Self)
+        let results: Result<_, _> = encoded.into_iter().map(decode).collect();
+        results.map(Self)
     }
 }
 

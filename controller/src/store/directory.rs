@@ -7,7 +7,7 @@ use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use rustix::fs::FlockOperation;
 use uuid::Uuid;
@@ -33,12 +33,10 @@ impl DirectoryId {
         Self(Uuid::new_v4())
     }
 
-    /// Creates an ID from raw bytes.
     pub fn from_bytes(bytes: [u8; 16]) -> Self {
         Self(Uuid::from_bytes(bytes))
     }
 
-    /// Returns the raw bytes.
     pub fn as_bytes(&self) -> &[u8; 16] {
         self.0.as_bytes()
     }
@@ -64,9 +62,7 @@ impl fmt::Debug for DirectoryId {
 /// The cluster member that a directory belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DirectoryMembership {
-    /// The cluster ID.
     pub cluster: String,
-    /// The node ID.
     pub node: u64,
 }
 
@@ -120,11 +116,12 @@ impl DataDirectory {
         &self.fs
     }
 
+    fn lock_identity(&self) -> MutexGuard<'_, DirectoryIdentity> {
+        self.identity.lock().expect("lock is only held to copy")
+    }
+
     pub fn identity(&self) -> DirectoryIdentity {
-        self.identity
-            .lock()
-            .expect("lock is only held to copy")
-            .clone()
+        self.lock_identity().clone()
     }
 
     pub fn id(&self) -> DirectoryId {
@@ -133,17 +130,13 @@ impl DataDirectory {
 
     /// Releases the lock. Nothing may be written to the directory afterwards.
     pub fn release(&self) {
-        drop(
-            self.lock
-                .lock()
-                .expect("mutex is only held to take the file")
-                .take(),
-        );
+        let lock = self.lock.lock();
+        drop(lock.expect("mutex is only held to take the file").take());
     }
 
     /// Persists the membership. Fails if the directory already has a different one.
     pub fn join(&self, membership: DirectoryMembership) -> Result<(), StoreError> {
-        let mut identity = self.identity.lock().expect("lock is only held to copy");
+        let mut identity = self.lock_identity();
         if let Some(current) = &identity.membership {
             if *current == membership {
                 return Ok(());
@@ -161,12 +154,10 @@ impl DataDirectory {
     /// Persists a new node ID in the same cluster, so that peers of the old node do not recognize
     /// it.
     pub fn reassign_node(&self, node: u64) -> Result<(), StoreError> {
-        let mut identity = self.identity.lock().expect("lock is only held to copy");
+        let mut identity = self.lock_identity();
         let Some(current) = identity.membership.clone() else {
-            let text = format!(
-                "{} does not belong to a cluster member",
-                self.path.display()
-            );
+            let path = self.path.display();
+            let text = format!("{path} does not belong to a cluster member");
             return Err(StoreError::Rejected(text));
         };
         self.rewrite(&mut identity, DirectoryMembership { node, ..current })
@@ -181,11 +172,8 @@ impl DataDirectory {
             membership: Some(membership),
             ..identity.clone()
         };
-        file_system::replace_file(
-            self.fs.as_ref(),
-            &self.path.join(IDENTITY_FILE),
-            render(&next).as_bytes(),
-        )?;
+        let path = self.path.join(IDENTITY_FILE);
+        file_system::replace_file(self.fs.as_ref(), &path, render(&next).as_bytes())?;
         *identity = next;
         Ok(())
     }
@@ -193,8 +181,7 @@ impl DataDirectory {
     /// Marks the directory as having left its cluster. The next `open` clears it.
     pub fn leave(&self) -> Result<(), StoreError> {
         file_system::replace_file(self.fs.as_ref(), &self.path.join(LEFT_MARKER), &[])?;
-        let mut identity = self.identity.lock().expect("lock is only held to copy");
-        identity.membership = None;
+        self.lock_identity().membership = None;
         Ok(())
     }
 }
@@ -214,18 +201,14 @@ fn lock(path: &Path) -> Result<File, StoreError> {
 /// Deletes a former member's data. The marker goes last, so that an interrupted run is resumed.
 fn clear(path: &Path, fs: &dyn FileSystem) -> Result<(), StoreError> {
     let [identity, marker] = [IDENTITY_FILE, LEFT_MARKER].map(|name| path.join(name));
-    let sync = || {
-        let synced = fs.sync_directory(path);
-        synced.map_err(|e| StoreError::io("sync the directory", path, e))
-    };
     for name in DATA_DIRS {
         let data = path.join(name);
         ignore_not_found(&data, fs::remove_dir_all(&data))?;
     }
     ignore_not_found(&identity, fs::remove_file(&identity))?;
-    sync()?;
+    file_system::sync_directory(fs, path)?;
     ignore_not_found(&marker, fs::remove_file(&marker))?;
-    sync()?;
+    file_system::sync_directory(fs, path)?;
     tracing::info!(path = %path.display(), "cleared the data directory because its controller had left the cluster");
     Ok(())
 }
@@ -241,10 +224,8 @@ fn ignore_not_found(path: &Path, outcome: io::Result<()>) -> Result<(), StoreErr
 fn create(path: &Path, fs: &dyn FileSystem) -> Result<DirectoryIdentity, StoreError> {
     for name in DATA_DIRS {
         if path.join(name).exists() {
-            return Err(StoreError::corrupt(
-                &path.join(IDENTITY_FILE),
-                "the file is missing, but the directory contains data",
-            ));
+            let reason = "the file is missing, but the directory contains data";
+            return Err(StoreError::corrupt(&path.join(IDENTITY_FILE), reason));
         }
     }
     let identity = DirectoryIdentity {
@@ -256,15 +237,10 @@ fn create(path: &Path, fs: &dyn FileSystem) -> Result<DirectoryIdentity, StoreEr
 }
 
 fn render(identity: &DirectoryIdentity) -> String {
-    let mut text = format!(
-        "maille-directory {FORMAT}\ndirectory {}\n",
-        identity.directory
-    );
-    if let Some(membership) = &identity.membership {
-        text.push_str(&format!(
-            "cluster {}\nnode {}\n",
-            membership.cluster, membership.node
-        ));
+    let directory = identity.directory;
+    let mut text = format!("maille-directory {FORMAT}\ndirectory {directory}\n");
+    if let Some(DirectoryMembership { cluster, node }) = &identity.membership {
+        text.push_str(&format!("cluster {cluster}\nnode {node}\n"));
     }
     let checksum = crc32c::crc32c(text.as_bytes());
     text.push_str(&format!("crc32c {checksum:08x}\n"));

@@ -14,9 +14,7 @@ pub enum StoreError {
     Io {
         /// The attempted action, as a verb.
         action: &'static str,
-        /// The affected path.
         path: PathBuf,
-        /// The underlying error.
         #[source]
         source: Arc<io::Error>,
     },
@@ -30,7 +28,6 @@ pub enum StoreError {
         path.display()
     )]
     Corrupt {
-        /// The corrupt file.
         path: PathBuf,
         /// Where the corruption is, and what was expected.
         reason: String,
@@ -38,9 +35,7 @@ pub enum StoreError {
     /// The file was written by a newer version.
     #[error("{} has format {found}, but this version supports formats up to {supported}; run the version that wrote it", path.display())]
     Format {
-        /// The file.
         path: PathBuf,
-        /// The format found.
         found: u32,
         /// The newest format that this version supports.
         supported: u32,
@@ -48,21 +43,16 @@ pub enum StoreError {
     /// A file or directory belongs to another cluster, node or data directory.
     #[error("{} belongs to another {kind}: found {found}, expected {expected}. Use this controller's own directory, or an empty one", path.display())]
     Foreign {
-        /// The file.
         path: PathBuf,
         /// Which identity differs.
         kind: &'static str,
         /// The identity in the file.
         found: String,
-        /// The expected identity.
         expected: String,
     },
     /// Another process has locked the directory.
     #[error("{} is in use by another process; stop that process, or give this controller its own data directory", path.display())]
-    InUse {
-        /// The directory.
-        path: PathBuf,
-    },
+    InUse { path: PathBuf },
     /// An earlier write or sync failed. No more writes are accepted, because the kernel may have
     /// discarded the unwritten pages.
     #[error("the store is closed after a failure: {0}")]
@@ -82,7 +72,6 @@ impl StoreError {
         }
     }
 
-    /// Creates an error for a corrupt file.
     pub fn corrupt(path: &Path, reason: impl Into<String>) -> Self {
         Self::Corrupt {
             path: path.to_path_buf(),

@@ -42,20 +42,26 @@ pub fn replace_file(fs: &dyn FileSystem, path: &Path, bytes: &[u8]) -> Result<()
     let mut file = File::create(&temporary).map_err(|e| StoreError::io("create", &temporary, e))?;
     file.write_all(bytes)
         .map_err(|e| StoreError::io("write", &temporary, e))?;
-    fs.sync_data(&file)
-        .map_err(|e| StoreError::io("sync", &temporary, e))?;
+    sync_file(fs, &file, &temporary)?;
     fs::rename(&temporary, path).map_err(|e| StoreError::io("rename to", path, e))?;
-    let parent = parent_of(path);
-    fs.sync_directory(parent)
-        .map_err(|e| StoreError::io("sync the directory", parent, e))
+    sync_directory(fs, parent_of(path))
 }
 
 /// Durably creates a directory, if it does not exist.
 pub fn create_directory(fs: &dyn FileSystem, path: &Path) -> Result<(), StoreError> {
     fs::create_dir_all(path).map_err(|e| StoreError::io("create the directory", path, e))?;
-    let parent = parent_of(path);
-    fs.sync_directory(parent)
-        .map_err(|e| StoreError::io("sync the directory", parent, e))
+    sync_directory(fs, parent_of(path))
+}
+
+/// Syncs the data of `file`. `path` names it in the error.
+pub(super) fn sync_file(fs: &dyn FileSystem, file: &File, path: &Path) -> Result<(), StoreError> {
+    fs.sync_data(file)
+        .map_err(|e| StoreError::io("sync", path, e))
+}
+
+pub(super) fn sync_directory(fs: &dyn FileSystem, path: &Path) -> Result<(), StoreError> {
+    fs.sync_directory(path)
+        .map_err(|e| StoreError::io("sync the directory", path, e))
 }
 
 /// Opens a file for reading and writing.

@@ -74,10 +74,8 @@ impl MarkFile {
         ];
         let newest = if slots[1] > slots[0] { 1 } else { 0 };
         let Some(value) = slots[newest] else {
-            return Err(StoreError::corrupt(
-                &path,
-                "no slot of the high-water mark has a valid checksum",
-            ));
+            let reason = "no slot of the high-water mark has a valid checksum";
+            return Err(StoreError::corrupt(&path, reason));
         };
         Ok(Self {
             file,

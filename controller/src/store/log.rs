@@ -36,18 +36,15 @@ pub const CACHE_BYTES: usize = 32 << 20;
 /// A log ID: an entry's index, and the term and leader that wrote it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Position {
-    /// The election term.
     pub term: u64,
     /// The leader's node ID.
     pub leader: u64,
-    /// The log index.
     pub index: u64,
 }
 
 /// This node's latest vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Vote {
-    /// The election term.
     pub term: u64,
     /// The candidate or leader.
     pub node: u64,
@@ -216,17 +213,14 @@ impl SegmentLog {
     }
 
     fn index(&self) -> MutexGuard<'_, LogIndex> {
-        self.index
-            .lock()
-            .expect("the index is only held for short, panic-free sections")
+        LogIndex::lock(&self.index)
     }
 
     fn send(&self, job: LogJob) {
         let Some(jobs) = &self.jobs else { return };
         if let Err(unsent) = jobs.send(job) {
-            unsent.0.finish(Err(StoreError::Closed(
-                "the writer thread has stopped".into(),
-            )));
+            let error = StoreError::Closed("the writer thread has stopped".into());
+            unsent.0.finish(Err(error));
         }
     }
 }
@@ -259,10 +253,8 @@ impl LogEngine for SegmentLog {
 
     fn append(&self, entries: Vec<Entry>, done: Completion) -> Result<(), StoreError> {
         let max_bytes = (self.segment_bytes - segment::HEADER_BYTES) as usize;
-        if let Some(entry) = entries
-            .iter()
-            .find(|entry| record::entry_bytes(entry) > max_bytes)
-        {
+        let is_too_large = |entry: &&Entry| record::entry_bytes(entry) > max_bytes;
+        if let Some(entry) = entries.iter().find(is_too_large) {
             return Err(StoreError::Rejected(format!(
                 "entry {} has {} bytes, but a segment holds at most {max_bytes}",
                 entry.position.index,

@@ -165,9 +165,7 @@ impl SnapshotStore {
         let path = self.path.join(file_name(file.header().position));
         fs::rename(unpublished.path(), &path).map_err(|e| StoreError::io("rename to", &path, e))?;
         unpublished.mark_published();
-        self.fs
-            .sync_directory(&self.path)
-            .map_err(|e| StoreError::io("sync the directory", &self.path, e))?;
+        file_system::sync_directory(self.fs.as_ref(), &self.path)?;
         let published = SnapshotFile::open(&path)?;
         *current = Some(published.clone());
         self.deferred_bytes.store(0, Ordering::SeqCst);

@@ -307,12 +307,10 @@ fn verify(path: &Path, trees: &[sled::Tree], mark: &MarkFile) -> Result<u64, Sto
     };
     let high_water = mark.value().sequence;
     if commits < high_water {
-        return Err(StoreError::corrupt(
-            path,
-            format!(
-                "it is truncated: it ends at batch {commits}, but batch {high_water} was durable"
-            ),
-        ));
+        let reason = format!(
+            "it is truncated: it ends at batch {commits}, but batch {high_water} was durable"
+        );
+        return Err(StoreError::corrupt(path, reason));
     }
     Ok(commits)
 }
@@ -324,10 +322,8 @@ fn make_durable(
     fs: &dyn FileSystem,
 ) -> Result<(), StoreError> {
     db.flush().map_err(|e| sled_error(path, "flush", e))?;
-    fs.sync_data(file)
-        .map_err(|e| StoreError::io("sync", path, e))?;
-    fs.sync_directory(path)
-        .map_err(|e| StoreError::io("sync the directory", path, e))
+    file_system::sync_file(fs, file, path)?;
+    file_system::sync_directory(fs, path)
 }
 
 #[cfg(test)]

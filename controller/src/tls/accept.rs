@@ -58,7 +58,6 @@ impl AcceptLimits {
 /// The client of a connection. Stored in the extensions of every request.
 #[derive(Debug, Clone)]
 pub struct Caller {
-    /// The remote address.
     pub remote: Option<SocketAddr>,
     /// The client's certificate chain, leaf first. Empty if it presented none.
     pub chain: Arc<[CertificateDer<'static>]>,
@@ -217,12 +216,9 @@ async fn handshake(
     };
     let io = tokio::time::timeout(HANDSHAKE_TIMEOUT, negotiate).await??;
     drop(permit);
-    let chain: Arc<[CertificateDer<'static>]> = io
-        .get_ref()
-        .1
-        .peer_certificates()
-        .unwrap_or_default()
-        .into();
+    let (_, session) = io.get_ref();
+    let chain: Arc<[CertificateDer<'static>]> =
+        session.peer_certificates().unwrap_or_default().into();
     let leaf = match chain.first() {
         Some(leaf) => Some(Arc::new(pki::parse(leaf).map_err(io::Error::other)?)),
         None => None,

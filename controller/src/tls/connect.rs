@@ -1,12 +1,11 @@
 //! A tonic connector that dials other controllers with a custom rustls configuration.
 
-use std::future::Future;
 use std::io;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
@@ -50,21 +49,18 @@ impl Connector {
             socket.set_nodelay(true)?;
             self.tls.connect(self.name, socket).await
         };
-        tokio::time::timeout(CONNECT_TIMEOUT, dial)
-            .await
-            .map_err(|_| {
-                io::Error::new(
-                    io::ErrorKind::TimedOut,
-                    format!("connecting to {address} timed out after 5 s"),
-                )
-            })?
+        let result = tokio::time::timeout(CONNECT_TIMEOUT, dial).await;
+        result.map_err(|_| {
+            let message = format!("connecting to {address} timed out after 5 s");
+            io::Error::new(io::ErrorKind::TimedOut, message)
+        })?
     }
 }
 
 impl Service<Uri> for Connector {
     type Response = TokioIo<TlsStream<TcpStream>>;
     type Error = io::Error;
-    type Future = Pin<Box<dyn Future<Output = io::Result<Self::Response>> + Send>>;
+    type Future = BoxFuture<'static, io::Result<Self::Response>>;
 
     fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))

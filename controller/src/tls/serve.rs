@@ -32,7 +32,6 @@ pub struct Http2Limits {
     pub keepalive: Duration,
     /// The ping timeout.
     pub keepalive_timeout: Duration,
-    /// The maximum number of concurrent streams.
     pub max_streams: u32,
     /// How long a client without a certificate may stay connected.
     pub anonymous_lifetime: Duration,

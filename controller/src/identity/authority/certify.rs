@@ -113,11 +113,9 @@ impl Authority {
                 requested: requested.to_owned(),
             });
         }
+        let (token_id, renewed) = (&entitlement.token_id, &entitlement.renewed_sha256);
         // The state machine would reject the record too, but checking here saves a signature.
-        if let Some(revocation) = state
-            .mesh()
-            .revocation(&entitlement.renewed_sha256, &entitlement.spiffe_id)
-        {
+        if let Some(revocation) = state.mesh().revocation(renewed, &entitlement.spiffe_id) {
             return Err(IssueError::Revoked(revocation.rejection_message()));
         }
         let issuer = self.current_issuer()?;
@@ -136,13 +134,7 @@ impl Authority {
         let lifetime = lifetime.as_secs().cast_signed();
         let info = key.spki();
         let draft = issue::sign_leaf(&state, &issuer, grant, key, info, lifetime, now())?;
-        let recorded = writer
-            .record(
-                &draft.record,
-                &entitlement.token_id,
-                &entitlement.renewed_sha256,
-            )
-            .await;
+        let recorded = writer.record(&draft.record, token_id, renewed).await;
         // Clients retry while there is no leader. Those retries must not count against their rate
         // limit.
         if let Err(IssueError::Busy | IssueError::Consensus(_)) = recorded {

@@ -16,7 +16,7 @@ use crate::identity::issue::{self, IssueError, IssuingCa, LeafGrant};
 use crate::identity::root::{self, RootError};
 use crate::identity::{controller_identity, now};
 use crate::model::{Command, Issuer, Mesh, Root, State};
-use crate::pki::{self, CertificatePurpose, P256Key, Validity};
+use crate::pki::{self, P256Key, Validity};
 use crate::rate_limit::RepeatFilter;
 use crate::telemetry::error_chain;
 
@@ -77,10 +77,8 @@ pub(super) async fn run(inner: Arc<Inner>, stopping: CancellationToken) {
     loop {
         let state = states.borrow_and_update().clone();
         let is_leader = *leader_rx.borrow_and_update();
-        let delay = match inner
-            .reconcile(&state, is_leader, &mut progress, now())
-            .await
-        {
+        let step = inner.reconcile(&state, is_leader, &mut progress, now());
+        let delay = match step.await {
             Ok(()) => {
                 repeats.reset();
                 progress.next_delay()
@@ -116,11 +114,10 @@ impl Inner {
             return Ok(());
         }
         if state.trust_revision() == 0 {
-            return if is_leader {
-                self.init_root(state).await
-            } else {
-                Ok(())
-            };
+            if is_leader {
+                self.init_root(state).await?;
+            }
+            return Ok(());
         }
         if progress.roots_changed_at != state.mesh().roots_changed_at() {
             let roots = state.mesh().roots().iter();
@@ -188,14 +185,7 @@ impl Inner {
         let names = issue::issuer_names(&self.settings.controller, state.mesh().trust_domain());
         let (certificate, root) = {
             let root = root::unseal(state, &self.keyring)?;
-            let certificate = pki::issue(
-                &names,
-                CertificatePurpose::Intermediate,
-                term,
-                &key,
-                &root.certificate,
-                &root.key,
-            )?;
+            let certificate = root.issue_intermediate(&names, term, &key)?;
             (certificate, pki::fingerprint(&root.certificate))
         };
         let cross_signed = state.mesh().active_root().map(|root| &root.cross_signed);

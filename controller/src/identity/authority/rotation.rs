@@ -102,28 +102,19 @@ impl Inner {
         let (step, message) = match rotation::next_step(&state, now()) {
             RotationStep::Wait => return Ok(()),
             RotationStep::Prepare => {
-                let step = self.prepare_root(&state)?;
-                (
-                    step,
-                    "the root CA is nearing expiry; added a new root to the trust bundle",
-                )
+                let message = "the root CA is nearing expiry; added a new root to the trust bundle";
+                (self.prepare_root(&state)?, message)
             }
             RotationStep::Activate => {
                 if !is_settled(state.trust_revision(), progress, trusted).await {
                     return Ok(());
                 }
-                let step = rotation::activate(&state, now());
-                (
-                    step,
-                    "all clients trust the new root CA; it is now the active root",
-                )
+                let message = "all clients trust the new root CA; it is now the active root";
+                (rotation::activate(&state, now()), message)
             }
             RotationStep::Retire => {
-                let step = rotation::retire(&state);
-                (
-                    step,
-                    "the last certificate under the old root CA has expired; removed the old root from the trust bundle",
-                )
+                let message = "the last certificate under the old root CA has expired; removed the old root from the trust bundle";
+                (rotation::retire(&state), message)
             }
         };
         let applied = self.propose(Command::SetTrust(step)).await?;
@@ -147,13 +138,9 @@ async fn is_settled(
     if let Some(current) = trusted.filter(|current| current.revision == revision) {
         return current.since.elapsed() >= SETTLE_DELAY;
     }
-    *trusted = match progress.lagging().await {
-        0 => Some(TrustedSince {
-            revision,
-            since: Instant::now(),
-        }),
-        _ => None,
-    };
+    let all_trust = progress.lagging().await == 0;
+    let since = Instant::now();
+    *trusted = all_trust.then_some(TrustedSince { revision, since });
     false
 }
 

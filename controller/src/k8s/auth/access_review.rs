@@ -39,7 +39,6 @@ pub struct AccessReviewer {
 }
 
 impl AccessReviewer {
-    /// Creates a reviewer that uses `client`.
     pub fn new(client: Client) -> Self {
         Self {
             reviews: Api::all(client),

@@ -35,7 +35,6 @@ pub struct K8sTokenReviewer {
 }
 
 impl K8sTokenReviewer {
-    /// Creates a reviewer that uses `client`.
     pub fn new(client: Client) -> Self {
         Self {
             reviews: Api::all(client),

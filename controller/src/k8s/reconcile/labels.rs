@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Namespace;
 use kube::api::{Patch, PatchParams};
-use kube::{Api, Client};
+use kube::{Api, Client, ResourceExt};
 use serde_json::json;
 
 use super::backoff::NamespaceBackoff;
@@ -66,7 +66,7 @@ fn label_change(namespace: &Namespace, linkerd: bool) -> Option<Option<&'static 
     if metadata.deletion_timestamp.is_some() {
         return None;
     }
-    let annotation = |name: &str| metadata.annotations.as_ref()?.get(name);
+    let annotation = |name: &str| namespace.annotations().get(name);
     let value = annotation(INJECT).or_else(|| annotation(LINKERD_INJECT).filter(|_| linkerd));
     let desired = value.map(|value| match value.as_str() {
         "disabled" => "disabled",
@@ -74,10 +74,7 @@ fn label_change(namespace: &Namespace, linkerd: bool) -> Option<Option<&'static 
         // know.
         _ => "enabled",
     });
-    let label = metadata
-        .labels
-        .as_ref()
-        .and_then(|labels| labels.get(INJECT));
+    let label = namespace.labels().get(INJECT);
     match desired {
         Some(desired) => (label.map(String::as_str) != Some(desired)).then_some(Some(desired)),
         None => {

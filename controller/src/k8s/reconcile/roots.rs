@@ -68,10 +68,8 @@ async fn write(client: Client, namespace: String, bundle: String) -> Result<(), 
         "data": {KEY: bundle},
     });
     let parameters = PatchParams::apply(FIELD_MANAGER).force();
-    match maps
-        .patch(ROOTS_CONFIG_MAP, &parameters, &Patch::Apply(desired))
-        .await
-    {
+    let patch = Patch::Apply(desired);
+    match maps.patch(ROOTS_CONFIG_MAP, &parameters, &patch).await {
         // The namespace was deleted or is terminating.
         Err(kube::Error::Api(status))
             if status.code == 404 || status.message.contains("being terminated") =>

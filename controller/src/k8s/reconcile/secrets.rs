@@ -110,15 +110,13 @@ impl SecretStore {
         let deadline = Instant::now() + TOTAL_TIMEOUT;
         let mut repeats = RepeatFilter::default();
         loop {
-            let reason =
-                match tokio::time::timeout(REQUEST_TIMEOUT, self.read_or_create(name, &generate))
-                    .await
-                {
-                    Ok(Ok(files)) => return Ok(files),
-                    Ok(Err(CreateSecretError::Generate(error))) => return Err(error.into()),
-                    Ok(Err(CreateSecretError::Request(reason))) => reason,
-                    Err(_) => format!("no response within {REQUEST_TIMEOUT:?}"),
-                };
+            let attempt = self.read_or_create(name, &generate);
+            let reason = match tokio::time::timeout(REQUEST_TIMEOUT, attempt).await {
+                Ok(Ok(files)) => return Ok(files),
+                Ok(Err(CreateSecretError::Generate(error))) => return Err(error.into()),
+                Ok(Err(CreateSecretError::Request(reason))) => reason,
+                Err(_) => format!("no response within {REQUEST_TIMEOUT:?}"),
+            };
             if Instant::now() + RETRY_INTERVAL >= deadline {
                 let namespace = self.1.default_namespace().to_owned();
                 return Err(EnsureSecretsError::Kubernetes {

@@ -56,16 +56,14 @@ where
     let Some(found) = api.get_opt(name).await? else {
         return Ok(());
     };
-    let is_stale =
-        |(_, config): &(String, WebhookClientConfig)| config.ca_bundle.as_ref() != Some(bundle);
-    let stale: Vec<_> = webhooks(found).into_iter().filter(is_stale).collect();
-    if stale.is_empty() {
-        return Ok(());
-    }
-    let stale = stale.into_iter();
-    let changed: Vec<_> = stale
+    let changed: Vec<_> = webhooks(found)
+        .into_iter()
+        .filter(|(_, config)| config.ca_bundle.as_ref() != Some(bundle))
         .map(|(webhook, _)| json!({"name": webhook, "clientConfig": {"caBundle": bundle}}))
         .collect();
+    if changed.is_empty() {
+        return Ok(());
+    }
     let parameters = PatchParams {
         field_manager: Some(FIELD_MANAGER.to_owned()),
         ..PatchParams::default()

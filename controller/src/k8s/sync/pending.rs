@@ -136,7 +136,6 @@ impl PendingChanges {
         }
     }
 
-    /// Whether nothing is pending.
     pub(crate) fn is_empty(&self) -> bool {
         self.pending.is_empty()
     }
@@ -227,12 +226,8 @@ impl PendingChanges {
             let keep = match seen {
                 Some(ObservedItem::Auto(variants)) => {
                     let chosen = topology::select_variant(variants, zones, state.mesh());
-                    add_change(
-                        &mut observe,
-                        key,
-                        Some(&ObservedItem::Object(chosen.clone())),
-                        state,
-                    );
+                    let chosen = ObservedItem::Object(chosen.clone());
+                    add_change(&mut observe, key, Some(&chosen), state);
                     true
                 }
                 _ => add_change(&mut observe, key, seen.as_ref(), state),
@@ -253,11 +248,8 @@ impl PendingChanges {
         let objects = objects.cloned().map(ObservedItem::Object);
         let pods = observe.pods.iter().cloned();
         let pods = pods.map(|pod| ObservedItem::Pod(Box::new(pod)));
-        let namespaces = observe
-            .namespaces
-            .iter()
-            .cloned()
-            .map(ObservedItem::Namespace);
+        let namespaces = observe.namespaces.iter().cloned();
+        let namespaces = namespaces.map(ObservedItem::Namespace);
         for seen in objects.chain(pods).chain(namespaces) {
             let key = seen.key();
             if self.pending.get(&key) == Some(&Some(seen)) {
@@ -266,11 +258,8 @@ impl PendingChanges {
         }
         let objects = observe.deleted_objects.iter().cloned().map(ItemKey::Object);
         let pods = observe.deleted_pods.iter().cloned().map(ItemKey::Pod);
-        let namespaces = observe
-            .deleted_namespaces
-            .iter()
-            .cloned()
-            .map(ItemKey::Namespace);
+        let namespaces = observe.deleted_namespaces.iter().cloned();
+        let namespaces = namespaces.map(ItemKey::Namespace);
         for key in objects.chain(pods).chain(namespaces) {
             if self.pending.get(&key) == Some(&None) {
                 self.pending.remove(&key);

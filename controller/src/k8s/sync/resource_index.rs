@@ -106,7 +106,6 @@ impl ResourceIndex {
         item
     }
 
-    /// Removes a deleted resource.
     pub(crate) fn remove(&mut self, kind: Kind, object: &DynamicObject) -> ItemKey {
         let key = object_key(kind, &object.metadata);
         self.entries.remove(&key);
@@ -194,10 +193,8 @@ impl ResourceIndex {
             Ok(json) => {
                 let outcome = ParseOutcome::Accepted(json.as_str().into());
                 let key = key.clone();
-                (
-                    ObservedItem::Object(ObservedObject { key, json, source }),
-                    outcome,
-                )
+                let object = ObservedObject { key, json, source };
+                (ObservedItem::Object(object), outcome)
             }
             Err(outcome) => {
                 let (key, uid) = (key.clone(), source.uid);

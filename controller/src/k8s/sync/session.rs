@@ -255,12 +255,9 @@ impl<'a> SyncSession<'a> {
 
     /// Updates the locality of all pods on a node.
     fn set_node_locality(&mut self, node: &str, locality: &str, state: &State) {
-        let on_node = self
-            .pod_nodes
-            .iter()
-            .filter(|(_, pod_node)| pod_node.as_str() == node);
-        for name in on_node.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
-            if let Some(mut pod) = self.pending.pod(&name, state)
+        for (name, pod_node) in &self.pod_nodes {
+            if pod_node == node
+                && let Some(mut pod) = self.pending.pod(name, state)
                 && pod.locality != locality
             {
                 pod.locality = locality.to_owned();

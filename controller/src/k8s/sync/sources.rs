@@ -101,17 +101,13 @@ pub(super) fn nodes(client: Client, localities: Localities) -> EventStream {
 
 /// Watches namespaces.
 pub(super) fn namespaces(client: Client) -> EventStream {
-    let handler = translate_events(WatchedKind::Namespaces, |namespace: &core::Namespace| {
+    let watched = WatchedKind::Namespaces;
+    let handler = translate_events(watched, |namespace: &core::Namespace| {
         let name = namespace.metadata.name.clone()?;
         let item = ObservedItem::Namespace(name.clone());
         Some((ItemKey::Namespace(name), Some(item)))
     });
-    watch(
-        Api::all(client),
-        Config::default(),
-        WatchedKind::Namespaces,
-        handler,
-    )
+    watch(Api::all(client), Config::default(), watched, handler)
 }
 
 /// Watches Services.
@@ -141,10 +137,8 @@ pub(super) fn pods(client: Client, trust_domain: String, localities: Localities)
         let locality = translate::node(pod).and_then(|node| by_node.get(node));
         let locality = locality.map_or("", String::as_str);
         let item = translate::pod(pod, &trust_domain, locality);
-        Some((
-            ItemKey::Pod(name),
-            item.map(|pod| ObservedItem::Pod(Box::new(pod))),
-        ))
+        let item = item.map(|pod| ObservedItem::Pod(Box::new(pod)));
+        Some((ItemKey::Pod(name), item))
     };
     let mut handler = translate_events(WatchedKind::Pods, convert);
     let api = Api::<core::Pod>::all(client);
@@ -175,11 +169,7 @@ pub(super) fn slices(client: Client) -> EventStream {
     let config = Config::default().labels(endpoint_slices::MANUAL_SLICES);
     let watched = WatchedKind::Slices;
     watch(api, config, watched, move |event| {
-        let deletions = |names: BTreeSet<Name>| {
-            names
-                .into_iter()
-                .map(|name| WatchEvent::Deleted(ItemKey::Pod(name)))
-        };
+        let deleted = |name| WatchEvent::Deleted(ItemKey::Pod(name));
         match event {
             Event::Init => {
                 index = SliceIndex::default();
@@ -197,9 +187,9 @@ pub(super) fn slices(client: Client) -> EventStream {
                 let endpoints = endpoints
                     .into_iter()
                     .map(|pod| WatchEvent::Upserted(to_item(pod)));
-                endpoints.chain(deletions(removed)).collect()
+                endpoints.chain(removed.into_iter().map(deleted)).collect()
             }
-            Event::Delete(slice) => deletions(index.remove(&slice)).collect(),
+            Event::Delete(slice) => index.remove(&slice).into_iter().map(deleted).collect(),
         }
     })
 }

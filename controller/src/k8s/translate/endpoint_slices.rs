@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointPort, EndpointSlice};
+use kube::ResourceExt;
 
 use crate::k8s::translate;
 use crate::model::limits::{MAX_INSTANCE_ADDRESSES, MAX_INSTANCE_PORTS};
@@ -46,9 +47,7 @@ impl SliceIndex {
 }
 
 fn instances(slice: &EndpointSlice) -> Vec<Instance> {
-    let labels = slice.metadata.labels.iter().flatten();
-    let mut service = labels.filter(|(key, _)| *key == SERVICE);
-    let Some((_, service)) = service.next() else {
+    let Some(service) = slice.labels().get(SERVICE) else {
         return Vec::new();
     };
     let endpoints = slice.endpoints.iter();

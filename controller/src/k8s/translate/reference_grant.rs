@@ -42,7 +42,6 @@ impl ReferenceGrants {
         }
     }
 
-    /// Removes a deleted grant.
     pub(crate) fn remove(&mut self, grant: &DynamicObject) {
         if let Some(name) = super::name(&grant.metadata) {
             self.by_name.remove(&name);

@@ -36,12 +36,8 @@ pub(crate) type ZoneCapacity = BTreeMap<String, u64>;
 /// Whether a Service has the `Auto` topology mode, which overrides its `trafficDistribution`.
 pub(crate) fn is_auto(metadata: &ObjectMeta) -> bool {
     let annotations = metadata.annotations.as_ref();
-    let mut values = ANNOTATIONS
-        .iter()
-        .filter_map(|name| annotations?.get(*name));
-    values
-        .next()
-        .is_some_and(|values| values == "Auto" || values == "auto")
+    let mode = ANNOTATIONS.iter().find_map(|name| annotations?.get(*name));
+    mode.is_some_and(|mode| mode == "Auto" || mode == "auto")
 }
 
 /// Translates such a Service twice: with cluster-wide routing, and with same-zone routing.
@@ -75,11 +71,10 @@ pub(crate) fn select_variant<'a>(
 /// Whether each zone's share of endpoints matches its share of CPU, within the allowed overload.
 fn is_balanced(zones: &ZoneCapacity, endpoints: &[ServiceEndpoint]) -> bool {
     let mut counts = BTreeMap::<&str, u64>::new();
-    for endpoint in endpoints
-        .iter()
-        .filter(|item| item.health == Health::Healthy)
-    {
-        *counts.entry(&endpoint.locality).or_default() += 1;
+    for endpoint in endpoints {
+        if endpoint.health == Health::Healthy {
+            *counts.entry(&endpoint.locality).or_default() += 1;
+        }
     }
     let (endpoints, millicores) = (counts.values().sum::<u64>(), zones.values().sum::<u64>());
     let has_enough = |(zone, zone_millicores): (&String, &u64)| {
@@ -124,10 +119,8 @@ impl NodeCapacities {
         let labels = node.metadata.labels.as_ref();
         let has = |label: &str| labels.is_some_and(|labels| labels.contains_key(label));
         let status = node.status.as_ref();
-        let mut conditions = status
-            .and_then(|item| item.conditions.as_ref())
-            .into_iter()
-            .flatten();
+        let conditions = status.and_then(|item| item.conditions.as_ref());
+        let mut conditions = conditions.into_iter().flatten();
         let is_ready = conditions.any(|item| item.type_ == "Ready" && item.status == "True");
         if !is_ready || EXCLUDED_NODE_LABELS.into_iter().any(has) {
             self.by_name.remove(&name);
@@ -158,9 +151,7 @@ fn parse_millicores(quantity: &str) -> u64 {
         Some(number) => (number, 1),
         None => (quantity, 1000),
     };
-    number
-        .parse::<u64>()
-        .map_or(0, |number| number.saturating_mul(unit))
+    number.parse::<u64>().unwrap_or(0).saturating_mul(unit)
 }
 
 #[cfg(test)]

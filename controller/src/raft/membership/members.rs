@@ -37,7 +37,6 @@ const NO_LONGER_LEADER: &str = "this controller is no longer the leader; try aga
 /// An error changing the membership.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
-    /// No member has this ID or name.
     #[error("there is no member {name}; current members: {known}")]
     NotFound {
         /// The requested ID or name.

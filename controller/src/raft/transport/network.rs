@@ -113,7 +113,6 @@ impl PeerConnections {
         }
     }
 
-    /// Returns a client for `address`.
     pub(in crate::raft) fn client(
         &self,
         address: &str,
@@ -398,11 +397,9 @@ impl RaftNetworkV2<Types> for PeerNetwork {
         option: RPCOption,
     ) -> RpcResult<TransferLeaderResponse<Types>> {
         let request = self.request(wire::encode_transfer(&rpc), &option);
-        let response = self
-            .client(ChannelKind::Control)?
-            .transfer_leader(request)
-            .await
-            .map_err(to_rpc_error)?;
+        let mut client = self.client(ChannelKind::Control)?;
+        let response = client.transfer_leader(request).await;
+        let response = response.map_err(to_rpc_error)?;
         wire::decode_transfer_response(response.into_inner().payload).map_err(decode_error)
     }
 

@@ -4,9 +4,8 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use openraft::raft::{
     AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderRequest, VoteRequest, VoteResponse,
+    TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use openraft::raft::{TransferLeaderError, TransferLeaderResponse};
 use prost::Message;
 
 use crate::raft::storage::payload::{self, PayloadError};
@@ -379,11 +378,8 @@ pub(super) fn encode_transfer(request: &TransferLeaderRequest<Types>) -> Bytes {
 
 pub(super) fn decode_transfer(bytes: Bytes) -> Result<TransferLeaderRequest<Types>, WireError> {
     let row: TransferRow = decode_message(kind::TRANSFER, bytes)?;
-    Ok(TransferLeaderRequest::new(
-        get_vote(row.from)?,
-        row.to,
-        row.last.map(get_id),
-    ))
+    let (from, last) = (get_vote(row.from)?, row.last.map(get_id));
+    Ok(TransferLeaderRequest::new(from, row.to, last))
 }
 
 pub(super) fn encode_transfer_response(response: &TransferLeaderResponse<Types>) -> Bytes {
@@ -489,10 +485,8 @@ pub(in crate::raft) fn decode_stored_membership(
     bytes: Bytes,
 ) -> Result<StoredMembership, WireError> {
     let row = StoredMembershipRow::decode(bytes)?;
-    Ok(StoredMembership::new(
-        row.id.map(get_id),
-        payload::decode_membership(row.membership)?,
-    ))
+    let membership = payload::decode_membership(row.membership)?;
+    Ok(StoredMembership::new(row.id.map(get_id), membership))
 }
 
 #[cfg(test)]

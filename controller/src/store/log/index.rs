@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::path::Path;
+use std::sync::{Mutex, MutexGuard};
 
 use bytes::Bytes;
 
@@ -40,6 +41,11 @@ impl LogIndex {
         }
     }
 
+    pub(super) fn lock(index: &Mutex<Self>) -> MutexGuard<'_, Self> {
+        let guard = index.lock();
+        guard.expect("the index is only held for short, panic-free sections")
+    }
+
     pub(super) fn state(&self) -> LogState {
         LogState {
             purged: self.purged,
@@ -67,12 +73,8 @@ impl LogIndex {
 
     pub(super) fn append(&mut self, entries: &[Entry]) -> Result<(), StoreError> {
         for entry in entries {
-            self.push(
-                entry.position,
-                entry.kind,
-                Some(entry.payload.clone()),
-                None,
-            )?;
+            let payload = Some(entry.payload.clone());
+            self.push(entry.position, entry.kind, payload, None)?;
         }
         Ok(())
     }
@@ -155,10 +157,7 @@ impl LogIndex {
 
     /// Returns the oldest segment that contains a live entry.
     pub(super) fn oldest_segment(&self) -> Option<u64> {
-        self.slots
-            .front()
-            .and_then(|slot| slot.location)
-            .map(|location| location.segment)
+        Some(self.slots.front()?.location?.segment)
     }
 
     pub(super) fn is_empty(&self) -> bool {

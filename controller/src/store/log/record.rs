@@ -46,7 +46,6 @@ pub(super) enum LogOp {
 /// A decoded record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Record {
-    /// The record's sequence number.
     pub(super) sequence: u64,
     /// All records up to this sequence number were durable when this one was written.
     pub(super) synced: u64,

@@ -12,7 +12,7 @@ use super::record::{self, LogOp, ParsedRecord, Record};
 use super::segment::{self, HEADER_BYTES, RecordLocation, SegmentHeader};
 use super::{LogOptions, Position};
 use crate::store::StoreError;
-use crate::store::file_system::open_file;
+use crate::store::file_system::{open_file, sync_file};
 use crate::store::high_water_mark::MarkFile;
 
 /// How far past a torn record to accept sequence numbers: far more than one group commit holds.
@@ -71,10 +71,8 @@ pub(super) fn recover(options: &LogOptions) -> Result<RecoveredLog, StoreError> 
 fn check_numbers(path: &Path, numbers: &[u64]) -> Result<(), StoreError> {
     for pair in numbers.windows(2) {
         if pair[1] != pair[0] + 1 {
-            return Err(StoreError::corrupt(
-                path,
-                format!("segment {:016x} is missing", pair[0] + 1),
-            ));
+            let reason = format!("segment {:016x} is missing", pair[0] + 1);
+            return Err(StoreError::corrupt(path, reason));
         }
     }
     Ok(())
@@ -99,10 +97,7 @@ fn open_tail(
         );
     }
     // The data may be only in the page cache, if a previous process died between write and sync.
-    options
-        .fs
-        .sync_data(&file)
-        .map_err(|e| StoreError::io("sync", &path, e))?;
+    sync_file(options.fs.as_ref(), &file, &path)?;
     Ok((header.number, file, end, bytes.len() as u64))
 }
 
@@ -144,14 +139,11 @@ impl<'a> Replay<'a> {
                 || header.vote != state.vote
                 || (self.base.is_none() && header.last != last)
             {
-                return Err(StoreError::corrupt(
-                    &path,
-                    format!(
-                        "it starts at record {}, but the previous segments end at record {}",
-                        header.first_sequence,
-                        self.next_sequence - 1
-                    ),
-                ));
+                let (start, end) = (header.first_sequence, self.next_sequence - 1);
+                let reason = format!(
+                    "it starts at record {start}, but the previous segments end at record {end}"
+                );
+                return Err(StoreError::corrupt(&path, reason));
             }
             return Ok(());
         }
@@ -221,12 +213,10 @@ impl<'a> Replay<'a> {
     ) -> Result<(), StoreError> {
         let expected = self.next_sequence;
         let corrupt = |reason: String| {
-            Err(StoreError::corrupt(
-                path,
-                format!(
-                    "expected record {expected} at byte {offset}, but found {found_text}, and {reason}"
-                ),
-            ))
+            let reason = format!(
+                "expected record {expected} at byte {offset}, but found {found_text}, and {reason}"
+            );
+            Err(StoreError::corrupt(path, reason))
         };
         if found_text == "zeros" && !is_last {
             // The next record did not fit in this segment. The next header reveals any missing
@@ -271,17 +261,12 @@ impl<'a> Replay<'a> {
                     self.base = None;
                 }
             }
-            LogOp::Entry(entry) => self
-                .index
-                .push(
-                    entry.position,
-                    entry.kind,
-                    Some(entry.payload),
-                    Some(location),
-                )
-                .map_err(|e| {
-                    StoreError::corrupt(path, format!("record {}: {e}", found.sequence))
-                })?,
+            LogOp::Entry(entry) => {
+                let (position, kind, payload) = (entry.position, entry.kind, Some(entry.payload));
+                let pushed = self.index.push(position, kind, payload, Some(location));
+                let sequence = found.sequence;
+                pushed.map_err(|e| StoreError::corrupt(path, format!("record {sequence}: {e}")))?;
+            }
         }
         Ok(())
     }
@@ -303,36 +288,27 @@ impl<'a> Replay<'a> {
     fn finish(mut self) -> Result<LogIndex, StoreError> {
         let path = &self.options.path;
         if let Some(base) = self.base {
-            return Err(StoreError::corrupt(
-                path,
-                format!(
-                    "the entries up to {} are missing and no snapshot covers them",
-                    base.index
-                ),
-            ));
+            let index = base.index;
+            let reason =
+                format!("the entries up to {index} are missing and no snapshot covers them");
+            return Err(StoreError::corrupt(path, reason));
         }
         self.index.set_purged(self.purged);
         let mut last_term = self.purged.map_or(0, |purged| purged.term);
         for position in self.index.positions() {
             if position.term < last_term {
-                return Err(StoreError::corrupt(
-                    path,
-                    format!(
-                        "entry {} has a lower term than the previous entry",
-                        position.index
-                    ),
-                ));
+                let index = position.index;
+                let reason = format!("entry {index} has a lower term than the previous entry");
+                return Err(StoreError::corrupt(path, reason));
             }
             last_term = position.term;
         }
         let vote_term = self.index.state().vote.map_or(0, |vote| vote.term);
         if last_term > vote_term {
-            return Err(StoreError::corrupt(
-                path,
-                format!(
-                    "it has entries of term {last_term}, but its latest vote is for term {vote_term}"
-                ),
-            ));
+            let reason = format!(
+                "it has entries of term {last_term}, but its latest vote is for term {vote_term}"
+            );
+            return Err(StoreError::corrupt(path, reason));
         }
         Ok(self.index)
     }

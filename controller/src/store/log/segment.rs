@@ -4,7 +4,7 @@
 //! file metadata is much faster, and a full disk is detected here rather than in the middle of a
 //! record.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -123,8 +123,7 @@ fn write_zeros(path: &Path, size: u64, fs: &dyn FileSystem) -> Result<(), StoreE
             .map_err(|e| StoreError::io("write", path, e))?;
         remaining -= chunk;
     }
-    fs.sync_data(&file)
-        .map_err(|e| StoreError::io("sync", path, e))
+    file_system::sync_file(fs, &file, path)
 }
 
 /// Durably turns the spare file into the segment that `header` describes.
@@ -138,11 +137,9 @@ pub(super) fn activate_spare(
     let file = file_system::open_file(&spare)?;
     file.write_all_at(&encode_header(header), 0)
         .map_err(|e| StoreError::io("write", &spare, e))?;
-    fs.sync_data(&file)
-        .map_err(|e| StoreError::io("sync", &spare, e))?;
+    file_system::sync_file(fs, &file, &spare)?;
     fs::rename(&spare, &path).map_err(|e| StoreError::io("rename to", &path, e))?;
-    fs.sync_directory(directory)
-        .map_err(|e| StoreError::io("sync the directory", directory, e))?;
+    file_system::sync_directory(fs, directory)?;
     Ok(file)
 }
 
@@ -155,8 +152,7 @@ pub(super) fn remove(
     for number in numbers {
         let path = file_path(directory, *number);
         fs::remove_file(&path).map_err(|e| StoreError::io("remove", &path, e))?;
-        fs.sync_directory(directory)
-            .map_err(|e| StoreError::io("sync the directory", directory, e))?;
+        file_system::sync_directory(fs, directory)?;
     }
     Ok(())
 }
@@ -178,10 +174,8 @@ pub(super) fn read(
         });
     }
     if header.number != number {
-        return Err(StoreError::corrupt(
-            &path,
-            format!("its header has segment number {}", header.number),
-        ));
+        let reason = format!("its header has segment number {}", header.number);
+        return Err(StoreError::corrupt(&path, reason));
     }
     Ok((header, bytes))
 }
@@ -193,39 +187,24 @@ pub(super) fn read_entry(
     position: Position,
 ) -> Result<Entry, StoreError> {
     let path = file_path(directory, location.segment);
-    let file = OpenOptions::new()
-        .read(true)
-        .open(&path)
-        .map_err(|e| match e.kind() {
-            ErrorKind::NotFound => {
-                StoreError::Rejected(format!("entry {} was already purged", position.index))
-            }
-            _ => StoreError::io("open", &path, e),
-        })?;
+    let (index, offset) = (position.index, location.offset);
+    let file = File::open(&path).map_err(|e| match e.kind() {
+        ErrorKind::NotFound => StoreError::Rejected(format!("entry {index} was already purged")),
+        _ => StoreError::io("open", &path, e),
+    })?;
     let mut bytes = vec![0; location.length as usize];
-    file.read_exact_at(&mut bytes, location.offset)
+    file.read_exact_at(&mut bytes, offset)
         .map_err(|e| StoreError::io("read", &path, e))?;
-    match record::parse(&bytes) {
+    let reason = match record::parse(&bytes) {
         ParsedRecord::Record(found, _) => match found.op {
-            record::LogOp::Entry(entry) if entry.position == position => Ok(entry),
-            _ => Err(StoreError::corrupt(
-                &path,
-                format!(
-                    "entry {} is not at byte {}",
-                    position.index, location.offset
-                ),
-            )),
+            record::LogOp::Entry(entry) if entry.position == position => return Ok(entry),
+            _ => format!("entry {index} is not at byte {offset}"),
         },
         ParsedRecord::End | ParsedRecord::Unsupported(_) | ParsedRecord::Invalid(_) => {
-            Err(StoreError::corrupt(
-                &path,
-                format!(
-                    "entry {} at byte {} failed verification",
-                    position.index, location.offset
-                ),
-            ))
+            format!("entry {index} at byte {offset} failed verification")
         }
-    }
+    };
+    Err(StoreError::corrupt(&path, reason))
 }
 
 fn encode_header(header: &SegmentHeader) -> Vec<u8> {

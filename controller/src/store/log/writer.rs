@@ -15,6 +15,7 @@ use super::recover::Tail;
 use super::segment::{self, HEADER_BYTES, RecordLocation, SegmentHeader};
 use super::{Completion, Entry, LogOptions, Position, Vote};
 use crate::store::StoreError;
+use crate::store::file_system::sync_file;
 use crate::store::high_water_mark::{HighWaterMark, MarkFile};
 
 /// A group is synced at this size even if more jobs are queued, which bounds the first job's
@@ -231,17 +232,11 @@ impl LogWriter {
         self.file
             .write_all_at(&self.buffer, self.offset)
             .map_err(|e| StoreError::io("write", &path, e))?;
-        self.options
-            .fs
-            .sync_data(&self.file)
-            .map_err(|e| StoreError::io("sync", &path, e))?;
+        sync_file(self.options.fs.as_ref(), &self.file, &path)?;
         self.offset += self.buffer.len() as u64;
         self.buffer.clear();
         self.synced = self.next_sequence - 1;
-        let mut index = self
-            .index
-            .lock()
-            .expect("the index is only held for short, panic-free sections");
+        let mut index = LogIndex::lock(&self.index);
         for (position, location) in self.locations.drain(..) {
             index.set_location(position, location);
         }
@@ -334,10 +329,7 @@ impl LogWriter {
     /// these are durable, a log without the affected entries would be rejected as corrupt.
     fn remove_segments(&mut self) -> Result<(), StoreError> {
         let (purged, oldest) = {
-            let index = self
-                .index
-                .lock()
-                .expect("the index is only held for short, panic-free sections");
+            let index = LogIndex::lock(&self.index);
             (index.state().purged, index.oldest_segment())
         };
         let keep = match oldest {

@@ -21,7 +21,6 @@ const MAX_HEADER_BYTES: usize = 1 << 20;
 /// A snapshot's metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SnapshotHeader {
-    /// The cluster ID.
     pub cluster: String,
     /// The feature level at which the body is encoded.
     pub level: u32,
@@ -52,10 +51,8 @@ pub(super) fn body_length(
     preamble: &[u8; PREAMBLE_BYTES],
 ) -> Result<usize, StoreError> {
     if &preamble[..8] != MAGIC {
-        return Err(StoreError::corrupt(
-            path,
-            "it is not a Maille controller snapshot",
-        ));
+        let reason = "it is not a Maille controller snapshot";
+        return Err(StoreError::corrupt(path, reason));
     }
     let mut rest = &preamble[8..];
     let format = rest.get_u32_le();

@@ -9,7 +9,7 @@ use aws_lc_rs::digest;
 use super::format::{self, MAX_CHUNK_BYTES, SnapshotHeader};
 use super::reader::{SnapshotFile, inspect};
 use crate::store::StoreError;
-use crate::store::file_system::FileSystem;
+use crate::store::file_system::{FileSystem, sync_file};
 
 /// A snapshot being written.
 pub struct SnapshotWriter {
@@ -134,8 +134,7 @@ impl PendingSnapshot {
     /// Syncs the file and reads it back.
     pub(super) fn sync_and_verify(&self, fs: &dyn FileSystem) -> Result<SnapshotFile, StoreError> {
         let file = File::open(&self.path).map_err(|e| StoreError::io("open", &self.path, e))?;
-        fs.sync_data(&file)
-            .map_err(|e| StoreError::io("sync", &self.path, e))?;
+        sync_file(fs, &file, &self.path)?;
         SnapshotFile::open(&self.path)
     }
 }

@@ -25,14 +25,8 @@ pub(super) fn decode(
     bytes: &[u8],
 ) -> Result<Bytes, StoreError> {
     let corrupt = |problem: &str| {
-        StoreError::corrupt(
-            path,
-            format!(
-                "row {} of table {} {problem}",
-                hex::encode(key),
-                table.name()
-            ),
-        )
+        let (key, table) = (hex::encode(key), table.name());
+        StoreError::corrupt(path, format!("row {key} of table {table} {problem}"))
     };
     if bytes.len() < HEADER_BYTES {
         return Err(corrupt("is truncated"));

@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use super::{COMMITS_KEY, MAX_VALUE_BYTES, Row, Table, row, sled_error};
 use crate::store::StoreError;
-use crate::store::file_system::FileSystem;
+use crate::store::file_system::{FileSystem, sync_file};
 use crate::store::high_water_mark::{HighWaterMark, MarkFile};
 use crate::store::log::{Completion, OnFailure};
 
@@ -172,9 +172,7 @@ impl TableWriter {
         self.db
             .flush()
             .map_err(|e| sled_error(&self.path, "flush", e))?;
-        self.fs
-            .sync_data(&self.file)
-            .map_err(|e| StoreError::io("sync", &self.path, e))?;
+        sync_file(self.fs.as_ref(), &self.file, &self.path)?;
         self.commits = commits;
         if commits.is_multiple_of(GROUPS_PER_MARK) {
             self.write_mark()?;
