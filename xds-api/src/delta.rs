@@ -11,7 +11,7 @@ pub use client::{Client, Received, ReceivedResource, Rejected};
 
 #[deprecated = "use `ReceivedResource`"]
 pub type Arrived = ReceivedResource;
-#[deprecated = "use `RequestError`"]
-pub type Refusal = RequestError;
 #[deprecated = "use `AckResult`"]
-pub type Verdict = AckResult;
+pub use self::AckResult as Verdict;
+#[deprecated = "use `RequestError`"]
+pub use self::RequestError as Refusal;

@@ -1,5 +1,6 @@
 //! Deprecated aliases for released names. An alias of a type or constant whose module still exists
-//! is declared in that module.
+//! is declared in that module. Enums are re-exported, because a variant cannot be imported through
+//! a type alias; rustc does not warn about a deprecated re-export.
 #![allow(deprecated, reason = "the aliases are deprecated themselves")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,16 +38,16 @@ pub mod conversation {
     use crate::server;
     pub use crate::server::{Progress, Request, Response, Server, View};
 
-    #[deprecated = "use `server::XdsVariant`"]
-    pub type Form = server::XdsVariant;
     #[deprecated = "use `server::RequestError`"]
-    pub type Refusal = server::RequestError;
+    pub use crate::server::RequestError as Refusal;
+    #[deprecated = "use `server::XdsVariant`"]
+    pub use crate::server::XdsVariant as Form;
     #[deprecated = "use `server::ResourceState`"]
     pub type Stand = server::ResourceState;
-    #[deprecated = "use `server::ResourceStatus`"]
-    pub type Standing = server::ResourceStatus;
     #[deprecated = "use `server::AckResult`"]
-    pub type Verdict = server::AckResult;
+    pub use crate::server::AckResult as Verdict;
+    #[deprecated = "use `server::ResourceStatus`"]
+    pub use crate::server::ResourceStatus as Standing;
 }
 
 #[deprecated = "use `runtime::nss`"]

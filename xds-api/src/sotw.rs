@@ -8,7 +8,7 @@ mod to_delta;
 
 pub use crate::server::{AckResult, Request, RequestError, Response, Server, View};
 
-#[deprecated = "use `RequestError`"]
-pub type Refusal = RequestError;
 #[deprecated = "use `AckResult`"]
-pub type Verdict = AckResult;
+pub use self::AckResult as Verdict;
+#[deprecated = "use `RequestError`"]
+pub use self::RequestError as Refusal;

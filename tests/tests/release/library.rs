@@ -174,6 +174,7 @@ fn resource() {
 }
 
 fn conversation() {
+    use xds_api::conversation::Form::Delta;
     use xds_api::conversation::{
         Form, Progress, Refusal, Request, Response, Server, Stand, Standing, Verdict, View,
     };
