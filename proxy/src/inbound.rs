@@ -89,9 +89,10 @@ impl InboundKind {
         let local = stream.local_addr()?;
         let original = net::original_destination(stream)?;
         Ok(
-            match local == original || is_proxy_address(listen_addresses, original) {
-                true => Self::Mesh(ConnectionAddrs::new(client, local.ip())),
-                false => Self::Redirected(original),
+            if local == original || is_proxy_address(listen_addresses, original) {
+                Self::Mesh(ConnectionAddrs::new(client, local.ip()))
+            } else {
+                Self::Redirected(original)
             },
         )
     }

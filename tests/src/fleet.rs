@@ -211,9 +211,10 @@ async fn serve(
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .extend(batch);
-        let result = match should_nack {
-            true => client.reject(received, "rejected by the test client").await,
-            false => client.accept(received).await.map(drop),
+        let result = if should_nack {
+            client.reject(received, "rejected by the test client").await
+        } else {
+            client.accept(received).await.map(drop)
         };
         if result.is_err() {
             dialer.reconnect(&mut client).await;

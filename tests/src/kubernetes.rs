@@ -175,9 +175,10 @@ impl Kubernetes {
             cluster.start_containerd().await?;
         }
         cluster.start_control_plane().await?;
-        match has_pods {
-            true => cluster.start_node().await?,
-            false => cluster.await_default_account().await?,
+        if has_pods {
+            cluster.start_node().await?
+        } else {
+            cluster.await_default_account().await?
         }
         Ok(cluster)
     }

@@ -42,7 +42,7 @@ impl Leases {
                 "Instances whose lease has expired but that are retained because too many leases expired at once";
             registry.register("leases_held", text, retained.clone());
             let text = "Instances removed because their lease expired";
-registry.register("leases_ended", text, expired.clone());
+            registry.register("leases_ended", text, expired.clone());
         });
         let inner = Inner {
             table: Mutex::default(),

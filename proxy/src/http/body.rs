@@ -290,9 +290,10 @@ impl http_body::Body for Body {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let guard = self.guard.as_mut();
-        let mut frame = match guard.is_some_and(|guard| guard.poll_deadline(context)) {
-            true => Some(Err(BodyError::TimedOut)),
-            false => ready!(self.poll_source(context)),
+        let mut frame = if guard.is_some_and(|guard| guard.poll_deadline(context)) {
+            Some(Err(BodyError::TimedOut))
+        } else {
+            ready!(self.poll_source(context))
         };
         if let Some(trailers) = frame.iter_mut().flatten().find_map(Frame::trailers_mut) {
             self.filter_trailers(trailers);

@@ -21,9 +21,10 @@ impl ConnectionAuth {
     /// Adds the extension to a request. `slot` is the state of the client's connection, and is
     /// empty until the first credentials arrive.
     pub(super) fn mark<B>(request: &mut Request<B>, slot: &OnceLock<Self>) {
-        let auth = match uses_connection_auth(request.headers()) {
-            true => Some(slot.get_or_init(Self::default)),
-            false => slot.get(),
+        let auth = if uses_connection_auth(request.headers()) {
+            Some(slot.get_or_init(Self::default))
+        } else {
+            slot.get()
         };
         if let Some(auth) = auth {
             request.extensions_mut().insert(auth.clone());

@@ -56,9 +56,12 @@ pub fn strip_xfcc(headers: &mut HeaderMap) {
 /// Matches every spelling of XFCC. CGI-style servers (WSGI, Rack) treat `_` in a name as `-`, and
 /// lighttpd does so for every non-alphanumeric character.
 fn is_xfcc(name: &HeaderName) -> bool {
-    let normalize = |byte: u8| match byte.is_ascii_alphanumeric() {
-        true => byte,
-        false => b'-',
+    let normalize = |byte: u8| {
+        if byte.is_ascii_alphanumeric() {
+            byte
+        } else {
+            b'-'
+        }
     };
     let expected = FORWARDED_CLIENT_CERT;
     name.as_str()

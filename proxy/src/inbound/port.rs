@@ -149,9 +149,10 @@ impl PortView {
     /// Returns the key for log throttling. Unconfigured ports share one key, because a client may
     /// scan them all.
     pub(super) fn log_key(&self) -> String {
-        match self.inbound.ports.contains_key(&self.port) {
-            true => self.service.to_string(),
-            false => format!("{}/{}", self.inbound.namespace, self.inbound.workload),
+        if self.inbound.ports.contains_key(&self.port) {
+            self.service.to_string()
+        } else {
+            format!("{}/{}", self.inbound.namespace, self.inbound.workload)
         }
     }
 

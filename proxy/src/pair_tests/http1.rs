@@ -219,9 +219,10 @@ async fn http_1_0_keep_alive_ends_at_a_response_without_length() {
         while !head.ends_with(b"\r\n\r\n") {
             assert!(stream.read_buf(&mut head).await.unwrap() > 0);
         }
-        let length = match head.starts_with(b"GET /unknown ") {
-            true => "",
-            false => "content-length: 2\r\n",
+        let length = if head.starts_with(b"GET /unknown ") {
+            ""
+        } else {
+            "content-length: 2\r\n"
         };
         let response = format!("HTTP/1.1 200 OK\r\nconnection: close\r\n{length}\r\nok");
         stream.write_all(response.as_bytes()).await.unwrap();

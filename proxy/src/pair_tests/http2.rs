@@ -436,9 +436,10 @@ async fn accept_upgrade(mut stream: TcpStream) {
     }
     let head = String::from_utf8(head).unwrap();
     let is_accepted = head.starts_with("GET /chat ") && head.contains("upgrade: echo/1\r\n");
-    let response = match is_accepted {
-        true => "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\n\r\n",
-        false => "HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n",
+    let response = if is_accepted {
+        "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\n\r\n"
+    } else {
+        "HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n"
     };
     stream.write_all(response.as_bytes()).await.unwrap();
     let (mut read, mut write) = stream.split();

@@ -174,9 +174,10 @@ async fn certificate_expiry_closes_http_but_not_opaque_connections() {
     let application = apps::raw(|mut stream| async move {
         let mut buffer = [0; 1_024];
         while let Ok(count @ 1..) = stream.read(&mut buffer).await {
-            let response: &[u8] = match buffer.starts_with(b"GET ") {
-                true => b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n",
-                false => &buffer[..count],
+            let response: &[u8] = if buffer.starts_with(b"GET ") {
+                b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n"
+            } else {
+                &buffer[..count]
             };
             stream.write_all(response).await.unwrap();
         }

@@ -50,9 +50,10 @@ async fn assert_echoes(client: &mut TcpStream) {
 async fn revocation_at_either_end_closes_and_blocks_connections() {
     for by_server in [true, false] {
         let pair = ProxyPair::new(echo(), Protocol::Tcp).await;
-        let (enforcer, other) = match by_server {
-            true => (&pair.server, CLIENT),
-            false => (&pair.client, SERVER),
+        let (enforcer, other) = if by_server {
+            (&pair.server, CLIENT)
+        } else {
+            (&pair.client, SERVER)
         };
         let mut client = TcpStream::connect(pair.listen).await.unwrap();
         assert_echoes(&mut client).await;

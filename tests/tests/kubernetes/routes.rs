@@ -411,9 +411,10 @@ async fn outcome(listen: SocketAddr, line: &str) -> anyhow::Result<(u16, String)
         200 => {
             let echo = response.echoed()?;
             let (server, path) = (echo.field("server"), echo.field("path"));
-            match line.contains(&path) {
-                true => server,
-                false => format!("{server} {path}"),
+            if line.contains(&path) {
+                server
+            } else {
+                format!("{server} {path}")
             }
         }
         300..400 => {

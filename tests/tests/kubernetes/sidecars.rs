@@ -60,15 +60,15 @@ const DESK: &str = "trap 'exit 0' TERM; sleep 1000000 & wait";
 
 /// Returns a pod that runs `command`, with the containers that the injector would add.
 fn pod(name: &str, command: &str, serves: bool) -> Value {
-    let ports = match serves {
-        true => json!([{"name": "http", "port": 8080}]),
-        false => json!([]),
+    let ports = if serves {
+        json!([{"name": "http", "port": 8080}])
+    } else {
+        json!([])
     };
-    let probes = match serves {
-        true => {
-            json!([{"container": "app", "kind": "readiness", "timeout": "1s", "http": {"port": 8080, "path": "/cgi-bin/who"}}])
-        }
-        false => json!([]),
+    let probes = if serves {
+        json!([{"container": "app", "kind": "readiness", "timeout": "1s", "http": {"port": 8080, "path": "/cgi-bin/who"}}])
+    } else {
+        json!([])
     };
     // Quote names, which could parse as numbers. The addresses expand to a list.
     let workload = format!(

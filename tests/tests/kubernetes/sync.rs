@@ -90,9 +90,10 @@ impl Shop {
             return Ok(());
         }
         let group = self.random.random_range(0..4);
-        let target = match self.random.random_bool(0.5) {
-            true => json!("web"),
-            false => json!(8080),
+        let target = if self.random.random_bool(0.5) {
+            json!("web")
+        } else {
+            json!(8080)
         };
         let service = json!({
             "metadata": {"name": name},

@@ -156,9 +156,10 @@ async fn fetch(cluster: &Kubernetes, caller: &str, url: &str) -> anyhow::Result<
 }
 
 fn url(address: &str, port: u64) -> String {
-    match address.contains(':') {
-        true => format!("http://[{address}]:{port}/"),
-        false => format!("http://{address}:{port}/"),
+    if address.contains(':') {
+        format!("http://[{address}]:{port}/")
+    } else {
+        format!("http://{address}:{port}/")
     }
 }
 

@@ -258,9 +258,12 @@ async fn call_and_check(
     let before = counts(cluster, pair, names).await?;
     let result = call.clone().with_args(line).execute().await?;
     ensure!(count_of(&result) == result.sent, "{result:?}");
-    let increase = |name: &str| match name == "issued" || name == outcome {
-        true => result.sent,
-        false => 0,
+    let increase = |name: &str| {
+        if name == "issued" || name == outcome {
+            result.sent
+        } else {
+            0
+        }
     };
     wait::until("the calls are counted", TIMEOUT, async || {
         let actual = counts(cluster, pair, names).await?;

@@ -22,9 +22,10 @@ impl FakeMesh {
     pub(crate) fn set(&mut self, kind: TypeUrl, name: &str, text: &str) {
         let name: Arc<str> = name.into();
         let resource = Resource::from_bytes(kind, name.clone(), text.as_bytes());
-        let resource = match text.ends_with('@') {
-            true => resource.with_endpoints(name.clone()),
-            false => resource,
+        let resource = if text.ends_with('@') {
+            resource.with_endpoints(name.clone())
+        } else {
+            resource
         };
         self.resources.insert((kind, name), resource.into());
     }

@@ -100,18 +100,17 @@ impl Simulation {
             return;
         };
         let received = self.client.receive(response).unwrap();
-        let ack = match reject {
-            false => self.client.accept(received),
+        let ack = if reject {
             // A NACKing client still applies removals and any resources it chooses; here, all of
             // them.
-            true => {
-                let accepted: Vec<_> = received
-                    .resources
-                    .iter()
-                    .map(|entry| entry.name.clone())
-                    .collect();
-                self.client.reject(received, &accepted, "no".into())
-            }
+            let accepted: Vec<_> = received
+                .resources
+                .iter()
+                .map(|entry| entry.name.clone())
+                .collect();
+            self.client.reject(received, &accepted, "no".into())
+        } else {
+            self.client.accept(received)
         };
         self.requests.push_back(ack);
     }

@@ -184,13 +184,14 @@ impl Simulation {
             (state.nonce, state.unacked) = (String::new(), 0);
             // Do not reopen a type with an empty subscription: a request without names is a
             // wildcard.
-            match state
+            if state
                 .subscribed
                 .as_ref()
                 .is_some_and(|names| !names.is_empty())
             {
-                true => self.send_request(kind, None),
-                false => state.subscribed = None,
+                self.send_request(kind, None)
+            } else {
+                state.subscribed = None
             }
         }
     }

@@ -58,12 +58,11 @@ impl BodyCopy {
                 done: done_tx,
             }),
         };
-        let body = match tee.source.is_end_stream() {
-            true => {
-                tee.finish(Ok(()));
-                tee.source
-            }
-            false => Body::tee(tee),
+        let body = if tee.source.is_end_stream() {
+            tee.finish(Ok(()));
+            tee.source
+        } else {
+            Body::tee(tee)
         };
         (body, Self { frames, done })
     }

@@ -83,9 +83,10 @@ pub async fn tunnel(
             .and_then(|reason| reason.to_str().ok())
             .unwrap_or("no reason given");
         let denials = [Failure::Denied, Failure::BadRequest].map(Failure::name);
-        return Err(match denials.contains(&reason) {
-            true => TunnelError::Denied(reason.to_owned()),
-            false => TunnelError::Unavailable(reason.to_owned()),
+        return Err(if denials.contains(&reason) {
+            TunnelError::Denied(reason.to_owned())
+        } else {
+            TunnelError::Unavailable(reason.to_owned())
         });
     }
     let receive = lease.receive(response.into_body());

@@ -78,9 +78,10 @@ fn port_declared_http_by_services_accepts_only_http() {
             Vec::from_iter(expected_port),
             "{declared:?}"
         );
-        let expected = match only_http {
-            true => vec!["http 8080"],
-            false => vec!["http 8080", "tcp 8080"],
+        let expected = if only_http {
+            vec!["http 8080"]
+        } else {
+            vec!["http 8080", "tcp 8080"]
         };
         assert_eq!(mesh_chains(&log, "envoy"), expected, "{declared:?}");
     };

@@ -37,9 +37,10 @@ fn revoke(log: &mut TestLog, subject: &str, identity: &str) {
         subject: subject.to_owned(),
         spiffe_id: identity.to_owned(),
         reason: "stolen".to_owned(),
-        expires_at: match subject == identity {
-            true => 0,
-            false => 1_900_000_000,
+        expires_at: if subject == identity {
+            0
+        } else {
+            1_900_000_000
         },
         ..Revocation::default()
     };

@@ -10,9 +10,12 @@ use xds_api::envoy::r#type::matcher::v3::{StringMatcher, path_matcher};
 use super::*;
 
 pub(super) fn matches(matcher: &StringMatcher, input: &str) -> bool {
-    let cased = |text: &str| match matcher.ignore_case {
-        true => text.to_ascii_lowercase(),
-        false => text.to_owned(),
+    let cased = |text: &str| {
+        if matcher.ignore_case {
+            text.to_ascii_lowercase()
+        } else {
+            text.to_owned()
+        }
     };
     match matcher.match_pattern.as_ref().unwrap() {
         MatchPattern::Exact(full) => cased(full) == cased(input),
