@@ -14,7 +14,7 @@ impl ShutdownSignals {
         let signals: Result<_, _> = kinds.iter().copied().map(signal).collect();
         signals
             .map(ShutdownSignals)
-            .context("cannot listen for signals")
+            .context("cannot install signal handlers")
     }
 
     /// Waits for any of the signals. Cancel safe.

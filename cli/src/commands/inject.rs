@@ -14,10 +14,9 @@ use crate::binaries;
 use crate::failure::{Exit, Failure, FailureContext, Outcome};
 use crate::inject::{EditResult, InjectAction, rewrite};
 use crate::kubernetes::Kubernetes;
+use crate::kubernetes::pod::INJECTED_ANNOTATION;
 use crate::objects::documents;
 use crate::printer::{eprint, print_data};
-
-use crate::kubernetes::pod::INJECTED_ANNOTATION;
 
 pub(super) async fn inject(args: &Inject, target: &KubernetesArgs) -> Outcome {
     let documents = documents::read(&args.files)?;

@@ -6,7 +6,6 @@ use crate::args::dev::{Family, Protocol};
 #[derive(Clone, Debug)]
 pub(crate) struct LoadSpec {
     pub(crate) protocol: Protocol,
-
     pub(crate) family: Option<Family>,
     pub(crate) path: String,
     pub(crate) headers: Vec<String>,
@@ -35,7 +34,6 @@ impl LoadSpec {
     pub(crate) fn steady(protocol: Protocol, rate: u32) -> LoadSpec {
         LoadSpec {
             protocol,
-
             family: None,
             path: "/".into(),
             headers: Vec::new(),

@@ -13,7 +13,8 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader
 use tokio::net::TcpStream;
 use tokio_stream::StreamExt;
 use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::{self, client::IntoClientRequest};
+use tokio_tungstenite::tungstenite::error::ProtocolError;
+use tokio_tungstenite::tungstenite::{self, Message, client::IntoClientRequest};
 use tonic::transport::Channel;
 use tonic_prost::ProstCodec;
 
@@ -182,9 +183,8 @@ impl CallSpec {
                     .send(self.body.as_str().into())
                     .await
                     .map_err(failed)?;
-                let message = socket.next().await.transpose().map_err(failed)?;
-                let message = message.ok_or_else(|| failed("the server closed the connection"))?;
-                Ok(self.verify_echo(serde_json::from_slice(&message.into_data()).map_err(failed)?))
+                let text = websocket_text(socket.next().await).map_err(failed)?;
+                Ok(self.verify_echo(serde_json::from_str(&text).map_err(failed)?))
             }
             DemoConnection::Banner(stream) => self.banner(stream).await,
         }
@@ -337,5 +337,34 @@ fn unsent(error: hyper::Error) -> CallError {
         CallError::Unsent
     } else {
         CallError::Failed(format!("{error:?}"))
+    }
+}
+
+/// Returns the text of a WebSocket reply. Any other frame is an error.
+fn websocket_text(next: Option<tungstenite::Result<Message>>) -> Result<String, String> {
+    match next {
+        Some(Ok(Message::Text(text))) => Ok(text.to_string()),
+        None
+        | Some(Ok(Message::Close(_)))
+        | Some(Err(tungstenite::Error::Protocol(ProtocolError::ResetWithoutClosingHandshake))) => {
+            Err("the server closed the connection".into())
+        }
+        Some(Ok(_)) => Err("the server sent a frame that is not text".into()),
+        Some(Err(error)) => Err(error.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_text_is_a_websocket_reply() {
+        let check = |message| websocket_text(Some(Ok(message)));
+        assert_eq!(check(Message::text("{}")), Ok("{}".into()));
+        assert!(check(Message::binary("{}")).is_err());
+        let closed = Err("the server closed the connection".into());
+        assert_eq!(check(Message::Close(None)), closed);
+        assert_eq!(websocket_text(None), closed);
     }
 }

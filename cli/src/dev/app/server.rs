@@ -101,7 +101,9 @@ async fn echo_messages(upgrade: OnUpgrade, mut reply: EchoReply) -> anyhow::Resu
     let config = WebSocketConfig::default().max_message_size(Some(BODY_LIMIT));
     let mut socket = WebSocketStream::from_raw_socket(stream, Role::Server, Some(config)).await;
     while let Some(message) = socket.next().await {
-        if let Message::Text(text) = message? {
+        let message = message?;
+        anyhow::ensure!(!message.is_binary(), "only text messages are supported");
+        if let Message::Text(text) = message {
             reply.echo = text.to_string();
             socket.send(serde_json::to_string(&reply)?.into()).await?;
         }
