@@ -19,10 +19,7 @@ use crate::{
     model::{
         ApplyResult, Command, Kind, Mesh, Name, ObjectKey, Rejection, RejectionCode, State,
         command::{DeleteObject, PutObject, WriteObjects},
-        kinds::{
-            http_route::{ParentRef, mirror::all_backends},
-            metadata::DEFAULT_NAMESPACE,
-        },
+        kinds::{http_route::mirror::all_backends, metadata::DEFAULT_NAMESPACE, route::ParentRef},
         limits::MAX_WRITE_BYTES,
         mesh::settings_name,
     },

@@ -5,10 +5,10 @@ use super::{
     kinds::{
         Metadata, RouteSpec, ServicePort, Spec,
         http_route::{
-            BackendRef, Filter, ParentRef,
+            Filter,
             mirror::{BackendPosition, all_backends},
         },
-        route::AnyRule,
+        route::{AnyRule, BackendRef, ParentRef},
     },
     mesh::ObjectTable,
     multimap::{self, MultiMap},

@@ -14,6 +14,7 @@
 //! - The comment of an optional field ends with `Default: <text>.`, unless the default is "none".
 //! - A `u16` is a port, unless it has a range. Any other integer needs a range.
 //! - An enum documents all of its variants or none. Otherwise `schemars` reorders them.
+//! - Users see the order of an enum's variants, in the reference, the CRDs and error messages.
 //!
 //! | `#[schemars(…)]` on a field | Meaning |
 //! |---|---|

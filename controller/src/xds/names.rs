@@ -7,7 +7,7 @@ use std::sync::Arc;
 use xds_api::type_url::TypeUrl;
 
 use crate::model::Name;
-use crate::model::kinds::http_route::BackendRef;
+use crate::model::kinds::route::BackendRef;
 
 /// A service port, which names routes, clusters and endpoints.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::ObjectView;
 use crate::model::{
     Kind, Mesh, Name, ObjectKey,
-    kinds::http_route::{BackendRef, ParentRef},
+    kinds::route::{BackendRef, ParentRef},
     references::{
         conditions::{RouteCondition, route_conditions},
         routes::route_errors,

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::reference_grant::{GATEWAY_API, ReferenceGrants};
 use crate::manifest::{ManifestProblem, ParsedManifests, value};
 use crate::model::kinds::http_route::mirror::{BackendPosition, all_backends_mut};
-use crate::model::kinds::http_route::{BackendRef, BackendRefusal, ParentRef, ServiceKind};
+use crate::model::kinds::route::{BackendRef, BackendRefusal, ParentRef, ServiceKind};
 use crate::model::kinds::{AnyObject, Metadata};
 use crate::model::{Kind, Name};
 

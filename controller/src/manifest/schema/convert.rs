@@ -35,7 +35,13 @@ struct Converter<'a> {
 impl<'a> Converter<'a> {
     fn shape(self, schema: &'a Value) -> Shape {
         if let Some((_, name)) = schema["$ref"].as_str().and_then(|uri| uri.rsplit_once('/')) {
-            return self.shape(&self.definitions[name]);
+            let definition = &self.definitions[name];
+            // Each untagged enum has its own shape.
+            return match name {
+                "PortRef" => Shape::PortRef,
+                "RetryOn" => Shape::RetryOn(words(definition)),
+                _ => self.shape(definition),
+            };
         }
         // `Option<T>` adds the type `null` as a second alternative.
         if schema["anyOf"][1]["type"] == "null" {
@@ -52,11 +58,10 @@ impl<'a> Converter<'a> {
             Some("integer") => integer(schema),
             Some("string") if schema["format"] == "duration" => Shape::Duration,
             Some("string") if words(schema).is_empty() => Shape::Text(self.format("format")),
-            _ if schema["oneOf"][0]["type"] == "object" => self.tagged(schema),
-            // An untagged enum has a variant for numbers.
-            _ if schema["anyOf"].is_array() && words(schema).is_empty() => Shape::PortRef,
-            _ if schema["anyOf"].is_array() => Shape::RetryOn(words(schema)),
-            _ => Shape::Enum(words(schema)),
+            Some("string") => Shape::Enum(words(schema)),
+            None if is_one_of(schema, "string") => Shape::Enum(words(schema)),
+            None if is_one_of(schema, "object") => self.tagged(schema),
+            _ => panic!("unsupported type; add a `Shape` for this schema: {schema}"),
         }
     }
 
@@ -137,9 +142,15 @@ fn integer(schema: &Value) -> Shape {
     };
     match (bound("minimum"), bound("maximum")) {
         // A `u16` without a range is a port.
-        (0, 65_535) => Shape::Integer(1, 65_535),
+        (0, 65_535) if schema["format"] == "uint16" => Shape::Integer(1, 65_535),
         (min, max) => Shape::Integer(min, max),
     }
+}
+
+/// Returns whether a schema is a `oneOf` whose alternatives all have this JSON type.
+fn is_one_of(schema: &Value, json_type: &str) -> bool {
+    let variants = list(&schema["oneOf"]);
+    !variants.is_empty() && variants.iter().all(|variant| variant["type"] == json_type)
 }
 
 /// Returns the strings that an enum allows.

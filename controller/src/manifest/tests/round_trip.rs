@@ -1,13 +1,14 @@
 //! Checks that the types read every document that a schema allows, and reject unknown fields.
 
 use proptest::{prelude::*, strategy::BoxedStrategy};
+use schemars::JsonSchema;
 use serde_json::{Map, Value, json};
 
 use crate::{
     manifest::schema::{self, Field, Presence, Shape},
     model::{
         AnyObject, Kind,
-        kinds::{StringFormat, mesh_settings::Defaults},
+        kinds::{Metadata, StringFormat, mesh_settings::Defaults},
     },
 };
 
@@ -130,6 +131,49 @@ fn every_type_rejects_unknown_fields() {
     for schema in types.filter(|schema| schema["type"] == "object") {
         assert_eq!(schema["additionalProperties"], false, "{schema}");
     }
+}
+
+/// Fields that occur only in objects observed in Kubernetes. Users do not write them.
+const OBSERVED: [&str; 5] = [
+    "clusterIPs",
+    "creationTimestamp",
+    "exposure",
+    "internalTrafficPolicy",
+    "refused",
+];
+
+/// A field with `#[schemars(skip)]` is in its type's `order`, but not in its `properties`.
+#[test]
+fn the_schemas_skip_only_observed_fields() {
+    let mut generator = schemars::SchemaGenerator::default();
+    let specs = Kind::ALL.map(|kind| kind.json_schema(&mut generator).to_value());
+    let metadata = Metadata::json_schema(&mut generator).to_value();
+    let types = specs.iter().chain(generator.definitions().values());
+    for schema in types.chain([&metadata]) {
+        for name in schema["order"].as_array().into_iter().flatten() {
+            let name = name.as_str().unwrap();
+            let is_skipped = schema["properties"].get(name).is_none();
+            assert!(
+                !is_skipped || OBSERVED.contains(&name),
+                "`{name}` is skipped: {schema}"
+            );
+        }
+    }
+}
+
+/// Both are read as `ValueMatch`, but `queryParams` has the schema of `QueryParamMatch`.
+#[test]
+fn query_parameter_matches_have_the_fields_of_header_matches() {
+    let names = |path: &str| {
+        let fields = schema::spec(Kind::HttpRoute).at(path).fields();
+        let mut names: Vec<&str> = fields.iter().map(|field| &*field.name).collect();
+        names.sort_unstable();
+        names
+    };
+    assert_eq!(
+        names("rules.matches.queryParams"),
+        names("rules.matches.headers")
+    );
 }
 
 /// `Defaults` has the schema of `TrafficPolicySpec`. serde's error lists the fields of the type.

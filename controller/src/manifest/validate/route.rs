@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::{ObjectValidator, items};
-use crate::model::kinds::http_route::{Filter, ParentRef, Rule, ValueMatch};
+use crate::model::kinds::http_route::{Filter, Rule, ValueMatch};
+use crate::model::kinds::route::ParentRef;
 
 /// Gateway API's limit on rules per route.
 const MAX_RULES: usize = 16;

@@ -147,7 +147,7 @@ impl BatchApplier<'_> {
             return;
         }
         if mesh.first_in_namespace(Kind::Service, namespace).is_some() {
-            self.skipped += 1
+            self.skipped += 1;
         } else {
             mesh.k8s_namespaces.insert(namespace.to_owned());
             self.changed = true;

@@ -9,8 +9,10 @@ mod rewrite;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use super::route::{BackendRef, BackendRefusal, ParentRef, ServiceKind};
-use super::{Duration, Object, ObjectValidator, StringFormat, is_default, ordered};
+use super::{
+    Duration, Object, ObjectValidator, StringFormat, is_default, ordered,
+    route::{BackendRef, ParentRef},
+};
 use cors::Cors;
 pub use headers::{Header, HeaderModifier};
 use mirror::RequestMirror;

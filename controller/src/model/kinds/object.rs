@@ -14,7 +14,7 @@ use super::{Metadata, RouteSpec};
 /// Declares `Kind` and `AnyObject`, and implements `Spec`, from the table of kinds.
 macro_rules! kinds {
     ($($kind:ident = $number:tt, $name:literal, $plural:literal, $spec:ident;)*) => {
-        /// The resource kinds.
+        /// The resource kinds. The numbers are part of the Raft log's format.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Enumeration)]
         #[repr(i32)]
         pub enum Kind {

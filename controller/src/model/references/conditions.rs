@@ -1,7 +1,7 @@
 //! Gateway API status conditions of a route, per parent.
 
 use super::routes::{RouteError, RouteErrorKind, parent_path, rejected_rules, route_errors};
-use crate::model::{Mesh, ObjectKey, kinds::http_route::BackendRefusal};
+use crate::model::{Mesh, ObjectKey, kinds::route::BackendRefusal};
 
 /// A Gateway API condition.
 #[derive(Clone, Debug, PartialEq, Eq)]

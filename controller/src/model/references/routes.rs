@@ -6,7 +6,7 @@ use crate::model::{
     attachment::supports_route_kind,
     kinds::{
         ServiceSpec,
-        http_route::{BackendRefusal, ParentRef},
+        route::{BackendRefusal, ParentRef},
     },
 };
 

@@ -5,8 +5,8 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{BackendRef, Filter};
-use crate::model::kinds::{ObjectValidator, is_default, ordered};
+use super::Filter;
+use crate::model::kinds::{ObjectValidator, is_default, ordered, route::BackendRef};
 
 /// A filter that sends copies of requests to a backend and discards the responses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

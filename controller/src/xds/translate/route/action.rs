@@ -18,7 +18,8 @@ use xds_api::envoy::config::route::v3::{
 use super::filter::headers::HeaderChanges;
 use super::matching::catch_all_route;
 use super::retry::retry_policy;
-use crate::model::kinds::http_route::{BackendRef, Rule, Timeouts};
+use crate::model::kinds::http_route::{Rule, Timeouts};
+use crate::model::kinds::route::BackendRef;
 use crate::model::kinds::traffic_policy::Balancer;
 use crate::model::{Mesh, Name};
 use crate::xds::names::ServicePortRef;
@@ -74,7 +75,9 @@ impl ActionBuilder<'_> {
             });
         }
         let specifier = match weighted.as_slice() {
-            [only] if only.filters.is_empty() => ClusterSpecifier::Cluster(usable[0].to_string()),
+            [only] if only.filters.is_empty() => {
+                ClusterSpecifier::Cluster(ServicePortRef::of_backend(route, only).to_string())
+            }
             several => {
                 let weights = several.iter().map(|backend| self.weight(route, backend));
                 ClusterSpecifier::WeightedClusters(WeightedCluster {

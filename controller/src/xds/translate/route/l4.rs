@@ -11,7 +11,7 @@ use xds_api::envoy::extensions::filters::network::tcp_proxy::v3::tcp_proxy::{
 use xds_api::maille::v1::Protocol;
 
 use crate::model::attachment::supports_route_kind;
-use crate::model::kinds::http_route::BackendRef;
+use crate::model::kinds::route::BackendRef;
 use crate::model::kinds::tcp_route::TcpRule;
 use crate::model::{Kind, Mesh, Name};
 use crate::xds::names::ServicePortRef;

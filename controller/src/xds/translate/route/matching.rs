@@ -101,18 +101,21 @@ fn prefix(path: &PathMatch) -> &str {
 fn value_matcher(condition: &ValueMatch) -> StringMatcher {
     match condition.match_type {
         ValueMatchType::Exact => exact_matcher(&condition.value),
-        ValueMatchType::RegularExpression => regex_matcher(regex(&condition.value).regex),
+        ValueMatchType::RegularExpression => regex_matcher(non_empty_regex(&condition.value)),
     }
 }
 
 fn regex(pattern: &str) -> RegexMatcher {
+    RegexMatcher {
+        regex: non_empty_regex(pattern).to_owned(),
+    }
+}
+
+fn non_empty_regex(pattern: &str) -> &str {
     // Kubernetes accepts an empty regex, but Envoy would NACK all of the port's routes.
-    let pattern = match pattern {
+    match pattern {
         "" => "(?:)",
         pattern => pattern,
-    };
-    RegexMatcher {
-        regex: pattern.to_owned(),
     }
 }
 
