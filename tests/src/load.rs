@@ -20,7 +20,8 @@ pub enum LoadProtocol {
     Grpc,
 }
 
-/// A closed-loop load: for `time`, each of `workers` sends a request as soon as its last completes.
+/// A closed-loop load: for `duration`, each of `workers` sends a request as soon as its last
+/// completes.
 #[derive(Debug, Clone)]
 pub struct Load {
     pub kind: LoadProtocol,

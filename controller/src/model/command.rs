@@ -393,7 +393,7 @@ impl Command {
             2 => Self::WriteObjects(decode_strict(bytes, "WriteObjects")?),
             3 => Self::Register(decode_strict(bytes, "Register")?),
             4 => Self::ReportHealth(decode_strict(bytes, "ReportHealth")?),
-            5 => Self::RemoveInstances(decode_strict(bytes, "EndInstances")?),
+            5 => Self::RemoveInstances(decode_strict(bytes, "RemoveInstances")?),
             6 => Self::CreateToken(decode_strict(bytes, "CreateToken")?),
             7 => Self::UseToken(decode_strict(bytes, "UseToken")?),
             8 => Self::RevokeToken(decode_strict(bytes, "RevokeToken")?),

@@ -40,7 +40,7 @@ pub(super) struct Peer {
     pub(super) address: String,
 }
 
-/// The payload of a log entry: proposals, framed by `batch`.
+/// The payload of a log entry: proposals, framed by `payload::encode_batch`.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct ProposalBatch(pub(super) Bytes);
 
@@ -51,7 +51,7 @@ pub(super) struct BatchResults(pub(super) Vec<ApplyResult>);
 impl fmt::Debug for ProposalBatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Omit the content: it holds hashes and ciphertexts, and logs are widely readable.
-        write!(f, "Batch({} bytes)", self.0.len())
+        write!(f, "ProposalBatch({} bytes)", self.0.len())
     }
 }
 

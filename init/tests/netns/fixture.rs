@@ -24,7 +24,7 @@ pub(crate) struct TestNetwork {
     local: String,
     remote: String,
     children: Vec<Child>,
-    /// A process in the user namespace that owns `here`, unless that is the test's own.
+    /// A process in the user namespace that owns `local`, unless that is the test's own.
     user_namespace: Option<u32>,
     // Copied because the build directory may be root-only, and the programs run as other users.
     binaries: tempfile::TempDir,

@@ -210,6 +210,6 @@ async fn assert_echoes(stream: &mut TlsStream<AbortableSocket>) {
     stream.write_all(b"bytes\n").await.unwrap();
     let mut echo = [0; 6];
     let reading = tokio::time::timeout(TEST_TIMEOUT, stream.read_exact(&mut echo));
-    reading.await.expect("silence").unwrap();
+    reading.await.expect("no echo in time").unwrap();
     assert_eq!(&echo, b"bytes\n");
 }

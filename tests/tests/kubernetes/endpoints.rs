@@ -167,7 +167,7 @@ async fn eventually(cluster: &Kubernetes, address: &str, expected: Expected) -> 
     Ok(())
 }
 
-/// Returns a name that no pod of another test has: `program` searches the whole machine.
+/// Returns a name that no pod of another test has: `find_process` searches the whole machine.
 fn pod_name(namespace: &str) -> String {
     format!("endpoints-{namespace}")
 }

@@ -249,7 +249,7 @@ async fn check_lagging_and_nacking_grpc_app() -> anyhow::Result<()> {
 }
 
 /// Without a quorum nothing is renewed, so all certificates expire after the shortest lifetime.
-/// `lapsed` runs this concurrently with its own waits for expiry.
+/// `expired_certificates` runs this concurrently with its own waits for expiry.
 pub(crate) async fn check_expired_certificates_are_reported() -> anyhow::Result<()> {
     let mut cluster =
         Cluster::bootstrap_with(3, |config| config["leafLifetime"] = json!(LEAF_LIFETIME)).await?;

@@ -121,8 +121,8 @@ fn write_root(directory: &Path) -> anyhow::Result<Vec<u8>> {
 /// Implemented independently, so that the scan uses the real key rather than one the product
 /// reports.
 fn data_key(snapshot: &Path, secrets: &Path) -> anyhow::Result<Vec<u8>> {
-    /// A `Sealed` message: the name `data-key`, the 20-byte name of its wrapping key, and a blob of
-    /// format, scope, nonce, 32 bytes and tag.
+    /// A `SealedSecret` message: the name `data-key`, the 20-byte name of its wrapping key, and a
+    /// blob of format, scope, nonce, 32 bytes and tag.
     const PREFIX: &[u8] = b"\x0a\x08data-key\x12\x14kek/";
     const NAME_LEN: usize = 20;
     const BLOB_LEN: usize = 1 + 16 + 12 + 32 + 16;

@@ -1,4 +1,4 @@
-//! The Debian packages: contents, installation and removal, systemd units and examples. `machine`
+//! The Debian packages: contents, installation and removal, systemd units and examples. `systemd`
 //! runs them under systemd.
 #![allow(clippy::unwrap_used)]
 

@@ -114,7 +114,7 @@ pub(in crate::raft) fn to_stored(entry: Entry) -> log::Entry {
     }
 }
 
-/// The inverse of `store`.
+/// The inverse of [`to_stored`].
 pub(in crate::raft) fn from_stored(stored: log::Entry) -> Result<Entry, PayloadError> {
     let payload = match stored.kind {
         BLANK => Payload::Blank,

@@ -41,7 +41,7 @@ enum StatusReply {
 
 impl fmt::Debug for ClientStatusQuery {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ClientStatus")
+        f.write_str("ClientStatusQuery")
     }
 }
 
