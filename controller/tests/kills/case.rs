@@ -7,7 +7,7 @@ use anyhow::{Context, bail, ensure};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::cluster::{Cluster, ClusterOptions};
+use crate::cluster::{Cluster, ClusterOptions, UnexpectedExit};
 use crate::evidence::LossReport;
 use crate::variant::Variant;
 use crate::writers::Writers;
@@ -31,7 +31,9 @@ const FAULT_ROUNDS: u64 = 4;
 /// Acknowledged writes between two of those rounds.
 const FAULT_WRITES: u64 = 200;
 /// Attempts within which an injected bug must be detected.
-const FAULT_ATTEMPTS: u64 = 3;
+const FAULT_ATTEMPTS: usize = 3;
+/// Further attempts that may end with a controller's exit. Under load, about half of them do.
+const ABORTED_ATTEMPTS: u64 = 12;
 
 /// A crash test case.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,9 +49,9 @@ impl Case {
     /// Returns the test name.
     pub fn name(self) -> &'static str {
         match self {
-            Self::NoLoss => "nothing_acknowledged_is_lost_by_kills",
-            Self::LeaderRestore => "a_leader_that_leads_on_after_a_restart_is_found_to_lose_writes",
-            Self::EarlyFlush => "a_log_that_answers_before_it_has_written_is_found_to_lose_writes",
+            Self::NoLoss => "kills_lose_no_acknowledged_write",
+            Self::LeaderRestore => "loss_by_leader_restore_is_detected",
+            Self::EarlyFlush => "loss_by_early_flush_is_detected",
         }
     }
 
@@ -197,8 +199,17 @@ async fn kill_and_restart(cluster: &mut Cluster, rng: &mut StdRng) -> anyhow::Re
 /// Checks that an injected bug is detected. Retries, because the window lasts only milliseconds.
 async fn detect_fault(variant: Variant) -> anyhow::Result<String> {
     let mut summary = Vec::new();
-    for _ in 0..FAULT_ATTEMPTS {
-        let evidence = run_with_fault(variant).await?;
+    let mut aborted = 0;
+    while summary.len() < FAULT_ATTEMPTS {
+        let evidence = match run_with_fault(variant).await {
+            // The bug can let a new leader overwrite an entry that one node has committed. openraft
+            // then fails an assertion on that node, before the writes can be checked.
+            Err(error) if error.is::<UnexpectedExit>() && aborted < ABORTED_ATTEMPTS => {
+                aborted += 1;
+                continue;
+            }
+            evidence => evidence?,
+        };
         summary.push(format!("{FAULT_ROUNDS} rounds: {evidence}"));
         if evidence.lost() > 0 {
             return Ok(summary.join("; then "));

@@ -56,6 +56,15 @@ pub struct Cluster {
     temp_dir: TempDir,
 }
 
+/// The error for a controller that exited without being killed.
+#[derive(Debug, thiserror::Error)]
+#[error("{name} exited unexpectedly: {status}\n{log}")]
+pub struct UnexpectedExit {
+    name: String,
+    status: std::process::ExitStatus,
+    log: String,
+}
+
 impl Cluster {
     /// Bootstraps a three-node cluster.
     pub async fn bootstrap(options: ClusterOptions) -> anyhow::Result<Self> {
@@ -175,11 +184,11 @@ impl Cluster {
         for index in 0..self.controllers.len() {
             let process = self.controllers[index].process.as_mut();
             if let Some(status) = process.map(Child::try_wait).transpose()?.flatten() {
-                bail!(
-                    "{} ended by itself: {status}\n{}",
-                    self.controllers[index].name,
-                    self.tail(index)
-                );
+                bail!(UnexpectedExit {
+                    name: self.controllers[index].name.clone(),
+                    status,
+                    log: self.tail(index)
+                });
             }
         }
         Ok(())
@@ -211,9 +220,11 @@ impl Cluster {
             ..Default::default()
         };
         let created = self
-            .call_others(index, "a controller token is made", async |mut client| {
-                client.create_token(request.clone()).await
-            })
+            .call_others(
+                index,
+                "a controller token is created",
+                async |mut client| client.create_token(request.clone()).await,
+            )
             .await?;
         let token = self.file(index, "token");
         fs::write(&token, created.token)?;

@@ -89,11 +89,13 @@ impl<'a> StoreUnderTest<'a> {
     fn verify(&self, data: &Path) -> Vec<String> {
         let store = match Store::open(data, Arc::new(Disk)) {
             Ok(store) => store,
-            Err(error) => return vec![format!("it cannot be opened: {}", error.full_text())],
+            Err(error) => {
+                return vec![format!("the store cannot be opened: {}", error.full_text())];
+            }
         };
         match self.expected.verify(&store) {
             Ok(violations) => violations,
-            Err(error) => vec![format!("it cannot be read: {error:#}")],
+            Err(error) => vec![format!("the store cannot be read: {error:#}")],
         }
     }
 }

@@ -36,18 +36,9 @@ const CUTS_PER_STORE: usize = 3;
 const FAULT_CUTS: usize = 8;
 
 const CASES: [(&str, SyncFault); 3] = [
-    (
-        "nothing_acknowledged_is_lost_by_power_cuts",
-        SyncFault::None,
-    ),
-    (
-        "a_log_without_its_sync_is_found_to_lose_entries",
-        SyncFault::Log,
-    ),
-    (
-        "tables_without_the_sync_after_the_flush_are_found_to_lose_rows",
-        SyncFault::Tables,
-    ),
+    ("power_cuts_lose_no_acknowledged_write", SyncFault::None),
+    ("a_missing_log_sync_is_detected", SyncFault::Log),
+    ("a_missing_table_sync_is_detected", SyncFault::Tables),
 ];
 
 fn main() -> ExitCode {
