@@ -5,7 +5,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 /// Follows each name in a list of field names.
 pub(super) const NAME_SEPARATOR: u8 = b',';
 
-/// Carries [`Verbatim::names`] between sidecars. A trailer section, which has no extensions, also
+/// Carries `Verbatim::names` between sidecars. A trailer section, which has no extensions, also
 /// contains it inside the proxy.
 pub const FIELD_NAMES: HeaderName = HeaderName::from_static("maille-names");
 const START_LINE: HeaderName = HeaderName::from_static("maille-line");
