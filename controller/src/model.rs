@@ -39,7 +39,7 @@ use xds_api::node::LEVEL;
 pub use codec::DecodeError;
 pub use command::{Command, Proposal};
 pub use endpoint::ServiceEndpoint;
-pub use instance::{EnvoyListeners, Health, Instance, InstancePort, MeshMode, Protocol};
+pub use instance::{EnvoyListeners, Health, Instance, InstancePort, MeshMode, Owner, Protocol};
 pub use issuance::IssuanceRecord;
 pub use k8s_sync::{K8sSource, ManagedBy, Observe, ObservedObject};
 pub use kinds::{AnyObject, Kind};

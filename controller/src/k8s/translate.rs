@@ -3,6 +3,7 @@
 
 pub(super) mod endpoint_slices;
 mod exposure;
+mod owner;
 pub(super) mod reference_grant;
 pub(super) mod routes;
 pub(super) mod topology;
@@ -207,6 +208,7 @@ pub(super) fn pod(pod: &core::Pod, trust_domain: &str, locality: &str) -> Option
         node: spec.node_name.clone().unwrap_or_default(),
         draining: is_serving && is_terminating,
         node_addresses: node_addresses(status),
+        owner: owner::owner(pod),
         name,
     })
 }

@@ -93,6 +93,29 @@ pub struct Instance {
     /// The addresses of the node that a pod runs on.
     #[prost(string, repeated, tag = "16")]
     pub node_addresses: Vec<String>,
+    /// The controller that manages a pod, such as its Deployment.
+    #[prost(message, optional, tag = "17")]
+    pub owner: Option<Owner>,
+}
+
+/// The Kubernetes controller of a pod, in the pod's namespace.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Owner {
+    /// For example `Deployment`.
+    #[prost(string, tag = "1")]
+    pub kind: String,
+    #[prost(string, tag = "2")]
+    pub name: String,
+}
+
+impl Owner {
+    /// Creates an owner.
+    pub fn new(kind: &str, name: &str) -> Self {
+        Self {
+            kind: kind.to_owned(),
+            name: name.to_owned(),
+        }
+    }
 }
 
 /// The addresses that an Envoy binds, as `<ip>:<port>`.
@@ -122,10 +145,11 @@ impl Instance {
 
     /// Returns a copy without the fields that a feature level lacks, or `None` if it sets none.
     pub fn downgraded(&self, level: u32) -> Option<Self> {
-        let is_newer = self.draining || !self.node_addresses.is_empty();
+        let is_newer = self.draining || !self.node_addresses.is_empty() || self.owner.is_some();
         (is_newer && level < KUBE_PROXY_LEVEL).then(|| Self {
             draining: false,
             node_addresses: Vec::new(),
+            owner: None,
             ..self.clone()
         })
     }
