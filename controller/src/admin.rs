@@ -23,6 +23,7 @@ mod rotation;
 mod read_batcher;
 mod server;
 mod strict_ports;
+mod tap;
 mod tokens;
 mod unhealthy;
 mod unknown_identity;

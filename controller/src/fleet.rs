@@ -2,8 +2,9 @@
 //! in memory, so this module queries the others and merges their responses.
 //!
 //! `fan_out` calls every other member, and `peer_queries` defines the queries. `clients` merges the
-//! responses through `convergence`, `loads` and `preview`. `rebalance` moves streams between
-//! controllers, also when `partition` detects that this one is partitioned.
+//! responses through `convergence`, `loads` and `preview`. `traffic` does both for statistics and
+//! taps. `rebalance` moves streams between controllers, also when `partition` detects that this
+//! one is partitioned.
 
 pub mod fan_out;
 mod peer_queries;
@@ -12,6 +13,7 @@ mod loads;
 mod preview;
 mod backend;
 mod clients;
+mod traffic;
 mod partition;
 mod rebalance;
 
@@ -20,6 +22,7 @@ pub use clients::ClusterClients;
 pub use partition::start_partition_detection;
 pub use peer_queries::LocalClients;
 pub use rebalance::start_rebalancing;
+pub use traffic::TrafficBackend;
 
 #[cfg(test)]
 mod tests;

@@ -27,6 +27,7 @@ pub mod identity;
 pub mod registration;
 pub mod k8s;
 pub mod admission;
+pub mod traffic;
 pub mod xds;
 pub mod fleet;
 pub mod admin;

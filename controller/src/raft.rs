@@ -48,7 +48,7 @@ pub use recovery::recover::RecoverySource;
 pub use recovery::restore::{RestoreSummary, SavedSnapshot, read_snapshot_chunks, restore};
 pub use settings::{AdvertisedAddresses, OpenLog, OpenLogFn, RaftSettings, Timing};
 pub use status::{MemberStatus, RaftStatus};
-pub use transport::link::{PeerLink, PeerQueryHandler};
+pub use transport::link::{PeerLink, PeerQueryHandler, PeerTapStream};
 pub use types::NodeId;
 
 /// Worker threads for Raft, its RPCs and its TLS.

@@ -1,8 +1,8 @@
 //! The xDS server: delta ADS for native proxies, and all other protocol variants.
 //!
 //! `translate` turns the mesh into resources, and `cache` shares them. `session` is one stream's
-//! state, `server` its IO, and `clients` the registry of all streams. `loads` handles load reports.
-//! Identities are in `identity`, and the mesh's state is in `model`.
+//! state, `server` its IO, and `clients` the registry of all streams. `loads` and `traffic` receive
+//! reports. Identities are in `identity`, and the mesh's state is in `model`.
 
 mod cache;
 mod invalidation;
@@ -17,9 +17,11 @@ mod session;
 mod translate;
 
 mod loads;
+mod traffic;
 
 pub use clients::UnhealthyStreams;
 pub use loads::LoadReportService;
 pub use server::{DiscoveryService, NodeFilter, ResourceHashes, XdsServer};
+pub use traffic::TrafficReportService;
 pub(crate) use translate::native::DEFAULT_TTL_SECONDS;
 pub(crate) use translate::{CONNECT_TIMEOUT, mtls_at};

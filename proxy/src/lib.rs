@@ -20,6 +20,7 @@ pub mod snapshot;
 pub mod metrics;
 pub mod record;
 pub mod access_log;
+pub mod traffic;
 pub mod recorder;
 pub mod identity;
 pub mod net;

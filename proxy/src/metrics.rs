@@ -84,27 +84,27 @@ pub struct ConnectionMetrics {
 #[derive(Debug, Clone)]
 pub struct ByteCount {
     total: Arc<Counter>,
-    /// An optional counter of only this connection.
-    per_connection: Option<Counter>,
+    /// The counters of the connection's flow and of its record.
+    others: Vec<Counter>,
 }
 
 impl ByteCount {
     fn new(total: Arc<Counter>) -> Self {
         Self {
             total,
-            per_connection: None,
+            others: Vec::new(),
         }
     }
 
     /// Also adds the bytes to `counter`.
     pub fn add_counter(&mut self, counter: &Counter) {
-        self.per_connection = Some(counter.clone());
+        self.others.push(counter.clone());
     }
 
     /// Adds `count` bytes.
     pub fn inc_by(&self, count: u64) {
         self.total.inc_by(count);
-        if let Some(counter) = &self.per_connection {
+        for counter in &self.others {
             counter.inc_by(count);
         }
     }

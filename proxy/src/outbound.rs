@@ -153,8 +153,9 @@ impl Outbound {
 
     /// Resets a connection. The client sees only the reset, so the log names the destination.
     fn reject(&self, stream: TcpStream, destination: &str, reason: &'static str) {
-        self.shared
-            .record_rejection(Direction::Outbound, "", reason);
+        let mut recorder = self.shared.record_connection(Direction::Outbound, "");
+        recorder.record.server.address = destination.parse().ok();
+        recorder.fail(reason);
         if self.should_log(destination) {
             tracing::info!(destination, reason, "rejected an outbound connection");
         }

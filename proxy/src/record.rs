@@ -2,8 +2,13 @@
 //! [`crate::recorder`] passes it to every consumer when the request or connection completes.
 
 mod details;
+mod operation;
+mod outcome;
 
+pub(crate) use details::header_text;
 pub use details::{RecordDetails, RequestHead};
+pub use operation::operation;
+pub use outcome::{DENIED, Outcome, OutcomeReason};
 
 use crate::metrics::{Direction, is_grpc_server_error};
 use crate::snapshot::Endpoint;
@@ -26,6 +31,14 @@ pub struct Record {
     pub client: Party,
     /// The endpoint of the last attempt, or this workload if the traffic is inbound.
     pub server: Party,
+    /// The namespace and name of the endpoint of the last attempt.
+    pub server_workload: Option<(Arc<str>, Arc<str>)>,
+    /// Whether the last attempt reached a sidecar that reports its inbound traffic.
+    pub is_reported_by_server: bool,
+    /// Whether the server's sidecar denied the outbound request or connection.
+    pub is_denied_by_server: bool,
+    /// The gRPC method, or the HTTP method and path template. See [`operation`].
+    pub operation: Option<Arc<str>>,
     /// The name of the route that matched.
     pub route: Option<Arc<str>>,
     /// The cluster of the backend that was selected.
@@ -53,7 +66,7 @@ pub struct Record {
 }
 
 /// The subject of a [`Record`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum RecordKind {
     /// An HTTP request.
     Http,
@@ -92,7 +105,7 @@ impl EndReason {
     pub fn name(self) -> &'static str {
         match self {
             Self::Failed(name) => name,
-            Self::Plaintext | Self::Revoked => "denied",
+            Self::Plaintext | Self::Revoked => DENIED,
             Self::Reset => "reset",
             Self::Cancelled => "cancelled",
         }
@@ -117,6 +130,10 @@ impl Record {
             service,
             client: Party::default(),
             server: Party::default(),
+            server_workload: None,
+            is_reported_by_server: false,
+            is_denied_by_server: false,
+            operation: None,
             route: None,
             backend: None,
             attempts: 0,
@@ -135,6 +152,7 @@ impl Record {
     /// Records an attempt to reach `endpoint`.
     pub fn attempt(&mut self, endpoint: &Endpoint) {
         self.attempts += 1;
+        self.server_workload = Some((endpoint.namespace.clone(), endpoint.workload.clone()));
         self.server = Party {
             address: Some(endpoint.address),
             identity: endpoint.mesh.as_ref().map(|mesh| mesh.identity.clone()),

@@ -1,12 +1,15 @@
-//! Completes a [`Record`] and passes it to its consumers: metrics, load reports and the access log.
+//! Completes a [`Record`] and passes it to its consumers: metrics, load reports, the access log,
+//! traffic statistics and taps.
 //!
 //! Completion is the drop of the [`Recorder`], so it also covers a request whose task is cancelled.
 //! A new consumer is one more call in that `Drop`.
 
 use crate::access_log::AccessLog;
 use crate::metrics::{ConnectionLabels, InFlightGuard, Metrics, OpenConnection, RequestMetrics};
-use crate::record::{EndReason, Record, RecordDetails, RecordKind, RequestHead};
+use crate::record::{EndReason, Record, RecordDetails, RecordKind, RequestHead, operation};
 use crate::snapshot::AccessLogFormat;
+use crate::traffic::{ConnectionBytes, TrafficMonitor};
+use http::Request;
 use std::sync::Arc;
 
 /// The gRPC status of an RPC that its client cancelled.
@@ -23,6 +26,9 @@ pub struct Recorder {
     /// The load report entry of the attempt that produced the response.
     load: Option<InFlightGuard>,
     access_log: Option<(AccessLog, AccessLogFormat)>,
+    traffic: TrafficMonitor,
+    /// Counts an opaque connection as open in the traffic statistics.
+    opened: Option<Arc<ConnectionBytes>>,
 }
 
 #[derive(Debug)]
@@ -34,22 +40,48 @@ enum Counters {
 
 impl Recorder {
     /// Starts recording a request.
-    pub fn request(record: Record, metrics: &Arc<RequestMetrics>) -> Box<Self> {
-        Self::new(record, Counters::Request(metrics.clone()))
+    pub fn request(
+        record: Record,
+        metrics: &Arc<RequestMetrics>,
+        traffic: &TrafficMonitor,
+    ) -> Box<Self> {
+        Self::new(record, Counters::Request(metrics.clone()), traffic)
     }
 
     /// Starts recording a connection.
-    pub fn connection(record: Record, metrics: &Metrics) -> Box<Self> {
-        Self::new(record, Counters::Connection(metrics.clone()))
+    pub fn connection(
+        mut record: Record,
+        metrics: &Metrics,
+        traffic: &TrafficMonitor,
+    ) -> Box<Self> {
+        record.details = traffic.is_tapped().then(|| RecordDetails::new(None));
+        Self::new(record, Counters::Connection(metrics.clone()), traffic)
     }
 
-    fn new(record: Record, counters: Counters) -> Box<Self> {
+    fn new(record: Record, counters: Counters, traffic: &TrafficMonitor) -> Box<Self> {
         Box::new(Self {
             record,
             counters,
             load: None,
             access_log: None,
+            traffic: traffic.clone(),
+            opened: None,
         })
+    }
+
+    /// Records the request as the client sent it. Returns the details, if a consumer needs them.
+    pub fn inspect<B>(&mut self, request: &Request<B>) -> Option<&RecordDetails> {
+        let (method, path) = (request.method(), request.uri().path());
+        self.record.operation = Some(operation(self.record.kind, method, path));
+        let is_tapped = self.traffic.is_tapped();
+        if !is_tapped && self.access_log.is_none() {
+            return None;
+        }
+        let mut head = RequestHead::new(request);
+        if is_tapped {
+            head.headers = request.headers().clone();
+        }
+        Some(self.record.details.insert(RecordDetails::new(Some(head))))
     }
 
     /// Counts the request under the backend with this name and these metrics.
@@ -63,20 +95,17 @@ impl Recorder {
         self.load = Some(load);
     }
 
-    /// Writes the record to the access log at completion, and returns the details that it needs.
-    pub fn log_to(
-        &mut self,
-        log: &AccessLog,
-        format: AccessLogFormat,
-        head: Option<RequestHead>,
-    ) -> &RecordDetails {
+    /// Writes the record to the access log at completion. Call this before [`Self::inspect`].
+    pub fn log_to(&mut self, log: &AccessLog, format: AccessLogFormat) {
         self.access_log = Some((log.clone(), format));
-        self.record.details.insert(RecordDetails::new(head))
+        if self.record.kind == RecordKind::Connection {
+            self.record.details = Some(RecordDetails::new(None));
+        }
     }
 
     /// Counts the connection as open, and returns its byte counters. These do not wait for
     /// completion, because a connection can last for days.
-    pub fn open(&self, metrics: &Metrics) -> OpenConnection {
+    pub fn open(&mut self, metrics: &Metrics) -> OpenConnection {
         let peer = self.record.peer().identity.as_deref();
         let mut open = metrics.connection(&ConnectionLabels {
             direction: self.record.direction,
@@ -85,6 +114,9 @@ impl Recorder {
             tls: if peer.is_some() { "mesh" } else { "none" },
             peer: peer.unwrap_or_default().to_owned(),
         });
+        let bytes = self.opened.insert(self.traffic.open(&self.record));
+        open.metrics.read.add_counter(&bytes.client);
+        open.metrics.written.add_counter(&bytes.server);
         if let Some(details) = &self.record.details {
             open.metrics.read.add_counter(&details.received);
             open.metrics.written.add_counter(&details.sent);
@@ -116,6 +148,7 @@ impl Drop for Recorder {
         if let Some((log, format)) = &self.access_log {
             log.write_record(record, *format);
         }
+        self.traffic.complete(record, self.opened.is_some());
     }
 }
 

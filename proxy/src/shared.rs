@@ -11,6 +11,7 @@ use crate::snapshot::{DestinationResolver, Snapshot};
 use crate::supervise::Tasks;
 use crate::tcp::Stream;
 use crate::tls::TlsContext;
+use crate::traffic::TrafficMonitor;
 use crate::transport;
 use futures_util::FutureExt;
 use std::net::SocketAddr;
@@ -27,6 +28,8 @@ pub struct WorkerContext {
     pub tls_context: watch::Receiver<Option<Arc<TlsContext>>>,
     /// The traffic metrics.
     pub metrics: Metrics,
+    /// The traffic statistics and taps.
+    pub traffic: TrafficMonitor,
     /// The access log of inbound traffic.
     pub access_log: AccessLog,
     /// The spawner of connection tasks.
@@ -67,7 +70,7 @@ impl WorkerContext {
     /// Starts recording a connection to `service`, which is empty if that is unknown.
     pub fn record_connection(&self, direction: Direction, service: &str) -> Box<Recorder> {
         let record = Record::new(direction, RecordKind::Connection, service.into());
-        Recorder::connection(record, &self.metrics)
+        Recorder::connection(record, &self.metrics, &self.traffic)
     }
 
     /// Records traffic that was rejected before it could be routed or authorized.

@@ -1,9 +1,9 @@
 //! The xDS client: subscribes to resources, translates them, and publishes and persists snapshots.
 //!
 //! `state` is a pure state machine that turns responses into requests and snapshots. `client` is
-//! the task that drives it, `stream` does IO with timeouts, and `lrs` sends load reports. The last
-//! config is cached on disk (`persist` decides when), and stays in effect while the control plane
-//! is unreachable.
+//! the task that drives it, `stream` does IO with timeouts, and `reporting` sends load reports
+//! (`lrs`) and traffic statistics (`traffic`). The last config is cached on disk (`persist` decides
+//! when), and stays in effect while the control plane is unreachable.
 
 mod client;
 mod resolver;
@@ -12,6 +12,8 @@ mod subscriptions;
 mod deferred_ack;
 mod publish;
 mod lrs;
+mod traffic;
+mod reporting;
 mod persist;
 mod state;
 mod stream;
@@ -21,6 +23,6 @@ mod translate;
 mod workload;
 
 pub use client::{XdsSettings, start};
-pub use lrs::start_load_reports;
+pub use reporting::start_reporting;
 pub use resolver::{XdsHandle, XdsLookup, XdsStatus};
 pub use workload::WorkloadInfo;

@@ -8,6 +8,7 @@ pub mod runtime;
 
 pub mod duration;
 pub mod expired_renewal;
+pub mod histogram;
 pub mod issuance;
 pub mod join_token;
 pub mod load_metrics;
@@ -16,6 +17,7 @@ pub mod mesh_version;
 pub mod pod_templates;
 pub mod re2;
 pub mod spiffe;
+pub mod traffic;
 pub mod yaml;
 
 mod convergence;

@@ -70,6 +70,19 @@ rules:
     resources: [tokens]
     verbs: [create]
 ---
+# A tap shows the paths of individual requests, so viewers and editors do not get it by default.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: maille-tap
+  labels:
+    rbac.authorization.k8s.io/aggregate-to-admin: "true"
+    {{- include "maille.labels" . | nindent 4 }}
+rules:
+  - apiGroups: [maille.dev]
+    resources: [taps]
+    verbs: [create]
+---
 # Lets a user connect to the controllers: request a client certificate and forward a port through
 # the API server. The other roles determine what the user can then do.
 apiVersion: rbac.authorization.k8s.io/v1

@@ -42,6 +42,7 @@ pub(super) const UNREVOKE: Permission = permission(Role::Admin, "delete", "revoc
 
 pub(super) const VIEW_PROXIES: Permission = permission(Role::Viewer, "get", "proxies");
 pub(super) const VIEW_LOADS: Permission = permission(Role::Viewer, "get", "loads");
+pub(super) const TAP: Permission = permission(Role::Editor, "create", "taps");
 
 /// The permission to view objects of a kind.
 pub(super) fn view(kind: Kind) -> Permission {

@@ -16,6 +16,7 @@ use crate::model::{ApplyResult, Command, Kind, ObjectKey, Proposal, State};
 use crate::peer_ca::{AccessRequest, AdminGrant, K8sRbac, K8sUser, Role};
 use crate::pki::{self, CertificateInfo};
 use crate::tls::Caller;
+use crate::traffic::Visibility;
 
 /// The longest namespace name (RFC 1123).
 const MAX_NAMESPACE_LEN: usize = 63;
@@ -241,6 +242,15 @@ impl Principal {
     /// `scoped_to`.
     pub(super) fn can_view(&self, namespace: &str) -> bool {
         matches!(&self.authorizer, Authorizer::Grant(grant) if grant.covers(namespace))
+    }
+
+    /// Returns the visible namespaces. For a Kubernetes user, there are none before `scoped_to`.
+    pub(super) fn visibility(&self) -> Visibility {
+        match &self.authorizer {
+            Authorizer::Grant(grant) => Visibility(grant.namespaces.clone()),
+            // Not a valid name, whereas an empty list would mean all namespaces.
+            Authorizer::Rbac(_) => Visibility(vec!["-".to_owned()]),
+        }
     }
 
     /// Returns whether the client with the node ID `<namespace>/<workload>` is visible.

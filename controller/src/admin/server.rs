@@ -33,16 +33,18 @@ use super::read_batcher::ReadBatcher;
 use super::revocations::RevocationHandler;
 use super::rollouts::RolloutHandler;
 use super::rotation::RotationHandler;
+use super::tap::{TapHandler, TapResponses};
 use super::tokens::TokenHandler;
 use super::unhealthy::UnhealthyServices;
 use super::{Authenticator, Principal, documents, strict_ports, validate, view};
 use crate::consensus::Consensus;
-use crate::fleet::ClientsBackend;
+use crate::fleet::{ClientsBackend, TrafficBackend};
 use crate::identity::Authority;
 use crate::model::kinds::metadata::DEFAULT_NAMESPACE;
 use crate::model::{Kind, Name, ObjectKey};
 use crate::peer_ca::Role;
 use crate::supervise::Stage;
+use crate::traffic::inventory;
 
 /// The request size limit. Fits a whole mesh in one file, and is still harmless.
 const MAX_REQUEST_BYTES: usize = 32 << 20;
@@ -60,6 +62,8 @@ pub struct AdminBackends {
     pub cluster: Arc<dyn ClusterBackend>,
     /// xDS clients.
     pub clients: Arc<dyn ClientsBackend>,
+    /// Traffic statistics and taps.
+    pub traffic: Arc<dyn TrafficBackend>,
     /// The certificate authority, which also gives access to the committed state.
     pub authority: Authority,
 }
@@ -70,6 +74,8 @@ pub struct AdminService {
     objects: Arc<dyn ObjectBackend>,
     cluster: Arc<dyn ClusterBackend>,
     clients: Arc<dyn ClientsBackend>,
+    traffic: Arc<dyn TrafficBackend>,
+    taps: TapHandler,
     health: HealthHandler,
     unhealthy: UnhealthyServices,
     tokens: TokenHandler,
@@ -118,6 +124,8 @@ impl AdminService {
                 Arc::clone(&backends.clients),
             ),
             clients: backends.clients,
+            taps: TapHandler::new(stage, authenticator.clone(), Arc::clone(&backends.traffic)),
+            traffic: backends.traffic,
             authority: AuthorityHandler::new(backends.authority, stage.clone()),
             authenticator,
         }
@@ -430,6 +438,37 @@ impl Admin for AdminService {
         let visible = Box::new(move |namespace: &str| principal.can_view(namespace));
         let response = self.clients.loads(request.into_inner(), visible).await;
         response.map(Response::new)
+    }
+
+    async fn traffic(
+        &self,
+        request: Request<api::TrafficRequest>,
+    ) -> RpcResult<api::TrafficResponse> {
+        let principal = self.authenticator.authenticate(&request)?;
+        let visibility = principal.scoped_to(VIEW_LOADS).await?.visibility();
+        let response = self.traffic.traffic(request.into_inner(), visibility).await;
+        response.map(Response::new)
+    }
+
+    type TapStream = TapResponses;
+
+    async fn tap(&self, request: Request<api::TapRequest>) -> RpcResult<TapResponses> {
+        self.taps.start(request).await.map(Response::new)
+    }
+
+    async fn workloads(
+        &self,
+        request: Request<api::WorkloadsRequest>,
+    ) -> RpcResult<api::WorkloadsResponse> {
+        let principal = self.authenticator.authenticate(&request)?;
+        let visibility = principal.scoped_to(VIEW_LOADS).await?.visibility();
+        let selector = request.into_inner().selector.unwrap_or_default();
+        let state = self.consensus.state().borrow().clone();
+        Ok(Response::new(inventory(
+            state.mesh(),
+            &selector,
+            &visibility,
+        )))
     }
 
     type SaveSnapshotStream = ChunkStream;

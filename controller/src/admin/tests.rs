@@ -23,14 +23,17 @@ use xds_api::maille::v1::*;
 use super::*;
 use crate::consensus::Consensus;
 use crate::consensus::alone::FakeConsensus;
-use crate::fleet::{ClientsBackend, NamespaceFilter};
+use crate::fleet::{ClientsBackend, NamespaceFilter, TrafficBackend};
 use crate::identity::{Authority, AuthoritySettings, CaState, CertifyInput, Keyring, ServerTls};
 use crate::model::{Command, State};
 use crate::peer_ca::{K8sRbac, Kek};
 use crate::pki::{CertificateInfo, P256Key, Validity};
 use crate::supervise::Supervisor;
 use crate::tls::Caller;
+use crate::traffic::Visibility;
 use crate::xds::NodeFilter;
+use futures_util::stream::BoxStream;
+use xds_api::maille::v1::{TapRequest, TapResponse, TrafficRequest, TrafficResponse};
 
 /// Backends that these tests do not exercise.
 #[derive(Debug)]
@@ -141,6 +144,16 @@ impl ClientsBackend for StubBackend {
     }
 }
 
+#[async_trait]
+impl TrafficBackend for StubBackend {
+    async fn traffic(&self, _: TrafficRequest, _: Visibility) -> Result<TrafficResponse, Status> {
+        not_implemented()
+    }
+    fn tap(&self, _: TapRequest, _: Visibility) -> Result<BoxStream<'static, TapResponse>, Status> {
+        not_implemented()
+    }
+}
+
 struct Fixture {
     consensus: Arc<FakeConsensus>,
     authority: Authority,
@@ -176,6 +189,7 @@ async fn fixture_with(reviewer: Option<Arc<dyn K8sRbac>>) -> Fixture {
         objects: Arc::new(StubBackend),
         cluster: Arc::new(StubBackend),
         clients: Arc::new(StubBackend),
+        traffic: Arc::new(StubBackend),
         authority: authority.clone(),
     };
     let authenticator = Authenticator::new("mesh.local", consensus.state(), reviewer);

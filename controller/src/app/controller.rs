@@ -24,6 +24,7 @@ use crate::k8s;
 use crate::peer_ca::ClusterSecrets;
 use crate::supervise::Supervisor;
 use crate::telemetry::{self, Metrics};
+use crate::xds::TrafficReportService;
 
 /// Runs a controller until it receives a stop signal.
 pub(super) fn run(config: Config, options: RaftOptions) -> Result<(), AppError> {
@@ -149,11 +150,19 @@ async fn start(
     let audit = Audit::new(&context.metrics);
     let stage = supervisor.stage("xds");
     let clients = context.xds(&stage, &authority, leases);
-    let LocalClients { xds, loads, .. } = &clients.local;
+    let LocalClients {
+        xds,
+        loads,
+        traffic,
+        ..
+    } = &clients.local;
     let slack = config.move_streams_above;
     fleet::start_rebalancing(&stage, xds.clone(), raft, slack, partitioned);
     let identity = IdentityService::server(authority.clone(), config.secrets.clone());
-    let others = Routes::new(loads.server()).add_service(identity);
+    let traffic = TrafficReportService::server(&stage, traffic.clone(), &context.metrics);
+    let others = Routes::new(loads.server())
+        .add_service(traffic)
+        .add_service(identity);
     let services = xds.service(others.add_service(registration));
     mesh_port::serve(&stage, ports.xds, tls.config(), &context, &audit, services);
     authority.start_rotation(&stage, Arc::clone(&clients) as _);

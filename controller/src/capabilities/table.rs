@@ -292,11 +292,21 @@ features! {
         grpc: Partial("errors are gRPC status codes; the application provides its own metrics"),
     }
     LoadReports {
-        label: "load reports for `maille stat`: requests by Service and port, failures, requests in flight, connections",
+        label: "statistics of outbound traffic (`maille stat`, `edges`, `routes`, the dashboard)",
         envoy: Partial(
-            "no latencies; requests in the first seconds after Envoy discovers a Service may be missing",
+            "counts by Service only, with each attempt as a request; no latencies, routes or bytes; requests in the first seconds after Envoy discovers a Service may be missing",
         ),
-        grpc: Partial("no latencies and no opaque connections"),
+        grpc: Partial("counts by Service only, with each attempt as a request; no latencies or routes"),
+    }
+    InboundReports {
+        label: "statistics of inbound traffic (`maille stat`, `edges`, `authz`, the dashboard)",
+        envoy: Partial("only what meshed clients report: no plaintext clients, denials or policies"),
+        grpc: Partial("only what meshed clients report: no denials or policies"),
+    }
+    Tap {
+        label: "`maille tap`, `maille top`",
+        envoy: Ignored("tap the native sidecar at the other end instead"),
+        grpc: Ignored("tap the native sidecar at the other end instead"),
     }
     Agent {
         label: "DNS, application health checks and registration (provided by the agent for Envoy and gRPC)",

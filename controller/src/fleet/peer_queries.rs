@@ -4,17 +4,20 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::StreamExt;
 use prost::Message;
 use tonic::{Status, async_trait};
 use xds_api::maille::v1::{
     LoadsHereRequest, LoadsHereResponse, LoadsRequest, LoadsResponse, Preview, PreviewHereRequest,
-    PreviewHereResponse, Proxy, RosterRequest, RosterResponse,
+    PreviewHereResponse, Proxy, RosterRequest, RosterResponse, TapHereRequest, TrafficHereRequest,
+    TrafficResponse,
 };
 
 use super::fan_out::{self, PeerResult};
 use crate::health::Readiness;
 use crate::model::Command;
-use crate::raft::{PeerLink, PeerQueryHandler, Raft};
+use crate::raft::{PeerLink, PeerQueryHandler, PeerTapStream, Raft};
+use crate::traffic::{Traffic, Visibility};
 use crate::xds::{LoadReportService, XdsServer};
 
 /// Timeout for listing a peer's clients.
@@ -84,6 +87,7 @@ pub(super) async fn loads(raft: &Raft, query: &LoadsRequest) -> Vec<PeerResult<L
 pub struct LocalClients {
     pub xds: XdsServer,
     pub loads: LoadReportService,
+    pub traffic: Traffic,
     /// No client is routed to this controller before it is first ready.
     pub ready: Readiness,
 }
@@ -110,6 +114,24 @@ impl PeerQueryHandler for LocalClients {
         let query = LoadsRequest::decode(request.request).map_err(invalid_argument)?;
         let loads = encode(&self.loads.query(&query)?);
         Ok(LoadsHereResponse { loads })
+    }
+
+    async fn traffic(&self, request: TrafficHereRequest) -> Result<TrafficResponse, Status> {
+        let (query, visibility) = (
+            request.request.unwrap_or_default(),
+            Visibility(request.namespaces),
+        );
+        self.traffic
+            .query(query, visibility, request.timeline_end)
+            .await
+    }
+
+    fn tap(&self, request: TapHereRequest) -> Result<PeerTapStream, Status> {
+        let (tap, visibility) = (
+            request.request.unwrap_or_default(),
+            Visibility(request.namespaces),
+        );
+        Ok(self.traffic.tap(tap, visibility)?.map(Ok).boxed())
     }
 }
 

@@ -11,17 +11,20 @@ use futures_util::{FutureExt, StreamExt, future};
 use tonic::{Code, Status, async_trait};
 use xds_api::maille::v1::{
     LoadsHereRequest, LoadsHereResponse, LoadsRequest, PreviewHereRequest, PreviewHereResponse,
-    RaftMessage, RosterRequest, RosterResponse,
+    RaftMessage, RosterRequest, RosterResponse, TapHereRequest, TrafficHereRequest,
+    TrafficResponse,
 };
 
 use super::fan_out::{self, PeerResult};
 use super::{LocalClients, peer_queries};
 use crate::health::Readiness;
 use crate::model::Command;
+use crate::raft::PeerTapStream;
 use crate::raft::tests::cluster::{TEST_TIMEOUT, TestCluster, other_than, rebind};
 use crate::raft::{PeerLink, PeerQueryHandler};
 use crate::supervise::Supervisor;
 use crate::telemetry::Metrics;
+use crate::traffic::Traffic;
 use crate::xds::{LoadReportService, XdsServer};
 
 /// A stream count, and whether the controller accepts clients.
@@ -40,6 +43,14 @@ impl PeerQueryHandler for FakeClients {
     }
 
     async fn loads(&self, _: LoadsHereRequest) -> Result<LoadsHereResponse, Status> {
+        Err(Status::unimplemented("not in this test"))
+    }
+
+    async fn traffic(&self, _: TrafficHereRequest) -> Result<TrafficResponse, Status> {
+        Err(Status::unimplemented("not in this test"))
+    }
+
+    fn tap(&self, _: TapHereRequest) -> Result<PeerTapStream, Status> {
         Err(Status::unimplemented("not in this test"))
     }
 }
@@ -70,9 +81,11 @@ async fn controller_serves_queries_once_it_has_a_handler_even_before_it_is_ready
     let ready = Readiness::default();
     let _starting = ready.wait_for("the controller is starting");
     let interval = Duration::from_secs(10);
+    let traffic = Traffic::new(peer.state(), "c2", interval, &metrics);
     peer.set_query_handler(Arc::new(LocalClients {
         xds: XdsServer::start(&stage, Arc::new(peer.clone()), "c2", &metrics),
-        loads: LoadReportService::new(&stage, peer.state(), "c2", interval, &metrics),
+        loads: LoadReportService::new(&stage, traffic.clone(), "c2", &metrics),
+        traffic,
         ready,
     }));
 

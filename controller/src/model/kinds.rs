@@ -42,6 +42,7 @@ pub mod object;
 mod regexes;
 pub mod route;
 pub mod service;
+pub mod tap;
 pub mod tcp_route;
 pub mod tls_route;
 pub mod traffic_policy;

@@ -2,9 +2,11 @@
 //! memory.
 //!
 //! `report` parses a message and `table` stores it, both without IO. `service` authenticates
-//! clients and `stream` receives from one. Load reports never affect the config sent to clients.
+//! clients and `stream` receives from one, and `flows` adds it to the traffic statistics. Load
+//! reports never affect the config sent to clients.
 
 mod report;
+mod flows;
 mod service;
 mod stream;
 mod table;

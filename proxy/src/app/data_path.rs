@@ -16,6 +16,7 @@ use crate::shared::{ProcessContext, WorkerContext};
 use crate::snapshot::{DestinationResolver, Locality};
 use crate::supervise::{ReadinessGuard, Tasks};
 use crate::tls::{DenyList, TlsContext, TlsError};
+use crate::traffic::TrafficMonitor;
 use anyhow::Context;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -51,6 +52,7 @@ struct ServedWorkload {
     resolver: Arc<dyn DestinationResolver>,
     tls: watch::Receiver<Option<Arc<TlsContext>>>,
     metrics: Metrics,
+    traffic: TrafficMonitor,
     tasks: Tasks,
     rejection_log: Arc<LogThrottle<String>>,
 }
@@ -64,6 +66,7 @@ impl From<&RunningWorkload> for ServedWorkload {
             resolver: Arc::new(state.xds.clone()),
             tls: watch_tls_context(&state.identity, deny, &state.tasks),
             metrics: state.metrics.clone(),
+            traffic: state.traffic.clone(),
             tasks: state.tasks.clone(),
             rejection_log: Arc::default(),
         }
@@ -263,6 +266,7 @@ impl DataPath {
             resolver: workload.resolver.clone(),
             tls_context: workload.tls.clone(),
             metrics: workload.metrics.clone(),
+            traffic: workload.traffic.clone(),
             access_log: self.access_log.clone(),
             tasks: workload.tasks.clone(),
             drain: drain.clone(),

@@ -46,7 +46,7 @@ pub(super) async fn serve(
             conditions.configuration,
         );
         workload.tasks.spawn(readiness_task);
-        workload.report_loads();
+        workload.start_reporting();
     }
     let fd_store = Arc::new(fd_store);
     DataPath::new(&components, multiple, fd_store.clone())?.start(&drain, listeners)?;

@@ -9,6 +9,7 @@ use crate::metrics::Metrics;
 use crate::registration::{self, Registration};
 use crate::snapshot::{DestinationResolver, Snapshot};
 use crate::supervise::{ReadinessGuard, Tasks};
+use crate::traffic::TrafficMonitor;
 use crate::xds::{self, XdsHandle};
 use crate::{files, health};
 use anyhow::Context;
@@ -29,6 +30,7 @@ pub(super) struct RunningWorkload {
     pub(super) addresses: watch::Sender<Vec<IpAddr>>,
     /// Labelled with the workload's name if there are several workloads.
     pub(super) metrics: Metrics,
+    pub(super) traffic: TrafficMonitor,
     pub(super) tasks: Tasks,
 }
 
@@ -91,6 +93,7 @@ impl RunningWorkload {
             identity,
             xds,
             metrics: metrics.clone(),
+            traffic: TrafficMonitor::default(),
             tasks: tasks.clone(),
         })
     }
@@ -122,14 +125,15 @@ impl RunningWorkload {
         }
     }
 
-    /// Starts load reporting (LRS) to the control plane.
-    pub(super) fn report_loads(&self) {
-        xds::start_load_reports(
+    /// Starts sending load reports and traffic statistics to the control plane.
+    pub(super) fn start_reporting(&self) {
+        xds::start_reporting(
             self.controllers.clone(),
             xds_workload(&self.config),
             self.identity.clone(),
             self.xds.snapshots().clone(),
             self.metrics.loads().clone(),
+            self.traffic.clone(),
             &self.tasks,
         );
     }

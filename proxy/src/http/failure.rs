@@ -4,7 +4,7 @@ use super::body::Body;
 use super::headers::{GRPC_STATUS, is_grpc};
 use crate::filter::FilterStop;
 use crate::http1::SyntaxError;
-use crate::record::RecordKind;
+use crate::record::{DENIED, RecordKind};
 use crate::transport;
 use bytes::Bytes;
 use h2::Reason;
@@ -181,10 +181,7 @@ impl Failure {
                 "overloaded",
                 "the service's request limit is reached (circuit breaker)",
             ),
-            Self::Denied => (
-                "denied",
-                "the request is denied by the destination's policy",
-            ),
+            Self::Denied => (DENIED, "the request is denied by the destination's policy"),
             Self::BadRequest => (
                 "bad_request",
                 "the request is invalid and cannot be forwarded",
@@ -220,6 +217,13 @@ impl Failure {
     /// Returns the name used in metrics and in the `maille-error` header.
     pub fn name(self) -> &'static str {
         self.describe().0
+    }
+
+    /// Returns whether a response is another sidecar's report of this failure.
+    pub fn is_reported_in(self, headers: &HeaderMap) -> bool {
+        headers
+            .get(ERROR_HEADER)
+            .is_some_and(|name| name == self.name())
     }
 
     /// Returns the HTTP status.

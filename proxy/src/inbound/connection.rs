@@ -86,6 +86,7 @@ pub(super) async fn forward(
     };
     let mut recorder = caller.record_connection(view);
     recorder.record.attempts = 1;
+    view.record_connection_verdict(&mut recorder.record);
     let open = recorder.open(&caller.inbound.shared.metrics);
     let (first_line, revoked) = (view.first_line(), wait_until_denied(caller, view.port));
     if let Err(error) = relay(client, application, first_line, &open.metrics, revoked).await {

@@ -75,9 +75,9 @@ impl InboundCaller {
     pub(super) fn record_connection(&self, view: &PortView) -> Box<Recorder> {
         let shared = &self.inbound.shared;
         let record = self.record(view, RecordKind::Connection);
-        let mut recorder = Recorder::connection(record, &shared.metrics);
+        let mut recorder = Recorder::connection(record, &shared.metrics, &shared.traffic);
         if let Some(format) = view.access_log() {
-            recorder.log_to(&shared.access_log, format, None);
+            recorder.log_to(&shared.access_log, format);
         }
         recorder
     }
@@ -101,7 +101,7 @@ impl InboundCaller {
         };
         let mut recorder = self.record_connection(view);
         if failure == Failure::Denied {
-            recorder.record.policy = view.connection_policy().map(Into::into);
+            view.record_connection_verdict(&mut recorder.record);
         }
         recorder.fail(failure.name());
     }

@@ -7,6 +7,7 @@ use crate::http::HttpClient;
 use crate::metrics::{AuthorizationLabels, Direction, Metrics, RequestLabels, RequestMetrics};
 use crate::net::Dialer;
 use crate::policy::{PeerIdentity, RequestAttributes, Verdict, authorize, may_allow_requests};
+use crate::record::Record;
 use crate::snapshot::{self, AccessLogFormat, InboundPort, Protocol};
 use crate::supervise::Tasks;
 use prometheus_client::metrics::counter::Counter;
@@ -182,9 +183,11 @@ impl PortView {
         verdict
     }
 
-    /// Returns the policy that decides on the whole connection.
-    pub(super) fn connection_policy(&self) -> Option<&str> {
-        authorize(&self.policy, self.peer.as_ref(), None).policy()
+    /// Records the policies that decide on the whole connection.
+    pub(super) fn record_connection_verdict(&self, record: &mut Record) {
+        let verdict = authorize(&self.policy, self.peer.as_ref(), None);
+        record.policy = verdict.policy().map(Into::into);
+        record.audit = verdict.audit().map(Into::into);
     }
 
     /// Authorizes an open connection again, without counting the decision.

@@ -12,7 +12,7 @@ use crate::http::{
 };
 use crate::metrics::Direction;
 use crate::policy::PeerIdentity;
-use crate::record::{Party, Record, RecordKind, RequestHead};
+use crate::record::{Party, Record, RecordKind};
 use crate::recorder::Recorder;
 use crate::snapshot::Protocol;
 use crate::transport;
@@ -126,11 +126,15 @@ impl InboundCaller {
             // endpoint.
             return (Failure::Refused.response(style), Some(Failure::Refused));
         };
-        let mut recorder =
-            Recorder::request(self.record(&view, style.record_kind()), &view.requests);
+        let (shared, record) = (
+            &self.inbound.shared,
+            self.record(&view, style.record_kind()),
+        );
+        let mut recorder = Recorder::request(record, &view.requests, &shared.traffic);
         if let Some(format) = view.access_log() {
-            let head = RequestHead::new(&request);
-            let details = recorder.log_to(&self.inbound.shared.access_log, format, Some(head));
+            recorder.log_to(&shared.access_log, format);
+        }
+        if let Some(details) = recorder.inspect(&request) {
             request.body_mut().set_counter(&details.received);
         }
         let result = self.forward(&view, request, &mut recorder.record).await;

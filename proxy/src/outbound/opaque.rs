@@ -58,7 +58,12 @@ impl Outbound {
     }
 
     /// Relays a connection until both sides have closed.
-    pub(super) async fn relay(&self, client: Stream, upstream: Stream, recorder: Box<Recorder>) {
+    pub(super) async fn relay(
+        &self,
+        client: Stream,
+        upstream: Stream,
+        mut recorder: Box<Recorder>,
+    ) {
         let open = recorder.open(&self.shared.metrics);
         if let Err(error) = relay(client, upstream, FirstLine::DONE, &open.metrics, pending()).await
         {

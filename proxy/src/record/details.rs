@@ -41,6 +41,8 @@ pub struct RequestHead {
     pub referer: Option<Box<str>>,
     pub request_id: Option<Box<str>>,
     pub traceparent: Option<Box<str>>,
+    /// All headers, if the request may be tapped. They do pin the read buffer.
+    pub headers: HeaderMap,
 }
 
 impl RequestHead {
@@ -57,6 +59,7 @@ impl RequestHead {
             referer: header(headers, REFERER),
             request_id: header(headers, "x-request-id"),
             traceparent: header(headers, "traceparent"),
+            headers: HeaderMap::new(),
         }
     }
 }
@@ -75,7 +78,7 @@ fn header(headers: &HeaderMap, name: impl AsHeaderName) -> Option<Box<str>> {
 }
 
 /// Decodes a header value as UTF-8, falling back to Latin-1.
-fn header_text(value: &HeaderValue) -> Box<str> {
+pub(crate) fn header_text(value: &HeaderValue) -> Box<str> {
     let bytes = value.as_bytes();
     match std::str::from_utf8(bytes) {
         Ok(text) => text.into(),

@@ -59,6 +59,7 @@ impl Router {
             let on_connected = || lease.record_connected(Instant::now());
             let connected = lease.state.data.connect(timeout, on_connected).await;
             report_outcome(cluster, &lease, &connected);
+            record.is_reported_by_server = lease.state.data.reports_traffic();
             let error = match connected {
                 Ok(upstream) => {
                     let guard = UpstreamGuard {
@@ -69,7 +70,10 @@ impl Router {
                     return Ok(UpstreamConnection { upstream, guard });
                 }
                 // Every endpoint would deny the connection by the same policy.
-                Err(error @ OpaqueError::Tunnel(TunnelError::Denied(_))) => return Err(error),
+                Err(error @ OpaqueError::Tunnel(TunnelError::Denied(_))) => {
+                    record.is_denied_by_server = true;
+                    return Err(error);
+                }
                 Err(error) => error,
             };
             self.revalidate(destination);

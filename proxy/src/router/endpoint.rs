@@ -110,6 +110,11 @@ impl EndpointClient {
         }
     }
 
+    /// Returns whether the endpoint was last reached at a sidecar that reports its inbound traffic.
+    pub(super) fn reports_traffic(&self) -> bool {
+        matches!(&self.transport, EndpointTransport::Mesh { peer, .. } if peer.is_current_sidecar())
+    }
+
     /// Returns whether the client's authenticated connection goes to this endpoint.
     pub(super) fn has_pinned_connection(&self, auth: &ConnectionAuth) -> bool {
         let client = match &self.transport {

@@ -40,7 +40,7 @@ impl Router {
         &self,
         destination: &Destination,
         client: &ClientInfo,
-        request: Request<Body>,
+        mut request: Request<Body>,
         started: Instant,
     ) -> Response<Body> {
         let style = ResponseStyle::from_request(&request);
@@ -50,7 +50,10 @@ impl Router {
             destination.name.clone(),
         );
         (record.client, record.started) = (client.party.clone(), started);
-        let mut recorder = Recorder::request(record, &destination.unrouted);
+        let mut recorder = Recorder::request(record, &destination.unrouted, &self.shared.traffic);
+        if let Some(details) = recorder.inspect(&request) {
+            request.body_mut().set_counter(&details.received);
+        }
         let (mut head, body) = request.into_parts();
         let forwarding = match self.decide(destination, client, &mut head, &mut recorder) {
             Ok(Decision::Forward(forwarding)) => forwarding,
@@ -148,6 +151,7 @@ impl Forwarding<'_> {
         } = self.sender;
         // The timeout covers only the handshake of an upgrade such as WebSocket.
         let is_upgraded = upgrade.is_some_and(|upgrade| upgrade.is_accepted_by(response.status()));
+        recorder.record.is_denied_by_server = Failure::Denied.is_reported_in(response.headers());
         strip_response_hop_by_hop(&mut response);
         for filters in [&backend.filters, &forward.filters, &self.route.filters] {
             filters.on_response(response.headers_mut(), &self.context);

@@ -153,6 +153,7 @@ impl RequestSender<'_> {
             record.attempt(&lease.state.endpoint);
             let sending = send_attempt(cluster, lease, request, auth, limits, Some(original));
             let (result, attempt) = sending.await;
+            record.is_reported_by_server = attempt.lease.state.data.reports_traffic();
             let result = match result {
                 Err(ExchangeError::Failed(failure))
                     if failure.is_safe_to_retry() && original.is_replayable() =>

@@ -121,6 +121,7 @@ impl TestProxy {
             resolver: Arc::new(resolver),
             tls_context: mesh,
             metrics: metrics.clone(),
+            traffic: crate::traffic::TrafficMonitor::default(),
             access_log: AccessLog::with_output(&metrics, lines.clone()),
             tasks: tasks.clone(),
             drain: drain.clone(),

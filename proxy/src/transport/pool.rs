@@ -6,9 +6,10 @@ use super::connector::MtlsConnector;
 use crate::config::HttpLimits;
 use crate::net::{ConnectError, Dialer};
 use crate::supervise::Tasks;
-use crate::tls::{TlsContext, TlsError};
+use crate::tls::{Revision, TlsContext, TlsError};
 use std::io;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -56,6 +57,8 @@ pub struct Http2Pool {
     connections: Mutex<Vec<PoolEntry>>,
     /// Serializes connection attempts, and holds the time and error of the last one if it failed.
     connect_lock: Arc<tokio::sync::Mutex<Option<(Instant, DialError)>>>,
+    /// Whether the last connection attempt reached a sidecar with the current protocol revision.
+    is_current_sidecar: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -89,7 +92,13 @@ impl Http2Pool {
             tasks,
             connections: Mutex::default(),
             connect_lock: Arc::default(),
+            is_current_sidecar: AtomicBool::new(false),
         })
+    }
+
+    /// Returns whether the last connection attempt reached a sidecar with the current revision.
+    pub fn is_current_sidecar(&self) -> bool {
+        self.is_current_sidecar.load(Relaxed)
     }
 
     /// Returns the limits of its connections.
@@ -177,8 +186,12 @@ impl Http2Pool {
                 (opened.map_err(handshake_error(address))?, None)
             }
             Connector::Mtls(mtls) => {
-                let (tls, context) = mtls.dial(timeout).await?;
+                let dialed = mtls.dial(timeout).await;
+                let (tls, context) =
+                    dialed.inspect_err(|_| self.is_current_sidecar.store(false, Relaxed))?;
                 let server = mtls.server(tls.get_ref().1);
+                let is_current = server == ServerKind::Proxy(Revision::Current);
+                self.is_current_sidecar.store(is_current, Relaxed);
                 let opened = Connection::open(tls, server, &self.limits, &self.tasks).await;
                 (
                     opened.map_err(handshake_error(mtls.address()))?,

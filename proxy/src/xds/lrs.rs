@@ -1,23 +1,15 @@
-//! The load reporting (LRS) client. Uses a separate connection, so that it never delays xDS.
+//! The load reporting (LRS) stream.
 
-use super::stream::{OPEN_TIMEOUT, SEND_TIMEOUT, XdsStreamError, expect_response};
-use super::workload::WorkloadInfo;
-use crate::backoff::Backoff;
-use crate::config::HostPort;
-use crate::control_plane::{Controllers, connect};
-use crate::identity::{Credentials, Identity};
+use super::stream::{OPEN_TIMEOUT, XdsStreamError, expect_response, send_report};
 use crate::metrics::{ClusterCounts, LoadStats, LocalityCounts};
-use crate::snapshot::{Locality, Snapshot};
-use crate::supervise::Tasks;
-use crate::telemetry::describe;
+use crate::snapshot::Locality;
 use std::convert::Infallible;
-use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
-use tracing::{debug, info};
+use tonic::transport::Channel;
 use xds_api::envoy::config::core::v3 as core;
 use xds_api::envoy::config::endpoint::v3::{
     ClusterStats, EndpointLoadMetricStats, UpstreamLocalityStats,
@@ -27,44 +19,16 @@ use xds_api::envoy::service::load_stats::v3::{LoadStatsRequest, LoadStatsRespons
 use xds_api::google::protobuf;
 use xds_api::load_metrics::{RESPONSE_SECONDS, SEND_ALL_CLUSTERS};
 
-/// The backoff range between rounds over all controllers. Counts accumulate until reported.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
 /// Queued requests: the initial one and one report.
 const REQUEST_BUFFER: usize = 2;
 /// The bounds on the reporting interval that a controller requests.
-const INTERVAL_BOUNDS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3600));
+pub(super) const INTERVAL_BOUNDS: (Duration, Duration) =
+    (Duration::from_secs(1), Duration::from_secs(3600));
 /// Small, because a response holds at most some cluster names.
 const MAX_RESPONSE_SIZE: usize = 4 << 20;
 
-/// Starts load reporting after the first certificate and the first snapshot. There is no traffic to
-/// report earlier, and another connection would delay an application that waits for the sidecar.
-pub fn start_load_reports(
-    controllers: Controllers,
-    workload: WorkloadInfo,
-    mut identity: Identity,
-    mut snapshots: watch::Receiver<Arc<Snapshot>>,
-    loads: LoadStats,
-    tasks: &Tasks,
-) {
-    tasks.spawn_vital_until_stopped("load reports", async move {
-        identity.wait_for_credentials().await;
-        // An error means that the xDS client is gone, so the process is exiting.
-        snapshots.wait_for(|snapshot| snapshot.index > 0).await.ok();
-        let mut reporter = LoadReporter {
-            controllers,
-            workload,
-            credentials: identity.credentials(),
-            loads,
-            last_report: Instant::now(),
-        };
-        reporter.run().await;
-    });
-}
-
-struct LoadReporter {
-    controllers: Controllers,
-    workload: WorkloadInfo,
-    credentials: watch::Receiver<Option<Arc<Credentials>>>,
+/// The source of load reports, which outlives the streams.
+pub(super) struct LoadReporter {
     loads: LoadStats,
     /// When the counts were last collected.
     last_report: Instant,
@@ -78,63 +42,25 @@ struct LrsConfig {
     clusters: Option<Vec<String>>,
 }
 
-struct LrsStream {
+/// An open LRS stream.
+pub(super) struct LrsStream {
     config: LrsConfig,
     responses: Streaming<LoadStatsResponse>,
     reports: mpsc::Sender<LoadStatsRequest>,
 }
 
-impl LoadReporter {
-    /// Opens one stream after another, for the lifetime of the process.
-    async fn run(&mut self) {
-        let mut backoff = BACKOFF;
-        let mut last = None;
-        loop {
-            for controller in self.controllers.shuffled_after(last.as_ref()).await {
-                if self.stream(&controller).await {
-                    last = Some(controller);
-                    backoff.reset();
-                    break;
-                }
-            }
-            tokio::time::sleep(backoff.next_delay()).await;
-        }
-    }
-
-    /// Runs one stream until it closes. Returns whether it was opened.
-    async fn stream(&mut self, controller: &HostPort) -> bool {
-        let Some(credentials) = self.credentials.borrow_and_update().clone() else {
-            return false;
-        };
-        let (opened, error) = match self.open(controller, &credentials).await {
-            Err(error) => (false, error),
-            Ok(stream) => {
-                info!(%controller, every = ?stream.config.interval, "sending load reports");
-                let Err(error) = self.report_loop(&credentials, stream).await;
-                (true, error)
-            }
-        };
-        // The xDS stream to the same controllers already logs a warning.
-        debug!(%controller, error = describe(&error), "load reporting stream failed");
-        opened
-    }
-
-    async fn open(
-        &self,
-        controller: &HostPort,
-        credentials: &Arc<Credentials>,
-    ) -> Result<LrsStream, XdsStreamError> {
-        let channel = connect(controller, credentials.controller_tls()).await?;
+impl LrsStream {
+    pub(super) async fn open(
+        channel: Channel,
+        mut node: core::Node,
+    ) -> Result<Self, XdsStreamError> {
         let (reports, outgoing) = mpsc::channel(REQUEST_BUFFER);
-        let mut node = self.workload.claim(credentials).to_node();
         node.client_features.push(SEND_ALL_CLUSTERS.to_owned());
         let first = LoadStatsRequest {
             node: Some(node),
             cluster_stats: Vec::new(),
         };
-        reports
-            .try_send(first)
-            .map_err(|_| XdsStreamError::Closed)?;
+        send_report(&reports, first).await?;
         let mut client =
             LoadReportingServiceClient::new(channel).max_decoding_message_size(MAX_RESPONSE_SIZE);
         let opening = async {
@@ -146,16 +72,25 @@ impl LoadReporter {
         };
         let opened = timeout(OPEN_TIMEOUT, opening).await;
         let (responses, first) = opened.map_err(|_| XdsStreamError::Timeout(OPEN_TIMEOUT))??;
-        Ok(LrsStream {
+        Ok(Self {
             config: parse_config(first),
             responses,
             reports,
         })
     }
+}
 
-    async fn report_loop(
+impl LoadReporter {
+    pub(super) fn new(loads: LoadStats) -> Self {
+        Self {
+            loads,
+            last_report: Instant::now(),
+        }
+    }
+
+    /// Reports until the stream closes.
+    pub(super) async fn run(
         &mut self,
-        credentials: &Arc<Credentials>,
         mut stream: LrsStream,
     ) -> Result<Infallible, XdsStreamError> {
         let mut due = Instant::now() + stream.config.interval;
@@ -166,15 +101,8 @@ impl LoadReporter {
                     due = due.min(Instant::now() + stream.config.interval);
                 }
                 () = tokio::time::sleep_until(due) => {
-                    send(&stream.reports, self.next_report(&stream.config)).await?;
+                    send_report(&stream.reports, self.next_report(&stream.config)).await?;
                     due = Instant::now() + stream.config.interval;
-                }
-                _ = self.credentials.changed() => {
-                    let current = self.credentials.borrow_and_update().clone();
-                    // A change of the trust roots alone needs no new stream.
-                    if current.is_some_and(|current| current.chain != credentials.chain) {
-                        return Err(XdsStreamError::Renewed);
-                    }
                 }
             }
         }
@@ -205,17 +133,6 @@ fn parse_config(response: LoadStatsResponse) -> LrsConfig {
     LrsConfig {
         interval: interval.clamp(INTERVAL_BOUNDS.0, INTERVAL_BOUNDS.1),
         clusters: (!response.send_all_clusters).then_some(response.clusters),
-    }
-}
-
-async fn send(
-    reports: &mpsc::Sender<LoadStatsRequest>,
-    report: LoadStatsRequest,
-) -> Result<(), XdsStreamError> {
-    match timeout(SEND_TIMEOUT, reports.send(report)).await {
-        Ok(Ok(())) => Ok(()),
-        Ok(Err(_)) => Err(XdsStreamError::Closed),
-        Err(_) => Err(XdsStreamError::ReportsUnread(SEND_TIMEOUT)),
     }
 }
 

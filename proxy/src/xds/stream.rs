@@ -20,7 +20,7 @@ pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(35);
 /// The first wildcard response contains all the dependencies of up to 2,048 listeners.
 const MAX_RESPONSE_SIZE: usize = 256 * 1024 * 1024;
 
-/// The reason why an ADS or LRS stream closed.
+/// The reason why an ADS or reporting stream closed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum XdsStreamError {
     #[error(transparent)]
@@ -31,7 +31,7 @@ pub(super) enum XdsStreamError {
     Closed,
     #[error("no response from the controller for {0:?}")]
     Timeout(Duration),
-    #[error("the controller has not read any load report for {0:?}")]
+    #[error("the controller has not read any report for {0:?}")]
     ReportsUnread(Duration),
     #[error(transparent)]
     Stale(#[from] StaleController),
@@ -79,6 +79,18 @@ pub(super) async fn send(
         Ok(Ok(())) => Ok(()),
         Ok(Err(_)) => Err(XdsStreamError::Closed),
         Err(_) => Err(XdsStreamError::Timeout(SEND_TIMEOUT)),
+    }
+}
+
+/// Like [`send`], for a reporting stream.
+pub(super) async fn send_report<T>(
+    reports: &mpsc::Sender<T>,
+    report: T,
+) -> Result<(), XdsStreamError> {
+    match timeout(SEND_TIMEOUT, reports.send(report)).await {
+        Ok(Ok(())) => Ok(()),
+        Ok(Err(_)) => Err(XdsStreamError::Closed),
+        Err(_) => Err(XdsStreamError::ReportsUnread(SEND_TIMEOUT)),
     }
 }
 

@@ -25,6 +25,7 @@ use crate::peer_ca::{self, K8sRbac, Kek};
 use crate::registration::{Leases, RegistrationService};
 use crate::supervise::Stage;
 use crate::telemetry::Metrics;
+use crate::traffic::Traffic;
 use crate::xds::{LoadReportService, XdsServer};
 
 /// The dependencies shared by all components.
@@ -92,9 +93,15 @@ impl AppContext {
         metrics.register(|registry| registry.register_collector(Box::new(alerts)));
         let states = self.consensus.state();
         let interval = Duration::from_secs(config.load_report_seconds);
-        let loads = LoadReportService::new(stage, states, &config.name, interval, metrics);
+        let traffic = Traffic::new(states, &config.name, interval, metrics);
+        let loads = LoadReportService::new(stage, traffic.clone(), &config.name, metrics);
         let ready = self.ready.clone();
-        let local = LocalClients { xds, loads, ready };
+        let local = LocalClients {
+            xds,
+            loads,
+            traffic,
+            ready,
+        };
         let raft = &self.node.raft;
         raft.set_lease_sink(Arc::new(leases));
         raft.set_query_handler(Arc::new(local.clone()));
@@ -137,6 +144,7 @@ impl AppContext {
             )),
             cluster: Arc::new(RaftClusterBackend::new(raft.clone(), &config.name)),
             clients: clients.clone(),
+            traffic: clients.clone(),
             authority,
         };
         let status = ClientStatusService::server(stage, authenticator.clone(), clients);

@@ -49,7 +49,12 @@ mod tests {
         };
         let hash = json!({"pod-template-hash": "7d9f"});
         let argo = json!({"rollouts-pod-template-hash": "7d9f"});
-        check("ReplicaSet", "a-b-7d9f", hash.clone(), Some(("Deployment", "a-b")));
+        check(
+            "ReplicaSet",
+            "a-b-7d9f",
+            hash.clone(),
+            Some(("Deployment", "a-b")),
+        );
         check("ReplicaSet", "web-7d9f", argo, Some(("Rollout", "web")));
         check("ReplicaSet", "web", hash, Some(("ReplicaSet", "web")));
         check("StatefulSet", "db", json!({}), Some(("StatefulSet", "db")));

@@ -46,6 +46,9 @@ pub struct MeshSettingsSpec {
     /// DNS settings. Default: the defaults of its fields.
     #[serde(default, skip_serializing_if = "is_default")]
     pub dns: DnsSettings,
+    /// The header and query values that `maille tap` may show. Default: a few common headers.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub tap: super::tap::TapSettings,
     /// Access logging. Sidecars log each inbound request and opaque connection to standard output.
     #[serde(default, skip_serializing_if = "is_default")]
     pub access_log: AccessLogs,

@@ -2,12 +2,14 @@
 
 use std::fmt::Debug;
 
+use futures_util::stream::BoxStream;
 use tonic::transport::Channel;
 use tonic::{Status, async_trait};
 use xds_api::maille::v1::peer_client::PeerClient;
 use xds_api::maille::v1::{
     Envelope, LoadsHereRequest, LoadsHereResponse, PreviewHereRequest, PreviewHereResponse,
-    RosterRequest, RosterResponse,
+    RosterRequest, RosterResponse, TapHereRequest, TapResponse, TrafficHereRequest,
+    TrafficResponse,
 };
 
 use super::network::ChannelKind;
@@ -21,6 +23,9 @@ pub struct PeerLink {
     pub envelope: Envelope,
 }
 
+/// The responses of `TapHere`.
+pub type PeerTapStream = BoxStream<'static, Result<TapResponse, Status>>;
+
 /// The handler of the peer port's RPCs that do not concern Raft. The transport checks a request's
 /// envelope and passes it on.
 #[async_trait]
@@ -31,6 +36,10 @@ pub trait PeerQueryHandler: Debug + Send + Sync + 'static {
     async fn preview(&self, request: PreviewHereRequest) -> Result<PreviewHereResponse, Status>;
     /// Handles `LoadsHere`.
     async fn loads(&self, request: LoadsHereRequest) -> Result<LoadsHereResponse, Status>;
+    /// Handles `TrafficHere`.
+    async fn traffic(&self, request: TrafficHereRequest) -> Result<TrafficResponse, Status>;
+    /// Handles `TapHere`.
+    fn tap(&self, request: TapHereRequest) -> Result<PeerTapStream, Status>;
 }
 
 impl Raft {

@@ -393,6 +393,27 @@ impl Peer for PeerService {
         response.await.map(Response::new)
     }
 
+    async fn traffic_here(
+        &self,
+        request: Request<proto::TrafficHereRequest>,
+    ) -> RpcResult<proto::TrafficResponse> {
+        self.check_envelope(&request.get_ref().envelope, request.extensions())?;
+        let response = self.query_handler()?.traffic(request.into_inner());
+        response.await.map(Response::new)
+    }
+
+    type TapHereStream = crate::raft::PeerTapStream;
+
+    async fn tap_here(
+        &self,
+        request: Request<proto::TapHereRequest>,
+    ) -> RpcResult<Self::TapHereStream> {
+        self.check_envelope(&request.get_ref().envelope, request.extensions())?;
+        self.query_handler()?
+            .tap(request.into_inner())
+            .map(Response::new)
+    }
+
     async fn issued_here(
         &self,
         request: Request<proto::IssuedHereRequest>,

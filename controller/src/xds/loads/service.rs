@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -23,6 +23,7 @@ use crate::model::State;
 use crate::supervise::Stage;
 use crate::telemetry::Metrics;
 use crate::tls::DrainHandle;
+use crate::traffic::Traffic;
 use crate::xds::server::auth::{authorize, client_certificate};
 use crate::xds::server::open::{first_request, time_until};
 
@@ -42,7 +43,7 @@ pub struct LoadReportService {
 #[derive(Debug)]
 pub(super) struct LrsShared {
     pub(super) stage: Stage,
-    states: watch::Receiver<Arc<State>>,
+    pub(super) traffic: Traffic,
     controller: String,
     pub(super) interval: Duration,
     table: Mutex<LoadTable>,
@@ -75,17 +76,12 @@ impl LrsMetrics {
 }
 
 impl LoadReportService {
-    /// Creates the service. Clients are asked to report every `interval`.
-    pub fn new(
-        stage: &Stage,
-        states: watch::Receiver<Arc<State>>,
-        controller: &str,
-        interval: Duration,
-        metrics: &Metrics,
-    ) -> Self {
+    /// Creates the service. Clients are asked to report at the interval of `traffic`.
+    pub fn new(stage: &Stage, traffic: Traffic, controller: &str, metrics: &Metrics) -> Self {
+        let interval = traffic.interval();
         let shared = LrsShared {
             stage: stage.clone(),
-            states,
+            traffic,
             controller: controller.to_owned(),
             interval,
             table: Mutex::new(LoadTable::new(interval, Instant::now())),
@@ -137,7 +133,7 @@ impl LrsShared {
     }
 
     pub(super) fn state(&self) -> Arc<State> {
-        self.states.borrow().clone()
+        self.traffic.state()
     }
 }
 

@@ -9,12 +9,16 @@ use tonic::{Status, Streaming};
 use tracing::{debug, info};
 use xds_api::envoy::service::load_stats::v3::{LoadStatsRequest, LoadStatsResponse};
 use xds_api::google::protobuf;
+use xds_api::maille::v1::Party;
 use xds_api::node::NodeInfo;
 
-use super::report;
+use super::flows::to_series;
+use super::report::{self, LoadReport};
 use super::service::LrsShared;
+use crate::model::{FIRST_LEVEL, Mesh};
 use crate::rate_limit::{Rate, TokenBucket};
 use crate::tls::DrainHandle;
+use crate::traffic::{Reporter, workload_party};
 use crate::xds::scope::ClientIdentity;
 use crate::xds::server::auth::check_not_revoked;
 use crate::xds::server::stream::CloseReason;
@@ -35,6 +39,8 @@ pub(super) struct LrsStream {
     node: String,
     drain: DrainHandle,
     reports: TokenBucket,
+    /// The traffic statistics of a client that does not report them itself.
+    traffic: Option<Reporter>,
 }
 
 /// Builds the response that requests reports. Per-endpoint detail is not needed.
@@ -62,6 +68,9 @@ impl LrsStream {
         drain: DrainHandle,
     ) -> Result<Self, Status> {
         let started = Instant::now();
+        let reports_traffic = client.max_level.is_some_and(|level| level > FIRST_LEVEL);
+        let traffic = (!reports_traffic).then(|| shared.traffic.open(&client.workload));
+        let traffic = traffic.transpose()?;
         let registered = shared
             .table()
             .open_stream(&client.workload, &claim.agent, started);
@@ -74,6 +83,7 @@ impl LrsStream {
             shared,
             client,
             drain,
+            traffic,
             reports: TokenBucket::with_tokens(REPORT_BURST, rate, started.into_std()),
         })
     }
@@ -151,6 +161,10 @@ impl LrsStream {
         let report = parsed.map_err(|reason| {
             Status::invalid_argument(format!("invalid load report from {}: {reason}", self.node))
         })?;
+        // The first request carries only the node.
+        if !request.cluster_stats.is_empty() {
+            self.record_traffic(state.mesh(), &report);
+        }
         let dropped =
             self.shared
                 .table()
@@ -158,6 +172,19 @@ impl LrsStream {
         self.shared.metrics.reports.inc();
         self.shared.metrics.dropped.inc_by(dropped as u64);
         Ok(())
+    }
+
+    fn record_traffic(&self, mesh: &Mesh, report: &LoadReport) {
+        let Some(traffic) = &self.traffic else {
+            return;
+        };
+        let party = Party {
+            identity: self.client.identity.clone(),
+            ..workload_party(mesh, &self.client.workload)
+        };
+        let flows = report.loads.iter();
+        let flows = flows.map(|load| to_series(mesh, self.client.dialect, load));
+        traffic.record(party, report.interval, flows.collect());
     }
 }
 

@@ -94,13 +94,9 @@ impl TestServer {
         let mut supervisor = Supervisor::new();
         let stage = supervisor.stage("xds");
         let xds = XdsServer::start(&stage, consensus.clone(), "c1", &Metrics::new());
-        let loads = LoadReportService::new(
-            &stage,
-            consensus.state(),
-            "c1",
-            Duration::from_secs(10),
-            &Metrics::new(),
-        );
+        let (interval, metrics) = (Duration::from_secs(10), Metrics::new());
+        let traffic = crate::traffic::Traffic::new(consensus.state(), "c1", interval, &metrics);
+        let loads = LoadReportService::new(&stage, traffic, "c1", &metrics);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let caller = caller(identity, not_after);

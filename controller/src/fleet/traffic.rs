@@ -1,0 +1,115 @@
+//! Traffic queries and taps over all controllers.
+
+use std::fmt::Debug;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::join;
+use futures_util::stream::{self, BoxStream};
+use tonic::{Code, Status, async_trait};
+use tracing::warn;
+use xds_api::maille::v1::{
+    TapHereRequest, TapRequest, TapResponse, TrafficHereRequest, TrafficRequest, TrafficResponse,
+};
+
+use super::{ClusterClients, fan_out};
+use crate::identity::now;
+use crate::raft::PeerLink;
+use crate::traffic::{TrafficTotals, Visibility, validate_request};
+
+/// Timeout for a peer's part of a query. The longest window of a large mesh takes under a second.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout for starting a tap at a peer.
+const TAP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The traffic that was reported to any controller.
+#[async_trait]
+pub trait TrafficBackend: Debug + Send + Sync + 'static {
+    /// Runs a query. The response names the controllers whose part is missing.
+    async fn traffic(
+        &self,
+        request: TrafficRequest,
+        visibility: Visibility,
+    ) -> Result<TrafficResponse, Status>;
+    /// Taps the proxies of all controllers, until the stream is dropped.
+    fn tap(
+        &self,
+        request: TapRequest,
+        visibility: Visibility,
+    ) -> Result<BoxStream<'static, TapResponse>, Status>;
+}
+
+#[async_trait]
+impl TrafficBackend for ClusterClients {
+    async fn traffic(
+        &self,
+        request: TrafficRequest,
+        visibility: Visibility,
+    ) -> Result<TrafficResponse, Status> {
+        let (request, local) = (validate_request(request)?, &self.local.traffic);
+        let timeline_end = timeline_end(now(), local.interval(), request.step_seconds);
+        let call = |mut link: PeerLink| {
+            let request = TrafficHereRequest {
+                envelope: Some(link.envelope),
+                request: Some(request.clone()),
+                namespaces: visibility.0.clone(),
+                timeline_end,
+            };
+            async move { Ok(link.client.traffic_here(request).await?.into_inner()) }
+        };
+        let (own, others) = join(
+            local.query(request.clone(), visibility.clone(), timeline_end),
+            fan_out::unary(&self.raft, QUERY_TIMEOUT, call),
+        )
+        .await;
+        let mut totals = TrafficTotals::new(&request, local.interval());
+        totals.add_response(own?);
+        for (controller, response) in others {
+            match response {
+                Ok(response) => totals.add_response(response),
+                Err(status) if status.code() == Code::ResourceExhausted => return Err(status),
+                Err(status) => {
+                    warn!(controller, %status, "cannot get traffic from another controller");
+                    totals.add_unreachable(controller);
+                }
+            }
+        }
+        totals.finish()
+    }
+
+    fn tap(
+        &self,
+        request: TapRequest,
+        visibility: Visibility,
+    ) -> Result<BoxStream<'static, TapResponse>, Status> {
+        let own = self
+            .local
+            .traffic
+            .tap(request.clone(), visibility.clone())?;
+        let others = fan_out::streaming(&self.raft, TAP_TIMEOUT, |mut link: PeerLink| {
+            let request = TapHereRequest {
+                envelope: Some(link.envelope),
+                request: Some(request.clone()),
+                namespaces: visibility.0.clone(),
+            };
+            async move { Ok(link.client.tap_here(request).await?.into_inner()) }
+        });
+        let others = others.map(|(controller, response)| {
+            response.unwrap_or_else(|status| TapResponse {
+                warnings: vec![format!(
+                    "cannot tap the proxies that report to {controller}: {}",
+                    status.message()
+                )],
+                ..TapResponse::default()
+            })
+        });
+        Ok(stream::select(own, others).boxed())
+    }
+}
+
+/// Returns the last multiple of `step` that every proxy has reported by now. Charts then keep their
+/// points from one refresh to the next.
+fn timeline_end(now: i64, interval: Duration, step: u32) -> i64 {
+    let reported = now.saturating_sub_unsigned(interval.as_secs() + 1);
+    reported - reported.checked_rem(step.into()).unwrap_or(0)
+}

@@ -1,0 +1,125 @@
+//! Adds up a query's rows and timeline, over workloads and over controllers.
+
+use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
+
+use tonic::Status;
+use xds_api::maille::v1::{
+    Flow, TrafficPoint, TrafficRequest, TrafficResponse, TrafficRow, TrafficStats,
+};
+
+use crate::traffic::slot::Millis;
+
+/// The row limit of a response, which then fits into a message between controllers.
+const MAX_ROWS: usize = 20_000;
+
+/// The result of a query so far.
+#[derive(Debug)]
+pub struct TrafficTotals {
+    /// The rows lack their flow, which is the key.
+    rows: HashMap<Flow, TrafficRow>,
+    timeline: BTreeMap<i64, TrafficPoint>,
+    response: TrafficResponse,
+}
+
+impl TrafficTotals {
+    /// Starts the result of a validated request.
+    pub fn new(request: &TrafficRequest, interval: Duration) -> Self {
+        Self {
+            rows: HashMap::new(),
+            timeline: BTreeMap::new(),
+            response: TrafficResponse {
+                window_seconds: request.window_seconds,
+                interval_seconds: u32::try_from(interval.as_secs()).unwrap_or(u32::MAX),
+                ..TrafficResponse::default()
+            },
+        }
+    }
+
+    /// Adds the result of a controller.
+    pub fn add_response(&mut self, response: TrafficResponse) {
+        for mut row in response.rows {
+            self.add_row(row.flow.take().unwrap_or_default(), &row);
+        }
+        response
+            .timeline
+            .iter()
+            .for_each(|point| self.add_point(point));
+        let restarted = &mut self.response.restarted_controllers;
+        restarted.extend(response.restarted_controllers);
+    }
+
+    /// Notes a controller that did not respond.
+    pub fn add_unreachable(&mut self, controller: String) {
+        self.response.silent_controllers.push(controller);
+    }
+
+    pub(in crate::traffic) fn add_restarted(&mut self, controller: String) {
+        self.response.restarted_controllers.push(controller);
+    }
+
+    pub(super) fn add_counts(&mut self, flow: Flow, stats: TrafficStats, measured: Millis) {
+        if stats != TrafficStats::default() {
+            let row = TrafficRow {
+                flow: None,
+                stats: Some(stats),
+                measured_millis: measured.unsigned_abs(),
+            };
+            self.add_row(flow, &row);
+        }
+    }
+
+    /// Adds the counts of a slot to the point at a time within it.
+    pub(super) fn add_rates(&mut self, time: i64, stats: &TrafficStats, length: Millis) {
+        let rate = |count: u64| count as f64 * 1_000.0 / length as f64;
+        self.add_point(&TrafficPoint {
+            time,
+            requests: rate(stats.requests),
+            failed: rate(stats.failed),
+            denied: rate(stats.denied),
+            connections: rate(stats.connections),
+            bytes: rate(stats.client_bytes) + rate(stats.server_bytes),
+            latency: stats.latency.clone(),
+        });
+    }
+
+    fn add_row(&mut self, flow: Flow, row: &TrafficRow) {
+        // One row beyond the limit is enough to fail.
+        if self.rows.len() <= MAX_ROWS {
+            self.rows.entry(flow).or_default().merge(row);
+        }
+    }
+
+    fn add_point(&mut self, point: &TrafficPoint) {
+        let sum = self.timeline.entry(point.time).or_default();
+        sum.time = point.time;
+        sum.requests += point.requests;
+        sum.failed += point.failed;
+        sum.denied += point.denied;
+        sum.connections += point.connections;
+        sum.bytes += point.bytes;
+        if let Some(latency) = &point.latency {
+            sum.latency.get_or_insert_default().merge(latency);
+        }
+    }
+
+    /// Builds the response. Fails if it has too many rows.
+    pub fn finish(mut self) -> Result<TrafficResponse, Status> {
+        if self.rows.len() > MAX_ROWS {
+            return Err(Status::resource_exhausted(format!(
+                "the result has more than {MAX_ROWS} rows; select a namespace or a workload"
+            )));
+        }
+        let row = |(flow, row)| TrafficRow {
+            flow: Some(flow),
+            ..row
+        };
+        self.response.silent_controllers.sort();
+        self.response.restarted_controllers.sort();
+        Ok(TrafficResponse {
+            rows: self.rows.into_iter().map(row).collect(),
+            timeline: self.timeline.into_values().collect(),
+            ..self.response
+        })
+    }
+}

@@ -1,0 +1,99 @@
+//! The key under which a workload's traffic is stored, and how it loses detail when space is short.
+
+use prost::Message;
+use xds_api::maille::v1::traffic_request::Perspective;
+use xds_api::maille::v1::{self as api, Direction, Flow, Party};
+
+/// One flow of one workload.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct Series {
+    pub(crate) direction: Direction,
+    pub(crate) coverage: Coverage,
+    /// Without the workload's own end.
+    pub(crate) flow: Flow,
+}
+
+/// Whether the other end of a flow reports it too. A query then uses only one of the reports.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Coverage {
+    OneEnd,
+    BothEnds,
+    /// The client is an Envoy, which reports a denial as a success.
+    BothEndsExceptDenials,
+}
+
+/// The part of a series' counts that a query uses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Share {
+    All,
+    Denials,
+}
+
+/// The steps in which a series loses detail. Its counts are never lost.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Fold {
+    /// The peer's pod name or address. Its owner and identity remain.
+    Peer,
+    Operation,
+    /// All that can have more than a few values.
+    Everything,
+}
+
+impl Series {
+    /// Creates the series of a native proxy's flow, whose peer has been resolved.
+    pub(crate) fn native(direction: Direction, flow: Flow, reported_by_server: bool) -> Self {
+        let is_envoy = |client: &Party| client.mesh() == api::Mesh::Envoy;
+        let coverage = match direction {
+            Direction::Inbound if !flow.mtls => Coverage::OneEnd,
+            Direction::Inbound if flow.client.as_ref().is_some_and(is_envoy) => {
+                Coverage::BothEndsExceptDenials
+            }
+            Direction::Inbound => Coverage::BothEnds,
+            _ if reported_by_server => Coverage::BothEnds,
+            _ => Coverage::OneEnd,
+        };
+        Self {
+            direction,
+            coverage,
+            flow,
+        }
+    }
+
+    /// Returns what a query from `perspective` counts of this series, if anything.
+    pub(super) fn share(&self, perspective: Perspective) -> Option<Share> {
+        let is_preferred =
+            (perspective == Perspective::Server) == (self.direction == Direction::Inbound);
+        match self.coverage {
+            _ if is_preferred => Some(Share::All),
+            Coverage::OneEnd => Some(Share::All),
+            Coverage::BothEndsExceptDenials => Some(Share::Denials),
+            Coverage::BothEnds => None,
+        }
+    }
+
+    pub(super) fn fold(&mut self, step: Fold) {
+        let flow = &mut self.flow;
+        match step {
+            Fold::Peer => {
+                for peer in flow.client.iter_mut().chain(&mut flow.server) {
+                    peer.address.clear();
+                    if !peer.owner_name.is_empty() {
+                        peer.name.clear();
+                    }
+                }
+            }
+            Fold::Operation => flow.operation.clear(),
+            Fold::Everything => {
+                *flow = Flow {
+                    mtls: flow.mtls,
+                    ..Flow::default()
+                };
+            }
+        }
+    }
+
+    /// Estimates the memory of a series in a hash table, which is between half full and full.
+    pub(super) fn bytes(&self) -> usize {
+        size_of::<Self>() * 3 / 2 + self.flow.encoded_len() * 2
+    }
+}

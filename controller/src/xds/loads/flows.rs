@@ -1,0 +1,61 @@
+//! Converts load reports into traffic statistics, for clients that send nothing better: Envoy,
+//! proxyless gRPC, and sidecars of the first release.
+
+use xds_api::maille::v1::{Direction, Flow, TrafficStats};
+
+use super::report::{LoadTarget, TargetLoad};
+use crate::model::{Instance, Mesh, MeshMode};
+use crate::traffic::{Coverage, Series, service_party, workload_party};
+use crate::xds::scope::Dialect;
+
+pub(super) fn to_series(
+    mesh: &Mesh,
+    dialect: Dialect,
+    load: &TargetLoad,
+) -> (Series, TrafficStats) {
+    let (LoadTarget { port, pod }, counts) = (&load.target, &load.counts);
+    let service = mesh.service(&port.service);
+    let endpoints = match (pod, service) {
+        (Some(pod), _) => vec![pod.clone()],
+        (None, Some(service)) => mesh.select(&port.service.namespace, &service.selector),
+        (None, None) => Vec::new(),
+    };
+    let sidecars = || {
+        let instances = endpoints.iter().filter_map(|name| mesh.instance(name));
+        instances.map(Instance::mesh)
+    };
+    let server = match pod {
+        Some(pod) => workload_party(mesh, pod),
+        None => service_party(&port.service),
+    };
+    let series = Series {
+        direction: Direction::Outbound,
+        coverage: if sidecars().any(|sidecar| sidecar == MeshMode::Native) {
+            Coverage::BothEnds
+        } else {
+            Coverage::OneEnd
+        },
+        flow: Flow {
+            server: Some(server),
+            mtls: sidecars().any(|sidecar| sidecar != MeshMode::None),
+            service: service.map(|_| port.to_string()).unwrap_or_default(),
+            ..Flow::default()
+        },
+    };
+    // Envoy already counts most dropped requests as failures.
+    let unsent = if dialect == Dialect::Envoy {
+        0
+    } else {
+        counts.dropped
+    };
+    let failed = counts.failed.saturating_add(unsent);
+    let stats = TrafficStats {
+        requests: counts.succeeded.saturating_add(failed),
+        failed,
+        connections: counts.connections.saturating_add(counts.connections_failed),
+        connections_failed: counts.connections_failed,
+        connections_open: load.in_flight.connections,
+        ..TrafficStats::default()
+    };
+    (series, stats)
+}

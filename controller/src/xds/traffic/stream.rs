@@ -1,0 +1,170 @@
+//! One traffic reporting stream: stores its reports, and keeps the proxy's taps up to date.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::sync::mpsc;
+use tonic::{Code, Status, Streaming};
+use tracing::info;
+use xds_api::maille::v1::{Party, ReportingConfig, TapReport, TrafficPeriod, TrafficReport};
+
+use super::report::validate;
+use crate::model::Mesh;
+use crate::rate_limit::{Rate, TokenBucket};
+use crate::traffic::{FlowResolver, Reporter, Series, TapSession, Traffic, workload_party};
+use crate::xds::scope::ClientIdentity;
+use crate::xds::server::auth::check_not_revoked;
+
+/// A proxy sends at most one period and two tap reports a second. The burst lets reports catch up
+/// after this controller has stalled.
+const REPORT_RATE: Rate = Rate::new(64, Duration::from_millis(200));
+
+pub(super) struct TrafficStream {
+    traffic: Traffic,
+    client: ClientIdentity,
+    reporter: Reporter,
+    resolver: FlowResolver,
+    reports: TokenBucket,
+    /// The taps that run on this proxy, each with whether the proxy has confirmed it.
+    taps: Vec<(Arc<TapSession>, bool)>,
+}
+
+impl TrafficStream {
+    pub(super) fn open(traffic: Traffic, client: ClientIdentity) -> Result<Self, Status> {
+        Ok(Self {
+            reporter: traffic.open(&client.workload)?,
+            traffic,
+            client,
+            resolver: FlowResolver::default(),
+            reports: TokenBucket::default(),
+            taps: Vec::new(),
+        })
+    }
+
+    /// Handles reports until the proxy closes the stream, or sends an invalid one.
+    pub(super) async fn run(
+        mut self,
+        mut reports: Streaming<TrafficReport>,
+        configs: &mpsc::Sender<Result<ReportingConfig, Status>>,
+    ) -> Result<(), Status> {
+        let mut sessions = self.traffic.taps();
+        let mut sent = None;
+        loop {
+            // Also after each report, because the workload's labels may have changed.
+            let config = Some(self.config(&sessions.borrow_and_update()));
+            if config != sent {
+                sent = config;
+                if configs
+                    .send(Ok(sent.clone().unwrap_or_default()))
+                    .await
+                    .is_err()
+                {
+                    return Ok(());
+                }
+            }
+            tokio::select! {
+                report = reports.message() => match report {
+                    Ok(Some(report)) => self.handle(report).inspect_err(|status| {
+                        let (node, reason) = (&self.client.workload, status.message());
+                        info!(%node, reason, "closing traffic reporting stream");
+                    })?,
+                    Err(status) if status.code() == Code::OutOfRange => return Err(status),
+                    Ok(None) | Err(_) => return Ok(()),
+                },
+                Ok(()) = sessions.changed() => {}
+            }
+        }
+    }
+
+    /// Selects the taps that target this proxy.
+    fn config(&mut self, sessions: &[Arc<TapSession>]) -> ReportingConfig {
+        let state = self.traffic.state();
+        let party = self.party(state.mesh());
+        let is_confirmed = |session| {
+            self.taps
+                .iter()
+                .any(|(it, yes)| *yes && Arc::ptr_eq(it, session))
+        };
+        let targeting = sessions
+            .iter()
+            .filter(|it| it.targets(state.mesh(), &party));
+        self.taps = targeting.map(|it| (it.clone(), is_confirmed(it))).collect();
+        ReportingConfig {
+            interval_millis: u64::try_from(self.traffic.interval().as_millis()).unwrap_or(u64::MAX),
+            taps: self
+                .taps
+                .iter()
+                .map(|(it, _)| it.config().clone())
+                .collect(),
+        }
+    }
+
+    fn party(&self, mesh: &Mesh) -> Party {
+        Party {
+            identity: self.client.identity.clone(),
+            ..workload_party(mesh, &self.client.workload)
+        }
+    }
+
+    fn handle(&mut self, report: TrafficReport) -> Result<(), Status> {
+        if self
+            .reports
+            .try_acquire(REPORT_RATE, Instant::now())
+            .is_err()
+        {
+            return Err(Status::resource_exhausted(
+                "traffic reports arrive too often",
+            ));
+        }
+        validate(&report)?;
+        let state = self.traffic.state();
+        check_not_revoked(state.mesh(), &self.client)?;
+        if let Some(period) = report.period {
+            self.record(state.mesh(), period);
+        }
+        for tap in report.taps {
+            self.deliver(state.mesh(), tap);
+        }
+        Ok(())
+    }
+
+    fn record(&mut self, mesh: &Mesh, period: TrafficPeriod) {
+        let flows = period.flows.into_iter().map(|observed| {
+            let direction = observed.direction();
+            let mut flow = observed.flow.unwrap_or_default();
+            self.resolver
+                .resolve(mesh, &self.client.workload, direction, &mut flow);
+            let series = Series::native(direction, flow, observed.reported_by_server);
+            (series, observed.stats.unwrap_or_default())
+        });
+        let (flows, duration) = (
+            flows.collect(),
+            Duration::from_millis(period.duration_millis),
+        );
+        self.reporter.record(self.party(mesh), duration, flows);
+    }
+
+    /// Passes a report to its tap, unless that has stopped in the meantime.
+    fn deliver(&mut self, mesh: &Mesh, mut report: TapReport) {
+        let party = self.party(mesh);
+        let mut taps = self.taps.iter_mut();
+        let Some((session, is_confirmed)) = taps.find(|(it, _)| it.config().id == report.id) else {
+            return;
+        };
+        let events = report
+            .events
+            .iter_mut()
+            .map(|it| (it.direction(), &mut it.flow));
+        let counts = report
+            .counts
+            .iter_mut()
+            .map(|it| (it.direction(), &mut it.flow));
+        for (direction, flow) in events.chain(counts) {
+            let flow = flow.get_or_insert_default();
+            self.resolver
+                .resolve(mesh, &self.client.workload, direction, flow);
+        }
+        let is_first = !std::mem::replace(is_confirmed, true);
+        session.deliver(mesh, &party, report, is_first);
+    }
+}

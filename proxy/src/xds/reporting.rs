@@ -1,0 +1,129 @@
+//! The connection for load reports and traffic statistics. It is separate from the xDS connection,
+//! so that reports never delay configuration.
+
+use super::lrs::{LoadReporter, LrsStream};
+use super::stream::XdsStreamError;
+use super::traffic::TrafficReporter;
+use super::workload::WorkloadInfo;
+use crate::backoff::Backoff;
+use crate::config::HostPort;
+use crate::control_plane::{Controllers, connect};
+use crate::identity::{Credentials, Identity};
+use crate::metrics::LoadStats;
+use crate::snapshot::Snapshot;
+use crate::supervise::Tasks;
+use crate::telemetry::describe;
+use crate::traffic::TrafficMonitor;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, info};
+
+/// The backoff range between rounds over all controllers. Counts accumulate until reported.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
+/// How long the last report may delay the exit of the process.
+const FINAL_REPORT_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Starts reporting after the first certificate and the first snapshot. There is no traffic to
+/// report earlier, and another connection would delay an application that waits for the sidecar.
+pub fn start_reporting(
+    controllers: Controllers,
+    workload: WorkloadInfo,
+    mut identity: Identity,
+    mut snapshots: watch::Receiver<Arc<Snapshot>>,
+    loads: LoadStats,
+    traffic: TrafficMonitor,
+    tasks: &Tasks,
+) {
+    let stopping = tasks.stopping();
+    let mut reporter = Reporter {
+        controllers,
+        workload,
+        credentials: identity.credentials(),
+        loads: LoadReporter::new(loads),
+        traffic: TrafficReporter::new(traffic),
+        stopping: stopping.clone(),
+    };
+    let reporting = async move {
+        let configured = async {
+            identity.wait_for_credentials().await;
+            // An error means that the xDS client is gone, so the process is exiting.
+            snapshots.wait_for(|snapshot| snapshot.index > 0).await.ok();
+        };
+        let stopping = reporter.stopping.clone();
+        if stopping.run_until_cancelled(configured).await.is_some() {
+            reporter.run().await;
+        }
+    };
+    tasks.spawn_vital("reports", async move {
+        let expired = async {
+            stopping.cancelled().await;
+            tokio::time::sleep(FINAL_REPORT_TIMEOUT).await;
+        };
+        tokio::select! {
+            () = reporting => {}
+            () = expired => {}
+        }
+    });
+}
+
+struct Reporter {
+    controllers: Controllers,
+    workload: WorkloadInfo,
+    credentials: watch::Receiver<Option<Arc<Credentials>>>,
+    loads: LoadReporter,
+    traffic: TrafficReporter,
+    stopping: CancellationToken,
+}
+
+impl Reporter {
+    /// Opens one connection after another, until the process stops.
+    async fn run(&mut self) {
+        let mut backoff = BACKOFF;
+        let mut last = None;
+        while !self.stopping.is_cancelled() {
+            for controller in self.controllers.shuffled_after(last.as_ref()).await {
+                let mut is_open = false;
+                if let Err(error) = self.report_to(&controller, &mut is_open).await {
+                    // The xDS stream to the same controllers already logs a warning.
+                    debug!(%controller, error = describe(&error), "reporting stream failed");
+                }
+                if is_open {
+                    last = Some(controller);
+                    backoff.reset();
+                    break;
+                }
+            }
+            let delay = tokio::time::sleep(backoff.next_delay());
+            self.stopping.run_until_cancelled(delay).await;
+        }
+    }
+
+    /// Reports to one controller, until a stream closes or the final report has been sent.
+    async fn report_to(
+        &mut self,
+        controller: &HostPort,
+        is_open: &mut bool,
+    ) -> Result<(), XdsStreamError> {
+        let Some(credentials) = self.credentials.borrow_and_update().clone() else {
+            return Ok(());
+        };
+        let channel = connect(controller, credentials.controller_tls()).await?;
+        let node = self.workload.claim(&credentials).to_node();
+        let loads = LrsStream::open(channel.clone(), node.clone()).await?;
+        *is_open = true;
+        info!(%controller, "sending load reports");
+        // A change of the trust roots alone needs no new connection.
+        let renewed = self.credentials.wait_for(|current| {
+            current
+                .as_ref()
+                .is_some_and(|current| current.chain != credentials.chain)
+        });
+        tokio::select! {
+            Err(error) = self.loads.run(loads) => Err(error),
+            result = self.traffic.run(channel, node, &self.stopping) => result,
+            Ok(()) = async { renewed.await.map(drop) } => Err(XdsStreamError::Renewed),
+        }
+    }
+}

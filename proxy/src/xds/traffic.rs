@@ -1,0 +1,105 @@
+//! The traffic reporting stream: sends statistics and tapped requests, and receives the taps to run.
+
+use super::lrs::INTERVAL_BOUNDS;
+use super::stream::{OPEN_TIMEOUT, XdsStreamError, expect_response, send_report};
+use crate::traffic::{ActiveTaps, TAP_INTERVAL, TrafficMonitor};
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until, timeout};
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
+use tonic::Code;
+use tonic::transport::Channel;
+use xds_api::envoy::config::core::v3::Node;
+use xds_api::maille::v1::traffic_reporting_client::TrafficReportingClient;
+use xds_api::maille::v1::{TrafficPeriod, TrafficReport};
+
+/// One report waits while the previous one is sent. Counts accumulate in the monitor meanwhile.
+const REPORT_BUFFER: usize = 1;
+
+/// The source of traffic reports, which outlives the streams.
+pub(super) struct TrafficReporter {
+    monitor: TrafficMonitor,
+    /// When the counts were last collected.
+    last_report: Instant,
+}
+
+impl TrafficReporter {
+    pub(super) fn new(monitor: TrafficMonitor) -> Self {
+        Self {
+            monitor,
+            last_report: Instant::now(),
+        }
+    }
+
+    /// Reports until the stream fails. Once the process is stopping, sends a final report and
+    /// returns, so that short-lived workloads such as Jobs are counted.
+    pub(super) async fn run(
+        &mut self,
+        channel: Channel,
+        node: Node,
+        stopping: &CancellationToken,
+    ) -> Result<(), XdsStreamError> {
+        let (reports, outgoing) = mpsc::channel(REPORT_BUFFER);
+        let first = TrafficReport {
+            node: Some(node),
+            ..TrafficReport::default()
+        };
+        send_report(&reports, first).await?;
+        let mut client = TrafficReportingClient::new(channel);
+        let opening = client.stream_traffic(ReceiverStream::new(outgoing));
+        let mut configs = match timeout(OPEN_TIMEOUT, opening).await {
+            Ok(Ok(response)) => response.into_inner(),
+            // A controller of the first release takes only load reports.
+            Ok(Err(status)) if status.code() == Code::Unimplemented => {
+                stopping.cancelled().await;
+                return Ok(());
+            }
+            Ok(Err(status)) => return Err(XdsStreamError::Status(status)),
+            Err(_) => return Err(XdsStreamError::Timeout(OPEN_TIMEOUT)),
+        };
+        let mut taps = ActiveTaps::new(self.monitor.clone());
+        let mut interval = INTERVAL_BOUNDS.1;
+        let mut last_tap_report = Instant::now();
+        loop {
+            let mut report = TrafficReport::default();
+            tokio::select! {
+                config = configs.message() => {
+                    let config = expect_response(config)?;
+                    interval = Duration::from_millis(config.interval_millis)
+                        .clamp(INTERVAL_BOUNDS.0, INTERVAL_BOUNDS.1);
+                    taps.replace(config.taps);
+                }
+                () = sleep_until(self.last_report + interval) => report.period = Some(self.period()),
+                () = sleep_until(last_tap_report + TAP_INTERVAL), if !taps.is_empty() => {
+                    last_tap_report = Instant::now();
+                    report.taps = taps.take_reports();
+                }
+                () = stopping.cancelled() => break,
+            }
+            if report != TrafficReport::default() {
+                send_report(&reports, report).await?;
+            }
+        }
+        let last = TrafficReport {
+            node: None,
+            period: Some(self.period()),
+            taps: taps.take_reports(),
+        };
+        send_report(&reports, last).await?;
+        drop(reports);
+        // The controller closes the stream when it has read everything.
+        while let Ok(Some(_)) = configs.message().await {}
+        Ok(())
+    }
+
+    /// Collects the counts since the last report.
+    fn period(&mut self) -> TrafficPeriod {
+        let start = std::mem::replace(&mut self.last_report, Instant::now());
+        let duration = self.last_report.saturating_duration_since(start);
+        TrafficPeriod {
+            duration_millis: u64::try_from(duration.as_millis()).unwrap_or(u64::MAX),
+            flows: self.monitor.take_flows(),
+        }
+    }
+}
