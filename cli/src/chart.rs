@@ -7,7 +7,7 @@ mod values;
 
 use std::collections::BTreeSet;
 
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use xds_api::log_filter;
 
 use crate::failure::{Diagnostic, Exit, Failure, FailureContext, Outcome};
@@ -18,6 +18,9 @@ pub use values::{ValueOverrides, overlay};
 
 /// Every file under `charts/`, with its path.
 static FILES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/charts.rs"));
+
+/// The files that Helm omits from `.Files`, in addition to the templates.
+const SPECIAL_FILES: [&str; 3] = ["Chart.yaml", "values.yaml", "values.schema.json"];
 
 /// One chart. File paths are relative to its directory.
 #[derive(Debug)]
@@ -109,8 +112,15 @@ impl Chart {
     /// Returns the root object of the chart's templates.
     fn data(&self, values: &Value, namespace: &str) -> Outcome<Value> {
         let chart = self.values("Chart.yaml")?;
+        let mut files = Map::new();
+        for &(path, text) in &self.files {
+            if !path.starts_with("templates/") && !SPECIAL_FILES.contains(&path) {
+                files.insert(path.to_owned(), Value::from(text));
+            }
+        }
         Ok(json!({
             "Values": values,
+            "Files": files,
             "Release": {"Name": self.name, "Namespace": namespace},
             "Chart": {"Name": self.name, "Version": chart["version"], "AppVersion": chart["appVersion"]},
         }))

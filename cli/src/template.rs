@@ -1,11 +1,12 @@
 //! The subset of Go templates that Maille's charts use, so that `maille install` needs no Helm.
 //!
 //! Supported: actions with trimming, comments, `if`/`else if`, `with`, `range`, `define`,
-//! `template`, variables, pipelines, and the functions in `functions`. Anything else is rejected
-//! with its position, so that a chart never renders differently than with Helm. Values are JSON,
-//! and maps are iterated in key order, as in Go.
+//! `template`, variables, pipelines, the functions in `functions` and the methods in `files`.
+//! Anything else is rejected with its position, so that a chart never renders differently than with
+//! Helm. Values are JSON, and maps are iterated in key order, as in Go.
 
 mod evaluate;
+mod files;
 mod functions;
 mod lex;
 mod limits;

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::limits::{MAX_INCLUDE_DEPTH, WorkBudget};
 use super::parse::{Base, Call, Node, Pipeline, Term};
-use super::{Definition, OffsetError, TemplateError, Templates, functions};
+use super::{Definition, OffsetError, TemplateError, Templates, files, functions};
 
 pub(super) fn render(
     templates: &Templates,
@@ -208,6 +208,18 @@ impl Renderer<'_> {
         let Some((first, rest)) = call.terms.split_first() else {
             return Ok(Value::Null);
         };
+        if let Some((method, path)) = first.fields.split_last()
+            && path.last().is_some_and(|name| name == files::FIELD)
+        {
+            let receiver = self.select(first, path, dot)?;
+            let mut arguments = Vec::new();
+            for term in rest {
+                arguments.push(self.term(term, dot)?);
+            }
+            arguments.extend(piped);
+            return files::call(&receiver, method, &arguments)
+                .map_err(|message| OffsetError::new(call.at, message).into());
+        }
         let Base::Function(name) = &first.base else {
             if rest.is_empty() && piped.is_none() {
                 return self.term(first, dot);
@@ -274,6 +286,11 @@ impl Renderer<'_> {
     }
 
     fn term(&mut self, term: &Term, dot: &Value) -> Result<Value, RenderError> {
+        self.select(term, &term.fields, dot)
+    }
+
+    /// Evaluates the base of a term, and follows `path` from there.
+    fn select(&mut self, term: &Term, path: &[String], dot: &Value) -> Result<Value, RenderError> {
         let computed;
         let base = match &term.base {
             Base::Dot => dot,
@@ -296,8 +313,7 @@ impl Renderer<'_> {
                 &found.ok_or_else(|| unknown_variable(name, term.at))?.1
             }
         };
-        let value =
-            field(base, &term.fields).map_err(|message| OffsetError::new(term.at, message))?;
+        let value = field(base, path).map_err(|message| OffsetError::new(term.at, message))?;
         self.work.charge(value, term.at)?;
         Ok(value.clone())
     }

@@ -48,6 +48,10 @@ pub(super) fn call(name: &str, arguments: &[Value]) -> Result<Value, String> {
         ("printf", [Value::String(format), values @ ..]) => Value::from(printf(format, values)?),
         ("quote", [Value::Null]) => Value::from(""),
         ("quote", [value]) => Value::from(quote(value)?),
+        ("base", [Value::String(path)]) => Value::from(base(path)),
+        ("trimSuffix", [Value::String(suffix), Value::String(text)]) => {
+            Value::from(text.strip_suffix(suffix.as_str()).unwrap_or(text.as_str()))
+        }
         ("toYaml", [value]) => Value::from(to_yaml(value)?),
         ("indent", [width, value]) => Value::from(indent(&to_text(value)?, as_integer(width))?),
         ("nindent", [width, value]) => Value::from(format!(
@@ -56,7 +60,7 @@ pub(super) fn call(name: &str, arguments: &[Value]) -> Result<Value, String> {
         )),
         (
             "not" | "eq" | "ne" | "lt" | "gt" | "default" | "int" | "printf" | "quote" | "toYaml"
-            | "indent" | "nindent",
+            | "indent" | "nindent" | "base" | "trimSuffix",
             _,
         ) => {
             let count = arguments.len();
@@ -64,6 +68,13 @@ pub(super) fn call(name: &str, arguments: &[Value]) -> Result<Value, String> {
         }
         _ => return Err(format!("unsupported function `{name}`")),
     })
+}
+
+/// Returns the last element of a path, as Go's `path.Base` does.
+fn base(path: &str) -> &str {
+    let fallback = if path.is_empty() { "." } else { "/" };
+    let last = path.rsplit('/').find(|element| !element.is_empty());
+    last.unwrap_or(fallback)
 }
 
 /// Indents every line, including empty ones, as Sprig does.

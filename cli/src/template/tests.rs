@@ -74,6 +74,12 @@ fn templates_render_as_in_go() {
         "{{ printf \"%s:%d %q 100%%!\" \"a\" 4700 \"b\" }}",
         "a:4700 \"b\" 100%!",
     );
+    check(r#"{{ base "a/b.json" | trimSuffix ".json" }}"#, "b");
+    check(r#"{{ base "a/b/" }} {{ base "/" }} {{ base "" }}"#, "b / .");
+    check(
+        r#"{{ trimSuffix "a" "baa" }} {{ trimSuffix "a" "b" }}"#,
+        "ba b",
+    );
     check("{{ int \"12\" }}{{ eq (int .Values.count) 3 }}", "12true");
     check(
         "a:{{ .Values.map | toYaml | nindent 2 }}",
@@ -99,6 +105,43 @@ fn definitions_can_be_included_from_any_file() {
         .unwrap();
     let text = templates.render("a.yaml", &json!({"a": {"a": 1}, "b": {}}));
     assert_eq!(text.unwrap(), "x: \"?\"1");
+}
+
+#[test]
+fn files_are_read_as_in_helm() {
+    let data = json!({"Files": {"a/2.json": "{{ two }}", "a/1.json": "one", "a/b/3.json": "", "a/4.txt": ""}});
+    let check = |text: &str, expected: &str| {
+        let result = render(text, &data).unwrap_or_else(|error| error.message);
+        assert_eq!(result, expected, "{text}");
+    };
+    check(r#"{{ .Files.Get "a/1.json" | quote }}"#, "\"one\"");
+    check(r#"{{ "a/1.json" | .Files.Get }}"#, "one");
+    check(
+        r#"{{ range $path, $_ := .Files.Glob "a/*.json" }}[{{ $.Files.Get $path }}]{{ end }}"#,
+        "[one][{{ two }}]",
+    );
+    check(r#"{{ if .Files.Glob "*.json" }}found{{ end }}"#, "");
+    // Errors.
+    check(r#"{{ .Files.Get "b" }}"#, "the chart has no file `b`");
+    check("{{ .Files.Get }}", "`.Files.Get` takes one string");
+    check(
+        r#"{{ .Files.Lines "b" }}"#,
+        "unsupported method `.Files.Lines`",
+    );
+    check(
+        r#"{{ range .Files.Glob "a/*" }}{{ .Files.Get "b" }}{{ end }}"#,
+        "`.Files` is not set here; use `$.Files`",
+    );
+    check(
+        r#"{{ range .Files.Glob "a/*" }}{{ . }}{{ end }}"#,
+        "cannot print a map; convert it with `toYaml`",
+    );
+    for pattern in ["a", "**.json", "a/?.*"] {
+        check(
+            &format!("{{{{ .Files.Glob `{pattern}` }}}}"),
+            &format!("unsupported pattern `{pattern}`; use exactly one `*`"),
+        );
+    }
 }
 
 #[test]
