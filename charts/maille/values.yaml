@@ -104,6 +104,22 @@ podMonitor:
   interval: 30s
   labels: {}
 
+# Create a Prometheus Operator PrometheusRule with the alerts in rules/. See
+# docs/guides/prometheus.md.
+prometheusRule:
+  enabled: false
+  # The labels by which your Prometheus selects PrometheusRules.
+  labels: {}
+
+# Create a ConfigMap for each dashboard in dashboards/, for Grafana's sidecar to load.
+grafanaDashboards:
+  enabled: false
+  # The labels by which the sidecar selects ConfigMaps.
+  labels:
+    grafana_dashboard: "1"
+  # Annotations on the ConfigMaps, for example to select a Grafana folder.
+  annotations: {}
+
 # Expose the controllers to hosts outside the cluster, so that those hosts can join the mesh. See
 # docs/guides/install-hosts.md.
 hosts:

@@ -19,7 +19,7 @@ const HINTS: &[(&[&str], &str)] = &[
     ),
     (
         &["dashboard", "top", "viz"],
-        "`maille stat` shows success rates, request rates and latencies; for dashboards, see docs/guides/monitoring.md",
+        "`maille stat` shows success rates, request rates and latencies; for dashboards, see docs/guides/prometheus.md",
     ),
     (
         &["diagnostics", "endpoints", "proxy-config", "pc"],

@@ -128,6 +128,37 @@ fn optional_objects_are_enabled_by_their_values() {
             "PodMonitor \"maille-proxy\"",
         ],
     );
+    check(
+        json!({"prometheusRule": {"enabled": true}}),
+        &["PrometheusRule \"maille\""],
+    );
+    check(
+        json!({"grafanaDashboards": {"enabled": true}}),
+        &[
+            "ConfigMap \"maille-control-plane-dashboard\"",
+            "ConfigMap \"maille-overview-dashboard\"",
+            "ConfigMap \"maille-service-dashboard\"",
+            "ConfigMap \"maille-workload-dashboard\"",
+        ],
+    );
+}
+
+/// Both contain `{{ }}` for Prometheus and Grafana, which the chart must not evaluate.
+#[test]
+fn alert_rules_and_dashboards_are_installed_unchanged() {
+    let chart = Chart::control_plane();
+    let enabled = json!({"enabled": true});
+    let items = render(&json!({"prometheusRule": enabled, "grafanaDashboards": enabled})).unwrap();
+    let rule = items.iter().find(|item| item.kind() == "PrometheusRule");
+    let rules = chart.values("rules/maille-alerts.yaml").unwrap();
+    assert_eq!(rule.unwrap().object["spec"], rules);
+    for &(path, text) in &chart.files {
+        if let Some(name) = path.strip_prefix("dashboards/") {
+            let found = items.iter().find(|item| item.object["data"][name] == text);
+            let labels = &found.expect(path).object["metadata"]["labels"];
+            assert_eq!(labels["grafana_dashboard"], "1");
+        }
+    }
 }
 
 /// Returns whether the controllers' ClusterRole allows more than reading this resource.

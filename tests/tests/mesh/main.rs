@@ -52,6 +52,7 @@ mod shared_host;
 mod stale_reads;
 mod proxy_status;
 mod metrics;
+mod prometheus;
 mod timeouts;
 mod csds;
 mod weights;

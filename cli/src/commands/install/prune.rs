@@ -115,7 +115,7 @@ mod tests {
     #[test]
     fn every_installable_kind_is_searched() {
         let kinds = Chart::control_plane().installable_kinds();
-        let more = json!({"podMonitor": {"enabled": true}, "networkPolicy": {"enabled": true}});
+        let more = json!({"podMonitor": {"enabled": true}, "prometheusRule": {"enabled": true}, "networkPolicy": {"enabled": true}});
         for manifest in render(more) {
             let version = manifest.object["apiVersion"].as_str().unwrap();
             assert!(kinds.contains(&(version, manifest.kind())), "{manifest:?}");
