@@ -10,9 +10,10 @@ pub mod install;
 pub mod line;
 pub mod objects;
 pub mod operate;
+pub mod resource;
 pub mod selection;
 pub mod selector;
-pub mod stat;
+pub mod traffic;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -211,15 +212,36 @@ pub enum Command {
     Envoy(envoy::Envoy),
     /// Print the bootstrap configuration of a proxyless gRPC app.
     Grpc(grpc::Grpc),
-    /// List the rules of all routes with their matches, weighted backends and timeouts.
-    Routes(objects::Routes),
-    /// Show recent success rate, request rate and latency, by service or by client workload.
+    /// Show success rate, request rate, latency percentiles and denials for each resource of a kind.
     ///
-    /// Sidecars, Envoys and proxyless gRPC apps report their outbound traffic to the controllers
-    /// every few seconds. The controllers keep the reports in memory for five minutes. Each attempt
-    /// of a retried request counts separately. A value that was not reported is shown as `-`, never
-    /// as 0. Connected clients that send no reports are listed.
-    Stat(stat::Stat),
+    /// Proxies report to the controllers every few seconds, and the controllers keep 15 minutes in
+    /// memory. A value that was not reported is shown as `-`, never as 0. Example:
+    /// `maille stat deploy -n shop --from ns/gateway`
+    Stat(traffic::Stat),
+    /// Show which workloads call each other, with their identities and whether they use mTLS.
+    ///
+    /// The last line says whether strict mTLS would reject any of the traffic.
+    Edges(traffic::Edges),
+    /// List route rules with their traffic, before and after retries.
+    ///
+    /// Requests that no rule covers are grouped by gRPC method or path template. SUCCESS and RPS are
+    /// what clients see after retries; the ACTUAL columns count each attempt.
+    Routes(objects::Routes),
+    /// Show allowed, denied and audited traffic by policy and client, or suggest policies.
+    Authz(traffic::Authz),
+    /// Print requests and connections as they complete.
+    ///
+    /// Filters apply to the result, in the proxies. Header and query values are hidden unless
+    /// MeshSettings allows them; `-o wide` lists the headers. Example:
+    /// `maille tap deploy/api --status 5xx`
+    Tap(traffic::Tap),
+    /// Show a live table of requests by client, server and path.
+    ///
+    /// The proxies count every request. If the output is not a terminal, prints the table at the
+    /// end, after --duration or Ctrl-C.
+    Top(traffic::TapSelection),
+    /// Serve a web dashboard on loopback, with your own permissions, and print its URL.
+    Dashboard(traffic::Dashboard),
     /// Back up and restore the mesh with snapshots.
     Snapshot(operate::Snapshot),
     /// Print a shell completion script.
@@ -259,6 +281,14 @@ impl Command {
             Command::Proxy(args) => Some(&mut args.namespace),
             Command::Routes(args) => Some(&mut args.scope.namespace),
             Command::Stat(args) => Some(&mut args.scope.namespace),
+            Command::Edges(args) => Some(&mut args.scope.namespace),
+            Command::Authz(args) => Some(match &mut args.action {
+                Some(traffic::AuthzAction::Suggest(suggest)) => &mut suggest.scope.namespace,
+                None => &mut args.scope.namespace,
+            }),
+            Command::Tap(traffic::Tap { selection, .. }) | Command::Top(selection) => {
+                Some(&mut selection.scope.namespace)
+            }
             Command::Token(operate::Token {
                 action: operate::TokenAction::Create(args),
             }) => Some(&mut args.namespace),

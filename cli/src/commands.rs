@@ -1,12 +1,14 @@
 //! Command dispatch. Each command has its own module.
 
 mod apply;
+mod authz;
 mod ca;
 mod check;
 mod completions;
 mod delete;
 mod describe;
 mod diff;
+mod edges;
 mod envoy;
 mod explain;
 mod get;
@@ -22,15 +24,17 @@ mod routes;
 mod snapshot;
 mod stat;
 mod status;
+mod tap;
 mod token;
+mod top;
 mod version;
 
 use crate::args::{Arguments, Command};
 use crate::cluster::{Cluster, is_in_kubernetes};
-use crate::dev;
 use crate::failure::Outcome;
 use crate::kubernetes::Kubernetes;
 use crate::printer::Printer;
+use crate::{dashboard, dev};
 
 /// Runs the command.
 ///
@@ -96,6 +100,11 @@ pub async fn run(mut arguments: Arguments) -> Outcome {
         Command::Envoy(args) => envoy::run(args, printer).await,
         Command::Grpc(args) => grpc::run(args).await,
         Command::Stat(args) => stat::run(args, &open().await?, printer).await,
+        Command::Edges(args) => edges::run(args, &open().await?, printer).await,
+        Command::Authz(args) => authz::run(args, &open().await?, printer).await,
+        Command::Tap(args) => tap::run(args, &open().await?, printer).await,
+        Command::Top(args) => top::run(args, &open().await?, printer).await,
+        Command::Dashboard(args) => dashboard::run(args, &options, kubernetes).await,
         Command::Snapshot(args) => snapshot::run(args, open, printer).await,
         Command::Completions(args) => completions::run(args),
         Command::Man { directory } => man::run(directory),

@@ -11,6 +11,7 @@ pub mod proto_yaml;
 mod retry;
 mod signals;
 mod suggest;
+mod terminal;
 
 pub mod args;
 pub mod template;
@@ -22,6 +23,8 @@ pub mod kubernetes;
 pub mod cluster;
 mod convergence;
 mod objects;
+mod traffic;
+mod dashboard;
 
 pub mod binaries;
 pub mod http_client;

@@ -66,8 +66,8 @@ impl Rows {
     /// Adds a row with one cell per column, including wide ones. Cells may hold untrusted client
     /// text, so each is reduced to one line without control characters.
     pub fn push<T: Into<String>>(&mut self, cells: impl IntoIterator<Item = T>) {
-        let one_line = |cell: T| escape_controls(&cell.into().replace(['\n', '\t'], " "));
-        self.rows.push(cells.into_iter().map(one_line).collect());
+        let cells = cells.into_iter().map(|cell| one_line(&cell.into()));
+        self.rows.push(cells.collect());
     }
 
     /// Lists the rows as `kind/name`, from the columns with these titles.
@@ -230,12 +230,19 @@ pub fn eprint_failure(failure: &Failure) {
     let _ignored = writeln!(err, "\x1b[31;1merror:\x1b[0m {failure}");
 }
 
+/// Reduces untrusted text to one line without control characters.
+pub fn one_line(text: &str) -> String {
+    escape_controls(&text.replace(['\n', '\t'], " "))
+}
+
 /// Escapes control characters to prevent terminal injection. Workloads control some of the text,
 /// such as their names and NACK messages.
 fn escape_controls(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for c in text.chars() {
-        if c.is_control() && !matches!(c, '\n' | '\t') {
+        // Bidirectional overrides reorder the rest of the line.
+        let is_override = matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+        if is_override || (c.is_control() && !matches!(c, '\n' | '\t')) {
             escaped.extend(c.escape_default());
         } else {
             escaped.push(c);

@@ -47,7 +47,9 @@ impl TrafficMonitor {
     /// Counts a completed record. `was_opened` is whether it was passed to [`Self::open`].
     pub fn complete(&self, record: &Record, was_opened: bool) {
         // Protocol detection starts a connection's record, and abandons it when it finds HTTP.
-        if record.kind == RecordKind::Connection && !was_opened && record.reason.is_none() {
+        let is_abandoned =
+            record.kind == RecordKind::Connection && !was_opened && record.reason.is_none();
+        if is_abandoned || record.is_internal {
             return;
         }
         self.for_each_tap(|tap| tap.on_complete(record));

@@ -10,7 +10,7 @@ const HINTS: &[(&[&str], &str)] = &[
         "`maille apply --dry-run -f FILE` validates files; `maille check` checks the mesh",
     ),
     (
-        &["authz", "intention"],
+        &["intention"],
         "`maille get authorizationpolicies -A` lists the authorization policies",
     ),
     (
@@ -18,16 +18,12 @@ const HINTS: &[(&[&str], &str)] = &[
         "`maille apply -f FILE` creates or updates objects; `maille get KIND NAME -o yaml` prints an object for editing",
     ),
     (
-        &["dashboard", "top", "viz"],
-        "`maille stat` shows success rates, request rates and latencies; for dashboards, see docs/guides/prometheus.md",
+        &["viz", "ui"],
+        "`maille stat`, `maille edges`, `maille tap` and `maille dashboard` are built in",
     ),
     (
         &["diagnostics", "endpoints", "proxy-config", "pc"],
         "`maille proxies --config NAMESPACE/WORKLOAD` shows a proxy's configuration, including endpoints; `maille proxy --pod POD metrics` shows a sidecar's metrics",
-    ),
-    (
-        &["edges"],
-        "`maille stat -o wide` shows traffic by client and service",
     ),
     (
         &["identity"],
@@ -52,10 +48,6 @@ const HINTS: &[(&[&str], &str)] = &[
     (
         &["prune"],
         "`maille upgrade` lists the resources left over from the previous installation",
-    ),
-    (
-        &["tap"],
-        "`maille stat` shows request statistics; for individual requests, see docs/reference/access-log.md",
     ),
 ];
 

@@ -256,4 +256,9 @@ pub struct Routes {
     pub service: Option<String>,
     #[command(flatten)]
     pub scope: NamespaceArgs,
+    /// Group all requests by gRPC method or path template, instead of listing rules.
+    #[arg(long)]
+    pub by_path: bool,
+    #[command(flatten)]
+    pub window: super::traffic::WindowArgs,
 }

@@ -1,15 +1,19 @@
-//! `maille routes`: lists the rules of all route kinds, one per line.
+//! `maille routes`: lists the rules of all route kinds, one per line, with their traffic.
+
+mod operations;
 
 use serde::Serialize;
 use serde_json::Value;
 use xds_api::generated::maille::v1 as api;
 
 use crate::args::objects::Routes;
-use crate::cluster::Cluster;
+use crate::cluster::{Client, Cluster};
 use crate::failure::{FailureContext, Outcome};
 use crate::json::ValueExt;
 use crate::objects::query;
-use crate::printer::{Printer, Rows, eprint};
+use crate::printer::{Printer, Rows, eprint, or_dash};
+use crate::traffic::{self, PartyView, RouteTraffic};
+use operations::OperationView;
 
 /// The route kinds.
 const KINDS: [&str; 4] = ["HTTPRoute", "GRPCRoute", "TLSRoute", "TCPRoute"];
@@ -26,10 +30,68 @@ struct RuleView {
     backends: Vec<String>,
     filters: Vec<String>,
     timeout: String,
+    /// The name under which proxies report the rule's traffic.
+    #[serde(skip)]
+    reported_as: String,
+    traffic: RouteTraffic,
 }
 
 pub(super) async fn run(args: &Routes, cluster: &Cluster, printer: Printer) -> Outcome {
     let service = args.service.as_deref().map(without_kind);
+    let selector = selector(service, args);
+    let namespace = selector.namespace.clone();
+    let request = operations::request(selector, args.window.time_window);
+    if args.by_path {
+        let response = traffic::fetch(cluster, &request, printer).await?;
+        let operations = operations::operations(&response.rows, &namespace, false);
+        return printer.result(&operations, || operations::table(&operations));
+    }
+    let mut rules = rules(service, args, cluster).await?;
+    // Listing rules must not depend on the permission to view traffic, or wait for it.
+    let query = async |mut client: Client| client.traffic(request.clone()).await;
+    let response = cluster
+        .request("cannot read traffic statistics", query)
+        .await;
+    let response = response.inspect_err(|failure| eprint(&format!("warning: {failure}")));
+    let response = response.unwrap_or_default();
+    let by_rule = traffic::route_traffic(&response.rows, |flow| Some(flow.route.clone()));
+    for rule in &mut rules {
+        rule.traffic = by_rule.get(&rule.reported_as).cloned().unwrap_or_default();
+    }
+    let unrouted = operations::operations(&response.rows, &namespace, true);
+    if !printer.is_structured() {
+        traffic::notes(&response)
+            .iter()
+            .for_each(|note| eprint(note));
+    }
+    if rules.is_empty() && (unrouted.is_empty() || printer.is_structured()) {
+        eprint(&args.scope.empty_message());
+    }
+    printer.result(&rules, || {
+        if rules.is_empty() && !unrouted.is_empty() {
+            operations::table(&unrouted)
+        } else {
+            table(&rules, &unrouted)
+        }
+    })
+}
+
+/// Selects the traffic of the Service, or else of the namespace.
+fn selector(service: Option<&str>, args: &Routes) -> api::TrafficSelector {
+    let (namespace, name) = match service.map(|name| (name, name.split_once('/'))) {
+        Some((_, Some(qualified))) => qualified,
+        Some((name, None)) => (traffic::scope_namespace(&args.scope), name),
+        None => (traffic::scope_namespace(&args.scope), ""),
+    };
+    api::TrafficSelector {
+        namespace: namespace.to_owned(),
+        kind: service.map_or("", |_| PartyView::SERVICE).to_owned(),
+        name: name.to_owned(),
+    }
+}
+
+/// Reads the rules of `service`, or else of the namespace.
+async fn rules(service: Option<&str>, args: &Routes, cluster: &Cluster) -> Outcome<Vec<RuleView>> {
     let mut namespaces = vec![args.scope.namespace.as_str()];
     // The routes of a service are in its own namespace, and in those of its clients.
     if let Some((namespace, _)) = service.and_then(|service| service.split_once('/'))
@@ -50,10 +112,7 @@ pub(super) async fn run(args: &Routes, cluster: &Cluster, printer: Printer) -> O
     if let Some((service, typed)) = service.zip(args.service.as_deref()) {
         rules.retain(|rule| has_parent(rule, service) || has_parent(rule, typed));
     }
-    if rules.is_empty() {
-        eprint(&args.scope.empty_message());
-    }
-    printer.result(&rules, || table(&rules))
+    Ok(rules)
 }
 
 /// Strips the kind from `svc/api`.
@@ -127,20 +186,31 @@ fn rules_of(object: &api::Object, route: &Value) -> Vec<RuleView> {
                 .filter_map(|filter| filter["type"].as_str().map(String::from))
                 .collect(),
             timeout: rule["timeouts"]["request"].text().to_owned(),
+            reported_as: {
+                let rule = rule["name"]
+                    .as_str()
+                    .map_or(index.to_string(), str::to_owned);
+                format!("{}/{}#{rule}", object.namespace, object.name)
+            },
+            traffic: RouteTraffic::default(),
         })
         .collect()
 }
 
-fn table(rules: &[RuleView]) -> Rows {
-    let mut rows = Rows::new([
-        "namespace",
-        "route",
-        "rule",
-        "service",
-        "matches",
-        "backends",
-        "timeout",
-    ])
+fn table(rules: &[RuleView], unrouted: &[OperationView]) -> Rows {
+    let mut rows = Rows::new(
+        [
+            "namespace",
+            "route",
+            "rule",
+            "service",
+            "matches",
+            "backends",
+            "timeout",
+        ]
+        .into_iter()
+        .chain(operations::COLUMNS),
+    )
     .wide(["filters", "kind"]);
     let joined = |texts: &[String], separator: &str, none: &str| {
         if texts.is_empty() {
@@ -150,17 +220,32 @@ fn table(rules: &[RuleView]) -> Rows {
         }
     };
     for rule in rules {
-        rows.push([
+        let definition = [
             rule.namespace.clone(),
             rule.route.clone(),
             rule.rule.to_string(),
             joined(&rule.services, ",", "-"),
             joined(&rule.matches, " | ", "everything"),
             joined(&rule.backends, " ", "-"),
-            crate::printer::or_dash(&rule.timeout),
-            joined(&rule.filters, ",", "-"),
-            rule.kind.clone(),
-        ]);
+            or_dash(&rule.timeout),
+        ];
+        let wide = [joined(&rule.filters, ",", "-"), rule.kind.clone()];
+        rows.push(
+            definition
+                .into_iter()
+                .chain(operations::cells(&rule.traffic))
+                .chain(wide),
+        );
+    }
+    for it in unrouted {
+        let definition = [&*it.namespace, "", "", &it.service, &it.operation, "", ""].map(or_dash);
+        let wide = ["", ""].map(or_dash);
+        rows.push(
+            definition
+                .into_iter()
+                .chain(operations::cells(&it.traffic))
+                .chain(wide),
+        );
     }
     rows
 }
@@ -311,8 +396,11 @@ mod tests {
     }
 
     fn lines(kind: &str, route: &Value) -> Vec<String> {
-        let text = table(&rules_of(&object(kind), route)).render(false);
-        let words = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
+        let text = table(&rules_of(&object(kind), route), &[]).render(false);
+        let words = |line: &str| {
+            let words: Vec<_> = line.split_whitespace().collect();
+            words[..words.len() - operations::COLUMNS.len()].join(" ")
+        };
         text.lines().map(words).collect()
     }
 }

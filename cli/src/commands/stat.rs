@@ -1,382 +1,284 @@
-//! `maille stat`: traffic statistics from client load reports (LRS), by service or by client.
+//! `maille stat`: traffic statistics for each resource of a kind.
 
-use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+mod loads;
 
 use serde::Serialize;
-use xds_api::generated::maille::v1 as api;
-use xds_api::node::ENVOY_AGENT;
+use xds_api::maille::v1::traffic_request::{Dimension, Granularity, Perspective};
+use xds_api::maille::v1::{Flow, Party, TrafficRequest, TrafficSelector, WorkloadSummary};
 
-use crate::args::stat::{Stat, StatKind};
-use crate::cluster::{Client, Cluster};
-use crate::failure::Outcome;
-use crate::printer::{Format, Printer, Rows, eprint, truncated_list};
+use crate::args::resource::{Resource, ResourceKind};
+use crate::args::traffic::{Direction, PeerArgs, Stat};
+use crate::cluster::Cluster;
+use crate::failure::{Exit, Failure, Outcome};
+use crate::printer::{Printer, Rows, eprint};
+use crate::traffic::{self, PartyView, ResourceRow};
 
-/// Maximum number of non-reporting proxies listed.
-const MAX_LISTED: usize = 5;
-/// The default reporting interval, with a margin. A proxy that takes longer is not waited for.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(12);
-/// The interval between queries while a report is due.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Machine-readable output, with the counts of each client.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct StatOutput {
     window_seconds: u32,
-    loads: Vec<LoadView>,
-    reporters: Vec<ReporterView>,
-    /// Controllers that did not respond.
-    silent_controllers: Vec<String>,
-    /// Controllers that dropped reports because they reached their limit.
-    full_controllers: Vec<String>,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct LoadView {
-    service: String,
-    port: u32,
-    /// The pod that was addressed directly. Empty if the request went through the service.
-    pod: String,
-    /// Empty for the aggregate of the clients that the caller cannot view.
-    client: String,
-    kind: String,
-    issued: u64,
-    succeeded: u64,
-    failed: u64,
-    dropped: u64,
-    in_progress: u64,
-    connections_opened: u64,
-    connections_failed: u64,
-    connections_open: u64,
-    measured_seconds: f64,
+    direction: &'static str,
+    rows: Vec<ResourceRow>,
+    /// Controllers that started within the window.
+    restarted_controllers: Vec<String>,
     #[serde(flatten)]
-    rates: Rates,
+    loads: loads::LoadsOutput,
 }
 
-/// Rates derived from the counts. Each is `null` if its inputs were not reported.
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Rates {
-    success_rate: Option<f64>,
-    requests_per_second: Option<f64>,
-    mean_answer_seconds: Option<f64>,
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct ReporterView {
-    client: String,
-    kind: String,
-    reports: bool,
-    /// Time since the last report.
-    age_seconds: Option<f64>,
-}
-
-/// The aggregated counts of one table row.
-#[derive(Default)]
-struct LoadTotals {
-    issued: u64,
-    succeeded: u64,
-    failed: u64,
-    dropped: u64,
-    /// Dropped requests that are not counted in `failed`.
-    unsent: u64,
-    in_progress: u64,
-    timed: u64,
-    seconds: f64,
-    opened: u64,
-    open_failed: u64,
-    open: u64,
-    /// Sum of the clients' request rates. `None` if no client reported a measurement interval.
-    per_second: Option<f64>,
-}
-
-impl LoadTotals {
-    fn add(&mut self, load: &api::Load) {
-        self.issued += load.issued;
-        self.succeeded += load.succeeded;
-        self.failed += load.failed;
-        self.dropped += load.dropped;
-        // Envoy already counts most dropped requests as failures.
-        if load.kind != ENVOY_AGENT {
-            self.unsent += load.dropped;
-        }
-        self.in_progress += load.in_progress;
-        self.timed += load.timed;
-        self.seconds += load.total_seconds;
-        self.opened += load.connections_opened;
-        self.open_failed += load.connections_failed;
-        self.open += load.connections_open;
-        if load.measured_millis > 0 {
-            let rate = load.issued as f64 * 1_000.0 / load.measured_millis as f64;
-            *self.per_second.get_or_insert_default() += rate;
-        }
-    }
-
-    fn has_requests(&self) -> bool {
-        self.issued + self.succeeded + self.failed + self.dropped + self.in_progress > 0
-    }
-
-    fn has_connections(&self) -> bool {
-        self.opened + self.open_failed + self.open > 0
-    }
-
-    /// Counts completed requests. One that was never sent is also a failure to its caller.
-    fn completed(&self) -> u64 {
-        self.succeeded + self.failed + self.unsent
-    }
-
-    /// Formats the success rate, rounded down so that 100.00% means no failures.
-    fn success(&self) -> Option<String> {
-        let basis_points = u128::from(self.succeeded) * 10_000;
-        let basis_points = basis_points.checked_div(self.completed().into())?;
-        Some(format!("{}.{:02}%", basis_points / 100, basis_points % 100))
-    }
-
-    fn rates(&self) -> Rates {
-        let completed = self.completed();
-        Rates {
-            success_rate: (completed > 0).then(|| self.succeeded as f64 / completed as f64),
-            requests_per_second: self.per_second.filter(|_| self.has_requests()),
-            mean_answer_seconds: (self.timed > 0).then(|| self.seconds / self.timed as f64),
-        }
-    }
+/// What the rows of the table are.
+#[derive(Debug)]
+struct Subject {
+    kind: ResourceKind,
+    is_outbound: bool,
+    selector: TrafficSelector,
+    /// Whether a flag selects the other end. Resources without such traffic are then left out.
+    has_peer: bool,
 }
 
 pub(super) async fn run(args: &Stat, cluster: &Cluster, printer: Printer) -> Outcome {
-    let request = request(args);
-    let started = Instant::now();
-    let mut response = fetch(cluster, &request).await?;
+    let peers = PeerArgs {
+        from: prefer_namespace(args.peers.from.as_ref(), cluster).await,
+        to: prefer_namespace(args.peers.to.as_ref(), cluster).await,
+    };
+    let (subject, request) = plan(args, &peers)?;
+    let response = traffic::fetch(cluster, &request, printer).await?;
+    let workloads = traffic::workloads(cluster, &subject.selector)
+        .await?
+        .workloads;
+    let mut rows = traffic::resource_rows(
+        &response.rows,
+        |flow| subject.of_flow(flow),
+        &workloads,
+        |party, workload| subject.of_workload(party, workload),
+    );
+    rows.retain(|row| subject.includes(row));
     if printer.is_structured() {
-        return printer.result(&to_output(response), Rows::default);
+        let output = StatOutput {
+            window_seconds: response.window_seconds,
+            direction: if subject.is_outbound {
+                "outbound"
+            } else {
+                "inbound"
+            },
+            rows,
+            restarted_controllers: response.restarted_controllers,
+            loads: loads::fetch(cluster, &request).await?,
+        };
+        return printer.result(&output, Rows::default);
     }
-    if is_report_due(&response, Duration::ZERO) {
-        eprint("no traffic reported yet; waiting for the proxies' next load reports");
-    }
-    while is_report_due(&response, started.elapsed()) {
-        tokio::time::sleep(POLL_INTERVAL).await;
-        response = fetch(cluster, &request).await?;
-    }
-    notes(&response).iter().for_each(|note| eprint(note));
-    if response.loads.is_empty() {
+    traffic::notes(&response)
+        .iter()
+        .for_each(|note| eprint(note));
+    if rows.is_empty() {
         eprint(&args.scope.empty_message());
-    }
-    let by_peer = printer.format() == Format::Wide;
-    printer.result(&(), || table(args.what.kind, by_peer, &response.loads))
-}
-
-async fn fetch(cluster: &Cluster, request: &api::LoadsRequest) -> Outcome<api::LoadsResponse> {
-    let call = async |mut client: Client| client.loads(request.clone()).await;
-    cluster
-        .request("cannot read traffic statistics", call)
-        .await
-}
-
-/// Returns whether an empty result may only be early: some proxy has not reported in the time
-/// `waited` since the command started, and is expected to do so soon.
-fn is_report_due(response: &api::LoadsResponse, waited: Duration) -> bool {
-    let is_due = |reporter: &api::Reporter| {
-        let age = Duration::from_millis(reporter.age_millis);
-        reporter.reports && (waited..REPORT_TIMEOUT).contains(&age)
-    };
-    response.loads.is_empty() && response.reporters.iter().any(is_due)
-}
-
-/// Builds the request. A name is `<namespace>/<name>`, or is in the selected namespace.
-fn request(args: &Stat) -> api::LoadsRequest {
-    let default_namespace = if args.scope.all_namespaces {
-        String::new()
     } else {
-        args.scope.namespace.clone()
-    };
-    let parse_name = |text: &Option<String>| match text.as_deref() {
-        None => (String::new(), String::new()),
-        Some(text) => match text.split_once('/') {
-            Some((namespace, name)) => (namespace.to_owned(), name.to_owned()),
-            None => (default_namespace.clone(), text.to_owned()),
-        },
-    };
-    let ((mut client_namespace, mut client), (mut service_namespace, mut service)) =
-        (parse_name(&args.from), parse_name(&args.to));
-    let name = args.what.name.clone();
-    match args.what.kind {
-        StatKind::Service => {
-            (service_namespace, service) =
-                subject(&default_namespace, name, (service_namespace, service));
-        }
-        StatKind::Workload => {
-            (client_namespace, client) =
-                subject(&default_namespace, name, (client_namespace, client));
-        }
-    }
-    api::LoadsRequest {
-        window_seconds: args.time_window,
-        service_namespace,
-        service,
-        client_namespace,
-        client,
-    }
-}
-
-/// Returns the namespace and name of the rows' subject, which `--from` or `--to` may supply.
-fn subject(
-    default_namespace: &str,
-    name: Option<String>,
-    flag: (String, String),
-) -> (String, String) {
-    match name {
-        Some(name) => (default_namespace.to_owned(), name),
-        None if flag.1.is_empty() => (default_namespace.to_owned(), String::new()),
-        None => flag,
-    }
-}
-
-fn to_output(response: api::LoadsResponse) -> StatOutput {
-    let load = |load: api::Load| {
-        let mut totals = LoadTotals::default();
-        totals.add(&load);
-        LoadView {
-            rates: totals.rates(),
-            service: load.service,
-            port: load.port,
-            pod: load.pod,
-            client: load.client,
-            kind: load.kind,
-            issued: load.issued,
-            succeeded: load.succeeded,
-            failed: load.failed,
-            dropped: load.dropped,
-            in_progress: load.in_progress,
-            connections_opened: load.connections_opened,
-            connections_failed: load.connections_failed,
-            connections_open: load.connections_open,
-            measured_seconds: seconds(load.measured_millis),
-        }
-    };
-    let reporter = |one: api::Reporter| ReporterView {
-        age_seconds: one.reports.then(|| seconds(one.age_millis)),
-        client: one.client,
-        kind: one.kind,
-        reports: one.reports,
-    };
-    StatOutput {
-        window_seconds: response.window_seconds,
-        loads: response.loads.into_iter().map(load).collect(),
-        reporters: response.reporters.into_iter().map(reporter).collect(),
-        silent_controllers: response.silent_controllers,
-        full_controllers: response.full_controllers,
-    }
-}
-
-fn seconds(millis: u64) -> f64 {
-    millis as f64 / 1_000.0
-}
-
-/// Returns notes on which proxies reported, and on what is missing from the table.
-fn notes(response: &api::LoadsResponse) -> Vec<String> {
-    let mut kinds: BTreeMap<&str, usize> = BTreeMap::new();
-    let mut not_reporting = Vec::new();
-    for reporter in &response.reporters {
-        if reporter.reports {
-            *kinds.entry(&reporter.kind).or_default() += 1;
+        let verb = if subject.is_outbound {
+            "sent"
         } else {
-            not_reporting.push(format!("{} ({})", reporter.client, reporter.kind));
-        }
-    }
-    let counts = kinds.iter().map(|(kind, count)| format!("{count} {kind}"));
-    let counts: Vec<String> = counts.collect();
-    let window = response.window_seconds;
-    let mut notes = vec![if counts.is_empty() {
-        format!("no proxy reported traffic in the last {window} s")
-    } else {
-        format!("the last {window} s, as reported by {}", counts.join(", "))
-    }];
-    if !not_reporting.is_empty() {
-        let listed = truncated_list(&not_reporting, not_reporting.len(), MAX_LISTED);
-        notes.push(format!("connected, but not reporting: {listed}"));
-    }
-    for controller in &response.silent_controllers {
-        notes.push(format!(
-            "{controller} did not respond: the traffic reported to it is missing"
+            "received"
+        };
+        eprint(&format!(
+            "traffic {verb} in the last {} s",
+            response.window_seconds
         ));
     }
-    for controller in &response.full_controllers {
-        notes.push(format!(
-            "{controller} reached its limit for traffic reports: some traffic is missing"
-        ));
-    }
-    notes
+    printer.result(&(), || table(&rows))
 }
 
-/// Builds one row per service port (or pod port) or client. With `by_peer`, one row per pair.
-fn table(end: StatKind, by_peer: bool, loads: &[api::Load]) -> Rows {
-    let mut lines: BTreeMap<(String, String), LoadTotals> = BTreeMap::new();
-    for load in loads {
-        let mut service = format!("{}:{}", load.service, load.port);
-        // A pod without a service is already named in `service`.
-        if load.pod != load.service
-            && let Some((_, pod)) = load.pod.split_once('/')
-        {
-            service.push_str(&format!(" ({pod})"));
+/// Reads `jobs/worker` as a name in the namespace `jobs`, if that namespace has anything in it.
+async fn prefer_namespace(resource: Option<&Resource>, cluster: &Cluster) -> Option<Resource> {
+    let resource = resource?;
+    if let Some(word) = &resource.kind_word {
+        let listed = traffic::workloads(cluster, &Resource::default().selector(word)).await;
+        if listed.is_ok_and(|it| !it.workloads.is_empty() || !it.services.is_empty()) {
+            return Some(Resource {
+                namespace: Some(word.clone()),
+                name: resource.name.clone(),
+                ..Resource::default()
+            });
         }
-        let client = match load.client.as_str() {
-            "" => "(other namespaces)".to_owned(),
-            name => name.to_owned(),
-        };
-        let key = match (end, by_peer) {
-            (StatKind::Service, false) => (service, String::new()),
-            (StatKind::Service, true) => (service, client),
-            (StatKind::Workload, false) => (client, String::new()),
-            (StatKind::Workload, true) => (client, service),
-        };
-        lines.entry(key).or_default().add(load);
     }
-    let (subject, other) = match end {
-        StatKind::Service => ("service", "from"),
-        StatKind::Workload => ("workload", "to"),
+    Some(resource.clone())
+}
+
+fn plan(args: &Stat, peers: &PeerArgs) -> Outcome<(Subject, TrafficRequest)> {
+    let kind = args.what.kind.unwrap_or(ResourceKind::Service);
+    let is_outbound = match (args.direction, kind) {
+        (Some(Direction::Outbound), ResourceKind::Service) => {
+            return Err(
+                Failure::new(Exit::Usage, "a Service has no outbound traffic")
+                    .hint("use `maille stat deploy --from svc/NAME --direction outbound`"),
+            );
+        }
+        (Some(direction), _) => direction == Direction::Outbound,
+        (None, ResourceKind::Service) => false,
+        (None, kind) => kind == ResourceKind::Workload || peers.to.is_some(),
     };
-    let columns = [subject, "success", "rps", "mean", "in progress", "tcp_conn"];
-    let mut rows =
-        Rows::new(columns).wide([other, "ok", "failed", "dropped", "tcp opened", "tcp failed"]);
-    for ((name, other), totals) in &lines {
-        rows.push(cells(name, other, totals));
+    let namespace = traffic::scope_namespace(&args.scope);
+    let [from, to] = traffic::selectors(peers, namespace);
+    let (own, peer) = if is_outbound { (from, to) } else { (to, from) };
+    let own = own.filter(|_| args.what.name.is_none());
+    let subject = Subject {
+        kind,
+        is_outbound,
+        selector: own.unwrap_or_else(|| args.what.selector(namespace)),
+        has_peer: peer.is_some(),
+    };
+    let mut request = TrafficRequest {
+        window_seconds: args.window.time_window,
+        ..TrafficRequest::default()
+    };
+    let granularity = match kind {
+        ResourceKind::Service => Granularity::None,
+        ResourceKind::Namespace => Granularity::Namespace,
+        ResourceKind::Owner(_) => Granularity::Owner,
+        ResourceKind::Pod | ResourceKind::Workload => Granularity::Workload,
+    };
+    let own = Some(subject.selector.clone());
+    if is_outbound {
+        (request.from, request.to, request.clients) = (own, peer, granularity.into());
+    } else {
+        (request.from, request.to, request.servers) = (peer, own, granularity.into());
+    }
+    // Only clients know the Service that they called, and the requests that reached no server.
+    if is_outbound || kind == ResourceKind::Service {
+        request.set_perspective(Perspective::Client);
+    }
+    if kind == ResourceKind::Service {
+        request.push_group_by(Dimension::Service);
+    }
+    Ok((subject, request))
+}
+
+impl Subject {
+    fn of_flow(&self, flow: &Flow) -> Vec<PartyView> {
+        let end = if self.is_outbound {
+            &flow.client
+        } else {
+            &flow.server
+        };
+        match self.kind {
+            ResourceKind::Service => traffic::services_of_flow(flow),
+            _ => vec![PartyView::of(end.as_ref())],
+        }
+    }
+
+    fn of_workload(&self, party: &Party, workload: &WorkloadSummary) -> Vec<PartyView> {
+        match self.kind {
+            ResourceKind::Service => traffic::services_of_workload(party, workload),
+            ResourceKind::Namespace => {
+                vec![PartyView::new(PartyView::NAMESPACE, &party.namespace, "")]
+            }
+            ResourceKind::Owner(_) => vec![PartyView::owner_of(party)],
+            ResourceKind::Pod | ResourceKind::Workload => vec![PartyView::of(Some(party))],
+        }
+    }
+
+    fn includes(&self, row: &ResourceRow) -> bool {
+        let (resource, selector) = (&row.resource, &self.selector);
+        let kind = match self.kind {
+            ResourceKind::Pod => PartyView::WORKLOAD,
+            kind => kind.name(),
+        };
+        let is_named = selector.kind == kind && !selector.name.is_empty();
+        resource.kind == kind
+            && (selector.namespace.is_empty() || selector.namespace == resource.namespace)
+            && (!is_named || selector.name == resource.name)
+            && !(self.has_peer && row.figures.measured.is_zero())
+    }
+}
+
+fn table(resources: &[ResourceRow]) -> Rows {
+    let columns = [
+        "name",
+        "meshed",
+        "success",
+        "rps",
+        "p50",
+        "p95",
+        "p99",
+        "denied",
+        "tcp_conn",
+        "tcp_bytes",
+    ];
+    let wide = [
+        "ok",
+        "failed",
+        "retries",
+        "tcp_opened",
+        "tcp_failed",
+        "client_bytes",
+        "server_bytes",
+    ];
+    let mut rows = Rows::new(columns).wide(wide);
+    for row in resources {
+        let (it, stats, resource) = (&row.figures, &row.figures.stats, &row.resource);
+        let name = [&*resource.namespace, &resource.name].join("/");
+        rows.push([
+            name.trim_end_matches('/').to_owned(),
+            row.meshed(),
+            it.success(),
+            it.rate(),
+            it.latency(0.5),
+            it.latency(0.95),
+            it.latency(0.99),
+            it.denied(),
+            it.connections(stats.connections_open),
+            it.byte_rate(it.bytes()),
+            it.requests(stats.succeeded()),
+            it.requests(stats.failed),
+            it.requests(stats.retries),
+            it.connections(stats.connections),
+            it.connections(stats.connections_failed),
+            it.byte_rate(stats.client_bytes),
+            it.byte_rate(stats.server_bytes),
+        ]);
     }
     rows
 }
 
-fn cells(name: &str, other: &str, totals: &LoadTotals) -> [String; 12] {
-    let rates = totals.rates();
-    let cell = |value: Option<f64>, show: &dyn Fn(f64) -> String| {
-        value.map_or_else(|| "-".to_owned(), show)
-    };
-    let count = |is_known: bool, count: u64| {
-        if is_known {
-            count.to_string()
-        } else {
-            "-".to_owned()
-        }
-    };
-    let request = |value| count(totals.has_requests(), value);
-    let connection = |value| count(totals.has_connections(), value);
-    [
-        name.to_owned(),
-        totals.success().unwrap_or_else(|| "-".to_owned()),
-        cell(rates.requests_per_second, &|rate| format!("{rate:.1}")),
-        cell(rates.mean_answer_seconds, &|time| {
-            format!("{:.1}ms", time * 1_000.0)
-        }),
-        request(totals.in_progress),
-        connection(totals.open),
-        other.to_owned(),
-        request(totals.succeeded),
-        request(totals.failed),
-        request(totals.dropped),
-        connection(totals.opened),
-        connection(totals.open_failed),
-    ]
-}
-
 #[cfg(test)]
-mod tests;
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use clap::Parser;
+
+    use super::*;
+    use crate::args::{Arguments, Command};
+
+    /// Checks the request of a command line, written as `from > to`.
+    fn check(flags: &str, is_outbound: bool, expected: &str) {
+        let line = format!("maille stat -n shop {flags}");
+        let Command::Stat(args) = Arguments::parse_from(line.split_whitespace()).command else {
+            unreachable!("the command is `stat`");
+        };
+        let (subject, request) = plan(&args, &args.peers).unwrap();
+        let text = |it: TrafficSelector| format!("{}/{}/{}", it.namespace, it.kind, it.name);
+        let ends = [request.from, request.to].map(|end| end.map(text).unwrap_or_default());
+        let actual = (subject.is_outbound, ends.join(" > "));
+        assert_eq!(actual, (is_outbound, expected.to_owned()), "{flags}");
+    }
+
+    #[test]
+    fn flags_select_the_other_end_or_narrow_the_subject() {
+        check("", false, " > shop/Service/");
+        check(
+            "--from web --to bank/db",
+            false,
+            "shop//web > bank/Service/db",
+        );
+        check("workload", true, "shop/Workload/ > ");
+        check("workload --direction inbound", false, " > shop/Workload/");
+        check(
+            "deploy/api --from ns/bank",
+            false,
+            "bank// > shop/Deployment/api",
+        );
+        check(
+            "deploy --to sts/db",
+            true,
+            "shop/Deployment/ > shop/StatefulSet/db",
+        );
+        check("ns", false, " > //");
+    }
+}

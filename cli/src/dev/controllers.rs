@@ -252,6 +252,8 @@ fn configure(
         "adminSocket": socket,
         "peers": peers,
         "bootstrapExpect": CONTROLLERS.len(),
+        // The dashboard of a new demo should not stay empty for long.
+        "loadReportSeconds": 2,
     });
     // JSON is YAML too.
     let config = run.write(&format!("{name}/controller.yaml"), &format!("{config:#}\n"))?;

@@ -4,16 +4,17 @@ use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::time::Duration;
 
-use ratatui::crossterm::event::{self, Event, KeyCode, KeyModifiers};
+use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout as Split};
 use ratatui::style::{Modifier, Style};
 use ratatui::text::Line as TextLine;
 use ratatui::widgets::{Block, Paragraph, Row, Table};
-use ratatui::{DefaultTerminal, Frame};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use crate::failure::{Failure, FailureContext, Outcome};
+use crate::dashboard::Dashboard;
+use crate::failure::Outcome;
 use crate::printer::eprint;
+use crate::terminal::{Screen, is_quit};
 
 use super::app::tally::TallyReport;
 use super::demo::Workload;
@@ -47,34 +48,18 @@ pub(super) async fn show(mesh: &mut DemoMesh, limit: Option<Duration>) -> Outcom
     for set in mesh.sets {
         visitors.push(mesh.start_visitor(&set.web)?);
     }
+    let dashboard = Dashboard::bind(0, mesh.controllers.cluster()).await?;
+    let url = dashboard.url();
     hint(mesh);
+    eprint(&format!("dashboard: {url}"));
     let mut terminal = std::io::stdout()
         .is_terminal()
-        .then(TerminalGuard::open)
+        .then(Screen::open)
         .transpose()?;
-    event_loop(
-        mesh,
-        &visitors,
-        terminal.as_mut(),
-        limit.map(|limit| Instant::now() + limit),
-    )
-    .await
-}
-
-/// The terminal in raw mode. Dropping this restores it, even if a signal stops the demo.
-struct TerminalGuard(DefaultTerminal);
-
-impl TerminalGuard {
-    fn open() -> Outcome<TerminalGuard> {
-        ratatui::try_init()
-            .map(TerminalGuard)
-            .context("cannot open the terminal")
-    }
-}
-
-impl Drop for TerminalGuard {
-    fn drop(&mut self) {
-        ratatui::restore();
+    let deadline = limit.map(|limit| Instant::now() + limit);
+    tokio::select! {
+        result = event_loop(mesh, &visitors, terminal.as_mut(), deadline, &url) => result,
+        result = dashboard.serve() => result,
     }
 }
 
@@ -89,14 +74,17 @@ fn hint(mesh: &DemoMesh) {
     eprint(&format!(
         "in another terminal: export MAILLE_SOCKET={sockets}"
     ));
-    eprint("then try: maille status; maille proxies; maille get all -A; maille routes -n demo");
+    eprint(
+        "then try: maille stat -A; maille edges -A; maille tap -A; maille routes -n demo; maille status",
+    );
 }
 
 async fn event_loop(
     mesh: &mut DemoMesh,
     visitors: &[AppProcess],
-    mut terminal: Option<&mut TerminalGuard>,
+    mut terminal: Option<&mut Screen>,
     deadline: Option<Instant>,
+    dashboard: &str,
 ) -> Outcome {
     let mut ticks = interval(FRAME_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
@@ -111,10 +99,9 @@ async fn event_loop(
         }
         let edges = edges(mesh, visitors);
         match terminal.as_mut() {
-            Some(TerminalGuard(terminal)) => {
-                let drawn = terminal.draw(|frame| draw(frame, &edges, &statuses));
-                drawn.context("cannot draw on the terminal")?;
-                if quit_requested()? {
+            Some(screen) => {
+                screen.draw(|frame| draw(frame, &edges, &statuses, dashboard))?;
+                if screen.next_key()?.is_some_and(is_quit) {
                     break;
                 }
             }
@@ -123,21 +110,6 @@ async fn event_loop(
         }
     }
     Ok(())
-}
-
-/// Checks for a quit key. In raw mode, Ctrl-C arrives as a key event.
-fn quit_requested() -> Outcome<bool> {
-    let failed = |error| Failure::failed("cannot read from the terminal").caused_by(error);
-    while event::poll(Duration::ZERO).map_err(failed)? {
-        if let Event::Key(key) = event::read().map_err(failed)? {
-            let interrupt =
-                key.code == KeyCode::Char('c') && key.modifiers.contains(KeyModifiers::CONTROL);
-            if interrupt || matches!(key.code, KeyCode::Char('q') | KeyCode::Esc) {
-                return Ok(true);
-            }
-        }
-    }
-    Ok(false)
 }
 
 async fn poll_controllers(mesh: &DemoMesh) -> Vec<ControllerRow> {
@@ -247,7 +219,7 @@ fn cells(edge: &Edge) -> [String; 7] {
     ]
 }
 
-fn draw(frame: &mut Frame<'_>, edges: &[Edge], statuses: &[ControllerRow]) {
+fn draw(frame: &mut Frame<'_>, edges: &[Edge], statuses: &[ControllerRow], dashboard: &str) {
     let heading = Style::new().add_modifier(Modifier::BOLD);
     let areas = Split::vertical([
         Constraint::Length(edges.len() as u16 + 3),
@@ -285,9 +257,10 @@ fn draw(frame: &mut Frame<'_>, edges: &[Edge], statuses: &[ControllerRow]) {
         areas[1],
     );
     frame.render_widget(
-        Paragraph::new(TextLine::from(
-            "Press q or Ctrl-C to stop the demo and remove everything it created",
-        )),
+        Paragraph::new(vec![
+            TextLine::from(format!("Dashboard: {dashboard}")),
+            TextLine::from("Press q or Ctrl-C to stop the demo and remove everything it created"),
+        ]),
         areas[2],
     );
 }

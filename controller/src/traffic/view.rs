@@ -149,7 +149,7 @@ pub(super) fn matches_party(mesh: &Mesh, selector: &TrafficSelector, party: &Par
         return false;
     }
     match selector.kind.as_str() {
-        "" => true,
+        "" => is_match(&selector.name, &party.name) || selector.name == party.owner_name,
         _ if party.kind() != Kind::Workload => false,
         WORKLOAD => is_match(&selector.name, &party.name),
         SERVICE if selector.name.is_empty() => true,

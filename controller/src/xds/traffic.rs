@@ -70,7 +70,8 @@ impl TrafficReporting for TrafficReportService {
         let leaf = client_certificate(&extensions)?;
         let first = first_request(&mut reports).await?;
         let (_, client) = authorize(self.traffic.state().mesh(), leaf, first.node.as_ref())?;
-        let permit = self.streams.acquire(client.workload.to_string(), 1)?;
+        let permit = self.streams.acquire(client.workload.to_string(), 1);
+        let permit = permit.map_err(|error| Status::resource_exhausted(error.to_string()))?;
         let stream = TrafficStream::open(self.traffic.clone(), client)?;
         let (configs, outgoing) = mpsc::channel(RESPONSE_BUFFER);
         let expires = Instant::now() + time_until(leaf.validity.not_after);

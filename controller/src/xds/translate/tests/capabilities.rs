@@ -221,7 +221,12 @@ fn example(feature: Feature) -> Option<[Command; 2]> {
                 ..client(Dialect::Native, locality)
             })
         }),
-        Feature::OpenConnections | Feature::Telemetry | Feature::LoadReports | Feature::Agent => {
+        Feature::OpenConnections
+        | Feature::Telemetry
+        | Feature::LoadReports
+        | Feature::InboundReports
+        | Feature::Tap
+        | Feature::Agent => {
             return None;
         }
     })

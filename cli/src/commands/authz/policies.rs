@@ -1,0 +1,235 @@
+//! Builds least-privilege policies from observed traffic. No IO.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Serialize;
+use xds_api::maille::v1::party::Kind;
+use xds_api::maille::v1::{Flow, Mesh, Party, TrafficRow, WorkloadSummary};
+
+use super::operations::{Operation, operations};
+use crate::args::traffic::AuthzSuggest;
+use crate::traffic::{PartyView, is_meshed};
+
+/// The prefixes of labels that differ between an owner's pods or revisions.
+const VOLATILE_LABELS: [&str; 10] = [
+    "apps.kubernetes.io/pod-index",
+    "batch.kubernetes.io/",
+    "controller-revision-hash",
+    "controller-uid",
+    "job-name",
+    "maille.dev/",
+    "pod-template-",
+    "rollouts-pod-template-hash",
+    "statefulset.kubernetes.io/",
+    "topology.kubernetes.io/",
+];
+
+type Labels = BTreeMap<String, String>;
+/// The operations of each client identity on each port. Plaintext has the empty identity.
+type Clients<'a> = BTreeMap<&'a str, BTreeMap<u32, BTreeSet<&'a str>>>;
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Policy {
+    api_version: &'static str,
+    kind: &'static str,
+    metadata: Metadata,
+    spec: PolicySpec,
+}
+
+#[derive(Debug, Serialize)]
+struct Metadata {
+    name: String,
+    namespace: String,
+}
+
+#[derive(Debug, Serialize)]
+struct PolicySpec {
+    #[serde(flatten)]
+    target: Target,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    audit: bool,
+    rules: Vec<Rule>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
+enum Target {
+    Selector { match_labels: Labels },
+    TargetRef { name: String },
+}
+
+#[derive(Debug, Serialize)]
+struct Rule {
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    from: Vec<Source>,
+    to: Vec<Operation>,
+}
+
+#[derive(Debug, Serialize)]
+struct Source {
+    identities: Vec<String>,
+}
+
+/// The policies, and the traffic that they do not admit exactly.
+#[derive(Debug, Default)]
+pub(super) struct Suggestion {
+    pub(super) policies: Vec<Policy>,
+    pub(super) warnings: BTreeSet<String>,
+}
+
+/// Builds a policy for each server. `workloads` are all those of the servers' namespaces.
+pub(super) fn suggest(
+    args: &AuthzSuggest,
+    rows: &[TrafficRow],
+    workloads: &[WorkloadSummary],
+) -> Suggestion {
+    let mut suggestion = Suggestion::default();
+    let mut servers: BTreeMap<PartyView, Clients<'_>> = BTreeMap::new();
+    for row in rows {
+        let is_admitted = row.stats.as_ref().is_some_and(|it| it.total_denied() == 0);
+        let Some(flow) = row.flow.as_ref().filter(|_| is_admitted) else {
+            continue;
+        };
+        if let Some((identity, operation)) = suggestion.admit(args, flow) {
+            let clients = servers
+                .entry(PartyView::of(flow.server.as_ref()))
+                .or_default();
+            let ports = clients.entry(identity).or_default();
+            ports.entry(flow.port).or_default().insert(operation);
+        }
+    }
+    // Replicas on hosts have the same labels, and so share a policy.
+    let mut targets: BTreeMap<(String, Target), (String, Clients<'_>)> = BTreeMap::new();
+    for (server, clients) in servers {
+        let Some(target) = suggestion.target(&server, workloads) else {
+            continue;
+        };
+        let entry = targets.entry((server.namespace.clone(), target));
+        let (_, merged) = entry.or_insert_with(|| (policy_name(&server), Clients::new()));
+        for (identity, ports) in clients {
+            for (port, observed) in ports {
+                merged
+                    .entry(identity)
+                    .or_default()
+                    .entry(port)
+                    .or_default()
+                    .extend(observed);
+            }
+        }
+    }
+    for ((namespace, target), (name, clients)) in targets {
+        suggestion.policies.push(Policy {
+            api_version: "maille.dev/v1alpha1",
+            kind: "AuthorizationPolicy",
+            metadata: Metadata { name, namespace },
+            spec: PolicySpec {
+                target,
+                audit: args.audit,
+                rules: rules(&clients),
+            },
+        });
+    }
+    suggestion
+}
+
+impl Suggestion {
+    /// Returns the identity and the operation to admit for a flow, if it needs and can get a rule.
+    fn admit<'a>(&mut self, args: &AuthzSuggest, flow: &'a Flow) -> Option<(&'a str, &'a str)> {
+        let (client, server) = (flow.client.as_ref()?, flow.server.as_ref()?);
+        if server.namespace.is_empty() || !(flow.mtls || is_meshed(Some(server))) {
+            return None;
+        }
+        let (from, to) = (PartyView::of(Some(client)), PartyView::of(Some(server)));
+        if flow.mtls && client.identity.is_empty() {
+            let warning =
+                format!("traffic from {from} to {to} is not admitted: its identity is not visible");
+            self.warnings.insert(warning);
+            return None;
+        }
+        if !flow.mtls && !args.allow_plaintext {
+            self.warnings.insert(format!(
+                "plaintext traffic from {from} to {to} is not admitted; give the client a sidecar, or pass --allow-plaintext"
+            ));
+            return None;
+        }
+        // Only the server's own report shows a path after any rewrite.
+        let has_paths = !args.ports_only && server.mesh() == Mesh::Native;
+        Some((
+            &client.identity,
+            if has_paths { &flow.operation } else { "" },
+        ))
+    }
+
+    /// Returns what selects a server: a Service, or the labels that all its pods have.
+    fn target(&mut self, server: &PartyView, workloads: &[WorkloadSummary]) -> Option<Target> {
+        if server.kind == PartyView::SERVICE {
+            let name = server.name.clone();
+            return Some(Target::TargetRef { name });
+        }
+        let is_member =
+            |party: &Party| party.kind() == Kind::Workload && PartyView::owner_of(party) == *server;
+        let neighbours = workloads
+            .iter()
+            .filter(|it| it.party.iter().any(|it| it.namespace == server.namespace));
+        let (members, others): (Vec<_>, Vec<_>) =
+            neighbours.partition(|it| it.party.iter().any(is_member));
+        let mut labels = members
+            .first()
+            .map(|it| it.labels.clone())
+            .unwrap_or_default();
+        labels.retain(|key, value| {
+            !VOLATILE_LABELS.iter().any(|prefix| key.starts_with(prefix))
+                && members.iter().all(|it| it.labels.get(key) == Some(value))
+        });
+        if labels.is_empty() {
+            let warning = format!(
+                "no policy for {server}: it no longer exists, or has no labels to select it by"
+            );
+            self.warnings.insert(warning);
+            return None;
+        }
+        let has_labels = |it: &&&WorkloadSummary| {
+            it.labels != labels
+                && labels
+                    .iter()
+                    .all(|(key, value)| it.labels.get(key) == Some(value))
+        };
+        for other in others.iter().filter(has_labels).flat_map(|it| &it.party) {
+            let other = PartyView::owner_of(other);
+            self.warnings.insert(format!(
+                "the policy for {server} also selects {other}, which has the same labels"
+            ));
+        }
+        Some(Target::Selector {
+            match_labels: labels,
+        })
+    }
+}
+
+/// Returns a name that differs for a Service, a Deployment and a pod of the same name.
+fn policy_name(server: &PartyView) -> String {
+    match server.kind.as_str() {
+        "Deployment" => format!("allow-{}", server.name),
+        kind => format!("allow-{}-{}", kind.to_lowercase(), server.name),
+    }
+}
+
+/// Builds the rules. Clients that use the same operations share one.
+fn rules(clients: &Clients<'_>) -> Vec<Rule> {
+    let mut grouped: BTreeMap<(bool, Vec<Operation>), Vec<String>> = BTreeMap::new();
+    for (identity, ports) in clients {
+        let to = ports
+            .iter()
+            .flat_map(|(port, observed)| operations(*port, observed));
+        let identities = grouped
+            .entry((identity.is_empty(), to.collect()))
+            .or_default();
+        identities.push((*identity).to_owned());
+    }
+    let rule = |((is_plaintext, to), identities): ((bool, _), _)| Rule {
+        from: Vec::from_iter((!is_plaintext).then_some(Source { identities })),
+        to,
+    };
+    grouped.into_iter().map(rule).collect()
+}

@@ -1,0 +1,52 @@
+//! `maille authz suggest`: prints the policies that admit the observed traffic.
+
+use serde_json::json;
+use xds_api::maille::v1::TrafficRequest;
+use xds_api::maille::v1::traffic_request::Dimension;
+
+use super::policies::suggest;
+use crate::args::resource::Resource;
+use crate::args::traffic::AuthzSuggest;
+use crate::cluster::Cluster;
+use crate::failure::{Exit, Failure, FailureContext, Outcome};
+use crate::printer::{Format, Printer, eprint, print_data};
+use crate::traffic;
+
+pub(super) async fn run(args: &AuthzSuggest, cluster: &Cluster, printer: Printer) -> Outcome {
+    let namespace = traffic::scope_namespace(&args.scope);
+    let selector = args.target.clone().unwrap_or_default().selector(namespace);
+    let namespace = Resource::default().selector(&selector.namespace);
+    let mut request = TrafficRequest {
+        to: Some(selector),
+        ..traffic::decisions_request(args.time_window)
+    };
+    request.push_group_by(Dimension::Operation);
+    let response = traffic::fetch(cluster, &request, printer).await?;
+    if let Some(controller) = response.silent_controllers.first() {
+        let message = format!(
+            "cannot suggest policies: {controller} did not respond, so some traffic is missing"
+        );
+        return Err(
+            Failure::new(Exit::Unreachable, message).hint("try again when `maille check` passes")
+        );
+    }
+    let workloads = traffic::workloads(cluster, &namespace).await?.workloads;
+    let suggestion = suggest(args, &response.rows, &workloads);
+    for warning in traffic::notes(&response).iter().chain(&suggestion.warnings) {
+        eprint(&format!("warning: {warning}"));
+    }
+    if suggestion.policies.is_empty() {
+        eprint(&args.scope.empty_message());
+    }
+    if printer.is_structured() && printer.format() != Format::Yaml {
+        let list = json!({"apiVersion": "v1", "kind": "List", "items": suggestion.policies});
+        return printer.text(&list, String::new);
+    }
+    let documents = suggestion.policies.iter().map(serde_saphyr::to_string);
+    let documents: Result<Vec<String>, _> = documents.collect();
+    print_data(
+        &documents
+            .context("cannot write the policies as YAML")?
+            .join("---\n"),
+    )
+}

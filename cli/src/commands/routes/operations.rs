@@ -1,0 +1,109 @@
+//! The traffic of `maille routes`: the figures of each rule, and the requests that no rule covers,
+//! by gRPC method or path template.
+
+use serde::Serialize;
+use xds_api::maille::v1::traffic_request::{Dimension, Perspective};
+use xds_api::maille::v1::{TrafficRequest, TrafficRow, TrafficSelector};
+
+use crate::printer::{Rows, or_dash};
+use crate::traffic::{PartyView, RouteTraffic, route_traffic};
+
+/// The columns of a rule's or an operation's traffic. The actual figures count each attempt.
+pub(super) const COLUMNS: [&str; 7] = [
+    "success",
+    "rps",
+    "actual_success",
+    "actual_rps",
+    "p50",
+    "p99",
+    "errors",
+];
+/// The number of reasons that the `errors` column lists.
+const MAX_ERRORS: usize = 2;
+
+/// The requests to a Service with one method and path template.
+#[derive(Serialize)]
+pub(super) struct OperationView {
+    pub(super) namespace: String,
+    pub(super) service: String,
+    /// Empty for clients that report no paths.
+    pub(super) operation: String,
+    pub(super) traffic: RouteTraffic,
+}
+
+/// Builds the request for the traffic that the selected namespace or Service is one end of.
+pub(super) fn request(selector: TrafficSelector, window_seconds: u32) -> TrafficRequest {
+    let dimensions = [
+        Dimension::Service,
+        Dimension::Route,
+        Dimension::Operation,
+        Dimension::Error,
+    ];
+    let is_service = !selector.kind.is_empty();
+    TrafficRequest {
+        window_seconds,
+        perspective: Perspective::Client.into(),
+        to: is_service.then(|| selector.clone()),
+        either: (!is_service).then_some(selector),
+        group_by: dimensions.map(i32::from).to_vec(),
+        ..TrafficRequest::default()
+    }
+}
+
+/// Lists the operations of the Services in `namespace`. With `has_rules`, only of the requests that
+/// no rule matched.
+pub(super) fn operations(
+    rows: &[TrafficRow],
+    namespace: &str,
+    has_rules: bool,
+) -> Vec<OperationView> {
+    let grouped = route_traffic(rows, |flow| {
+        let service = PartyView::service(&flow.service)?;
+        let is_listed = namespace.is_empty() || service.namespace == namespace;
+        (is_listed && (!has_rules || flow.route.is_empty()))
+            .then(|| (service, flow.operation.clone()))
+    });
+    let views = grouped
+        .into_iter()
+        .map(|((service, operation), traffic)| OperationView {
+            namespace: service.namespace,
+            service: service.name,
+            operation,
+            traffic,
+        });
+    views.collect()
+}
+
+pub(super) fn table(operations: &[OperationView]) -> Rows {
+    let mut rows = Rows::new(
+        ["namespace", "service", "request"]
+            .into_iter()
+            .chain(COLUMNS),
+    );
+    for it in operations {
+        let names = [
+            it.namespace.clone(),
+            it.service.clone(),
+            or_dash(&it.operation),
+        ];
+        rows.push(names.into_iter().chain(cells(&it.traffic)));
+    }
+    rows
+}
+
+pub(super) fn cells(traffic: &RouteTraffic) -> [String; COLUMNS.len()] {
+    let errors = traffic.ranked_errors().into_iter().take(MAX_ERRORS);
+    let errors: Vec<String> = errors
+        .map(|(why, count)| format!("{why} ({count})"))
+        .collect();
+    let it = &traffic.figures;
+    [
+        it.success(),
+        it.rate(),
+        it.attempt_success(),
+        it.attempt_rate(),
+        it.latency(0.5),
+        it.latency(0.99),
+        or_dash(&errors.join(", ")),
+    ]
+}

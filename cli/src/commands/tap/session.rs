@@ -1,0 +1,127 @@
+//! The tap behind `maille tap` and `maille top`.
+
+use std::time::Duration;
+
+use tokio::signal::unix::SignalKind;
+use tokio::time::{Instant, sleep_until};
+use tonic::Streaming;
+use xds_api::maille::v1::{self as api, Mesh, TapFilter, TapRequest, TapResponse};
+
+use crate::args::traffic::{Direction, TapSelection};
+use crate::cluster::{Client, Cluster};
+use crate::failure::{Exit, Failure, FailureContext, Outcome};
+use crate::printer::{eprint, pluralize};
+use crate::signals::ShutdownSignals;
+use crate::traffic;
+
+/// Builds the request for the selected traffic.
+pub(in crate::commands) fn request(args: &TapSelection) -> TapRequest {
+    let namespace = traffic::scope_namespace(&args.scope);
+    let [from, to] = traffic::selectors(&args.peers, namespace);
+    let slower_than = args.slower_than.unwrap_or_default().as_micros();
+    let mut filter = TapFilter {
+        method: args.method.clone().unwrap_or_default(),
+        path_prefix: args.path.clone().unwrap_or_default(),
+        denied: args.denied,
+        min_duration_micros: u64::try_from(slower_than).unwrap_or(u64::MAX),
+        ..TapFilter::default()
+    };
+    traffic::add_statuses(&mut filter, &args.status);
+    let direction = match args.direction {
+        Some(Direction::Inbound) => api::Direction::Inbound,
+        Some(Direction::Outbound) => api::Direction::Outbound,
+        None => api::Direction::Unspecified,
+    };
+    TapRequest {
+        target: Some(args.target.clone().unwrap_or_default().selector(namespace)),
+        direction: direction.into(),
+        from,
+        to,
+        filter: Some(filter),
+        ..TapRequest::default()
+    }
+}
+
+/// A running tap, which ends at its deadline or on a signal.
+pub(in crate::commands) struct TapSession {
+    responses: Streaming<TapResponse>,
+    deadline: Option<Instant>,
+    signals: ShutdownSignals,
+    /// The number of selected sidecars, until all have confirmed the tap.
+    expected: Option<usize>,
+    attached: usize,
+}
+
+impl TapSession {
+    /// Starts the tap. Fails if the target has no sidecar that can be tapped.
+    pub(in crate::commands) async fn start(
+        cluster: &Cluster,
+        request: TapRequest,
+        duration: Option<Duration>,
+    ) -> Outcome<Self> {
+        let call = async |mut client: Client| client.tap(request.clone()).await;
+        let responses = cluster.request("cannot start the tap", call).await?;
+        let workloads = traffic::workloads(cluster, &request.target.unwrap_or_default()).await;
+        // A user may be allowed to tap, but not to list workloads.
+        let expected = workloads
+            .ok()
+            .map(|it| count_sidecars(&it.workloads))
+            .transpose()?;
+        Ok(Self {
+            responses,
+            deadline: duration.map(|duration| Instant::now() + duration),
+            signals: ShutdownSignals::new(&[SignalKind::interrupt(), SignalKind::terminate()])?,
+            expected,
+            attached: 0,
+        })
+    }
+
+    /// Stops announcing that the sidecars have confirmed the tap.
+    pub(in crate::commands) fn silence(&mut self) {
+        self.expected = None;
+    }
+
+    /// Returns the number of sidecars that have confirmed the tap.
+    pub(in crate::commands) fn attached(&self) -> usize {
+        self.attached
+    }
+
+    /// Returns the next response, or `None` at the end. Cancel safe.
+    pub(in crate::commands) async fn next(&mut self) -> Outcome<Option<TapResponse>> {
+        let deadline = self.deadline.unwrap_or_else(Instant::now);
+        let response = tokio::select! {
+            response = self.responses.message() => response.rpc_context("the tap has ended")?,
+            () = sleep_until(deadline), if self.deadline.is_some() => None,
+            () = self.signals.recv() => None,
+        };
+        self.attached += response.as_ref().map_or(0, |it| it.attached as usize);
+        if self
+            .expected
+            .take_if(|expected| self.attached >= *expected)
+            .is_some()
+        {
+            eprint(&format!(
+                "tapping {}",
+                pluralize(self.attached, "sidecar", "sidecars")
+            ));
+        }
+        Ok(response)
+    }
+}
+
+fn count_sidecars(workloads: &[api::WorkloadSummary]) -> Outcome<usize> {
+    let parties = workloads.iter().flat_map(|workload| &workload.party);
+    match parties.filter(|party| party.mesh() == Mesh::Native).count() {
+        0 if workloads.is_empty() => Err(Failure::new(
+            Exit::NotFound,
+            "cannot start the tap: no workload matches",
+        )
+        .hint("check the name and the namespace; `maille stat pod -A` lists the workloads")),
+        0 => Err(Failure::new(
+            Exit::NotFound,
+            "cannot start the tap: no matching workload has a native sidecar",
+        )
+        .hint("tap its clients instead, as in `maille tap -A --to svc/NAME`")),
+        count => Ok(count),
+    }
+}

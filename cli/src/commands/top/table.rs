@@ -1,0 +1,135 @@
+//! The counts of `maille top` since it started.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
+
+use serde::Serialize;
+use xds_api::maille::v1::{Direction, ObservedFlow, Party, TapResponse, TrafficStats};
+
+use crate::traffic::{Figures, PartyView};
+
+pub(super) const COLUMNS: [&str; 11] = [
+    "dir", "client", "server", "request", "count", "success", "rps", "p50", "p95", "p99", "denied",
+];
+/// Beyond this many rows, new paths are counted together.
+const MAX_ROWS: usize = 10_000;
+
+/// The column to sort by, highest first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Order {
+    Count,
+    Errors,
+    Latency,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+struct RowKey {
+    direction: &'static str,
+    client: PartyView,
+    server: PartyView,
+    /// Empty for opaque connections.
+    operation: String,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct TopRow<'a> {
+    #[serde(flatten)]
+    key: &'a RowKey,
+    #[serde(flatten)]
+    figures: Figures,
+}
+
+#[derive(Debug)]
+pub(super) struct TopTable {
+    started: Instant,
+    rows: BTreeMap<RowKey, TrafficStats>,
+    warnings: BTreeSet<String>,
+}
+
+impl TopTable {
+    pub(super) fn new() -> Self {
+        Self {
+            started: Instant::now(),
+            rows: BTreeMap::new(),
+            warnings: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn add(&mut self, response: TapResponse) {
+        self.warnings.extend(response.warnings);
+        if response.dropped > 0 {
+            let warning = "some counts were dropped because this terminal did not keep up";
+            self.warnings.insert(warning.to_owned());
+        }
+        response.counts.into_iter().for_each(|it| self.count(it));
+    }
+
+    fn count(&mut self, observed: ObservedFlow) {
+        let is_inbound = observed.direction() == Direction::Inbound;
+        let flow = observed.flow.unwrap_or_default();
+        let owner = |end: Option<Party>| PartyView::owner_of(&end.unwrap_or_default());
+        let mut key = RowKey {
+            direction: if is_inbound { "inbound" } else { "outbound" },
+            client: owner(flow.client),
+            server: owner(flow.server),
+            operation: flow.operation,
+        };
+        if self.rows.len() >= MAX_ROWS && !self.rows.contains_key(&key) {
+            (key.client, key.operation) = (PartyView::of(None), "(other)".to_owned());
+        }
+        let stats = observed.stats.unwrap_or_default();
+        self.rows.entry(key).or_default().merge(&stats);
+    }
+
+    pub(super) fn warnings(&self) -> impl Iterator<Item = &String> {
+        self.warnings.iter()
+    }
+
+    pub(super) fn sorted(&self, order: Order) -> Vec<TopRow<'_>> {
+        let measured = self.started.elapsed();
+        let rows = self.rows.iter().map(|(key, stats)| TopRow {
+            key,
+            figures: Figures {
+                stats: stats.clone(),
+                measured,
+            },
+        });
+        let mut rows: Vec<_> = rows.collect();
+        rows.sort_by_cached_key(|row| {
+            let stats = &row.figures.stats;
+            Reverse(match order {
+                Order::Count => stats.total().into(),
+                Order::Errors => {
+                    u128::from(stats.total_failed()) + u128::from(stats.total_denied())
+                }
+                Order::Latency => stats.latency(0.99).unwrap_or_default().as_micros(),
+            })
+        });
+        rows
+    }
+}
+
+impl TopRow<'_> {
+    pub(super) fn cells(&self) -> [String; COLUMNS.len()] {
+        let (key, it) = (self.key, &self.figures);
+        let request = match key.operation.as_str() {
+            "" if it.has_requests() => "(other)",
+            "" => "TCP",
+            operation => operation,
+        };
+        [
+            key.direction.trim_end_matches("bound").to_owned(),
+            key.client.to_string(),
+            key.server.to_string(),
+            request.to_owned(),
+            it.stats.total().to_string(),
+            it.success(),
+            it.rate(),
+            it.latency(0.5),
+            it.latency(0.95),
+            it.latency(0.99),
+            it.denied(),
+        ]
+    }
+}

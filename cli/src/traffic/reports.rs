@@ -1,0 +1,221 @@
+//! The tables that a command and a page of the dashboard have in common: edges, routes and
+//! authorization decisions.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use xds_api::maille::v1::traffic_request::{Dimension, Granularity, Perspective};
+use xds_api::maille::v1::{Flow, Mesh, Party, TrafficRequest, TrafficRow};
+
+use super::figures::{Figures, group};
+use super::party::{PartyView, is_meshed};
+
+/// The traffic from one client to one server.
+#[derive(Debug, Clone, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct EdgeRow {
+    pub(crate) client: PartyView,
+    pub(crate) server: PartyView,
+    pub(crate) security: Security,
+    /// Empty for plaintext, and for a hidden party.
+    pub(crate) client_identity: String,
+    pub(crate) server_identity: String,
+    #[serde(flatten)]
+    pub(crate) figures: Figures,
+}
+
+/// How an edge is protected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum Security {
+    Mtls,
+    /// The server is meshed and the client is not. Strict mTLS rejects this.
+    Plaintext,
+    /// The server has no sidecar, so the mesh adds no encryption.
+    UnmeshedServer,
+    /// The traffic reached no server.
+    None,
+}
+
+impl Security {
+    fn of(flow: &Flow) -> Self {
+        match PartyView::of(flow.server.as_ref()).kind.as_str() {
+            _ if flow.mtls => Self::Mtls,
+            _ if is_meshed(flow.server.as_ref()) => Self::Plaintext,
+            PartyView::SERVICE => Self::None,
+            _ => Self::UnmeshedServer,
+        }
+    }
+
+    pub(crate) fn label(self) -> &'static str {
+        match self {
+            Self::Mtls => "mTLS",
+            Self::Plaintext => "plaintext",
+            Self::UnmeshedServer => "unmeshed-server",
+            Self::None => "-",
+        }
+    }
+}
+
+/// Returns the request for [`edges`], without selectors.
+pub(crate) fn edges_request(window_seconds: u32, granularity: Granularity) -> TrafficRequest {
+    TrafficRequest {
+        window_seconds,
+        perspective: Perspective::Server.into(),
+        clients: granularity.into(),
+        servers: granularity.into(),
+        group_by: vec![Dimension::Security.into()],
+        ..TrafficRequest::default()
+    }
+}
+
+pub(crate) fn edges(rows: &[TrafficRow]) -> Vec<EdgeRow> {
+    let identity = |party: &Option<Party>| party.as_ref().map(|it| it.identity.clone());
+    let groups = group(rows, |flow| {
+        let ends = [&flow.client, &flow.server];
+        let identities = ends.map(|end| identity(end).unwrap_or_default());
+        Some((
+            ends.map(|end| PartyView::of(end.as_ref())),
+            Security::of(flow),
+            identities,
+        ))
+    });
+    let edge =
+        |(([client, server], security, [client_identity, server_identity]), figures)| EdgeRow {
+            client,
+            server,
+            security,
+            client_identity,
+            server_identity,
+            figures,
+        };
+    groups.into_iter().map(edge).collect()
+}
+
+/// The requests of one route or operation, with the reasons for their failures.
+#[derive(Debug, Clone, Default, Serialize)]
+pub(crate) struct RouteTraffic {
+    #[serde(flatten)]
+    pub(crate) figures: Figures,
+    /// The number of failed and denied requests, by reason.
+    pub(crate) errors: BTreeMap<String, u64>,
+}
+
+impl RouteTraffic {
+    /// Returns the reasons, most frequent first.
+    pub(crate) fn ranked_errors(&self) -> Vec<(&str, u64)> {
+        let mut errors: Vec<_> = self
+            .errors
+            .iter()
+            .map(|(why, count)| (&**why, *count))
+            .collect();
+        errors.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+        errors
+    }
+}
+
+/// Sums the requests in rows that are grouped by error. Skips the rows without a key.
+pub(crate) fn route_traffic<K: Ord>(
+    rows: &[TrafficRow],
+    key: impl Fn(&Flow) -> Option<K>,
+) -> BTreeMap<K, RouteTraffic> {
+    let mut routes: BTreeMap<K, RouteTraffic> = BTreeMap::new();
+    for ((key, error), figures) in group(rows, |flow| Some((key(flow)?, &flow.error))) {
+        if figures.has_requests() {
+            let route = routes.entry(key).or_default();
+            route.figures.add(&figures);
+            if !error.is_empty() {
+                route.errors.insert(error.clone(), figures.stats.requests);
+            }
+        }
+    }
+    routes
+}
+
+/// The traffic of one client to one port that one policy decided on.
+#[derive(Debug, Clone, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct DecisionRow {
+    pub(crate) server: PartyView,
+    pub(crate) port: u32,
+    pub(crate) decision: Decision,
+    pub(crate) client: PartyView,
+    /// Empty for plaintext.
+    pub(crate) client_identity: String,
+    /// `<namespace>/<policy>`, or the reason in parentheses if no policy decided.
+    pub(crate) policy: String,
+    #[serde(flatten)]
+    pub(crate) figures: Figures,
+}
+
+/// An authorization decision.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum Decision {
+    Denied,
+    /// Allowed, but a policy in audit mode would have denied it.
+    Audited,
+    Allowed,
+}
+
+impl Decision {
+    pub(crate) fn label(self) -> &'static str {
+        match self {
+            Self::Denied => "denied",
+            Self::Audited => "audited",
+            Self::Allowed => "allowed",
+        }
+    }
+}
+
+/// Returns the request for [`decisions`], without selectors.
+pub(crate) fn decisions_request(window_seconds: u32) -> TrafficRequest {
+    let dimensions = [
+        Dimension::Security,
+        Dimension::Authorization,
+        Dimension::Error,
+    ];
+    TrafficRequest {
+        group_by: dimensions.map(i32::from).to_vec(),
+        ..edges_request(window_seconds, Granularity::Owner)
+    }
+}
+
+/// Lists the decisions of native sidecars. Other servers do not report theirs.
+pub(crate) fn decisions(rows: &[TrafficRow]) -> Vec<DecisionRow> {
+    let groups = group(rows, |flow| {
+        flow.server
+            .as_ref()
+            .filter(|server| server.mesh() == Mesh::Native)?;
+        let (decision, policy) = decide(flow)?;
+        let [client, server] = [&flow.client, &flow.server].map(|end| PartyView::of(end.as_ref()));
+        let identity = flow.client.as_ref().map_or("", |client| &client.identity);
+        Some((server, flow.port, decision, client, identity, policy))
+    });
+    let rows = groups.into_iter();
+    rows.map(
+        |((server, port, decision, client, identity, policy), figures)| DecisionRow {
+            server,
+            port,
+            decision,
+            client,
+            client_identity: identity.to_owned(),
+            policy: policy.to_owned(),
+            figures,
+        },
+    )
+    .collect()
+}
+
+/// Returns the decision and its policy, or `None` if the traffic may not have been authorized.
+fn decide(flow: &Flow) -> Option<(Decision, &str)> {
+    Some(match (flow.error.as_str(), flow.policy.as_str()) {
+        ("plaintext", _) => (Decision::Denied, "(strict mTLS)"),
+        ("denied", "") => (Decision::Denied, "(no rule allows it)"),
+        ("denied", policy) => (Decision::Denied, policy),
+        _ if !flow.audit.is_empty() => (Decision::Audited, &flow.audit),
+        ("connect" | "tls" | "bad_request" | "not_http", "") => return None,
+        (_, "") => (Decision::Allowed, "(default)"),
+        (_, policy) => (Decision::Allowed, policy),
+    })
+}
