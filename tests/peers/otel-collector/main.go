@@ -27,6 +27,8 @@ func factories() (otelcol.Factories, error) {
 func main() {
 	resolver := confmap.ResolverSettings{
 		ProviderFactories: []confmap.ProviderFactory{fileprovider.NewFactory()},
+		// The default is "env", whose provider this build lacks.
+		DefaultScheme: "file",
 	}
 	command := otelcol.NewCommand(otelcol.CollectorSettings{
 		BuildInfo:              component.BuildInfo{Command: "otel-collector"},
