@@ -53,6 +53,7 @@ lint: lint-scripts
 lint-scripts: setup-system
 	shellcheck $(SCRIPTS)
 	cd tests/peers/porcupine && go vet . && test -z "$$(gofmt -l .)"
+	cd tests/peers/otel-collector && go vet . && test -z "$$(gofmt -l .)"
 
 # Gateway API's conformance suite for meshes. ARGS: its options, such as `--run-test=MeshBasic`.
 conformance: setup-system

@@ -14,6 +14,7 @@ mod feature;
 mod detect;
 mod foreign_identities;
 mod table;
+mod trace_collector;
 mod untargeted;
 
 use std::cell::OnceCell;
@@ -112,6 +113,7 @@ impl<'a> Audience<'a> {
     pub(crate) fn warnings(&self, object: &AnyObject) -> Vec<(String, String)> {
         let mut found = foreign_identities::find(self.mesh, object);
         found.extend(untargeted::empty_target(self.mesh, object));
+        found.extend(trace_collector::unusable(self.mesh, object));
         found.extend(self.differences(object));
         found
     }

@@ -16,12 +16,13 @@ use std::collections::VecDeque;
 pub type Target = fn(&[u8]);
 
 /// The targets, by the names of their directories in `fuzz/seeds`.
-pub const TARGETS: [(&str, Target); 5] = [
+pub const TARGETS: [(&str, Target); 6] = [
     ("http1_request", http1_request),
     ("http1_response", http1_response),
     ("detection", detection),
     ("dns", dns),
     ("envoy_stats", envoy_stats),
+    ("trace_context", trace_context),
 ];
 
 /// Small, so that the fuzzer reaches them.
@@ -151,6 +152,16 @@ fn dns(input: &[u8]) {
 
 fn envoy_stats(input: &[u8]) {
     crate::metrics::parse_envoy_stats(&String::from_utf8_lossy(input));
+}
+
+/// Checks that the trace context of a forwarded request is the one that the proxy intended.
+fn trace_context(input: &[u8]) {
+    let Some((section, _)) = split_head(input, &LIMITS) else {
+        return;
+    };
+    if let Ok(head) = parse_request(&section, &LIMITS) {
+        crate::trace::check_round_trip(head.parts.headers);
+    }
 }
 
 #[cfg(test)]

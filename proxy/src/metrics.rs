@@ -20,7 +20,7 @@ pub use loads::{
 pub use requests::RequestMetrics;
 
 use bounded::BoundedFamily;
-use labels::{GrpcLabels, LatencyLabels, OverflowLabels, StatusLabels};
+use labels::{GrpcLabels, LatencyLabels, OverflowLabels, SpanLabels, StatusLabels};
 use latency::LatencyHistogram;
 use prometheus_client::encoding::EncodeMetric;
 use prometheus_client::encoding::text::{encode_eof, encode_registry};
@@ -64,6 +64,7 @@ struct Families {
     written: BoundedFamily<ConnectionLabels, Counter>,
     retries: BoundedFamily<RetryLabels, Counter>,
     mirrored: BoundedFamily<MirrorLabels, Counter>,
+    spans: BoundedFamily<SpanLabels, Counter>,
     ejections: BoundedFamily<ClusterLabels, Counter>,
     authorizations: BoundedFamily<AuthorizationLabels, Counter>,
     handshakes: BoundedFamily<HandshakeLabels, Counter>,
@@ -167,6 +168,7 @@ impl Metrics {
             ),
             retries: builder.family("retries", "Request retries, by outcome"),
             mirrored: builder.family("mirrored", "Mirrored requests, by outcome"),
+            spans: builder.family("trace_spans", "Spans of sampled requests, by outcome"),
             ejections: builder.family("ejections", "Endpoints ejected by outlier detection"),
             authorizations: builder.family(
                 "authorizations",
@@ -269,6 +271,13 @@ impl Metrics {
             outcome,
         };
         self.families.mirrored.get(&labels, self.workload()).inc();
+    }
+
+    /// Counts spans with this outcome.
+    pub fn spans(&self, outcome: &'static str, count: usize) {
+        let labels = SpanLabels { outcome };
+        let counter = self.families.spans.get(&labels, self.workload());
+        counter.inc_by(count as u64);
     }
 
     /// Returns the counter of a cluster's outlier ejections.

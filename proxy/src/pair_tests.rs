@@ -20,4 +20,5 @@ mod revocation;
 mod routes;
 mod multi_workload;
 mod stalls;
+mod spans;
 mod multiplexing;

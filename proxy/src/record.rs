@@ -2,11 +2,13 @@
 //! [`crate::recorder`] passes it to every consumer when the request or connection completes.
 
 mod details;
+mod spans;
 
 pub use details::{RecordDetails, RequestHead};
 
 use crate::metrics::{Direction, is_grpc_server_error};
 use crate::snapshot::Endpoint;
+use crate::trace::{RequestTrace, TraceId};
 use http::StatusCode;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -42,6 +44,12 @@ pub struct Record {
     pub grpc_status: Option<u32>,
     /// Why the request or connection did not complete normally.
     pub reason: Option<EndReason>,
+    /// The trace that the request belongs to, if it is sampled.
+    pub trace_id: Option<TraceId>,
+    /// The spans of a sampled request, until it completes.
+    pub trace: Option<Box<RequestTrace>>,
+    /// Whether the proxy sent the request for itself, as it does to export spans.
+    pub is_internal: bool,
     /// The arrival of the request head, or of the connection.
     pub started: Instant,
     /// The time until the server's response head.
@@ -125,6 +133,9 @@ impl Record {
             status: None,
             grpc_status: None,
             reason: None,
+            trace_id: None,
+            trace: None,
+            is_internal: false,
             started: Instant::now(),
             first_byte: None,
             duration: Duration::ZERO,

@@ -112,6 +112,7 @@ impl Drop for Recorder {
         if record.kind == RecordKind::Grpc && has_response {
             record.grpc_status.get_or_insert(GRPC_UNKNOWN);
         }
+        record.finish_trace();
         self.counters.count(record);
         if let Some((log, format)) = &self.access_log {
             log.write_record(record, *format);

@@ -14,6 +14,7 @@ mod redirect;
 mod request;
 mod retry;
 mod retry_policy;
+mod spans;
 #[cfg(test)]
 mod tests;
 

@@ -11,6 +11,7 @@ use crate::snapshot::{DestinationResolver, Snapshot};
 use crate::supervise::Tasks;
 use crate::tcp::Stream;
 use crate::tls::TlsContext;
+use crate::trace::SpanQueue;
 use crate::transport;
 use futures_util::FutureExt;
 use std::net::SocketAddr;
@@ -33,6 +34,8 @@ pub struct WorkerContext {
     pub tasks: Tasks,
     /// Tracks in-flight work for graceful shutdown.
     pub drain: Drain,
+    /// The workload's queue of finished spans.
+    pub spans: SpanQueue,
     /// Limits on HTTP messages and streams.
     pub limits: HttpLimits,
     /// The slots for requests that the HTTP/2 clients of this direction share.

@@ -16,7 +16,7 @@ pub use cluster::{
 };
 pub use inbound::{
     AccessLogFormat, ExplicitListener, InboundPort, InboundResource, MtlsMode, Pattern, Rule,
-    RuleAction,
+    RuleAction, TracingConfig,
 };
 pub use listener::{Host, Listener, Protocol, Revocations, Roots, SniRoute};
 pub use resolver::{DestinationResolver, InUse, Resolution, ResolveFuture, RevalidateFuture};
@@ -61,4 +61,11 @@ pub struct Snapshot {
     /// Trust roots by trust domain.
     #[serde(serialize_with = "sorted")]
     pub roots: ResourceMap<Roots>,
+}
+
+impl Snapshot {
+    /// Returns the workload's tracing config, or `None` if tracing is off.
+    pub fn tracing(&self) -> Option<&Arc<TracingConfig>> {
+        self.inbound.as_ref()?.tracing.as_ref()
+    }
 }

@@ -4,6 +4,7 @@
 pub(crate) mod apps;
 pub(crate) mod frames;
 pub(crate) mod pair;
+pub(crate) mod spans;
 
 use crate::tls::TlsContext;
 use rcgen::{

@@ -27,6 +27,8 @@ pub mod application;
 
 pub mod opaque;
 
+pub mod collector;
+
 pub mod load;
 
 pub mod admin;

@@ -13,6 +13,7 @@ pub mod join_token;
 pub mod load_metrics;
 pub mod log_filter;
 pub mod mesh_version;
+pub mod otlp;
 pub mod pod_templates;
 pub mod re2;
 pub mod spiffe;
@@ -35,4 +36,4 @@ mod deprecated;
 #[doc(hidden)]
 #[allow(deprecated, reason = "keeps the released paths")]
 pub use deprecated::{conversation, host_names, lapsed, no_proxy, pem, stderr};
-pub use generated::{envoy, google, maille};
+pub use generated::{envoy, google, maille, opentelemetry};

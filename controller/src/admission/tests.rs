@@ -726,7 +726,7 @@ fn linkerd_annotations_apply_only_in_compatibility_mode() {
         "`TrafficPolicy`",
         "appProtocol: tcp",
         "use `config.maille.dev/proxy-image`",
-        "do not emit traces",
+        "named after the workload",
     ];
     let is_warned = |reason: &&str| warnings.iter().any(|item| item.contains(*reason));
     assert!(reasons.iter().all(is_warned), "{warnings:?}");

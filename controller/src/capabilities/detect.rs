@@ -148,6 +148,14 @@ pub(super) fn access_log(object: &AnyObject) -> Option<String> {
     is_set.then(|| "spec.accessLog".to_owned())
 }
 
+pub(super) fn tracing(object: &AnyObject) -> Option<String> {
+    let AnyObject::MeshSettings(settings) = object else {
+        return None;
+    };
+    let is_set = settings.spec.tracing.is_some();
+    is_set.then(|| "spec.tracing".to_owned())
+}
+
 pub(super) fn upstreams(object: &AnyObject) -> Option<String> {
     let AnyObject::Workload(workload) = object else {
         return None;

@@ -148,6 +148,14 @@ features! {
         grpc: Ignored("not applicable to proxyless gRPC"),
         detect: detect::access_log,
     }
+    Tracing {
+        label: "`MeshSettings.tracing`",
+        envoy: Partial(
+            "needs Envoy 1.40; B3 headers are not read; spans have only some of OpenTelemetry's attributes, and each outbound request has an additional server span",
+        ),
+        grpc: Ignored("a proxyless gRPC application creates its own spans"),
+        detect: detect::tracing,
+    }
     RevokedIdentities {
         label: "revoking an identity (`maille ca revoke`), including its open connections",
         envoy: Partial("the opaque connections and WebSockets of all clients are closed, not only those of the revoked identity"),

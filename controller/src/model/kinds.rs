@@ -44,6 +44,7 @@ pub mod route;
 pub mod service;
 pub mod tcp_route;
 pub mod tls_route;
+pub mod trace;
 pub mod traffic_policy;
 mod transforms;
 pub(crate) mod validator;
@@ -66,6 +67,7 @@ pub use service::{
 };
 pub use tcp_route::{TcpRoute, TcpRouteSpec};
 pub use tls_route::{TlsRoute, TlsRouteSpec};
+pub use trace::{TraceSampling, TracingSettings};
 pub use traffic_policy::{TrafficPolicy, TrafficPolicySpec};
 use transforms::{labels, ordered};
 use validator::ObjectValidator;

@@ -14,7 +14,9 @@ use super::cache::{MeshSnapshot, ResourceCache};
 use super::dependencies::{DependencyGraph, LinkSource};
 use super::names;
 use super::scope::{ClientContext, ClientIdentity, Dialect, Scope};
-use super::translate::{ResourceRef, TranslatedResource, envoy, identity, workload_location};
+use super::translate::{
+    ResourceRef, TranslatedResource, WorkloadTracing, envoy, identity, workload_location,
+};
 use super::wildcard::WildcardSet;
 use crate::model::{Mesh, Name};
 
@@ -50,7 +52,27 @@ impl<'a> ClientView<'a> {
         workload_location(self.mesh(), &self.client.workload)
     }
 
+    /// Returns the settings of the tracer in the client's listeners. Only a recent Envoy has one.
+    fn envoy_tracing(&self) -> Option<WorkloadTracing> {
+        if self.client.dialect != Dialect::Envoy || !self.client.supports_access_log {
+            return None;
+        }
+        WorkloadTracing::new(self.mesh(), &self.client.workload)
+    }
+
     fn get(&self, kind: TypeUrl, name: &Arc<str>) -> Option<TranslatedResource> {
+        let found = self.get_untraced(kind, name)?;
+        if kind == TypeUrl::Listener
+            && let Some(tracing) = self.envoy_tracing()
+            && let Some(traced) = envoy::with_tracing(&found, &tracing)
+        {
+            return Some(traced);
+        }
+        Some(found)
+    }
+
+    /// Returns a resource without the client's tracer, which adds no links.
+    fn get_untraced(&self, kind: TypeUrl, name: &Arc<str>) -> Option<TranslatedResource> {
         if names::owner(kind, name).is_some_and(|owner| !self.is_owner(&owner)) {
             return None;
         }
@@ -87,7 +109,7 @@ impl LinkSource for ClientView<'_> {
         match kind {
             TypeUrl::Endpoints | TypeUrl::Secret => Arc::default(),
             _ => self
-                .get(kind, name)
+                .get_untraced(kind, name)
                 .map(|found| found.links)
                 .unwrap_or_default(),
         }
@@ -264,7 +286,7 @@ impl Session {
                 let changes = sets.map(|set| set.affected_names(dialect, workload));
                 changes.collect::<Option<Vec<_>>>()
             });
-        let (links, may_relocate): (Vec<ResourceRef>, bool) = match changes {
+        let (links, is_workload_affected): (Vec<ResourceRef>, bool) = match changes {
             Some(changes) => {
                 let names = changes.iter().flat_map(|item| item.names());
                 let links = names.flat_map(|item| self.graph.matching(item));
@@ -283,9 +305,13 @@ impl Session {
         for (kind, name) in links.iter().chain(&affected) {
             self.server.changed(*kind, name);
         }
-        if may_relocate
-            && view.locality() != ClientView::new(cache, &previous, &self.client).locality()
-        {
+        let before = ClientView::new(cache, &previous, &self.client);
+        if is_workload_affected && view.envoy_tracing() != before.envoy_tracing() {
+            for name in self.graph.names(TypeUrl::Listener) {
+                self.server.changed(TypeUrl::Listener, name);
+            }
+        }
+        if is_workload_affected && view.locality() != before.locality() {
             for name in self.graph.names(TypeUrl::Endpoints) {
                 self.server.changed(TypeUrl::Endpoints, name);
             }

@@ -27,6 +27,7 @@ pub(super) use route::filter::envoy_filters_in_use;
 pub(crate) use upstream::locality::{relevant_location, workload_location};
 pub(super) use upstream::pods::PodTarget;
 pub(crate) use upstream::policy::CONNECT_TIMEOUT;
+pub(crate) use workload::trace::WorkloadTracing;
 pub(crate) use workload::{identity, mtls_at};
 
 /// Translates the named resource for a dialect. Returns `None` if the mesh has no such resource.

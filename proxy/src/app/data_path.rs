@@ -16,14 +16,17 @@ use crate::shared::{ProcessContext, WorkerContext};
 use crate::snapshot::{DestinationResolver, Locality};
 use crate::supervise::{ReadinessGuard, Tasks};
 use crate::tls::{DenyList, TlsContext, TlsError};
+use crate::trace::SpanQueue;
+use crate::trace_export::SpanExporter;
 use anyhow::Context;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use tokio::net::TcpListener;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tracing::{info, warn};
+use xds_api::opentelemetry::proto::trace::v1::Span;
 
 /// The components of the data path.
 #[derive(Clone)]
@@ -53,11 +56,15 @@ struct ServedWorkload {
     metrics: Metrics,
     tasks: Tasks,
     rejection_log: Arc<LogThrottle<String>>,
+    spans: SpanQueue,
+    /// The receiving end of `spans`, until the exporter starts.
+    span_receiver: Mutex<Option<mpsc::Receiver<Span>>>,
 }
 
 impl From<&RunningWorkload> for ServedWorkload {
     fn from(state: &RunningWorkload) -> Self {
         let deny = deny_list(&state.xds, &state.tasks);
+        let (spans, span_receiver) = SpanQueue::new(&state.metrics);
         Self {
             config: state.config.clone(),
             addresses: state.addresses.clone(),
@@ -66,6 +73,19 @@ impl From<&RunningWorkload> for ServedWorkload {
             metrics: state.metrics.clone(),
             tasks: state.tasks.clone(),
             rejection_log: Arc::default(),
+            spans,
+            span_receiver: Mutex::new(Some(span_receiver)),
+        }
+    }
+}
+
+impl ServedWorkload {
+    fn locality(&self) -> Locality {
+        let locality = &self.config.workload.locality;
+        let (region, zone) = locality.split_once('/').unwrap_or((locality, ""));
+        Locality {
+            region: region.into(),
+            zone: zone.into(),
         }
     }
 }
@@ -169,7 +189,25 @@ impl DataPath {
             let (path, drain, pending) = (self.clone(), drain.clone(), listeners.clone());
             self.start_thread(worker, move || path.start_worker(&drain, pending))?;
         }
+        self.start_exporters(drain);
         self.start_worker(drain, listeners)
+    }
+
+    /// Starts each workload's span exporter on the main thread, whose runtime outlives shutdown.
+    fn start_exporters(&self, drain: &Drain) {
+        let workloads = match &*self.workloads {
+            ServedWorkloads::Single(workload) => std::slice::from_ref(workload),
+            ServedWorkloads::Multiple(_, workloads) => workloads.as_slice(),
+        };
+        for workload in workloads {
+            let receiver = workload.span_receiver.lock();
+            let Some(receiver) = receiver.unwrap_or_else(PoisonError::into_inner).take() else {
+                continue;
+            };
+            let shared = self.worker_context(workload, drain);
+            let exporting = SpanExporter::new(shared, workload.locality()).run(receiver);
+            workload.tasks.spawn_vital("span export", exporting);
+        }
     }
 
     /// Starts an additional worker: a thread with its own runtime, sockets and pools.
@@ -251,6 +289,23 @@ impl DataPath {
         Ok(())
     }
 
+    /// Builds the state of one direction of a workload on one worker.
+    fn worker_context(&self, workload: &ServedWorkload, drain: &Drain) -> WorkerContext {
+        let limits = self.config.http;
+        WorkerContext {
+            resolver: workload.resolver.clone(),
+            tls_context: workload.tls.clone(),
+            metrics: workload.metrics.clone(),
+            access_log: self.access_log.clone(),
+            tasks: workload.tasks.clone(),
+            drain: drain.clone(),
+            spans: workload.spans.clone(),
+            limits,
+            // Not shared between the directions: inbound requests wait for outbound ones.
+            slots: SharedSlots::new(&limits),
+        }
+    }
+
     /// Builds a workload's inbound and outbound proxies. `source` identifies it among several.
     fn build_directions(
         &self,
@@ -258,18 +313,7 @@ impl DataPath {
         drain: &Drain,
         source: Option<(Arc<SourceResolver>, usize)>,
     ) -> (Arc<Inbound>, Arc<Outbound>) {
-        let limits = self.config.http;
-        let shared = || WorkerContext {
-            resolver: workload.resolver.clone(),
-            tls_context: workload.tls.clone(),
-            metrics: workload.metrics.clone(),
-            access_log: self.access_log.clone(),
-            tasks: workload.tasks.clone(),
-            drain: drain.clone(),
-            limits,
-            // Not shared between the directions: inbound requests wait for outbound ones.
-            slots: SharedSlots::new(&limits),
-        };
+        let shared = || self.worker_context(workload, drain);
         let ports = workload.config.workload.ports.iter();
         let inbound = inbound::InboundSettings {
             applications: ports.map(|port| (port.port, port.application)).collect(),
@@ -279,17 +323,12 @@ impl DataPath {
             client_address: self.config.client_address.clone(),
             log_throttle: workload.rejection_log.clone(),
         };
-        let locality = &workload.config.workload.locality;
-        let (region, zone) = locality.split_once('/').unwrap_or((locality, ""));
         let metrics = self.config.listen.metrics.iter();
         let outbound = outbound::OutboundSettings {
             egress: self.config.egress == Egress::Allow,
             virtual_ranges: self.config.virtual_ranges.clone(),
             metrics_ports: metrics.map(|bind| bind.address.port()).collect(),
-            locality: Locality {
-                region: region.into(),
-                zone: zone.into(),
-            },
+            locality: workload.locality(),
             addresses: workload.addresses.clone(),
             source_resolver: source,
             log_throttle: workload.rejection_log.clone(),
@@ -412,7 +451,6 @@ mod tests {
     use super::*;
     use std::time::Duration;
     use tokio::net::TcpStream;
-    use tokio::sync::mpsc;
 
     /// Checks how many of two clients are accepted in time. One connects before the drain ends, and
     /// one after.

@@ -7,7 +7,7 @@ use crate::http::HttpClient;
 use crate::metrics::{AuthorizationLabels, Direction, Metrics, RequestLabels, RequestMetrics};
 use crate::net::Dialer;
 use crate::policy::{PeerIdentity, RequestAttributes, Verdict, authorize, may_allow_requests};
-use crate::snapshot::{self, AccessLogFormat, InboundPort, Protocol};
+use crate::snapshot::{self, AccessLogFormat, InboundPort, Protocol, TracingConfig};
 use crate::supervise::Tasks;
 use prometheus_client::metrics::counter::Counter;
 use std::collections::HashMap;
@@ -159,6 +159,11 @@ impl PortView {
     /// Returns the access log format, if access logging is enabled.
     pub(super) fn access_log(&self) -> Option<AccessLogFormat> {
         self.inbound.access_log
+    }
+
+    /// Returns the tracing config, if tracing is enabled.
+    pub(super) fn tracing(&self) -> Option<&TracingConfig> {
+        self.inbound.tracing.as_deref()
     }
 
     /// Authorizes a request, or the whole connection, and counts the decision.

@@ -15,6 +15,7 @@ use crate::policy::PeerIdentity;
 use crate::record::{Party, Record, RecordKind, RequestHead};
 use crate::recorder::Recorder;
 use crate::snapshot::Protocol;
+use crate::trace::SpanRole;
 use crate::transport;
 use h2::Reason;
 use http::{HeaderValue, Request, Response, Version};
@@ -164,6 +165,10 @@ impl InboundCaller {
         record: &mut Record,
     ) -> Result<Response<Body>, Failure> {
         let (mut head, body) = request.into_parts();
+        if let Some(config) = view.tracing() {
+            let queue = &self.inbound.shared.spans;
+            record.start_trace(SpanRole::Server, config, queue, &mut head);
+        }
         authorize(view, &mut head, record)?;
         strip_hop_by_hop(&mut head.headers);
         strip_xfcc(&mut head.headers);

@@ -114,6 +114,9 @@ label_sets! {
     /// Labels of a TLS handshake.
     pub HandshakeLabels { role: &'static str, outcome: &'static str } folds {}
 
+    /// Labels of a span. `outcome` is exported, failed or dropped.
+    pub(super) SpanLabels { outcome: &'static str } folds {}
+
     /// Labels of a protocol detection result.
     pub DetectLabels { direction: Direction, protocol: &'static str } folds {}
 }

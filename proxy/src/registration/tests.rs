@@ -314,6 +314,7 @@ async fn no_port_is_healthy_before_the_policy_arrives() {
             }),
             upstreams: Vec::new(),
             access_log: None,
+            tracing: None,
         }));
     });
     let healthy = || {

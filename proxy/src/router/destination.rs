@@ -7,7 +7,7 @@ use super::mirror::BoundMirror;
 use crate::filter::Filters;
 use crate::http::ConnectionAuth;
 use crate::metrics::{ClusterLoad, RequestLabels, RequestMetrics};
-use crate::snapshot::{Backends, Route, RouteAction, Routes, Snapshot};
+use crate::snapshot::{Backends, Route, RouteAction, Routes, Snapshot, TracingConfig};
 use http::request::Parts;
 use std::sync::Arc;
 
@@ -20,6 +20,10 @@ pub struct Destination {
     pub subscription: Option<Arc<str>>,
     /// `None` if the destination takes no HTTP.
     pub routes: Option<Arc<Routes>>,
+    /// Whether the requests are the proxy's own. Those are never traced.
+    pub is_internal: bool,
+    /// `None` if tracing is off.
+    pub(super) tracing: Option<Arc<TracingConfig>>,
     /// One entry for each route.
     bound: Vec<BoundRoute>,
     /// Metrics of requests that reach no backend.
@@ -112,6 +116,8 @@ impl Router {
             routes: routes.cloned(),
             unrouted: self.request_metrics(&name, "", ""),
             subscription: None,
+            is_internal: false,
+            tracing: snapshot.tracing().cloned(),
             name,
         }
     }
@@ -142,6 +148,9 @@ impl Router {
 
     /// Updates the destination's endpoints to `snapshot`. Returns false if it must be bound again.
     pub fn refresh(&self, destination: &Destination, snapshot: &Snapshot) -> bool {
+        if destination.tracing.as_ref() != snapshot.tracing() {
+            return false;
+        }
         destination.bound.iter().all(|route| {
             let is_current =
                 |it: &BoundMirror| self.refresh_cluster(&it.name, &it.cluster, snapshot);

@@ -50,8 +50,10 @@ impl Router {
             destination.name.clone(),
         );
         (record.client, record.started) = (client.party.clone(), started);
+        record.is_internal = destination.is_internal;
         let mut recorder = Recorder::request(record, &destination.unrouted);
         let (mut head, body) = request.into_parts();
+        self.start_trace(destination, &mut head, &mut recorder.record);
         let forwarding = match self.decide(destination, client, &mut head, &mut recorder) {
             Ok(Decision::Forward(forwarding)) => forwarding,
             Ok(Decision::Respond(response)) => {

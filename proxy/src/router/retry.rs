@@ -7,6 +7,7 @@ use super::clusters::{ClusterBalancer, TriedEndpoints};
 use super::destination::{BoundBackend, Destination};
 use super::endpoint::EndpointClient;
 use super::retry_policy::{is_retriable_grpc_status, should_retry};
+use super::spans::{end_attempt_span, start_attempt_span};
 use crate::backoff::Backoff;
 use crate::balance::EndpointLease;
 use crate::http::{Body, ConnectionAuth, ExchangeError, Failure, grpc_status, is_grpc};
@@ -151,8 +152,10 @@ impl RequestSender<'_> {
             };
             let lease = self.pick(auth, tried).ok_or(Failure::NoEndpoint)?;
             record.attempt(&lease.state.endpoint);
+            request = start_attempt_span(record, request);
             let sending = send_attempt(cluster, lease, request, auth, limits, Some(original));
-            let (result, attempt) = sending.await;
+            let (mut result, attempt) = sending.await;
+            end_attempt_span(record, &mut result);
             let result = match result {
                 Err(ExchangeError::Failed(failure))
                     if failure.is_safe_to_retry() && original.is_replayable() =>

@@ -3,7 +3,7 @@
 use super::listener::Protocol;
 use crate::serialize::sorted;
 use serde::{Serialize, Serializer};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -111,6 +111,18 @@ pub enum AccessLogFormat {
     Json,
 }
 
+/// The workload's distributed tracing config.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct TracingConfig {
+    /// The collector's listener: `out/<service>.<namespace>:<port>`.
+    pub collector: Arc<str>,
+    /// The share of requests without a sampling decision that are traced, in parts per million.
+    pub sampled_per_million: u32,
+    /// The OpenTelemetry resource attributes, such as `service.name`.
+    pub resource: BTreeMap<String, String>,
+}
+
 /// The workload's own listener resource.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -131,6 +143,9 @@ pub struct InboundResource {
     /// The access log format. `None` disables the log.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub access_log: Option<AccessLogFormat>,
+    /// The tracing config. `None` disables tracing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tracing: Option<Arc<TracingConfig>>,
 }
 
 impl InboundResource {

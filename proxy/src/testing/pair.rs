@@ -2,6 +2,7 @@
 //! snapshots.
 
 use super::Authority;
+use super::spans::tracing_config;
 use crate::access_log::AccessLog;
 use crate::config::{ClientAddress, HttpLimits};
 use crate::drain::Drain;
@@ -18,6 +19,7 @@ use crate::snapshot::{
     ResourceMap, RetryPolicy, RevalidateFuture, Route, RouteAction, Routes, Snapshot, Upstreams,
 };
 use crate::supervise::{self, Tasks};
+use crate::trace::SpanQueue;
 use crate::{inbound, outbound};
 use socket2::{Domain, Socket, Type};
 use std::cell::RefCell;
@@ -26,8 +28,9 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::net::TcpListener;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
+use xds_api::opentelemetry::proto::trace::v1::Span;
 
 pub(crate) const SERVICE: &str = "demo/api:80";
 pub(crate) const OUT: &str = "out/api.demo:80";
@@ -85,6 +88,7 @@ pub(crate) struct TestProxy {
     pub(crate) drain: Drain,
     pub(crate) shared: WorkerContext,
     lines: LogBuffer,
+    spans: Mutex<mpsc::Receiver<Span>>,
 }
 
 /// An in-memory access log.
@@ -110,6 +114,7 @@ impl TestProxy {
         let drain = Drain::default();
         let metrics = Metrics::new();
         let lines = LogBuffer::default();
+        let (span_queue, spans) = SpanQueue::new(&metrics);
         let withheld: Arc<Mutex<Option<Snapshot>>> = Arc::default();
         let resolver = FakeResolver {
             receiver,
@@ -124,6 +129,7 @@ impl TestProxy {
             access_log: AccessLog::with_output(&metrics, lines.clone()),
             tasks: tasks.clone(),
             drain: drain.clone(),
+            spans: span_queue,
             limits: HttpLimits::default(),
             slots: SharedSlots::new(&HttpLimits::default()),
         };
@@ -135,6 +141,7 @@ impl TestProxy {
             drain,
             shared,
             lines,
+            spans: Mutex::new(spans),
         }
     }
 
@@ -148,6 +155,20 @@ impl TestProxy {
         let mut snapshot = Snapshot::clone(&self.snapshots.borrow());
         change(&mut snapshot);
         self.snapshots.send_replace(Arc::new(snapshot));
+    }
+
+    /// Traces every request.
+    pub(crate) fn enable_tracing(&self) {
+        self.change(|snapshot| {
+            let inbound = Arc::make_mut(snapshot.inbound.as_mut().unwrap());
+            inbound.tracing = Some(Arc::new(tracing_config()));
+        });
+    }
+
+    /// Removes the finished spans from the queue, and returns them.
+    pub(crate) fn take_spans(&self) -> Vec<Span> {
+        let mut spans = self.spans.lock().unwrap();
+        std::iter::from_fn(|| spans.try_recv().ok()).collect()
     }
 
     /// Returns the lines of the access log.
@@ -396,6 +417,7 @@ pub(crate) fn server_snapshot(protocol: Protocol) -> Snapshot {
         default: Arc::new(port),
         upstreams: Vec::new(),
         access_log: None,
+        tracing: None,
     };
     Snapshot {
         inbound: Some(Arc::new(inbound)),
@@ -424,6 +446,7 @@ pub(crate) fn client_snapshot(
             target: OUT.into(),
         }],
         access_log: None,
+        tracing: None,
     };
     let http = !matches!(protocol, Protocol::Tcp | Protocol::Tls);
     let listener = Listener {

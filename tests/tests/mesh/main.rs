@@ -53,6 +53,7 @@ mod stale_reads;
 mod proxy_status;
 mod metrics;
 mod timeouts;
+mod tracing;
 mod csds;
 mod weights;
 mod startup_failures;

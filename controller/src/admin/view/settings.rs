@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::ObjectView;
-use crate::model::kinds::{Duration, MeshSettingsSpec};
+use crate::model::kinds::{Duration, MeshSettingsSpec, TraceSampling};
 use crate::model::{Mesh, vip};
 use crate::xds;
 
@@ -40,5 +40,10 @@ pub(super) fn effective(spec: &MeshSettingsSpec) -> Value {
     filled["defaults"]["connectTimeout"] = json!(connect_timeout.unwrap_or(xds::CONNECT_TIMEOUT));
     filled["dns"]["ttl"] = json!(spec.dns.ttl.unwrap_or(default_ttl));
     filled["accessLog"]["format"] = json!(spec.access_log.format);
+    if let Some(tracing) = &spec.tracing
+        && tracing.sampling == TraceSampling::default()
+    {
+        filled["tracing"]["sampling"] = json!({ "percent": TraceSampling::DEFAULT_PERCENT });
+    }
     filled
 }

@@ -525,7 +525,7 @@ pub(super) const UNSUPPORTED: &[UnsupportedSetting] = &[
     },
     UnsupportedSetting {
         linkerd: &["resource.opentelemetry.io/*"],
-        reason: "sidecars do not emit traces; the access log records `traceparent`",
+        reason: "spans are named after the workload; add other resource attributes in the collector",
     },
     UnsupportedSetting {
         linkerd: &[

@@ -1,7 +1,8 @@
 //! Cross-field validation of `MeshSettings`.
 
 use super::{ObjectValidator, items, traffic_policy};
-use crate::model::kinds::{Duration, MeshSettingsSpec, mesh_settings::VipRange};
+use crate::model::kinds::http_route::mirror::validate_share;
+use crate::model::kinds::{Duration, MeshSettingsSpec, TraceSampling, mesh_settings::VipRange};
 
 /// The allowed leaf lifetimes. A shorter one would flood the log. A longer one would be capped by
 /// its issuer, which is valid for 72 h and renewed after 24 h.
@@ -34,6 +35,21 @@ pub(super) fn check(spec: &MeshSettingsSpec, validator: &mut ObjectValidator<'_>
         validator.error("spec.dns.ttl", message);
     }
     traffic_policy::check_settings(&spec.defaults, "spec.defaults", validator);
+    if let Some(tracing) = &spec.tracing {
+        sampling(tracing.sampling, validator);
+    }
+}
+
+fn sampling(sampling: TraceSampling, validator: &mut ObjectValidator<'_>) {
+    let at = "spec.tracing.sampling";
+    validate_share(sampling.percent, sampling.fraction, at, validator);
+    if let Some(fraction) = sampling.fraction
+        && fraction.numerator > 0
+        && fraction.per_million() == 0
+    {
+        let message = "the fraction is too small; use 0, or at least 1/1000000";
+        validator.error(format!("{at}.fraction"), message);
+    }
 }
 
 fn vip_range(range: &VipRange, validator: &mut ObjectValidator<'_>) {
@@ -56,5 +72,30 @@ fn vip_range(range: &VipRange, validator: &mut ObjectValidator<'_>) {
             );
             validator.error("spec.vipRange.v6", message);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn trace_sampling_is_one_usable_share() {
+        let check = |sampling: &str, expected: Option<&str>| {
+            let text = format!(
+                "apiVersion: maille.dev/v1alpha1\nkind: MeshSettings\nmetadata: {{name: default}}\nspec: {{tracing: {{collector: {{name: otel, namespace: shop, port: 4317}}, sampling: {{{sampling}}}}}}}\n"
+            );
+            let problems = crate::manifest::read([("s.yaml", text.as_str())]).problems;
+            let found = format!("{problems:?}");
+            assert_eq!(problems.len(), usize::from(expected.is_some()), "{found}");
+            assert!(found.contains(expected.unwrap_or_default()), "{found}");
+        };
+        check("percent: 0", None);
+        check("fraction: {numerator: 1, denominator: 1000}", None);
+        check("percent: 101", Some("out of range"));
+        check("percent: 1, fraction: {numerator: 1}", Some("exclusive"));
+        check("fraction: {numerator: 101}", Some("greater than 1"));
+        check(
+            "fraction: {numerator: 1, denominator: 1000001}",
+            Some("too small"),
+        );
     }
 }

@@ -17,11 +17,18 @@ struct GatedField {
 }
 
 /// Each release adds its new fields, and removes those whose level has become the lowest supported.
-const FIELDS: &[GatedField] = &[GatedField {
-    kind: Kind::Service,
-    path: "spec.exposure",
-    level: 2,
-}];
+const FIELDS: &[GatedField] = &[
+    GatedField {
+        kind: Kind::Service,
+        path: "spec.exposure",
+        level: 2,
+    },
+    GatedField {
+        kind: Kind::MeshSettings,
+        path: "spec.tracing",
+        level: 2,
+    },
+];
 
 fn fields_after(kind: Kind, level: u32) -> impl Iterator<Item = &'static GatedField> {
     let is_newer = move |field: &&GatedField| field.kind == kind && field.level > level;

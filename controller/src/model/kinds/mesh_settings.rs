@@ -7,8 +7,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AccessLogs, Duration, Object, StringFormat, TrafficPolicySpec, is_default, labels, ordered,
-    traffic_policy,
+    AccessLogs, Duration, Object, StringFormat, TracingSettings, TrafficPolicySpec, is_default,
+    labels, ordered, traffic_policy,
 };
 
 /// The mesh's settings.
@@ -49,6 +49,10 @@ pub struct MeshSettingsSpec {
     /// Access logging. Sidecars log each inbound request and opaque connection to standard output.
     #[serde(default, skip_serializing_if = "is_default")]
     pub access_log: AccessLogs,
+    /// Distributed tracing. Sidecars propagate the trace context of HTTP and gRPC requests, and
+    /// send spans to an OpenTelemetry collector. Default: off.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub tracing: Option<TracingSettings>,
 }
 
 /// The mesh-wide mTLS mode and its overrides.

@@ -3,6 +3,7 @@
 
 mod locality;
 mod pods;
+mod trace;
 
 use std::collections::BTreeSet;
 

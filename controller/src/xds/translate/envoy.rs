@@ -19,6 +19,9 @@ mod pod;
 mod secret;
 mod split;
 mod tls;
+mod trace;
+
+pub(crate) use trace::with_tracing;
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -32,6 +35,7 @@ use xds_api::type_url::TypeUrl;
 use super::messages::extension;
 use super::route::l4::BLACKHOLE;
 use super::upstream::{assignment, locality, pods};
+use super::workload::trace::collector;
 use super::{ResourceRef, TranslatedResource, route};
 use crate::model::{Instance, Mesh, Name};
 use crate::xds::names::{
@@ -43,6 +47,8 @@ use crate::xds::scope::Dialect;
 const PASSTHROUGH: &str = "passthrough";
 /// The name suffix of a cluster that carries opaque connections.
 pub(crate) const OPAQUE_SUFFIX: &str = "/tcp";
+/// The name suffix of the cluster through which spans are exported.
+const COLLECTOR_SUFFIX: &str = "/otlp";
 /// The ALPN protocol of an opaque connection carried in a dedicated TLS connection.
 const OPAQUE_ALPN: &str = "maille-tcp";
 /// Listeners for node ports in one Envoy. Each pair of node address and port needs its own, at
@@ -117,7 +123,7 @@ pub(crate) fn legacy_inbound(mesh: &Mesh, name: &Arc<str>) -> Option<TranslatedR
 }
 
 /// Returns the wildcard resources that all Envoys share: the listeners of services and of pods
-/// behind headless services.
+/// behind headless services, and the clusters that no listener links to.
 pub(crate) fn wildcard_resources(mesh: &Mesh) -> BTreeSet<ResourceRef> {
     let services = mesh.services().iter().flat_map(|(service, entry)| {
         let external = entry.object.spec.exposure.addresses.iter().copied();
@@ -130,7 +136,8 @@ pub(crate) fn wildcard_resources(mesh: &Mesh) -> BTreeSet<ResourceRef> {
     let listeners =
         addresses.map(|addr| (TypeUrl::Listener, ListenerName::Address(addr).resource()));
     let clusters = [PASSTHROUGH, BLACKHOLE].map(|name| (TypeUrl::Cluster, name.into()));
-    listeners.chain(clusters).collect()
+    let collector = collector(mesh).map(|port| (TypeUrl::Cluster, collector_cluster(&port).into()));
+    listeners.chain(clusters).chain(collector).collect()
 }
 
 /// Returns the lowest node ports that fit [`MAX_NODE_PORT_LISTENERS`], each at every node.
@@ -203,6 +210,11 @@ fn application_address(instance: &Instance, port: u16) -> Option<SocketAddr> {
 /// Returns the name of the cluster that carries opaque connections to a port.
 fn opaque_cluster(port: &impl Display) -> String {
     format!("{port}{OPAQUE_SUFFIX}")
+}
+
+/// Returns the name of the cluster through which spans are exported to a port.
+fn collector_cluster(port: &ServicePortRef) -> String {
+    format!("{port}{COLLECTOR_SUFFIX}")
 }
 
 /// Returns the name of the cluster for a local application port.

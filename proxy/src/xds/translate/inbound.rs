@@ -8,8 +8,9 @@ use super::strict::{
 use super::unsupported;
 use crate::snapshot::{
     AccessLogFormat, ExplicitListener, InboundPort, InboundResource, MtlsMode, Pattern, Protocol,
-    Rule, RuleAction,
+    Rule, RuleAction, TracingConfig,
 };
+use crate::trace::MILLION;
 use bytes::Bytes;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -42,6 +43,7 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<InboundResource,
     }
     let upstreams = inbound.upstreams.iter().enumerate();
     let upstreams = upstreams.map(|(index, proto)| upstream(proto).within_item("upstreams", index));
+    let tracing = inbound.tracing.as_ref().map(tracing_config).transpose();
     Ok(InboundResource {
         namespace: namespace.as_str().into(),
         workload: workload.as_str().into(),
@@ -50,6 +52,7 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<InboundResource,
         default: Arc::new(default),
         upstreams: upstreams.collect::<Result<_, _>>()?,
         access_log: access_log(inbound.access_log)?,
+        tracing: tracing.within("tracing")?.map(Arc::new),
     })
 }
 
@@ -76,6 +79,21 @@ fn access_log(number: i32) -> Result<Option<AccessLogFormat>, ValidationError> {
         Ok(v1::AccessLog::Json) => Ok(Some(AccessLogFormat::Json)),
         Err(_) => invalid("access_log", format!("unknown value {number}")),
     }
+}
+
+fn tracing_config(proto: &v1::Tracing) -> Result<TracingConfig, ValidationError> {
+    let (namespace, service) = (&proto.collector_namespace, &proto.collector_service);
+    not_empty("collector_namespace", namespace)?;
+    not_empty("collector_service", service)?;
+    let port = port("collector_port", proto.collector_port)?;
+    if proto.sampled_per_million > MILLION {
+        return invalid("sampled_per_million", "is more than a million");
+    }
+    Ok(TracingConfig {
+        collector: format!("out/{service}.{namespace}:{port}").into(),
+        sampled_per_million: proto.sampled_per_million,
+        resource: proto.resource.clone(),
+    })
 }
 
 fn mtls(field: &str, number: i32) -> Result<MtlsMode, ValidationError> {

@@ -44,35 +44,55 @@ const fn hundred() -> u32 {
     100
 }
 
+impl Fraction {
+    /// Returns the fraction for a percentage.
+    pub const fn from_percent(percent: u32) -> Self {
+        Self {
+            numerator: percent,
+            denominator: hundred(),
+        }
+    }
+
+    /// Returns the fraction in parts per million, rounded down.
+    pub fn per_million(self) -> u32 {
+        const MILLION: u32 = 1_000_000;
+        let share =
+            u64::from(self.numerator) * u64::from(MILLION) / u64::from(self.denominator.max(1));
+        u32::try_from(share).map_or(MILLION, |share| share.min(MILLION))
+    }
+}
+
+/// Validates the `percent` and `fraction` fields of the object at the path `at`.
+pub(crate) fn validate_share(
+    percent: Option<u32>,
+    fraction: Option<Fraction>,
+    at: &str,
+    validator: &mut ObjectValidator<'_>,
+) {
+    if percent.is_some() && fraction.is_some() {
+        let message = "`percent` and `fraction` are mutually exclusive; remove one";
+        validator.error(format!("{at}.fraction"), message);
+    }
+    if let Some(fraction) = fraction
+        && fraction.numerator > fraction.denominator
+    {
+        let message = format!(
+            "the fraction {}/{} is greater than 1; use a numerator of at most {}",
+            fraction.numerator, fraction.denominator, fraction.denominator
+        );
+        validator.error(format!("{at}.fraction.numerator"), message);
+    }
+}
+
 impl RequestMirror {
     pub(super) fn validate(&self, at: &str, validator: &mut ObjectValidator<'_>) {
-        if self.percent.is_some() && self.fraction.is_some() {
-            let message = "`percent` and `fraction` are mutually exclusive; remove one";
-            validator.error(format!("{at}.fraction"), message);
-        }
-        if let Some(fraction) = self.fraction
-            && fraction.numerator > fraction.denominator
-        {
-            let message = format!(
-                "the fraction {}/{} is greater than 1; use a numerator of at most {}",
-                fraction.numerator, fraction.denominator, fraction.denominator
-            );
-            validator.error(format!("{at}.fraction.numerator"), message);
-        }
+        validate_share(self.percent, self.fraction, at, validator);
     }
 
     /// Returns the mirrored share of requests, in parts per million.
     pub fn per_million(&self) -> u32 {
-        const MILLION: u32 = 1_000_000;
-        let Fraction {
-            numerator,
-            denominator,
-        } = self.fraction.unwrap_or(Fraction {
-            numerator: self.percent.unwrap_or(100),
-            denominator: 100,
-        });
-        let share = u64::from(numerator) * u64::from(MILLION) / u64::from(denominator.max(1));
-        u32::try_from(share).map_or(MILLION, |share| share.min(MILLION))
+        let percent = Fraction::from_percent(self.percent.unwrap_or(100));
+        self.fraction.unwrap_or(percent).per_million()
     }
 }
 

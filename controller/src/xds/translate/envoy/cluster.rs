@@ -27,8 +27,8 @@ use xds_api::maille::v1::Protocol;
 use super::endpoints::mtls_match;
 use super::tls::{raw_buffer, upstream};
 use super::{
-    BLACKHOLE, OPAQUE_ALPN, OPAQUE_SUFFIX, PASSTHROUGH, application_address, chain, envoy_instance,
-    opaque_cluster, pod,
+    BLACKHOLE, COLLECTOR_SUFFIX, OPAQUE_ALPN, OPAQUE_SUFFIX, PASSTHROUGH, application_address,
+    chain, envoy_instance, opaque_cluster, pod,
 };
 use crate::model::Mesh;
 use crate::model::kinds::traffic_policy::RetryBudget;
@@ -42,7 +42,7 @@ use crate::xds::translate::upstream::cluster::{
 use crate::xds::translate::upstream::endpoint_at;
 use crate::xds::translate::upstream::policy::{PortPolicy, policy};
 use crate::xds::translate::upstream::protocol::{may_be_opaque, protocol_of};
-use crate::xds::translate::workload::protocols;
+use crate::xds::translate::workload::{protocols, trace};
 
 /// Connect timeout for the local application and for destinations outside the mesh.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -63,6 +63,9 @@ pub(super) fn translate(mesh: &Mesh, name: Arc<str>) -> Option<TranslatedResourc
         text => {
             if let Some(application) = AppClusterName::parse(text) {
                 return local_application(mesh, name, &application);
+            }
+            if let Some(port) = text.strip_suffix(COLLECTOR_SUFFIX) {
+                return collector(mesh, name.clone(), &ServicePortRef::parse(port)?);
             }
             let (port, opaque) = match text.strip_suffix(OPAQUE_SUFFIX) {
                 Some(port) => (port, true),
@@ -120,6 +123,24 @@ fn service(
     Some(eds_cluster(name, port, port.resource(), &policy, opaque))
 }
 
+/// Translates the trace collector's cluster. The port's ordinary cluster would send Envoy's own
+/// requests as HTTP/1, and count them as the workload's traffic.
+fn collector(mesh: &Mesh, name: Arc<str>, port: &ServicePortRef) -> Option<TranslatedResource> {
+    if trace::collector(mesh).as_ref() != Some(port) {
+        return None;
+    }
+    mesh.service_port(&port.service, port.port)?;
+    let endpoints = port.resource();
+    let http2 = ProtocolConfig::Http2ProtocolOptions(Http2ProtocolOptions::default());
+    let cluster = Cluster {
+        alt_stat_name: String::new(),
+        typed_extension_protocol_options: protocol_options(explicit_protocol(http2)),
+        ..eds_cluster_config(&name, port, &endpoints, &policy(mesh, port), false)
+    };
+    let peers = names::peers_secret(&port.service);
+    Some(eds_resource(name, &cluster, endpoints, Some(peers)))
+}
+
 /// Builds an EDS cluster that follows `policy`, reports stats under `port` and accepts only that
 /// service's identities.
 pub(super) fn eds_cluster(
@@ -129,6 +150,18 @@ pub(super) fn eds_cluster(
     policy: &PortPolicy,
     opaque: bool,
 ) -> TranslatedResource {
+    let cluster = eds_cluster_config(&name, port, &endpoints, policy, opaque);
+    let peers = names::peers_secret(&port.service);
+    eds_resource(name, &cluster, endpoints, Some(peers))
+}
+
+fn eds_cluster_config(
+    name: &str,
+    port: &ServicePortRef,
+    endpoints: &str,
+    policy: &PortPolicy,
+    opaque: bool,
+) -> Cluster {
     let stat_name = if opaque {
         opaque_cluster(port)
     } else {
@@ -136,11 +169,11 @@ pub(super) fn eds_cluster(
     };
     let eds = EdsClusterConfig {
         eds_config: chain::ads(),
-        service_name: endpoints.to_string(),
+        service_name: endpoints.to_owned(),
     };
     let alpn: &[&str] = if opaque { &[OPAQUE_ALPN] } else { &[] };
-    let cluster = Cluster {
-        alt_stat_name: if *name == *stat_name {
+    Cluster {
+        alt_stat_name: if name == stat_name {
             String::new()
         } else {
             stat_name
@@ -179,10 +212,8 @@ pub(super) fn eds_cluster(
         } else {
             protocol_options(downstream_protocol())
         },
-        ..base_eds_cluster(&name)
-    };
-    let peers = names::peers_secret(&port.service);
-    eds_resource(name, &cluster, endpoints, Some(peers))
+        ..base_eds_cluster(name)
+    }
 }
 
 /// Translates the cluster of the application behind an Envoy.

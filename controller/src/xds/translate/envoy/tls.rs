@@ -133,7 +133,9 @@ fn agent_source() -> ConfigSource {
         target_specifier: Some(TargetSpecifier::EnvoyGrpc(EnvoyGrpc {
             cluster_name: AGENT_CLUSTER.to_owned(),
             retry_policy: Some(retry),
+            ..Default::default()
         })),
+        ..Default::default()
     };
     let source = ApiConfigSource {
         api_type: ApiType::DeltaGrpc as i32,

@@ -9,11 +9,11 @@ use xds_api::maille::v1::{self, Inbound, InboundPort, Protocol};
 use crate::model::kinds::{AccessLog, MtlsMode, WorkloadSpec};
 use crate::model::references::upstream_service;
 use crate::model::{Mesh, Name};
-use crate::xds::translate::TranslatedResource;
 use crate::xds::translate::authz::rules::WorkloadRules;
 use crate::xds::translate::messages::metadata;
 use crate::xds::translate::workload::declared::port_protocols;
 use crate::xds::translate::workload::{access_log, identity, mtls_mode, overrides};
+use crate::xds::translate::{TranslatedResource, WorkloadTracing};
 
 pub(super) fn translate(
     mesh: &Mesh,
@@ -60,6 +60,7 @@ pub(super) fn translate(
             AccessLog::Apache => v1::AccessLog::Apache,
             AccessLog::Json => v1::AccessLog::Json,
         } as i32,
+        tracing: WorkloadTracing::new(mesh, workload).map(tracing_message),
     };
     let listener = Listener {
         name: name.to_string(),
@@ -67,6 +68,16 @@ pub(super) fn translate(
         ..Default::default()
     };
     Some(TranslatedResource::leaf(name, &listener))
+}
+
+fn tracing_message(tracing: WorkloadTracing) -> v1::Tracing {
+    v1::Tracing {
+        collector_namespace: tracing.collector.service.namespace,
+        collector_service: tracing.collector.service.name,
+        collector_port: u32::from(tracing.collector.port),
+        sampled_per_million: tracing.sampled_per_million,
+        resource: tracing.resource,
+    }
 }
 
 fn upstreams(workload: &Name, spec: &WorkloadSpec) -> Vec<v1::Upstream> {

@@ -171,6 +171,9 @@ fn example(feature: Feature) -> Option<[Command; 2]> {
             settings("mtls: {mode: Strict, overrides: [{namespace: shop, mode: Permissive}]}")
         }
         Feature::AccessLogs => settings("mtls: {mode: Strict}, accessLog: {format: json}"),
+        Feature::Tracing => settings(
+            "mtls: {mode: Strict}, tracing: {collector: {name: web, namespace: shop, port: 81}}",
+        ),
         Feature::RevokedIdentities => revoked(GUEST, 0),
         Feature::RevokedCertificates => revoked(&"ab".repeat(32), 1_900_000_000),
         Feature::Upstreams => {
@@ -261,6 +264,9 @@ fn capability_table_matches_the_resources_sent() {
         };
         let [without, with] = example.map(|command| {
             let mut log = mesh();
+            if row.feature == Feature::Tracing {
+                log.set_level(2);
+            }
             log.run(command).into_result().unwrap();
             log
         });

@@ -22,6 +22,13 @@ fn policy(change: impl FnOnce(&mut v1::Inbound)) -> Listener {
             service: "api".into(),
             port: 80,
         }],
+        tracing: Some(v1::Tracing {
+            collector_namespace: "otel".into(),
+            collector_service: "collector".into(),
+            collector_port: 4317,
+            sampled_per_million: 1_000,
+            resource: [("service.name".to_owned(), "web".to_owned())].into(),
+        }),
         ..Default::default()
     };
     change(&mut inbound);
@@ -72,6 +79,10 @@ fn translates_every_field() {
     );
     assert_eq!(&*found.upstreams[0].target, "out/api.shop:80");
     assert_eq!(found.upstreams[0].listen.to_string(), "[::1]:9001");
+    let tracing = found.tracing.as_ref().unwrap();
+    assert_eq!(&*tracing.collector, "out/collector.otel:4317");
+    assert_eq!(tracing.sampled_per_million, 1_000);
+    assert_eq!(tracing.resource["service.name"], "web");
 }
 
 #[test]
@@ -99,6 +110,14 @@ fn invalid_values_are_rejected() {
     check(
         |proto| proto.ports[0].rules[0].paths = vec!["/*/x".into()],
         "ports[0].rules[0].paths[0]: \"/*/x\" may contain * only at the end",
+    );
+    check(
+        |proto| proto.tracing.as_mut().unwrap().collector_port = 0,
+        "tracing.collector_port: 0 is not a valid port",
+    );
+    check(
+        |proto| proto.tracing.as_mut().unwrap().sampled_per_million = 1_000_001,
+        "tracing.sampled_per_million: is more than a million",
     );
     check(|proto| proto.identity.clear(), "identity: is empty");
     check(
