@@ -45,6 +45,7 @@ pub mod service;
 pub mod tap;
 pub mod tcp_route;
 pub mod tls_route;
+pub mod trace;
 pub mod traffic_policy;
 mod transforms;
 pub(crate) mod validator;
@@ -67,6 +68,7 @@ pub use service::{
 };
 pub use tcp_route::{TcpRoute, TcpRouteSpec};
 pub use tls_route::{TlsRoute, TlsRouteSpec};
+pub use trace::{TraceSampling, TracingSettings};
 pub use traffic_policy::{TrafficPolicy, TrafficPolicySpec};
 use transforms::{labels, ordered};
 use validator::ObjectValidator;

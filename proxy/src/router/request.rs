@@ -50,11 +50,13 @@ impl Router {
             destination.name.clone(),
         );
         (record.client, record.started) = (client.party.clone(), started);
+        record.is_internal = destination.is_internal;
         let mut recorder = Recorder::request(record, &destination.unrouted, &self.shared.traffic);
         if let Some(details) = recorder.inspect(&request) {
             request.body_mut().set_counter(&details.received);
         }
         let (mut head, body) = request.into_parts();
+        self.start_trace(destination, &mut head, &mut recorder.record);
         let forwarding = match self.decide(destination, client, &mut head, &mut recorder) {
             Ok(Decision::Forward(forwarding)) => forwarding,
             Ok(Decision::Respond(response)) => {

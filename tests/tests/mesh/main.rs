@@ -54,6 +54,7 @@ mod proxy_status;
 mod metrics;
 mod prometheus;
 mod timeouts;
+mod tracing;
 mod csds;
 mod weights;
 mod startup_failures;

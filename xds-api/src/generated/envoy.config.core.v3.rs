@@ -325,8 +325,14 @@ impl TrafficDirection {
         }
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GrpcService {
+    #[prost(message, optional, tag = "3")]
+    pub timeout: ::core::option::Option<
+        super::super::super::super::google::protobuf::Duration,
+    >,
+    #[prost(message, repeated, tag = "5")]
+    pub initial_metadata: ::prost::alloc::vec::Vec<HeaderValue>,
     #[prost(oneof = "grpc_service::TargetSpecifier", tags = "1")]
     pub target_specifier: ::core::option::Option<grpc_service::TargetSpecifier>,
 }
@@ -336,6 +342,9 @@ pub mod grpc_service {
     pub struct EnvoyGrpc {
         #[prost(string, tag = "1")]
         pub cluster_name: ::prost::alloc::string::String,
+        /// Defaults to the cluster's name.
+        #[prost(string, tag = "2")]
+        pub authority: ::prost::alloc::string::String,
         #[prost(message, optional, tag = "3")]
         pub retry_policy: ::core::option::Option<super::RetryPolicy>,
     }

@@ -60,6 +60,10 @@ pub struct HttpConnectionManager {
     >,
     #[prost(bool, tag = "33")]
     pub merge_slashes: bool,
+    #[prost(message, optional, tag = "7")]
+    pub tracing: ::core::option::Option<http_connection_manager::Tracing>,
+    #[prost(message, optional, tag = "36")]
+    pub request_id_extension: ::core::option::Option<RequestIdExtension>,
     #[prost(oneof = "http_connection_manager::RouteSpecifier", tags = "3, 4")]
     pub route_specifier: ::core::option::Option<http_connection_manager::RouteSpecifier>,
 }
@@ -96,6 +100,44 @@ pub mod http_connection_manager {
         }
         fn type_url() -> ::prost::alloc::string::String {
             "type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager.UpgradeConfig"
+                .into()
+        }
+    }
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Tracing {
+        /// The length at which the path and query in `http.url` are cut off.
+        #[prost(message, optional, tag = "7")]
+        pub max_path_tag_length: ::core::option::Option<
+            super::super::super::super::super::super::super::google::protobuf::UInt32Value,
+        >,
+        #[prost(message, repeated, tag = "8")]
+        pub custom_tags: ::prost::alloc::vec::Vec<
+            super::super::super::super::super::super::r#type::tracing::v3::CustomTag,
+        >,
+        #[prost(message, optional, tag = "9")]
+        pub provider: ::core::option::Option<
+            super::super::super::super::super::super::config::trace::v3::tracing::Http,
+        >,
+        /// Whether each attempt has its own span.
+        #[prost(message, optional, tag = "10")]
+        pub spawn_upstream_span: ::core::option::Option<
+            super::super::super::super::super::super::super::google::protobuf::BoolValue,
+        >,
+        /// The names of the request's span and of the attempts' spans, as access log format strings.
+        #[prost(string, tag = "11")]
+        pub operation: ::prost::alloc::string::String,
+        #[prost(string, tag = "12")]
+        pub upstream_operation: ::prost::alloc::string::String,
+    }
+    impl ::prost::Name for Tracing {
+        const NAME: &'static str = "Tracing";
+        const PACKAGE: &'static str = "envoy.extensions.filters.network.http_connection_manager.v3";
+        fn full_name() -> ::prost::alloc::string::String {
+            "envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager.Tracing"
+                .into()
+        }
+        fn type_url() -> ::prost::alloc::string::String {
+            "type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager.Tracing"
                 .into()
         }
     }
@@ -245,6 +287,25 @@ impl ::prost::Name for HttpConnectionManager {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager"
+            .into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RequestIdExtension {
+    #[prost(message, optional, tag = "1")]
+    pub typed_config: ::core::option::Option<
+        super::super::super::super::super::super::google::protobuf::Any,
+    >,
+}
+impl ::prost::Name for RequestIdExtension {
+    const NAME: &'static str = "RequestIDExtension";
+    const PACKAGE: &'static str = "envoy.extensions.filters.network.http_connection_manager.v3";
+    fn full_name() -> ::prost::alloc::string::String {
+        "envoy.extensions.filters.network.http_connection_manager.v3.RequestIDExtension"
+            .into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.RequestIDExtension"
             .into()
     }
 }

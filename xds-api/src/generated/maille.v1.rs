@@ -75,6 +75,9 @@ pub struct Inbound {
     /// Like `InboundPort.audited_by`, for ports that are not in `ports`.
     #[prost(string, tag = "10")]
     pub default_audited_by: ::prost::alloc::string::String,
+    /// Absent if tracing is off. From feature level 2.
+    #[prost(message, optional, tag = "11")]
+    pub tracing: ::core::option::Option<Tracing>,
 }
 impl ::prost::Name for Inbound {
     const NAME: &'static str = "Inbound";
@@ -84,6 +87,36 @@ impl ::prost::Name for Inbound {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "type.googleapis.com/maille.v1.Inbound".into()
+    }
+}
+/// The distributed tracing settings of a workload.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Tracing {
+    /// The Service port that receives spans by OTLP/gRPC.
+    #[prost(string, tag = "1")]
+    pub collector_namespace: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub collector_service: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "3")]
+    pub collector_port: u32,
+    /// The share of requests without a sampling decision that are traced, in parts per million.
+    #[prost(uint32, tag = "4")]
+    pub sampled_per_million: u32,
+    /// The OpenTelemetry resource attributes of the workload, such as `service.name`.
+    #[prost(btree_map = "string, string", tag = "5")]
+    pub resource: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+}
+impl ::prost::Name for Tracing {
+    const NAME: &'static str = "Tracing";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.Tracing".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.Tracing".into()
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -997,7 +1030,7 @@ pub struct TrafficSelector {
     /// Empty: all namespaces.
     #[prost(string, tag = "1")]
     pub namespace: ::prost::alloc::string::String,
-    /// `Service`, `Workload`, or the kind of a pod's owner, such as `Deployment`. Empty: anything.
+    /// `Service`, `Workload`, or the kind of a pod's owner, such as `Deployment`. Empty: any kind.
     #[prost(string, tag = "2")]
     pub kind: ::prost::alloc::string::String,
     /// Empty: all of that kind.

@@ -48,6 +48,11 @@ pub mod envoy {
                 include!("envoy.config.route.v3.rs");
             }
         }
+        pub mod trace {
+            pub mod v3 {
+                include!("envoy.config.trace.v3.rs");
+            }
+        }
     }
     pub mod extensions {
         pub mod access_loggers {
@@ -126,6 +131,13 @@ pub mod envoy {
                 }
             }
         }
+        pub mod request_id {
+            pub mod uuid {
+                pub mod v3 {
+                    include!("envoy.extensions.request_id.uuid.v3.rs");
+                }
+            }
+        }
         pub mod retry {
             pub mod host {
                 pub mod previous_hosts {
@@ -138,6 +150,20 @@ pub mod envoy {
                 pub mod previous_priorities {
                     pub mod v3 {
                         include!("envoy.extensions.retry.priority.previous_priorities.v3.rs");
+                    }
+                }
+            }
+        }
+        pub mod tracers {
+            pub mod opentelemetry {
+                pub mod resource_detectors {
+                    pub mod v3 {
+                        include!("envoy.extensions.tracers.opentelemetry.resource_detectors.v3.rs");
+                    }
+                }
+                pub mod samplers {
+                    pub mod v3 {
+                        include!("envoy.extensions.tracers.opentelemetry.samplers.v3.rs");
                     }
                 }
             }
@@ -166,6 +192,11 @@ pub mod envoy {
         pub mod matcher {
             pub mod v3 {
                 include!("envoy.r#type.matcher.v3.rs");
+            }
+        }
+        pub mod tracing {
+            pub mod v3 {
+                include!("envoy.r#type.tracing.v3.rs");
             }
         }
         pub mod v3 {
@@ -213,5 +244,31 @@ pub mod google {
 pub mod maille {
     pub mod v1 {
         include!("maille.v1.rs");
+    }
+}
+pub mod opentelemetry {
+    pub mod proto {
+        pub mod collector {
+            pub mod trace {
+                pub mod v1 {
+                    include!("opentelemetry.proto.collector.trace.v1.rs");
+                }
+            }
+        }
+        pub mod common {
+            pub mod v1 {
+                include!("opentelemetry.proto.common.v1.rs");
+            }
+        }
+        pub mod resource {
+            pub mod v1 {
+                include!("opentelemetry.proto.resource.v1.rs");
+            }
+        }
+        pub mod trace {
+            pub mod v1 {
+                include!("opentelemetry.proto.trace.v1.rs");
+            }
+        }
     }
 }

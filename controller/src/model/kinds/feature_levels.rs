@@ -28,6 +28,11 @@ const FIELDS: &[GatedField] = &[
         path: "spec.tap",
         level: 2,
     },
+    GatedField {
+        kind: Kind::MeshSettings,
+        path: "spec.tracing",
+        level: 2,
+    },
 ];
 
 fn fields_after(kind: Kind, level: u32) -> impl Iterator<Item = &'static GatedField> {
