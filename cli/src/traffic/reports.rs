@@ -80,16 +80,18 @@ pub(crate) fn edges(rows: &[TrafficRow]) -> Vec<EdgeRow> {
             identities,
         ))
     });
-    let edge =
-        |(([client, server], security, [client_identity, server_identity]), figures)| EdgeRow {
+    let edges = groups.into_iter().map(|(key, figures)| {
+        let ([client, server], security, [client_identity, server_identity]) = key;
+        EdgeRow {
             client,
             server,
             security,
             client_identity,
             server_identity,
             figures,
-        };
-    groups.into_iter().map(edge).collect()
+        }
+    });
+    edges.collect()
 }
 
 /// The requests of one route or operation, with the reasons for their failures.

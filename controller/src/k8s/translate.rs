@@ -208,7 +208,7 @@ pub(super) fn pod(pod: &core::Pod, trust_domain: &str, locality: &str) -> Option
         node: spec.node_name.clone().unwrap_or_default(),
         draining: is_serving && is_terminating,
         node_addresses: node_addresses(status),
-        owner: owner::owner(pod),
+        owner: owner::owner(pod).map(Box::new),
         name,
     })
 }

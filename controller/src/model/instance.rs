@@ -94,8 +94,8 @@ pub struct Instance {
     #[prost(string, repeated, tag = "16")]
     pub node_addresses: Vec<String>,
     /// The controller that manages a pod, such as its Deployment.
-    #[prost(message, optional, tag = "17")]
-    pub owner: Option<Owner>,
+    #[prost(message, optional, boxed, tag = "17")]
+    pub owner: Option<Box<Owner>>,
 }
 
 /// The Kubernetes controller of a pod, in the pod's namespace.

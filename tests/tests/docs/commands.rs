@@ -28,7 +28,7 @@ async fn the_quickstart_works() -> anyhow::Result<()> {
     let blocks = blocks.filter(|block| block.section == "quickstart");
     let script: String = blocks.map(|block| block.text.as_str()).collect();
     for _ in 0..tier::short_or_full(1, 20) {
-        check(&script, &["HTTP/1.0 200 OK", "shop/api:80  100.00%"]).await?;
+        check(&script, &["HTTP/1.0 200 OK", "shop/api  1/1     100.00%"]).await?;
     }
     Ok(())
 }
@@ -40,7 +40,7 @@ async fn the_host_tutorial_works() -> anyhow::Result<()> {
     let script: String = blocks.map(|block| block.text.as_str()).collect();
     let expected = [
         "HTTP/1.0 200 OK",
-        "shop/api:80  100.00%",
+        "shop/api  1/1     100.00%",
         "HTTP/1.1 403 Forbidden",
         "HTTP/1.0 200 OK",
     ];

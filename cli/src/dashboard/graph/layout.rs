@@ -1,0 +1,164 @@
+//! Places nodes in layers from left to right, with a box around each namespace. A layout is reused
+//! until a new node appears, so the graph holds still while its figures change.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, HashMap};
+use std::rc::Rc;
+
+use dagre::graph::{Graph, GraphOptions};
+use dagre::{EdgeLabel, GraphLabel, LayoutOptions, NodeLabel, RankDir};
+
+use super::topology::Topology;
+use crate::failure::{FailureContext, Outcome};
+use crate::traffic::PartyView;
+
+pub(super) const NODE_WIDTH: f64 = 184.0;
+pub(super) const NODE_HEIGHT: f64 = 54.0;
+/// The layouts that are remembered, one for each namespace that was viewed.
+const MAX_CACHED: usize = 64;
+
+/// A position: `(x, y)`.
+pub(super) type Point = (f64, f64);
+
+#[derive(Debug, Default)]
+pub(in crate::dashboard) struct Layout {
+    pub(super) size: Point,
+    /// The centre of each node.
+    pub(super) nodes: BTreeMap<PartyView, Point>,
+    /// The points that a link passes between its ends.
+    pub(super) routes: BTreeMap<(PartyView, PartyView), Vec<Point>>,
+    /// The centre and size of each namespace's box.
+    pub(super) boxes: BTreeMap<String, (Point, Point)>,
+}
+
+/// The last layout of each view.
+#[derive(Debug, Default)]
+pub(in crate::dashboard) struct LayoutCache(RefCell<HashMap<String, Rc<Layout>>>);
+
+impl LayoutCache {
+    /// Returns the view's last layout if that has a place for every node, and otherwise a new one.
+    pub(in crate::dashboard) async fn get(
+        &self,
+        view: &str,
+        topology: &Topology,
+    ) -> Outcome<Rc<Layout>> {
+        let cached = self.0.borrow().get(view).cloned();
+        let fits = |layout: &Rc<Layout>| {
+            topology
+                .nodes
+                .keys()
+                .all(|node| layout.nodes.contains_key(node))
+                && layout.nodes.len() <= 2 * topology.nodes.len()
+        };
+        if let Some(layout) = cached.filter(fits) {
+            return Ok(layout);
+        }
+        let nodes: Vec<_> = topology.nodes.keys().cloned().collect();
+        let links: Vec<_> = topology.links.keys().cloned().collect();
+        let computing = tokio::task::spawn_blocking(move || compute(&nodes, links));
+        let layout = Rc::new(computing.await.context("cannot lay out the graph")?);
+        let mut cache = self.0.borrow_mut();
+        if cache.len() >= MAX_CACHED {
+            cache.clear();
+        }
+        cache.insert(view.to_owned(), layout.clone());
+        Ok(layout)
+    }
+}
+
+/// Lays out sorted `nodes`.
+fn compute(nodes: &[PartyView], links: Vec<(PartyView, PartyView)>) -> Layout {
+    let id = |party: &PartyView| format!("node {}", nodes.binary_search(party).unwrap_or_default());
+    let box_id = |namespace: &str| format!("box {namespace}");
+    let boxed = || {
+        nodes
+            .iter()
+            .filter(|it| !it.namespace.is_empty() && it.kind != PartyView::NAMESPACE)
+    };
+    let mut graph = Graph::with_options(GraphOptions {
+        directed: true,
+        multigraph: true,
+        compound: true,
+    });
+    for party in nodes {
+        let label = NodeLabel {
+            width: NODE_WIDTH,
+            height: NODE_HEIGHT,
+            ..NodeLabel::default()
+        };
+        graph.set_node(id(party), Some(label));
+    }
+    for party in boxed() {
+        graph.set_node(box_id(&party.namespace), Some(NodeLabel::default()));
+        graph.set_parent(&id(party), Some(&box_id(&party.namespace)));
+    }
+    for (from, to) in &links {
+        graph.set_edge(id(from), id(to), Some(EdgeLabel::default()), None);
+    }
+    let options = LayoutOptions {
+        rankdir: RankDir::LR,
+        nodesep: 30.0,
+        edgesep: 24.0,
+        ranksep: 84.0,
+        marginx: 24.0,
+        marginy: 32.0,
+        ..LayoutOptions::default()
+    };
+    dagre::layout(&mut graph, Some(options));
+    let place = |id: &str| {
+        graph
+            .node(id)
+            .and_then(|it| Some(((it.x?, it.y?), (it.width, it.height))))
+    };
+    let route = |link: (PartyView, PartyView)| {
+        let points = &graph.edge(&id(&link.0), &id(&link.1), None)?.points;
+        let between = points.get(1..points.len().saturating_sub(1))?;
+        Some((
+            link,
+            between.iter().map(|point| (point.x, point.y)).collect(),
+        ))
+    };
+    let size = graph
+        .graph_label::<GraphLabel>()
+        .map(|it| (it.width, it.height));
+    Layout {
+        size: size.unwrap_or_default(),
+        nodes: nodes
+            .iter()
+            .filter_map(|it| Some((it.clone(), place(&id(it))?.0)))
+            .collect(),
+        routes: links.into_iter().filter_map(route).collect(),
+        boxes: boxed()
+            .filter_map(|it| Some((it.namespace.clone(), place(&box_id(&it.namespace))?)))
+            .collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+    use crate::dashboard::graph::topology::tests::chain;
+
+    #[tokio::test]
+    async fn nodes_stay_in_place_until_a_new_one_appears() {
+        let cache = LayoutCache::default();
+        let layout = async |count| {
+            cache
+                .get("", &Topology::new(&chain(count, 3), ""))
+                .await
+                .unwrap()
+        };
+        let first = layout(6).await;
+        assert_eq!((first.nodes.len(), first.boxes.len()), (6, 2));
+        assert!(
+            first
+                .nodes
+                .values()
+                .is_sorted_by(|a, b| a.0 + NODE_WIDTH < b.0)
+        );
+        assert_eq!(layout(5).await.nodes, first.nodes);
+        assert_eq!(layout(7).await.nodes.len(), 7);
+    }
+}

@@ -1,0 +1,151 @@
+//! Fetches everything on the page of a Service or a workload.
+
+use futures_util::{TryFutureExt, try_join};
+use tonic::{Code, Status};
+use xds_api::maille::v1::traffic_request::{Dimension, Granularity, Perspective};
+use xds_api::maille::v1::{
+    GetRequest, Object, TrafficPoint, TrafficRequest, TrafficResponse, TrafficSelector,
+    WorkloadsResponse,
+};
+
+use crate::cluster::Client;
+use crate::dashboard::chart::{SPAN_SECONDS, STEP_SECONDS};
+use crate::dashboard::pages::{inventory, query};
+use crate::traffic::{self, PartyView};
+
+/// The kinds of policy that the page lists.
+const POLICY_KINDS: [&str; 2] = ["AuthorizationPolicy", "TrafficPolicy"];
+
+pub(super) struct ResourceData {
+    pub(super) inbound: TrafficResponse,
+    pub(super) outbound: TrafficResponse,
+    pub(super) inbound_timeline: Vec<TrafficPoint>,
+    pub(super) outbound_timeline: Vec<TrafficPoint>,
+    pub(super) routes: TrafficResponse,
+    pub(super) decisions: TrafficResponse,
+    pub(super) by_pod: TrafficResponse,
+    pub(super) inventory: WorkloadsResponse,
+    /// All those of the namespace that the user may read.
+    pub(super) policies: Vec<Object>,
+}
+
+impl ResourceData {
+    pub(super) async fn fetch(
+        client: &Client,
+        selector: &TrafficSelector,
+        window_seconds: u32,
+    ) -> Result<Self, Status> {
+        let is_service = selector.kind == PartyView::SERVICE;
+        let perspective = if is_service {
+            Perspective::Client
+        } else {
+            Perspective::Server
+        };
+        let inbound = |request| TrafficRequest {
+            to: Some(selector.clone()),
+            perspective: perspective.into(),
+            ..request
+        };
+        let outbound = |request| TrafficRequest {
+            from: Some(selector.clone()),
+            perspective: Perspective::Client.into(),
+            ..request
+        };
+        let at_server = |request| TrafficRequest {
+            perspective: Perspective::Server.into(),
+            ..inbound(request)
+        };
+        let edges = traffic::edges_request(window_seconds, Granularity::Owner);
+        let callers = TrafficRequest {
+            servers: Granularity::Namespace.into(),
+            ..edges.clone()
+        };
+        let timeline = TrafficRequest {
+            window_seconds: SPAN_SECONDS,
+            step_seconds: STEP_SECONDS,
+            ..TrafficRequest::default()
+        };
+        let routes = TrafficRequest {
+            window_seconds,
+            group_by: [Dimension::Route, Dimension::Operation, Dimension::Error]
+                .map(i32::from)
+                .into(),
+            ..TrafficRequest::default()
+        };
+        let by_pod = TrafficRequest {
+            window_seconds,
+            servers: Granularity::Workload.into(),
+            ..TrafficRequest::default()
+        };
+        let (
+            inbound,
+            outbound,
+            inbound_timeline,
+            outbound_timeline,
+            routes,
+            decisions,
+            by_pod,
+            inventory,
+            policies,
+        ) = try_join!(
+            query(client, inbound(callers)),
+            query(client, outbound(edges)),
+            query(client, inbound(timeline.clone())).map_ok(|it| it.timeline),
+            query(client, outbound(timeline)).map_ok(|it| it.timeline),
+            query(client, inbound(routes)),
+            query(
+                client,
+                at_server(traffic::decisions_request(window_seconds))
+            ),
+            query(client, at_server(by_pod)),
+            inventory(client, Some(selector.clone())),
+            policies(client.clone(), &selector.namespace),
+        )?;
+        Ok(Self {
+            inbound,
+            outbound: if is_service {
+                TrafficResponse::default()
+            } else {
+                outbound
+            },
+            inbound_timeline,
+            outbound_timeline,
+            routes,
+            decisions,
+            by_pod,
+            inventory,
+            policies,
+        })
+    }
+
+    /// Returns whether the resource exists, or had traffic recently.
+    pub(super) fn exists(&self, resource: &PartyView) -> bool {
+        let is_service = |name: &String| PartyView::service(name).as_ref() == Some(resource);
+        !self.inventory.workloads.is_empty()
+            || self.inventory.services.iter().any(is_service)
+            || !(self.inbound.rows.is_empty() && self.outbound.rows.is_empty())
+            || !(self.inbound_timeline.is_empty() && self.outbound_timeline.is_empty())
+    }
+}
+
+async fn policies(mut client: Client, namespace: &str) -> Result<Vec<Object>, Status> {
+    let mut objects = Vec::new();
+    for kind in POLICY_KINDS {
+        let request = GetRequest {
+            kind: kind.to_owned(),
+            namespace: namespace.to_owned(),
+            consistency: xds_api::maille::v1::Consistency::Stale.into(),
+            ..GetRequest::default()
+        };
+        match client.get(request).await {
+            Ok(response) => objects.extend(response.into_inner().objects),
+            Err(status)
+                if matches!(
+                    status.code(),
+                    Code::PermissionDenied | Code::InvalidArgument
+                ) => {}
+            Err(status) => return Err(status),
+        }
+    }
+    Ok(objects)
+}
