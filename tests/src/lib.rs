@@ -39,6 +39,8 @@ pub mod identity;
 
 pub mod fleet;
 
+pub mod reporters;
+
 pub mod xds_stream;
 
 pub mod sidecar;
