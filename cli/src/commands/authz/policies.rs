@@ -233,3 +233,6 @@ fn rules(clients: &Clients<'_>) -> Vec<Rule> {
     };
     grouped.into_iter().map(rule).collect()
 }
+
+#[cfg(test)]
+mod tests;
