@@ -3,6 +3,8 @@
 
 pub mod wait;
 
+pub mod subset;
+
 pub mod tier;
 
 pub mod ports;

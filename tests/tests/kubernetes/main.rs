@@ -19,4 +19,5 @@ mod rbac;
 mod routes;
 mod sidecars;
 mod sync;
+mod traffic;
 mod workloads;

@@ -1,4 +1,5 @@
-//! Kubernetes RBAC alone decides what a user may do with the CLI.
+//! Kubernetes RBAC alone decides what a user may do with the CLI. The checks in `traffic` share this
+//! test's cluster.
 
 use anyhow::{Context, ensure};
 use maille_tests::binaries::Binaries;
@@ -38,7 +39,7 @@ async fn maille_as(
 async fn set_up(cluster: &Kubernetes) -> anyhow::Result<()> {
     cluster.load_product().await?;
     let values = format!(
-        "--set=image.tag=dev,image.pullPolicy=Never,storage.memory=true,people.groups={{{TEAM}}}"
+        "--set=image.tag=dev,image.pullPolicy=Never,storage.memory=true,configuration.loadReportSeconds=1,people.groups={{{TEAM}}}"
     );
     let manifests = cluster.maille(&["install", &values]).await?;
     cluster.apply(&manifests).await?;
@@ -94,6 +95,10 @@ fn a_namespace_viewer_can_only_read_that_namespace() -> anyhow::Result<()> {
         expect_denied(&all, "get services.maille.dev in all namespaces")?;
         let proxies = ann(&["proxies"]).await?;
         ensure!(proxies.code == Some(0), "{proxies:?}");
+        let stat = ann(&["stat", "-n", "shop"]).await?;
+        ensure!(stat.code == Some(0), "{stat:?}");
+        let tap = ann(&["tap", "-n", "shop", "--duration=1s"]).await?;
+        expect_denied(&tap, "create taps.maille.dev in the namespace shop")?;
 
         let policy = json!({
             "apiVersion": "maille.dev/v1alpha1", "kind": "TrafficPolicy",
@@ -144,6 +149,8 @@ fn a_namespace_viewer_can_only_read_that_namespace() -> anyhow::Result<()> {
                 anyhow::Ok(())
             },
         )
-        .await
+        .await?;
+
+        crate::traffic::check_each_command_names_its_part(cluster).await
     })
 }

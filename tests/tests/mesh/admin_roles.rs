@@ -18,7 +18,7 @@ use xds_api::type_url::TypeUrl;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Issues an admin certificate and returns its directory.
-async fn issue_certificate(
+pub(crate) async fn issue_certificate(
     cluster: &Cluster,
     name: &str,
     arguments: &[&str],

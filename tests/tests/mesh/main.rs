@@ -55,6 +55,7 @@ mod metrics;
 mod prometheus;
 mod timeouts;
 mod tracing;
+mod traffic;
 mod csds;
 mod weights;
 mod startup_failures;

@@ -1,0 +1,13 @@
+//! The commands that show traffic: `stat`, `edges`, `routes`, `authz`, `tap` and `top`.
+
+mod authz;
+mod controllers;
+mod counts;
+mod envoy;
+mod fixture;
+mod live;
+mod load;
+mod routes;
+mod tap;
+mod user;
+mod visibility;
