@@ -12,6 +12,7 @@ mod dialect;
 mod re2_limits;
 mod feature;
 mod detect;
+mod faults;
 mod foreign_identities;
 mod table;
 mod untargeted;
@@ -112,6 +113,7 @@ impl<'a> Audience<'a> {
     pub(crate) fn warnings(&self, object: &AnyObject) -> Vec<(String, String)> {
         let mut found = foreign_identities::find(self.mesh, object);
         found.extend(untargeted::empty_target(self.mesh, object));
+        found.extend(faults::headless_target(self.mesh, object));
         found.extend(self.differences(object));
         found
     }

@@ -20,7 +20,7 @@ pub use loads::{
 pub use requests::RequestMetrics;
 
 use bounded::BoundedFamily;
-use labels::{GrpcLabels, LatencyLabels, OverflowLabels, StatusLabels};
+use labels::{FaultLabels, GrpcLabels, LatencyLabels, OverflowLabels, StatusLabels};
 use latency::LatencyHistogram;
 use prometheus_client::encoding::EncodeMetric;
 use prometheus_client::encoding::text::{encode_eof, encode_registry};
@@ -64,6 +64,7 @@ struct Families {
     written: BoundedFamily<ConnectionLabels, Counter>,
     retries: BoundedFamily<RetryLabels, Counter>,
     mirrored: BoundedFamily<MirrorLabels, Counter>,
+    faults: BoundedFamily<FaultLabels, Counter>,
     ejections: BoundedFamily<ClusterLabels, Counter>,
     authorizations: BoundedFamily<AuthorizationLabels, Counter>,
     handshakes: BoundedFamily<HandshakeLabels, Counter>,
@@ -167,6 +168,7 @@ impl Metrics {
             ),
             retries: builder.family("retries", "Request retries, by outcome"),
             mirrored: builder.family("mirrored", "Mirrored requests, by outcome"),
+            faults: builder.family("faults_injected", "Faults that a FaultPolicy injected"),
             ejections: builder.family("ejections", "Endpoints ejected by outlier detection"),
             authorizations: builder.family(
                 "authorizations",
@@ -269,6 +271,16 @@ impl Metrics {
             outcome,
         };
         self.families.mirrored.get(&labels, self.workload()).inc();
+    }
+
+    /// Returns the counter of one type of fault that `policy` injects into requests to `service`.
+    pub fn faults(&self, service: &str, policy: &str, fault: &'static str) -> Arc<Counter> {
+        let labels = FaultLabels {
+            service: service.to_owned(),
+            policy: policy.to_owned(),
+            fault,
+        };
+        self.families.faults.get(&labels, self.workload())
     }
 
     /// Returns the counter of a cluster's outlier ejections.

@@ -4,6 +4,7 @@ mod access_log;
 mod client_address;
 mod differential;
 mod failures;
+mod faults;
 mod interop;
 mod interop_endpoints;
 mod http1;

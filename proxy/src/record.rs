@@ -159,6 +159,14 @@ impl Record {
         };
     }
 
+    /// Records an attempt that ended before an endpoint was picked.
+    pub fn unsent_attempt(&mut self) {
+        self.attempts += 1;
+        self.server = Party::default();
+        self.server_workload = None;
+        self.is_reported_by_server = false;
+    }
+
     /// Returns the party at the other end from this workload.
     pub fn peer(&self) -> &Party {
         match self.direction {

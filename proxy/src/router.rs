@@ -9,6 +9,7 @@ mod clusters;
 mod connect;
 mod destination;
 mod endpoint;
+mod fault;
 mod mirror;
 mod redirect;
 mod request;

@@ -2,6 +2,7 @@
 //! atomically and read without locks. Their serialized form is the config dump at `/config`.
 
 mod cluster;
+mod fault;
 mod resolver;
 mod inbound;
 mod listener;
@@ -14,6 +15,7 @@ pub use cluster::{
     Balancing, Cluster, ClusterLimits, Endpoint, EndpointHealth, Endpoints, HashKey, Locality,
     MeshAddress, MeshProtocol, OutlierConfig, RetryBudget,
 };
+pub use fault::{Faults, InjectedFailure};
 pub use inbound::{
     AccessLogFormat, ExplicitListener, InboundPort, InboundResource, MtlsMode, Pattern, Rule,
     RuleAction,

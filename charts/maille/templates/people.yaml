@@ -18,6 +18,7 @@ rules:
       - workloads
       - authorizationpolicies
       - trafficpolicies
+      - faultpolicies
       - meshsettings
       - proxies
       - loads
@@ -40,6 +41,7 @@ rules:
       - tcproutes
       - authorizationpolicies
       - trafficpolicies
+      - faultpolicies
     verbs: [create, update, patch, delete, deletecollection]
 ---
 # A Workload can point a Service at any address, as Endpoints can. Kubernetes removed Endpoints from

@@ -1,6 +1,7 @@
 //! Renders objects for `maille get`: their stored JSON with a status, and table cells. No I/O.
 
 mod explain;
+mod fault_policy;
 mod implicit;
 mod routes;
 mod settings;
@@ -89,6 +90,7 @@ fn to_proto(
             .traffic_policies()
             .get(name)
             .map(|entry| traffic_policy_view(mesh, name, entry)),
+        Kind::FaultPolicy => fault_policy::fault_policy_view(mesh, name),
         _ => Some(settings::settings_view(mesh)),
     };
     let mut view = view.unwrap_or_default();

@@ -2,7 +2,7 @@
 
 use super::SupportLevel::{self, Full, Ignored, Partial, Rejected};
 use super::feature::{FeatureRow, features};
-use super::{detect, re2_limits};
+use super::{detect, faults, re2_limits};
 use crate::model::Kind;
 use crate::model::kinds::http_route::Filter;
 use crate::model::kinds::traffic_policy::{Algorithm, RetryOn};
@@ -244,6 +244,26 @@ features! {
                 matches!(on, RetryOn::Reset | RetryOn::RefusedStream)
             })
         },
+    }
+    Faults {
+        label: "`FaultPolicy`: `delay`, `abort`, `headers`",
+        envoy: Partial(
+            "faults are injected once for each request, so retries and per-attempt timeouts do not see them; a Service's first policy reaches open connections only after Envoy's drain time",
+        ),
+        grpc: Partial("faults are injected once for each call, so retries do not see them"),
+        detect: |object| detect::kind(object, Kind::FaultPolicy),
+    }
+    FaultResets {
+        label: "`FaultPolicy.reset`",
+        envoy: Partial("injected as an abort with status 503"),
+        grpc: Partial("injected as an abort with `UNAVAILABLE`"),
+        detect: |object| faults::field(object, "reset", |spec| spec.reset.is_some()),
+    }
+    FaultExpiry {
+        label: "`FaultPolicy.expiresAt`",
+        envoy: Full,
+        grpc: Partial("the controllers end the faults, so they continue while the controllers are down"),
+        detect: |object| faults::field(object, "expiresAt", |spec| spec.expires_at.is_some()),
     }
     RoundRobin {
         label: "load balancing: `roundRobin`",

@@ -125,6 +125,7 @@ fn resource_status(
         ObjectStatus::Committed => {
             conditions.push(accepted_condition(key, context.state));
             conditions.extend(partial_support(key, context));
+            conditions.extend(context.state.mesh().expired_condition(key));
             let changed_at = context.state.mesh().stored(key)?.changed_at;
             // Keep `Live` once set: clients may be queried for other objects, and one is always
             // just starting.

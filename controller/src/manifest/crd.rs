@@ -7,10 +7,11 @@ use crate::model::Kind;
 use crate::model::kinds::{StringFormat, mesh_settings::SETTINGS_NAME};
 
 /// The kinds that Maille defines, as opposed to Kubernetes or Gateway API.
-pub const CUSTOM_KINDS: [Kind; 4] = [
+pub const CUSTOM_KINDS: [Kind; 5] = [
     Kind::Workload,
     Kind::AuthorizationPolicy,
     Kind::TrafficPolicy,
+    Kind::FaultPolicy,
     Kind::MeshSettings,
 ];
 
@@ -96,6 +97,10 @@ fn columns(kind: Kind) -> &'static [Column] {
             ("Service", "string", ".spec.targetRef.name"),
         ],
         Kind::TrafficPolicy => &[("Service", "string", ".spec.targetRef.name")],
+        Kind::FaultPolicy => &[
+            ("Target", "string", ".spec.targetRef.name"),
+            ("Expires", "string", ".spec.expiresAt"),
+        ],
         Kind::Workload => &[("Addresses", "string", ".spec.addresses")],
         Kind::MeshSettings => &[("mTLS", "string", ".spec.mtls.mode")],
         _ => &[],

@@ -105,6 +105,7 @@ pub const fn aliases(kind: Kind) -> &'static [&'static str] {
             "ap",
         ],
         Kind::TrafficPolicy => &["trafficpolicy", "trafficpolicies", "tp"],
+        Kind::FaultPolicy => &["faultpolicy", "faultpolicies", "fault", "faults"],
         Kind::MeshSettings => &["meshsettings", "meshsetting", "settings"],
     }
 }

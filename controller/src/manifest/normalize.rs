@@ -32,8 +32,8 @@ pub(super) fn object(node: &mut Node, kind: Kind, findings: &mut Findings) -> Re
     let shape = schema::spec(kind);
     scalars(spec, shape);
     values::drop_nulls(spec, shape, "spec", &mut |position, path| {
-        // An absent `selector`, `from` or `to` matches everything.
-        if kind == Kind::AuthorizationPolicy {
+        // An absent `selector`, `from`, `to` or `headers` matches everything.
+        if matches!(kind, Kind::AuthorizationPolicy | Kind::FaultPolicy) {
             let message = "the value is empty, so it counts as unset; set it, or remove the field";
             findings.warning(position, path, message);
         }

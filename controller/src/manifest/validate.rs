@@ -3,6 +3,7 @@
 //! There is one file per kind. Each route filter validates itself, in `model::kinds::http_route`.
 
 mod authorization_policy;
+mod fault_policy;
 mod grpc_route;
 mod http_route;
 mod mesh_settings;
@@ -45,6 +46,7 @@ pub(super) fn object(object: &AnyObject, node: &Node, findings: &mut Findings) {
             authorization_policy::check(&object.spec, validator)
         }
         AnyObject::TrafficPolicy(object) => traffic_policy::check(&object.spec, validator),
+        AnyObject::FaultPolicy(policy) => fault_policy::check(object, &policy.spec, validator),
         AnyObject::MeshSettings(object) => mesh_settings::check(&object.spec, validator),
     }
 }

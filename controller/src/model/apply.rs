@@ -29,13 +29,13 @@ impl State {
         self.expire();
         if let Some(result) = self.cached_response(proposal) {
             // Something may still have expired.
-            self.rebase_rollout();
+            self.update_derived();
             return result;
         }
         let result = self
             .execute(proposal)
             .unwrap_or_else(|rejection| ApplyResult::rejected(0, rejection));
-        self.rebase_rollout();
+        self.update_derived();
         let applied = ApplyResult {
             index: self.mesh.index,
             ..result
@@ -87,6 +87,17 @@ impl State {
             Command::Revoke(revocation) => self.revoke(revocation, &author),
             Command::Unrevoke(command) => self.unrevoke(command),
             Command::Tick => Ok(ApplyResult::default()),
+        }
+    }
+
+    /// Updates the parts of the mesh that are derived from its objects and from the time.
+    fn update_derived(&mut self) {
+        // Staged fault policies expire too, so the rollout must be current first.
+        self.rebase_rollout();
+        let now = self.time_seconds();
+        if self.mesh.expire_faults(now) {
+            self.touch_mesh();
+            self.rebase_rollout();
         }
     }
 

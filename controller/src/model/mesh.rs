@@ -13,8 +13,8 @@ use super::{
     exposure::ExposureIndex,
     in_namespace,
     kinds::{
-        AuthorizationPolicySpec, GrpcRouteSpec, HttpRouteSpec, MeshSettingsSpec, Object,
-        ServicePort, ServiceSpec, Spec, TcpRouteSpec, TlsRouteSpec, TrafficPolicySpec,
+        AuthorizationPolicySpec, FaultPolicySpec, GrpcRouteSpec, HttpRouteSpec, MeshSettingsSpec,
+        Object, ServicePort, ServiceSpec, Spec, TcpRouteSpec, TlsRouteSpec, TrafficPolicySpec,
         WorkloadSpec,
         mesh_settings::{SETTINGS_NAME, SETTINGS_NAMESPACE},
     },
@@ -79,6 +79,10 @@ pub struct Mesh {
     pub(super) workloads: ObjectTable<WorkloadSpec>,
     pub(super) authorization_policies: ObjectTable<AuthorizationPolicySpec>,
     pub(super) traffic_policies: ObjectTable<TrafficPolicySpec>,
+    pub(super) fault_policies: ObjectTable<FaultPolicySpec>,
+    /// Derived from the fault policies and the state's time: the latest `expiresAt` that has
+    /// passed, in Unix seconds.
+    pub(super) faults_expired_until: Option<i64>,
     pub(super) settings: ObjectTable<MeshSettingsSpec>,
     pub(super) instances: OrdMap<Name, Arc<InstanceEntry>>,
     pub(super) vips: OrdMap<Name, Vip>,
@@ -204,6 +208,11 @@ impl Mesh {
         &self.traffic_policies
     }
 
+    /// Returns all fault policies, including expired ones.
+    pub const fn fault_policies(&self) -> &ObjectTable<FaultPolicySpec> {
+        &self.fault_policies
+    }
+
     /// Returns the `MeshSettings`, if they exist.
     pub fn settings(&self) -> Option<&Arc<ObjectEntry<MeshSettingsSpec>>> {
         self.settings.get(&settings_name())
@@ -300,6 +309,7 @@ impl Mesh {
             Kind::Workload => &self.workloads,
             Kind::AuthorizationPolicy => &self.authorization_policies,
             Kind::TrafficPolicy => &self.traffic_policies,
+            Kind::FaultPolicy => &self.fault_policies,
             Kind::MeshSettings => &self.settings,
         }
     }
@@ -345,6 +355,7 @@ impl Mesh {
                 meta.put(&mut self.authorization_policies, object)
             }
             AnyObject::TrafficPolicy(object) => meta.put(&mut self.traffic_policies, object),
+            AnyObject::FaultPolicy(object) => meta.put(&mut self.fault_policies, object),
             AnyObject::MeshSettings(object) => meta.put(&mut self.settings, object),
         };
         self.attach(&key);
@@ -371,6 +382,7 @@ impl Mesh {
             }
             Kind::AuthorizationPolicy => self.authorization_policies.remove(&key.name).is_some(),
             Kind::TrafficPolicy => self.traffic_policies.remove(&key.name).is_some(),
+            Kind::FaultPolicy => self.fault_policies.remove(&key.name).is_some(),
             Kind::MeshSettings => self.settings.remove(&key.name).is_some(),
         }
     }

@@ -1,6 +1,7 @@
 //! Referential integrity: every reference must resolve, and a referenced object cannot be deleted.
 
 pub mod conditions;
+mod policies;
 pub mod routes;
 
 use std::collections::BTreeMap;
@@ -19,11 +20,14 @@ pub fn check(before: &Mesh, after: &Mesh, changed: &[ObjectKey]) -> Vec<ObjectPr
     checker.check_services(changed, before);
     for key in changed {
         match key.kind() {
-            kind if kind.is_route() => checker.check_route(key),
+            kind if kind.is_route() => {
+                checker.check_route(key);
+                checker.check_policies_of_route(key, before);
+            }
             Kind::Workload => checker.check_workload(key),
             Kind::AuthorizationPolicy => checker.check_authorization_policy(key),
             Kind::TrafficPolicy => checker.check_traffic_policy(key),
-            _ => {}
+            _ => checker.check_attached_policy(key),
         }
     }
     checker.problems.sort();
@@ -260,7 +264,10 @@ fn all_references(mesh: &Mesh) -> impl Iterator<Item = (ObjectKey, ServiceRefere
     let workloads = mesh.workloads.keys();
     let workloads =
         workloads.flat_map(move |name| keyed(Kind::Workload, name, upstreams(mesh, name)));
-    routes.chain(policies).chain(traffic).chain(workloads)
+    let policies = policies
+        .chain(traffic)
+        .chain(policies::service_references(mesh));
+    routes.chain(policies).chain(workloads)
 }
 
 fn keyed(

@@ -145,6 +145,8 @@ impl State {
                 "unexpected data after the trailer".to_owned(),
             ));
         }
+        let now = state.time_seconds();
+        state.mesh.expire_faults(now);
         Ok(state)
     }
 

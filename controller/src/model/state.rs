@@ -203,6 +203,7 @@ impl State {
         state.mesh.incarnation = incarnation.max(self.mesh.incarnation + 1);
         state.time_millis = 0;
         state.mesh.rollout = None;
+        state.mesh.expire_faults(0);
         state.members.clear();
         state.clients.clear();
         state.clients_by_index.clear();

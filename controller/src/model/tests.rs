@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod apply;
+mod faults;
 mod golden;
 pub(crate) mod observe;
 mod pods;

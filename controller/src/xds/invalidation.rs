@@ -292,6 +292,15 @@ fn add_object(meshes: &[&Mesh; 2], key: &ObjectKey, keys: &mut Keys) {
                 add_headless_pods(meshes, &target, keys);
             }
         }
+        Kind::FaultPolicy => {
+            let targeted = meshes
+                .iter()
+                .flat_map(|mesh| mesh.services_targeted_by(key));
+            let services: BTreeSet<Name> = targeted.collect();
+            // The listeners of Envoy and gRPC have a fault filter only where a policy needs it.
+            add_listeners(meshes, &services, keys);
+            keys.extend(services.into_iter().map(InvalidationKey::Routes));
+        }
         Kind::AuthorizationPolicy => add_namespace_workloads(meshes, &name.namespace, keys),
         Kind::Workload => add_workload(meshes, name, keys),
         // `diff_keys` handles the other kinds.

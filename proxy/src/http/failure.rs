@@ -5,6 +5,7 @@ use super::headers::{GRPC_STATUS, is_grpc};
 use crate::filter::FilterStop;
 use crate::http1::SyntaxError;
 use crate::record::{DENIED, RecordKind};
+use crate::snapshot::InjectedFailure;
 use crate::transport;
 use bytes::Bytes;
 use h2::Reason;
@@ -56,6 +57,8 @@ pub enum Failure {
     BadResponse,
     /// An HTTP port received non-HTTP data.
     NotHttp,
+    /// A `FaultPolicy` ended the last attempt.
+    Injected(InjectedFailure),
 }
 
 /// The format that a local response must have to match its request.
@@ -187,6 +190,7 @@ impl Failure {
                 "the request is invalid and cannot be forwarded",
             ),
             Self::NotHttp => ("not_http", "received non-HTTP data on an HTTP port"),
+            Self::Injected(_) => ("fault", "a FaultPolicy injected this failure"),
         }
     }
 
@@ -204,6 +208,12 @@ impl Failure {
             Self::BadResponse => (StatusCode::BAD_GATEWAY, 14),
             Self::Denied => (StatusCode::FORBIDDEN, 7),
             Self::BadRequest | Self::NotHttp => (StatusCode::BAD_REQUEST, 3),
+            Self::Injected(failure) => match failure {
+                InjectedFailure::HttpStatus(status) => (status, grpc_status_for(status)),
+                InjectedFailure::GrpcStatus(code) => (StatusCode::SERVICE_UNAVAILABLE, code.into()),
+                InjectedFailure::Reset => Self::Reset.codes(),
+                InjectedFailure::Timeout => Self::Timeout.codes(),
+            },
             Self::NoEndpoint
             | Self::NoDestination
             | Self::Connect
@@ -300,6 +310,19 @@ impl Failure {
         *response.body_mut() = Body::full(Bytes::from(text));
         *response.status_mut() = status;
         style.apply(response)
+    }
+}
+
+/// Returns the status that a gRPC client derives from an HTTP status, by gRPC's "HTTP to gRPC
+/// Status Code Mapping".
+fn grpc_status_for(status: StatusCode) -> u32 {
+    match status.as_u16() {
+        400 => 13,
+        401 => 16,
+        403 => 7,
+        404 => 12,
+        429 | 502..=504 => 14,
+        _ => 2,
     }
 }
 

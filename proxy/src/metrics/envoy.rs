@@ -46,6 +46,8 @@ enum StatKind {
     Read,
     Written,
     Retries(&'static str),
+    /// Injected faults of this type.
+    Faults(&'static str),
     Ejections,
     /// Completed handshakes, including resumed ones.
     Handshakes(&'static str),
@@ -57,13 +59,13 @@ enum StatKind {
 
 use StatKind::{
     Allowed, Audited, AuditedUnknownPort, Connections, ConnectionsOpen, Denied, DeniedUnknownPort,
-    Ejections, Errors, Failed, Handshakes, Latency, Read, Requests, Resumed, Retries, SanRejected,
-    Written,
+    Ejections, Errors, Failed, Faults, Handshakes, Latency, Read, Requests, Resumed, Retries,
+    SanRejected, Written,
 };
 
 /// The prefix, suffix and kind of each translated stat. The scope lies between prefix and suffix.
 #[rustfmt::skip]
-const STATS: [(&str, &str, StatKind); 34] = [
+const STATS: [(&str, &str, StatKind); 36] = [
     ("http.", ".downstream_rq_1xx", Requests("1xx")),
     ("http.", ".downstream_rq_2xx", Requests("2xx")),
     ("http.", ".downstream_rq_3xx", Requests("3xx")),
@@ -75,6 +77,8 @@ const STATS: [(&str, &str, StatKind); 34] = [
     ("http.", ".rbac.shadow_denied", Audited),
     ("http.", ".no_route", Errors("no_route")),
     ("http.", ".no_cluster", Errors("no_backend")),
+    ("http.", ".fault.delays_injected", Faults("delay")),
+    ("http.", ".fault.aborts_injected", Faults("abort")),
     ("tcp.", ".downstream_cx_total", Connections),
     ("tcp.", ".downstream_cx_rx_bytes_total", Read),
     ("tcp.", ".downstream_cx_tx_bytes_total", Written),
@@ -177,6 +181,9 @@ impl StatsTranslator {
         if let (Denied, StatScope::Inbound { .. }) = (kind, scope) {
             self.errors(scope, "denied").inc_by(value);
         }
+        if matches!(kind, Faults("abort")) {
+            self.errors(scope, "fault").inc_by(value);
+        }
     }
 
     /// Returns the counter for a stat, or `None` if other stats already cover it.
@@ -197,6 +204,7 @@ impl StatsTranslator {
             (Requests(status), _) => families.requests.get(&status_labels(scope, status), None),
             (Errors(reason), _) => self.errors(scope, reason),
             (Retries(outcome), _) => self.metrics.retries(scope.service(), outcome),
+            (Faults(fault), _) => self.metrics.faults(scope.service(), OTHER, fault),
             (Ejections, _) => self.metrics.ejections(scope.service()),
             _ => return None,
         })

@@ -103,6 +103,9 @@ label_sets! {
     /// overloaded, body_too_large or broken_off.
     pub MirrorLabels { service: String, backend: String, outcome: &'static str } folds { service, backend }
 
+    /// Labels of an injected fault. `fault` is delay, abort or reset.
+    pub(super) FaultLabels { service: String, policy: String, fault: &'static str } folds { service, policy }
+
     /// Labels of a cluster.
     pub ClusterLabels { cluster: String } folds { cluster }
 

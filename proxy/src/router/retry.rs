@@ -48,7 +48,7 @@ impl RequestSender<'_> {
                 .await
                 .map_err(|_| Failure::Timeout)?,
         };
-        if let Err(Failure::NoEndpoint) = result {
+        if let Err(Failure::NoEndpoint | Failure::Injected(_)) = result {
             // There is no endpoint to count the request for.
             self.backend.load.record_drop();
         }
@@ -76,13 +76,24 @@ impl RequestSender<'_> {
         let mut backoff = Backoff::new(policy.backoff_base, policy.backoff_max);
         let mut request = original.request();
         loop {
-            let limits = AttemptLimits {
+            let mut limits = AttemptLimits {
                 timeout: per_try_timeout,
                 may_fail_over: retries < max_retries
                     && should_retry::<()>(policy, &Err(Failure::Reset)),
             };
-            let sending = self.send_with_failover(request, original, &mut tried, limits, record);
-            let (mut result, attempt) = sending.await?;
+            let injected = match &self.forward.faults {
+                // Boxed, so that it takes no space in the tasks of other routes.
+                Some(faults) => Box::pin(self.inject_faults(faults, &mut limits, record)).await,
+                None => None,
+            };
+            let (mut result, attempt) = if let Some(failure) = injected {
+                (Err(failure), None)
+            } else {
+                let sending =
+                    self.send_with_failover(request, original, &mut tried, limits, record);
+                let (result, attempt) = sending.await?;
+                (result, Some(attempt))
+            };
             let retriable = should_retry(policy, &result)
                 || (max_retries > 0 && has_retriable_trailers(policy, &mut result));
             if retries > 0 && !retriable && result.as_ref().is_ok_and(is_success) {
@@ -94,20 +105,20 @@ impl RequestSender<'_> {
                 .deadline
                 .is_some_and(|deadline| deadline <= Instant::now());
             if retries >= max_retries || timed_out || !retriable {
-                return Ok((result?, attempt));
+                return final_result(result, attempt);
             }
             if !original.is_replayable() {
                 self.count_retry("body_too_large");
-                return Ok((result?, attempt));
+                return final_result(result, attempt);
             }
             permit = self.cluster.try_retry();
             if permit.is_none() {
                 self.count_retry("refused_by_budget");
-                return Ok((result?, attempt));
+                return final_result(result, attempt);
             }
             self.count_retry("sent");
             retries += 1;
-            tried.push(attempt.lease.state.clone());
+            tried.extend(attempt.as_ref().map(|attempt| attempt.lease.state.clone()));
             drop((result, attempt));
             // Do this before the backoff, or the old attempt would keep reading the body and
             // overflow the buffer.
@@ -205,6 +216,14 @@ impl RequestSender<'_> {
             None => cluster.pick(Instant::now(), self.key, tried),
         }
     }
+}
+
+/// Pairs the last response with its attempt. Only an injected failure has no attempt.
+fn final_result(
+    result: Result<Response<Body>, Failure>,
+    attempt: Option<Attempt>,
+) -> Result<AttemptResponse, Failure> {
+    Ok((result?, attempt.ok_or(Failure::NoEndpoint)?))
 }
 
 /// Returns whether a gRPC response without messages has a retriable status in its trailers. Servers

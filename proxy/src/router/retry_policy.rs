@@ -1,7 +1,7 @@
 //! Retry conditions. No IO.
 
 use crate::http::{Failure, grpc_status};
-use crate::snapshot::{RetryOn, RetryPolicy};
+use crate::snapshot::{InjectedFailure, RetryOn, RetryPolicy};
 use http::{Response, StatusCode};
 
 /// Returns whether the policy retries this response or failure.
@@ -48,7 +48,22 @@ fn is_retriable_failure(policy: &RetryPolicy, failure: Failure) -> bool {
         Failure::Reset => on.reset || on.server_error || on.gateway_error,
         Failure::BadResponse => on.server_error || on.gateway_error,
         Failure::Timeout => on.server_error || on.gateway_error || on.deadline_exceeded,
+        Failure::Injected(failure) => is_retriable_fault(policy, failure),
         _ => false,
+    }
+}
+
+/// Returns whether the policy retries the real result that an injected failure imitates.
+fn is_retriable_fault(policy: &RetryPolicy, failure: InjectedFailure) -> bool {
+    match failure {
+        InjectedFailure::HttpStatus(status) => {
+            let mut response = Response::new(());
+            *response.status_mut() = status;
+            is_retriable_response(policy, &response)
+        }
+        InjectedFailure::GrpcStatus(code) => is_retriable_grpc_status(&policy.on, code.into()),
+        InjectedFailure::Reset => is_retriable_failure(policy, Failure::Reset),
+        InjectedFailure::Timeout => is_retriable_failure(policy, Failure::Timeout),
     }
 }
 

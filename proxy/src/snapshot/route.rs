@@ -1,5 +1,6 @@
 //! HTTP routes with precompiled matchers, in evaluation order.
 
+use super::Faults;
 use crate::filter::Filters;
 use crate::matcher::RouteMatch;
 use crate::serialize::readable;
@@ -57,6 +58,9 @@ pub struct Forward {
     pub timeout: Option<Duration>,
     /// The retry policy.
     pub retry: RetryPolicy,
+    /// The faults to inject into each attempt.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub faults: Option<Arc<Faults>>,
     /// The filters that follow the route's.
     #[serde(flatten, serialize_with = "forward_filters")]
     pub filters: Filters,

@@ -376,6 +376,7 @@ pub(crate) fn forward() -> Forward {
         backends: Arc::new(Backends::single(SERVICE)),
         timeout: None,
         retry: RetryPolicy::default(),
+        faults: None,
         filters: Filters::default(),
     }
 }

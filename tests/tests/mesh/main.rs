@@ -13,6 +13,7 @@ mod balancing;
 mod resource_limits;
 mod grpc_routes;
 mod filters;
+mod faults;
 mod check;
 mod cli;
 mod l4_routes;

@@ -94,6 +94,7 @@ const fn sample(format: StringFormat) -> &'static str {
         StringFormat::Cidr6 => "fd00::/64",
         StringFormat::IdentityPattern => "spiffe://test.mesh/ns/a/sa/b",
         StringFormat::Locality => "eu/a",
+        StringFormat::Timestamp => "2030-01-31T17:00:00Z",
     }
 }
 

@@ -18,8 +18,9 @@ impl State {
             "all controllers now support this; it is accepted one minute after the last one was upgraded"
                 .to_owned()
         } else {
+            let feature = if path == "spec" { "kind" } else { "field" };
             format!(
-                "not all controllers support this field; upgrade {} first",
+                "not all controllers support this {feature}; upgrade {} first",
                 older.join(", ")
             )
         };

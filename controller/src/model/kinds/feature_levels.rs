@@ -6,7 +6,7 @@
 
 use serde_json::Value;
 
-use super::{AnyObject, Kind};
+use super::{AnyObject, Kind, fault_policy::FAULT_POLICY_LEVEL};
 
 struct GatedField {
     kind: Kind,
@@ -18,6 +18,11 @@ struct GatedField {
 
 /// Each release adds its new fields, and removes those whose level has become the lowest supported.
 const FIELDS: &[GatedField] = &[
+    GatedField {
+        kind: Kind::FaultPolicy,
+        path: "spec",
+        level: FAULT_POLICY_LEVEL,
+    },
     GatedField {
         kind: Kind::Service,
         path: "spec.exposure",

@@ -56,6 +56,8 @@ pub enum StringFormat {
     IdentityPattern,
     /// `<region>` or `<region>/<zone>`.
     Locality,
+    /// An RFC 3339 time, with its offset from UTC.
+    Timestamp,
 }
 
 impl StringFormat {
@@ -85,6 +87,7 @@ impl StringFormat {
             Self::Cidr6 => "IPv6 CIDR",
             Self::IdentityPattern => "SPIFFE ID, or a prefix ending in `*`",
             Self::Locality => "`<region>` or `<region>/<zone>`",
+            Self::Timestamp => "RFC 3339 time",
         }
     }
 
@@ -180,6 +183,9 @@ impl StringFormat {
             }),
             Self::IdentityPattern => check_identity(text),
             Self::Locality => check_locality(text),
+            Self::Timestamp => require(text.parse::<jiff::Timestamp>().is_ok(), || {
+                format!("`{text}` is not an RFC 3339 time such as 2030-01-31T17:00:00Z")
+            }),
         }
     }
 }

@@ -88,6 +88,7 @@ kinds! {
     AuthorizationPolicy = 3, "AuthorizationPolicy", "authorizationpolicies",
         AuthorizationPolicySpec;
     TrafficPolicy = 4, "TrafficPolicy", "trafficpolicies", TrafficPolicySpec;
+    FaultPolicy = 9, "FaultPolicy", "faultpolicies", FaultPolicySpec;
     MeshSettings = 5, "MeshSettings", "meshsettings", MeshSettingsSpec;
 }
 

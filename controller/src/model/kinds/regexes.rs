@@ -1,4 +1,4 @@
-//! The regular expressions in routes.
+//! The regular expressions in routes and policies.
 
 use super::AnyObject;
 use super::http_route::{PathMatchType, ValueMatch, ValueMatchType};
@@ -36,6 +36,9 @@ impl AnyObject {
                         regexes.extend(in_values(&at, "headers", &condition.headers));
                     }
                 }
+            }
+            Self::FaultPolicy(policy) => {
+                regexes.extend(in_values("spec", "headers", &policy.spec.headers));
             }
             _ => {}
         }

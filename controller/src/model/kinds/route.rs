@@ -145,6 +145,7 @@ pub trait RouteSpec {
 #[derive(Clone, Copy, Debug)]
 #[expect(missing_docs, reason = "the fields mirror those of each kind's rule")]
 pub struct AnyRule<'a> {
+    pub name: Option<&'a str>,
     pub backend_refs: &'a [BackendRef],
     pub filters: &'a [Filter],
     pub refused: Option<&'a str>,
@@ -169,6 +170,7 @@ macro_rules! route_spec {
 
             fn rules(&self) -> Vec<AnyRule<'_>> {
                 let rules = self.rules.iter().map(|$rule| AnyRule {
+                    name: $rule.name.as_deref(),
                     backend_refs: &$rule.backend_refs,
                     filters: $filters,
                     refused: $rule.refused.as_deref(),

@@ -3,12 +3,12 @@
 use imbl::{OrdMap, ordmap::DiffItem};
 
 use super::{Mesh, ObjectTable};
-use crate::model::{Name, ObjectKey, kinds::Spec};
+use crate::model::{Kind, Name, ObjectKey, kinds::Spec};
 
 /// One difference between two meshes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum MeshChange {
-    /// An object was added, removed or changed.
+    /// An object was added, removed or changed, or has expired.
     Object(ObjectKey),
     /// An instance was added, removed or changed.
     Instance(Name),
@@ -59,10 +59,28 @@ impl Mesh {
             &newer.authorization_policies,
             &mut changes,
         );
+        diff_table(&self.fault_policies, &newer.fault_policies, &mut changes);
+        diff_expired_faults(self, newer, &mut changes);
         diff_table(&self.workloads, &newer.workloads, &mut changes);
         changes.extend(changed_names(&self.vips, &newer.vips).map(MeshChange::Vip));
         changes.extend(changed_names(&self.instances, &newer.instances).map(MeshChange::Instance));
         changes
+    }
+}
+
+/// Adds the fault policies that are unchanged, but have expired in only one of the meshes.
+fn diff_expired_faults(older: &Mesh, newer: &Mesh, changes: &mut Vec<MeshChange>) {
+    if older.faults_expired_until == newer.faults_expired_until {
+        return;
+    }
+    for (name, entry) in &newer.fault_policies {
+        let spec = &entry.object.spec;
+        if older.fault_policies.get(name) == Some(entry)
+            && older.is_fault_expired(spec) != newer.is_fault_expired(spec)
+        {
+            let key = ObjectKey::new(Kind::FaultPolicy, name.clone());
+            changes.push(MeshChange::Object(key));
+        }
     }
 }
 

@@ -140,9 +140,10 @@ impl Raft {
         self.record_addresses(core, &state).await?;
         self.remove_orphan_records(core, &state, timers).await?;
         self.raise_feature_level(core, &state, timers).await?;
-        if timers
-            .last_tick
-            .is_none_or(|last_tick| last_tick.elapsed() >= TICK_INTERVAL)
+        let last_tick = timers.last_tick;
+        let now = ((self.0.settings.clock)() / 1000).cast_signed();
+        if last_tick.is_none_or(|last_tick| last_tick.elapsed() >= TICK_INTERVAL)
+            || state.mesh().has_fault_to_expire(now)
         {
             self.commit(Command::Tick).await?;
             timers.last_tick = Some(Instant::now());

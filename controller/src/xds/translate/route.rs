@@ -4,6 +4,7 @@ pub(super) mod matching;
 pub(super) mod grpc_match;
 mod retry;
 mod action;
+pub(super) mod fault;
 pub(super) mod filter;
 pub(super) mod l4;
 
@@ -86,12 +87,14 @@ pub(crate) fn route_config(
     let (mut routes, mut clusters) = (Vec::new(), BTreeSet::new());
     for candidate in &candidates {
         let translated = candidate.translate(&actions);
-        routes.extend(translated.routes);
+        let owner = effective.iter().find(|key| key.name == *candidate.route);
+        let (owner, rule) = (owner.copied(), candidate.rule.name.as_deref());
+        routes.extend(fault::apply(&actions, owner, rule, translated.routes));
         clusters.extend(translated.clusters);
     }
     // A service with routes serves only the requests that they match.
     if effective.is_empty() {
-        routes.push(actions.default_route());
+        routes = fault::apply(&actions, None, None, vec![actions.default_route()]);
         clusters.insert(port.resource());
     }
     Some((route_configuration(name, routes), clusters))

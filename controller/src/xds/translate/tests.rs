@@ -22,6 +22,7 @@ use crate::model::{Command, Instance, Kind, ObjectKey, Observe, ObservedObject};
 mod cached;
 mod declared;
 mod exposure;
+mod faults;
 mod opaque_ports;
 mod capabilities;
 mod readiness;

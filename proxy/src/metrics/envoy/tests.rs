@@ -47,6 +47,16 @@ fn shadow_denials_count_as_audit_decisions() {
 }
 
 #[test]
+fn injected_aborts_count_as_faults_and_as_errors() {
+    let expected = [
+        r#"maille_errors_total{direction="outbound",service="shop/web:80",reason="fault"} 7"#,
+        r#"maille_faults_injected_total{service="shop/web:80",policy="other",fault="abort"} 7"#,
+    ];
+    let text = "http.shop/web:80.fault.aborts_injected: 7\n";
+    assert_eq!(nonzero_series(text), expected.join("\n"));
+}
+
+#[test]
 fn malformed_stats_are_ignored() {
     for text in [
         "",

@@ -1,6 +1,7 @@
 //! Translates the HTTP route table (RDS) for one port of a service.
 
 mod action;
+mod fault;
 mod filters;
 mod matching;
 
@@ -39,8 +40,9 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Routes, Validati
 }
 
 fn route(mut proto: envoy::Route) -> Result<Route, ValidationError> {
+    let faults = proto.typed_per_filter_config.remove(fault::NAME);
     let filters = filters::of_route(&mut proto)?;
-    let action = match required("action", proto.action)? {
+    let mut action = match required("action", proto.action)? {
         Action::Route(route) => RouteAction::Forward(forward(route).within("route")?),
         Action::Redirect(to) => RouteAction::Redirect(redirect(to).within("redirect")?),
         Action::DirectResponse(response) => {
@@ -50,6 +52,10 @@ fn route(mut proto: envoy::Route) -> Result<Route, ValidationError> {
             return invalid("action", "is only supported by gRPC servers");
         }
     };
+    if let Some(config) = faults {
+        let attached = fault::attach(config, &mut action).within(fault::NAME);
+        attached.within("typed_per_filter_config")?;
+    }
     Ok(Route {
         name: proto.name.into(),
         matches: matches(required("match", proto.r#match)?).within("match")?,

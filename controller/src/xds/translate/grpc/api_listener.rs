@@ -12,6 +12,7 @@ use crate::model::Mesh;
 use crate::xds::names::ServicePortRef;
 use crate::xds::translate::TranslatedResource;
 use crate::xds::translate::messages::{ads, pack};
+use crate::xds::translate::route::fault::grpc_fault_filters;
 use crate::xds::translate::upstream::protocol::{may_be_http, protocol_of};
 
 /// Returns `None` if the port is declared as a protocol other than HTTP.
@@ -28,7 +29,8 @@ pub(super) fn translate(
         config_source: ads(),
         route_config_name: routes.to_string(),
     };
-    let manager = connection_manager(RouteSpecifier::Rds(rds), Vec::new());
+    let filters = grpc_fault_filters(mesh, &port.service);
+    let manager = connection_manager(RouteSpecifier::Rds(rds), filters);
     let listener = Listener {
         name: name.to_string(),
         api_listener: Some(ApiListener {

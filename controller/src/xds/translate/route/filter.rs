@@ -18,6 +18,7 @@ use xds_api::envoy::extensions::filters::network::http_connection_manager::v3::H
 use xds_api::google::protobuf::Any;
 
 use super::action::ActionBuilder;
+use super::fault::{FAULT_FILTER, envoy_fault_filters};
 use crate::capabilities::Feature;
 use crate::model::kinds::http_route::{Match, Rule};
 use crate::model::{Mesh, Name};
@@ -82,8 +83,8 @@ impl RuleRoutes<'_> {
     }
 }
 
-/// Returns the names of the Envoy HTTP filters that a service's routes need, each with the
-/// namespace of the routes that need it.
+/// Returns the names of the Envoy HTTP filters that a service's routes and policies need, each with
+/// the namespace of the objects that need it.
 pub(crate) fn envoy_filters_in_use<'a>(
     mesh: &'a Mesh,
     service: &Name,
@@ -95,7 +96,11 @@ pub(crate) fn envoy_filters_in_use<'a>(
             let translation = FILTERS.iter().find(|other| other.feature == feature)?;
             Some((namespace, translation.envoy_filter.as_ref()?.name))
         });
-    in_use.collect()
+    let faults = mesh.namespaces_with_policies(mesh.fault_policies(), service);
+    let faults = faults
+        .into_iter()
+        .map(|namespace| (namespace, FAULT_FILTER));
+    in_use.chain(faults).collect()
 }
 
 /// Builds the HTTP filters of an Envoy's listener for a service. Changing them closes connections,
@@ -103,10 +108,12 @@ pub(crate) fn envoy_filters_in_use<'a>(
 pub(crate) fn envoy_filters(mesh: &Mesh, service: &Name, client: Option<&str>) -> Vec<HttpFilter> {
     let mut in_use = envoy_filters_in_use(mesh, service);
     in_use.retain(|(namespace, _)| *namespace == service.namespace || Some(*namespace) == client);
+    let has_faults = in_use.iter().any(|(_, name)| *name == FAULT_FILTER);
     FILTERS
         .iter()
         .filter_map(|translation| translation.envoy_filter.as_ref())
         .filter(|filter| in_use.iter().any(|(_, name)| *name == filter.name))
         .map(|filter| http_filter(filter.name, (filter.config)()))
+        .chain(has_faults.then(envoy_fault_filters).into_iter().flatten())
         .collect()
 }

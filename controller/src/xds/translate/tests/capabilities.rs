@@ -22,6 +22,7 @@ const GUEST: &str = "spiffe://test.mesh/ns/shop/sa/guest";
 /// Returns a mesh with the service `web` and one of its workloads for each dialect.
 fn mesh() -> TestLog {
     let mut log = TestLog::new();
+    log.set_level(2);
     let trust = SetTrust {
         roots: vec![Root {
             certificate: vec![7; 100].into(),
@@ -106,6 +107,10 @@ fn example(feature: Feature) -> Option<[Command; 2]> {
     let settings = |more: &str| {
         let name = ("maille-system", "default");
         ["mtls: {mode: Strict}", more].map(|spec| puts(&manifest(Kind::MeshSettings, name, spec)))
+    };
+    let faults = |more: &str| {
+        let spec = format!("targetRef: {{name: web}}, {more}");
+        puts(&manifest(Kind::FaultPolicy, ("shop", "web"), &spec))
     };
     let added = |more: String| [puts(WEB), puts(&more)];
     let revoked = |subject: &str, ends_at| {
@@ -196,6 +201,12 @@ fn example(feature: Feature) -> Option<[Command; 2]> {
         }
         Feature::HttpStatuses => retries(["on: [internal]", "on: [internal, gateway-error]"]),
         Feature::Resets => retries(["on: [internal]", "on: [internal, reset]"]),
+        Feature::Faults => [puts(WEB), faults("abort: {percent: 5, httpStatus: 500}")],
+        Feature::FaultResets => [puts(WEB), faults("reset: {percent: 5}")],
+        Feature::FaultExpiry => [
+            faults("reset: {percent: 5}"),
+            faults("reset: {percent: 5}, expiresAt: '2020-01-01T00:00:00Z'"),
+        ],
         Feature::RoundRobin => policies([
             "balancer: {type: ringHash, hashHeader: x-user}",
             "balancer: {type: roundRobin}",

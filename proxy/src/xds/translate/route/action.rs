@@ -33,6 +33,7 @@ pub(super) fn forward(proto: envoy::RouteAction) -> Result<Forward, ValidationEr
         backends: Arc::new(backends(proto.cluster_specifier)?),
         timeout: timeout.filter(|timeout| !timeout.is_zero()),
         retry: retry.within("retry_policy")?,
+        faults: None,
         filters,
     })
 }

@@ -75,6 +75,7 @@ pub(super) fn string_match(proto: StringMatcher) -> Result<StringMatch, Validati
 fn method_match(proto: envoy::HeaderMatcher) -> Result<StringMatch, ValidationError> {
     match required("header_match_specifier", proto.header_match_specifier)? {
         HeaderMatchSpecifier::StringMatch(matcher) => string_match(matcher).within("string_match"),
+        HeaderMatchSpecifier::RangeMatch(_) => invalid("range_match", "is not supported"),
         HeaderMatchSpecifier::PresentMatch(_) => invalid(
             "present_match",
             "is not supported for :method, which every request has",
@@ -85,6 +86,7 @@ fn method_match(proto: envoy::HeaderMatcher) -> Result<StringMatch, ValidationEr
 fn header(proto: envoy::HeaderMatcher) -> Result<HeaderMatch, ValidationError> {
     let specifier = required("header_match_specifier", proto.header_match_specifier)?;
     let condition = match specifier {
+        HeaderMatchSpecifier::RangeMatch(_) => return invalid("range_match", "is not supported"),
         HeaderMatchSpecifier::PresentMatch(present) => HeaderCondition::Present(present),
         HeaderMatchSpecifier::StringMatch(matcher) => {
             HeaderCondition::Value(string_match(matcher).within("string_match")?)

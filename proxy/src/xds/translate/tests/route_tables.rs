@@ -341,6 +341,37 @@ fn translates_mirrors() {
 }
 
 #[test]
+fn translates_faults() {
+    use xds_api::google::protobuf::Any;
+    use xds_api::maille::v1::{FaultInjection, fault_injection::Failure};
+    let with = |failure: Failure| {
+        let faults = FaultInjection {
+            policy: "shop/p".into(),
+            failure_percent: 5,
+            failure: Some(failure),
+            ..Default::default()
+        };
+        let any = Any {
+            type_url: <FaultInjection as prost::Name>::type_url(),
+            value: faults.encode_to_vec().into(),
+        };
+        let mut proto = route(prefix("/"), ProtoAction::Route(to_cluster(PORT)));
+        proto.typed_per_filter_config = [("maille.fault".to_owned(), any)].into();
+        proto
+    };
+    let found = translate_route(with(Failure::HttpStatus(503))).unwrap();
+    let expected = json!({
+        "policy": "shop/p", "delayPercent": 0, "delay": null, "failurePercent": 5,
+        "failure": {"httpStatus": 503}, "expiresAt": null,
+    });
+    assert_eq!(json!(found)["action"]["forward"]["faults"], expected);
+    check(
+        with(Failure::GrpcStatus(0)),
+        "typed_per_filter_config.maille.fault.grpc_status: must be from 1 to 16",
+    );
+}
+
+#[test]
 fn translates_cors_policies() {
     use xds_api::envoy::extensions::filters::http::cors::v3::CorsPolicy;
     use xds_api::google::protobuf::{Any, BoolValue};

@@ -1,0 +1,103 @@
+//! The target of a policy that attaches to a Service, a port, a route or a rule.
+
+use std::fmt;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::{Kind, ObjectValidator, Spec, StringFormat, is_default, ordered};
+
+/// The `spec` of a kind that attaches by a [`PolicyTarget`].
+pub trait AttachedPolicy: Spec {
+    /// Returns the policy's `targetRef`.
+    fn target(&self) -> &PolicyTarget;
+}
+
+/// A reference to a Service or a route in the policy's namespace, or to a part of one.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
+pub struct PolicyTarget {
+    /// The API group. Default: the group of `kind`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("enum" = ["", "gateway.networking.k8s.io"]))]
+    pub group: String,
+    /// The kind of the target. Default: `Service`.
+    #[serde(default)]
+    pub kind: TargetKind,
+    /// The name of the target, in the policy's namespace.
+    #[schemars(extend("format" = StringFormat::Subdomain))]
+    pub name: String,
+    /// Restricts the policy to one port of a Service. Default: all ports.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub port: Option<u16>,
+    /// Restricts the policy to the rule of a route that has this name. Default: all rules.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("format" = StringFormat::Subdomain))]
+    pub section_name: Option<String>,
+}
+
+/// The kinds to which a policy can attach.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum TargetKind {
+    /// core v1 `Service`.
+    #[default]
+    Service,
+    /// Gateway API's `HTTPRoute`.
+    #[serde(rename = "HTTPRoute")]
+    HttpRoute,
+    /// Gateway API's `GRPCRoute`.
+    #[serde(rename = "GRPCRoute")]
+    GrpcRoute,
+}
+
+impl PolicyTarget {
+    /// Returns the kind of the targeted object.
+    pub const fn object_kind(&self) -> Kind {
+        match self.kind {
+            TargetKind::Service => Kind::Service,
+            TargetKind::HttpRoute => Kind::HttpRoute,
+            TargetKind::GrpcRoute => Kind::GrpcRoute,
+        }
+    }
+
+    /// Returns whether both refer to the same part of the same object. `group` is optional, so it
+    /// is not compared.
+    pub fn is_same(&self, other: &Self) -> bool {
+        self.kind == other.kind
+            && self.name == other.name
+            && self.port == other.port
+            && self.section_name == other.section_name
+    }
+
+    /// Reports the fields of `spec.targetRef` that do not suit its kind.
+    pub(crate) fn validate(&self, validator: &mut ObjectValidator<'_>) {
+        if self.kind != TargetKind::Service {
+            if self.port.is_some() {
+                let message = "a route has no ports; select one of its rules with `sectionName`";
+                validator.error("spec.targetRef.port", message);
+            }
+            return;
+        }
+        if !self.group.is_empty() {
+            let message = "a Service is in the core group; remove `group`, or set a route's `kind`";
+            validator.error("spec.targetRef.group", message);
+        }
+        if self.section_name.is_some() {
+            let message =
+                "`sectionName` selects a route's rule; select a Service's port with `port`";
+            validator.error("spec.targetRef.sectionName", message);
+        }
+    }
+}
+
+impl fmt::Display for PolicyTarget {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.object_kind(), self.name)?;
+        match (self.port, &self.section_name) {
+            (Some(port), _) => write!(f, ":{port}"),
+            (None, Some(rule)) => write!(f, "#{rule}"),
+            (None, None) => Ok(()),
+        }
+    }
+}

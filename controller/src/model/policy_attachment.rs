@@ -1,0 +1,128 @@
+//! Policy attachment: which policy applies to which Service, port, route or rule.
+//!
+//! To attach another kind, implement [`AttachedPolicy`] for its `spec`, and list its table in
+//! [`Mesh::policy_target`] and [`Mesh::attached_policies`]. Its references are then checked.
+
+use std::collections::BTreeSet;
+
+use super::{
+    Kind, Mesh, Name, ObjectKey, ObjectTable, in_namespace,
+    kinds::policy_target::{AttachedPolicy, PolicyTarget},
+};
+
+/// The requests for which a policy is looked up.
+#[derive(Clone, Copy, Debug)]
+pub struct PolicyScope<'a> {
+    /// The Service that the client calls.
+    pub service: &'a Name,
+    /// The port of that Service.
+    pub port: u16,
+    /// The route that matches, if the port has routes.
+    pub route: Option<&'a ObjectKey>,
+    /// The name of the rule that matches, if it has one.
+    pub rule: Option<&'a str>,
+}
+
+impl PolicyScope<'_> {
+    /// Returns the active policy with the most specific target: the rule, the route, the port or
+    /// the Service. Ties go to the first by name.
+    pub fn effective_policy<'t, S: AttachedPolicy>(
+        &self,
+        table: &'t ObjectTable<S>,
+        is_active: impl Fn(&S) -> bool,
+    ) -> Option<(&'t Name, &'t S)> {
+        let route = self.route.map(|route| (route.kind(), &route.name));
+        let service = Some((Kind::Service, self.service));
+        let targets = [
+            (route, None, self.rule),
+            (route, None, None),
+            (service, Some(self.port), None),
+            (service, None, None),
+        ];
+        targets.into_iter().find_map(|(object, port, rule)| {
+            let (kind, object) = object?;
+            in_namespace(table, &object.namespace).find_map(|(name, entry)| {
+                let spec = &entry.object.spec;
+                let target = spec.target();
+                let is_match = target.object_kind() == kind
+                    && target.name == object.name
+                    && target.port == port
+                    && target.section_name.as_deref() == rule;
+                (is_match && is_active(spec)).then_some((name, spec))
+            })
+        })
+    }
+}
+
+/// Returns the key of the object that a policy targets.
+pub fn target_key(policy: &Name, target: &PolicyTarget) -> ObjectKey {
+    let name = Name::new(policy.namespace.as_str(), target.name.as_str());
+    ObjectKey::new(target.object_kind(), name)
+}
+
+impl Mesh {
+    /// Returns a policy's target, or `None` if the object does not exist or is of another kind.
+    pub fn policy_target(&self, policy: &ObjectKey) -> Option<&PolicyTarget> {
+        match policy.kind() {
+            Kind::FaultPolicy => target_in(&self.fault_policies, &policy.name),
+            _ => None,
+        }
+    }
+
+    /// Returns all policies that have a [`PolicyTarget`].
+    pub fn attached_policies(&self) -> impl Iterator<Item = (ObjectKey, &PolicyTarget)> {
+        targets_in(&self.fault_policies)
+    }
+
+    /// Returns the Services whose requests a policy may affect.
+    pub fn services_targeted_by(&self, policy: &ObjectKey) -> Vec<Name> {
+        let Some(target) = self.policy_target(policy) else {
+            return Vec::new();
+        };
+        let key = target_key(&policy.name, target);
+        if key.kind() == Kind::Service {
+            vec![key.name]
+        } else {
+            self.services_routed_by(&key)
+        }
+    }
+
+    /// Returns the namespaces in which `table` has a policy for a Service or one of its routes.
+    pub fn namespaces_with_policies<'t, S: AttachedPolicy>(
+        &self,
+        table: &'t ObjectTable<S>,
+        service: &Name,
+    ) -> BTreeSet<&'t str> {
+        if table.is_empty() {
+            return BTreeSet::new();
+        }
+        let routes = self.attached_routes(service);
+        let routes = routes.map(|route| (route.kind(), &route.name));
+        let mut namespaces = BTreeSet::new();
+        for (kind, object) in routes.chain([(Kind::Service, service)]) {
+            for (name, entry) in in_namespace(table, &object.namespace) {
+                let target = entry.object.spec.target();
+                if target.object_kind() == kind && target.name == object.name {
+                    namespaces.insert(name.namespace.as_str());
+                }
+            }
+        }
+        namespaces
+    }
+}
+
+fn target_in<'a, S: AttachedPolicy>(
+    table: &'a ObjectTable<S>,
+    name: &Name,
+) -> Option<&'a PolicyTarget> {
+    Some(table.get(name)?.object.spec.target())
+}
+
+fn targets_in<S: AttachedPolicy>(
+    table: &ObjectTable<S>,
+) -> impl Iterator<Item = (ObjectKey, &PolicyTarget)> {
+    table.iter().map(|(name, entry)| {
+        let key = ObjectKey::new(S::KIND, name.clone());
+        (key, entry.object.spec.target())
+    })
+}
