@@ -12,6 +12,7 @@ mod dialect;
 mod re2_limits;
 mod feature;
 mod detect;
+mod faults;
 mod foreign_identities;
 mod table;
 mod trace_collector;
@@ -114,6 +115,7 @@ impl<'a> Audience<'a> {
         let mut found = foreign_identities::find(self.mesh, object);
         found.extend(untargeted::empty_target(self.mesh, object));
         found.extend(trace_collector::unusable(self.mesh, object));
+        found.extend(faults::headless_target(self.mesh, object));
         found.extend(self.differences(object));
         found
     }

@@ -20,7 +20,7 @@ pub use loads::{
 pub use requests::RequestMetrics;
 
 use bounded::BoundedFamily;
-use labels::{GrpcLabels, LatencyLabels, OverflowLabels, SpanLabels, StatusLabels};
+use labels::{FaultLabels, GrpcLabels, LatencyLabels, OverflowLabels, SpanLabels, StatusLabels};
 use latency::LatencyHistogram;
 use prometheus_client::encoding::EncodeMetric;
 use prometheus_client::encoding::text::{encode_eof, encode_registry};
@@ -65,6 +65,7 @@ struct Families {
     retries: BoundedFamily<RetryLabels, Counter>,
     mirrored: BoundedFamily<MirrorLabels, Counter>,
     spans: BoundedFamily<SpanLabels, Counter>,
+    faults: BoundedFamily<FaultLabels, Counter>,
     ejections: BoundedFamily<ClusterLabels, Counter>,
     authorizations: BoundedFamily<AuthorizationLabels, Counter>,
     handshakes: BoundedFamily<HandshakeLabels, Counter>,
@@ -169,6 +170,7 @@ impl Metrics {
             retries: builder.family("retries", "Request retries, by outcome"),
             mirrored: builder.family("mirrored", "Mirrored requests, by outcome"),
             spans: builder.family("trace_spans", "Spans of sampled requests, by outcome"),
+            faults: builder.family("faults_injected", "Faults that a FaultPolicy injected"),
             ejections: builder.family("ejections", "Endpoints ejected by outlier detection"),
             authorizations: builder.family(
                 "authorizations",
@@ -278,6 +280,16 @@ impl Metrics {
         let labels = SpanLabels { outcome };
         let counter = self.families.spans.get(&labels, self.workload());
         counter.inc_by(count as u64);
+    }
+
+    /// Returns the counter of one type of fault that `policy` injects into requests to `service`.
+    pub fn faults(&self, service: &str, policy: &str, fault: &'static str) -> Arc<Counter> {
+        let labels = FaultLabels {
+            service: service.to_owned(),
+            policy: policy.to_owned(),
+            fault,
+        };
+        self.families.faults.get(&labels, self.workload())
     }
 
     /// Returns the counter of a cluster's outlier ejections.
