@@ -2,10 +2,15 @@
 //! match. Audit-mode rules come last, and apply only to allowed traffic. No IO.
 
 mod path;
+mod headers;
+mod matching;
 
 pub use path::{RequestPath, leading_slashes};
 
-use crate::snapshot::{InboundPort, MtlsMode, Rule, RuleAction};
+use crate::snapshot::{InboundPort, MtlsMode, RuleAction};
+use http::HeaderMap;
+use matching::{allows, denies, has_request_conditions, matches_client};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 /// A verified peer.
@@ -19,6 +24,15 @@ pub struct PeerIdentity {
     pub trust_domain: Arc<str>,
 }
 
+/// The attributes of a client that rules can match.
+#[derive(Debug, Clone, Copy)]
+pub struct ClientAttributes<'a> {
+    /// The verified identity, or `None` for plaintext.
+    pub peer: Option<&'a PeerIdentity>,
+    /// The source address of the connection.
+    pub address: IpAddr,
+}
+
 /// The attributes of a request that rules can match.
 #[derive(Debug)]
 pub struct RequestAttributes<'a> {
@@ -26,6 +40,10 @@ pub struct RequestAttributes<'a> {
     pub method: &'a str,
     /// The path, without its query.
     pub path: RequestPath<'a>,
+    /// `:authority`, or the authority of an HTTP/1 target in absolute form.
+    pub authority: Option<&'a str>,
+    /// The headers as received, including `Host` and `Connection`.
+    pub headers: &'a HeaderMap,
 }
 
 /// An authorization decision, with the policy that made it.
@@ -88,16 +106,16 @@ impl<'a> Denial<'a> {
 /// Authorizes a request, or an opaque connection if `request` is `None`.
 pub fn authorize<'a>(
     port: &'a InboundPort,
-    peer: Option<&PeerIdentity>,
+    client: ClientAttributes<'_>,
     request: Option<RequestAttributes<'_>>,
 ) -> Verdict<'a> {
-    if peer.is_none() && port.mtls == MtlsMode::Strict {
+    if client.peer.is_none() && port.mtls == MtlsMode::Strict {
         return Verdict::Deny(Denial::Plaintext);
     }
     let request = request.as_ref();
     let rules = |action: RuleAction| port.rules.iter().filter(move |rule| rule.action == action);
-    let denied_by = |action| rules(action).find(|rule| denies(rule, peer, request));
-    let allowed_by = |action| rules(action).find(|rule| allows(rule, peer, request));
+    let denied_by = |action| rules(action).find(|rule| denies(rule, client, request));
+    let allowed_by = |action| rules(action).find(|rule| allows(rule, client, request));
     if let Some(rule) = denied_by(RuleAction::Deny) {
         return Verdict::Deny(Denial::Denied(&rule.policy));
     }
@@ -118,13 +136,13 @@ pub fn authorize<'a>(
 }
 
 /// Returns whether any request of the peer may be allowed, regardless of its opaque connections.
-pub fn may_allow_requests(port: &InboundPort, peer: Option<&PeerIdentity>) -> bool {
-    if peer.is_none() && port.mtls == MtlsMode::Strict {
+pub fn may_allow_requests(port: &InboundPort, client: ClientAttributes<'_>) -> bool {
+    if client.peer.is_none() && port.mtls == MtlsMode::Strict {
         return false;
     }
     let peer_rules = |action: RuleAction| {
         let rules = port.rules.iter();
-        rules.filter(move |rule| rule.action == action && matches_peer(rule, peer))
+        rules.filter(move |rule| rule.action == action && matches_client(rule, client))
     };
     let must_match = port.default_deny
         || port
@@ -135,55 +153,13 @@ pub fn may_allow_requests(port: &InboundPort, peer: Option<&PeerIdentity>) -> bo
         && (!must_match || peer_rules(RuleAction::Allow).next().is_some())
 }
 
-/// Returns whether any allow rule is limited to certain paths.
+/// Returns whether a request can gain access by having one of the paths that a rule lists.
 pub fn has_path_allow_rules(port: &InboundPort) -> bool {
-    let mut rules = port.rules.iter();
-    rules.any(|rule| rule.action == RuleAction::Allow && !rule.paths.is_empty())
-}
-
-/// Returns whether a deny rule matches. An opaque connection has no visible method or path, so a
-/// rule that denies some requests denies it. The same holds for CONNECT: a server that returns 200
-/// for any method would parse the tunnel as requests. Methods ignore case, because some servers
-/// read `delete` as DELETE.
-fn denies(
-    rule: &Rule,
-    peer: Option<&PeerIdentity>,
-    request: Option<&RequestAttributes<'_>>,
-) -> bool {
-    matches_peer(rule, peer)
-        && request.is_none_or(|request| {
-            let method = |method: &Arc<str>| method.eq_ignore_ascii_case(request.method);
-            request.method == "CONNECT"
-                || (rule.methods.is_empty() || rule.methods.iter().any(method))
-                    && (rule.paths.is_empty() || request.path.may_match(&rule.paths))
-        })
-}
-
-/// Returns whether an allow rule matches. A rule limited to some requests allows no opaque
-/// connection.
-fn allows(
-    rule: &Rule,
-    peer: Option<&PeerIdentity>,
-    request: Option<&RequestAttributes<'_>>,
-) -> bool {
-    matches_peer(rule, peer)
-        && request.map_or(!has_request_conditions(rule), |request| {
-            let method = |method: &Arc<str>| **method == *request.method;
-            (rule.methods.is_empty() || rule.methods.iter().any(method))
-                && (rule.paths.is_empty() || request.path.always_matches(&rule.paths))
-        })
-}
-
-fn has_request_conditions(rule: &Rule) -> bool {
-    !rule.methods.is_empty() || !rule.paths.is_empty()
-}
-
-fn matches_peer(rule: &Rule, peer: Option<&PeerIdentity>) -> bool {
-    let any = rule.identities.is_empty() && rule.namespaces.is_empty();
-    let Some(peer) = peer else { return any };
-    let identity = |pattern: &crate::snapshot::Pattern| pattern.matches(&peer.id);
-    (rule.identities.is_empty() || rule.identities.iter().any(identity))
-        && (rule.namespaces.is_empty() || rule.namespaces.contains(&peer.namespace))
+    port.rules.iter().any(|rule| match rule.action {
+        RuleAction::Allow => !rule.paths.is_empty(),
+        RuleAction::Deny => !rule.conditions.not_paths.is_empty(),
+        RuleAction::WouldAllow | RuleAction::WouldDeny => false,
+    })
 }
 
 #[cfg(test)]

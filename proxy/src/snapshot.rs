@@ -15,8 +15,8 @@ pub use cluster::{
     MeshAddress, MeshProtocol, OutlierConfig, RetryBudget,
 };
 pub use inbound::{
-    AccessLogFormat, ExplicitListener, InboundPort, InboundResource, MtlsMode, Pattern, Rule,
-    RuleAction,
+    AccessLogFormat, ExplicitListener, HeaderRule, InboundPort, InboundResource, MtlsMode, Pattern,
+    Rule, RuleAction, RuleConditions,
 };
 pub use listener::{Host, Listener, Protocol, Revocations, Roots, SniRoute};
 pub use resolver::{DestinationResolver, InUse, Resolution, ResolveFuture, RevalidateFuture};

@@ -109,11 +109,27 @@ pub(super) fn denied_paths(object: &AnyObject) -> Option<String> {
         return None;
     };
     let mut rules = policy.spec.rules.iter().enumerate();
-    let path = rules.find_map(|(rule_index, rule)| {
-        let index = rule.to.iter().position(|to| !to.paths.is_empty())?;
-        Some(format!("spec.rules[{rule_index}].to[{index}].paths"))
-    });
-    path.filter(|_| policy.spec.action == Action::Deny)
+    rules.find_map(|(rule_index, rule)| {
+        let mut to = rule.to.iter();
+        let (index, field) = match policy.spec.action {
+            Action::Deny => (to.position(|to| !to.paths.is_empty())?, "paths"),
+            Action::Allow => (to.position(|to| !to.not_paths.is_empty())?, "notPaths"),
+        };
+        Some(format!("spec.rules[{rule_index}].to[{index}].{field}"))
+    })
+}
+
+pub(super) fn source_networks(object: &AnyObject) -> Option<String> {
+    let AnyObject::AuthorizationPolicy(policy) = object else {
+        return None;
+    };
+    let mut rules = policy.spec.rules.iter().enumerate();
+    rules.find_map(|(rule_index, rule)| {
+        let mut sources = rule.from.iter();
+        let index =
+            sources.position(|from| !from.networks.is_empty() || !from.not_networks.is_empty())?;
+        Some(format!("spec.rules[{rule_index}].from[{index}]"))
+    })
 }
 
 pub(super) fn audit_mode(object: &AnyObject) -> Option<String> {

@@ -1,6 +1,7 @@
 //! Detection of identities from a foreign trust domain in a policy. Such clients cannot connect, so
 //! a rule that names them never matches: an `Allow` rejects all clients, and a `Deny` rejects none.
 
+use crate::model::kinds::validator::items;
 use crate::model::{AnyObject, Mesh};
 
 /// Returns the field path and a warning for each identity that cannot exist in this mesh.
@@ -13,12 +14,13 @@ pub(super) fn find(mesh: &Mesh, object: &AnyObject) -> Vec<(String, String)> {
     let mut found = Vec::new();
     for (rule_index, rule) in policy.spec.rules.iter().enumerate() {
         for (source_index, from) in rule.from.iter().enumerate() {
-            for (index, identity) in from.identities.iter().enumerate() {
+            let at = format!("spec.rules[{rule_index}].from[{source_index}]");
+            let listed = items(&at, "identities", &from.identities);
+            for (path, identity) in listed.chain(items(&at, "notIdentities", &from.not_identities))
+            {
                 if may_match(identity, &prefix) {
                     continue;
                 }
-                let path =
-                    format!("spec.rules[{rule_index}].from[{source_index}].identities[{index}]");
                 let text = format!(
                     "`{identity}` matches no client because this mesh's trust domain is `{domain}`; use {prefix}ns/<namespace>/sa/<service account>"
                 );

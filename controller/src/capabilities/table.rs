@@ -120,8 +120,21 @@ features! {
         envoy: Full,
         grpc: Full,
     }
+    AuthorizationConditions {
+        label: "`AuthorizationPolicy`: hosts, headers and negation",
+        envoy: Full,
+        grpc: Full,
+    }
+    SourceNetworks {
+        label: "`AuthorizationPolicy`: `networks`, `notNetworks`",
+        envoy: Partial(
+            "only for HTTP; on an opaque connection, an `Allow` rule with networks never matches, and a `Deny` rule matches every address",
+        ),
+        grpc: Full,
+        detect: detect::source_networks,
+    }
     DeniedPaths {
-        label: "`AuthorizationPolicy`: paths in a `Deny` policy",
+        label: "`AuthorizationPolicy`: `paths` in a `Deny` policy, `notPaths` in an `Allow` policy",
         envoy: Partial(
             "Envoy also denies any path that percent-encodes a character of a denied path (such as `%2F`), or has `;` where a denied path has `/`, because an application might treat it as the denied path",
         ),

@@ -9,6 +9,7 @@ use crate::policy::{RequestAttributes, RequestPath, has_path_allow_rules, leadin
 use crate::record::Record;
 use http::Method;
 use http::request::Parts;
+use http::uri::Authority;
 
 pub(super) fn authorize(
     view: &PortView,
@@ -26,6 +27,8 @@ pub(super) fn authorize(
     let verdict = view.authorize(Some(RequestAttributes {
         method: head.method.as_str(),
         path: RequestPath::parse(path),
+        authority: head.uri.authority().map(Authority::as_str),
+        headers: &head.headers,
     }));
     record.policy = verdict.policy().map(Into::into);
     record.audit = verdict.audit().map(Into::into);

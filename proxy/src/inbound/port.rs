@@ -6,13 +6,15 @@ use crate::config::HttpLimits;
 use crate::http::HttpClient;
 use crate::metrics::{AuthorizationLabels, Direction, Metrics, RequestLabels, RequestMetrics};
 use crate::net::Dialer;
-use crate::policy::{PeerIdentity, RequestAttributes, Verdict, authorize, may_allow_requests};
+use crate::policy::{
+    ClientAttributes, PeerIdentity, RequestAttributes, Verdict, authorize, may_allow_requests,
+};
 use crate::record::Record;
 use crate::snapshot::{self, AccessLogFormat, InboundPort, Protocol};
 use crate::supervise::Tasks;
 use prometheus_client::metrics::counter::Counter;
 use std::collections::HashMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -76,6 +78,8 @@ pub(super) struct PortView {
     pub(super) requests: Arc<RequestMetrics>,
     pub(super) service: Arc<str>,
     peer: Option<PeerIdentity>,
+    /// The source address of the connection.
+    source: IpAddr,
     metrics: Metrics,
     allowed: Arc<Counter>,
 }
@@ -98,6 +102,7 @@ impl Inbound {
             application(None),
             application(peer),
             peer,
+            addrs.client.ip(),
         )))
     }
 
@@ -117,6 +122,7 @@ impl PortView {
         application: Option<Arc<HttpClient>>,
         http2: Option<Arc<HttpClient>>,
         peer: Option<&PeerIdentity>,
+        source: IpAddr,
     ) -> Self {
         let service: Arc<str> = format!("{}/{}:{port}", inbound.namespace, inbound.workload).into();
         let peer_name = peer.map_or_else(String::new, |peer| peer.id.to_string());
@@ -142,8 +148,16 @@ impl PortView {
             requests,
             service,
             peer: peer.cloned(),
+            source,
             metrics,
             allowed,
+        }
+    }
+
+    fn client(&self) -> ClientAttributes<'_> {
+        ClientAttributes {
+            peer: self.peer.as_ref(),
+            address: self.source,
         }
     }
 
@@ -169,7 +183,7 @@ impl PortView {
 
     /// Like [`Self::allows`], but returns the verdict with the deciding policy.
     pub(super) fn authorize(&self, request: Option<RequestAttributes<'_>>) -> Verdict<'_> {
-        let verdict = authorize(&self.policy, self.peer.as_ref(), request);
+        let verdict = authorize(&self.policy, self.client(), request);
         match verdict {
             Verdict::Allow(_) => {
                 self.allowed.inc();
@@ -185,14 +199,14 @@ impl PortView {
 
     /// Records the policies that decide on the whole connection.
     pub(super) fn record_connection_verdict(&self, record: &mut Record) {
-        let verdict = authorize(&self.policy, self.peer.as_ref(), None);
+        let verdict = authorize(&self.policy, self.client(), None);
         record.policy = verdict.policy().map(Into::into);
         record.audit = verdict.audit().map(Into::into);
     }
 
     /// Authorizes an open connection again, without counting the decision.
     pub(super) fn still_allows(&self) -> bool {
-        authorize(&self.policy, self.peer.as_ref(), None).is_allowed()
+        authorize(&self.policy, self.client(), None).is_allowed()
     }
 
     /// Returns how long to wait for the client before checking whether the server sends first.
@@ -200,7 +214,7 @@ impl PortView {
     /// denies opaque bytes, because its first bytes then decide.
     pub(super) fn head_start(&self, delay: Duration) -> Option<Duration> {
         let speaks_first = self.policy.protocol == Protocol::Detect
-            && (self.still_allows() || !may_allow_requests(&self.policy, self.peer.as_ref()));
+            && (self.still_allows() || !may_allow_requests(&self.policy, self.client()));
         speaks_first.then_some(delay)
     }
 

@@ -42,6 +42,8 @@ fn deny_secret() -> Rule {
         identities: Vec::new(),
         namespaces: Vec::new(),
         methods: Vec::new(),
+        trust_domain: "mesh.test".into(),
+        conditions: Default::default(),
         paths: vec![crate::snapshot::Pattern::new("/secret*")],
     }
 }

@@ -1,8 +1,20 @@
 //! Table tests of authorization: a port, a peer and a request give a verdict.
 #![allow(clippy::unwrap_used)]
 
+mod conditions;
+
 use super::*;
-use crate::snapshot::{Pattern, Protocol};
+use crate::snapshot::{Pattern, Protocol, Rule};
+use std::sync::LazyLock;
+
+static NO_HEADERS: LazyLock<HeaderMap> = LazyLock::new(HeaderMap::new);
+
+fn client(peer: Option<&PeerIdentity>) -> ClientAttributes<'_> {
+    ClientAttributes {
+        peer,
+        address: IpAddr::from([10, 0, 0, 1]),
+    }
+}
 
 fn rule(action: RuleAction, policy: &str) -> Rule {
     Rule {
@@ -11,6 +23,8 @@ fn rule(action: RuleAction, policy: &str) -> Rule {
         identities: Vec::new(),
         namespaces: Vec::new(),
         methods: Vec::new(),
+        trust_domain: "mesh.test".into(),
+        conditions: Default::default(),
         paths: Vec::new(),
     }
 }
@@ -37,6 +51,8 @@ fn get(path: &str) -> Option<RequestAttributes<'_>> {
     Some(RequestAttributes {
         method: "GET",
         path: RequestPath::parse(path),
+        authority: None,
+        headers: &NO_HEADERS,
     })
 }
 
@@ -47,7 +63,7 @@ fn check(
     request: Option<RequestAttributes<'_>>,
     expected: Verdict<'_>,
 ) {
-    assert_eq!(authorize(port, peer.as_ref(), request), expected);
+    assert_eq!(authorize(port, client(peer.as_ref()), request), expected);
 }
 
 #[test]
@@ -82,8 +98,8 @@ fn requests_may_be_allowed_where_opaque_bytes_are_not() {
     let check = |rules: Vec<Rule>, expected: bool| {
         let port = port(MtlsMode::Strict, rules);
         let caller = peer("a", "b");
-        assert_eq!(may_allow_requests(&port, caller.as_ref()), expected);
-        assert!(!may_allow_requests(&port, None), "in plaintext");
+        assert_eq!(may_allow_requests(&port, client(caller.as_ref())), expected);
+        assert!(!may_allow_requests(&port, client(None)), "in plaintext");
     };
     let mut for_others = rule(RuleAction::Allow, "demo/others");
     for_others.namespaces = vec!["c".into()];
@@ -176,7 +192,7 @@ fn ambiguous_path_is_denied_by_any_reading_and_allowed_only_by_all() {
         let mut scoped = rule(action, "demo/paths");
         scoped.paths = vec![Pattern::new(pattern)];
         let port = port(MtlsMode::Permissive, vec![scoped]);
-        let verdict = authorize(&port, None, get(path));
+        let verdict = authorize(&port, client(None), get(path));
         assert_eq!(
             verdict.is_allowed(),
             expected,
@@ -224,8 +240,10 @@ fn lowercase_method_matches_deny_but_not_allow_rules() {
         let request = RequestAttributes {
             method: "delete",
             path: RequestPath::parse("/"),
+            authority: None,
+            headers: &NO_HEADERS,
         };
-        let verdict = authorize(&port, None, Some(request));
+        let verdict = authorize(&port, client(None), Some(request));
         assert!(!verdict.is_allowed(), "{action:?}");
     }
 }
@@ -240,6 +258,8 @@ fn connect_is_denied_by_any_request_deny_rule() {
         Some(RequestAttributes {
             method: "CONNECT",
             path: RequestPath::parse(""),
+            authority: None,
+            headers: &NO_HEADERS,
         })
     };
     let denied = Verdict::Deny(Denial::Denied("demo/admin"));

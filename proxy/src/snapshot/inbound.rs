@@ -2,6 +2,7 @@
 
 use super::listener::Protocol;
 use crate::serialize::sorted;
+use ipnet::IpNet;
 use serde::{Serialize, Serializer};
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -79,10 +80,61 @@ pub struct Rule {
     pub identities: Vec<Pattern>,
     /// Namespaces of the peer's identity. Plaintext matches only an empty list.
     pub namespaces: Vec<Arc<str>>,
+    /// The trust domain of the rule's namespaces, which is the workload's.
+    #[serde(skip)]
+    pub trust_domain: Arc<str>,
     /// HTTP methods.
     pub methods: Vec<Arc<str>>,
     /// Paths of requests, without their query.
     pub paths: Vec<Pattern>,
+    /// Networks, hosts, headers and negation.
+    #[serde(flatten)]
+    pub conditions: RuleConditions,
+}
+
+/// Further conditions of a [`Rule`]. A `not_` list matches if none of its entries does.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RuleConditions {
+    /// Excluded SPIFFE IDs.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub not_identities: Vec<Pattern>,
+    /// Excluded namespaces.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub not_namespaces: Vec<Arc<str>>,
+    /// Networks of the connection's source address.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub networks: Vec<IpNet>,
+    /// Excluded networks.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub not_networks: Vec<IpNet>,
+    /// Excluded HTTP methods.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub not_methods: Vec<Arc<str>>,
+    /// Excluded paths.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub not_paths: Vec<Pattern>,
+    /// Host names without a port, optionally starting with `*.`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub hosts: Vec<Arc<str>>,
+    /// Excluded hosts.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub not_hosts: Vec<Arc<str>>,
+    /// Conditions on headers. All must match.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub headers: Vec<HeaderRule>,
+}
+
+/// A rule's condition on one request header.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct HeaderRule {
+    /// The name, in lower case.
+    pub name: Arc<str>,
+    /// The values, one of which the header must have. Empty means no condition.
+    pub values: Vec<Pattern>,
+    /// Excluded values.
+    pub not_values: Vec<Pattern>,
 }
 
 /// The policy of one inbound port.

@@ -63,6 +63,8 @@ fn a_rule_shows_its_patterns_as_text() {
         namespaces: vec!["shop".into()],
         methods: vec!["GET".into()],
         paths: vec![Pattern::new("/admin")],
+        trust_domain: "mesh.test".into(),
+        conditions: Default::default(),
     };
     let expected = json!({
         "action": "woulddeny",

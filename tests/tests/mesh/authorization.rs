@@ -180,6 +180,51 @@ fn cases() -> Vec<Case> {
             &[("DELETE /", 403), ("GET /", 200)],
         ),
         case(
+            "allow by network, host, header and negation",
+            vec![allow(json!([
+                {
+                    "from": [{"networks": ["127.0.0.0/8", "::1/128"], "notNamespaces": ["else"]}],
+                    "to": [{
+                        "hosts": ["*.test"],
+                        "notPaths": ["/admin/*"],
+                        "headers": [{"name": "X-Role", "values": ["ops"]}],
+                    }],
+                },
+                {"from": [{"networks": ["192.0.2.0/24"]}, {"notIdentities": [client_id()]}]},
+            ]))],
+            &[
+                ("GET / x-role=ops", 200),
+                ("GET / x-role=ops host=API.test.:80", 200),
+                ("GET / x-role=ops host=api.example", 403),
+                ("GET / x-role=ops x-role=guest", 403),
+                ("GET / x-role=ops x_role=guest", 403),
+                ("GET /ADMIN/x x-role=ops", 403),
+                ("GET / x-forwarded-for=192.0.2.1", 403),
+            ],
+        ),
+        case(
+            "deny by network, host, header and negation",
+            vec![deny(json!([
+                {"from": [{"notNetworks": ["127.0.0.0/8", "::1/128"]}]},
+                {"to": [
+                    {"hosts": ["admin.test"]},
+                    {"headers": [{"name": "x-role", "values": ["guest"]}]},
+                    {"paths": ["/ops"], "headers": [{"name": "x-role", "notValues": ["ops"]}]},
+                    {"notMethods": ["GET"], "notPaths": ["/public/*"]},
+                ]},
+            ]))],
+            &[
+                ("GET / x-role=ops", 200),
+                ("GET / host=Admin.test.:80", 403),
+                ("GET / x-role=ops x-role=Guest", 403),
+                ("GET /ops x-role=ops", 200),
+                ("GET /ops x-role=ops x-role=dev", 403),
+                ("PUT /public/x", 200),
+                ("PUT /public/..%2Fx", 403),
+                ("PUT /x", 403),
+            ],
+        ),
+        case(
             "deny before allow",
             vec![allow(all), deny(to(json!({"paths": ["/no"]})))],
             &[("GET /", 200), ("GET /no", 403)],

@@ -79,6 +79,7 @@ const fn sample(format: StringFormat) -> &'static str {
         | StringFormat::PortName
         | StringFormat::HeaderName
         | StringFormat::HeaderValue
+        | StringFormat::ValuePattern
         | StringFormat::Hostname => "some",
         StringFormat::Path
         | StringFormat::FullPath
@@ -86,11 +87,11 @@ const fn sample(format: StringFormat) -> &'static str {
         | StringFormat::PathValue
         | StringFormat::PathPattern => "/some",
         StringFormat::Method => "GET",
-        StringFormat::ServerName => "*.example",
+        StringFormat::ServerName | StringFormat::HostPattern => "*.example",
         StringFormat::Origin => "https://*.example:8443",
         StringFormat::Address => "192.0.2.1",
         StringFormat::SocketAddress => "[::1]:80",
-        StringFormat::Cidr4 => "10.0.0.0/16",
+        StringFormat::Cidr4 | StringFormat::Network => "10.0.0.0/16",
         StringFormat::Cidr6 => "fd00::/64",
         StringFormat::IdentityPattern => "spiffe://test.mesh/ns/a/sa/b",
         StringFormat::Locality => "eu/a",

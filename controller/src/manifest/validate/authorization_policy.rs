@@ -1,7 +1,25 @@
 //! Cross-field validation of `AuthorizationPolicy`.
 
 use super::{ObjectValidator, items};
-use crate::model::kinds::{Action, AuthorizationPolicySpec};
+use crate::model::kinds::authorization_policy::HeaderCondition;
+use crate::model::kinds::{Action, AuthorizationPolicySpec, is_default};
+
+/// Headers that proxies remove or rewrite, so that a rule would not see what the application does.
+const REWRITTEN_HEADERS: [&str; 9] = [
+    "connection",
+    "content-length",
+    "cookie",
+    "keep-alive",
+    "proxy-connection",
+    "te",
+    "transfer-encoding",
+    "upgrade",
+    "x-forwarded-client-cert",
+];
+/// Prefixes of the proxies' own headers. A gRPC server rejects all its rules if one names `grpc-`.
+const RESERVED_PREFIXES: [&str; 3] = ["grpc-", "maille-", "x-envoy-"];
+/// The most `-` and `_` in a header name. Each doubles the spellings that Envoy must check.
+const MAX_SEPARATORS: usize = 5;
 
 pub(super) fn check(spec: &AuthorizationPolicySpec, validator: &mut ObjectValidator<'_>) {
     if spec.selector.is_some() && spec.target_ref.is_some() {
@@ -28,19 +46,87 @@ pub(super) fn check(spec: &AuthorizationPolicySpec, validator: &mut ObjectValida
     }
     for (at, rule) in items("spec", "rules", &spec.rules) {
         for (at, source) in items(&at, "from", &rule.from) {
-            if source.identities.is_empty() && source.namespaces.is_empty() {
-                let message = "an empty source would match every client; specify identities or namespaces, or remove `from`";
+            if is_default(source) {
+                let message = "an empty source would match every client; specify identities, namespaces or networks, or remove `from`";
                 validator.error(at, message);
             }
         }
         for (at, operation) in items(&at, "to", &rule.to) {
-            if operation.ports.is_empty()
-                && operation.methods.is_empty()
-                && operation.paths.is_empty()
-            {
-                let message = "an empty operation would match everything; specify ports, methods or paths, or remove `to`";
+            for (at, header) in items(&at, "headers", &operation.headers) {
+                check_header(header, &at, validator);
+            }
+            if is_default(operation) {
+                let message = "an empty operation would match everything; specify ports, methods, paths, hosts or headers, or remove `to`";
                 validator.error(at, message);
             }
         }
+    }
+}
+
+fn check_header(header: &HeaderCondition, at: &str, validator: &mut ObjectValidator<'_>) {
+    if header.values.is_empty() && header.not_values.is_empty() {
+        let message = "a header condition needs `values` or `notValues`; use `values: ['*']` to require the header";
+        validator.error(at, message);
+    }
+    if let Some(reason) = unmatchable_reason(&header.name) {
+        let message = format!("a rule cannot match `{}`: {reason}", header.name);
+        validator.error(format!("{at}.name"), message);
+    }
+}
+
+/// Returns why rules cannot use a header, if they cannot.
+fn unmatchable_reason(name: &str) -> Option<String> {
+    let name = name.to_ascii_lowercase().replace('_', "-");
+    let is_reserved = REWRITTEN_HEADERS.contains(&name.as_str())
+        || RESERVED_PREFIXES
+            .iter()
+            .any(|prefix| name.starts_with(prefix))
+        || name.ends_with("-bin");
+    if name == "host" {
+        Some("use `hosts` or `notHosts`".to_owned())
+    } else if name == "x-forwarded-for" {
+        Some("any client can set it; use `networks` in `from`".to_owned())
+    } else if is_reserved {
+        Some("proxies or gRPC libraries change this header; use another one".to_owned())
+    } else if name.matches('-').count() > MAX_SEPARATORS {
+        Some(format!(
+            "use a name with at most {MAX_SEPARATORS} `-` or `_`"
+        ))
+    } else {
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn conditions_that_cannot_be_enforced_are_rejected() {
+        let check = |rule: &str, expected: Option<&str>| {
+            let text = format!(
+                "apiVersion: maille.dev/v1alpha1\nkind: AuthorizationPolicy\nmetadata: {{name: p}}\nspec: {{rules: [{{{rule}}}]}}\n"
+            );
+            let problems = crate::manifest::read([("p.yaml", text.as_str())]).problems;
+            let found = format!("{problems:?}");
+            let is_expected = expected.map_or(problems.is_empty(), |part| found.contains(part));
+            assert!(is_expected, "{rule}: {found}");
+        };
+        let network = |text: &str| format!("from: [{{notNetworks: ['{text}']}}]");
+        check(&network("10.0.0.0/8"), None);
+        check(&network("::/0"), None);
+        check(&network("10.0.0.1"), Some("is not a CIDR"));
+        check(&network("10.0.0.1/8"), Some("use 10.0.0.0/8"));
+        check(&network("::ffff:a00:0/104"), Some("IPv4-mapped"));
+        check("to: [{notHosts: ['*.example']}]", None);
+        check("to: [{hosts: ['a.example:80']}]", Some("without a port"));
+        let header = |fields: &str| format!("to: [{{headers: [{{{fields}}}]}}]");
+        check(&header("name: X-Role, values: ['Bearer *', '*']"), None);
+        check(&header("name: x-role"), Some("needs `values`"));
+        check(&header("name: a, values: ['a,b']"), Some("without commas"));
+        check(&header("name: Host, values: [a]"), Some("use `hosts`"));
+        check(&header("name: grpc_x, values: [a]"), Some("change this"));
+        check(
+            &header("name: a-b-c-d-e-f-g, values: [a]"),
+            Some("at most 5"),
+        );
     }
 }

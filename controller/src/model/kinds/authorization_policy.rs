@@ -101,10 +101,29 @@ pub struct Source {
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(extend("format" = StringFormat::IdentityPattern))]
     pub identities: Vec<String>,
-    /// Namespaces of the client's identity. Default: any.
+    /// SPIFFE IDs that the client must not have. With this field, plaintext clients match only in a
+    /// `Deny` policy.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("format" = StringFormat::IdentityPattern))]
+    pub not_identities: Vec<String>,
+    /// Namespaces of the client's identity, in the mesh's trust domain. Default: any.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(extend("format" = StringFormat::Label))]
     pub namespaces: Vec<String>,
+    /// Namespaces that the client must not be in. With this field, plaintext clients match only in
+    /// a `Deny` policy.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("format" = StringFormat::Label))]
+    pub not_namespaces: Vec<String>,
+    /// Networks that contain the source address of the connection. Headers such as
+    /// `X-Forwarded-For` are never used. Default: any.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("format" = StringFormat::Network))]
+    pub networks: Vec<String>,
+    /// Networks that must not contain the source address of the connection.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("format" = StringFormat::Network))]
+    pub not_networks: Vec<String>,
 }
 
 /// Conditions on the request. Every non-empty list must match.
@@ -115,13 +134,55 @@ pub struct Operation {
     /// Ports of the workload, not of the Service. Default: all.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ports: Vec<u16>,
-    /// HTTP methods. On an opaque connection, a rule with methods or paths matches only in a `Deny`
-    /// policy. Default: all.
+    /// Ports of the workload to exclude.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub not_ports: Vec<u16>,
+    /// HTTP methods. On an opaque connection, a rule with methods, paths, hosts or headers matches
+    /// only in a `Deny` policy. Default: all.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(extend("format" = StringFormat::Method))]
     pub methods: Vec<String>,
+    /// HTTP methods to exclude.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("format" = StringFormat::Method))]
+    pub not_methods: Vec<String>,
     /// Request paths, exact or with one trailing `*`. Default: all.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(extend("format" = StringFormat::PathPattern))]
     pub paths: Vec<String>,
+    /// Request paths to exclude, exact or with one trailing `*`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("format" = StringFormat::PathPattern))]
+    pub not_paths: Vec<String>,
+    /// Request hosts (`Host` or `:authority`). The request's letter case, port and trailing dot are
+    /// ignored. `*.example.com` matches subdomains at any depth. Default: all.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("format" = StringFormat::HostPattern))]
+    pub hosts: Vec<String>,
+    /// Request hosts to exclude.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("format" = StringFormat::HostPattern))]
+    pub not_hosts: Vec<String>,
+    /// Conditions on request headers. All must match.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub headers: Vec<HeaderCondition>,
+}
+
+/// A condition on one request header. It needs `values`, `notValues` or both.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
+pub struct HeaderCondition {
+    /// The name of the header, in any letter case.
+    #[schemars(extend("format" = StringFormat::HeaderName))]
+    pub name: String,
+    /// Values of the header, exact or with one trailing `*`. A lone `*` matches if the header is
+    /// present. Default: any, or no header.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("format" = StringFormat::ValuePattern))]
+    pub values: Vec<String>,
+    /// Values to exclude. A request without the header has none of them.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("format" = StringFormat::ValuePattern))]
+    pub not_values: Vec<String>,
 }

@@ -28,7 +28,25 @@ const FIELDS: &[GatedField] = &[
         path: "spec.tap",
         level: 2,
     },
+    authorization_field("spec.rules.from.notIdentities", 2),
+    authorization_field("spec.rules.from.notNamespaces", 2),
+    authorization_field("spec.rules.from.networks", 2),
+    authorization_field("spec.rules.from.notNetworks", 2),
+    authorization_field("spec.rules.to.notPorts", 2),
+    authorization_field("spec.rules.to.notMethods", 2),
+    authorization_field("spec.rules.to.notPaths", 2),
+    authorization_field("spec.rules.to.hosts", 2),
+    authorization_field("spec.rules.to.notHosts", 2),
+    authorization_field("spec.rules.to.headers", 2),
 ];
+
+const fn authorization_field(path: &'static str, level: u32) -> GatedField {
+    GatedField {
+        kind: Kind::AuthorizationPolicy,
+        path,
+        level,
+    }
+}
 
 fn fields_after(kind: Kind, level: u32) -> impl Iterator<Item = &'static GatedField> {
     let is_newer = move |field: &&GatedField| field.kind == kind && field.level > level;

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use ipnet::{Ipv4Net, Ipv6Net};
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 
 /// The format of a string field.
@@ -36,12 +36,16 @@ pub enum StringFormat {
     HeaderName,
     /// A header value.
     HeaderValue,
+    /// One element of a header value, exact or with one `*` at the end.
+    ValuePattern,
     /// An HTTP method in upper case.
     Method,
     /// A host name without a port.
     Hostname,
     /// A host name, optionally starting with `*.`.
     ServerName,
+    /// The host of a request without a port, optionally starting with `*.`.
+    HostPattern,
     /// `*`, or `<scheme>://<host>` with an optional port. The host may have a wildcard.
     Origin,
     /// An IPv4 or IPv6 address.
@@ -52,6 +56,8 @@ pub enum StringFormat {
     Cidr4,
     /// An IPv6 CIDR.
     Cidr6,
+    /// An IPv4 or IPv6 CIDR without host bits.
+    Network,
     /// A SPIFFE ID, exact or with one `*` at the end.
     IdentityPattern,
     /// `<region>` or `<region>/<zone>`.
@@ -75,14 +81,16 @@ impl StringFormat {
             Self::PathPattern => "path, or a prefix ending in `*`",
             Self::HeaderName => "header name",
             Self::HeaderValue => "header value",
+            Self::ValuePattern => "header value, or a prefix ending in `*`",
             Self::Method => "HTTP method",
             Self::Hostname => "host name",
-            Self::ServerName => "host name, optionally starting with `*.`",
+            Self::ServerName | Self::HostPattern => "host name, optionally starting with `*.`",
             Self::Origin => "origin",
             Self::Address => "IP address",
             Self::SocketAddress => "IP address and port",
             Self::Cidr4 => "IPv4 CIDR",
             Self::Cidr6 => "IPv6 CIDR",
+            Self::Network => "CIDR",
             Self::IdentityPattern => "SPIFFE ID, or a prefix ending in `*`",
             Self::Locality => "`<region>` or `<region>/<zone>`",
         }
@@ -178,6 +186,16 @@ impl StringFormat {
             Self::Cidr6 => require(text.parse::<Ipv6Net>().is_ok(), || {
                 format!("`{text}` is not an IPv6 CIDR such as fd00:1234::/64")
             }),
+            Self::Network => check_network(text),
+            Self::HostPattern => {
+                let name = text.strip_prefix("*.").unwrap_or(text);
+                require(Self::Hostname.check(name).is_ok(), || {
+                    format!(
+                        "`{text}` is not a valid host; use a lower-case name such as `api.example` or `*.example`, without a port or a trailing dot"
+                    )
+                })
+            }
+            Self::ValuePattern => check_value_pattern(text),
             Self::IdentityPattern => check_identity(text),
             Self::Locality => check_locality(text),
         }
@@ -282,6 +300,37 @@ fn check_path_pattern(text: &str) -> Result<(), String> {
     } else {
         check_path(exact)
     }
+}
+
+/// Checks a header value in an authorization rule. Proxies join repeated headers with commas, so a
+/// comma cannot be part of one value. The length limit bounds the size of Envoy's regex.
+fn check_value_pattern(text: &str) -> Result<(), String> {
+    let literal = text.strip_suffix('*').unwrap_or(text);
+    let is_allowed = |byte: u8| matches!(byte, b' '..=b'~') && byte != b',' && byte != b'*';
+    let is_valid =
+        (1..=256).contains(&text.len()) && text.trim() == text && literal.bytes().all(is_allowed);
+    require(is_valid, || {
+        format!(
+            "`{text}` is not a valid header value for a rule; use 1 to 256 printable ASCII characters without commas or surrounding spaces, and `*` only at the end"
+        )
+    })
+}
+
+fn check_network(text: &str) -> Result<(), String> {
+    let Ok(network) = text.parse::<IpNet>() else {
+        return Err(format!(
+            "`{text}` is not a CIDR such as 10.0.0.0/8, 192.0.2.1/32 or fd00::/8"
+        ));
+    };
+    // Proxies convert a mapped source address to IPv4, so such a network would never match.
+    let address = network.addr();
+    require(address.to_canonical() == address, || {
+        format!("`{text}` is an IPv4-mapped network; write it as an IPv4 CIDR")
+    })?;
+    let truncated = network.trunc();
+    require(truncated == network, || {
+        format!("`{text}` has host bits set; use {truncated}, or a longer prefix")
+    })
 }
 
 fn check_socket_address(text: &str) -> Result<(), String> {

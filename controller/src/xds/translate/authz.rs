@@ -3,6 +3,8 @@
 pub(super) mod rules;
 pub(super) mod revoked;
 pub(super) mod rbac;
+pub(super) mod conditions;
+mod repeated_headers;
 
 use std::sync::Arc;
 

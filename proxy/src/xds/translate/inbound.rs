@@ -7,10 +7,11 @@ use super::strict::{
 };
 use super::unsupported;
 use crate::snapshot::{
-    AccessLogFormat, ExplicitListener, InboundPort, InboundResource, MtlsMode, Pattern, Protocol,
-    Rule, RuleAction,
+    AccessLogFormat, ExplicitListener, HeaderRule, InboundPort, InboundResource, MtlsMode, Pattern,
+    Protocol, Rule, RuleAction, RuleConditions,
 };
 use bytes::Bytes;
+use ipnet::IpNet;
 use std::collections::HashMap;
 use std::sync::Arc;
 use xds_api::envoy::config::listener::v3::Listener;
@@ -26,16 +27,18 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<InboundResource,
     let claimed = format!("in/{namespace}/{workload}");
     check_name("namespace and workload", &claimed, name)?;
     not_empty("identity", &inbound.identity)?;
+    // The identity is `spiffe://<trust domain>/...`.
+    let trust_domain = inbound.identity.split('/').nth(2).unwrap_or_default();
     let default = InboundPort {
         protocol: Protocol::Detect,
         mtls: mtls("default_mtls", inbound.default_mtls)?,
-        rules: rules(&inbound.default_rules).within("default_rules")?,
+        rules: rules(&inbound.default_rules, trust_domain).within("default_rules")?,
         default_deny: inbound.default_deny,
         audited_by: audited_by(&inbound.default_audited_by),
     };
     let mut ports = HashMap::new();
     for (index, proto) in inbound.ports.iter().enumerate() {
-        let (number, port) = inbound_port(proto).within_item("ports", index)?;
+        let (number, port) = inbound_port(proto, trust_domain).within_item("ports", index)?;
         if ports.insert(number, Arc::new(port)).is_some() {
             return invalid("ports", format!("{number} is listed twice"));
         }
@@ -53,12 +56,15 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<InboundResource,
     })
 }
 
-fn inbound_port(proto: &v1::InboundPort) -> Result<(u16, InboundPort), ValidationError> {
+fn inbound_port(
+    proto: &v1::InboundPort,
+    trust_domain: &str,
+) -> Result<(u16, InboundPort), ValidationError> {
     let number = port("port", proto.port)?;
     let port = InboundPort {
         protocol: protocol("protocol", proto.protocol)?,
         mtls: mtls("mtls", proto.mtls)?,
-        rules: rules(&proto.rules).within("rules")?,
+        rules: rules(&proto.rules, trust_domain).within("rules")?,
         default_deny: proto.default_deny,
         audited_by: audited_by(&proto.audited_by),
     };
@@ -87,14 +93,15 @@ fn mtls(field: &str, number: i32) -> Result<MtlsMode, ValidationError> {
     }
 }
 
-fn rules(list: &[v1::AuthorizationRule]) -> Result<Vec<Rule>, ValidationError> {
+fn rules(list: &[v1::AuthorizationRule], trust_domain: &str) -> Result<Vec<Rule>, ValidationError> {
     let rule = |(index, proto)| {
-        rule(proto).map_err(|error: ValidationError| error.within(&format!("[{index}]")))
+        rule(proto, trust_domain)
+            .map_err(|error: ValidationError| error.within(&format!("[{index}]")))
     };
     list.iter().enumerate().map(rule).collect()
 }
 
-fn rule(proto: &v1::AuthorizationRule) -> Result<Rule, ValidationError> {
+fn rule(proto: &v1::AuthorizationRule, trust_domain: &str) -> Result<Rule, ValidationError> {
     use v1::authorization_rule::Action as ProtoAction;
     let action = match ProtoAction::try_from(proto.action) {
         Ok(ProtoAction::Allow) => RuleAction::Allow,
@@ -104,15 +111,56 @@ fn rule(proto: &v1::AuthorizationRule) -> Result<Rule, ValidationError> {
         Ok(ProtoAction::Unspecified) => return invalid("action", "is not set"),
         Err(_) => return invalid("action", format!("unknown value {}", proto.action)),
     };
-    let strings = |list: &[String]| list.iter().map(|text| text.as_str().into()).collect();
+    let conditions = proto.conditions.as_ref().map(conditions).transpose();
     Ok(Rule {
         action,
         policy: proto.policy.as_str().into(),
         identities: patterns("identities", &proto.identities)?,
         namespaces: strings(&proto.namespaces),
+        trust_domain: trust_domain.into(),
         methods: strings(&proto.methods),
         paths: patterns("paths", &proto.paths)?,
+        conditions: conditions.within("conditions")?.unwrap_or_default(),
     })
+}
+
+fn conditions(proto: &v1::AuthorizationConditions) -> Result<RuleConditions, ValidationError> {
+    let headers = proto.headers.iter().enumerate();
+    let headers = headers.map(|(index, proto)| header(proto).within_item("headers", index));
+    Ok(RuleConditions {
+        not_identities: patterns("not_identities", &proto.not_identities)?,
+        not_namespaces: strings(&proto.not_namespaces),
+        networks: networks("networks", &proto.networks)?,
+        not_networks: networks("not_networks", &proto.not_networks)?,
+        not_methods: strings(&proto.not_methods),
+        not_paths: patterns("not_paths", &proto.not_paths)?,
+        hosts: strings(&proto.hosts),
+        not_hosts: strings(&proto.not_hosts),
+        headers: headers.collect::<Result<_, _>>()?,
+    })
+}
+
+fn header(proto: &v1::AuthorizationHeader) -> Result<HeaderRule, ValidationError> {
+    not_empty("name", &proto.name)?;
+    Ok(HeaderRule {
+        name: proto.name.to_ascii_lowercase().into(),
+        values: patterns("values", &proto.values)?,
+        not_values: patterns("not_values", &proto.not_values)?,
+    })
+}
+
+fn networks(field: &str, list: &[String]) -> Result<Vec<IpNet>, ValidationError> {
+    let network = |(index, text): (usize, &String)| {
+        let error = |_| ValidationError::new(format!("{text:?} is not a valid CIDR"));
+        text.parse::<IpNet>()
+            .map_err(error)
+            .within_item(field, index)
+    };
+    list.iter().enumerate().map(network).collect()
+}
+
+fn strings(list: &[String]) -> Vec<Arc<str>> {
+    list.iter().map(|text| text.as_str().into()).collect()
 }
 
 fn patterns(field: &str, list: &[String]) -> Result<Vec<Pattern>, ValidationError> {

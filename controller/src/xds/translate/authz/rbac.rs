@@ -15,7 +15,9 @@ use xds_api::maille::v1::AuthorizationRule;
 use xds_api::maille::v1::authorization_rule::Action;
 
 use super::rules::WorkloadRules;
-use super::{any_peer, authenticated_peer, rbac_policy, revoked, to_principal};
+use super::{
+    any_peer, authenticated_peer, conditions, rbac_policy, repeated_headers, revoked, to_principal,
+};
 use crate::model::Mesh;
 use crate::xds::names::AuthzName;
 use crate::xds::scope::Dialect;
@@ -26,12 +28,12 @@ pub(crate) fn enforced_rules(mesh: &Mesh, filter: &AuthzName, dialect: Dialect) 
     let rules = rules(mesh, filter);
     let must_match = !filter.is_deny && rules.denies_by_default(Some(filter.port));
     let policies = if filter.is_deny {
-        let mut policies = policies(mesh, filter, &rules, Action::Deny);
+        let mut policies = policies(mesh, filter, &rules, Action::Deny, dialect);
         policies.extend(revoked::policies(mesh, dialect));
         policies.extend(deny_traversal(filter, &rules));
         policies
     } else {
-        policies(mesh, filter, &rules, Action::Allow)
+        policies(mesh, filter, &rules, Action::Allow, dialect)
     };
     let is_needed = must_match || !policies.is_empty();
     is_needed.then(|| to_rbac(filter, policies))
@@ -42,11 +44,16 @@ pub(crate) fn enforced_rules(mesh: &Mesh, filter: &AuthzName, dialect: Dialect) 
 pub(crate) fn shadow_rules(mesh: &Mesh, filter: &AuthzName) -> Option<Rbac> {
     let (rules, port) = (rules(mesh, filter), Some(filter.port));
     if filter.is_deny {
-        let policies = policies(mesh, filter, &rules, Action::WouldDeny);
+        let policies = policies(mesh, filter, &rules, Action::WouldDeny, Dialect::Envoy);
         return (!policies.is_empty()).then(|| to_rbac(filter, policies));
     }
     let would_deny = !rules.denies_by_default(port) && !rules.audited_by(port).is_empty();
-    would_deny.then(|| to_rbac(filter, policies(mesh, filter, &rules, Action::WouldAllow)))
+    would_deny.then(|| {
+        to_rbac(
+            filter,
+            policies(mesh, filter, &rules, Action::WouldAllow, Dialect::Envoy),
+        )
+    })
 }
 
 fn rules<'a>(mesh: &'a Mesh, filter: &AuthzName) -> WorkloadRules<'a> {
@@ -59,14 +66,31 @@ fn policies(
     filter: &AuthzName,
     rules: &WorkloadRules<'_>,
     action: Action,
+    dialect: Dialect,
 ) -> BTreeMap<String, Policy> {
     let mut applied = rules.for_port(filter.port);
     applied.retain(|rule| rule.action() == action);
-    let policies = applied.iter().enumerate().filter_map(|(number, rule)| {
-        let policy = policy(mesh.trust_domain(), rule, filter)?;
-        Some((format!("{}#{number:04}", rule.policy), policy))
-    });
-    policies.collect()
+    let translate = |rule: &AuthorizationRule| policy(mesh.trust_domain(), rule, filter, dialect);
+    let mut policies = BTreeMap::new();
+    for (number, rule) in applied.iter().enumerate() {
+        let Some(mut translated) = translate(rule) else {
+            continue;
+        };
+        let name = format!("{}#{number:04}", rule.policy);
+        if dialect == Dialect::Envoy
+            && filter.is_http
+            && let Some(is_repeated) = repeated_headers::is_repeated(rule, filter.is_deny)
+        {
+            if !filter.is_deny {
+                translated.condition = Some(repeated_headers::negate(is_repeated));
+            } else if let Some(mut wider) = translate(&repeated_headers::without_exemptions(rule)) {
+                wider.condition = Some(is_repeated);
+                policies.insert(format!("{name}-repeated"), wider);
+            }
+        }
+        policies.insert(name, translated);
+    }
+    policies
 }
 
 fn to_rbac(filter: &AuthzName, policies: BTreeMap<String, Policy>) -> Rbac {
@@ -89,28 +113,33 @@ pub(crate) fn deny_all() -> Rbac {
     }
 }
 
-/// Translates one rule. An opaque connection has no visible method or path, so a deny rule with
-/// such conditions denies it, and such an allow rule is dropped (`None`).
-fn policy(trust_domain: &str, rule: &AuthorizationRule, filter: &AuthzName) -> Option<Policy> {
+/// Translates one rule. An opaque connection has no visible requests, so a deny rule with conditions
+/// on them denies it, and such an allow rule is dropped (`None`).
+fn policy(
+    trust_domain: &str,
+    rule: &AuthorizationRule,
+    filter: &AuthzName,
+    dialect: Dialect,
+) -> Option<Policy> {
     let permission = if filter.is_http {
-        request_rule(rule, filter.is_deny)
+        request_rule(rule, filter.is_deny, dialect)
     } else if filter.is_deny || !has_http_conditions(rule) {
         permission::Rule::Any(true)
     } else {
         return None;
     };
-    let peers = peer_principal(trust_domain, rule);
+    let peers = peer_principal(trust_domain, rule, filter.is_deny);
     Some(rbac_policy(permission, vec![peers]))
 }
 
-/// Returns whether a rule has method or path conditions.
+/// Returns whether a rule has conditions on requests.
 pub(crate) fn has_http_conditions(rule: &AuthorizationRule) -> bool {
-    !rule.methods.is_empty() || !rule.paths.is_empty()
+    !rule.methods.is_empty() || !rule.paths.is_empty() || conditions::applies_to_requests(rule)
 }
 
 /// Hidden path traversal: `..` next to an encoded slash, or before `;`. Servlets treat the text
 /// after `;` as parameters, and so `..;` as `..`.
-const TRAVERSAL_PATTERN: &str =
+pub(super) const TRAVERSAL_PATTERN: &str =
     r"(?i).*(?:(?:%2f|%5c)(?:\.|%2e){2}|(?:\.|%2e){2}(?:%2f|%5c|%3b|;)).*";
 
 /// Denies hidden path traversal if a rule allows a path prefix. Envoy treats the sequence as part
@@ -131,7 +160,7 @@ fn deny_traversal(filter: &AuthzName, rules: &WorkloadRules<'_>) -> Option<(Stri
 
 /// Returns matchers for everything that a server may treat as one of the denied paths. Many servers
 /// ignore case in paths (Express, ASP.NET).
-fn deny_path_matchers(paths: &[String]) -> Vec<StringMatcher> {
+pub(super) fn deny_path_matchers(paths: &[String]) -> Vec<StringMatcher> {
     let caseless = |pattern| StringMatcher {
         ignore_case: true,
         ..string_matcher(pattern)
@@ -182,14 +211,14 @@ fn evasion_matcher(paths: &[String]) -> StringMatcher {
     regex_matcher(format!("(?i).*(?:%(?:{})|/[.]{{0,2}};).*", codes.join("|")))
 }
 
-fn path_rule(text: StringMatcher) -> permission::Rule {
+pub(super) fn path_rule(text: StringMatcher) -> permission::Rule {
     permission::Rule::UrlPath(PathMatcher {
         rule: Some(path_matcher::Rule::Path(text)),
     })
 }
 
-/// Builds the rule that matches requests with one of a rule's methods and one of its paths.
-fn request_rule(rule: &AuthorizationRule, denies: bool) -> permission::Rule {
+/// Builds the rule that matches requests that meet all of a rule's conditions.
+fn request_rule(rule: &AuthorizationRule, denies: bool, dialect: Dialect) -> permission::Rule {
     let method = |method: &String| {
         permission::Rule::Header(HeaderMatcher {
             name: ":method".to_owned(),
@@ -207,58 +236,69 @@ fn request_rule(rule: &AuthorizationRule, denies: bool) -> permission::Rule {
         rule.paths.iter().map(matcher).collect()
     };
     let methods: Vec<_> = rule.methods.iter().map(method).collect();
-    let conditions: Vec<_> = [methods, paths.into_iter().map(path_rule).collect()]
+    let all: Vec<_> = [methods, paths.into_iter().map(path_rule).collect()]
         .into_iter()
         .filter(|one_of| !one_of.is_empty())
         .map(|one_of| permission::Rule::OrRules(permission_set(one_of)))
+        .chain(conditions::request_rules(rule, denies, dialect))
         .collect();
-    if conditions.is_empty() {
+    if all.is_empty() {
         return permission::Rule::Any(true);
     }
-    permission::Rule::AndRules(permission_set(conditions))
+    permission::Rule::AndRules(permission_set(all))
 }
 
-fn permission_set(rules: Vec<permission::Rule>) -> permission::Set {
+pub(super) fn permission_set(rules: Vec<permission::Rule>) -> permission::Set {
     let to_permission = |rule| Permission { rule: Some(rule) };
     let rules = rules.into_iter().map(to_permission).collect();
     permission::Set { rules }
 }
 
 /// Builds a rule's principal. A peer without a verified certificate has no identity, so it matches
-/// no rule with sources.
-fn peer_principal(trust_domain: &str, rule: &AuthorizationRule) -> Principal {
+/// no rule with `identities` or `namespaces`.
+fn peer_principal(trust_domain: &str, rule: &AuthorizationRule, denies: bool) -> Principal {
     let one_of = |patterns: Vec<MatchPattern>| {
         let names = patterns.into_iter().map(string_matcher);
         let ids = names.map(authenticated_peer).collect();
         to_principal(principal::Identifier::OrIds(principal::Set { ids }))
     };
     let lists = source_patterns(trust_domain, rule);
-    if lists.is_empty() {
+    let mut ids: Vec<Principal> = lists.into_iter().map(one_of).collect();
+    ids.extend(conditions::principals(trust_domain, rule, denies));
+    if ids.is_empty() {
         return any_peer();
     }
-    let ids = lists.into_iter().map(one_of).collect();
     to_principal(principal::Identifier::AndIds(principal::Set { ids }))
 }
 
-/// Returns a rule's source patterns. A peer must match one pattern in each list. Without lists, the
-/// rule matches every peer, including anonymous ones.
+/// Returns a rule's source patterns. A peer must match one pattern in each list. Without lists,
+/// every peer does, including anonymous ones.
 pub(crate) fn source_patterns(
     trust_domain: &str,
     rule: &AuthorizationRule,
+) -> Vec<Vec<MatchPattern>> {
+    identity_patterns(trust_domain, &rule.identities, &rule.namespaces)
+}
+
+/// Returns the patterns of identities and those of namespaces, without empty lists.
+pub(super) fn identity_patterns(
+    trust_domain: &str,
+    identities: &[String],
+    namespaces: &[String],
 ) -> Vec<Vec<MatchPattern>> {
     let identity = |value: &String| pattern(value, "spiffe://");
     let namespace =
         |name: &String| MatchPattern::Prefix(format!("spiffe://{trust_domain}/ns/{name}/"));
     let lists = [
-        rule.identities.iter().map(identity).collect::<Vec<_>>(),
-        rule.namespaces.iter().map(namespace).collect(),
+        identities.iter().map(identity).collect::<Vec<_>>(),
+        namespaces.iter().map(namespace).collect(),
     ];
     lists.into_iter().filter(|list| !list.is_empty()).collect()
 }
 
 /// Parses an exact value, or a prefix that ends in `*`. A lone `*` becomes `common_prefix`, the
 /// prefix of all such values, because Envoy rejects an empty prefix.
-fn pattern(configured: &str, common_prefix: &str) -> MatchPattern {
+pub(super) fn pattern(configured: &str, common_prefix: &str) -> MatchPattern {
     match configured.strip_suffix('*') {
         Some("") => MatchPattern::Prefix(common_prefix.to_owned()),
         Some(prefix) => MatchPattern::Prefix(prefix.to_owned()),

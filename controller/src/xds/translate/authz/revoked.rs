@@ -81,13 +81,13 @@ fn peer_digest_in(digests: Vec<Expr>) -> Expr {
     }))
 }
 
-fn string_literal(digest: &str) -> Expr {
+pub(super) fn string_literal(text: &str) -> Expr {
     expression(ExprKind::ConstExpr(Constant {
-        constant_kind: Some(ConstantKind::StringValue(digest.to_owned())),
+        constant_kind: Some(ConstantKind::StringValue(text.to_owned())),
     }))
 }
 
-fn expression(kind: ExprKind) -> Expr {
+pub(super) fn expression(kind: ExprKind) -> Expr {
     Expr {
         expr_kind: Some(kind),
     }

@@ -6,12 +6,16 @@ use xds_api::maille::v1;
 use xds_api::maille::v1::authorization_rule::Action as RuleAction;
 
 use crate::model::kinds::authorization_policy::{
-    Action, AuthorizationPolicySpec, AuthorizationRule, Operation, Source, TargetRef,
+    Action, AuthorizationPolicySpec, AuthorizationRule, HeaderCondition, Operation, Source,
+    TargetRef,
 };
 use crate::model::kinds::mesh_settings::DefaultAuthorization;
 use crate::model::kinds::metadata::selects;
 use crate::model::kinds::{Kind, ServicePort};
 use crate::model::{Mesh, Name, in_namespace};
+
+/// The feature level from which native sidecars know `AuthorizationRule.conditions`.
+const CONDITIONS_LEVEL: u32 = 2;
 
 /// The ports that a policy applies to.
 #[derive(Debug)]
@@ -68,8 +72,8 @@ impl<'a> WorkloadRules<'a> {
                 PortScope::Ports(ports) => ports.clone(),
             };
             let operations = policy.spec.rules.iter().flat_map(|rule| &rule.to);
-            let named = operations.flat_map(|operation| operation.ports.iter().copied());
-            targeted.into_iter().chain(named)
+            let named = operations.flat_map(|to| to.ports.iter().chain(&to.not_ports));
+            targeted.into_iter().chain(named.copied())
         })
     }
 
@@ -145,6 +149,7 @@ impl AppliedPolicy<'_> {
         };
         to.iter()
             .filter(|to| to.ports.is_empty() || port.is_some_and(|port| to.ports.contains(&port)))
+            .filter(|to| port.is_none_or(|port| !to.not_ports.contains(&port)))
             .flat_map(|operation| from.iter().map(move |source| (source, operation)))
             .map(|(source, operation)| v1::AuthorizationRule {
                 action: action as i32,
@@ -153,9 +158,47 @@ impl AppliedPolicy<'_> {
                 namespaces: source.namespaces.clone(),
                 methods: operation.methods.clone(),
                 paths: operation.paths.clone(),
+                conditions: conditions(source, operation),
             })
             .collect()
     }
+}
+
+/// Returns `None` if there are no conditions, so that the rule has its level 1 encoding.
+fn conditions(source: &Source, operation: &Operation) -> Option<v1::AuthorizationConditions> {
+    let header = |header: &HeaderCondition| v1::AuthorizationHeader {
+        name: header.name.to_ascii_lowercase(),
+        values: header.values.clone(),
+        not_values: header.not_values.clone(),
+    };
+    let conditions = v1::AuthorizationConditions {
+        not_identities: source.not_identities.clone(),
+        not_namespaces: source.not_namespaces.clone(),
+        networks: source.networks.clone(),
+        not_networks: source.not_networks.clone(),
+        not_methods: operation.not_methods.clone(),
+        not_paths: operation.not_paths.clone(),
+        hosts: operation.hosts.clone(),
+        not_hosts: operation.not_hosts.clone(),
+        headers: operation.headers.iter().map(header).collect(),
+    };
+    (conditions != v1::AuthorizationConditions::default()).then_some(conditions)
+}
+
+/// Adapts rules to a native sidecar's feature level. If the sidecar does not know a rule's
+/// conditions, a deny rule applies without them, and an allow rule is dropped. The port's
+/// `default_deny` does not depend on the rules, so the sidecar can only deny more.
+pub(crate) fn at_level(
+    mut rules: Vec<v1::AuthorizationRule>,
+    level: u32,
+) -> Vec<v1::AuthorizationRule> {
+    if level < CONDITIONS_LEVEL {
+        rules.retain_mut(|rule| {
+            let denies = matches!(rule.action(), RuleAction::Deny | RuleAction::WouldDeny);
+            rule.conditions.take().is_none() || denies
+        });
+    }
+    rules
 }
 
 /// Returns the ports that a policy applies to, or `None` if it does not select the workload.

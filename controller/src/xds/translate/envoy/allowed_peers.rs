@@ -4,7 +4,8 @@
 //! Envoy runs its filters on an opaque connection only after the client sends data. By then the
 //! application is connected and may have sent a greeting, so the rules are enforced in the TLS
 //! handshake with SAN matchers. SAN matchers cannot deny, so denied identities are subtracted from
-//! the allowed ones (`names`).
+//! the allowed ones (`names`). The handshake cannot check the source address, so conditions on it
+//! fail closed, like those on requests.
 
 mod names;
 
@@ -21,7 +22,7 @@ use crate::model::{Mesh, Name};
 use crate::xds::names::AllowedPeersName;
 use crate::xds::translate::TranslatedResource;
 use crate::xds::translate::authz::rules::WorkloadRules;
-use crate::xds::translate::authz::{rbac, revoked};
+use crate::xds::translate::authz::{conditions, rbac, revoked};
 use crate::xds::translate::upstream::unmatchable_identity;
 
 pub(super) fn translate(
@@ -31,7 +32,7 @@ pub(super) fn translate(
 ) -> Option<TranslatedResource> {
     envoy_instance(mesh, &callers.workload)?.port(callers.port)?;
     let rules = OpaqueRules::new(mesh, &callers.workload, callers.port);
-    let mut patterns = names::patterns(&rules.allowed(), &rules.denied());
+    let mut patterns = rules.patterns();
     if patterns.is_empty() {
         // An empty list would accept any peer.
         patterns.push(MatchPattern::Exact(unmatchable_identity(mesh)));
@@ -49,7 +50,7 @@ struct OpaqueRules<'a> {
     mesh: &'a Mesh,
     /// Deny rules. Requests are not visible, so a rule that denies some denies the connection.
     deny_rules: Vec<AuthorizationRule>,
-    /// Allow rules without request conditions. `None` if the port allows by default.
+    /// Allow rules without request or network conditions. `None` if the port allows by default.
     allow_rules: Option<Vec<AuthorizationRule>>,
 }
 
@@ -62,11 +63,59 @@ impl<'a> OpaqueRules<'a> {
             rules.for_port(port).into_iter().partition(is_deny);
         let allows = |rule: &AuthorizationRule| rule.action() == Action::Allow;
         allow_rules.retain(|rule| allows(rule) && !rbac::has_http_conditions(rule));
+        allow_rules.retain(|rule| !conditions::has_networks(rule));
         Self {
             mesh,
             deny_rules,
             allow_rules: rules.denies_by_default(Some(port)).then_some(allow_rules),
         }
+    }
+
+    /// Returns patterns that match exactly the allowed identities.
+    fn patterns(&self) -> Vec<MatchPattern> {
+        let rules = self.allow_rules.iter().flatten().chain(&self.deny_rules);
+        let excluded: Vec<NameSet> = rules.flat_map(|rule| self.excluded_ids(rule)).collect();
+        if excluded.is_empty() {
+            return names::patterns(&self.allowed(), &self.denied());
+        }
+        // Any two sets are nested or disjoint. All names that are in a set, but in none of its
+        // subsets, therefore get the same verdict.
+        let mut sets: Vec<NameSet> = Vec::new();
+        for set in [self.allowed(), self.denied(), excluded].concat() {
+            if !sets.contains(&set) {
+                sets.push(set);
+            }
+        }
+        let mut patterns = Vec::new();
+        for set in sets.iter().filter(|set| self.allows(set)) {
+            let is_subset = |other: &&NameSet| *other != set && set.contains(other);
+            let subsets: Vec<NameSet> = sets.iter().filter(is_subset).cloned().collect();
+            patterns.extend(names::patterns(std::slice::from_ref(set), &subsets));
+        }
+        patterns
+    }
+
+    /// Returns the verdict for the names of a set that no rule names more specifically.
+    fn allows(&self, set: &NameSet) -> bool {
+        let covers = |sets: Vec<NameSet>| sets.iter().any(|other| other.contains(set));
+        let matches = |rule: &AuthorizationRule| {
+            covers(self.matched_ids(rule)) && !covers(self.excluded_ids(rule))
+        };
+        let is_allowed = match &self.allow_rules {
+            Some(rules) => rules.iter().any(matches),
+            None => self.trust_domain_ids().contains(set),
+        };
+        let is_revoked = matches!(set, NameSet::Exact(name)
+            if revoked::identities(self.mesh).any(|id| id == name.as_str()));
+        is_allowed && !is_revoked && !self.deny_rules.iter().any(matches)
+    }
+
+    fn excluded_ids(&self, rule: &AuthorizationRule) -> Vec<NameSet> {
+        let patterns = conditions::excluded_patterns(self.mesh.trust_domain(), rule);
+        patterns
+            .into_iter()
+            .filter_map(NameSet::from_pattern)
+            .collect()
     }
 
     fn allowed(&self) -> Vec<NameSet> {
@@ -92,7 +141,10 @@ impl<'a> OpaqueRules<'a> {
         let matches_anyone = |rule: &AuthorizationRule| {
             rbac::source_patterns(self.mesh.trust_domain(), rule).is_empty()
         };
-        let is_allowed = |rules: &Vec<AuthorizationRule>| rules.iter().any(matches_anyone);
+        // An excluded client must not get in by using plaintext.
+        let allows_anyone =
+            |rule: &AuthorizationRule| matches_anyone(rule) && self.excluded_ids(rule).is_empty();
+        let is_allowed = |rules: &Vec<AuthorizationRule>| rules.iter().any(allows_anyone);
         !self.deny_rules.iter().any(matches_anyone)
             && self.allow_rules.as_ref().is_none_or(is_allowed)
     }

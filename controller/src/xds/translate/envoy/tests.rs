@@ -4,6 +4,7 @@
 
 mod access_log;
 mod allowed_peers;
+mod conditions;
 mod paths;
 mod pods;
 

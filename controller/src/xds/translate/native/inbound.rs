@@ -10,7 +10,7 @@ use crate::model::kinds::{AccessLog, MtlsMode, WorkloadSpec};
 use crate::model::references::upstream_service;
 use crate::model::{Mesh, Name};
 use crate::xds::translate::TranslatedResource;
-use crate::xds::translate::authz::rules::WorkloadRules;
+use crate::xds::translate::authz::rules::{WorkloadRules, at_level};
 use crate::xds::translate::messages::metadata;
 use crate::xds::translate::workload::declared::port_protocols;
 use crate::xds::translate::workload::{access_log, identity, mtls_mode, overrides};
@@ -39,7 +39,7 @@ pub(super) fn translate(
         port: u32::from(port),
         protocol: protocol as i32,
         mtls: mtls(Some(port)),
-        rules: rules.for_port(port),
+        rules: at_level(rules.for_port(port), mesh.level()),
         default_deny: rules.denies_by_default(Some(port)),
         audited_by: rules.audited_by(Some(port)),
     });
@@ -49,7 +49,7 @@ pub(super) fn translate(
         identity,
         ports: ports.collect(),
         default_mtls: mtls(None),
-        default_rules: rules.for_other_ports(),
+        default_rules: at_level(rules.for_other_ports(), mesh.level()),
         default_deny: rules.denies_by_default(None),
         default_audited_by: rules.audited_by(None),
         upstreams: spec

@@ -21,6 +21,7 @@ use crate::model::{Command, Name};
 
 mod pods;
 mod audit;
+mod conditions;
 
 /// Returns the manifests of a sample mesh that uses every feature.
 pub(crate) fn sample_text() -> String {

@@ -22,6 +22,7 @@ const GUEST: &str = "spiffe://test.mesh/ns/shop/sa/guest";
 /// Returns a mesh with the service `web` and one of its workloads for each dialect.
 fn mesh() -> TestLog {
     let mut log = TestLog::new();
+    log.set_level(xds_api::node::LEVEL);
     let trust = SetTrust {
         roots: vec![Root {
             certificate: vec![7; 100].into(),
@@ -155,6 +156,14 @@ fn example(feature: Feature) -> Option<[Command; 2]> {
                 "parentRefs: [{{kind: Service, {web}}}], rules: [{{timeouts: {{request: 1s}}, backendRefs: [{{{web}}}]}}]"
             );
             added(manifest(Kind::HttpRoute, ("desk", "web"), &spec))
+        }
+        Feature::AuthorizationConditions => {
+            let spec = "action: Deny, rules: [{to: [{notHosts: [web.shop]}]}]";
+            added(manifest(Kind::AuthorizationPolicy, ("shop", "web"), spec))
+        }
+        Feature::SourceNetworks => {
+            let spec = "action: Deny, rules: [{from: [{networks: [10.0.0.0/8]}]}]";
+            added(manifest(Kind::AuthorizationPolicy, ("shop", "web"), spec))
         }
         Feature::DeniedPaths => {
             let spec = "action: Deny, rules: [{to: [{paths: ['/admin/*']}]}]";

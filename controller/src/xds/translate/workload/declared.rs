@@ -22,7 +22,7 @@ const OPAQUE_PORTS_LEVEL: u32 = 2;
 ///
 /// The workload's own declaration comes first. Otherwise a port is HTTP or opaque if all Services
 /// that declare it agree. An opaque port is still inspected if an authorization rule needs to see
-/// its methods or paths.
+/// its requests.
 pub(crate) fn port_protocols(
     mesh: &Mesh,
     workload: &Name,
@@ -116,7 +116,7 @@ fn l4_routed_ports(mesh: &Mesh, namespace: &str) -> BTreeSet<(Name, u16)> {
     routed
 }
 
-/// Returns whether an enforced rule of a port names methods or paths.
+/// Returns whether an enforced rule of a port has conditions on requests.
 fn has_http_rules(rules: &WorkloadRules<'_>, port: u16) -> bool {
     let mut rules = rules.for_port(port).into_iter();
     rules.any(|rule| {

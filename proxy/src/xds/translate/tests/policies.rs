@@ -40,6 +40,10 @@ fn rule() -> v1::AuthorizationRule {
         namespaces: vec!["bank".into()],
         methods: vec!["PUT".into()],
         paths: vec!["/a".into(), "/b/*".into()],
+        conditions: Some(v1::AuthorizationConditions {
+            not_networks: vec!["10.0.0.0/8".into()],
+            ..Default::default()
+        }),
     }
 }
 
@@ -65,6 +69,8 @@ fn translates_every_field() {
         [Pattern::Exact("/a".into()), Pattern::Prefix("/b/".into())]
     );
     assert_eq!((&*rule.methods[0], &*rule.namespaces[0]), ("PUT", "bank"));
+    assert_eq!(&*rule.trust_domain, "mesh.test");
+    assert_eq!(rule.conditions.not_networks[0].to_string(), "10.0.0.0/8");
     let other = found.port(81);
     assert_eq!(
         (other.protocol, other.mtls, other.audited_by.as_deref()),
@@ -99,6 +105,13 @@ fn invalid_values_are_rejected() {
     check(
         |proto| proto.ports[0].rules[0].paths = vec!["/*/x".into()],
         "ports[0].rules[0].paths[0]: \"/*/x\" may contain * only at the end",
+    );
+    check(
+        |proto| {
+            let conditions = proto.ports[0].rules[0].conditions.get_or_insert_default();
+            conditions.networks = vec!["10/8".into()];
+        },
+        "ports[0].rules[0].conditions.networks[0]: \"10/8\" is not a valid CIDR",
     );
     check(|proto| proto.identity.clear(), "identity: is empty");
     check(

@@ -45,7 +45,8 @@ impl NameSet {
         other.contains(self).then(|| self.clone())
     }
 
-    fn contains(&self, other: &Self) -> bool {
+    /// Returns whether `other` is a subset.
+    pub(super) fn contains(&self, other: &Self) -> bool {
         match self {
             Self::Exact(_) => self == other,
             Self::Prefix(text) => other.text().starts_with(text.as_str()),

@@ -21,7 +21,9 @@ pub(super) fn matches(matcher: &StringMatcher, input: &str) -> bool {
         MatchPattern::Exact(full) => cased(full) == cased(input),
         MatchPattern::Prefix(prefix) => cased(input).starts_with(&cased(prefix)),
         MatchPattern::SafeRegex(regex_matcher) => {
-            let full = Regex::new(&format!("^(?:{})$", regex_matcher.regex)).unwrap();
+            // RE2's `\C` matches any byte.
+            let regex = regex_matcher.regex.replace(r"\C", ".");
+            let full = Regex::new(&format!("^(?:{regex})$")).unwrap();
             full.is_match(input)
         }
         other => panic!("{other:?}"),
