@@ -90,6 +90,15 @@ pub(super) fn per_try_timeout(object: &AnyObject) -> Option<String> {
     Some(format!("spec.rules[{index}].timeouts.backendRequest"))
 }
 
+pub(super) fn route_retry(object: &AnyObject) -> Option<String> {
+    let AnyObject::HttpRoute(route) = object else {
+        return None;
+    };
+    let mut rules = route.spec.rules.iter();
+    let index = rules.position(|rule| rule.retry.is_some())?;
+    Some(format!("spec.rules[{index}].retry"))
+}
+
 pub(super) fn kind(object: &AnyObject, kind: Kind) -> Option<String> {
     (object.kind() == kind).then(|| "spec".to_owned())
 }

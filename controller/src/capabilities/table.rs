@@ -56,6 +56,14 @@ features! {
         grpc: Partial("applied only if retries are disabled"),
         detect: detect::per_try_timeout,
     }
+    RouteRetries {
+        label: "`HTTPRoute`: `retry`",
+        envoy: Partial("`backoff` is not a minimum: Envoy's delay is random, and may be shorter"),
+        grpc: Partial(
+            "calls are retried on `UNAVAILABLE`, whatever `codes` lists, and the delay may be shorter than `backoff`",
+        ),
+        detect: detect::route_retry,
+    }
     Redirects {
         label: "`RequestRedirect`",
         envoy: Full,

@@ -52,6 +52,8 @@ fn policy(limit: u32) -> RetryPolicy {
         per_try_timeout: None,
         backoff_base: Duration::from_millis(1),
         backoff_max: Duration::from_millis(2),
+        backoff_min: Duration::ZERO,
+        on_timeout: false,
     }
 }
 

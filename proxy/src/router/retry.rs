@@ -112,7 +112,7 @@ impl RequestSender<'_> {
             // Do this before the backoff, or the old attempt would keep reading the body and
             // overflow the buffer.
             request = original.request();
-            tokio::time::sleep(backoff.next_delay()).await;
+            tokio::time::sleep(backoff.next_delay().max(policy.backoff_min)).await;
         }
     }
 

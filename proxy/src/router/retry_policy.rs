@@ -47,7 +47,9 @@ fn is_retriable_failure(policy: &RetryPolicy, failure: Failure) -> bool {
         // A missing response counts as a 5xx, as in Envoy.
         Failure::Reset => on.reset || on.server_error || on.gateway_error,
         Failure::BadResponse => on.server_error || on.gateway_error,
-        Failure::Timeout => on.server_error || on.gateway_error || on.deadline_exceeded,
+        Failure::Timeout => {
+            policy.on_timeout || on.server_error || on.gateway_error || on.deadline_exceeded
+        }
         _ => false,
     }
 }
@@ -72,6 +74,8 @@ mod tests {
             per_try_timeout: None,
             backoff_base: Duration::from_millis(25),
             backoff_max: Duration::from_millis(250),
+            backoff_min: Duration::ZERO,
+            on_timeout: false,
         }
     }
 

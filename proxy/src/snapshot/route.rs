@@ -131,6 +131,12 @@ pub struct RetryPolicy {
     /// The upper bound of the backoff range.
     #[serde(serialize_with = "readable")]
     pub backoff_max: Duration,
+    /// The shortest backoff, whatever the jitter.
+    #[serde(serialize_with = "readable", skip_serializing_if = "Duration::is_zero")]
+    pub backoff_min: Duration,
+    /// Whether a per-try timeout triggers a retry, regardless of `on`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub on_timeout: bool,
 }
 
 impl Default for RetryPolicy {
@@ -148,6 +154,8 @@ impl Default for RetryPolicy {
             per_try_timeout: None,
             backoff_base: Duration::ZERO,
             backoff_max: Duration::ZERO,
+            backoff_min: Duration::ZERO,
+            on_timeout: false,
         }
     }
 }

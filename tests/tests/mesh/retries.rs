@@ -1,10 +1,11 @@
-//! Retries of `TrafficPolicy`: conditions, attempts, retry budget and backoff. Attempts are counted
-//! at the application.
+//! Retries of `TrafficPolicy` and `HTTPRoute`: conditions, attempts, retry budget and backoff.
+//! Attempts are counted at the application.
 
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
-use maille_tests::mesh::{Mesh, await_ok, policy, send_line};
+use maille_tests::mesh::{Mesh, await_ok, policy, route, send_line};
 use maille_tests::sidecar::SidecarKind;
 use serde_json::{Value, json};
 
@@ -188,6 +189,45 @@ async fn a_failure_is_retried_if_the_policy_lists_it(
         }
     }
     ensure!(failures.is_empty(), "{}", failures.join("\n"));
+    check_route_retry(&mesh, cases[0].name, listeners[0], client_kind).await
+}
+
+/// Checks that a rule's `retry` replaces the policy of `service`, which retries every 5xx twice.
+async fn check_route_retry(
+    mesh: &Mesh,
+    service: &str,
+    listen: SocketAddr,
+    client_kind: SidecarKind,
+) -> anyhow::Result<()> {
+    let rules = json!([{
+        "retry": {"codes": [500], "attempts": 3, "backoff": "30ms"},
+        "timeouts": {"backendRequest": "500ms"},
+        "backendRefs": [{"name": service, "port": 80}],
+    }]);
+    mesh.apply(&route(service, &rules)).await?;
+    let cases: [(&str, &str, u64, u16); 5] = [
+        ("rule-listed", "x-reply-status=500 x-fail-first=3", 4, 200),
+        ("rule-too-often", "x-reply-status=500", 4, 500),
+        ("rule-unlisted", "x-reply-status=503", 1, 503),
+        ("rule-reset", "x-reply-close=1 x-fail-first=1", 2, 200),
+        ("rule-timeout", "x-reply-delay=5000 x-fail-first=1", 2, 200),
+    ];
+    for (key, fault, attempts, status) in cases {
+        let start = Instant::now();
+        let response = send_line(listen, &format!("GET / x-key={key} {fault}")).await?;
+        let (elapsed, counted) = (start.elapsed(), mesh.application("one").attempts(key));
+        ensure!(
+            counted == attempts && response.status == status,
+            "{key}: {counted} attempts, status {}",
+            response.status
+        );
+        // Envoy's backoff has no minimum.
+        let minimum = Duration::from_millis(30 * (attempts - 1));
+        ensure!(
+            client_kind == SidecarKind::Envoy || elapsed >= minimum,
+            "{key}: {attempts} attempts took only {elapsed:?}"
+        );
+    }
     Ok(())
 }
 

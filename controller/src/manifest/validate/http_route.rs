@@ -27,6 +27,9 @@ fn check_rule(rule: &Rule, at: &str, validator: &mut ObjectValidator<'_>) {
     }
     check_filters(rule, at, validator);
     check_backends(rule, at, "its requests get a 500 response", validator);
+    if let Some(retry) = &rule.retry {
+        validator.reject_duplicates(items(at, "retry.codes", &retry.codes), "status code");
+    }
     if let Some(timeouts) = rule.timeouts
         && let (Some(total), Some(attempt)) = (timeouts.request, timeouts.backend_request)
         && !total.is_zero()

@@ -28,6 +28,11 @@ const FIELDS: &[GatedField] = &[
         path: "spec.tap",
         level: 2,
     },
+    GatedField {
+        kind: Kind::HttpRoute,
+        path: "spec.rules.retry",
+        level: 2,
+    },
     authorization_field("spec.rules.from.notIdentities", 2),
     authorization_field("spec.rules.from.notNamespaces", 2),
     authorization_field("spec.rules.from.networks", 2),

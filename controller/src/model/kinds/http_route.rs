@@ -4,6 +4,7 @@ pub mod cors;
 mod headers;
 pub mod mirror;
 mod redirect;
+mod retry;
 mod rewrite;
 
 use schemars::JsonSchema;
@@ -17,6 +18,7 @@ use cors::Cors;
 pub use headers::{Header, HeaderModifier};
 use mirror::RequestMirror;
 pub use redirect::{Redirect, Scheme};
+pub use retry::RouteRetry;
 pub use rewrite::{PathModifier, UrlRewrite};
 
 /// An `HTTPRoute` object.
@@ -62,6 +64,10 @@ pub struct Rule {
     /// Timeouts. `0s` disables a timeout. Default: see TrafficPolicy.
     #[serde(default, skip_serializing_if = "is_default")]
     pub timeouts: Option<Timeouts>,
+    /// Retries connection errors, per-attempt timeouts and the listed statuses, for every method.
+    /// Replaces `attempts`, `on` and `backoff` of a TrafficPolicy. Default: see TrafficPolicy.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub retry: Option<RouteRetry>,
     /// Why the rule is unsupported. Its requests get a 500 response. Set only on Kubernetes routes,
     /// because `maille apply` rejects the whole route.
     #[serde(default, skip_serializing_if = "is_default")]

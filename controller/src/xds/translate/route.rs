@@ -11,6 +11,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use xds_api::envoy::config::route::v3::route::Action;
 use xds_api::envoy::config::route::v3::{Route, RouteConfiguration};
 use xds_api::type_url::TypeUrl;
 
@@ -129,8 +130,14 @@ impl RouteCandidate<'_> {
             self.no_backend_status,
             &mut clusters,
         );
+        let forwards = matches!(action, Action::Route(_));
+        let retry = self.rule.retry.as_ref().filter(|_| forwards);
+        let level = actions.mesh.level();
+        let extension =
+            retry.and_then(|retry| retry::native_extension(actions.dialect, level, retry));
         let route = Route {
             name,
+            typed_per_filter_config: extension.into_iter().collect(),
             r#match: Some(route_match(&self.condition)),
             action: Some(action),
             ..Default::default()

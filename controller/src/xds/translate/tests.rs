@@ -25,6 +25,7 @@ mod exposure;
 mod opaque_ports;
 mod capabilities;
 mod readiness;
+mod route_retry;
 
 const SERVICES: &str = "
 apiVersion: v1

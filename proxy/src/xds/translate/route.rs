@@ -6,7 +6,7 @@ mod matching;
 
 use super::strict::{FieldContext, ValidationError, check_name, decode, invalid, required};
 use crate::snapshot::{Route, RouteAction, Routes};
-use action::{forward, redirect, respond};
+use action::{RETRY_EXTENSION, extend_retry, forward, redirect, respond};
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue};
 use matching::matches;
@@ -39,8 +39,9 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Routes, Validati
 }
 
 fn route(mut proto: envoy::Route) -> Result<Route, ValidationError> {
+    let retry = proto.typed_per_filter_config.remove(RETRY_EXTENSION);
     let filters = filters::of_route(&mut proto)?;
-    let action = match required("action", proto.action)? {
+    let mut action = match required("action", proto.action)? {
         Action::Route(route) => RouteAction::Forward(forward(route).within("route")?),
         Action::Redirect(to) => RouteAction::Redirect(redirect(to).within("redirect")?),
         Action::DirectResponse(response) => {
@@ -50,6 +51,10 @@ fn route(mut proto: envoy::Route) -> Result<Route, ValidationError> {
             return invalid("action", "is only supported by gRPC servers");
         }
     };
+    if let (Some(any), RouteAction::Forward(forward)) = (retry, &mut action) {
+        let extended = extend_retry(&mut forward.retry, any).within(RETRY_EXTENSION);
+        extended.within("typed_per_filter_config")?;
+    }
     Ok(Route {
         name: proto.name.into(),
         matches: matches(required("match", proto.r#match)?).within("match")?,

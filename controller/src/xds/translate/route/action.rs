@@ -17,8 +17,8 @@ use xds_api::envoy::config::route::v3::{
 
 use super::filter::headers::HeaderChanges;
 use super::matching::catch_all_route;
-use super::retry::retry_policy;
-use crate::model::kinds::http_route::{Rule, Timeouts};
+use super::retry::{retry_policy, rule_retries};
+use crate::model::kinds::http_route::Rule;
 use crate::model::kinds::route::BackendRef;
 use crate::model::kinds::traffic_policy::Balancer;
 use crate::model::{Mesh, Name};
@@ -47,7 +47,7 @@ impl ActionBuilder<'_> {
     /// Builds the only route of a port without routes, which forwards to the port's own cluster.
     pub(super) fn default_route(&self) -> Route {
         let cluster = ClusterSpecifier::Cluster(self.port.to_string());
-        let action = self.forward(cluster, Timeouts::default(), NO_BACKEND_STATUS);
+        let action = self.forward(cluster, &Rule::default(), NO_BACKEND_STATUS);
         Route {
             name: "default".to_owned(),
             ..catch_all_route(action)
@@ -86,8 +86,7 @@ impl ActionBuilder<'_> {
             }
         };
         clusters.extend(usable);
-        let timeouts = rule.timeouts.unwrap_or_default();
-        self.forward(specifier, timeouts, no_backend_status)
+        self.forward(specifier, rule, no_backend_status)
     }
 
     /// Returns the cluster of a backend that exists and may receive traffic.
@@ -115,9 +114,13 @@ impl ActionBuilder<'_> {
         }
     }
 
-    fn forward(&self, to: ClusterSpecifier, timeouts: Timeouts, no_backend_status: u32) -> Action {
+    fn forward(&self, to: ClusterSpecifier, rule: &Rule, no_backend_status: u32) -> Action {
+        let timeouts = rule.timeouts.unwrap_or_default();
         let timeout = timeouts.request.or(self.policy.timeout).unwrap_or_default();
-        let retries = self.policy.retries.as_ref();
+        let inherited = self.policy.retries.as_ref();
+        let retry = rule.retry.as_ref();
+        let of_rule = retry.map(|retry| rule_retries(self.dialect, retry, inherited));
+        let retries = of_rule.as_ref().or(inherited);
         let mut action = RouteAction {
             cluster_specifier: Some(to),
             timeout: Some(duration(timeout)),

@@ -6,9 +6,12 @@ use xds_api::envoy::config::route::v3::retry_policy::{
 };
 use xds_api::envoy::extensions::retry::host::previous_hosts::v3::PreviousHostsPredicate;
 use xds_api::envoy::extensions::retry::priority::previous_priorities::v3::PreviousPrioritiesConfig;
+use xds_api::google::protobuf::Any;
+use xds_api::maille::v1;
 
 use crate::model::kinds::Duration;
-use crate::model::kinds::traffic_policy::{Retries, RetryOn};
+use crate::model::kinds::http_route::RouteRetry;
+use crate::model::kinds::traffic_policy::{Backoff, Retries, RetryOn};
 use crate::xds::scope::Dialect;
 use crate::xds::translate::messages::{duration, pack, uint32};
 
@@ -27,6 +30,54 @@ const CONNECT_FAILURE: &str = "connect-failure";
 /// Attempts to pick an endpoint that has not been tried. `leastRequest` favours a dead endpoint,
 /// because it has no requests in flight.
 const HOST_SELECTION_ATTEMPTS: i64 = 20;
+/// The connection errors that a rule's `retry` covers. In Envoy, `reset` includes per-try timeouts.
+const CONNECTION_ERRORS: [RetryOn; 3] = [
+    RetryOn::ConnectFailure,
+    RetryOn::RefusedStream,
+    RetryOn::Reset,
+];
+/// The key of `maille.v1.RouteRetry` in a native route, and the feature level that added it.
+const NATIVE_EXTENSION: &str = "maille.retry";
+const NATIVE_EXTENSION_LEVEL: u32 = 2;
+
+/// Converts a rule's `retry`. The traffic policy, `inherited`, still provides the per-try timeout.
+pub(super) fn rule_retries(
+    dialect: Dialect,
+    retry: &RouteRetry,
+    inherited: Option<&Retries>,
+) -> Retries {
+    let mut on = CONNECTION_ERRORS.to_vec();
+    on.extend(retry.codes.iter().copied().map(RetryOn::Status));
+    if dialect == Dialect::Grpc {
+        // gRPC reports connection errors with this status, and cannot retry on HTTP statuses.
+        on.push(RetryOn::Unavailable);
+    }
+    // Envoy and gRPC reject a base interval of zero.
+    let base = retry.backoff.filter(|backoff| !backoff.is_zero());
+    Retries {
+        attempts: retry.attempts.unwrap_or(1),
+        on,
+        per_try_timeout: inherited.and_then(|retries| retries.per_try_timeout),
+        backoff: base.map(|base| Backoff { base, max: None }),
+        // The budget belongs to the cluster.
+        budget: None,
+    }
+}
+
+/// Builds the entry of `typed_per_filter_config` that completes a rule's `retry` for the native
+/// proxy. An older sidecar would reject it, and retries without it.
+pub(super) fn native_extension(
+    dialect: Dialect,
+    level: u32,
+    retry: &RouteRetry,
+) -> Option<(String, Any)> {
+    let extension = v1::RouteRetry {
+        min_backoff_millis: retry.backoff.map_or(0, Duration::as_millis),
+        on_timeout: true,
+    };
+    let is_supported = dialect == Dialect::Native && level >= NATIVE_EXTENSION_LEVEL;
+    is_supported.then(|| (NATIVE_EXTENSION.to_owned(), pack(&extension)))
+}
 
 /// Builds a route's retry policy. `attempt_timeout` is the route's per-try timeout, which overrides
 /// the traffic policy's. Zero disables it.

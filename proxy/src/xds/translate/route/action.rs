@@ -3,6 +3,7 @@
 use super::super::listener::check_weights;
 use super::super::strict::{
     FieldContext, ValidationError, duration, invalid, not_empty, optional_duration, required,
+    unpack,
 };
 use super::super::unsupported;
 use super::filters;
@@ -18,9 +19,13 @@ use xds_api::envoy::config::route::v3::redirect_action::{
 };
 use xds_api::envoy::config::route::v3::route_action::ClusterSpecifier;
 use xds_api::envoy::config::route::v3::weighted_cluster::ClusterWeight;
+use xds_api::google::protobuf::Any;
+use xds_api::maille::v1::RouteRetry;
 
 /// Envoy's default base interval for retry backoff. The default maximum is ten times the base.
 const DEFAULT_BACKOFF: Duration = Duration::from_millis(25);
+/// The key of `RouteRetry` in a route's `typed_per_filter_config`.
+pub(super) const RETRY_EXTENSION: &str = "maille.retry";
 
 pub(super) fn forward(proto: envoy::RouteAction) -> Result<Forward, ValidationError> {
     unsupported::check(&proto)?;
@@ -107,7 +112,17 @@ fn retry(proto: envoy::RetryPolicy) -> Result<RetryPolicy, ValidationError> {
         per_try_timeout: per_try,
         backoff_base: base,
         backoff_max: max.unwrap_or(base * 10).max(base),
+        backoff_min: Duration::ZERO,
+        on_timeout: false,
     })
+}
+
+/// Adds the settings that Envoy's retry policy has no field for.
+pub(super) fn extend_retry(policy: &mut RetryPolicy, any: Any) -> Result<(), ValidationError> {
+    let extension: RouteRetry = unpack(any)?;
+    policy.backoff_min = Duration::from_millis(extension.min_backoff_millis);
+    policy.on_timeout = extension.on_timeout;
+    Ok(())
 }
 
 pub(super) fn redirect(proto: envoy::RedirectAction) -> Result<Redirect, ValidationError> {

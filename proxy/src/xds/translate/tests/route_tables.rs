@@ -122,6 +122,27 @@ fn translates_forwarding() {
 }
 
 #[test]
+fn translates_the_retry_extension() {
+    let extension = v1::RouteRetry {
+        min_backoff_millis: 100,
+        on_timeout: true,
+    };
+    let any = xds_api::google::protobuf::Any {
+        type_url: <v1::RouteRetry as prost::Name>::type_url(),
+        value: prost::Message::encode_to_vec(&extension).into(),
+    };
+    let mut proto = route(prefix("/"), ProtoAction::Route(to_cluster(PORT)));
+    proto
+        .typed_per_filter_config
+        .insert("maille.retry".into(), any);
+    let RouteAction::Forward(forward) = translate_route(proto).unwrap().action else {
+        panic!("no forward");
+    };
+    assert_eq!(forward.retry.backoff_min, Duration::from_millis(100));
+    assert!(forward.retry.on_timeout);
+}
+
+#[test]
 fn a_substitution_is_converted_to_regex_crate_syntax() {
     let mut action = to_cluster(PORT);
     action.regex_rewrite = Some(matcher::RegexMatchAndSubstitute {
