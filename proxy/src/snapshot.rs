@@ -17,8 +17,8 @@ pub use cluster::{
 };
 pub use fault::{Faults, InjectedFailure};
 pub use inbound::{
-    AccessLogFormat, ExplicitListener, InboundPort, InboundResource, MtlsMode, Pattern, Rule,
-    RuleAction, TracingConfig,
+    AccessLogFormat, ExplicitListener, HeaderRule, InboundPort, InboundResource, MtlsMode, Pattern,
+    Rule, RuleAction, RuleConditions, TracingConfig,
 };
 pub use listener::{Host, Listener, Protocol, Revocations, Roots, SniRoute};
 pub use resolver::{DestinationResolver, InUse, Resolution, ResolveFuture, RevalidateFuture};

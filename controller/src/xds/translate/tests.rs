@@ -26,6 +26,7 @@ mod faults;
 mod opaque_ports;
 mod capabilities;
 mod readiness;
+mod route_retry;
 
 const SERVICES: &str = "
 apiVersion: v1

@@ -47,6 +47,10 @@ fn rule() -> v1::AuthorizationRule {
         namespaces: vec!["bank".into()],
         methods: vec!["PUT".into()],
         paths: vec!["/a".into(), "/b/*".into()],
+        conditions: Some(v1::AuthorizationConditions {
+            not_networks: vec!["10.0.0.0/8".into()],
+            ..Default::default()
+        }),
     }
 }
 
@@ -72,6 +76,8 @@ fn translates_every_field() {
         [Pattern::Exact("/a".into()), Pattern::Prefix("/b/".into())]
     );
     assert_eq!((&*rule.methods[0], &*rule.namespaces[0]), ("PUT", "bank"));
+    assert_eq!(&*rule.trust_domain, "mesh.test");
+    assert_eq!(rule.conditions.not_networks[0].to_string(), "10.0.0.0/8");
     let other = found.port(81);
     assert_eq!(
         (other.protocol, other.mtls, other.audited_by.as_deref()),
@@ -118,6 +124,13 @@ fn invalid_values_are_rejected() {
     check(
         |proto| proto.tracing.as_mut().unwrap().sampled_per_million = 1_000_001,
         "tracing.sampled_per_million: is more than a million",
+    );
+    check(
+        |proto| {
+            let conditions = proto.ports[0].rules[0].conditions.get_or_insert_default();
+            conditions.networks = vec!["10/8".into()];
+        },
+        "ports[0].rules[0].conditions.networks[0]: \"10/8\" is not a valid CIDR",
     );
     check(|proto| proto.identity.clear(), "identity: is empty");
     check(
