@@ -183,7 +183,8 @@ impl Printer {
         } else if self.format == Format::Yaml {
             serde_saphyr::to_string(value).context("cannot write the result as YAML")?
         } else {
-            serde_json::to_string_pretty(value).context("cannot write the result as JSON")? + "\n"
+            let json = serde_json::to_string_pretty(value);
+            escape_json(&json.context("cannot write the result as JSON")?) + "\n"
         };
         print_data(&text)
     }
@@ -240,15 +241,32 @@ pub fn one_line(text: &str) -> String {
 fn escape_controls(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for c in text.chars() {
-        // Bidirectional overrides reorder the rest of the line.
-        let is_override = matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-        if is_override || (c.is_control() && !matches!(c, '\n' | '\t')) {
+        if is_unsafe(c) {
             escaped.extend(c.escape_default());
         } else {
             escaped.push(c);
         }
     }
     escaped
+}
+
+/// Escapes the control characters that JSON allows in a string, but that a terminal interprets.
+pub fn escape_json(json: &str) -> String {
+    let mut escaped = String::with_capacity(json.len());
+    for c in json.chars() {
+        if is_unsafe(c) {
+            escaped.push_str(&format!("\\u{:04x}", u32::from(c)));
+        } else {
+            escaped.push(c);
+        }
+    }
+    escaped
+}
+
+fn is_unsafe(c: char) -> bool {
+    // Bidirectional overrides reorder the rest of the line.
+    let is_override = matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    is_override || (c.is_control() && !matches!(c, '\n' | '\t'))
 }
 
 /// Formats Unix seconds as RFC 3339, or 0 as `-`.
@@ -297,6 +315,17 @@ mod tests {
         rows.push(["c1", "leader", "0"]);
         rows.push(["controller-2", "voter", "12"]);
         rows
+    }
+
+    #[test]
+    fn json_stays_equal_without_raw_control_characters() {
+        let text = "a\u{9b}2J\u{202e}é";
+        let json = escape_json(&serde_json::Value::from(text).to_string());
+        assert_eq!(json, r#""a\u009b2J\u202eé""#);
+        assert_eq!(
+            serde_json::from_str::<String>(&json).ok().as_deref(),
+            Some(text)
+        );
     }
 
     #[test]

@@ -55,7 +55,7 @@ pub(super) async fn run(args: &Edges, cluster: &Cluster, printer: Printer) -> Ou
         notes.iter().for_each(|note| eprint(note));
         if response.rows.is_empty() {
             eprint(&args.scope.empty_message());
-        } else if is_complete {
+        } else if is_complete && response.silent_controllers.is_empty() {
             eprint(&verdict);
         }
     }

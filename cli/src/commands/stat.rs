@@ -62,7 +62,7 @@ pub(super) async fn run(args: &Stat, cluster: &Cluster, printer: Printer) -> Out
             },
             rows,
             restarted_controllers: response.restarted_controllers,
-            loads: loads::fetch(cluster, &request).await?,
+            loads: loads::fetch(cluster, &request, response.silent_controllers).await?,
         };
         return printer.result(&output, Rows::default);
     }

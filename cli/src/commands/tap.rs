@@ -9,7 +9,9 @@ use std::fmt::Write;
 use crate::args::traffic::Tap;
 use crate::cluster::Cluster;
 use crate::failure::{FailureContext, Outcome};
-use crate::printer::{Format, Printer, eprint, is_output_closed, one_line, pluralize, print_data};
+use crate::printer::{
+    Format, Printer, eprint, escape_json, is_output_closed, one_line, pluralize, print_data,
+};
 use crate::traffic::EventView;
 
 pub(super) async fn run(args: &Tap, cluster: &Cluster, printer: Printer) -> Outcome {
@@ -43,7 +45,7 @@ fn print(event: &EventView, printer: Printer) -> Outcome {
     match printer.format() {
         Format::Json => {
             let json = serde_json::to_string(event).context("cannot write the event as JSON")?;
-            print_data(&format!("{json}\n"))
+            print_data(&(escape_json(&json) + "\n"))
         }
         Format::Yaml => print_data("---\n").and_then(|()| printer.text(event, String::new)),
         format => printer.text(event, || lines(event, format == Format::Wide)),

@@ -123,11 +123,13 @@ pub(crate) fn route_traffic<K: Ord>(
 ) -> BTreeMap<K, RouteTraffic> {
     let mut routes: BTreeMap<K, RouteTraffic> = BTreeMap::new();
     for ((key, error), figures) in group(rows, |flow| Some((key(flow)?, &flow.error))) {
-        if figures.has_requests() {
+        // The denials of an Envoy client come without their requests.
+        if figures.has_requests() || figures.stats.denied > 0 {
             let route = routes.entry(key).or_default();
             route.figures.add(&figures);
             if !error.is_empty() {
-                route.errors.insert(error.clone(), figures.stats.requests);
+                let count = figures.stats.requests.max(figures.stats.denied);
+                route.errors.insert(error.clone(), count);
             }
         }
     }

@@ -58,8 +58,14 @@ impl TapHandler {
         self.starts
             .try_acquire(principal.as_str(), START_INTERVAL, Instant::now())?;
         let responses = self.backend.tap(request.clone(), principal.visibility())?;
-        let (tapped, filter) = (&request.target, &request.filter);
-        info!(target: "audit", who = %principal, ?tapped, ?filter, "started a tap");
+        let TapRequest {
+            target: tapped,
+            from,
+            to,
+            filter,
+            ..
+        } = &request;
+        info!(target: "audit", who = %principal, ?tapped, ?from, ?to, ?filter, "started a tap");
         let (sender, receiver) = mpsc::channel(1);
         let (handler, stopping) = (self.clone(), self.stage.stopping());
         self.stage.spawn("tap", async move {

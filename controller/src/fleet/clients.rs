@@ -186,6 +186,10 @@ impl ClientsBackend for ClusterClients {
             }
         }
         merged.add_connected(&request, streams.proxies);
+        // Otherwise a filter would confirm the names of hidden clients.
+        if !request.client.is_empty() || !request.client_namespace.is_empty() {
+            merged.retain_clients(&visible);
+        }
         merged.finish(visible)
     }
 

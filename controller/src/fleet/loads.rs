@@ -66,6 +66,12 @@ impl MergedLoads {
         }
     }
 
+    /// Drops the traffic of clients in other namespaces.
+    pub(super) fn retain_clients(&mut self, visible: impl Fn(&str) -> bool) {
+        self.loads
+            .retain(|_, load| visible(namespace(&load.client)));
+    }
+
     /// Builds the response for the visible namespaces. Traffic from hidden clients to a visible
     /// service is aggregated. Fails if there are too many rows.
     pub(super) fn finish(

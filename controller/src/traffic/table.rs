@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use tonic::Status;
 use xds_api::maille::v1::{Party, TrafficStats};
 
-use super::history::{History, RETENTION};
+use super::history::History;
 use super::series::Series;
 use super::slot::Millis;
 use crate::model::Name;
@@ -23,6 +23,8 @@ use crate::telemetry::Metrics;
 const BUDGET_BYTES: usize = 40 << 20;
 /// Includes workloads that have gone within the retention period. The load table has the same limit.
 const MAX_WORKLOADS: usize = 16_384;
+/// A proxy counts through an outage of the control plane, and then reports one long period.
+const MAX_PERIOD: Millis = 7 * 24 * 3_600_000;
 /// The time between searches for expired data.
 const SWEEP_INTERVAL: Millis = 10_000;
 
@@ -155,7 +157,7 @@ impl Reporter {
                 history.shrink(share, now);
             }
             let has_capacity = !is_full || history.bytes() <= share;
-            let start = now - millis(period).min(RETENTION);
+            let start = now - millis(period).min(MAX_PERIOD);
             table
                 .folded
                 .inc_by(history.record(flows, (start, now), has_capacity));

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::task::{Context, Poll};
 
 use futures_util::Stream;
@@ -83,6 +83,7 @@ impl TapRegistry {
             visibility,
             sender,
             dropped: AtomicU64::new(0),
+            attached: AtomicU32::new(0),
         });
         let is_added = self.sessions.send_if_modified(|sessions| {
             let has_capacity = sessions.len() < MAX_TAPS;
@@ -108,7 +109,9 @@ pub(crate) struct TapSession {
     request: TapRequest,
     visibility: Visibility,
     sender: mpsc::Sender<TapResponse>,
+    /// The next response carries these, so that a full queue cannot lose them.
     dropped: AtomicU64,
+    attached: AtomicU32,
 }
 
 impl TapSession {
@@ -145,10 +148,10 @@ impl TapSession {
             .retain_mut(|it| select(it.direction(), &mut it.flow));
         let size = report.events.len() + report.counts.len();
         self.dropped.fetch_add(report.dropped, Relaxed);
+        self.attached.fetch_add(is_first.into(), Relaxed);
         let response = TapResponse {
             events: report.events,
             counts: report.counts,
-            attached: is_first.into(),
             ..TapResponse::default()
         };
         if self.sender.try_send(response).is_err() {
@@ -188,8 +191,10 @@ impl Stream for TapStream {
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<TapResponse>> {
         let next = std::task::ready!(self.receiver.poll_recv(context));
         let dropped = self.session.dropped.swap(0, Relaxed);
+        let attached = self.session.attached.swap(0, Relaxed);
         Poll::Ready(next.map(|response| TapResponse {
             dropped,
+            attached,
             ..response
         }))
     }
@@ -239,7 +244,9 @@ fn proxy_tap(id: u64, mesh: &Mesh, request: &TapRequest, visibility: &Visibility
 /// Returns the identities that the selected workloads may have, or nothing for any identity.
 fn identities(mesh: &Mesh, selector: &TrafficSelector, visibility: &Visibility) -> Vec<String> {
     let mut identities = BTreeSet::new();
-    if selector.kind.is_empty() && !selector.namespace.is_empty() {
+    // The count of dropped events must not reveal whether a hidden namespace has traffic.
+    let is_namespace = selector.kind.is_empty() && selector.name.is_empty();
+    if is_namespace && !selector.namespace.is_empty() && visibility.includes(&selector.namespace) {
         let (domain, namespace) = (mesh.trust_domain(), &selector.namespace);
         identities.insert(format!("spiffe://{domain}/ns/{namespace}/*"));
         identities.insert(String::new());

@@ -86,7 +86,7 @@ impl ::prost::Name for Policy {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Permission {
-    #[prost(oneof = "permission::Rule", tags = "1, 2, 3, 4, 10")]
+    #[prost(oneof = "permission::Rule", tags = "1, 2, 3, 4, 8, 10")]
     pub rule: ::core::option::Option<permission::Rule>,
 }
 /// Nested message and enum types in `Permission`.
@@ -116,6 +116,8 @@ pub mod permission {
         Any(bool),
         #[prost(message, tag = "4")]
         Header(super::super::super::route::v3::HeaderMatcher),
+        #[prost(message, tag = "8")]
+        NotRule(::prost::alloc::boxed::Box<super::Permission>),
         #[prost(message, tag = "10")]
         UrlPath(super::super::super::super::r#type::matcher::v3::PathMatcher),
     }
@@ -132,7 +134,7 @@ impl ::prost::Name for Permission {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Principal {
-    #[prost(oneof = "principal::Identifier", tags = "1, 2, 3, 4")]
+    #[prost(oneof = "principal::Identifier", tags = "1, 2, 3, 4, 8, 10")]
     pub identifier: ::core::option::Option<principal::Identifier>,
 }
 /// Nested message and enum types in `Principal`.
@@ -179,6 +181,11 @@ pub mod principal {
         Any(bool),
         #[prost(message, tag = "4")]
         Authenticated(Authenticated),
+        #[prost(message, tag = "8")]
+        NotId(::prost::alloc::boxed::Box<super::Principal>),
+        /// The source address of the connection, regardless of headers and the PROXY protocol.
+        #[prost(message, tag = "10")]
+        DirectRemoteIp(super::super::super::core::v3::CidrRange),
     }
 }
 impl ::prost::Name for Principal {

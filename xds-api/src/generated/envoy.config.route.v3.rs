@@ -113,7 +113,7 @@ impl ::prost::Name for RouteMatch {
 pub struct HeaderMatcher {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    #[prost(oneof = "header_matcher::HeaderMatchSpecifier", tags = "7, 13")]
+    #[prost(oneof = "header_matcher::HeaderMatchSpecifier", tags = "6, 7, 13")]
     pub header_match_specifier: ::core::option::Option<
         header_matcher::HeaderMatchSpecifier,
     >,
@@ -122,6 +122,8 @@ pub struct HeaderMatcher {
 pub mod header_matcher {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum HeaderMatchSpecifier {
+        #[prost(message, tag = "6")]
+        RangeMatch(super::super::super::super::r#type::v3::Int64Range),
         #[prost(bool, tag = "7")]
         PresentMatch(bool),
         #[prost(message, tag = "13")]

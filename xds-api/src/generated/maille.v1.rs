@@ -152,7 +152,7 @@ impl ::prost::Name for InboundPort {
 }
 /// One rule of an AuthorizationPolicy. All lists must match. A list matches if it is empty or any of
 /// its entries matches.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AuthorizationRule {
     #[prost(enumeration = "authorization_rule::Action", tag = "1")]
     pub action: i32,
@@ -162,6 +162,7 @@ pub struct AuthorizationRule {
     /// SPIFFE ids, exact or with one `*` at the end.
     #[prost(string, repeated, tag = "3")]
     pub identities: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Namespaces in the trust domain of `Inbound.identity`.
     #[prost(string, repeated, tag = "4")]
     pub namespaces: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Request rules; on an opaque connection a rule with methods or paths matches only if it denies.
@@ -170,6 +171,9 @@ pub struct AuthorizationRule {
     /// Exact, or a prefix with one `*` at the end.
     #[prost(string, repeated, tag = "6")]
     pub paths: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// From feature level 2. Absent if it would be empty.
+    #[prost(message, optional, tag = "7")]
+    pub conditions: ::core::option::Option<AuthorizationConditions>,
 }
 /// Nested message and enum types in `AuthorizationRule`.
 pub mod authorization_rule {
@@ -230,6 +234,64 @@ impl ::prost::Name for AuthorizationRule {
         "type.googleapis.com/maille.v1.AuthorizationRule".into()
     }
 }
+/// Further conditions of an AuthorizationRule. A `not_` list matches if none of its entries does.
+/// Ambiguous traffic matches a deny rule, and does not match an allow rule.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AuthorizationConditions {
+    #[prost(string, repeated, tag = "1")]
+    pub not_identities: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "2")]
+    pub not_namespaces: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// CIDRs, for the source address of the connection.
+    #[prost(string, repeated, tag = "3")]
+    pub networks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "4")]
+    pub not_networks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "5")]
+    pub not_methods: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "6")]
+    pub not_paths: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Lower-case host names without a port, optionally starting with `*.`.
+    #[prost(string, repeated, tag = "7")]
+    pub hosts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "8")]
+    pub not_hosts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// All must match.
+    #[prost(message, repeated, tag = "9")]
+    pub headers: ::prost::alloc::vec::Vec<AuthorizationHeader>,
+}
+impl ::prost::Name for AuthorizationConditions {
+    const NAME: &'static str = "AuthorizationConditions";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.AuthorizationConditions".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.AuthorizationConditions".into()
+    }
+}
+/// A condition on one request header.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AuthorizationHeader {
+    /// In lower case.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Exact, or a prefix with one `*` at the end.
+    #[prost(string, repeated, tag = "2")]
+    pub values: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "3")]
+    pub not_values: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for AuthorizationHeader {
+    const NAME: &'static str = "AuthorizationHeader";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.AuthorizationHeader".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.AuthorizationHeader".into()
+    }
+}
 /// An explicit outbound listener: `listen` forwards to `<service>.<namespace>:<port>`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Upstream {
@@ -251,6 +313,71 @@ impl ::prost::Name for Upstream {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "type.googleapis.com/maille.v1.Upstream".into()
+    }
+}
+/// The faults of a route that forwards, in its `typed_per_filter_config` as "maille.fault". The
+/// delay and the failure are sampled independently for each attempt.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FaultInjection {
+    /// `<namespace>/<policy>`, for metrics.
+    #[prost(string, tag = "1")]
+    pub policy: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub delay_percent: u32,
+    #[prost(message, optional, tag = "3")]
+    pub delay: ::core::option::Option<super::super::google::protobuf::Duration>,
+    #[prost(uint32, tag = "4")]
+    pub failure_percent: u32,
+    /// The time at which the faults stop, in Unix seconds. 0 means never.
+    #[prost(int64, tag = "8")]
+    pub expires_at: i64,
+    #[prost(oneof = "fault_injection::Failure", tags = "5, 6, 7")]
+    pub failure: ::core::option::Option<fault_injection::Failure>,
+}
+/// Nested message and enum types in `FaultInjection`.
+pub mod fault_injection {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Failure {
+        /// From 400 to 599.
+        #[prost(uint32, tag = "5")]
+        HttpStatus(u32),
+        /// From 1 to 16.
+        #[prost(uint32, tag = "6")]
+        GrpcStatus(u32),
+        /// Must be true.
+        #[prost(bool, tag = "7")]
+        Reset(bool),
+    }
+}
+impl ::prost::Name for FaultInjection {
+    const NAME: &'static str = "FaultInjection";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.FaultInjection".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.FaultInjection".into()
+    }
+}
+/// The parts of an HTTPRoute rule's `retry` that Envoy's RetryPolicy cannot express. From feature
+/// level 2, in a Route's `typed_per_filter_config` under the key "maille.retry".
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RouteRetry {
+    /// The shortest delay before a retry.
+    #[prost(uint64, tag = "1")]
+    pub min_backoff_millis: u64,
+    /// Whether an attempt that exceeds the per-try timeout is retried.
+    #[prost(bool, tag = "2")]
+    pub on_timeout: bool,
+}
+impl ::prost::Name for RouteRetry {
+    const NAME: &'static str = "RouteRetry";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.RouteRetry".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.RouteRetry".into()
     }
 }
 /// In a Cluster named `<namespace>/<service>:<port>`.

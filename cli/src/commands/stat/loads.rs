@@ -58,7 +58,7 @@ struct ReporterView {
 }
 
 /// Fetches the load reports that correspond to a query. They know only workloads and Services, so
-/// they are empty if a selector has another kind.
+/// they are empty if a selector has another kind. `silent_controllers` are those of the query.
 pub(super) async fn fetch(cluster: &Cluster, query: &api::TrafficRequest) -> Outcome<LoadsOutput> {
     let [from, to] = [&query.from, &query.to].map(|it| it.clone().unwrap_or_default());
     let is_expressible =
@@ -74,11 +74,14 @@ pub(super) async fn fetch(cluster: &Cluster, query: &api::TrafficRequest) -> Out
     let response = cluster
         .request("cannot read traffic statistics", call)
         .await?;
+    silent_controllers.extend(response.silent_controllers);
+    silent_controllers.sort();
+    silent_controllers.dedup();
     let loads = response.loads.into_iter().filter(|_| is_expressible);
     Ok(LoadsOutput {
         loads: loads.map(load_view).collect(),
         reporters: response.reporters.into_iter().map(reporter_view).collect(),
-        silent_controllers: response.silent_controllers,
+        silent_controllers,
         full_controllers: response.full_controllers,
     })
 }

@@ -14,6 +14,9 @@ use crate::printer::{eprint, pluralize};
 use crate::signals::ShutdownSignals;
 use crate::traffic;
 
+/// How long a tap continues after its end, because proxies report twice a second.
+const LAST_REPORTS_DELAY: Duration = Duration::from_millis(700);
+
 /// Builds the request for the selected traffic.
 pub(in crate::commands) fn request(args: &TapSelection) -> TapRequest {
     let namespace = traffic::scope_namespace(&args.scope);
@@ -69,7 +72,7 @@ impl TapSession {
             .transpose()?;
         Ok(Self {
             responses,
-            deadline: duration.map(|duration| Instant::now() + duration),
+            deadline: duration.map(|duration| Instant::now() + duration + LAST_REPORTS_DELAY),
             signals: ShutdownSignals::new(&[SignalKind::interrupt(), SignalKind::terminate()])?,
             expected,
             attached: 0,
@@ -88,11 +91,16 @@ impl TapSession {
 
     /// Returns the next response, or `None` at the end. Cancel safe.
     pub(in crate::commands) async fn next(&mut self) -> Outcome<Option<TapResponse>> {
-        let deadline = self.deadline.unwrap_or_else(Instant::now);
-        let response = tokio::select! {
-            response = self.responses.message() => response.rpc_context("the tap has ended")?,
-            () = sleep_until(deadline), if self.deadline.is_some() => None,
-            () = self.signals.recv() => None,
+        let response = loop {
+            let deadline = self.deadline.unwrap_or_else(Instant::now);
+            tokio::select! {
+                response = self.responses.message() => break response.rpc_context("the tap has ended")?,
+                () = sleep_until(deadline), if self.deadline.is_some() => break None,
+                () = self.signals.recv() => {
+                    let soon = Instant::now() + LAST_REPORTS_DELAY;
+                    self.deadline = Some(self.deadline.map_or(soon, |it| it.min(soon)));
+                }
+            }
         };
         self.attached += response.as_ref().map_or(0, |it| it.attached as usize);
         if self

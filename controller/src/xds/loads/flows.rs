@@ -37,7 +37,9 @@ pub(super) fn to_series(
         },
         flow: Flow {
             server: Some(server),
-            mtls: sidecars().any(|sidecar| sidecar != MeshMode::None),
+            // Some of the traffic is plaintext if any endpoint has no sidecar.
+            mtls: !endpoints.is_empty()
+                && sidecars().filter(|it| *it != MeshMode::None).count() == endpoints.len(),
             service: service.map(|_| port.to_string()).unwrap_or_default(),
             ..Flow::default()
         },

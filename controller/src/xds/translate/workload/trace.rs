@@ -108,7 +108,7 @@ mod tests {
     #[test]
     fn pod_is_named_after_its_owner() {
         let mut observed = shop(1);
-        observed.pods[0].owner = Some(Owner::new("Deployment", "store"));
+        observed.pods[0].owner = Some(Owner::new("Deployment", "store").into());
         observed.pods[0].node = "n1".to_owned();
         let expected = [
             "k8s.deployment.name=store",
