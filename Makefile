@@ -52,6 +52,9 @@ lint: lint-scripts
 
 lint-scripts: setup-system
 	shellcheck $(SCRIPTS)
+	tests/peers/fetch browser
+	tests/browser/node_modules/.bin/eslint --config tests/browser/eslint.config.js cli/src tests/browser
+	tests/browser/node_modules/.bin/tsc --project tests/browser
 	cd tests/peers/porcupine && go vet . && test -z "$$(gofmt -l .)"
 	cd tests/peers/otel-collector && go vet . && test -z "$$(gofmt -l .)"
 

@@ -1,6 +1,7 @@
 //! The commands that show traffic: `stat`, `edges`, `routes`, `authz`, `tap` and `top`.
 
 mod authz;
+mod browser;
 mod controllers;
 mod counts;
 mod envoy;

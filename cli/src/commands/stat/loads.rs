@@ -59,7 +59,11 @@ struct ReporterView {
 
 /// Fetches the load reports that correspond to a query. They know only workloads and Services, so
 /// they are empty if a selector has another kind. `silent_controllers` are those of the query.
-pub(super) async fn fetch(cluster: &Cluster, query: &api::TrafficRequest) -> Outcome<LoadsOutput> {
+pub(super) async fn fetch(
+    cluster: &Cluster,
+    query: &api::TrafficRequest,
+    mut silent_controllers: Vec<String>,
+) -> Outcome<LoadsOutput> {
     let [from, to] = [&query.from, &query.to].map(|it| it.clone().unwrap_or_default());
     let is_expressible =
         matches!(&*from.kind, "" | "Workload") && matches!(&*to.kind, "" | "Service");
