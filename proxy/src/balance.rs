@@ -174,6 +174,18 @@ impl<T> Balancer<T> {
             .cloned()
     }
 
+    /// Returns the endpoint that satisfies `predicate`, if it is healthy and not ejected.
+    pub fn find_available(
+        &self,
+        now: Instant,
+        predicate: impl Fn(&Endpoint) -> bool,
+    ) -> Option<Arc<EndpointState<T>>> {
+        let state = self.state.load();
+        let found = state.endpoints.iter().find(|it| predicate(&it.endpoint))?;
+        let is_healthy = found.endpoint.health == EndpointHealth::Healthy;
+        (is_healthy && !found.is_ejected(now)).then(|| Arc::clone(found))
+    }
+
     fn round_robin(&self, tier: &[usize], usable: impl Fn(usize) -> bool) -> Option<usize> {
         let start = self.next_turn.fetch_add(1, Ordering::Relaxed);
         (0..tier.len())

@@ -16,6 +16,7 @@ mod request;
 mod retry;
 mod retry_policy;
 mod spans;
+mod session;
 #[cfg(test)]
 mod tests;
 

@@ -24,7 +24,7 @@ pub use listener::{Host, Listener, Protocol, Revocations, Roots, SniRoute};
 pub use resolver::{DestinationResolver, InUse, Resolution, ResolveFuture, RevalidateFuture};
 pub use route::{
     Backend, Backends, DirectResponse, Forward, Redirect, RedirectPath, RetryOn, RetryPolicy,
-    Route, RouteAction, Routes,
+    Route, RouteAction, Routes, SessionPersistence,
 };
 pub use upstreams::{UpstreamWorker, Upstreams};
 

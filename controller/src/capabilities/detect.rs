@@ -99,6 +99,21 @@ pub(super) fn route_retry(object: &AnyObject) -> Option<String> {
     Some(format!("spec.rules[{index}].retry"))
 }
 
+pub(super) fn session_persistence(object: &AnyObject) -> Option<String> {
+    let index = match object {
+        AnyObject::HttpRoute(route) => {
+            let mut rules = route.spec.rules.iter();
+            rules.position(|rule| rule.session_persistence.is_some())?
+        }
+        AnyObject::GrpcRoute(route) => {
+            let mut rules = route.spec.rules.iter();
+            rules.position(|rule| rule.session_persistence.is_some())?
+        }
+        _ => return None,
+    };
+    Some(format!("spec.rules[{index}].sessionPersistence"))
+}
+
 pub(super) fn kind(object: &AnyObject, kind: Kind) -> Option<String> {
     (object.kind() == kind).then(|| "spec".to_owned())
 }

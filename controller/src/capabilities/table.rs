@@ -64,6 +64,14 @@ features! {
         ),
         detect: detect::route_retry,
     }
+    SessionPersistence {
+        label: "`HTTPRoute`, `GRPCRoute`: `sessionPersistence`",
+        envoy: Partial(
+            "a session does not override the weights of several backends; `absoluteTimeout` always makes the cookie permanent, and does not apply to `type: Header`",
+        ),
+        grpc: Ignored("calls are balanced as usual; use `ringHash` by a header instead"),
+        detect: detect::session_persistence,
+    }
     Redirects {
         label: "`RequestRedirect`",
         envoy: Full,

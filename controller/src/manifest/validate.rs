@@ -10,6 +10,7 @@ mod mesh_settings;
 mod regexes;
 mod route;
 mod service;
+mod session;
 mod tcp_route;
 mod tls_route;
 mod traffic_policy;

@@ -61,7 +61,7 @@ impl Destination {
 }
 
 impl BoundBackends {
-    fn iter(&self) -> impl Iterator<Item = &BoundBackend> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &BoundBackend> {
         self.0.iter().map(|(_, backend)| backend)
     }
 

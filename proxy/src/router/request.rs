@@ -4,7 +4,7 @@ use super::attempt::{Attempt, ReplayableRequest};
 use super::destination::{BoundBackend, BoundRoute, Destination};
 use super::redirect::redirect;
 use super::retry::RequestSender;
-use super::{ClientInfo, Router};
+use super::{ClientInfo, Router, session};
 use crate::balance::CircuitPermit;
 use crate::filter::{FilterContext, FilterStop};
 use crate::http::{
@@ -88,7 +88,9 @@ impl Router {
     ) -> Result<Decision<'a>, Failure> {
         let (route, bound) = destination.select(head).ok_or(Failure::NoRoute)?;
         recorder.record.route = Some(route.name.clone());
-        let backend = bound.backends.choose(head.extensions.get());
+        let (backend, session) =
+            session::resume(&route.action, &bound.backends, &head.headers).unzip();
+        let backend = backend.or_else(|| bound.backends.choose(head.extensions.get()));
         let cluster = backend.and_then(|backend| backend.cluster.as_deref());
         // Session affinity uses the headers that the client sent, not those that filters set.
         let key = cluster.map_or(0, |cluster| cluster.hash_key(client.hash, head));
@@ -119,6 +121,7 @@ impl Router {
                         backend,
                         cluster,
                         key,
+                        session,
                         deadline,
                     };
                     return Ok(Decision::Forward(Forwarding {
@@ -158,6 +161,7 @@ impl Forwarding<'_> {
         for filters in [&backend.filters, &forward.filters, &self.route.filters] {
             filters.on_response(response.headers_mut(), &self.context);
         }
+        session::establish(&self.sender, &attempt.lease.state, response.headers_mut());
         recorder.set_load(attempt.load);
         ResponseGuard::new(recorder)
             .with_deadline(deadline.filter(|_| !is_upgraded))

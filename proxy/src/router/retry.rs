@@ -7,6 +7,7 @@ use super::clusters::{ClusterBalancer, TriedEndpoints};
 use super::destination::{BoundBackend, Destination};
 use super::endpoint::EndpointClient;
 use super::retry_policy::{is_retriable_grpc_status, should_retry};
+use super::session::SessionEndpoint;
 use super::spans::{end_attempt_span, start_attempt_span};
 use crate::backoff::Backoff;
 use crate::balance::EndpointLease;
@@ -32,6 +33,8 @@ pub(super) struct RequestSender<'a> {
     pub(super) cluster: &'a ClusterBalancer,
     /// The key for consistent hashing.
     pub(super) key: u64,
+    /// The endpoint of the request's session, which gets the first attempt.
+    pub(super) session: Option<SessionEndpoint>,
     pub(super) deadline: Option<Instant>,
 }
 
@@ -207,14 +210,17 @@ impl RequestSender<'_> {
         metrics.retries(&self.destination.name, outcome).inc();
     }
 
-    /// Picks an endpoint. Prefers the one that the client's authenticated connection is pinned to.
+    /// Picks an endpoint. Prefers the one that the client's authenticated connection is pinned to,
+    /// and then that of its session.
     fn pick(
         &self,
         auth: Option<&ConnectionAuth>,
         tried: &TriedEndpoints,
     ) -> Option<EndpointLease<EndpointClient>> {
         let cluster = self.cluster;
-        match auth.and_then(|auth| cluster.find(|client| client.has_pinned_connection(auth))) {
+        let pinned =
+            auth.and_then(|auth| cluster.find(|client| client.has_pinned_connection(auth)));
+        match pinned.or_else(|| self.session.clone().filter(|_| tried.is_empty())) {
             Some(endpoint) => Some(EndpointLease::new(endpoint, Instant::now())),
             None => cluster.pick(Instant::now(), self.key, tried),
         }

@@ -61,9 +61,27 @@ pub struct Forward {
     /// The faults to inject into each attempt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub faults: Option<Arc<Faults>>,
+    /// The session persistence, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub session: Option<Arc<SessionPersistence>>,
     /// The filters that follow the route's.
     #[serde(flatten, serialize_with = "forward_filters")]
     pub filters: Filters,
+}
+
+/// The settings that keep the requests of a session on one endpoint.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SessionPersistence {
+    /// The name of the cookie or header. It is a valid header name.
+    pub name: Box<str>,
+    /// Whether the session token is in a header instead of a cookie.
+    pub in_header: bool,
+    /// How long a session lasts after it was established.
+    #[serde(serialize_with = "readable")]
+    pub timeout: Option<Duration>,
+    /// Whether the cookie has the timeout as its `Max-Age`.
+    pub permanent: bool,
 }
 
 /// A set of weighted backends.

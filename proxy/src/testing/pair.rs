@@ -398,6 +398,7 @@ pub(crate) fn forward() -> Forward {
         timeout: None,
         retry: RetryPolicy::default(),
         faults: None,
+        session: None,
         filters: Filters::default(),
     }
 }

@@ -48,6 +48,7 @@ mod rotation;
 mod xds_conformance;
 mod secrets;
 mod services;
+mod sessions;
 mod settings;
 mod shared_host;
 mod stale_reads;

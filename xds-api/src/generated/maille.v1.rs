@@ -380,6 +380,33 @@ impl ::prost::Name for RouteRetry {
         "type.googleapis.com/maille.v1.RouteRetry".into()
     }
 }
+/// A route rule's `sessionPersistence`. From feature level 2, in a Route's `typed_per_filter_config`
+/// under the key "maille.session".
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RouteSession {
+    /// The name of the cookie or header that carries the session token.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Whether the token is in a header instead of a cookie.
+    #[prost(bool, tag = "2")]
+    pub in_header: bool,
+    /// How long a session lasts after it was established. 0 means no limit.
+    #[prost(uint64, tag = "3")]
+    pub timeout_millis: u64,
+    /// Whether the cookie has the timeout as its `Max-Age`.
+    #[prost(bool, tag = "4")]
+    pub permanent: bool,
+}
+impl ::prost::Name for RouteSession {
+    const NAME: &'static str = "RouteSession";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.RouteSession".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.RouteSession".into()
+    }
+}
 /// In a Cluster named `<namespace>/<service>:<port>`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Destination {

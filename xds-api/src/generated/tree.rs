@@ -96,6 +96,11 @@ pub mod envoy {
                         include!("envoy.extensions.filters.http.router.v3.rs");
                     }
                 }
+                pub mod stateful_session {
+                    pub mod v3 {
+                        include!("envoy.extensions.filters.http.stateful_session.v3.rs");
+                    }
+                }
             }
             pub mod listener {
                 pub mod http_inspector {
@@ -144,6 +149,18 @@ pub mod envoy {
                 pub mod header_mutation {
                     pub mod v3 {
                         include!("envoy.extensions.http.early_header_mutation.header_mutation.v3.rs");
+                    }
+                }
+            }
+            pub mod stateful_session {
+                pub mod cookie {
+                    pub mod v3 {
+                        include!("envoy.extensions.http.stateful_session.cookie.v3.rs");
+                    }
+                }
+                pub mod header {
+                    pub mod v3 {
+                        include!("envoy.extensions.http.stateful_session.header.v3.rs");
                     }
                 }
             }
@@ -206,6 +223,11 @@ pub mod envoy {
         }
     }
     pub mod r#type {
+        pub mod http {
+            pub mod v3 {
+                include!("envoy.r#type.http.v3.rs");
+            }
+        }
         pub mod matcher {
             pub mod v3 {
                 include!("envoy.r#type.matcher.v3.rs");

@@ -3,11 +3,14 @@
 use super::{
     ObjectValidator, items,
     route::{check_backends, check_counts, check_filters, check_values},
+    session::check_sessions,
 };
 use crate::model::kinds::{GrpcRouteSpec, grpc_route::MethodMatch, http_route::ValueMatchType};
 
 pub(super) fn check(spec: &GrpcRouteSpec, validator: &mut ObjectValidator<'_>) {
     check_counts(spec.rules.iter().map(|rule| rule.matches.len()), validator);
+    let sessions = spec.rules.iter().map(|rule| &rule.session_persistence);
+    check_sessions(sessions, validator);
     for (at, rule) in items("spec", "rules", &spec.rules) {
         for (at, condition) in items(&at, "matches", &rule.matches) {
             if let Some(method) = &condition.method {

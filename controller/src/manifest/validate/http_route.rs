@@ -3,6 +3,7 @@
 use super::{
     ObjectValidator, items,
     route::{check_backends, check_counts, check_filters, check_values},
+    session::check_sessions,
 };
 use crate::model::kinds::{
     HttpRouteSpec, StringFormat,
@@ -11,6 +12,8 @@ use crate::model::kinds::{
 
 pub(super) fn check(spec: &HttpRouteSpec, validator: &mut ObjectValidator<'_>) {
     check_counts(spec.rules.iter().map(|rule| rule.matches.len()), validator);
+    let sessions = spec.rules.iter().map(|rule| &rule.session_persistence);
+    check_sessions(sessions, validator);
     for (at, rule) in items("spec", "rules", &spec.rules) {
         check_rule(rule, &at, validator);
     }

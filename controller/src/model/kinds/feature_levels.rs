@@ -43,6 +43,16 @@ const FIELDS: &[GatedField] = &[
         path: "spec.rules.retry",
         level: 2,
     },
+    GatedField {
+        kind: Kind::HttpRoute,
+        path: "spec.rules.sessionPersistence",
+        level: 2,
+    },
+    GatedField {
+        kind: Kind::GrpcRoute,
+        path: "spec.rules.sessionPersistence",
+        level: 2,
+    },
     authorization_field("spec.rules.from.notIdentities", 2),
     authorization_field("spec.rules.from.notNamespaces", 2),
     authorization_field("spec.rules.from.networks", 2),

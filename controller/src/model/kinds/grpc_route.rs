@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Object, StringFormat,
-    http_route::{Filter, Rule, ValueMatch, ValueMatchType},
+    http_route::{Filter, Rule, ValueMatch, ValueMatchType, session::SessionPersistence},
     is_default, ordered,
     route::{BackendRef, ParentRef},
 };
@@ -55,6 +55,9 @@ pub struct GrpcRule {
     /// `UNAVAILABLE`).
     #[serde(default, skip_serializing_if = "is_default")]
     pub backend_refs: Vec<BackendRef>,
+    /// Sends the calls of a session to the same endpoint, regardless of backend weights.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub session_persistence: Option<SessionPersistence>,
     /// Why the rule is unsupported. Its calls fail with UNAVAILABLE. Set only on Kubernetes routes.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(skip)]
@@ -62,12 +65,13 @@ pub struct GrpcRule {
 }
 
 impl GrpcRule {
-    /// Returns the rule's filters and backends as an `HTTPRoute` rule without matches.
+    /// Returns the rule as an `HTTPRoute` rule without matches.
     pub fn to_http_rule(&self) -> Rule {
         Rule {
             name: self.name.clone(),
             filters: self.filters.clone(),
             backend_refs: self.backend_refs.clone(),
+            session_persistence: self.session_persistence.clone(),
             refused: self.refused.clone(),
             ..Rule::default()
         }

@@ -6,6 +6,7 @@ pub mod mirror;
 mod redirect;
 mod retry;
 mod rewrite;
+pub mod session;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -20,6 +21,7 @@ use mirror::RequestMirror;
 pub use redirect::{Redirect, Scheme};
 pub use retry::RouteRetry;
 pub use rewrite::{PathModifier, UrlRewrite};
+use session::SessionPersistence;
 
 /// An `HTTPRoute` object.
 pub type HttpRoute = Object<HttpRouteSpec>;
@@ -68,6 +70,9 @@ pub struct Rule {
     /// Replaces `attempts`, `on` and `backoff` of a TrafficPolicy. Default: see TrafficPolicy.
     #[serde(default, skip_serializing_if = "is_default")]
     pub retry: Option<RouteRetry>,
+    /// Sends the requests of a session to the same endpoint, regardless of backend weights.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub session_persistence: Option<SessionPersistence>,
     /// Why the rule is unsupported. Its requests get a 500 response. Set only on Kubernetes routes,
     /// because `maille apply` rejects the whole route.
     #[serde(default, skip_serializing_if = "is_default")]

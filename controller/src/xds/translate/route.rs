@@ -3,13 +3,14 @@
 pub(super) mod matching;
 pub(super) mod grpc_match;
 mod retry;
+mod session;
 mod action;
 pub(super) mod fault;
 pub(super) mod filter;
 pub(super) mod l4;
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use xds_api::envoy::config::route::v3::route::Action;
@@ -133,14 +134,19 @@ impl RouteCandidate<'_> {
             self.no_backend_status,
             &mut clusters,
         );
-        let forwards = matches!(action, Action::Route(_));
-        let retry = self.rule.retry.as_ref().filter(|_| forwards);
-        let level = actions.mesh.level();
-        let extension =
-            retry.and_then(|retry| retry::native_extension(actions.dialect, level, retry));
+        let mut extensions = BTreeMap::new();
+        if matches!(action, Action::Route(_)) {
+            let (dialect, level) = (actions.dialect, actions.mesh.level());
+            if let Some(config) = &self.rule.retry {
+                extensions.extend(retry::native_extension(dialect, level, config));
+            }
+            if let Some(config) = &self.rule.session_persistence {
+                extensions.extend(session::route_extension(dialect, level, &name, config));
+            }
+        }
         let route = Route {
             name,
-            typed_per_filter_config: extension.into_iter().collect(),
+            typed_per_filter_config: extensions,
             r#match: Some(route_match(&self.condition)),
             action: Some(action),
             ..Default::default()

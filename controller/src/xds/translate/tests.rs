@@ -27,6 +27,7 @@ mod opaque_ports;
 mod capabilities;
 mod readiness;
 mod route_retry;
+mod sessions;
 
 const SERVICES: &str = "
 apiVersion: v1

@@ -7,7 +7,9 @@ mod matching;
 
 use super::strict::{FieldContext, ValidationError, check_name, decode, invalid, required};
 use crate::snapshot::{Route, RouteAction, Routes};
-use action::{RETRY_EXTENSION, extend_retry, forward, redirect, respond};
+use action::{
+    RETRY_EXTENSION, SESSION_EXTENSION, extend_retry, forward, redirect, respond, session,
+};
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue};
 use matching::matches;
@@ -42,6 +44,7 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Routes, Validati
 fn route(mut proto: envoy::Route) -> Result<Route, ValidationError> {
     let faults = proto.typed_per_filter_config.remove(fault::NAME);
     let retry = proto.typed_per_filter_config.remove(RETRY_EXTENSION);
+    let persistence = proto.typed_per_filter_config.remove(SESSION_EXTENSION);
     let filters = filters::of_route(&mut proto)?;
     let mut action = match required("action", proto.action)? {
         Action::Route(route) => RouteAction::Forward(forward(route).within("route")?),
@@ -60,6 +63,10 @@ fn route(mut proto: envoy::Route) -> Result<Route, ValidationError> {
     if let (Some(any), RouteAction::Forward(forward)) = (retry, &mut action) {
         let extended = extend_retry(&mut forward.retry, any).within(RETRY_EXTENSION);
         extended.within("typed_per_filter_config")?;
+    }
+    if let (Some(any), RouteAction::Forward(forward)) = (persistence, &mut action) {
+        let translated = session(any).within(SESSION_EXTENSION);
+        forward.session = Some(translated.within("typed_per_filter_config")?);
     }
     Ok(Route {
         name: proto.name.into(),

@@ -113,8 +113,8 @@ pub(crate) fn deny_all() -> Rbac {
     }
 }
 
-/// Translates one rule. An opaque connection has no visible requests, so a deny rule with conditions
-/// on them denies it, and such an allow rule is dropped (`None`).
+/// Translates one rule. An opaque connection has no visible requests, so a deny rule with
+/// conditions on them denies it, and such an allow rule is dropped (`None`).
 fn policy(
     trust_domain: &str,
     rule: &AuthorizationRule,

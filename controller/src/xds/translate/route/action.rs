@@ -18,6 +18,7 @@ use xds_api::envoy::config::route::v3::{
 use super::filter::headers::HeaderChanges;
 use super::matching::catch_all_route;
 use super::retry::{retry_policy, rule_retries};
+use super::session;
 use crate::model::kinds::http_route::Rule;
 use crate::model::kinds::route::BackendRef;
 use crate::model::kinds::traffic_policy::Balancer;
@@ -64,7 +65,8 @@ impl ActionBuilder<'_> {
         clusters: &mut BTreeSet<Arc<str>>,
     ) -> Action {
         let backends = rule.backend_refs.iter();
-        let weighted: Vec<&BackendRef> = backends.filter(|backend| backend.weight > 0).collect();
+        let mut weighted: Vec<&BackendRef> =
+            backends.filter(|backend| backend.weight > 0).collect();
         let usable: Vec<Arc<str>> = weighted
             .iter()
             .filter_map(|backend| self.usable_cluster(route, backend))
@@ -73,6 +75,21 @@ impl ActionBuilder<'_> {
             return Action::DirectResponse(DirectResponseAction {
                 status: no_backend_status,
             });
+        }
+        if rule.session_persistence.is_some()
+            && session::has_native_support(self.dialect, self.mesh.level())
+        {
+            // A backend without weight keeps its sessions (GEP-1619).
+            for backend in rule
+                .backend_refs
+                .iter()
+                .filter(|backend| backend.weight == 0)
+            {
+                if let Some(cluster) = self.usable_cluster(route, backend) {
+                    weighted.push(backend);
+                    clusters.insert(cluster);
+                }
+            }
         }
         let specifier = match weighted.as_slice() {
             [only] if only.filters.is_empty() => {

@@ -19,6 +19,7 @@ use xds_api::google::protobuf::Any;
 
 use super::action::ActionBuilder;
 use super::fault::{FAULT_FILTER, envoy_fault_filters};
+use super::session;
 use crate::capabilities::Feature;
 use crate::model::kinds::http_route::{Match, Rule};
 use crate::model::{Mesh, Name};
@@ -100,7 +101,11 @@ pub(crate) fn envoy_filters_in_use<'a>(
     let faults = faults
         .into_iter()
         .map(|namespace| (namespace, FAULT_FILTER));
-    in_use.chain(faults).collect()
+    let sessions = mesh
+        .attached_routes(service)
+        .filter(|route| session::is_used_by(mesh, route))
+        .map(|route| (route.name.namespace.as_str(), session::ENVOY_FILTER));
+    in_use.chain(faults).chain(sessions).collect()
 }
 
 /// Builds the HTTP filters of an Envoy's listener for a service. Changing them closes connections,
@@ -109,11 +114,15 @@ pub(crate) fn envoy_filters(mesh: &Mesh, service: &Name, client: Option<&str>) -
     let mut in_use = envoy_filters_in_use(mesh, service);
     in_use.retain(|(namespace, _)| *namespace == service.namespace || Some(*namespace) == client);
     let has_faults = in_use.iter().any(|(_, name)| *name == FAULT_FILTER);
+    let has_sessions = in_use
+        .iter()
+        .any(|(_, name)| *name == session::ENVOY_FILTER);
     FILTERS
         .iter()
         .filter_map(|translation| translation.envoy_filter.as_ref())
         .filter(|filter| in_use.iter().any(|(_, name)| *name == filter.name))
         .map(|filter| http_filter(filter.name, (filter.config)()))
         .chain(has_faults.then(envoy_fault_filters).into_iter().flatten())
+        .chain(has_sessions.then(session::envoy_filter))
         .collect()
 }

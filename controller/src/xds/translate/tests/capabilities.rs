@@ -136,6 +136,7 @@ fn example(feature: Feature) -> Option<[Command; 2]> {
             http_route("timeouts: {backendRequest: 1s}, "),
         ],
         Feature::RouteRetries => [http_route(""), http_route("retry: {codes: [500]}, ")],
+        Feature::SessionPersistence => [http_route(""), http_route("sessionPersistence: {}, ")],
         Feature::Redirects => {
             let rule =
                 "filters: [{type: RequestRedirect, requestRedirect: {hostname: other.test}}]";

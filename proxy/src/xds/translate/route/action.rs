@@ -9,6 +9,7 @@ use super::super::unsupported;
 use super::filters;
 use crate::snapshot::{
     Backend, Backends, DirectResponse, Forward, Redirect, RedirectPath, RetryOn, RetryPolicy,
+    SessionPersistence,
 };
 use http::StatusCode;
 use std::sync::Arc;
@@ -20,12 +21,14 @@ use xds_api::envoy::config::route::v3::redirect_action::{
 use xds_api::envoy::config::route::v3::route_action::ClusterSpecifier;
 use xds_api::envoy::config::route::v3::weighted_cluster::ClusterWeight;
 use xds_api::google::protobuf::Any;
-use xds_api::maille::v1::RouteRetry;
+use xds_api::maille::v1::{RouteRetry, RouteSession};
 
 /// Envoy's default base interval for retry backoff. The default maximum is ten times the base.
 const DEFAULT_BACKOFF: Duration = Duration::from_millis(25);
 /// The key of `RouteRetry` in a route's `typed_per_filter_config`.
 pub(super) const RETRY_EXTENSION: &str = "maille.retry";
+/// The key of `RouteSession` there.
+pub(super) const SESSION_EXTENSION: &str = "maille.session";
 
 pub(super) fn forward(proto: envoy::RouteAction) -> Result<Forward, ValidationError> {
     unsupported::check(&proto)?;
@@ -39,6 +42,7 @@ pub(super) fn forward(proto: envoy::RouteAction) -> Result<Forward, ValidationEr
         timeout: timeout.filter(|timeout| !timeout.is_zero()),
         retry: retry.within("retry_policy")?,
         faults: None,
+        session: None,
         filters,
     })
 }
@@ -124,6 +128,18 @@ pub(super) fn extend_retry(policy: &mut RetryPolicy, any: Any) -> Result<(), Val
     policy.backoff_min = Duration::from_millis(extension.min_backoff_millis);
     policy.on_timeout = extension.on_timeout;
     Ok(())
+}
+
+pub(super) fn session(any: Any) -> Result<Arc<SessionPersistence>, ValidationError> {
+    let proto: RouteSession = unpack(any)?;
+    super::header_name(&proto.name).within("name")?;
+    let timeout = Duration::from_millis(proto.timeout_millis);
+    Ok(Arc::new(SessionPersistence {
+        name: proto.name.into(),
+        in_header: proto.in_header,
+        timeout: (!timeout.is_zero()).then_some(timeout),
+        permanent: proto.permanent,
+    }))
 }
 
 pub(super) fn redirect(proto: envoy::RedirectAction) -> Result<Redirect, ValidationError> {
