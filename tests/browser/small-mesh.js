@@ -13,7 +13,7 @@ const positions = (page) =>
 
 async function graphHoldsStill(page) {
   await page.goto(admin);
-  await page.locator(".link.denied").waitFor();
+  await page.locator(".link.denied .label").waitFor();
   await page.locator('.node[data-node="Workload/bank/vault"]').waitFor();
   await page.locator('.node.failing[data-node="Workload/shop/api"]').waitFor();
   await inspect(page, "small-graph");
@@ -28,8 +28,7 @@ async function graphHoldsStill(page) {
 async function clicksLeadToAFailingRequest(page) {
   await page.locator('.node[data-node="Workload/shop/api"]').click();
   await card(page, "Routes").getByRole("row", { name: /checkout/ }).getByRole("link", { name: /HTTP 500/ }).click();
-  const request = card(page, "Live requests").getByRole("row", { name: /checkout/ }).first();
-  await request.locator("summary").click();
+  await card(page, "Live requests").locator("summary", { hasText: "/checkout" }).first().click();
   const text = await card(page, "Live requests").locator("tr:has(details[open])").innerText();
   assert.match(text, /web[^]*api[^]*GET \/checkout\?card=\*[^]*authorization\s+hidden[^]*500/);
   assert.doesNotMatch(await page.content(), /s3cret/);
@@ -43,11 +42,11 @@ async function markupInARequestStaysText(page) {
   const tap = card(page, "Live requests");
   await tap.getByRole("button", { name: "Stop" }).click();
   await tap.getByLabel("Status").fill("");
-  await tap.getByLabel("Path prefix").fill("/<");
+  await tap.getByLabel("Path prefix").fill("/x");
   await tap.getByRole("button", { name: "Start" }).click();
-  await tap.locator("summary", { hasText: "/<script>alert(1)</script>" }).first().click();
-  assert.match(await tap.locator("details[open]").innerText(), /<img\/src=x\/onerror=alert\(2\)>\\u\{9b\}2J/);
-  assert.match(await card(page, "Routes").innerText(), /<script>alert\(1\)<\/script>/);
+  await tap.locator("summary", { hasText: "/x%3Cscript%3Ealert(1)" }).first().click();
+  const headers = await tap.locator("details[open]").innerText();
+  assert.ok(headers.includes("<script>alert(2)</script><img src=x onerror=alert(3)>\\u{9b}2J"), headers);
   assert.equal(await page.locator("main script, main img").count(), 0);
 }
 

@@ -69,7 +69,7 @@ fn chart(
     let plot = Plot {
         start: now - span,
         span,
-        top: round_up(highest),
+        top: round_up(highest * 1.05),
     };
     html! {
         @if highest > 0.0 {

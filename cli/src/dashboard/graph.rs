@@ -2,6 +2,7 @@
 
 mod topology;
 mod layout;
+mod wire;
 mod svg;
 
 pub(super) use layout::LayoutCache;

@@ -252,10 +252,12 @@ function showTapLine(line) {
   template.innerHTML = line;
   const parsed = template.content.firstElementChild;
   const rows = element("#tap tbody", HTMLTableSectionElement);
+  // New rows would move the request that the user is pointing at or reading.
+  const isPaused = rows.querySelector("tr:hover, details[open]") !== null;
   if (!(parsed instanceof HTMLTableRowElement)) {
-    element("#tap output", HTMLOutputElement).textContent = parsed?.textContent ?? "";
-    // New rows would move the request that the user is reading.
-  } else if (!rows.querySelector("details[open]")) {
+    const message = parsed?.textContent ?? "";
+    element("#tap output", HTMLOutputElement).textContent = isPaused ? `${message} Paused while you read.` : message;
+  } else if (!isPaused) {
     rows.prepend(parsed);
     if (rows.rows.length > MAX_TAP_ROWS) rows.deleteRow(-1);
   }

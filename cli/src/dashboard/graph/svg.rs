@@ -4,6 +4,7 @@ use maud::{Markup, html};
 
 use super::layout::{Layout, NODE_HEIGHT, NODE_WIDTH, Point};
 use super::topology::{Link, Node, Topology};
+use super::wire::Wire;
 use crate::dashboard::location::Location;
 use crate::dashboard::widgets::Health;
 use crate::printer::{one_line, pluralize};
@@ -14,7 +15,7 @@ const MAX_NAME_CHARS: usize = 18;
 /// With more links, only those with a problem have a label until the pointer is on them.
 const MAX_LABELLED_LINKS: usize = 24;
 /// A small graph is centred in this area, instead of being magnified.
-const MIN_SIZE: Point = (1_100.0, 480.0);
+const MIN_SIZE: Point = (1_000.0, 440.0);
 
 pub(in crate::dashboard) fn render(
     location: &Location,
@@ -30,16 +31,21 @@ pub(in crate::dashboard) fn render(
     let mut links: Vec<_> = topology.links.iter().collect();
     // Problems are drawn last, on top.
     links.sort_by_key(|(_, link)| (Health::of(&link.figures), link.is_plaintext));
+    let links: Vec<_> = links
+        .iter()
+        .filter_map(|(ends, link)| draw_link(layout, ends, link))
+        .collect();
     html! {
         svg #graph .dense[links.len() > MAX_LABELLED_LINKS] viewBox=(format!("{x} {y} {width} {height}"))
             role="group" aria-label="Traffic graph" {
             @for (namespace, ((x, y), (width, height))) in layout.boxes.iter().filter(|(it, _)| is_used(it)) {
                 g .namespace {
-                    rect x=(x - width / 2.0) y=(y - height / 2.0) width=(width) height=(height) rx="14" {}
-                    text x=(x - width / 2.0 + 14.0) y=(y - height / 2.0 + 17.0) { (namespace) }
+                    rect x=(x - width / 2.0 + 36.0) y=(y - height / 2.0) width=(width - 72.0) height=(height) rx="14" {}
+                    text x=(x - width / 2.0 + 46.0) y=(y - height / 2.0 + 4.0) { (namespace) }
                 }
             }
-            @for (ends, link) in links { (draw_link(layout, ends, link).unwrap_or_default()) }
+            @for [line, _] in &links { (line) }
+            @for [_, label] in &links { (label) }
             @for (party, node) in &topology.nodes {
                 @if let Some(centre) = layout.nodes.get(party) { (draw_node(location, party, node, *centre)) }
             }
@@ -105,16 +111,9 @@ fn draw_node(location: &Location, party: &PartyView, node: &Node, (x, y): Point)
     }
 }
 
-fn draw_link(layout: &Layout, ends: &(PartyView, PartyView), link: &Link) -> Option<Markup> {
-    let (from, to) = (*layout.nodes.get(&ends.0)?, *layout.nodes.get(&ends.1)?);
-    let side = (to.0 - from.0).signum() * NODE_WIDTH / 2.0;
-    let (start, tip) = ((from.0 + side, from.1), (to.0 - side, to.1));
-    let end = (tip.0 - side.signum() * 9.0, tip.1);
-    // A link that is newer than the layout has no route.
-    let between = layout.routes.get(ends).map_or(&[][..], Vec::as_slice);
-    let middle = between.get(between.len() / 2).copied();
-    let middle = middle.unwrap_or((start.0.midpoint(end.0), start.1.midpoint(end.1)));
-    let points: Vec<Point> = [&[start][..], between, &[end]].concat();
+/// Draws the line of a link, and its label. Labels are a separate layer, above all lines.
+fn draw_link(layout: &Layout, ends: &(PartyView, PartyView), link: &Link) -> Option<[Markup; 2]> {
+    let wire = Wire::new(layout, ends)?;
     let (it, health) = (&link.figures, Health::of(&link.figures));
     let label = match health {
         Health::Denied => format!("{} denied", health.mark()),
@@ -129,35 +128,27 @@ fn draw_link(layout: &Layout, ends: &(PartyView, PartyView), link: &Link) -> Opt
     let weight = (it.per_second(it.stats.total()).unwrap_or(0.0) + 1.0)
         .log10()
         .min(3.0);
-    let arrow = format!("M{} {}L{} {}v10z", tip.0, tip.1, end.0, end.1 - 5.0);
-    Some(html! {
+    let ((x, y), angle) = wire.arrow;
+    let line = html! {
+        path .wire d=(wire.path) stroke-width=(format!("{:.1}", 1.2 + weight * 0.4)) {}
+        path .arrow d="M0 -5L9 0L0 5z" transform=(format!("translate({x:.0} {y:.0}) rotate({angle:.0})")) {}
+    };
+    let label = html! {
+        g .label transform=(format!("translate({:.0} {:.0})", wire.label.0, wire.label.1)) {
+            rect x=(-label_width / 2.0) y="-10" width=(label_width) height="20" rx="10" {}
+            text y="4" text-anchor="middle" { (label) }
+        }
+    };
+    Some([line, label].map(|shape| html! {
         g .link.(health.name()).plaintext[link.is_plaintext] data-from=(key(&ends.0)) data-to=(key(&ends.1)) {
             title {
                 (one_line(&format!("{} → {}", ends.0, ends.1))) "\n" (volume(it))
                 ", success " (it.success()) ", p99 " (it.latency(0.99)) ", denied " (it.denied())
                 @if link.is_plaintext { ", plaintext" } @else { ", mTLS" }
             }
-            path .wire d=(curve(&points)) stroke-width=(format!("{:.1}", 1.2 + weight * 0.6)) {}
-            path .arrow d=(arrow) {}
-            g .label transform=(format!("translate({} {})", middle.0, middle.1)) {
-                rect x=(-label_width / 2.0) y="-10" width=(label_width) height="20" rx="10" {}
-                text y="4" text-anchor="middle" { (label) }
-            }
+            (shape)
         }
-    })
-}
-
-/// Returns a smooth path that is horizontal at each of the points.
-fn curve(points: &[Point]) -> String {
-    let segments = points.iter().zip(points.iter().skip(1)).map(|(from, to)| {
-        let x = from.0.midpoint(to.0);
-        format!(
-            "C{x:.0} {:.0} {x:.0} {:.0} {:.0} {:.0}",
-            from.1, to.1, to.0, to.1
-        )
-    });
-    let start = points.first().map(|(x, y)| format!("M{x:.0} {y:.0}"));
-    start.into_iter().chain(segments).collect()
+    }))
 }
 
 fn volume(figures: &Figures) -> String {

@@ -180,8 +180,45 @@ fn row(location: &Location, event: &EventView) -> Markup {
                     }
                 }
             }
-            td { (health.badge(&result)) }
-            td .number { (event.duration()) }
+            td { @if result != "-" { (health.badge(&result)) } }
+            td .number { @if event.event != "open" { (event.duration()) } }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use xds_api::maille::v1::{Flow, TapEvent};
+
+    use super::*;
+    use crate::dashboard::location::Page;
+
+    /// A sidecar percent-encodes `<` in a path, but any workload can pose as a sidecar.
+    #[test]
+    fn nothing_in_a_report_becomes_markup_or_a_line() {
+        let hostile = || "\"><script>\n\u{1b}[2J".to_owned();
+        let flow = Flow {
+            route: hostile(),
+            error: hostile(),
+            ..Flow::default()
+        };
+        let event = TapEvent {
+            flow: Some(flow),
+            method: hostile(),
+            path: hostile(),
+            ..TapEvent::default()
+        };
+        let response = TapResponse {
+            events: vec![event],
+            warnings: vec![hostile()],
+            ..TapResponse::default()
+        };
+        let text = TapTotals::default().lines(&Location::new(Page::Resource, ""), Ok(response));
+        assert_eq!(text.lines().count(), 2, "{text}");
+        assert!(text.contains("&lt;script&gt; \\u{1b}[2J"), "{text}");
+        assert!(
+            !text.contains("<script") && !text.contains('\u{1b}'),
+            "{text}"
+        );
     }
 }

@@ -13,6 +13,8 @@ use maille_tests::process::{Process, run};
 use maille_tests::reporters::SyntheticMesh;
 use maille_tests::sidecar::SidecarSpec;
 use maille_tests::wait;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 use super::fixture::{Fixture, TIMEOUT};
 use crate::admin_roles::issue_certificate;
@@ -21,6 +23,9 @@ use crate::admin_roles::issue_certificate;
 const BROWSER_TIMEOUT: Duration = Duration::from_secs(240);
 /// The pause between two rounds of requests.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(250);
+/// Markup and a terminal escape. HTTP libraries refuse to send this path.
+const HOSTILE_REQUEST: &str = "GET /x<script>alert(1)</script> HTTP/1.1\r\nhost: api\r\nconnection: close\r\n\
+    user-agent: <script>alert(2)</script><img src=x onerror=alert(3)>\u{9b}2J\r\n\r\n";
 
 /// Starts a dashboard with the credentials in `admin`, and returns it with its URL.
 async fn dashboard(
@@ -54,11 +59,14 @@ async fn browse(script: &str, urls: &[&str]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Sends the requests over and over. Returns only an error.
-async fn keep_sending(requests: &[(SocketAddr, &str)]) -> anyhow::Result<()> {
+/// Sends the requests over and over, and a hostile one to `api`. Returns only an error.
+async fn keep_sending(requests: &[(SocketAddr, &str)], api: SocketAddr) -> anyhow::Result<()> {
     let mut rounds = tokio::time::interval(REQUEST_INTERVAL);
     loop {
         rounds.tick().await;
+        let mut connection = TcpStream::connect(api).await?;
+        connection.write_all(HOSTILE_REQUEST.as_bytes()).await?;
+        connection.read_to_end(&mut Vec::new()).await?;
         for (listen, line) in requests {
             send_line(*listen, line).await?;
         }
@@ -85,10 +93,6 @@ async fn clicks_lead_from_the_graph_to_a_failing_request() -> anyhow::Result<()>
         ),
         (api, "GET /checkout"),
         (api, "GET /users/7"),
-        (
-            api,
-            "GET /<script>alert(1)</script> user-agent=<img/src=x/onerror=alert(2)>\u{9b}2J",
-        ),
         (search, "GET /"),
         (vault, "GET /"),
         (intruder, "GET /admin"),
@@ -107,7 +111,7 @@ async fn clicks_lead_from_the_graph_to_a_failing_request() -> anyhow::Result<()>
     let urls = [&*admin, &viewer];
     tokio::select! {
         result = browse("small-mesh.js", &urls) => result,
-        result = keep_sending(&requests) => result,
+        result = keep_sending(&requests, api) => result,
     }
 }
 

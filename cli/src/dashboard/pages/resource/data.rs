@@ -121,10 +121,10 @@ impl ResourceData {
     /// Returns whether the resource exists, or had traffic recently.
     pub(super) fn exists(&self, resource: &PartyView) -> bool {
         let is_service = |name: &String| PartyView::service(name).as_ref() == Some(resource);
-        !self.inventory.workloads.is_empty()
+        let rows = self.inbound.rows.len() + self.outbound.rows.len();
+        let points = self.inbound_timeline.len() + self.outbound_timeline.len();
+        self.inventory.workloads.len() + rows + points > 0
             || self.inventory.services.iter().any(is_service)
-            || !(self.inbound.rows.is_empty() && self.outbound.rows.is_empty())
-            || !(self.inbound_timeline.is_empty() && self.outbound_timeline.is_empty())
     }
 }
 

@@ -30,6 +30,7 @@ fn permits(permission: &Permission, request: &Attributes<'_>) -> bool {
                 match header.header_match_specifier.as_ref().unwrap() {
                     HeaderMatchSpecifier::PresentMatch(present) => *present,
                     HeaderMatchSpecifier::StringMatch(text) => matches(text, value),
+                    HeaderMatchSpecifier::RangeMatch(_) => unreachable!("no rule has a range"),
                 }
             })
         }
