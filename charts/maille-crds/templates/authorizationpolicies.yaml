@@ -78,10 +78,32 @@ spec:
                               type: string
                             type: array
                           namespaces:
-                            description: "Namespaces of the client's identity. Default: any."
+                            description: "Namespaces of the client's identity, in the mesh's trust domain. Default: any."
                             items:
                               maxLength: 63
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                              type: string
+                            type: array
+                          networks:
+                            description: "Networks that contain the source address of the connection. Headers such as `X-Forwarded-For` are never used. Default: any."
+                            items:
+                              type: string
+                            type: array
+                          notIdentities:
+                            description: "SPIFFE IDs that the client must not have. With this field, plaintext clients match only in a `Deny` policy. Default: none."
+                            items:
+                              type: string
+                            type: array
+                          notNamespaces:
+                            description: "Namespaces that the client must not be in. With this field, plaintext clients match only in a `Deny` policy. Default: none."
+                            items:
+                              maxLength: 63
+                              pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                              type: string
+                            type: array
+                          notNetworks:
+                            description: "Networks that must not contain the source address of the connection. Default: none."
+                            items:
                               type: string
                             type: array
                         type: object
@@ -90,12 +112,66 @@ spec:
                       description: "The operations to match. Any one entry must match. Default: any operation."
                       items:
                         properties:
+                          headers:
+                            description: "Conditions on request headers. All must match. Default: none."
+                            items:
+                              properties:
+                                name:
+                                  description: The name of the header, in any letter case.
+                                  maxLength: 256
+                                  pattern: ^[-!#$%&'*+.^_`|~0-9A-Za-z]+$
+                                  type: string
+                                notValues:
+                                  description: "Values to exclude. A request without the header has none of them. Default: none."
+                                  items:
+                                    type: string
+                                  type: array
+                                values:
+                                  description: "Values of the header, exact or with one trailing `*`. A lone `*` matches if the header is present. Default: any, or no header."
+                                  items:
+                                    type: string
+                                  type: array
+                              required:
+                              - name
+                              type: object
+                            type: array
+                          hosts:
+                            description: "Request hosts (`Host` or `:authority`). The request's letter case, port and trailing dot are ignored. `*.example.com` matches subdomains at any depth. Default: all."
+                            items:
+                              type: string
+                            type: array
                           methods:
-                            description: "HTTP methods. On an opaque connection, a rule with methods or paths matches only in a `Deny` policy. Default: all."
+                            description: "HTTP methods. On an opaque connection, a rule with methods, paths, hosts or headers matches only in a `Deny` policy. Default: all."
                             items:
                               maxLength: 64
                               pattern: ^[-!#$%&'*+.^_`|~0-9A-Z]+$
                               type: string
+                            type: array
+                          notHosts:
+                            description: "Request hosts to exclude. Default: none."
+                            items:
+                              type: string
+                            type: array
+                          notMethods:
+                            description: "HTTP methods to exclude. Default: none."
+                            items:
+                              maxLength: 64
+                              pattern: ^[-!#$%&'*+.^_`|~0-9A-Z]+$
+                              type: string
+                            type: array
+                          notPaths:
+                            description: "Request paths to exclude, exact or with one trailing `*`. Default: none."
+                            items:
+                              maxLength: 4096
+                              pattern: ^(/.*|\*)$
+                              type: string
+                            type: array
+                          notPorts:
+                            description: "Ports of the workload to exclude. Default: none."
+                            items:
+                              maximum: 65535
+                              minimum: 1
+                              type: integer
                             type: array
                           paths:
                             description: "Request paths, exact or with one trailing `*`. Default: all."

@@ -283,6 +283,76 @@ spec:
                       type: object
                     type: array
                 type: object
+              tap:
+                description: "The header and query values that `maille tap` may show. Default: a few common headers."
+                properties:
+                  headers:
+                    description: "Request headers whose values are shown, in addition to `accept`, `content-length`, `content-type`, `grpc-timeout`, `host`, `traceparent`, `user-agent` and `x-request-id`. Default: none."
+                    items:
+                      maxLength: 256
+                      pattern: ^[-!#$%&'*+.^_`|~0-9A-Za-z]+$
+                      type: string
+                    type: array
+                  queryParameters:
+                    description: "Query parameters whose values are shown. Names are case-sensitive. Default: none."
+                    items:
+                      type: string
+                    type: array
+                type: object
+              tracing:
+                description: "Distributed tracing. Sidecars propagate the trace context of HTTP and gRPC requests, and send spans to an OpenTelemetry collector. Default: off."
+                properties:
+                  collector:
+                    description: The Service port that receives spans by OTLP over gRPC.
+                    properties:
+                      name:
+                        description: The name of the Service.
+                        maxLength: 63
+                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                        type: string
+                      namespace:
+                        description: The namespace of the Service.
+                        maxLength: 63
+                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                        type: string
+                      port:
+                        description: A port of the Service, usually 4317.
+                        maximum: 65535
+                        minimum: 1
+                        type: integer
+                    required:
+                    - name
+                    - namespace
+                    - port
+                    type: object
+                  sampling:
+                    description: "The share of requests that start a trace. A request that carries a sampling decision keeps that decision. Default: 1 percent."
+                    properties:
+                      fraction:
+                        description: "The share as a fraction, such as 1/1000 for 0.1 percent. Mutually exclusive with `percent`. Default: see `percent`."
+                        properties:
+                          denominator:
+                            description: "The denominator. Default: 100."
+                            maximum: 2147483647
+                            minimum: 1
+                            type: integer
+                          numerator:
+                            description: The numerator. Must not exceed the denominator.
+                            maximum: 2147483647
+                            minimum: 0
+                            type: integer
+                        required:
+                        - numerator
+                        type: object
+                      percent:
+                        description: "The share as a percentage. With 0, sidecars only continue the traces that others start. Default: 1."
+                        maximum: 100
+                        minimum: 0
+                        type: integer
+                    type: object
+                required:
+                - collector
+                type: object
               vipRange:
                 description: "The ranges from which virtual IPs are allocated. Default: the defaults of its fields."
                 properties:

@@ -22,6 +22,7 @@ const SHARED: &[(&str, Kind, &str)] = &[
     ("URLRewrite", HttpRoute, "rules.filters.urlRewrite"),
     ("PathModifier", HttpRoute, "rules.filters.urlRewrite.path"),
     ("RequestMirror", HttpRoute, "rules.filters.requestMirror"),
+    ("Fraction", HttpRoute, "rules.filters.requestMirror.fraction"),
     ("CORS", HttpRoute, "rules.filters.cors"),
     ("TargetRef", TrafficPolicy, "targetRef"),
     ("Balancer", TrafficPolicy, "balancer"),
