@@ -52,6 +52,7 @@ lint: lint-scripts
 
 lint-scripts: setup-system
 	shellcheck $(SCRIPTS)
+	cd tests/peers/jose && go vet . && test -z "$$(gofmt -l .)"
 	cd tests/peers/porcupine && go vet . && test -z "$$(gofmt -l .)"
 	cd tests/peers/otel-collector && go vet . && test -z "$$(gofmt -l .)"
 

@@ -14,6 +14,7 @@ mod feature;
 mod detect;
 mod faults;
 mod foreign_identities;
+mod jwt;
 mod table;
 mod trace_collector;
 mod untargeted;
@@ -114,6 +115,7 @@ impl<'a> Audience<'a> {
     pub(crate) fn warnings(&self, object: &AnyObject) -> Vec<(String, String)> {
         let mut found = foreign_identities::find(self.mesh, object);
         found.extend(untargeted::empty_target(self.mesh, object));
+        found.extend(jwt::ineffective_target(self.mesh, object));
         found.extend(trace_collector::unusable(self.mesh, object));
         found.extend(faults::headless_target(self.mesh, object));
         found.extend(self.differences(object));

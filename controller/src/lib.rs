@@ -25,6 +25,7 @@ pub mod peer_ca;
 pub mod raft;
 pub mod identity;
 pub mod registration;
+pub mod jwks;
 pub mod k8s;
 pub mod admission;
 pub mod traffic;

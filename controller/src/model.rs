@@ -18,6 +18,7 @@ pub mod exposure;
 mod fault_expiry;
 pub mod instance;
 pub mod issuance;
+pub mod key_sets;
 pub mod kinds;
 pub mod limits;
 pub mod mesh;

@@ -17,9 +17,11 @@ mod session;
 mod translate;
 
 mod loads;
+mod key_refresh;
 mod traffic;
 
 pub use clients::UnhealthyStreams;
+pub use key_refresh::KeyRefreshService;
 pub use loads::LoadReportService;
 pub use server::{DiscoveryService, NodeFilter, ResourceHashes, XdsServer};
 pub use traffic::TrafficReportService;

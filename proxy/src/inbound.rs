@@ -4,6 +4,7 @@
 //! The mesh port accepts both mTLS from peers, which carries `maille/1`, and unmeshed connections
 //! that were redirected from an application port. The original destination distinguishes them.
 
+mod authenticate;
 mod authorize;
 mod demux;
 mod connection;
@@ -18,6 +19,7 @@ pub use demux::InboundDemux;
 
 use crate::config::ClientAddress;
 use crate::http::HttpClient;
+use crate::jwt::KeyRefreshQueue;
 use crate::net::{self, Dialer};
 use crate::policy::PeerIdentity;
 use crate::rate_limit::LogThrottle;
@@ -53,6 +55,8 @@ pub struct InboundSettings {
     pub client_address: ClientAddress,
     /// Rate limit for logging rejections, shared by all workers.
     pub log_throttle: Arc<LogThrottle<String>>,
+    /// Receives the issuers of tokens with an unknown key.
+    pub key_refresh: KeyRefreshQueue,
 }
 
 /// How a connection reached the mesh port.

@@ -16,6 +16,7 @@ pub mod control_plane;
 mod serialize;
 pub mod matcher;
 pub mod filter;
+pub mod jwt;
 pub mod snapshot;
 pub mod metrics;
 pub mod trace;

@@ -4,9 +4,11 @@
 mod path;
 mod headers;
 mod matching;
+mod token;
 
 pub use path::{RequestPath, leading_slashes};
 
+use crate::jwt::Claims;
 use crate::snapshot::{InboundPort, MtlsMode, RuleAction};
 use http::HeaderMap;
 use matching::{allows, denies, has_request_conditions, matches_client};
@@ -44,6 +46,8 @@ pub struct RequestAttributes<'a> {
     pub authority: Option<&'a str>,
     /// The headers as received, including `Host` and `Connection`.
     pub headers: &'a HeaderMap,
+    /// The claims of the verified token, if there is one.
+    pub claims: Option<&'a Claims>,
 }
 
 /// An authorization decision, with the policy that made it.
@@ -62,7 +66,7 @@ impl<'a> Verdict<'a> {
     pub fn policy(self) -> Option<&'a str> {
         match self {
             Self::Allow(policy) => policy,
-            Self::Deny(Denial::Denied(policy)) => Some(policy),
+            Self::Deny(Denial::Denied(policy) | Denial::Unauthenticated(policy)) => Some(policy),
             Self::Audit(_) | Self::Deny(Denial::Plaintext | Denial::NotAllowed) => None,
         }
     }
@@ -88,6 +92,8 @@ pub enum Denial<'a> {
     Plaintext,
     /// A deny rule of this policy matched.
     Denied(&'a str),
+    /// This JWT policy requires a token, and the request has no valid one.
+    Unauthenticated(&'a str),
     /// An allow policy applies, and none of its rules matched.
     NotAllowed,
 }
@@ -97,7 +103,7 @@ impl<'a> Denial<'a> {
     pub fn policy(self) -> &'a str {
         match self {
             Self::Plaintext => "(plaintext)",
-            Self::Denied(policy) => policy,
+            Self::Denied(policy) | Self::Unauthenticated(policy) => policy,
             Self::NotAllowed => "(no rule allows it)",
         }
     }
@@ -117,6 +123,10 @@ pub fn authorize<'a>(
     let denied_by = |action| rules(action).find(|rule| denies(rule, client, request));
     let allowed_by = |action| rules(action).find(|rule| allows(rule, client, request));
     if let Some(rule) = denied_by(RuleAction::Deny) {
+        if rule.conditions.missing_token.is_some() && request.is_some_and(|it| it.claims.is_none())
+        {
+            return Verdict::Deny(Denial::Unauthenticated(&rule.policy));
+        }
         return Verdict::Deny(Denial::Denied(&rule.policy));
     }
     let allow_rule = allowed_by(RuleAction::Allow);
@@ -157,7 +167,9 @@ pub fn may_allow_requests(port: &InboundPort, client: ClientAttributes<'_>) -> b
 pub fn has_path_allow_rules(port: &InboundPort) -> bool {
     port.rules.iter().any(|rule| match rule.action {
         RuleAction::Allow => !rule.paths.is_empty(),
-        RuleAction::Deny => !rule.conditions.not_paths.is_empty(),
+        RuleAction::Deny => {
+            !rule.conditions.not_paths.is_empty() || rule.conditions.missing_token.is_some()
+        }
         RuleAction::WouldAllow | RuleAction::WouldDeny => false,
     })
 }

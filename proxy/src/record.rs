@@ -9,7 +9,7 @@ mod spans;
 pub(crate) use details::header_text;
 pub use details::{RecordDetails, RequestHead};
 pub use operation::operation;
-pub use outcome::{DENIED, Outcome, OutcomeReason};
+pub use outcome::{DENIED, Outcome, OutcomeReason, UNAUTHENTICATED};
 
 use crate::metrics::{Direction, is_grpc_server_error};
 use crate::snapshot::Endpoint;

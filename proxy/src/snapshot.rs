@@ -9,6 +9,7 @@ mod listener;
 mod route;
 #[cfg(test)]
 mod tests;
+mod token;
 mod upstreams;
 
 pub use cluster::{
@@ -26,6 +27,7 @@ pub use route::{
     Backend, Backends, DirectResponse, Forward, Redirect, RedirectPath, RetryOn, RetryPolicy,
     Route, RouteAction, Routes,
 };
+pub use token::{ClaimRule, MissingToken, TokenExemption};
 pub use upstreams::{UpstreamWorker, Upstreams};
 
 use crate::serialize::sorted;

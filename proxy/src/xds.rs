@@ -12,6 +12,7 @@ mod subscriptions;
 mod deferred_ack;
 mod publish;
 mod lrs;
+mod key_refresh;
 mod traffic;
 mod reporting;
 mod persist;
@@ -23,6 +24,7 @@ mod translate;
 mod workload;
 
 pub use client::{XdsSettings, start};
+pub use key_refresh::start_key_refresh;
 pub use reporting::start_reporting;
 pub use resolver::{XdsHandle, XdsLookup, XdsStatus};
 pub use workload::WorkloadInfo;

@@ -31,6 +31,8 @@ pub mod opaque;
 
 pub mod collector;
 
+pub mod issuer;
+
 pub mod load;
 
 pub mod admin;

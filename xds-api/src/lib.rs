@@ -11,6 +11,7 @@ pub mod expired_renewal;
 pub mod histogram;
 pub mod issuance;
 pub mod join_token;
+pub mod jwt;
 pub mod load_metrics;
 pub mod log_filter;
 pub mod mesh_version;

@@ -3,6 +3,7 @@
 mod explain;
 mod fault_policy;
 mod implicit;
+mod jwt_policy;
 mod routes;
 mod settings;
 
@@ -86,6 +87,7 @@ fn to_proto(
             .authorization_policies()
             .get(name)
             .map(|entry| authorization_policy_view(mesh, name, entry)),
+        Kind::JwtPolicy => jwt_policy::jwt_policy_view(mesh, name),
         Kind::TrafficPolicy => mesh
             .traffic_policies()
             .get(name)

@@ -20,10 +20,12 @@ use crate::config::Config;
 use crate::fleet::{self, LocalClients};
 use crate::health::{self, Readiness};
 use crate::identity::{IdentityService, ServerTls};
+use crate::jwks::KeyRefresher;
 use crate::k8s;
 use crate::peer_ca::ClusterSecrets;
 use crate::supervise::Supervisor;
 use crate::telemetry::{self, Metrics};
+use crate::xds::KeyRefreshService;
 use crate::xds::TrafficReportService;
 
 /// Runs a controller until it receives a stop signal.
@@ -147,6 +149,14 @@ async fn start(
 
     let (leases, registration) = context.registration(&supervisor.stage("registration"));
 
+    let stage = supervisor.stage("jwks");
+    let keys = KeyRefresher::start(
+        &stage,
+        Arc::new(raft.clone()),
+        &config.name,
+        &context.metrics,
+    );
+
     let audit = Audit::new(&context.metrics);
     let stage = supervisor.stage("xds");
     let clients = context.xds(&stage, &authority, leases);
@@ -161,6 +171,7 @@ async fn start(
     let identity = IdentityService::server(authority.clone(), config.secrets.clone());
     let traffic = TrafficReportService::server(&stage, traffic.clone(), &context.metrics);
     let others = Routes::new(loads.server())
+        .add_service(KeyRefreshService::server(keys))
         .add_service(traffic)
         .add_service(identity);
     let services = xds.service(others.add_service(registration));

@@ -2,7 +2,7 @@
 
 use super::SupportLevel::{self, Full, Ignored, Partial, Rejected};
 use super::feature::{FeatureRow, features};
-use super::{detect, faults, re2_limits};
+use super::{detect, faults, jwt, re2_limits};
 use crate::model::Kind;
 use crate::model::kinds::http_route::Filter;
 use crate::model::kinds::traffic_policy::{Algorithm, RetryOn};
@@ -154,6 +154,28 @@ features! {
         envoy: Partial("would-be denials are counted without a name, and are not logged"),
         grpc: Ignored("would-be denials are allowed and not reported"),
         detect: detect::audit_mode,
+    }
+    Jwt {
+        label: "`JWTPolicy`",
+        envoy: Partial(
+            "a wrong audience, an oversized token and a claim header with `_` for `-` get 403; a claim header with other punctuation or in HTTP/2 trailers is not removed; after a port's first policy, open connections get 403 for up to Envoy's drain time",
+        ),
+        grpc: Partial("tokens cannot be verified, so every call that is not exempt is denied"),
+        detect: |object| detect::kind(object, Kind::JwtPolicy),
+    }
+    JwtKeyRefresh {
+        label: "`JWTPolicy`: refreshing the keys on an unknown `kid`",
+        envoy: Ignored(
+            "new keys arrive after `refreshInterval`, or when a native sidecar meets one",
+        ),
+        grpc: Ignored("proxyless gRPC verifies no tokens"),
+        detect: jwt::fetched_keys,
+    }
+    JwtClaims {
+        label: "`AuthorizationPolicy`: `claims`",
+        envoy: Full,
+        grpc: Partial("every call is treated as one without a token"),
+        detect: jwt::claims,
     }
     PlainText {
         label: "`MeshSettings.mtls`: accepting plaintext in `Permissive` mode",

@@ -106,6 +106,7 @@ pub const fn aliases(kind: Kind) -> &'static [&'static str] {
         ],
         Kind::TrafficPolicy => &["trafficpolicy", "trafficpolicies", "tp"],
         Kind::FaultPolicy => &["faultpolicy", "faultpolicies", "fault", "faults"],
+        Kind::JwtPolicy => &["jwtpolicy", "jwtpolicies", "jwt"],
         Kind::MeshSettings => &["meshsettings", "meshsetting", "settings"],
     }
 }

@@ -33,7 +33,10 @@ pub(super) fn object(node: &mut Node, kind: Kind, findings: &mut Findings) -> Re
     scalars(spec, shape);
     values::drop_nulls(spec, shape, "spec", &mut |position, path| {
         // An absent `selector`, `from`, `to` or `headers` matches everything.
-        if matches!(kind, Kind::AuthorizationPolicy | Kind::FaultPolicy) {
+        if matches!(
+            kind,
+            Kind::AuthorizationPolicy | Kind::FaultPolicy | Kind::JwtPolicy
+        ) {
             let message = "the value is empty, so it counts as unset; set it, or remove the field";
             findings.warning(position, path, message);
         }

@@ -6,6 +6,7 @@ mod authorization_policy;
 mod fault_policy;
 mod grpc_route;
 mod http_route;
+mod jwt_policy;
 mod mesh_settings;
 mod regexes;
 mod route;
@@ -45,6 +46,7 @@ pub(super) fn object(object: &AnyObject, node: &Node, findings: &mut Findings) {
         AnyObject::AuthorizationPolicy(object) => {
             authorization_policy::check(&object.spec, validator)
         }
+        AnyObject::JwtPolicy(object) => jwt_policy::check(&object.spec, validator),
         AnyObject::TrafficPolicy(object) => traffic_policy::check(&object.spec, validator),
         AnyObject::FaultPolicy(policy) => fault_policy::check(object, &policy.spec, validator),
         AnyObject::MeshSettings(object) => mesh_settings::check(&object.spec, validator),

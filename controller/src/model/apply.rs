@@ -4,6 +4,7 @@
 mod cluster;
 mod instances;
 mod issuance;
+mod key_sets;
 mod level;
 mod objects;
 mod observe;
@@ -86,6 +87,7 @@ impl State {
             Command::Observe(command) => self.observe(command, &author),
             Command::Revoke(revocation) => self.revoke(revocation, &author),
             Command::Unrevoke(command) => self.unrevoke(command),
+            Command::UpdateKeySet(command) => Ok(self.update_key_set(command)),
             Command::Tick => Ok(ApplyResult::default()),
         }
     }

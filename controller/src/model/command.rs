@@ -10,6 +10,7 @@ use super::{
     Health, Instance, IssuanceRecord, Issuer, Kind, LEVELS, Member, MeshMode, Name, ObjectKey,
     Observe, Protocol, Revocation, Root, RootPhase, SealedSecret, TokenPurpose, TokenRecord,
     codec::{DecodeError, check_enum, decode_strict, expect_version, take, take_u16, take_u32},
+    key_sets::UpdateKeySet,
     kinds::AccessLog,
 };
 
@@ -70,6 +71,8 @@ pub enum Command {
     Revoke(Revocation),
     /// Removes a revocation.
     Unrevoke(Unrevoke),
+    /// Records the fetched keys of a JWT issuer. From feature level 2, as the policies are.
+    UpdateKeySet(UpdateKeySet),
 }
 
 /// Initializes the cluster.
@@ -366,6 +369,7 @@ impl Command {
             Self::Observe(payload) => (18, payload.encode_to_vec()),
             Self::Revoke(payload) => (19, payload.encode_to_vec()),
             Self::Unrevoke(payload) => (20, payload.encode_to_vec()),
+            Self::UpdateKeySet(payload) => (21, payload.encode_to_vec()),
         };
         let mut bytes = BytesMut::with_capacity(payload.len() + 4);
         bytes.put_u16(number);
@@ -377,7 +381,7 @@ impl Command {
     /// Decodes a command. Fails on an unknown command or version, or a malformed payload.
     pub fn decode(mut bytes: Bytes) -> Result<Self, DecodeError> {
         let number = take_u16(&mut bytes, "a command")?;
-        if !(1..=20).contains(&number) {
+        if !(1..=21).contains(&number) {
             return Err(DecodeError::Unknown {
                 what: "command",
                 number: number.into(),
@@ -408,6 +412,7 @@ impl Command {
             18 => Self::Observe(decode_strict(bytes, "Observe")?),
             19 => Self::Revoke(decode_strict(bytes, "Revoke")?),
             20 => Self::Unrevoke(decode_strict(bytes, "Unrevoke")?),
+            21 => Self::UpdateKeySet(decode_strict(bytes, "UpdateKeySet")?),
             _ => Self::Tick,
         };
         command.check_enums()?;

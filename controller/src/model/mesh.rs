@@ -12,6 +12,8 @@ use super::{
     endpoint::LabelIndex,
     exposure::ExposureIndex,
     in_namespace,
+    key_sets::{KeySet, KeySource},
+    kinds::JwtPolicySpec,
     kinds::{
         AuthorizationPolicySpec, FaultPolicySpec, GrpcRouteSpec, HttpRouteSpec, MeshSettingsSpec,
         Object, ServicePort, ServiceSpec, Spec, TcpRouteSpec, TlsRouteSpec, TrafficPolicySpec,
@@ -78,6 +80,9 @@ pub struct Mesh {
     pub(super) tcp_routes: ObjectTable<TcpRouteSpec>,
     pub(super) workloads: ObjectTable<WorkloadSpec>,
     pub(super) authorization_policies: ObjectTable<AuthorizationPolicySpec>,
+    pub(super) jwt_policies: ObjectTable<JwtPolicySpec>,
+    /// The keys that the leader has fetched for the JWT policies.
+    pub(super) key_sets: OrdMap<KeySource, Arc<KeySet>>,
     pub(super) traffic_policies: ObjectTable<TrafficPolicySpec>,
     pub(super) fault_policies: ObjectTable<FaultPolicySpec>,
     /// Derived from the fault policies and the state's time: the latest `expiresAt` that has
@@ -203,6 +208,11 @@ impl Mesh {
         &self.authorization_policies
     }
 
+    /// Returns all JWT policies.
+    pub const fn jwt_policies(&self) -> &ObjectTable<JwtPolicySpec> {
+        &self.jwt_policies
+    }
+
     /// Returns all traffic policies.
     pub const fn traffic_policies(&self) -> &ObjectTable<TrafficPolicySpec> {
         &self.traffic_policies
@@ -308,6 +318,7 @@ impl Mesh {
             Kind::TcpRoute => &self.tcp_routes,
             Kind::Workload => &self.workloads,
             Kind::AuthorizationPolicy => &self.authorization_policies,
+            Kind::JwtPolicy => &self.jwt_policies,
             Kind::TrafficPolicy => &self.traffic_policies,
             Kind::FaultPolicy => &self.fault_policies,
             Kind::MeshSettings => &self.settings,
@@ -354,6 +365,7 @@ impl Mesh {
             AnyObject::AuthorizationPolicy(object) => {
                 meta.put(&mut self.authorization_policies, object)
             }
+            AnyObject::JwtPolicy(object) => meta.put(&mut self.jwt_policies, object),
             AnyObject::TrafficPolicy(object) => meta.put(&mut self.traffic_policies, object),
             AnyObject::FaultPolicy(object) => meta.put(&mut self.fault_policies, object),
             AnyObject::MeshSettings(object) => meta.put(&mut self.settings, object),
@@ -381,6 +393,7 @@ impl Mesh {
                 existed
             }
             Kind::AuthorizationPolicy => self.authorization_policies.remove(&key.name).is_some(),
+            Kind::JwtPolicy => self.jwt_policies.remove(&key.name).is_some(),
             Kind::TrafficPolicy => self.traffic_policies.remove(&key.name).is_some(),
             Kind::FaultPolicy => self.fault_policies.remove(&key.name).is_some(),
             Kind::MeshSettings => self.settings.remove(&key.name).is_some(),

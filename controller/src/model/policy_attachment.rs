@@ -64,6 +64,7 @@ impl Mesh {
     /// Returns a policy's target, or `None` if the object does not exist or is of another kind.
     pub fn policy_target(&self, policy: &ObjectKey) -> Option<&PolicyTarget> {
         match policy.kind() {
+            Kind::JwtPolicy => target_in(&self.jwt_policies, &policy.name),
             Kind::FaultPolicy => target_in(&self.fault_policies, &policy.name),
             _ => None,
         }
@@ -71,7 +72,7 @@ impl Mesh {
 
     /// Returns all policies that have a [`PolicyTarget`].
     pub fn attached_policies(&self) -> impl Iterator<Item = (ObjectKey, &PolicyTarget)> {
-        targets_in(&self.fault_policies)
+        targets_in(&self.fault_policies).chain(targets_in(&self.jwt_policies))
     }
 
     /// Returns the Services whose requests a policy may affect.

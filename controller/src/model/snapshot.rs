@@ -20,6 +20,7 @@ use super::{
     Revocation, RootPhase, SealedSecret, State, TokenPurpose, TokenRecord,
     codec::{DecodeError, check_enum, decode_strict, expect_version},
     command::check_instance_enums,
+    key_sets::KeySet,
     rollout::Rollout,
     state::ClientSession,
     vip::Vip,
@@ -54,6 +55,7 @@ mod table {
     pub(super) const ROLLOUT: u16 = 13;
     pub(super) const OBSERVED: u16 = 14;
     pub(super) const REVOCATION: u16 = 15;
+    pub(super) const KEY_SET: u16 = 16;
     pub(super) const END: u16 = 0xffff;
 }
 
@@ -193,6 +195,10 @@ impl State {
             table::REVOCATION => {
                 let revocation: Revocation = decode_strict(payload, "a revocation")?;
                 self.put_revocation(revocation);
+            }
+            table::KEY_SET => {
+                let set: KeySet = decode_strict(payload, "a key set")?;
+                self.mesh.key_sets.insert(set.source.clone(), Arc::new(set));
             }
             table::ROLLOUT => {
                 let rollout = Rollout::new(decode_strict(payload, "a rollout")?, &self.mesh)?;
@@ -362,6 +368,7 @@ fn mesh_rows(mesh: &Mesh) -> impl Iterator<Item = EncodedRow> + '_ {
         .chain(vips.map(|vip| row(table::VIP, &vip)))
         .chain(instances.map(|instance| row(table::INSTANCE, &instance)))
         .chain(rows_of(table::REVOCATION, &mesh.revocations))
+        .chain(rows_of(table::KEY_SET, &mesh.key_sets))
         .chain(rollout)
 }
 

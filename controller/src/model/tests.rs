@@ -5,6 +5,7 @@
 mod apply;
 mod faults;
 mod golden;
+mod key_sets;
 pub(crate) mod observe;
 mod pods;
 mod properties;

@@ -302,6 +302,7 @@ fn add_object(meshes: &[&Mesh; 2], key: &ObjectKey, keys: &mut Keys) {
             keys.extend(services.into_iter().map(InvalidationKey::Routes));
         }
         Kind::AuthorizationPolicy => add_namespace_workloads(meshes, &name.namespace, keys),
+        Kind::JwtPolicy => add_namespace_workloads(meshes, &name.namespace, keys),
         Kind::Workload => add_workload(meshes, name, keys),
         // `diff_keys` handles the other kinds.
         _ => {}

@@ -178,7 +178,10 @@ pub(crate) fn owner(kind: TypeUrl, name: &str) -> Option<Name> {
             _ => None,
         },
         TypeUrl::Cluster => AppClusterName::parse(name).map(|application| application.workload),
-        TypeUrl::Extension => Some(AuthzName::parse(name)?.workload),
+        TypeUrl::Extension => match JwtFilterName::parse(name) {
+            Some(filter) => Some(filter.workload),
+            None => Some(AuthzName::parse(name)?.workload),
+        },
         TypeUrl::Secret => AllowedPeersName::parse(name).map(|callers| callers.workload),
         TypeUrl::Endpoints | TypeUrl::Route => None,
     }
@@ -243,6 +246,29 @@ impl fmt::Display for AuthzName {
         let layer = if self.is_http { "http" } else { "tcp" };
         let action = if self.is_deny { "deny" } else { "allow" };
         write!(f, "authz/{}:{}/{layer}/{action}", self.workload, self.port)
+    }
+}
+
+/// `authz/<namespace>/<workload>:<port>/http/jwt`: the JWT filter of an Envoy's port.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct JwtFilterName {
+    pub(crate) workload: Name,
+    pub(crate) port: u16,
+}
+
+impl JwtFilterName {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let port = ServicePortRef::parse(text.strip_prefix("authz/")?.strip_suffix("/http/jwt")?)?;
+        Some(Self {
+            workload: port.service,
+            port: port.port,
+        })
+    }
+}
+
+impl fmt::Display for JwtFilterName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "authz/{}:{}/http/jwt", self.workload, self.port)
     }
 }
 

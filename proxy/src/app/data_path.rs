@@ -8,6 +8,7 @@ use crate::drain::Drain;
 use crate::http::SharedSlots;
 use crate::identity::{Credentials, Identity};
 use crate::inbound::{self, Inbound, InboundDemux};
+use crate::jwt::KeyRefreshQueue;
 use crate::metrics::Metrics;
 use crate::net::{self, FdStore};
 use crate::outbound::{self, Outbound, OutboundDemux, SourceResolver, UidMap};
@@ -58,6 +59,7 @@ struct ServedWorkload {
     traffic: TrafficMonitor,
     tasks: Tasks,
     rejection_log: Arc<LogThrottle<String>>,
+    key_refresh: KeyRefreshQueue,
     spans: SpanQueue,
     /// The receiving end of `spans`, until the exporter starts.
     span_receiver: Mutex<Option<mpsc::Receiver<Span>>>,
@@ -76,6 +78,7 @@ impl From<&RunningWorkload> for ServedWorkload {
             traffic: state.traffic.clone(),
             tasks: state.tasks.clone(),
             rejection_log: Arc::default(),
+            key_refresh: state.start_key_refresh(),
             spans,
             span_receiver: Mutex::new(Some(span_receiver)),
         }
@@ -324,6 +327,7 @@ impl DataPath {
             addresses: workload.config.workload.addresses.clone(),
             listen_addresses: self.own_addresses(),
             multi_workload: source.is_some(),
+            key_refresh: workload.key_refresh.clone(),
             client_address: self.config.client_address.clone(),
             log_throttle: workload.rejection_log.clone(),
         };

@@ -5,6 +5,7 @@ use crate::admin;
 use crate::config::Config;
 use crate::control_plane::Controllers;
 use crate::identity::{self, Identity, JoinMethod};
+use crate::jwt::KeyRefreshQueue;
 use crate::metrics::Metrics;
 use crate::registration::{self, Registration};
 use crate::snapshot::{DestinationResolver, Snapshot};
@@ -136,6 +137,19 @@ impl RunningWorkload {
             self.traffic.clone(),
             &self.tasks,
         );
+    }
+
+    /// Starts requesting new JWT keys for the issuers that are added to the returned queue.
+    pub(super) fn start_key_refresh(&self) -> KeyRefreshQueue {
+        let queue = KeyRefreshQueue::default();
+        xds::start_key_refresh(
+            self.controllers.clone(),
+            xds_workload(&self.config),
+            &self.identity,
+            queue.clone(),
+            &self.tasks,
+        );
+        queue
     }
 
     /// Starts health checks and registration. Returns `None` for a pod, whose address, readiness

@@ -69,6 +69,7 @@ pub struct Body {
     is_grpc: bool,
     strips_field_names: bool,
     strips_forged_trailers: bool,
+    clears_trailers: bool,
     guard: Option<Box<ResponseGuard>>,
     /// Counts the bytes read.
     counter: Option<Counter>,
@@ -211,7 +212,15 @@ impl Body {
         self.strips_forged_trailers = true;
     }
 
+    /// Removes all trailer fields.
+    pub fn clear_trailers(&mut self) {
+        self.clears_trailers = true;
+    }
+
     fn filter_trailers(&self, trailers: &mut HeaderMap) {
+        if self.clears_trailers {
+            trailers.clear();
+        }
         if self.strips_field_names {
             trailers.remove(FIELD_NAMES);
         }
@@ -275,6 +284,7 @@ impl From<Source> for Body {
             is_grpc: false,
             strips_field_names: false,
             strips_forged_trailers: false,
+            clears_trailers: false,
             guard: None,
             counter: None,
         }

@@ -4,12 +4,13 @@ use super::body::Body;
 use super::headers::{GRPC_STATUS, is_grpc};
 use crate::filter::FilterStop;
 use crate::http1::SyntaxError;
-use crate::record::{DENIED, RecordKind};
+use crate::jwt::TokenError;
+use crate::record::{DENIED, RecordKind, UNAUTHENTICATED};
 use crate::snapshot::InjectedFailure;
 use crate::transport;
 use bytes::Bytes;
 use h2::Reason;
-use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 
 /// The header that names the failure in every local error response.
@@ -47,6 +48,8 @@ pub enum Failure {
     OutOfCapacity,
     /// This workload's authorization policy denied the request.
     Denied,
+    /// This workload's JWT policy requires a token, and the request has no valid one.
+    Unauthenticated(TokenError),
     /// The request is invalid and cannot be forwarded.
     BadRequest,
     /// The request's head exceeds the configured limits.
@@ -185,6 +188,7 @@ impl Failure {
                 "the service's request limit is reached (circuit breaker)",
             ),
             Self::Denied => (DENIED, "the request is denied by the destination's policy"),
+            Self::Unauthenticated(error) => (UNAUTHENTICATED, error.message()),
             Self::BadRequest => (
                 "bad_request",
                 "the request is invalid and cannot be forwarded",
@@ -207,6 +211,7 @@ impl Failure {
             Self::UriTooLong => (StatusCode::URI_TOO_LONG, 3),
             Self::BadResponse => (StatusCode::BAD_GATEWAY, 14),
             Self::Denied => (StatusCode::FORBIDDEN, 7),
+            Self::Unauthenticated(_) => (StatusCode::UNAUTHORIZED, 16),
             Self::BadRequest | Self::NotHttp => (StatusCode::BAD_REQUEST, 3),
             Self::Injected(failure) => match failure {
                 InjectedFailure::HttpStatus(status) => (status, grpc_status_for(status)),
@@ -234,6 +239,11 @@ impl Failure {
         headers
             .get(ERROR_HEADER)
             .is_some_and(|name| name == self.name())
+    }
+
+    /// Returns whether a response is another sidecar's report that the request has no valid token.
+    pub fn is_unauthenticated_in(headers: &HeaderMap) -> bool {
+        Self::Unauthenticated(TokenError::Missing).is_reported_in(headers)
     }
 
     /// Returns the HTTP status.
@@ -303,6 +313,14 @@ impl Failure {
             headers.insert(GRPC_STATUS, HeaderValue::from(code));
             headers.insert(GRPC_MESSAGE, HeaderValue::from_static(text));
             return response;
+        }
+        if let Self::Unauthenticated(error) = self {
+            // RFC 6750 §3.
+            let challenge = match error {
+                TokenError::Missing => "Bearer",
+                _ => "Bearer error=\"invalid_token\"",
+            };
+            headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static(challenge));
         }
         let text = format!("maille: {text}\n");
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));

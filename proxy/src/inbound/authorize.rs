@@ -4,8 +4,11 @@ use super::port::PortView;
 use crate::filter::PathRewrite;
 use crate::http::{Failure, is_valid_target};
 use crate::http1::Verbatim;
+use crate::jwt::{Claims, TokenError};
 use crate::matcher::PathMatch;
-use crate::policy::{RequestAttributes, RequestPath, has_path_allow_rules, leading_slashes};
+use crate::policy::{
+    Denial, RequestAttributes, RequestPath, Verdict, has_path_allow_rules, leading_slashes,
+};
 use crate::record::Record;
 use http::Method;
 use http::request::Parts;
@@ -29,9 +32,20 @@ pub(super) fn authorize(
         path: RequestPath::parse(path),
         authority: head.uri.authority().map(Authority::as_str),
         headers: &head.headers,
+        claims: view
+            .policy
+            .jwt
+            .as_ref()
+            .and_then(|_| head.extensions.get::<Claims>()),
     }));
     record.policy = verdict.policy().map(Into::into);
     record.audit = verdict.audit().map(Into::into);
+    if matches!(verdict, Verdict::Deny(Denial::Unauthenticated(_))) {
+        let error = head.extensions.get::<TokenError>().copied();
+        return Err(Failure::Unauthenticated(
+            error.unwrap_or(TokenError::Missing),
+        ));
+    }
     if !verdict.is_allowed() {
         return Err(Failure::Denied);
     }

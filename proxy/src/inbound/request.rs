@@ -1,5 +1,6 @@
 //! Inbound HTTP requests: authorization, filters and forwarding to the application.
 
+use super::authenticate::authenticate;
 use super::authorize::authorize;
 use super::port::PortView;
 use super::{ConnectionAddrs, Inbound};
@@ -168,10 +169,18 @@ impl InboundCaller {
         request: Request<Body>,
         record: &mut Record,
     ) -> Result<Response<Body>, Failure> {
-        let (mut head, body) = request.into_parts();
+        let (mut head, mut body) = request.into_parts();
         if let Some(config) = view.tracing() {
             let queue = &self.inbound.shared.spans;
             record.start_trace(SpanRole::Server, config, queue, &mut head);
+        }
+        if let Some(verifier) = &view.policy.jwt {
+            authenticate(
+                verifier,
+                &mut head,
+                &mut body,
+                &self.inbound.settings.key_refresh,
+            )?;
         }
         authorize(view, &mut head, record)?;
         strip_hop_by_hop(&mut head.headers);

@@ -54,6 +54,7 @@ impl Host {
                 applications: HashMap::from([(application.port(), None)]),
                 addresses: Vec::new(),
                 listen_addresses: vec![mesh],
+                key_refresh: Default::default(),
                 multi_workload: true,
                 log_throttle: Arc::default(),
             };

@@ -4,7 +4,7 @@
 //! does, and an allow rule only if all do. Negation swaps the two, so that both fail closed.
 
 use super::headers::{self, Interpretations};
-use super::{ClientAttributes, RequestAttributes};
+use super::{ClientAttributes, RequestAttributes, token};
 use crate::snapshot::{HeaderRule, Pattern, Rule, RuleAction, RuleConditions};
 use ipnet::IpNet;
 use std::sync::Arc;
@@ -51,6 +51,8 @@ fn applies_to_requests(conditions: &RuleConditions) -> bool {
         || !conditions.hosts.is_empty()
         || !conditions.not_hosts.is_empty()
         || !conditions.headers.is_empty()
+        || !conditions.claims.is_empty()
+        || conditions.missing_token.is_some()
 }
 
 pub(super) fn matches_client(rule: &Rule, client: ClientAttributes<'_>) -> bool {
@@ -110,6 +112,7 @@ fn matches_request(rule: &Rule, request: &RequestAttributes<'_>, mode: Interpret
         && matches_lists(&rule.paths, &conditions.not_paths, mode, paths)
         && matches_lists(&conditions.hosts, &conditions.not_hosts, mode, hosts)
         && conditions.headers.iter().all(header)
+        && token::matches(conditions, request, mode == Interpretations::Any)
 }
 
 /// Returns whether an attribute is in `listed` and not in `excluded`. An empty list is no

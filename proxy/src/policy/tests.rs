@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod conditions;
+mod token;
 
 use super::*;
 use crate::snapshot::{Pattern, Protocol, Rule};
@@ -36,6 +37,7 @@ fn port(mtls: MtlsMode, rules: Vec<Rule>) -> InboundPort {
         rules,
         default_deny: false,
         audited_by: None,
+        jwt: None,
     }
 }
 
@@ -53,6 +55,7 @@ fn get(path: &str) -> Option<RequestAttributes<'_>> {
         path: RequestPath::parse(path),
         authority: None,
         headers: &NO_HEADERS,
+        claims: None,
     })
 }
 
@@ -242,6 +245,7 @@ fn lowercase_method_matches_deny_but_not_allow_rules() {
             path: RequestPath::parse("/"),
             authority: None,
             headers: &NO_HEADERS,
+            claims: None,
         };
         let verdict = authorize(&port, client(None), Some(request));
         assert!(!verdict.is_allowed(), "{action:?}");
@@ -260,6 +264,7 @@ fn connect_is_denied_by_any_request_deny_rule() {
             path: RequestPath::parse(""),
             authority: None,
             headers: &NO_HEADERS,
+            claims: None,
         })
     };
     let denied = Verdict::Deny(Denial::Denied("demo/admin"));

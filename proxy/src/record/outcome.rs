@@ -8,8 +8,10 @@ use xds_api::traffic::grpc_status_name;
 
 /// The name of a denial by an authorization policy.
 pub const DENIED: &str = "denied";
+/// The name of a denial by a JWT policy.
+pub const UNAUTHENTICATED: &str = "unauthenticated";
 /// The names of the failures that a policy causes on purpose.
-const DENIALS: [&str; 2] = [DENIED, "egress_denied"];
+const DENIALS: [&str; 3] = [DENIED, UNAUTHENTICATED, "egress_denied"];
 
 /// How a request or connection ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

@@ -311,6 +311,7 @@ async fn no_port_is_healthy_before_the_policy_arrives() {
                 rules: Vec::new(),
                 default_deny: false,
                 audited_by: None,
+                jwt: None,
             }),
             upstreams: Vec::new(),
             access_log: None,

@@ -1,6 +1,8 @@
 //! The workload's inbound config: mTLS mode, authorization rules and explicit listeners.
 
 use super::listener::Protocol;
+use super::token::{ClaimRule, MissingToken};
+use crate::jwt::JwtVerifier;
 use crate::serialize::sorted;
 use ipnet::IpNet;
 use serde::{Serialize, Serializer};
@@ -123,6 +125,12 @@ pub struct RuleConditions {
     /// Conditions on headers. All must match.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub headers: Vec<HeaderRule>,
+    /// Conditions on the claims of the verified token. All must match.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub claims: Vec<ClaimRule>,
+    /// The condition with which a JWT policy's deny rule requires a token.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub missing_token: Option<MissingToken>,
 }
 
 /// A rule's condition on one request header.
@@ -151,6 +159,9 @@ pub struct InboundPort {
     pub default_deny: bool,
     /// The policy in audit mode that would otherwise require a match.
     pub audited_by: Option<Arc<str>>,
+    /// The verifier of tokens, if a JWT policy applies.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub jwt: Option<Arc<JwtVerifier>>,
 }
 
 /// The format of access log lines.

@@ -275,6 +275,7 @@ impl ProxyPair {
             applications: HashMap::from([(application.port(), None)]),
             addresses: Vec::new(),
             listen_addresses: vec![address],
+            key_refresh: Default::default(),
             multi_workload: false,
             client_address,
             log_throttle: Arc::default(),
@@ -410,6 +411,7 @@ pub(crate) fn server_snapshot(protocol: Protocol) -> Snapshot {
         rules: Vec::new(),
         default_deny: false,
         audited_by: None,
+        jwt: None,
     };
     let inbound = InboundResource {
         namespace: "demo".into(),

@@ -5,6 +5,7 @@ mod cluster;
 mod endpoints;
 mod unsupported;
 mod inbound;
+mod jwt;
 mod listener;
 mod route;
 mod secret;

@@ -17,6 +17,7 @@ mod faults;
 mod check;
 mod cli;
 mod l4_routes;
+mod jwt_native_and_envoy;
 mod cors;
 mod partition;
 mod outlier_ejection;

@@ -46,6 +46,9 @@ pub(super) fn check(spec: &AuthorizationPolicySpec, validator: &mut ObjectValida
     }
     for (at, rule) in items("spec", "rules", &spec.rules) {
         for (at, source) in items(&at, "from", &rule.from) {
+            for (at, claim) in items(&at, "claims", &source.claims) {
+                super::jwt_policy::check_claim(claim, &at, validator);
+            }
             if is_default(source) {
                 let message = "an empty source would match every client; specify identities, namespaces or networks, or remove `from`";
                 validator.error(at, message);
@@ -75,7 +78,7 @@ fn check_header(header: &HeaderCondition, at: &str, validator: &mut ObjectValida
 }
 
 /// Returns why rules cannot use a header, if they cannot.
-fn unmatchable_reason(name: &str) -> Option<String> {
+pub(super) fn unmatchable_reason(name: &str) -> Option<String> {
     let name = name.to_ascii_lowercase().replace('_', "-");
     let is_reserved = REWRITTEN_HEADERS.contains(&name.as_str())
         || RESERVED_PREFIXES

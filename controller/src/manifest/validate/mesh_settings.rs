@@ -13,6 +13,7 @@ const MAX_DNS_TTL: Duration = Duration::from_secs(3600);
 
 pub(super) fn check(spec: &MeshSettingsSpec, validator: &mut ObjectValidator<'_>) {
     vip_range(&spec.vip_range, validator);
+    super::jwt_policy::check_settings(&spec.jwt, validator);
     let scopes = items("spec.mtls", "overrides", &spec.mtls.overrides).map(|(at, item)| {
         let mut ports = item.ports.clone();
         ports.sort_unstable();

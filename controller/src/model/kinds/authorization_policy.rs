@@ -124,6 +124,10 @@ pub struct Source {
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(extend("format" = StringFormat::Network))]
     pub not_networks: Vec<String>,
+    /// Conditions on the claims of the token that a JWTPolicy has verified. All must match. On an
+    /// opaque connection, a rule with claims matches only in a `Deny` policy.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub claims: Vec<super::jwt_policy::ClaimCondition>,
 }
 
 /// Conditions on the request. Every non-empty list must match.

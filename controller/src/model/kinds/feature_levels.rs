@@ -6,6 +6,7 @@
 
 use serde_json::Value;
 
+use super::jwt_policy::JWT_POLICY_LEVEL;
 use super::{AnyObject, Kind, fault_policy::FAULT_POLICY_LEVEL};
 
 struct GatedField {
@@ -53,6 +54,17 @@ const FIELDS: &[GatedField] = &[
     authorization_field("spec.rules.to.hosts", 2),
     authorization_field("spec.rules.to.notHosts", 2),
     authorization_field("spec.rules.to.headers", 2),
+    authorization_field("spec.rules.from.claims", JWT_POLICY_LEVEL),
+    GatedField {
+        kind: Kind::JwtPolicy,
+        path: "spec",
+        level: JWT_POLICY_LEVEL,
+    },
+    GatedField {
+        kind: Kind::MeshSettings,
+        path: "spec.jwt",
+        level: JWT_POLICY_LEVEL,
+    },
 ];
 
 const fn authorization_field(path: &'static str, level: u32) -> GatedField {

@@ -46,6 +46,10 @@ pub struct MeshSettingsSpec {
     /// DNS settings. Default: the defaults of its fields.
     #[serde(default, skip_serializing_if = "is_default")]
     pub dns: DnsSettings,
+    /// The URLs from which the keys of a JWTPolicy may be fetched. Default: the defaults of its
+    /// fields.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub jwt: super::jwt_policy::JwtSettings,
     /// The header and query values that `maille tap` may show. Default: a few common headers.
     #[serde(default, skip_serializing_if = "is_default")]
     pub tap: super::tap::TapSettings,

@@ -8,7 +8,7 @@ use crate::model::{Kind, Name, ObjectKey, kinds::Spec};
 /// One difference between two meshes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum MeshChange {
-    /// An object was added, removed or changed, or has expired.
+    /// An object was added, removed or changed, has expired, or has new fetched keys.
     Object(ObjectKey),
     /// An instance was added, removed or changed.
     Instance(Name),
@@ -62,6 +62,10 @@ impl Mesh {
         diff_table(&self.fault_policies, &newer.fault_policies, &mut changes);
         diff_expired_faults(self, newer, &mut changes);
         diff_table(&self.workloads, &newer.workloads, &mut changes);
+        diff_table(&self.jwt_policies, &newer.jwt_policies, &mut changes);
+        for name in self.policies_with_changed_keys(newer) {
+            changes.push(MeshChange::Object(ObjectKey::new(Kind::JwtPolicy, name)));
+        }
         changes.extend(changed_names(&self.vips, &newer.vips).map(MeshChange::Vip));
         changes.extend(changed_names(&self.instances, &newer.instances).map(MeshChange::Instance));
         changes

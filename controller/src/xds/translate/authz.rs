@@ -1,6 +1,7 @@
 //! Authorization and trust: a workload's rules, their RBAC form, revocations and trust roots.
 
 pub(super) mod rules;
+pub(super) mod jwt;
 pub(super) mod revoked;
 pub(super) mod rbac;
 pub(super) mod conditions;

@@ -14,6 +14,7 @@ mod cluster;
 pub(super) mod endpoints;
 mod http;
 mod inbound;
+mod jwt;
 mod outbound;
 mod pod;
 mod secret;
@@ -38,6 +39,7 @@ use super::upstream::{assignment, locality, pods};
 use super::workload::trace::collector;
 use super::{ResourceRef, TranslatedResource, route};
 use crate::model::{Instance, Mesh, Name};
+use crate::xds::names::JwtFilterName;
 use crate::xds::names::{
     AllowedPeersName, AppClusterName, AuthzName, ListenerName, PodPort, ServicePortRef, SplitName,
 };
@@ -86,7 +88,10 @@ pub(crate) fn translate(
         },
         TypeUrl::Extension => match SplitName::parse(&name) {
             Some(split) => split::translate(mesh, name, &split, client),
-            None => authorization::translate(mesh, name.clone(), &AuthzName::parse(&name)?),
+            None => match JwtFilterName::parse(&name) {
+                Some(filter) => jwt::translate(mesh, name, &filter),
+                None => authorization::translate(mesh, name.clone(), &AuthzName::parse(&name)?),
+            },
         },
     }
 }
@@ -178,6 +183,7 @@ pub(crate) fn placeholder(kind: TypeUrl, name: &Arc<str>) -> Option<Arc<Resource
             TranslatedResource::leaf(name, &routes)
         }
         TypeUrl::Endpoints => assignment(name, Vec::new()),
+        TypeUrl::Extension if JwtFilterName::parse(&name).is_some() => jwt::placeholder(name),
         TypeUrl::Extension => {
             let deny_all = authorization::deny_all(AuthzName::parse(&name)?.is_http);
             TranslatedResource::leaf(name.clone(), &extension(&name, deny_all))

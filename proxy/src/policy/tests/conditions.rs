@@ -42,6 +42,7 @@ fn check_rule(change: fn(&mut Rule), cases: &[(&str, Outcome)]) {
                 path: RequestPath::parse(path),
                 authority,
                 headers: &headers,
+                claims: None,
             });
             let verdict = authorize(&port, ClientAttributes { peer, address }, request);
             verdict.policy().is_some()

@@ -5,7 +5,7 @@ use super::listener::{check_no_chains, protocol};
 use super::strict::{
     FieldContext, ValidationError, check_name, decode, invalid, metadata, not_empty, port,
 };
-use super::unsupported;
+use super::{jwt, unsupported};
 use crate::snapshot::{
     AccessLogFormat, ExplicitListener, HeaderRule, InboundPort, InboundResource, MtlsMode, Pattern,
     Protocol, Rule, RuleAction, RuleConditions, TracingConfig,
@@ -36,6 +36,7 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<InboundResource,
         rules: rules(&inbound.default_rules, trust_domain).within("default_rules")?,
         default_deny: inbound.default_deny,
         audited_by: audited_by(&inbound.default_audited_by),
+        jwt: None,
     };
     let mut ports = HashMap::new();
     for (index, proto) in inbound.ports.iter().enumerate() {
@@ -70,6 +71,12 @@ fn inbound_port(
         rules: rules(&proto.rules, trust_domain).within("rules")?,
         default_deny: proto.default_deny,
         audited_by: audited_by(&proto.audited_by),
+        jwt: proto
+            .jwt
+            .as_ref()
+            .map(jwt::verifier)
+            .transpose()
+            .within("jwt")?,
     };
     Ok((number, port))
 }
@@ -155,6 +162,12 @@ fn conditions(proto: &v1::AuthorizationConditions) -> Result<RuleConditions, Val
         hosts: strings(&proto.hosts),
         not_hosts: strings(&proto.not_hosts),
         headers: headers.collect::<Result<_, _>>()?,
+        claims: jwt::claims(&proto.claims)?,
+        missing_token: proto
+            .missing_token
+            .as_ref()
+            .map(jwt::missing_token)
+            .transpose()?,
     })
 }
 
@@ -177,11 +190,11 @@ fn networks(field: &str, list: &[String]) -> Result<Vec<IpNet>, ValidationError>
     list.iter().enumerate().map(network).collect()
 }
 
-fn strings(list: &[String]) -> Vec<Arc<str>> {
+pub(super) fn strings(list: &[String]) -> Vec<Arc<str>> {
     list.iter().map(|text| text.as_str().into()).collect()
 }
 
-fn patterns(field: &str, list: &[String]) -> Result<Vec<Pattern>, ValidationError> {
+pub(super) fn patterns(field: &str, list: &[String]) -> Result<Vec<Pattern>, ValidationError> {
     let pattern = |(index, text): (usize, &String)| {
         let inner = text.strip_suffix('*').unwrap_or(text);
         if inner.contains('*') {

@@ -4,6 +4,8 @@
 //! requests that match in some interpretation, and one for those that match in all. A deny rule
 //! uses the first and an allow rule the second. Negation swaps them, so that both fail closed.
 
+pub(crate) mod token;
+
 use ipnet::IpNet;
 use xds_api::envoy::config::core::v3::CidrRange;
 use xds_api::envoy::config::rbac::v3::permission::Rule;
@@ -46,6 +48,8 @@ pub(super) fn applies_to_requests(rule: &AuthorizationRule) -> bool {
             || !conditions.hosts.is_empty()
             || !conditions.not_hosts.is_empty()
             || !conditions.headers.is_empty()
+            || !conditions.claims.is_empty()
+            || conditions.missing_token.is_some()
     })
 }
 
@@ -126,7 +130,8 @@ pub(super) fn request_rules(rule: &AuthorizationRule, denies: bool, dialect: Dia
         all.push(values(&header.name, &header.values, listed, dialect));
         all.push(values(&header.name, &header.not_values, excluded, dialect).map(not));
     }
-    all.into_iter().flatten().collect()
+    let token = token::request_rules(conditions, denies, dialect);
+    all.into_iter().flatten().chain(token).collect()
 }
 
 fn methods(list: &[String], mode: Interpretations) -> Option<Rule> {

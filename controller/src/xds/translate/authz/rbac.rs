@@ -31,6 +31,9 @@ pub(crate) fn enforced_rules(mesh: &Mesh, filter: &AuthzName, dialect: Dialect) 
         let mut policies = policies(mesh, filter, &rules, Action::Deny, dialect);
         policies.extend(revoked::policies(mesh, dialect));
         policies.extend(deny_traversal(filter, &rules));
+        if let Some(jwt) = rules.jwt.for_port(filter.port).filter(|_| filter.is_http) {
+            policies.extend(conditions::token::forgery_policies(jwt.spec, dialect));
+        }
         policies
     } else {
         policies(mesh, filter, &rules, Action::Allow, dialect)

@@ -46,22 +46,27 @@ fn needs_single_value(values: &[String]) -> bool {
     !values.is_empty() && values.iter().all(|value| value != "*")
 }
 
-/// Builds `name in request.headers && contains(request.headers[name], ",")`.
-fn has_comma(name: &str) -> Expr {
+/// Builds `request.headers`.
+pub(super) fn request_headers() -> Expr {
     let request = Ident {
         name: "request".to_owned(),
     };
-    let headers = expression(ExprKind::SelectExpr(Box::new(Select {
+    expression(ExprKind::SelectExpr(Box::new(Select {
         operand: Some(Box::new(expression(ExprKind::IdentExpr(request)))),
         field: "headers".to_owned(),
-    })));
+    })))
+}
+
+/// Builds `name in request.headers && contains(request.headers[name], ",")`.
+pub(super) fn has_comma(name: &str) -> Expr {
+    let headers = request_headers();
     let is_present = call("@in", vec![string_literal(name), headers.clone()]);
     let value = call("_[_]", vec![headers, string_literal(name)]);
     let is_list = call("contains", vec![value, string_literal(",")]);
     call("_&&_", vec![is_present, is_list])
 }
 
-fn call(function: &str, args: Vec<Expr>) -> Expr {
+pub(super) fn call(function: &str, args: Vec<Expr>) -> Expr {
     expression(ExprKind::CallExpr(Call {
         function: function.to_owned(),
         args,

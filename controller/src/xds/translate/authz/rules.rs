@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use xds_api::maille::v1;
 use xds_api::maille::v1::authorization_rule::Action as RuleAction;
 
+use super::jwt::{WorkloadJwtPolicies, claim_condition};
 use crate::model::kinds::authorization_policy::{
     Action, AuthorizationPolicySpec, AuthorizationRule, HeaderCondition, Operation, Source,
     TargetRef,
@@ -39,6 +40,8 @@ pub(crate) struct WorkloadRules<'a> {
     policies: Vec<AppliedPolicy<'a>>,
     /// The mesh default, which applies if there is no allow policy.
     default: DefaultAuthorization,
+    /// The JWT policies, each of which adds a deny rule to its ports.
+    pub(crate) jwt: WorkloadJwtPolicies<'a>,
 }
 
 impl<'a> WorkloadRules<'a> {
@@ -61,12 +64,13 @@ impl<'a> WorkloadRules<'a> {
         Self {
             policies,
             default: default.unwrap_or_default(),
+            jwt: WorkloadJwtPolicies::new(mesh, workload, labels),
         }
     }
 
     /// Returns every port that a policy mentions.
     pub(crate) fn named_ports(&self) -> impl Iterator<Item = u16> + '_ {
-        self.policies.iter().flat_map(|policy| {
+        let named = self.policies.iter().flat_map(|policy| {
             let targeted = match &policy.scope {
                 PortScope::All => BTreeSet::new(),
                 PortScope::Ports(ports) => ports.clone(),
@@ -74,7 +78,8 @@ impl<'a> WorkloadRules<'a> {
             let operations = policy.spec.rules.iter().flat_map(|rule| &rule.to);
             let named = operations.flat_map(|to| to.ports.iter().chain(&to.not_ports));
             targeted.into_iter().chain(named.copied())
-        })
+        });
+        named.chain(self.jwt.ports())
     }
 
     /// Returns the rules for a port.
@@ -88,7 +93,9 @@ impl<'a> WorkloadRules<'a> {
     }
 
     fn rules(&self, port: Option<u16>) -> Vec<v1::AuthorizationRule> {
-        let mut rules = Vec::new();
+        // This rule is first, so that a missing token is reported as such.
+        let jwt = port.and_then(|port| self.jwt.for_port(port));
+        let mut rules = Vec::from_iter(jwt.map(|policy| policy.deny_rule()));
         for policy in self.policies.iter().filter(|policy| policy.covers(port)) {
             for rule in &policy.spec.rules {
                 rules.extend(policy.expand(rule, port));
@@ -181,6 +188,8 @@ fn conditions(source: &Source, operation: &Operation) -> Option<v1::Authorizatio
         hosts: operation.hosts.clone(),
         not_hosts: operation.not_hosts.clone(),
         headers: operation.headers.iter().map(header).collect(),
+        claims: source.claims.iter().map(claim_condition).collect(),
+        missing_token: None,
     };
     (conditions != v1::AuthorizationConditions::default()).then_some(conditions)
 }
@@ -221,7 +230,7 @@ fn port_scope(
 
 /// Returns the workload's ports behind a Service, or `None` if the Service neither selects the
 /// workload nor lists it in an EndpointSlice.
-fn targeted_ports(
+pub(super) fn targeted_ports(
     mesh: &Mesh,
     workload: &Name,
     labels: &BTreeMap<String, String>,

@@ -16,11 +16,12 @@ use super::access_log::AccessLogBuilder;
 use super::tls::{accept_allowed_peers, accept_trust_domain};
 use super::{
     BLACKHOLE, OPAQUE_ALPN, allowed_peers, application_cluster, authorization, chain,
-    envoy_instance, http,
+    envoy_instance, http, jwt,
 };
 use crate::model::kinds::{AccessLog, MtlsMode};
 use crate::model::{Mesh, Name};
-use crate::xds::names::{self, AllowedPeersName};
+use crate::xds::names::{self, AllowedPeersName, JwtFilterName};
+use crate::xds::translate::authz::jwt::WorkloadJwtPolicies;
 use crate::xds::translate::authz::revoked;
 use crate::xds::translate::messages::uint32;
 use crate::xds::translate::upstream::protocol::{may_be_http, may_be_opaque};
@@ -48,6 +49,8 @@ struct InboundPort<'a> {
     /// Whether meshed clients may send requests. If only a Service declares the port opaque, a
     /// client can still detect HTTP when it calls another Service or the pod's address.
     accepts_mesh_http: bool,
+    /// The name of the JWT filter, if a policy applies.
+    jwt_filter: Option<JwtFilterName>,
     access_log: AccessLog,
     modern: bool,
 }
@@ -71,6 +74,7 @@ pub(super) fn translate(
         AccessLog::None
     };
     let declared = protocols(Some(instance), mesh.workload(workload));
+    let jwt_policies = WorkloadJwtPolicies::new(mesh, workload, &labels);
     let ports: Vec<InboundPort> = port_protocols(mesh, workload, &labels)
         .into_iter()
         .filter(|(number, _)| instance.port(*number).is_some())
@@ -80,6 +84,10 @@ pub(super) fn translate(
             number,
             protocol,
             accepts_mesh_http: declared.get(&number).copied().is_none_or(may_be_http),
+            jwt_filter: jwt_policies.for_port(number).map(|_| JwtFilterName {
+                workload: workload.clone(),
+                port: number,
+            }),
             access_log,
             modern,
         })
@@ -188,9 +196,13 @@ impl InboundPort<'_> {
 
     fn http_filter(&self, tls: &'static str) -> Filter {
         let rules = authorization::names(self.workload, self.number, true);
-        let rules = rules
+        let mut rules = rules
             .map(|name| http::rbac_filter(name.to_string()))
             .to_vec();
+        if let Some(name) = &self.jwt_filter {
+            // The rules need the claims.
+            rules.insert(0, jwt::http_filter(name));
+        }
         let log = self.log(tls).requests();
         http::inbound_filter(&self.cluster(), rules, log, self.modern)
     }
@@ -236,6 +248,9 @@ fn links(mesh: &Mesh, ports: &[InboundPort]) -> Vec<ResourceRef> {
         let mut rules = Vec::new();
         if port.accepts_mesh_http {
             rules.extend(authorization::names(port.workload, port.number, true));
+            if let Some(name) = &port.jwt_filter {
+                links.push((TypeUrl::Extension, name.to_string().into()));
+            }
         }
         if may_be_opaque(port.protocol) {
             rules.extend(authorization::names(port.workload, port.number, false));

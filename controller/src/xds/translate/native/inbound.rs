@@ -42,6 +42,10 @@ pub(super) fn translate(
         rules: at_level(rules.for_port(port), mesh.level()),
         default_deny: rules.denies_by_default(Some(port)),
         audited_by: rules.audited_by(Some(port)),
+        jwt: rules
+            .jwt
+            .for_port(port)
+            .and_then(|policy| policy.verification(mesh)),
     });
     let inbound = Inbound {
         namespace: workload.namespace.clone(),

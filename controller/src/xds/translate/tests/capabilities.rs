@@ -181,6 +181,15 @@ fn example(feature: Feature) -> Option<[Command; 2]> {
             );
             added(manifest(Kind::AuthorizationPolicy, ("shop", "web"), &spec))
         }
+        Feature::Jwt => {
+            let spec = "targetRef: {name: web}, issuers: [{issuer: a, audiences: [web], jwksUrl: 'https://a.example/keys'}]";
+            added(manifest(Kind::JwtPolicy, ("shop", "web"), spec))
+        }
+        Feature::JwtKeyRefresh => return None,
+        Feature::JwtClaims => {
+            let spec = "rules: [{from: [{claims: [{name: sub, values: [ann]}]}]}]";
+            added(manifest(Kind::AuthorizationPolicy, ("shop", "web"), spec))
+        }
         Feature::PlainText => {
             settings("mtls: {mode: Strict, overrides: [{namespace: shop, mode: Permissive}]}")
         }

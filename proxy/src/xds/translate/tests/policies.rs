@@ -15,6 +15,7 @@ fn policy(change: impl FnOnce(&mut v1::Inbound)) -> Listener {
             rules: vec![rule()],
             default_deny: true,
             audited_by: "shop/later".into(),
+            jwt: None,
         }],
         upstreams: vec![v1::Upstream {
             listen: "[::1]:9001".into(),

@@ -21,6 +21,8 @@ fn permits(permission: &Permission, request: &Attributes<'_>) -> bool {
         Rule::AndRules(set) => set.rules.iter().all(|item| permits(item, request)),
         Rule::OrRules(set) => set.rules.iter().any(|item| permits(item, request)),
         Rule::NotRule(inner) => !permits(inner, request),
+        // No request has a verified token.
+        Rule::SourcedMetadata(_) => false,
         Rule::UrlPath(path) => {
             let path_matcher::Rule::Path(text) = path.rule.as_ref().unwrap();
             matches(text, request[":path"])

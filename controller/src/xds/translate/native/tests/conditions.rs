@@ -60,3 +60,27 @@ fn excluded_ports_get_no_rule() {
     assert_eq!(found, [(80, 1), (81, 0)]);
     assert_eq!(inbound.default_rules.len(), 1);
 }
+
+#[test]
+fn an_older_sidecar_denies_a_port_with_a_jwt_policy() {
+    let objects = [
+        "apiVersion: maille.dev/v1alpha1\nkind: Workload\nmetadata: {name: vault, labels: {app: web}}\nspec: {ports: [{port: 8080}]}\n---\n",
+        &crate::model::tests::service("web"),
+        "apiVersion: maille.dev/v1alpha1\nkind: JWTPolicy\nmetadata: {name: p}\nspec: {targetRef: {name: web}, issuers: [{issuer: a, audiences: [web], jwksUrl: 'https://a.example/keys'}]}\n",
+    ];
+    let mut log = TestLog::new();
+    log.set_level(2);
+    log.put(&objects.concat()).into_result().unwrap();
+    for (level, can_verify) in [(1, false), (2, true)] {
+        let mesh = log.state.mesh().at_level(level);
+        let found = translate(&mesh, TypeUrl::Listener, &"in/default/vault".into(), None).unwrap();
+        let mut listener = Listener::decode(found.resource.body().clone()).unwrap();
+        let inbound: v1::Inbound = take_metadata(&mut listener.metadata);
+        let (port, rule) = (&inbound.ports[0], &inbound.ports[0].rules[0]);
+        assert_eq!(rule.action(), v1::authorization_rule::Action::Deny);
+        assert_eq!(
+            [port.jwt.is_some(), rule.conditions.is_some()],
+            [can_verify; 2]
+        );
+    }
+}

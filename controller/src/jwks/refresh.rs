@@ -1,0 +1,244 @@
+//! Keeps the committed keys current while this controller is the leader.
+//!
+//! Each source has a task of its own, so a failing issuer does not delay the others. A fetch is
+//! committed only if its result differs from the state.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use prometheus_client::metrics::counter::Counter;
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::sleep;
+use tokio_util::sync::DropGuard;
+use tracing::{debug, info, warn};
+
+use super::download::fetch_keys;
+use crate::backoff::ExponentialBackoff;
+use crate::consensus::LeaderConsensus;
+use crate::model::key_sets::{KeySource, UpdateKeySet};
+use crate::model::kinds::jwt_policy::JwtSettings;
+use crate::model::{Command, Mesh, Proposal, State};
+use crate::rate_limit::{Rate, TokenBucket};
+use crate::supervise::Stage;
+use crate::telemetry::Metrics;
+
+/// The limit on the fetches of one source that unknown key IDs cause. Any client can invent those.
+const REFRESH_RATE: Rate = Rate::new(3, Duration::from_secs(10));
+/// The delays after failed fetches.
+const BACKOFF: ExponentialBackoff =
+    ExponentialBackoff::new(Duration::from_secs(1), Duration::from_secs(30));
+/// Bounds the sockets and the memory of fetches, which all start at once on a new leader.
+const MAX_CONCURRENT_FETCHES: usize = 64;
+/// The shortest time between two scans of the policies, because the state can change much faster.
+const SCAN_INTERVAL: Duration = Duration::from_millis(50);
+/// The limit on a committed error, which can quote a discovery document.
+const MAX_ERROR_CHARS: usize = 1024;
+
+/// The leader's fetcher of JWT keys.
+#[derive(Debug)]
+pub struct KeyRefresher {
+    consensus: Arc<dyn LeaderConsensus>,
+    author: String,
+    /// Empty unless this controller is the leader.
+    tasks: Mutex<BTreeMap<KeySource, SourceTask>>,
+    permits: Semaphore,
+    fetches: Counter,
+    failures: Counter,
+}
+
+/// The handle of one source's task. Dropping it stops the task.
+#[derive(Debug)]
+struct SourceTask {
+    plan: Arc<FetchPlan>,
+    _cancel: DropGuard,
+}
+
+/// The inputs of one source's task.
+#[derive(Debug)]
+struct FetchPlan {
+    source: KeySource,
+    interval: Duration,
+    settings: JwtSettings,
+    requested: Notify,
+}
+
+impl KeyRefresher {
+    /// Starts following the leadership and the policies.
+    pub fn start(
+        stage: &Stage,
+        consensus: Arc<dyn LeaderConsensus>,
+        controller: &str,
+        metrics: &Metrics,
+    ) -> Arc<Self> {
+        let refresher = Arc::new(Self {
+            consensus,
+            author: format!("controller {controller}"),
+            tasks: Mutex::default(),
+            permits: Semaphore::new(MAX_CONCURRENT_FETCHES),
+            fetches: Counter::default(),
+            failures: Counter::default(),
+        });
+        metrics.register(|registry| {
+            let (fetches, failures) = (refresher.fetches.clone(), refresher.failures.clone());
+            registry.register("jwks_fetches", "Fetches of a JWT issuer's keys", fetches);
+            registry.register("jwks_fetch_failures", "Failed fetches of keys", failures);
+        });
+        stage.spawn_until_stopped("JWT keys", Arc::clone(&refresher).run(stage.clone()));
+        refresher
+    }
+
+    /// Returns this controller's applied state.
+    pub fn state(&self) -> Arc<State> {
+        self.consensus.state().borrow().clone()
+    }
+
+    /// Requests an early fetch of each source. Returns whether this controller is the leader.
+    pub fn request(&self, sources: &[KeySource]) -> bool {
+        let tasks = self.tasks();
+        for task in sources.iter().filter_map(|source| tasks.get(source)) {
+            task.plan.requested.notify_one();
+        }
+        *self.consensus.leader_watch().borrow()
+    }
+
+    fn tasks(&self) -> MutexGuard<'_, BTreeMap<KeySource, SourceTask>> {
+        self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn run(self: Arc<Self>, stage: Stage) {
+        let (mut states, mut leadership) = (self.consensus.state(), self.consensus.leader_watch());
+        loop {
+            let is_leader = *leadership.borrow_and_update();
+            let state = states.borrow_and_update().clone();
+            if is_leader {
+                for source in self.reconcile(&stage, state.mesh()) {
+                    let removal = UpdateKeySet {
+                        source,
+                        ..UpdateKeySet::default()
+                    };
+                    self.commit(removal).await;
+                }
+            } else {
+                self.tasks().clear();
+            }
+            drop(state);
+            sleep(SCAN_INTERVAL).await;
+            tokio::select! {
+                _ = states.changed(), if is_leader => {}
+                _ = leadership.changed() => {}
+            }
+        }
+    }
+
+    /// Runs one task for each source. Returns the stored sources that no policy uses.
+    fn reconcile(self: &Arc<Self>, stage: &Stage, mesh: &Mesh) -> Vec<KeySource> {
+        let (sources, defaults) = (mesh.key_sources(), JwtSettings::default());
+        let settings = mesh
+            .settings()
+            .map_or(&defaults, |entry| &entry.object.spec.jwt);
+        let mut tasks = self.tasks();
+        tasks.retain(|source, task| {
+            sources.get(source) == Some(&task.plan.interval) && task.plan.settings == *settings
+        });
+        for (source, interval) in &sources {
+            if tasks.contains_key(source) {
+                continue;
+            }
+            let plan = Arc::new(FetchPlan {
+                source: source.clone(),
+                interval: *interval,
+                settings: settings.clone(),
+                requested: Notify::new(),
+            });
+            tasks.insert(source.clone(), self.spawn(stage, plan));
+        }
+        let stored = mesh.key_sets().keys();
+        let unused = stored.filter(|source| !sources.contains_key(*source));
+        unused.cloned().collect()
+    }
+
+    fn spawn(self: &Arc<Self>, stage: &Stage, plan: Arc<FetchPlan>) -> SourceTask {
+        let cancel = stage.stopping().child_token();
+        let task = SourceTask {
+            plan: Arc::clone(&plan),
+            _cancel: cancel.clone().drop_guard(),
+        };
+        let refresher = Arc::clone(self);
+        stage.spawn("JWT key source", async move {
+            cancel.run_until_cancelled(refresher.follow(&plan)).await;
+        });
+        task
+    }
+
+    /// Fetches a source now, and again after each interval, failure or request.
+    async fn follow(&self, plan: &FetchPlan) {
+        let (mut backoff, mut requests) = (BACKOFF, TokenBucket::default());
+        loop {
+            let delay = if self.refresh(plan).await {
+                backoff = BACKOFF;
+                plan.interval
+            } else {
+                backoff.next_delay()
+            };
+            let requested = async {
+                plan.requested.notified().await;
+                while let Err(wait) = requests.try_acquire(REFRESH_RATE, Instant::now()) {
+                    sleep(wait).await;
+                }
+            };
+            tokio::select! {
+                () = sleep(delay) => {}
+                () = requested => {}
+            }
+        }
+    }
+
+    /// Fetches a source once. Returns whether the state now has its current keys.
+    async fn refresh(&self, plan: &FetchPlan) -> bool {
+        let permit = self.permits.acquire().await;
+        let result = fetch_keys(&plan.settings, &plan.source).await;
+        drop(permit);
+        self.fetches.inc();
+        let (jwks, error): (String, String) = match result {
+            Ok(jwks) => (jwks, String::new()),
+            Err(error) => {
+                self.failures.inc();
+                let text = error.to_string();
+                (String::new(), text.chars().take(MAX_ERROR_CHARS).collect())
+            }
+        };
+        let is_fetched = error.is_empty();
+        let stored = self.state().mesh().key_sets().get(&plan.source).cloned();
+        if stored.is_some_and(|set| set.error == error && (!is_fetched || set.jwks == jwks)) {
+            return is_fetched;
+        }
+        if is_fetched {
+            info!(url = %plan.source.url, "fetched the keys of a JWT issuer");
+        } else {
+            warn!(failure = ?error, "cannot refresh the keys of a JWT issuer");
+        }
+        let update = UpdateKeySet {
+            source: plan.source.clone(),
+            jwks,
+            error,
+        };
+        self.commit(update).await && is_fetched
+    }
+
+    /// Returns whether the update was committed.
+    async fn commit(&self, update: UpdateKeySet) -> bool {
+        let proposal = Proposal {
+            author: self.author.clone(),
+            client: String::new(),
+            sequence: 0,
+            time_millis: 0,
+            command: Command::UpdateKeySet(update),
+        };
+        let result = self.consensus.propose_as_leader(proposal).await;
+        if let Err(failure) = &result {
+            debug!(%failure, "cannot commit the keys of a JWT issuer");
+        }
+        result.is_ok()
+    }
+}

@@ -1,0 +1,194 @@
+//! The keys that the leader has fetched for JWT policies.
+//!
+//! The keys are replicated, so all proxies get the same ones, and they outlive an issuer's outage.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use imbl::OrdMap;
+use xds_api::jwt::JwkSet;
+
+use super::{
+    Kind, Mesh, Name, ObjectKey, Rollout, in_namespace,
+    kinds::jwt_policy::{DEFAULT_REFRESH_INTERVAL, JwtIssuer, JwtPolicySpec},
+    references::conditions::RouteCondition,
+};
+
+/// The condition that says whether every issuer of a policy has current keys.
+const KEYS_READY: &str = "KeysReady";
+
+/// The location of an issuer's keys. Policies with the same source share its keys.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Message)]
+pub struct KeySource {
+    /// The URL of a JWK Set or of a discovery document.
+    #[prost(string, tag = "1")]
+    pub url: String,
+    /// The issuer that the discovery document must name. Empty if `url` is that of a JWK Set.
+    #[prost(string, tag = "2")]
+    pub discovered_issuer: String,
+}
+
+/// The result of fetching a source.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct KeySet {
+    #[prost(message, required, tag = "1")]
+    pub source: KeySource,
+    /// The canonical JWK Set of the last successful fetch. Empty if there was none.
+    #[prost(string, tag = "2")]
+    pub jwks: String,
+    /// When `jwks` last changed, in Unix seconds.
+    #[prost(int64, tag = "3")]
+    pub changed_at: i64,
+    /// Why the last fetch failed. Empty if it succeeded.
+    #[prost(string, tag = "4")]
+    pub error: String,
+    /// When the fetches started to fail, in Unix seconds. 0 if `error` is empty.
+    #[prost(int64, tag = "5")]
+    pub failing_since: i64,
+}
+
+/// Records a fetch. With neither keys nor an error, removes a source that no policy uses.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct UpdateKeySet {
+    #[prost(message, required, tag = "1")]
+    pub source: KeySource,
+    /// The canonical JWK Set, if the fetch succeeded.
+    #[prost(string, tag = "2")]
+    pub jwks: String,
+    /// The reason, if the fetch failed. The previous keys then stay in effect.
+    #[prost(string, tag = "3")]
+    pub error: String,
+}
+
+impl JwtIssuer {
+    /// Returns the location of the keys, or `None` if they are inline.
+    pub fn key_source(&self) -> Option<KeySource> {
+        let (url, discovered_issuer) = match (&self.jwks_url, &self.discovery_url) {
+            (Some(url), _) => (url.clone(), String::new()),
+            (None, Some(url)) => (url.clone(), self.issuer.clone()),
+            (None, None) => return None,
+        };
+        Some(KeySource {
+            url,
+            discovered_issuer,
+        })
+    }
+}
+
+impl Mesh {
+    /// Returns the fetched keys.
+    pub const fn key_sets(&self) -> &OrdMap<KeySource, Arc<KeySet>> {
+        &self.key_sets
+    }
+
+    /// Returns the sources of all policies, including staged ones, each with the shortest refresh
+    /// interval that a policy sets.
+    pub fn key_sources(&self) -> BTreeMap<KeySource, Duration> {
+        let mut sources = BTreeMap::<KeySource, Duration>::new();
+        let policies = self
+            .with_staged()
+            .flat_map(|mesh| mesh.jwt_policies.values());
+        for issuer in policies.flat_map(|entry| &entry.object.spec.issuers) {
+            let Some(source) = issuer.key_source() else {
+                continue;
+            };
+            let interval = issuer.refresh_interval.unwrap_or(DEFAULT_REFRESH_INTERVAL);
+            let shortest = sources.entry(source).or_insert(Duration::MAX);
+            *shortest = interval.get().min(*shortest);
+        }
+        sources
+    }
+
+    /// Returns the sources that the policies of a namespace have for any of `issuers`.
+    pub fn key_sources_of(&self, namespace: &str, issuers: &[String]) -> Vec<KeySource> {
+        let mut sources = Vec::new();
+        for mesh in self.with_staged() {
+            for (_, entry) in in_namespace(&mesh.jwt_policies, namespace) {
+                let listed = entry.object.spec.issuers.iter();
+                let named = listed.filter(|issuer| issuers.contains(&issuer.issuer));
+                sources.extend(named.filter_map(JwtIssuer::key_source));
+            }
+        }
+        sources.sort();
+        sources.dedup();
+        sources
+    }
+
+    fn with_staged(&self) -> impl Iterator<Item = &Self> {
+        std::iter::once(self).chain(self.rollout().map(Rollout::mesh))
+    }
+
+    /// Returns an issuer's canonical JWK Set, or `None` if it has no keys yet.
+    pub fn issuer_keys(&self, issuer: &JwtIssuer) -> Option<String> {
+        if let Some(inline) = &issuer.jwks {
+            return Some(JwkSet::parse(inline.as_bytes()).ok()?.to_json());
+        }
+        let set = self.key_sets.get(&issuer.key_source()?)?;
+        (!set.jwks.is_empty()).then(|| set.jwks.clone())
+    }
+
+    /// Returns the unchanged policies whose fetched keys differ in `newer`.
+    pub(super) fn policies_with_changed_keys(&self, newer: &Self) -> Vec<Name> {
+        if self.key_sets.diff(&newer.key_sets).next().is_none() {
+            return Vec::new();
+        }
+        let has_changed = |spec: &JwtPolicySpec| {
+            let mut sources = spec.issuers.iter().filter_map(JwtIssuer::key_source);
+            sources.any(|source| self.key_sets.get(&source) != newer.key_sets.get(&source))
+        };
+        let mut names = Vec::new();
+        for (name, entry) in &newer.jwt_policies {
+            if self.jwt_policies.get(name) == Some(entry) && has_changed(&entry.object.spec) {
+                names.push(name.clone());
+            }
+        }
+        names
+    }
+
+    /// Returns the `KeysReady` condition if the object is a JWT policy.
+    pub fn keys_condition(&self, key: &ObjectKey) -> Option<RouteCondition> {
+        if key.kind() != Kind::JwtPolicy {
+            return None;
+        }
+        let (mut is_missing, mut is_stale, mut texts) = (false, false, Vec::new());
+        for issuer in &self.jwt_policies.get(&key.name)?.object.spec.issuers {
+            let Some(source) = issuer.key_source() else {
+                continue;
+            };
+            let set = self.key_sets.get(&source);
+            is_missing |= set.is_none_or(|set| set.jwks.is_empty());
+            is_stale |= set.is_some_and(|set| !set.error.is_empty());
+            let text = set.map_or_else(|| "fetching the keys".to_owned(), |set| set.describe());
+            texts.push(format!("{}: {text}", issuer.issuer));
+        }
+        let message = texts.join("; ");
+        Some(if is_missing {
+            RouteCondition::failed(KEYS_READY, "NoKeys", message)
+        } else if is_stale {
+            RouteCondition::failed(KEYS_READY, "RefreshFailed", message)
+        } else {
+            RouteCondition {
+                message,
+                ..RouteCondition::ok(KEYS_READY)
+            }
+        })
+    }
+}
+
+impl KeySet {
+    fn describe(&self) -> String {
+        let time = |seconds: i64| jiff::Timestamp::from_second(seconds).unwrap_or_default();
+        let keys = if self.jwks.is_empty() {
+            "no keys, so its tokens are rejected".to_owned()
+        } else {
+            format!("using the keys of {}", time(self.changed_at))
+        };
+        if self.error.is_empty() {
+            return keys;
+        }
+        let since = time(self.failing_since);
+        format!(
+            "{keys}, and fetches have failed since {since}: {}",
+            self.error
+        )
+    }
+}

@@ -1,0 +1,176 @@
+//! Envoy's JWT filter for one workload port, served by ECDS so that new keys reach open
+//! connections.
+//!
+//! The filter verifies tokens, and responds with 401 if one is missing. The RBAC filter after it
+//! checks again that a request has a token or is exempt. That covers ambiguous paths, issuers
+//! without keys, and connections that are older than the port's first policy.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use prost::Name as MessageName;
+use xds_api::envoy::config::core::v3::DataSource;
+use xds_api::envoy::config::core::v3::data_source::Specifier;
+use xds_api::envoy::config::route::v3::header_matcher::HeaderMatchSpecifier;
+use xds_api::envoy::config::route::v3::route_match::PathSpecifier;
+use xds_api::envoy::config::route::v3::{HeaderMatcher, RouteMatch};
+use xds_api::envoy::extensions::filters::http::jwt_authn::v3::jwt_provider::{
+    JwksSourceSpecifier, NormalizePayload,
+};
+use xds_api::envoy::extensions::filters::http::jwt_authn::v3::jwt_requirement::RequiresType;
+use xds_api::envoy::extensions::filters::http::jwt_authn::v3::requirement_rule::RequirementType;
+use xds_api::envoy::extensions::filters::http::jwt_authn::v3::{
+    JwtAuthentication, JwtCacheConfig, JwtClaimToHeader, JwtHeader, JwtProvider, JwtRequirement,
+    JwtRequirementOrList, RequirementRule,
+};
+use xds_api::envoy::extensions::filters::network::http_connection_manager::v3::HttpFilter;
+use xds_api::envoy::extensions::filters::network::http_connection_manager::v3::http_filter::ConfigType;
+use xds_api::google::protobuf::Empty;
+use xds_api::jwt::{CLOCK_SKEW_SECONDS, SCOPE_CLAIM};
+
+use super::chain::ecds_source;
+use crate::model::Mesh;
+use crate::model::kinds::JwtPolicySpec;
+use crate::model::kinds::jwt_policy::{ClaimHeader, JwtExemption, JwtIssuer};
+use crate::xds::names::JwtFilterName;
+use crate::xds::translate::TranslatedResource;
+use crate::xds::translate::authz::conditions::token::{PAYLOAD_KEY, TOKEN_HEADER, TOKEN_PREFIX};
+use crate::xds::translate::authz::jwt::WorkloadJwtPolicies;
+use crate::xds::translate::messages::{extension, pack, regex_matcher};
+
+/// The verified tokens that each worker caches for each issuer.
+const CACHED_TOKENS: u32 = 1024;
+
+/// Builds a JWT filter that fetches its config by ECDS.
+pub(super) fn http_filter(name: &JwtFilterName) -> HttpFilter {
+    let source = ecds_source(JwtAuthentication::type_url());
+    HttpFilter {
+        name: name.to_string(),
+        config_type: Some(ConfigType::ConfigDiscovery(source)),
+    }
+}
+
+/// Translates a port's filter. Returns `None` if the port has no policy.
+pub(super) fn translate(
+    mesh: &Mesh,
+    name: Arc<str>,
+    filter: &JwtFilterName,
+) -> Option<TranslatedResource> {
+    let workload = &filter.workload;
+    let policies = WorkloadJwtPolicies::new(mesh, workload, &mesh.merged_labels(workload));
+    let config = authentication(mesh, policies.for_port(filter.port)?.spec);
+    Some(resource(name, &config))
+}
+
+/// Builds a filter that verifies nothing, for the connections that outlive a policy.
+pub(super) fn placeholder(name: Arc<str>) -> TranslatedResource {
+    resource(name, &JwtAuthentication::default())
+}
+
+fn resource(name: Arc<str>, config: &JwtAuthentication) -> TranslatedResource {
+    let config = extension(&name, pack(config));
+    TranslatedResource::leaf(name, &config)
+}
+
+fn authentication(mesh: &Mesh, spec: &JwtPolicySpec) -> JwtAuthentication {
+    let mut providers = BTreeMap::new();
+    for issuer in &spec.issuers {
+        // Envoy rejects a provider without keys.
+        if let Some(jwks) = mesh.issuer_keys(issuer) {
+            providers.insert(issuer.issuer.clone(), provider(spec, issuer, jwks));
+        }
+    }
+    let by_name = |name: &String| requirement(RequiresType::ProviderName(name.clone()));
+    let mut requirements: Vec<JwtRequirement> = providers.keys().map(by_name).collect();
+    let required = match requirements.len() {
+        0 => return JwtAuthentication::default(),
+        1 => requirements.remove(0),
+        _ => requirement(RequiresType::RequiresAny(JwtRequirementOrList {
+            requirements,
+        })),
+    };
+    JwtAuthentication {
+        providers,
+        rules: rules(&spec.exempt, &required),
+    }
+}
+
+fn provider(spec: &JwtPolicySpec, issuer: &JwtIssuer, jwks: String) -> JwtProvider {
+    let claim_to_header = |item: &ClaimHeader| JwtClaimToHeader {
+        header_name: item.header.to_ascii_lowercase(),
+        claim_name: item.claim.clone(),
+    };
+    JwtProvider {
+        issuer: issuer.issuer.clone(),
+        audiences: issuer.audiences.clone(),
+        require_expiration: true,
+        jwks_source_specifier: Some(JwksSourceSpecifier::LocalJwks(DataSource {
+            specifier: Some(Specifier::InlineBytes(jwks.into())),
+        })),
+        forward: true,
+        // By default Envoy also reads a query parameter.
+        from_headers: vec![JwtHeader {
+            name: TOKEN_HEADER.to_owned(),
+            value_prefix: TOKEN_PREFIX.to_owned(),
+        }],
+        payload_in_metadata: PAYLOAD_KEY.to_owned(),
+        normalize_payload_in_metadata: Some(NormalizePayload {
+            space_delimited_claims: vec![SCOPE_CLAIM.to_owned()],
+        }),
+        clock_skew_seconds: CLOCK_SKEW_SECONDS,
+        jwt_cache_config: Some(JwtCacheConfig {
+            jwt_cache_size: CACHED_TOKENS,
+        }),
+        claim_to_headers: spec.claim_headers.iter().map(claim_to_header).collect(),
+    }
+}
+
+/// Builds the rules, of which the first match applies. The exemption with `notPaths` comes last,
+/// because its excluded paths would hide the other exemptions.
+fn rules(exempt: &[JwtExemption], required: &JwtRequirement) -> Vec<RequirementRule> {
+    let optional = requirement(RequiresType::AllowMissingOrFailed(Empty {}));
+    let mut exempt: Vec<&JwtExemption> = exempt.iter().collect();
+    exempt.sort_by_key(|exemption| !exemption.not_paths.is_empty());
+    let mut rules = Vec::new();
+    for exemption in exempt {
+        for path in &exemption.not_paths {
+            rules.push(rule(&[], path, required));
+        }
+        for path in &exemption.paths {
+            rules.push(rule(&exemption.methods, path, &optional));
+        }
+        if exemption.paths.is_empty() {
+            rules.push(rule(&exemption.methods, "*", &optional));
+        }
+    }
+    rules.push(rule(&[], "*", required));
+    rules
+}
+
+fn rule(methods: &[String], path: &str, requirement: &JwtRequirement) -> RequirementRule {
+    let path = match path.strip_suffix('*') {
+        Some(prefix) => PathSpecifier::Prefix(prefix.to_owned()),
+        None => PathSpecifier::Path(path.to_owned()),
+    };
+    let methods: Vec<String> = methods.iter().map(|name| regex::escape(name)).collect();
+    let method = (!methods.is_empty()).then(|| HeaderMatcher {
+        name: ":method".to_owned(),
+        header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(regex_matcher(
+            methods.join("|"),
+        ))),
+    });
+    RequirementRule {
+        r#match: Some(RouteMatch {
+            path_specifier: Some(path),
+            headers: Vec::from_iter(method),
+            ..RouteMatch::default()
+        }),
+        requirement_type: Some(RequirementType::Requires(requirement.clone())),
+    }
+}
+
+fn requirement(requires: RequiresType) -> JwtRequirement {
+    JwtRequirement {
+        requires_type: Some(requires),
+    }
+}

@@ -1,0 +1,36 @@
+//! Verifies the JSON Web Token of an inbound request, before the request is authorized.
+
+use crate::http::{Body, Failure};
+use crate::http1::tokens;
+use crate::jwt::{JwtVerifier, KeyRefreshQueue};
+use http::header::{CONNECTION, TRAILER};
+use http::request::Parts;
+
+/// Adds the extension `Claims` to a request, or else `TokenError`. Authorization then decides
+/// whether the request needs a token.
+pub(super) fn authenticate(
+    verifier: &JwtVerifier,
+    head: &mut Parts,
+    body: &mut Body,
+    refresh: &KeyRefreshQueue,
+) -> Result<(), Failure> {
+    if verifier.has_claim_headers() {
+        // The header would be stripped as hop-by-hop, so the client could hide a claim.
+        if tokens(&head.headers, CONNECTION).any(|name| verifier.is_claim_header(name)) {
+            return Err(Failure::BadRequest);
+        }
+        // Some servers merge trailers into headers.
+        head.headers.remove(TRAILER);
+        body.clear_trailers();
+    }
+    let now = jiff::Timestamp::now().as_second();
+    match verifier.authenticate(&mut head.headers, now, refresh) {
+        Ok(claims) => {
+            head.extensions.insert(claims);
+        }
+        Err(error) => {
+            head.extensions.insert(error);
+        }
+    }
+    Ok(())
+}

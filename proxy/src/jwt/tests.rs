@@ -1,0 +1,130 @@
+//! Table tests of token verification. The end-to-end tests use an independent signer.
+#![allow(clippy::unwrap_used)]
+
+use super::TokenError::{
+    BadSignature, Expired, Malformed, Missing, NotYetValid, TooLarge, UnknownIssuer, UnknownKey,
+    WrongAudience,
+};
+use super::*;
+use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use http::{HeaderMap, HeaderName};
+use serde_json::{Value, json};
+use xds_api::jwt::Jwk;
+
+const NOW: i64 = 1_800_000_000;
+
+fn key_pair(seed: u8) -> Ed25519KeyPair {
+    Ed25519KeyPair::from_seed_unchecked(&[seed; 32]).unwrap()
+}
+
+fn verifier() -> JwtVerifier {
+    let key = Jwk {
+        kid: "one".into(),
+        kty: "OKP".into(),
+        alg: "EdDSA".into(),
+        x: URL_SAFE_NO_PAD.encode(key_pair(1).public_key().as_ref()),
+        ..Jwk::default()
+    };
+    let issuer = TrustedIssuer {
+        issuer: "login".into(),
+        audiences: vec!["web".into()],
+        keys: vec![key],
+        is_fetched: true,
+    };
+    let header = ClaimHeader {
+        claim: "name".into(),
+        header: HeaderName::from_static("x-user"),
+    };
+    JwtVerifier::new(vec![issuer], vec![header])
+}
+
+/// Returns the `Authorization` header of a token that is valid apart from `changes`. A null removes
+/// a claim.
+fn bearer(seed: u8, [alg, kid]: [&str; 2], changes: &Value) -> String {
+    let mut payload = json!({"iss": "login", "aud": "web", "name": "ann", "exp": NOW + 100});
+    let claims = payload.as_object_mut().unwrap();
+    claims.extend(changes.as_object().unwrap().clone());
+    claims.retain(|_, value| !value.is_null());
+    let parts = [json!({"alg": alg, "kid": kid}), payload];
+    let message = parts
+        .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()))
+        .join(".");
+    let signature = URL_SAFE_NO_PAD.encode(key_pair(seed).sign(message.as_bytes()).as_ref());
+    format!("Bearer {message}.{signature}")
+}
+
+fn signed(changes: Value) -> String {
+    bearer(1, ["EdDSA", "one"], &changes)
+}
+
+/// Authenticates a request that also forges the claim header, and checks what remains of that.
+#[track_caller]
+fn check(verifier: &JwtVerifier, values: &[&str], now: i64, expected: Result<&str, TokenError>) {
+    let mut headers = HeaderMap::new();
+    for name in ["x-user", "x_user", "x.user"] {
+        headers.append(name.parse::<HeaderName>().unwrap(), "king".parse().unwrap());
+    }
+    for value in values {
+        headers.append("authorization", value.parse().unwrap());
+    }
+    let refresh = KeyRefreshQueue::default();
+    let result = verifier.authenticate(&mut headers, now, &refresh);
+    assert_eq!(result.err(), expected.err());
+    headers.remove("authorization");
+    let found: Vec<&str> = headers.values().map(|it| it.to_str().unwrap()).collect();
+    assert_eq!(found.concat(), expected.unwrap_or_default());
+    assert_eq!(
+        refresh.take().len(),
+        usize::from(expected == Err(UnknownKey))
+    );
+}
+
+#[test]
+fn only_valid_tokens_set_claim_headers() {
+    let (verifier, none) = (verifier(), json!({}));
+    let cases = [
+        (signed(json!({})), Ok("ann")),
+        (signed(json!({})).replacen("Bearer", "bearer", 1), Ok("ann")),
+        (signed(json!({"aud": ["other", "web"]})), Ok("ann")),
+        (signed(json!({"name": null})), Ok("")),
+        (signed(json!({"name": 7})), Ok("7")),
+        (signed(json!({"name": ["a", "b"]})), Ok("WyJhIiwiYiJd")),
+        (signed(json!({"name": "a\r\nb"})), Err(Malformed)),
+        (signed(json!({"exp": NOW - 60})), Ok("ann")),
+        (signed(json!({"exp": NOW - 61})), Err(Expired)),
+        (signed(json!({"exp": null})), Err(Malformed)),
+        (signed(json!({"nbf": NOW + 61})), Err(NotYetValid)),
+        (signed(json!({"nbf": "soon"})), Err(Malformed)),
+        (signed(json!({"iss": "other"})), Err(UnknownIssuer)),
+        (signed(json!({"aud": "other"})), Err(WrongAudience)),
+        (signed(json!({"aud": null})), Err(WrongAudience)),
+        (signed(json!({"padding": "a".repeat(8_192)})), Err(TooLarge)),
+        (bearer(2, ["EdDSA", "one"], &none), Err(BadSignature)),
+        (bearer(2, ["EdDSA", "two"], &none), Err(UnknownKey)),
+        (bearer(1, ["HS256", "one"], &none), Err(BadSignature)),
+        (bearer(1, ["none", "one"], &none), Err(Malformed)),
+        ("Bearer a.b.c".to_owned(), Err(Malformed)),
+        ("Basic YTpi".to_owned(), Err(Missing)),
+    ];
+    for (value, expected) in cases {
+        check(&verifier, &[value.as_str()], NOW, expected);
+    }
+    check(&verifier, &[], NOW, Err(Missing));
+    let valid = signed(none);
+    check(
+        &verifier,
+        &[valid.as_str(), "Bearer a"],
+        NOW,
+        Err(Malformed),
+    );
+}
+
+#[test]
+fn cached_token_expires() {
+    let (verifier, value) = (verifier(), signed(json!({})));
+    check(&verifier, &[value.as_str()], NOW, Ok("ann"));
+    check(&verifier, &[value.as_str()], NOW + 160, Ok("ann"));
+    check(&verifier, &[value.as_str()], NOW + 161, Err(Expired));
+}

@@ -1,0 +1,195 @@
+//! Checks one token: its issuer, times, signature and audience.
+
+use super::{Claims, KeyRefreshQueue};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use http::{HeaderName, HeaderValue};
+use jsonwebtoken::errors::{Error, ErrorKind};
+use jsonwebtoken::{Algorithm, DecodingKey, Validation, dangerous, decode, decode_header};
+use serde::de::IgnoredAny;
+use serde::{Serialize, Serializer};
+use serde_json::{Map, Value};
+use xds_api::jwt::{CLOCK_SKEW_SECONDS, Jwk};
+
+/// The keys that are tried for one token. A token without a key ID would otherwise cost a signature
+/// check for every key of its issuer.
+const MAX_CANDIDATE_KEYS: usize = 8;
+
+/// An issuer whose tokens are accepted.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct TrustedIssuer {
+    /// The `iss` claim.
+    pub issuer: String,
+    /// The accepted audiences.
+    pub audiences: Vec<String>,
+    /// Empty until the leader has fetched the keys.
+    pub keys: Vec<Jwk>,
+    /// Whether the leader can fetch newer keys.
+    pub is_fetched: bool,
+}
+
+/// A request header that holds a claim.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct ClaimHeader {
+    /// The name of the claim.
+    pub claim: String,
+    /// The name of the header.
+    #[serde(serialize_with = "header_name")]
+    pub header: HeaderName,
+}
+
+fn header_name<S: Serializer>(name: &HeaderName, out: S) -> Result<S::Ok, S::Error> {
+    out.serialize_str(name.as_str())
+}
+
+/// The reason why a request has no claims.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TokenError {
+    /// The request has no bearer token.
+    Missing,
+    /// The token exceeds the size limit.
+    TooLarge,
+    /// The token is not a signed JWT with `exp`, or the request has several.
+    Malformed,
+    /// The policy does not list the token's issuer.
+    UnknownIssuer,
+    /// The issuer has no key with the token's key ID.
+    UnknownKey,
+    /// The signature is wrong, or its algorithm is not that of the key.
+    BadSignature,
+    /// The token has none of the accepted audiences.
+    WrongAudience,
+    /// `exp` has passed.
+    Expired,
+    /// `nbf` has not been reached.
+    NotYetValid,
+}
+
+impl TokenError {
+    /// Returns the message for the client.
+    pub fn message(self) -> &'static str {
+        match self {
+            Self::Missing => "the request needs a bearer token",
+            Self::TooLarge => "the token is too large",
+            Self::Malformed => "expected one signed JWT with an expiry time",
+            Self::UnknownIssuer => "the token's issuer is not accepted",
+            Self::UnknownKey => "the token's key is unknown",
+            Self::BadSignature => "the token's signature or algorithm is invalid",
+            Self::WrongAudience => "the token's audience is not accepted",
+            Self::Expired => "the token has expired",
+            Self::NotYetValid => "the token is not yet valid",
+        }
+    }
+}
+
+/// The `nbf` and `exp` of a token, in Unix seconds.
+#[derive(Clone, Copy)]
+pub(super) struct ValidityPeriod {
+    not_before: f64,
+    expires: f64,
+}
+
+impl ValidityPeriod {
+    fn parse(payload: &Map<String, Value>) -> Option<Self> {
+        Some(Self {
+            not_before: payload.get("nbf").map_or(Some(0.0), Value::as_f64)?,
+            expires: payload.get("exp")?.as_f64()?,
+        })
+    }
+
+    pub(super) fn check(self, now: i64) -> Result<(), TokenError> {
+        let (now, skew) = (now as f64, f64::from(CLOCK_SKEW_SECONDS));
+        if now > self.expires + skew {
+            Err(TokenError::Expired)
+        } else if now + skew < self.not_before {
+            Err(TokenError::NotYetValid)
+        } else {
+            Ok(())
+        }
+    }
+}
+
+/// A token whose issuer, signature and audience are valid.
+pub(super) struct VerifiedToken {
+    pub(super) validity: ValidityPeriod,
+    pub(super) claims: Claims,
+    pub(super) headers: Vec<(HeaderName, HeaderValue)>,
+}
+
+/// Verifies a token at `now`, in Unix seconds.
+pub(super) fn verify(
+    token: &[u8],
+    issuers: &[TrustedIssuer],
+    claim_headers: &[ClaimHeader],
+    now: i64,
+    refresh: &KeyRefreshQueue,
+) -> Result<VerifiedToken, TokenError> {
+    // Until the signature is checked, the payload serves only to select the issuer and to reject.
+    let payload: Map<String, Value> =
+        dangerous::insecure_decode_claims(token).map_err(|_| TokenError::Malformed)?;
+    let name = payload.get("iss").and_then(Value::as_str);
+    let issuer = issuers.iter().find(|it| Some(it.issuer.as_str()) == name);
+    let issuer = issuer.ok_or(TokenError::UnknownIssuer)?;
+    let validity = ValidityPeriod::parse(&payload).ok_or(TokenError::Malformed)?;
+    // An expired token may well have a retired key, which is no reason for a refresh.
+    validity.check(now)?;
+    let result = issuer.check_signature(token);
+    // The leader keeps retrying by itself until an issuer has keys.
+    if result == Err(TokenError::UnknownKey) && issuer.is_fetched && !issuer.keys.is_empty() {
+        refresh.push(&issuer.issuer);
+    }
+    result?;
+    let (claims, mut headers) = (Claims::new(&payload), Vec::new());
+    for ClaimHeader { claim, header } in claim_headers {
+        let text = match (claims.get(claim), payload.get(claim)) {
+            (Some(text), _) => text.to_owned(),
+            (None, None | Some(Value::Null)) => continue,
+            // Envoy encodes lists and objects in this way.
+            (None, Some(other)) => STANDARD.encode(other.to_string()),
+        };
+        let value = HeaderValue::from_bytes(text.as_bytes()).map_err(|_| TokenError::Malformed)?;
+        headers.push((header.clone(), value));
+    }
+    Ok(VerifiedToken {
+        validity,
+        claims,
+        headers,
+    })
+}
+
+impl TrustedIssuer {
+    /// Checks the signature and the audience. The token can select a key, but not an algorithm.
+    fn check_signature(&self, token: &[u8]) -> Result<(), TokenError> {
+        let header = decode_header(token).map_err(|_| TokenError::Malformed)?;
+        let id = header.kid.as_deref();
+        let has_id = |key: &&Jwk| key.kid.is_empty() || id.is_none_or(|id| id == key.kid);
+        let mut error = TokenError::UnknownKey;
+        for key in self.keys.iter().filter(has_id).take(MAX_CANDIDATE_KEYS) {
+            let Err(failure) = self.decode_with(token, key) else {
+                return Ok(());
+            };
+            error = match failure.kind() {
+                ErrorKind::InvalidAudience | ErrorKind::MissingRequiredClaim(_) => {
+                    return Err(TokenError::WrongAudience);
+                }
+                _ => TokenError::BadSignature,
+            };
+        }
+        Err(error)
+    }
+
+    fn decode_with(&self, token: &[u8], key: &Jwk) -> Result<(), Error> {
+        let decoding_key = match key.kty.as_str() {
+            "RSA" => DecodingKey::from_rsa_components(&key.n, &key.e)?,
+            "EC" => DecodingKey::from_ec_components(&key.x, &key.y)?,
+            _ => DecodingKey::from_ed_components(&key.x)?,
+        };
+        let mut validation = Validation::new(key.alg.parse::<Algorithm>()?);
+        validation.set_audience(&self.audiences);
+        validation.set_required_spec_claims(&["aud"]);
+        // `ValidityPeriod` checks the times, also for cached tokens.
+        validation.validate_exp = false;
+        decode::<IgnoredAny>(token, &decoding_key, &validation).map(drop)
+    }
+}

@@ -1,0 +1,66 @@
+//! An OpenID Connect issuer on loopback, which signs tokens with go-jose.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context, ensure};
+use http_body_util::Full;
+use hyper::Request;
+use hyper::body::Bytes;
+use serde_json::{Value, json};
+
+use crate::binaries::peer;
+use crate::process::Process;
+use crate::{client, ports, wait};
+
+/// The issuer first generates two RSA keys.
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A running issuer. Dropping it stops the process. `tests/peers/jose/main.go` lists its paths and
+/// keys.
+#[derive(Debug)]
+pub struct TokenIssuer {
+    /// The `iss` claim, which is also the base of the issuer's URLs.
+    pub url: String,
+    pub process: Process,
+    address: SocketAddr,
+}
+
+impl TokenIssuer {
+    /// Starts an issuer with its log in `directory`. Fails if it does not respond in time.
+    pub async fn start(directory: &Path) -> anyhow::Result<TokenIssuer> {
+        let (address, program) = (ports::free(), peer("jose", "jose"));
+        let issuer = TokenIssuer {
+            url: format!("http://{address}"),
+            process: Process::start("issuer", directory, &program, &[address.to_string()])?,
+            address,
+        };
+        wait::until("the issuer responds", START_TIMEOUT, async || {
+            issuer.call("/fetches", "").await.map(drop)
+        })
+        .await?;
+        Ok(issuer)
+    }
+
+    /// Returns the body of the response to a request. Fails unless its status is 200.
+    pub async fn call(&self, path: &str, body: &str) -> anyhow::Result<String> {
+        let request = Request::post(path).header("host", "issuer.test");
+        let request = request.body(Full::new(Bytes::from(body.to_owned())))?;
+        let response = client::send(self.address, request).await?;
+        ensure!(response.status == 200, "{path}: {}", response.status);
+        Ok(response.body)
+    }
+
+    /// Signs a token for the subject `ann` and the audience `web` that is valid for an hour.
+    /// `changes` adds or replaces claims.
+    pub async fn sign(&self, key: &str, changes: &Value) -> anyhow::Result<String> {
+        let expiry = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs() + 3600;
+        let mut claims = json!({"iss": self.url, "aud": "web", "sub": "ann", "exp": expiry});
+        for (name, value) in changes.as_object().context("expected an object")? {
+            claims[name.as_str()] = value.clone();
+        }
+        let (path, body) = (format!("/sign?key={key}"), claims.to_string());
+        self.call(&path, &body).await
+    }
+}
