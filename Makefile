@@ -55,6 +55,7 @@ lint-scripts: setup-system
 	tests/peers/fetch browser
 	tests/browser/node_modules/.bin/eslint --config tests/browser/eslint.config.js cli/src tests/browser
 	tests/browser/node_modules/.bin/tsc --project tests/browser
+	cd tests/peers/jose && go vet . && test -z "$$(gofmt -l .)"
 	cd tests/peers/porcupine && go vet . && test -z "$$(gofmt -l .)"
 	cd tests/peers/otel-collector && go vet . && test -z "$$(gofmt -l .)"
 
