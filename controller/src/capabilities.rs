@@ -14,6 +14,7 @@ mod feature;
 mod detect;
 mod faults;
 mod foreign_identities;
+mod rate_limits;
 mod table;
 mod trace_collector;
 mod untargeted;
@@ -116,6 +117,7 @@ impl<'a> Audience<'a> {
         found.extend(untargeted::empty_target(self.mesh, object));
         found.extend(trace_collector::unusable(self.mesh, object));
         found.extend(faults::headless_target(self.mesh, object));
+        found.extend(rate_limits::foreign_backend(self.mesh, object));
         found.extend(self.differences(object));
         found
     }

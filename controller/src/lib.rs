@@ -11,6 +11,7 @@ pub mod telemetry;
 mod backoff;
 pub mod rate_limit;
 pub mod quota;
+mod shares;
 pub mod health;
 pub mod model;
 pub mod manifest;

@@ -26,6 +26,7 @@ pub mod name;
 pub mod k8s_sync;
 pub mod pod;
 pub mod policy_attachment;
+mod rate_limits;
 pub mod references;
 pub mod revocation;
 pub mod rollout;

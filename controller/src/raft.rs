@@ -14,6 +14,7 @@ mod core;
 mod propose;
 mod read;
 mod settings;
+mod shares;
 mod status;
 mod types;
 
@@ -28,6 +29,7 @@ use tokio::time::Instant;
 use crate::consensus::{ConsensusError, LeaseSink};
 use crate::model::State;
 use crate::peer_ca::PeerTls;
+use crate::shares::ShareTable;
 use crate::store::StoreError;
 use crate::store::directory::DataDirectory;
 use crate::store::disk_space::DiskMonitor;
@@ -107,6 +109,8 @@ struct Inner {
     queue: Mutex<Option<mpsc::Receiver<QueuedProposal>>>,
     leases: OnceLock<Arc<dyn LeaseSink>>,
     queries: OnceLock<Arc<dyn PeerQueryHandler>>,
+    /// The shares of mesh-wide rate limits, while this controller is the leader.
+    shares: Mutex<ShareTable>,
     /// A description of what bootstrap is waiting for.
     waiting_for: watch::Sender<String>,
     /// Whether this controller believes that it is a learner waiting for promotion.
@@ -159,6 +163,7 @@ impl Raft {
             queue: Mutex::new(Some(queue)),
             leases: OnceLock::new(),
             queries: OnceLock::new(),
+            shares: Mutex::default(),
             waiting_for: watch::Sender::new("the store to open".into()),
             is_catching_up: watch::Sender::new(true),
             match_indexes: MatchIndexes::default(),

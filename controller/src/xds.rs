@@ -17,11 +17,13 @@ mod session;
 mod translate;
 
 mod loads;
+mod shares;
 mod traffic;
 
 pub use clients::UnhealthyStreams;
 pub use loads::LoadReportService;
 pub use server::{DiscoveryService, NodeFilter, ResourceHashes, XdsServer};
+pub use shares::ShareService;
 pub use traffic::TrafficReportService;
 pub(crate) use translate::native::DEFAULT_TTL_SECONDS;
 pub(crate) use translate::{CONNECT_TIMEOUT, mtls_at};

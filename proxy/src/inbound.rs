@@ -12,6 +12,7 @@ mod mesh;
 mod opaque;
 mod plain;
 mod port;
+mod rate_limit;
 mod request;
 
 pub use demux::InboundDemux;

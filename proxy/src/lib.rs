@@ -27,6 +27,7 @@ pub mod identity;
 pub mod net;
 pub mod http1;
 pub mod policy;
+pub mod limiter;
 pub mod tls;
 pub mod transport;
 pub mod balance;

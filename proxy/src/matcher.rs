@@ -90,7 +90,12 @@ impl RouteMatch {
 
     /// Returns whether the request meets every condition.
     pub fn matches(&self, request: &Parts) -> bool {
-        let path = match request.uri.path() {
+        self.matches_with_path(request.uri.path(), request)
+    }
+
+    /// Like [`Self::matches`], with `path` instead of the request's own.
+    pub fn matches_with_path(&self, path: &str, request: &Parts) -> bool {
+        let path = match path {
             // CONNECT has no path, and `OPTIONS *` means the server (RFC 9112 §3.2.3, §3.2.4).
             "" | "*" => "/",
             path => path,

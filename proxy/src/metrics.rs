@@ -20,7 +20,10 @@ pub use loads::{
 pub use requests::RequestMetrics;
 
 use bounded::BoundedFamily;
-use labels::{FaultLabels, GrpcLabels, LatencyLabels, OverflowLabels, SpanLabels, StatusLabels};
+use labels::{
+    FaultLabels, GrpcLabels, LatencyLabels, OverflowLabels, PolicyLabels, RateLimitLabels,
+    SpanLabels, StatusLabels,
+};
 use latency::LatencyHistogram;
 use prometheus_client::encoding::EncodeMetric;
 use prometheus_client::encoding::text::{encode_eof, encode_registry};
@@ -66,6 +69,8 @@ struct Families {
     mirrored: BoundedFamily<MirrorLabels, Counter>,
     spans: BoundedFamily<SpanLabels, Counter>,
     faults: BoundedFamily<FaultLabels, Counter>,
+    rate_limited: BoundedFamily<RateLimitLabels, Counter>,
+    rate_limit_evictions: BoundedFamily<PolicyLabels, Counter>,
     ejections: BoundedFamily<ClusterLabels, Counter>,
     authorizations: BoundedFamily<AuthorizationLabels, Counter>,
     handshakes: BoundedFamily<HandshakeLabels, Counter>,
@@ -171,6 +176,11 @@ impl Metrics {
             mirrored: builder.family("mirrored", "Mirrored requests, by outcome"),
             spans: builder.family("trace_spans", "Spans of sampled requests, by outcome"),
             faults: builder.family("faults_injected", "Faults that a FaultPolicy injected"),
+            rate_limited: builder.family("rate_limited", "Requests over a rate limit"),
+            rate_limit_evictions: builder.family(
+                "rate_limit_evictions",
+                "Keys evicted from the table of a rate limit",
+            ),
             ejections: builder.family("ejections", "Endpoints ejected by outlier detection"),
             authorizations: builder.family(
                 "authorizations",
@@ -290,6 +300,20 @@ impl Metrics {
             fault,
         };
         self.families.faults.get(&labels, self.workload())
+    }
+
+    /// Returns the counter of the requests over a limit of `policy`.
+    pub fn rate_limited(&self, policy: &str, mode: &'static str) -> Arc<Counter> {
+        let policy = policy.to_owned();
+        let labels = RateLimitLabels { policy, mode };
+        self.families.rate_limited.get(&labels, self.workload())
+    }
+
+    /// Returns the counter of the keys that were evicted from the tables of `policy`.
+    pub fn rate_limit_evictions(&self, policy: &str) -> Arc<Counter> {
+        let policy = policy.to_owned();
+        let family = &self.families.rate_limit_evictions;
+        family.get(&PolicyLabels { policy }, self.workload())
     }
 
     /// Returns the counter of a cluster's outlier ejections.

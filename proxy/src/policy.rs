@@ -5,7 +5,7 @@ mod path;
 mod headers;
 mod matching;
 
-pub use path::{RequestPath, leading_slashes};
+pub use path::{RequestPath, leading_slashes, normalize};
 
 use crate::snapshot::{InboundPort, MtlsMode, RuleAction};
 use http::HeaderMap;

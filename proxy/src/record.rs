@@ -9,7 +9,7 @@ mod spans;
 pub(crate) use details::header_text;
 pub use details::{RecordDetails, RequestHead};
 pub use operation::operation;
-pub use outcome::{DENIED, Outcome, OutcomeReason};
+pub use outcome::{DENIED, Outcome, OutcomeReason, RATE_LIMITED};
 
 use crate::metrics::{Direction, is_grpc_server_error};
 use crate::snapshot::Endpoint;
@@ -39,6 +39,8 @@ pub struct Record {
     pub is_reported_by_server: bool,
     /// Whether the server's sidecar denied the outbound request or connection.
     pub is_denied_by_server: bool,
+    /// Whether the server's sidecar rejected the outbound request for exceeding a rate limit.
+    pub is_rate_limited_by_server: bool,
     /// The gRPC method, or the HTTP method and path template. See [`operation`].
     pub operation: Option<Arc<str>>,
     /// The name of the route that matched.
@@ -141,6 +143,7 @@ impl Record {
             server_workload: None,
             is_reported_by_server: false,
             is_denied_by_server: false,
+            is_rate_limited_by_server: false,
             operation: None,
             route: None,
             backend: None,

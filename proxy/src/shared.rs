@@ -4,6 +4,7 @@ use crate::access_log::AccessLog;
 use crate::config::HttpLimits;
 use crate::drain::Drain;
 use crate::http::{self, Handler, SharedSlots};
+use crate::limiter::RateLimiter;
 use crate::metrics::{Direction, Metrics};
 use crate::record::{Record, RecordKind};
 use crate::recorder::Recorder;
@@ -31,6 +32,8 @@ pub struct WorkerContext {
     pub metrics: Metrics,
     /// The traffic statistics and taps.
     pub traffic: TrafficMonitor,
+    /// The token buckets of inbound rate limits.
+    pub limiter: RateLimiter,
     /// The access log of inbound traffic.
     pub access_log: AccessLog,
     /// The spawner of connection tasks.

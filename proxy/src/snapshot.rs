@@ -6,6 +6,7 @@ mod fault;
 mod resolver;
 mod inbound;
 mod listener;
+mod rate_limit;
 mod route;
 #[cfg(test)]
 mod tests;
@@ -21,6 +22,7 @@ pub use inbound::{
     Rule, RuleAction, RuleConditions, TracingConfig,
 };
 pub use listener::{Host, Listener, Protocol, Revocations, Roots, SniRoute};
+pub use rate_limit::{RateLimit, RateLimitKey, RateLimitMatch, RateLimitPolicy, RateLimitReplicas};
 pub use resolver::{DestinationResolver, InUse, Resolution, ResolveFuture, RevalidateFuture};
 pub use route::{
     Backend, Backends, DirectResponse, Forward, Redirect, RedirectPath, RetryOn, RetryPolicy,

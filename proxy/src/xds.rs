@@ -13,6 +13,7 @@ mod deferred_ack;
 mod publish;
 mod lrs;
 mod traffic;
+mod shares;
 mod reporting;
 mod persist;
 mod state;
@@ -23,6 +24,6 @@ mod translate;
 mod workload;
 
 pub use client::{XdsSettings, start};
-pub use reporting::start_reporting;
+pub use reporting::{ReportSources, start_reporting};
 pub use resolver::{XdsHandle, XdsLookup, XdsStatus};
 pub use workload::WorkloadInfo;

@@ -53,11 +53,20 @@ impl Mesh {
 
     /// Like [`Mesh::start`], with the given sidecar kinds for the client and the servers.
     pub async fn start_with_kinds(
+        kinds: [SidecarKind; 2],
+        protocol: &str,
+        servers: &[&str],
+    ) -> anyhow::Result<Mesh> {
+        Mesh::start_on(Cluster::bootstrap(1).await?, kinds, protocol, servers).await
+    }
+
+    /// Like [`Mesh::start_with_kinds`], with the given control plane.
+    pub async fn start_on(
+        cluster: Cluster,
         [client_kind, server_kind]: [SidecarKind; 2],
         protocol: &str,
         servers: &[&str],
     ) -> anyhow::Result<Mesh> {
-        let cluster = Cluster::bootstrap(1).await?;
         let plan = SidecarSpec::client(NAMESPACE, "caller").with_kind(client_kind);
         let plans = servers.iter().map(|name| {
             SidecarSpec::server(NAMESPACE, name, protocol, ports::free()).with_kind(server_kind)

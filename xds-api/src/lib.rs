@@ -16,6 +16,7 @@ pub mod log_filter;
 pub mod mesh_version;
 pub mod otlp;
 pub mod pod_templates;
+pub mod rate_limit;
 pub mod re2;
 pub mod spiffe;
 pub mod traffic;

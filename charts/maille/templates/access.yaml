@@ -24,7 +24,7 @@ rules:
     resources: [httproutes, grpcroutes, tlsroutes, tcproutes, referencegrants]
     verbs: [get, list, watch]
   - apiGroups: [maille.dev]
-    resources: [workloads, authorizationpolicies, trafficpolicies, faultpolicies, meshsettings]
+    resources: [workloads, authorizationpolicies, trafficpolicies, faultpolicies, ratelimitpolicies, meshsettings]
     verbs: [get, list, watch]
   # Size injected containers to fit their namespace.
   - apiGroups: [""]
@@ -35,7 +35,7 @@ rules:
     resources: [httproutes/status, grpcroutes/status, tlsroutes/status, tcproutes/status]
     verbs: [patch]
   - apiGroups: [maille.dev]
-    resources: [workloads/status, authorizationpolicies/status, trafficpolicies/status, faultpolicies/status, meshsettings/status]
+    resources: [workloads/status, authorizationpolicies/status, trafficpolicies/status, faultpolicies/status, ratelimitpolicies/status, meshsettings/status]
     verbs: [patch]
   # Validate the service account tokens of pods.
   - apiGroups: [authentication.k8s.io]

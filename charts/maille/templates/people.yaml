@@ -19,6 +19,7 @@ rules:
       - authorizationpolicies
       - trafficpolicies
       - faultpolicies
+      - ratelimitpolicies
       - meshsettings
       - proxies
       - loads
@@ -42,6 +43,7 @@ rules:
       - authorizationpolicies
       - trafficpolicies
       - faultpolicies
+      - ratelimitpolicies
     verbs: [create, update, patch, delete, deletecollection]
 ---
 # A Workload can point a Service at any address, as Endpoints can. Kubernetes removed Endpoints from

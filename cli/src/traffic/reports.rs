@@ -216,7 +216,7 @@ fn decide(flow: &Flow) -> Option<(Decision, &str)> {
     Some(match (flow.error.as_str(), flow.policy.as_str()) {
         ("plaintext", _) => (Decision::Denied, "(strict mTLS)"),
         ("denied", "") => (Decision::Denied, "(no rule allows it)"),
-        ("denied", policy) => (Decision::Denied, policy),
+        ("denied" | "rate_limited", policy) => (Decision::Denied, policy),
         _ if !flow.audit.is_empty() => (Decision::Audited, &flow.audit),
         ("connect" | "tls" | "bad_request" | "not_http", "") => return None,
         (_, "") => (Decision::Allowed, "(default)"),

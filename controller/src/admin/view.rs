@@ -3,6 +3,7 @@
 mod explain;
 mod fault_policy;
 mod implicit;
+mod rate_limit_policy;
 mod routes;
 mod settings;
 
@@ -91,6 +92,7 @@ fn to_proto(
             .get(name)
             .map(|entry| traffic_policy_view(mesh, name, entry)),
         Kind::FaultPolicy => fault_policy::fault_policy_view(mesh, name),
+        Kind::RateLimitPolicy => rate_limit_policy::rate_limit_policy_view(mesh, name),
         _ => Some(settings::settings_view(mesh)),
     };
     let mut view = view.unwrap_or_default();

@@ -24,7 +24,7 @@ use crate::k8s;
 use crate::peer_ca::ClusterSecrets;
 use crate::supervise::Supervisor;
 use crate::telemetry::{self, Metrics};
-use crate::xds::TrafficReportService;
+use crate::xds::{ShareService, TrafficReportService};
 
 /// Runs a controller until it receives a stop signal.
 pub(super) fn run(config: Config, options: RaftOptions) -> Result<(), AppError> {
@@ -162,6 +162,10 @@ async fn start(
     let traffic = TrafficReportService::server(&stage, traffic.clone(), &context.metrics);
     let others = Routes::new(loads.server())
         .add_service(traffic)
+        .add_service(ShareService::server(
+            context.node.raft.clone(),
+            &context.metrics,
+        ))
         .add_service(identity);
     let services = xds.service(others.add_service(registration));
     mesh_port::serve(&stage, ports.xds, tls.config(), &context, &audit, services);

@@ -2,7 +2,7 @@
 
 use super::SupportLevel::{self, Full, Ignored, Partial, Rejected};
 use super::feature::{FeatureRow, features};
-use super::{detect, faults, re2_limits};
+use super::{detect, faults, rate_limits, re2_limits};
 use crate::model::Kind;
 use crate::model::kinds::http_route::Filter;
 use crate::model::kinds::traffic_policy::{Algorithm, RetryOn};
@@ -293,6 +293,28 @@ features! {
         envoy: Full,
         grpc: Partial("the controllers end the faults, so they continue while the controllers are down"),
         detect: |object| faults::field(object, "expiresAt", |spec| spec.expires_at.is_some()),
+    }
+    RateLimits {
+        label: "`RateLimitPolicy`",
+        envoy: Partial(
+            "an Envoy before 1.40 denies all requests to the port; each port has its own buckets, and a change to its policies refills them; a rule's query conditions are ignored; a port's first policy reaches open connections only after Envoy's drain time",
+        ),
+        grpc: Rejected("a proxyless gRPC server cannot limit rates, so all calls to the port fail with `PERMISSION_DENIED`"),
+        detect: rate_limits::enforced,
+    }
+    MeshRateLimits {
+        label: "`RateLimitPolicy` with `scope: Mesh`",
+        envoy: Partial(
+            "each Envoy gets the limit divided by the number of ready replicas, whatever its demand; a change of that number refills its buckets",
+        ),
+        grpc: Rejected("as for any `RateLimitPolicy`"),
+        detect: rate_limits::mesh_wide,
+    }
+    RateLimitAudit {
+        label: "`RateLimitPolicy.audit`",
+        envoy: Partial("needs Envoy 1.40; excess requests are counted only in Envoy's own statistics"),
+        grpc: Ignored("excess calls are allowed and not reported"),
+        detect: rate_limits::audited,
     }
     RoundRobin {
         label: "load balancing: `roundRobin`",

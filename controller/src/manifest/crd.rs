@@ -7,11 +7,12 @@ use crate::model::Kind;
 use crate::model::kinds::{StringFormat, mesh_settings::SETTINGS_NAME};
 
 /// The kinds that Maille defines, as opposed to Kubernetes or Gateway API.
-pub const CUSTOM_KINDS: [Kind; 5] = [
+pub const CUSTOM_KINDS: [Kind; 6] = [
     Kind::Workload,
     Kind::AuthorizationPolicy,
     Kind::TrafficPolicy,
     Kind::FaultPolicy,
+    Kind::RateLimitPolicy,
     Kind::MeshSettings,
 ];
 
@@ -100,6 +101,10 @@ fn columns(kind: Kind) -> &'static [Column] {
         Kind::FaultPolicy => &[
             ("Target", "string", ".spec.targetRef.name"),
             ("Expires", "string", ".spec.expiresAt"),
+        ],
+        Kind::RateLimitPolicy => &[
+            ("Target", "string", ".spec.targetRef.name"),
+            ("Scope", "string", ".spec.scope"),
         ],
         Kind::Workload => &[("Addresses", "string", ".spec.addresses")],
         Kind::MeshSettings => &[("mTLS", "string", ".spec.mtls.mode")],

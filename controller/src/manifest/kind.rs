@@ -106,6 +106,12 @@ pub const fn aliases(kind: Kind) -> &'static [&'static str] {
         ],
         Kind::TrafficPolicy => &["trafficpolicy", "trafficpolicies", "tp"],
         Kind::FaultPolicy => &["faultpolicy", "faultpolicies", "fault", "faults"],
+        Kind::RateLimitPolicy => &[
+            "ratelimitpolicy",
+            "ratelimitpolicies",
+            "ratelimit",
+            "ratelimits",
+        ],
         Kind::MeshSettings => &["meshsettings", "meshsetting", "settings"],
     }
 }

@@ -7,6 +7,7 @@ mod fault_policy;
 mod grpc_route;
 mod http_route;
 mod mesh_settings;
+mod rate_limit_policy;
 mod regexes;
 mod route;
 mod service;
@@ -47,6 +48,7 @@ pub(super) fn object(object: &AnyObject, node: &Node, findings: &mut Findings) {
         }
         AnyObject::TrafficPolicy(object) => traffic_policy::check(&object.spec, validator),
         AnyObject::FaultPolicy(policy) => fault_policy::check(object, &policy.spec, validator),
+        AnyObject::RateLimitPolicy(object) => rate_limit_policy::check(&object.spec, validator),
         AnyObject::MeshSettings(object) => mesh_settings::check(&object.spec, validator),
     }
 }

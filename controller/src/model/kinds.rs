@@ -41,6 +41,7 @@ pub mod mesh_settings;
 pub mod metadata;
 pub mod object;
 pub mod policy_target;
+pub mod rate_limit_policy;
 mod regexes;
 pub mod route;
 pub mod service;
@@ -64,6 +65,7 @@ pub use http_route::{HttpRoute, HttpRouteSpec};
 pub use mesh_settings::{MeshSettings, MeshSettingsSpec, MtlsMode};
 pub use metadata::Metadata;
 pub use object::{AnyObject, Kind, KindError, Object, Spec};
+pub use rate_limit_policy::{RateLimitPolicy, RateLimitPolicySpec};
 pub use route::RouteSpec;
 pub use service::{
     AppProtocol, InternalTrafficPolicy, PortRef, Service, ServicePort, ServiceSpec, ServiceType,

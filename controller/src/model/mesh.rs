@@ -14,8 +14,8 @@ use super::{
     in_namespace,
     kinds::{
         AuthorizationPolicySpec, FaultPolicySpec, GrpcRouteSpec, HttpRouteSpec, MeshSettingsSpec,
-        Object, ServicePort, ServiceSpec, Spec, TcpRouteSpec, TlsRouteSpec, TrafficPolicySpec,
-        WorkloadSpec,
+        Object, RateLimitPolicySpec, ServicePort, ServiceSpec, Spec, TcpRouteSpec, TlsRouteSpec,
+        TrafficPolicySpec, WorkloadSpec,
         mesh_settings::{SETTINGS_NAME, SETTINGS_NAMESPACE},
     },
     multimap::{self, MultiMap},
@@ -83,6 +83,7 @@ pub struct Mesh {
     /// Derived from the fault policies and the state's time: the latest `expiresAt` that has
     /// passed, in Unix seconds.
     pub(super) faults_expired_until: Option<i64>,
+    pub(super) rate_limit_policies: ObjectTable<RateLimitPolicySpec>,
     pub(super) settings: ObjectTable<MeshSettingsSpec>,
     pub(super) instances: OrdMap<Name, Arc<InstanceEntry>>,
     pub(super) vips: OrdMap<Name, Vip>,
@@ -310,6 +311,7 @@ impl Mesh {
             Kind::AuthorizationPolicy => &self.authorization_policies,
             Kind::TrafficPolicy => &self.traffic_policies,
             Kind::FaultPolicy => &self.fault_policies,
+            Kind::RateLimitPolicy => &self.rate_limit_policies,
             Kind::MeshSettings => &self.settings,
         }
     }
@@ -356,6 +358,7 @@ impl Mesh {
             }
             AnyObject::TrafficPolicy(object) => meta.put(&mut self.traffic_policies, object),
             AnyObject::FaultPolicy(object) => meta.put(&mut self.fault_policies, object),
+            AnyObject::RateLimitPolicy(object) => meta.put(&mut self.rate_limit_policies, object),
             AnyObject::MeshSettings(object) => meta.put(&mut self.settings, object),
         };
         self.attach(&key);
@@ -383,6 +386,7 @@ impl Mesh {
             Kind::AuthorizationPolicy => self.authorization_policies.remove(&key.name).is_some(),
             Kind::TrafficPolicy => self.traffic_policies.remove(&key.name).is_some(),
             Kind::FaultPolicy => self.fault_policies.remove(&key.name).is_some(),
+            Kind::RateLimitPolicy => self.rate_limit_policies.remove(&key.name).is_some(),
             Kind::MeshSettings => self.settings.remove(&key.name).is_some(),
         }
     }

@@ -65,13 +65,14 @@ impl Mesh {
     pub fn policy_target(&self, policy: &ObjectKey) -> Option<&PolicyTarget> {
         match policy.kind() {
             Kind::FaultPolicy => target_in(&self.fault_policies, &policy.name),
+            Kind::RateLimitPolicy => target_in(&self.rate_limit_policies, &policy.name),
             _ => None,
         }
     }
 
     /// Returns all policies that have a [`PolicyTarget`].
     pub fn attached_policies(&self) -> impl Iterator<Item = (ObjectKey, &PolicyTarget)> {
-        targets_in(&self.fault_policies)
+        targets_in(&self.fault_policies).chain(targets_in(&self.rate_limit_policies))
     }
 
     /// Returns the Services whose requests a policy may affect.

@@ -1,6 +1,8 @@
 //! Cache invalidation: maps a mesh change to the resources that it may affect. Invalidating too
 //! much is harmless, because versions are content hashes. Invalidating too little is a bug.
 
+mod rate_limits;
+
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
@@ -78,6 +80,7 @@ impl InvalidationKey {
                 prefix(Listener, format!("serve/{name}/")),
                 prefix(Cluster, format!("app/{name}:")),
                 prefix(Extension, format!("authz/{name}:")),
+                prefix(Extension, format!("limit/{name}:")),
                 prefix(Secret, format!("callers/{name}:")),
             ],
             Self::TrustRoots => vec![
@@ -270,6 +273,7 @@ fn diff_keys(older: &Mesh, newer: &Mesh) -> Invalidation {
         }
     }
     add_services(&meshes, changed, routed, &mut keys);
+    rate_limits::add_workloads(&meshes, &mut keys);
     Invalidation::Keys(keys)
 }
 

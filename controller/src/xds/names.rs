@@ -178,7 +178,10 @@ pub(crate) fn owner(kind: TypeUrl, name: &str) -> Option<Name> {
             _ => None,
         },
         TypeUrl::Cluster => AppClusterName::parse(name).map(|application| application.workload),
-        TypeUrl::Extension => Some(AuthzName::parse(name)?.workload),
+        TypeUrl::Extension => match RateLimitName::parse(name) {
+            Some(limit) => Some(limit.workload),
+            None => Some(AuthzName::parse(name)?.workload),
+        },
         TypeUrl::Secret => AllowedPeersName::parse(name).map(|callers| callers.workload),
         TypeUrl::Endpoints | TypeUrl::Route => None,
     }
@@ -243,6 +246,33 @@ impl fmt::Display for AuthzName {
         let layer = if self.is_http { "http" } else { "tcp" };
         let action = if self.is_deny { "deny" } else { "allow" };
         write!(f, "authz/{}:{}/{layer}/{action}", self.workload, self.port)
+    }
+}
+
+/// `limit/<namespace>/<workload>:<port>/<enforce or audit>`: the rate limits of an Envoy's port.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct RateLimitName {
+    pub(crate) workload: Name,
+    pub(crate) port: u16,
+    pub(crate) is_audit: bool,
+}
+
+impl RateLimitName {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let (port, mode) = text.strip_prefix("limit/")?.rsplit_once('/')?;
+        let port = ServicePortRef::parse(port)?;
+        matches!(mode, "enforce" | "audit").then(|| Self {
+            workload: port.service,
+            port: port.port,
+            is_audit: mode == "audit",
+        })
+    }
+}
+
+impl fmt::Display for RateLimitName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mode = if self.is_audit { "audit" } else { "enforce" };
+        write!(f, "limit/{}:{}/{mode}", self.workload, self.port)
     }
 }
 

@@ -8,6 +8,7 @@ mod upstream;
 mod authz;
 mod workload;
 mod route;
+mod rate_limits;
 
 pub(crate) mod envoy;
 pub(crate) mod grpc;

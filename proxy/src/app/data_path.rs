@@ -8,6 +8,7 @@ use crate::drain::Drain;
 use crate::http::SharedSlots;
 use crate::identity::{Credentials, Identity};
 use crate::inbound::{self, Inbound, InboundDemux};
+use crate::limiter::RateLimiter;
 use crate::metrics::Metrics;
 use crate::net::{self, FdStore};
 use crate::outbound::{self, Outbound, OutboundDemux, SourceResolver, UidMap};
@@ -56,6 +57,7 @@ struct ServedWorkload {
     tls: watch::Receiver<Option<Arc<TlsContext>>>,
     metrics: Metrics,
     traffic: TrafficMonitor,
+    limiter: RateLimiter,
     tasks: Tasks,
     rejection_log: Arc<LogThrottle<String>>,
     spans: SpanQueue,
@@ -74,6 +76,7 @@ impl From<&RunningWorkload> for ServedWorkload {
             tls: watch_tls_context(&state.identity, deny, &state.tasks),
             metrics: state.metrics.clone(),
             traffic: state.traffic.clone(),
+            limiter: state.limiter.clone(),
             tasks: state.tasks.clone(),
             rejection_log: Arc::default(),
             spans,
@@ -300,6 +303,7 @@ impl DataPath {
             tls_context: workload.tls.clone(),
             metrics: workload.metrics.clone(),
             traffic: workload.traffic.clone(),
+            limiter: workload.limiter.clone(),
             access_log: self.access_log.clone(),
             tasks: workload.tasks.clone(),
             drain: drain.clone(),

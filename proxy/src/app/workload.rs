@@ -5,6 +5,7 @@ use crate::admin;
 use crate::config::Config;
 use crate::control_plane::Controllers;
 use crate::identity::{self, Identity, JoinMethod};
+use crate::limiter::RateLimiter;
 use crate::metrics::Metrics;
 use crate::registration::{self, Registration};
 use crate::snapshot::{DestinationResolver, Snapshot};
@@ -31,6 +32,7 @@ pub(super) struct RunningWorkload {
     /// Labelled with the workload's name if there are several workloads.
     pub(super) metrics: Metrics,
     pub(super) traffic: TrafficMonitor,
+    pub(super) limiter: RateLimiter,
     pub(super) tasks: Tasks,
 }
 
@@ -94,6 +96,7 @@ impl RunningWorkload {
             xds,
             metrics: metrics.clone(),
             traffic: TrafficMonitor::default(),
+            limiter: RateLimiter::default(),
             tasks: tasks.clone(),
         })
     }
@@ -132,8 +135,11 @@ impl RunningWorkload {
             xds_workload(&self.config),
             self.identity.clone(),
             self.xds.snapshots().clone(),
-            self.metrics.loads().clone(),
-            self.traffic.clone(),
+            xds::ReportSources {
+                metrics: self.metrics.clone(),
+                traffic: self.traffic.clone(),
+                limiter: self.limiter.clone(),
+            },
             &self.tasks,
         );
     }

@@ -4,12 +4,12 @@ use super::body::Body;
 use super::headers::{GRPC_STATUS, is_grpc};
 use crate::filter::FilterStop;
 use crate::http1::SyntaxError;
-use crate::record::{DENIED, RecordKind};
+use crate::record::{DENIED, RATE_LIMITED, RecordKind};
 use crate::snapshot::InjectedFailure;
 use crate::transport;
 use bytes::Bytes;
 use h2::Reason;
-use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 
 /// The header that names the failure in every local error response.
@@ -59,6 +59,8 @@ pub enum Failure {
     NotHttp,
     /// A `FaultPolicy` ended the last attempt.
     Injected(InjectedFailure),
+    /// A `RateLimitPolicy` rejected the request. The client may retry after this many seconds.
+    RateLimited(u16),
 }
 
 /// The format that a local response must have to match its request.
@@ -191,6 +193,10 @@ impl Failure {
             ),
             Self::NotHttp => ("not_http", "received non-HTTP data on an HTTP port"),
             Self::Injected(_) => ("fault", "a FaultPolicy injected this failure"),
+            Self::RateLimited(_) => (
+                RATE_LIMITED,
+                "the request exceeds the destination's rate limit",
+            ),
         }
     }
 
@@ -207,6 +213,7 @@ impl Failure {
             Self::UriTooLong => (StatusCode::URI_TOO_LONG, 3),
             Self::BadResponse => (StatusCode::BAD_GATEWAY, 14),
             Self::Denied => (StatusCode::FORBIDDEN, 7),
+            Self::RateLimited(_) => (StatusCode::TOO_MANY_REQUESTS, 8),
             Self::BadRequest | Self::NotHttp => (StatusCode::BAD_REQUEST, 3),
             Self::Injected(failure) => match failure {
                 InjectedFailure::HttpStatus(status) => (status, grpc_status_for(status)),
@@ -298,6 +305,9 @@ impl Failure {
         let mut response = Response::new(Body::empty());
         let headers = response.headers_mut();
         headers.insert(ERROR_HEADER, HeaderValue::from_static(name));
+        if let Self::RateLimited(seconds) = self {
+            headers.insert(RETRY_AFTER, HeaderValue::from(seconds));
+        }
         if style.is_grpc {
             headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
             headers.insert(GRPC_STATUS, HeaderValue::from(code));

@@ -4,12 +4,14 @@
 use super::{ConnectionAddrs, Inbound};
 use crate::config::HttpLimits;
 use crate::http::HttpClient;
+use crate::limiter::PolicyLimiter;
 use crate::metrics::{AuthorizationLabels, Direction, Metrics, RequestLabels, RequestMetrics};
 use crate::net::Dialer;
 use crate::policy::{
     ClientAttributes, PeerIdentity, RequestAttributes, Verdict, authorize, may_allow_requests,
 };
 use crate::record::Record;
+use crate::shared::WorkerContext;
 use crate::snapshot::{self, AccessLogFormat, InboundPort, Protocol, TracingConfig};
 use crate::supervise::Tasks;
 use prometheus_client::metrics::counter::Counter;
@@ -77,6 +79,8 @@ pub(super) struct PortView {
     pub(super) http2: Option<Arc<HttpClient>>,
     pub(super) requests: Arc<RequestMetrics>,
     pub(super) service: Arc<str>,
+    /// The rate limit policies of the port, in the order of evaluation.
+    pub(super) rate_limits: Vec<PolicyLimiter>,
     peer: Option<PeerIdentity>,
     /// The source address of the connection.
     source: IpAddr,
@@ -96,7 +100,7 @@ impl Inbound {
         let application =
             |dedicated_to: Option<&PeerIdentity>| self.application(port, addrs, dedicated_to);
         Some(Arc::new(PortView::new(
-            self.shared.metrics.clone(),
+            &self.shared,
             inbound,
             port,
             application(None),
@@ -116,7 +120,7 @@ impl Inbound {
 
 impl PortView {
     fn new(
-        metrics: Metrics,
+        shared: &WorkerContext,
         inbound: Arc<snapshot::InboundResource>,
         port: u16,
         application: Option<Arc<HttpClient>>,
@@ -124,6 +128,7 @@ impl PortView {
         peer: Option<&PeerIdentity>,
         source: IpAddr,
     ) -> Self {
+        let metrics = shared.metrics.clone();
         let service: Arc<str> = format!("{}/{}:{port}", inbound.namespace, inbound.workload).into();
         let peer_name = peer.map_or_else(String::new, |peer| peer.id.to_string());
         let allowed = metrics.authorization(&AuthorizationLabels {
@@ -141,6 +146,7 @@ impl PortView {
         });
         Self {
             policy: inbound.port(port).clone(),
+            rate_limits: super::rate_limit::limiters(shared, &inbound, port),
             inbound,
             port,
             application,

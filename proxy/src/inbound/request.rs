@@ -2,6 +2,7 @@
 
 use super::authorize::authorize;
 use super::port::PortView;
+use super::rate_limit::enforce_rate_limits;
 use super::{ConnectionAddrs, Inbound};
 use crate::filter::{
     Filter, FilterContext, Filters, ForwardedForFilter, HeaderChange, HeaderChanges,
@@ -174,6 +175,7 @@ impl InboundCaller {
             record.start_trace(SpanRole::Server, config, queue, &mut head);
         }
         authorize(view, &mut head, record)?;
+        enforce_rate_limits(self, view, &head, record)?;
         strip_hop_by_hop(&mut head.headers);
         strip_xfcc(&mut head.headers);
         let mut context = FilterContext::default();

@@ -106,6 +106,12 @@ label_sets! {
     /// Labels of an injected fault. `fault` is delay, abort or reset.
     pub(super) FaultLabels { service: String, policy: String, fault: &'static str } folds { service, policy }
 
+    /// Labels of a request over a rate limit. `mode` is enforce or audit.
+    pub(super) RateLimitLabels { policy: String, mode: &'static str } folds { policy }
+
+    /// Labels of a policy.
+    pub(super) PolicyLabels { policy: String } folds { policy }
+
     /// Labels of a cluster.
     pub ClusterLabels { cluster: String } folds { cluster }
 

@@ -109,7 +109,7 @@ pub fn leading_slashes(path: &str) -> Option<&str> {
 }
 
 /// Decodes unnecessary escapes, merges slashes, and resolves `.` and `..` (RFC 3986 §6.2.2).
-fn normalize(path: &str) -> Cow<'_, str> {
+pub fn normalize(path: &str) -> Cow<'_, str> {
     let suspicious =
         path.contains('%') || path.contains("//") || path.contains("/.") || path.contains('\\');
     if !suspicious {

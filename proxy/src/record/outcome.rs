@@ -8,8 +8,10 @@ use xds_api::traffic::grpc_status_name;
 
 /// The name of a denial by an authorization policy.
 pub const DENIED: &str = "denied";
+/// The name of a rejection by a rate limit policy.
+pub const RATE_LIMITED: &str = "rate_limited";
 /// The names of the failures that a policy causes on purpose.
-const DENIALS: [&str; 2] = [DENIED, "egress_denied"];
+const DENIALS: [&str; 3] = [DENIED, "egress_denied", RATE_LIMITED];
 
 /// How a request or connection ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -60,6 +62,7 @@ impl Record {
         let is_request = self.kind != RecordKind::Connection;
         match self.reason {
             _ if self.is_denied_by_server => Outcome::Denied(Proxy(DENIED)),
+            _ if self.is_rate_limited_by_server => Outcome::Denied(Proxy(RATE_LIMITED)),
             Some(EndReason::Plaintext) => Outcome::Denied(Proxy("plaintext")),
             Some(EndReason::Revoked) => Outcome::Denied(Proxy(DENIED)),
             Some(EndReason::Failed(name)) if DENIALS.contains(&name) => {

@@ -315,6 +315,7 @@ async fn no_port_is_healthy_before_the_policy_arrives() {
             upstreams: Vec::new(),
             access_log: None,
             tracing: None,
+            rate_limits: Vec::new(),
         }));
     });
     let healthy = || {

@@ -154,6 +154,8 @@ impl Forwarding<'_> {
         // The timeout covers only the handshake of an upgrade such as WebSocket.
         let is_upgraded = upgrade.is_some_and(|upgrade| upgrade.is_accepted_by(response.status()));
         recorder.record.is_denied_by_server = Failure::Denied.is_reported_in(response.headers());
+        recorder.record.is_rate_limited_by_server =
+            Failure::RateLimited(0).is_reported_in(response.headers());
         strip_response_hop_by_hop(&mut response);
         for filters in [&backend.filters, &forward.filters, &self.route.filters] {
             filters.on_response(response.headers_mut(), &self.context);

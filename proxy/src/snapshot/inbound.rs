@@ -1,5 +1,6 @@
 //! The workload's inbound config: mTLS mode, authorization rules and explicit listeners.
 
+use super::RateLimitPolicy;
 use super::listener::Protocol;
 use crate::serialize::sorted;
 use ipnet::IpNet;
@@ -198,6 +199,9 @@ pub struct InboundResource {
     /// The tracing config. `None` disables tracing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tracing: Option<Arc<TracingConfig>>,
+    /// The rate limit policies, in the order of evaluation.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub rate_limits: Vec<Arc<RateLimitPolicy>>,
 }
 
 impl InboundResource {

@@ -127,6 +127,7 @@ impl TestProxy {
             tls_context: mesh,
             metrics: metrics.clone(),
             traffic: crate::traffic::TrafficMonitor::default(),
+            limiter: crate::limiter::RateLimiter::default(),
             access_log: AccessLog::with_output(&metrics, lines.clone()),
             tasks: tasks.clone(),
             drain: drain.clone(),
@@ -420,6 +421,7 @@ pub(crate) fn server_snapshot(protocol: Protocol) -> Snapshot {
         upstreams: Vec::new(),
         access_log: None,
         tracing: None,
+        rate_limits: Vec::new(),
     };
     Snapshot {
         inbound: Some(Arc::new(inbound)),
@@ -449,6 +451,7 @@ pub(crate) fn client_snapshot(
         }],
         access_log: None,
         tracing: None,
+        rate_limits: Vec::new(),
     };
     let http = !matches!(protocol, Protocol::Tcp | Protocol::Tls);
     let listener = Listener {

@@ -1,7 +1,8 @@
-//! The connection for load reports and traffic statistics. It is separate from the xDS connection,
-//! so that reports never delay configuration.
+//! The connection for load reports, traffic statistics and rate limit shares. It is separate from
+//! the xDS connection, so that reports never delay configuration.
 
 use super::lrs::{LoadReporter, LrsStream};
+use super::shares::ShareClient;
 use super::stream::XdsStreamError;
 use super::traffic::TrafficReporter;
 use super::workload::WorkloadInfo;
@@ -9,7 +10,8 @@ use crate::backoff::Backoff;
 use crate::config::HostPort;
 use crate::control_plane::{Controllers, connect};
 use crate::identity::{Credentials, Identity};
-use crate::metrics::LoadStats;
+use crate::limiter::RateLimiter;
+use crate::metrics::Metrics;
 use crate::snapshot::Snapshot;
 use crate::supervise::Tasks;
 use crate::telemetry::describe;
@@ -25,6 +27,17 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from
 /// How long the last report may delay the exit of the process.
 const FINAL_REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// The state of a workload's data path that is reported.
+#[derive(Debug)]
+pub struct ReportSources {
+    /// The metrics, which include the counts for load reports.
+    pub metrics: Metrics,
+    /// The traffic statistics and taps.
+    pub traffic: TrafficMonitor,
+    /// The demand for rate limits.
+    pub limiter: RateLimiter,
+}
+
 /// Starts reporting after the first certificate and the first snapshot. There is no traffic to
 /// report earlier, and another connection would delay an application that waits for the sidecar.
 pub fn start_reporting(
@@ -32,8 +45,7 @@ pub fn start_reporting(
     workload: WorkloadInfo,
     mut identity: Identity,
     mut snapshots: watch::Receiver<Arc<Snapshot>>,
-    loads: LoadStats,
-    traffic: TrafficMonitor,
+    sources: ReportSources,
     tasks: &Tasks,
 ) {
     let stopping = tasks.stopping();
@@ -41,8 +53,13 @@ pub fn start_reporting(
         controllers,
         workload,
         credentials: identity.credentials(),
-        loads: LoadReporter::new(loads),
-        traffic: TrafficReporter::new(traffic),
+        loads: LoadReporter::new(sources.metrics.loads().clone()),
+        traffic: TrafficReporter::new(sources.traffic),
+        shares: ShareClient {
+            limiter: sources.limiter,
+            metrics: sources.metrics,
+            snapshots: snapshots.clone(),
+        },
         stopping: stopping.clone(),
     };
     let reporting = async move {
@@ -74,6 +91,7 @@ struct Reporter {
     credentials: watch::Receiver<Option<Arc<Credentials>>>,
     loads: LoadReporter,
     traffic: TrafficReporter,
+    shares: ShareClient,
     stopping: CancellationToken,
 }
 
@@ -122,6 +140,7 @@ impl Reporter {
         });
         tokio::select! {
             Err(error) = self.loads.run(loads) => Err(error),
+            error = self.shares.run(channel.clone(), node.clone()) => Err(error),
             result = self.traffic.run(channel, node, &self.stopping) => result,
             Ok(()) = async { renewed.await.map(drop) } => Err(XdsStreamError::Renewed),
         }

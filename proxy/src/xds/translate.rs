@@ -6,6 +6,7 @@ mod endpoints;
 mod unsupported;
 mod inbound;
 mod listener;
+mod rate_limit;
 mod route;
 mod secret;
 mod strict;

@@ -25,7 +25,7 @@ pub(super) fn link(location: &Location, operation: &str, error: &str) -> String 
     let status = match error.split_once(' ') {
         Some(("HTTP", status)) => status,
         Some(("gRPC", name)) if name != grpc_status_name(2) => name,
-        _ if error == "denied" => "denied",
+        _ if error == "denied" || error == "rate_limited" => "denied",
         _ => "error",
     };
     let filtered = location

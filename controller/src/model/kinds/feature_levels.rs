@@ -24,6 +24,11 @@ const FIELDS: &[GatedField] = &[
         level: FAULT_POLICY_LEVEL,
     },
     GatedField {
+        kind: Kind::RateLimitPolicy,
+        path: "spec",
+        level: super::rate_limit_policy::RATE_LIMIT_LEVEL,
+    },
+    GatedField {
         kind: Kind::Service,
         path: "spec.exposure",
         level: 2,

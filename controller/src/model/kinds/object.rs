@@ -89,6 +89,7 @@ kinds! {
         AuthorizationPolicySpec;
     TrafficPolicy = 4, "TrafficPolicy", "trafficpolicies", TrafficPolicySpec;
     FaultPolicy = 9, "FaultPolicy", "faultpolicies", FaultPolicySpec;
+    RateLimitPolicy = 10, "RateLimitPolicy", "ratelimitpolicies", RateLimitPolicySpec;
     MeshSettings = 5, "MeshSettings", "meshsettings", MeshSettingsSpec;
 }
 

@@ -61,6 +61,11 @@ impl Mesh {
         );
         diff_table(&self.fault_policies, &newer.fault_policies, &mut changes);
         diff_expired_faults(self, newer, &mut changes);
+        diff_table(
+            &self.rate_limit_policies,
+            &newer.rate_limit_policies,
+            &mut changes,
+        );
         diff_table(&self.workloads, &newer.workloads, &mut changes);
         changes.extend(changed_names(&self.vips, &newer.vips).map(MeshChange::Vip));
         changes.extend(changed_names(&self.instances, &newer.instances).map(MeshChange::Instance));

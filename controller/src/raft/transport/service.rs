@@ -366,6 +366,17 @@ impl Peer for PeerService {
         }))
     }
 
+    async fn grant_shares(
+        &self,
+        request: Request<proto::GrantSharesRequest>,
+    ) -> RpcResult<proto::ShareResponse> {
+        self.check_envelope(&request.get_ref().envelope, request.extensions())?;
+        let forwarded = request.into_inner();
+        let request = forwarded.request.unwrap_or_default();
+        let response = self.raft.grant_shares(&forwarded.holder, &request);
+        response.map(Response::new)
+    }
+
     async fn roster(
         &self,
         request: Request<proto::RosterRequest>,

@@ -16,6 +16,7 @@ mod http;
 mod inbound;
 mod outbound;
 mod pod;
+mod rate_limit;
 mod secret;
 mod split;
 mod tls;
@@ -39,7 +40,8 @@ use super::workload::trace::collector;
 use super::{ResourceRef, TranslatedResource, route};
 use crate::model::{Instance, Mesh, Name};
 use crate::xds::names::{
-    AllowedPeersName, AppClusterName, AuthzName, ListenerName, PodPort, ServicePortRef, SplitName,
+    AllowedPeersName, AppClusterName, AuthzName, ListenerName, PodPort, RateLimitName,
+    ServicePortRef, SplitName,
 };
 use crate::xds::scope::Dialect;
 
@@ -84,6 +86,9 @@ pub(crate) fn translate(
             Some(callers) => allowed_peers::translate(mesh, name, &callers),
             None => secret::translate(mesh, name),
         },
+        TypeUrl::Extension if RateLimitName::parse(&name).is_some() => {
+            rate_limit::translate(mesh, name)
+        }
         TypeUrl::Extension => match SplitName::parse(&name) {
             Some(split) => split::translate(mesh, name, &split, client),
             None => authorization::translate(mesh, name.clone(), &AuthzName::parse(&name)?),
@@ -178,6 +183,8 @@ pub(crate) fn placeholder(kind: TypeUrl, name: &Arc<str>) -> Option<Arc<Resource
             TranslatedResource::leaf(name, &routes)
         }
         TypeUrl::Endpoints => assignment(name, Vec::new()),
+        // The port no longer exists, so its authorization filters deny everything.
+        TypeUrl::Extension if RateLimitName::parse(&name).is_some() => rate_limit::unlimited(name),
         TypeUrl::Extension => {
             let deny_all = authorization::deny_all(AuthzName::parse(&name)?.is_http);
             TranslatedResource::leaf(name.clone(), &extension(&name, deny_all))

@@ -7,6 +7,7 @@ mod action;
 pub(super) mod fault;
 pub(super) mod filter;
 pub(super) mod l4;
+pub(super) mod server_side;
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;

@@ -23,6 +23,7 @@ mod cached;
 mod declared;
 mod exposure;
 mod faults;
+mod rate_limits;
 mod opaque_ports;
 mod capabilities;
 mod readiness;

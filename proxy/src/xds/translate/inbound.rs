@@ -56,6 +56,7 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<InboundResource,
         upstreams: upstreams.collect::<Result<_, _>>()?,
         access_log: access_log(inbound.access_log)?,
         tracing: tracing.within("tracing")?.map(Arc::new),
+        rate_limits: super::rate_limit::policies(&inbound.rate_limits)?,
     })
 }
 

@@ -10,7 +10,7 @@ use crate::snapshot::{Route, RouteAction, Routes};
 use action::{RETRY_EXTENSION, extend_retry, forward, redirect, respond};
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue};
-use matching::matches;
+pub(super) use matching::matches;
 use std::sync::Arc;
 use xds_api::envoy::config::route::v3 as envoy;
 use xds_api::envoy::config::route::v3::RouteConfiguration;
@@ -69,7 +69,7 @@ fn route(mut proto: envoy::Route) -> Result<Route, ValidationError> {
     })
 }
 
-fn header_name(text: &str) -> Result<HeaderName, ValidationError> {
+pub(super) fn header_name(text: &str) -> Result<HeaderName, ValidationError> {
     text.parse()
         .map_err(|_| ValidationError::new(format!("{text:?} is not a valid header name")))
 }

@@ -14,7 +14,7 @@ use crate::dashboard::pages::{inventory, query};
 use crate::traffic::{self, PartyView};
 
 /// The kinds of policy that the page lists.
-const POLICY_KINDS: [&str; 2] = ["AuthorizationPolicy", "TrafficPolicy"];
+const POLICY_KINDS: [&str; 3] = ["AuthorizationPolicy", "TrafficPolicy", "RateLimitPolicy"];
 
 pub(super) struct ResourceData {
     pub(super) inbound: TrafficResponse,

@@ -30,7 +30,7 @@ pub(super) fn routes(location: &Location, rows: &[TrafficRow]) -> Markup {
             }
             td {
                 @for (error, count) in traffic.ranked_errors().into_iter().take(3) {
-                    a .badge.(if error == "denied" { "denied" } else { "failing" })
+                    a .badge.(if error == "denied" || error == "rate_limited" { "denied" } else { "failing" })
                         href=(tap::link(location, operation, error)) title="Watch these requests" {
                         (crate::printer::one_line(error)) " × " (count)
                     } " "

@@ -16,13 +16,14 @@ use super::access_log::AccessLogBuilder;
 use super::tls::{accept_allowed_peers, accept_trust_domain};
 use super::{
     BLACKHOLE, OPAQUE_ALPN, allowed_peers, application_cluster, authorization, chain,
-    envoy_instance, http,
+    envoy_instance, http, rate_limit,
 };
 use crate::model::kinds::{AccessLog, MtlsMode};
 use crate::model::{Mesh, Name};
 use crate::xds::names::{self, AllowedPeersName};
 use crate::xds::translate::authz::revoked;
 use crate::xds::translate::messages::uint32;
+use crate::xds::translate::rate_limits::WorkloadLimits;
 use crate::xds::translate::upstream::protocol::{may_be_http, may_be_opaque};
 use crate::xds::translate::upstream::sni;
 use crate::xds::translate::workload::declared::port_protocols;
@@ -50,6 +51,7 @@ struct InboundPort<'a> {
     accepts_mesh_http: bool,
     access_log: AccessLog,
     modern: bool,
+    limits: &'a WorkloadLimits,
 }
 
 /// Translates the inbound listener. `modern` means Envoy 1.40 or later. Older versions NACK the
@@ -71,6 +73,7 @@ pub(super) fn translate(
         AccessLog::None
     };
     let declared = protocols(Some(instance), mesh.workload(workload));
+    let limits = WorkloadLimits::new(mesh, workload);
     let ports: Vec<InboundPort> = port_protocols(mesh, workload, &labels)
         .into_iter()
         .filter(|(number, _)| instance.port(*number).is_some())
@@ -82,6 +85,7 @@ pub(super) fn translate(
             accepts_mesh_http: declared.get(&number).copied().is_none_or(may_be_http),
             access_log,
             modern,
+            limits: &limits,
         })
         .collect();
 
@@ -188,9 +192,15 @@ impl InboundPort<'_> {
 
     fn http_filter(&self, tls: &'static str) -> Filter {
         let rules = authorization::names(self.workload, self.number, true);
-        let rules = rules
+        let mut rules = rules
             .map(|name| http::rbac_filter(name.to_string()))
             .to_vec();
+        rules.extend(rate_limit::filters(
+            self.limits,
+            self.workload,
+            self.number,
+            self.modern,
+        ));
         let log = self.log(tls).requests();
         http::inbound_filter(&self.cluster(), rules, log, self.modern)
     }
@@ -236,6 +246,9 @@ fn links(mesh: &Mesh, ports: &[InboundPort]) -> Vec<ResourceRef> {
         let mut rules = Vec::new();
         if port.accepts_mesh_http {
             rules.extend(authorization::names(port.workload, port.number, true));
+            if port.modern {
+                links.extend(rate_limit::links(port.limits, port.workload, port.number));
+            }
         }
         if may_be_opaque(port.protocol) {
             rules.extend(authorization::names(port.workload, port.number, false));

@@ -22,6 +22,7 @@ use crate::xds::translate::authz::rbac;
 use crate::xds::translate::messages::{
     HTTP_CONNECTION_MANAGER, http_filter, network_filter, pack, route_configuration,
 };
+use crate::xds::translate::rate_limits::WorkloadLimits;
 use crate::xds::translate::route::matching::catch_all_route;
 use crate::xds::translate::{TranslatedResource, upstream};
 
@@ -39,7 +40,16 @@ pub(super) fn translate(
     // The server itself handles every request.
     let route = catch_all_route(Action::NonForwardingAction(NonForwardingAction {}));
     let routes = RouteSpecifier::RouteConfig(route_configuration(&name, vec![route]));
-    let manager = connection_manager(routes, rbac_filters(mesh, workload, addr.port()));
+    let mut filters = rbac_filters(mesh, workload, addr.port());
+    // gRPC has no rate limit filter, so the port fails closed.
+    if WorkloadLimits::new(mesh, workload).is_enforced(addr.port()) {
+        let deny_all = HttpRbac {
+            rules: Some(rbac::deny_all()),
+            ..HttpRbac::default()
+        };
+        filters.push(http_filter("rate-limit", pack(&deny_all)));
+    }
+    let manager = connection_manager(routes, filters);
     let listener = Listener {
         name: name.to_string(),
         address: upstream::address(addr),

@@ -11,6 +11,7 @@ use crate::model::references::upstream_service;
 use crate::model::{Mesh, Name};
 use crate::xds::translate::authz::rules::{WorkloadRules, at_level};
 use crate::xds::translate::messages::metadata;
+use crate::xds::translate::rate_limits::WorkloadLimits;
 use crate::xds::translate::workload::declared::port_protocols;
 use crate::xds::translate::workload::{access_log, identity, mtls_mode, overrides};
 use crate::xds::translate::{TranslatedResource, WorkloadTracing};
@@ -35,6 +36,10 @@ pub(super) fn translate(
     for port in rules.named_ports().chain(overridden.copied()) {
         protocols.entry(port).or_insert(Protocol::Detect);
     }
+    let limits = WorkloadLimits::new(mesh, workload);
+    for port in limits.ports() {
+        protocols.entry(port).or_insert(Protocol::Detect);
+    }
     let ports = protocols.into_iter().map(|(port, protocol)| InboundPort {
         port: u32::from(port),
         protocol: protocol as i32,
@@ -43,7 +48,7 @@ pub(super) fn translate(
         default_deny: rules.denies_by_default(Some(port)),
         audited_by: rules.audited_by(Some(port)),
     });
-    let inbound = Inbound {
+    let mut inbound = Inbound {
         namespace: workload.namespace.clone(),
         workload: workload.name.clone(),
         identity,
@@ -61,7 +66,9 @@ pub(super) fn translate(
             AccessLog::Json => v1::AccessLog::Json,
         } as i32,
         tracing: WorkloadTracing::new(mesh, workload).map(tracing_message),
+        rate_limits: Vec::new(),
     };
+    limits.add_to(&mut inbound, mesh.level());
     let listener = Listener {
         name: name.to_string(),
         metadata: metadata(&inbound),

@@ -113,6 +113,10 @@ fn example(feature: Feature) -> Option<[Command; 2]> {
         puts(&manifest(Kind::FaultPolicy, ("shop", "web"), &spec))
     };
     let added = |more: String| [puts(WEB), puts(&more)];
+    let rate_limit = |more: &str| {
+        let spec = format!("targetRef: {{name: web}}, total: {{requests: 5}}, {more}");
+        added(manifest(Kind::RateLimitPolicy, ("shop", "web"), &spec))
+    };
     let revoked = |subject: &str, ends_at| {
         let revocation = Revocation {
             subject: subject.to_owned(),
@@ -219,6 +223,9 @@ fn example(feature: Feature) -> Option<[Command; 2]> {
             faults("reset: {percent: 5}"),
             faults("reset: {percent: 5}, expiresAt: '2020-01-01T00:00:00Z'"),
         ],
+        Feature::RateLimits => rate_limit("scope: Local"),
+        Feature::MeshRateLimits => rate_limit("scope: Mesh"),
+        Feature::RateLimitAudit => rate_limit("audit: true"),
         Feature::RoundRobin => policies([
             "balancer: {type: ringHash, hashHeader: x-user}",
             "balancer: {type: roundRobin}",
@@ -281,6 +288,19 @@ fn rejects_all(dialect: Dialect, log: &TestLog) -> bool {
     })
 }
 
+/// Returns whether the proxyless gRPC server has the filter that stands in for a rate limit.
+fn grpc_server_denies_for_rate_limit(log: &TestLog) -> bool {
+    let name = format!("serve/shop/{}/0.0.0.0:8080", Dialect::Grpc.name()).into();
+    let found = translate(
+        Dialect::Grpc,
+        log.state.mesh(),
+        TypeUrl::Listener,
+        &name,
+        None,
+    );
+    found.is_some_and(|found| String::from_utf8_lossy(found.resource.body()).contains("rate-limit"))
+}
+
 #[test]
 fn capability_table_matches_the_resources_sent() {
     for row in &TABLE {
@@ -300,7 +320,8 @@ fn capability_table_matches_the_resources_sent() {
             let support = row.feature.support(dialect);
             let is_rejected = matches!(support, SupportLevel::Rejected(_));
             let expected = (support.is_sent() || is_rejected, is_rejected);
-            let found = (is_changed, rejects_all(dialect, &with));
+            let is_denied = dialect == Dialect::Grpc && grpc_server_denies_for_rate_limit(&with);
+            let found = (is_changed, is_denied || rejects_all(dialect, &with));
             assert_eq!(found, expected, "{:?} {dialect:?}: {support}", row.feature);
         }
     }

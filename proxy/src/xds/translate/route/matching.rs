@@ -18,7 +18,9 @@ use xds_api::envoy::r#type::matcher::v3::string_matcher::MatchPattern;
 /// The pseudo-header used to match the method.
 const METHOD: &str = ":method";
 
-pub(super) fn matches(proto: envoy::RouteMatch) -> Result<RouteMatch, ValidationError> {
+pub(in crate::xds::translate) fn matches(
+    proto: envoy::RouteMatch,
+) -> Result<RouteMatch, ValidationError> {
     let mut method = None;
     let mut headers = Vec::new();
     for (index, matcher) in proto.headers.into_iter().enumerate() {

@@ -1,0 +1,96 @@
+//! The `RateLimitShares` service, from which native proxies lease shares of mesh-wide rate limits.
+//! It authenticates as xDS does, and forwards each valid request to the leader.
+
+use std::time::{Duration, Instant};
+
+use tonic::{Request, Response, Status, async_trait};
+use xds_api::maille::v1::rate_limit_shares_server::{RateLimitShares, RateLimitSharesServer};
+use xds_api::maille::v1::{ShareDemand, ShareRequest, ShareResponse};
+use xds_api::rate_limit::{MAX_LEASED_KEYS, MAX_LIMITS};
+
+use super::server::auth::{authorize, client_certificate};
+use crate::model::{Mesh, Name, Rollout};
+use crate::raft::Raft;
+use crate::rate_limit::RateLimiter;
+use crate::telemetry::Metrics;
+
+/// Fits a node and the demands of one policy.
+const MAX_REQUEST_BYTES: usize = 16 << 10;
+/// A proxy sends two requests a second for each policy, so this rate allows for 32 policies.
+const REQUEST_BURST: u32 = 64;
+const REQUEST_INTERVAL: Duration = Duration::from_millis(15);
+
+/// The implementation of `maille.v1.RateLimitShares`.
+#[derive(Debug)]
+pub struct ShareService {
+    raft: Raft,
+    requests: RateLimiter,
+}
+
+impl ShareService {
+    /// Builds the tonic service. Each request needs a `tls::Caller` extension.
+    pub fn server(raft: Raft, metrics: &Metrics) -> RateLimitSharesServer<Self> {
+        let requests = RateLimiter::new("shares", REQUEST_BURST);
+        requests.register_metrics(metrics);
+        RateLimitSharesServer::new(Self { raft, requests })
+            .max_decoding_message_size(MAX_REQUEST_BYTES)
+    }
+}
+
+#[async_trait]
+impl RateLimitShares for ShareService {
+    async fn lease_shares(
+        &self,
+        request: Request<ShareRequest>,
+    ) -> Result<Response<ShareResponse>, Status> {
+        let (_, extensions, mut request) = request.into_parts();
+        let state = self.raft.state().borrow().clone();
+        let (leaf, node) = (client_certificate(&extensions)?, request.node.take());
+        let (_, client) = authorize(state.mesh(), leaf, node.as_ref())?;
+        let holder = client.workload.to_string();
+        self.requests
+            .try_acquire(&holder, REQUEST_INTERVAL, Instant::now())?;
+        validate(&request.demands)?;
+        if !enforces(state.mesh(), &client.workload, &request.policy) {
+            let text = format!("the requested RateLimitPolicy does not apply to {holder}");
+            return Err(Status::permission_denied(text));
+        }
+        let response = self.raft.lease_shares(holder, request).await;
+        response.map(Response::new)
+    }
+}
+
+fn validate(demands: &[ShareDemand]) -> Result<(), Status> {
+    if demands.len() > MAX_LIMITS * MAX_LEASED_KEYS {
+        return Err(Status::invalid_argument("the request has too many demands"));
+    }
+    let is_valid = |demand: &ShareDemand| {
+        (demand.limit as usize) < MAX_LIMITS && demand.demand.is_finite() && demand.demand >= 0.0
+    };
+    if demands.iter().all(is_valid) {
+        Ok(())
+    } else {
+        Err(Status::invalid_argument(
+            "a demand must name a limit, and be finite and not negative",
+        ))
+    }
+}
+
+/// Returns whether a workload enforces the policy `<namespace>/<name>`, which may be staged. No
+/// other workload may take a part of its limits.
+fn enforces(mesh: &Mesh, workload: &Name, policy: &str) -> bool {
+    let Some((namespace, name)) = policy.split_once('/') else {
+        return false;
+    };
+    let policy = Name::new(namespace, name);
+    let mut meshes = std::iter::once(mesh).chain(mesh.rollout().map(Rollout::mesh));
+    meshes.any(|mesh| {
+        mesh.rate_limit_policies()
+            .get(&policy)
+            .is_some_and(|entry| {
+                !mesh
+                    .rate_limited_ports(&policy, &entry.object.spec, workload)
+                    .is_empty()
+            })
+    })
+}

@@ -1,0 +1,140 @@
+//! A workload's rate limit policies in their native form, from which every dialect starts.
+
+use std::collections::BTreeMap;
+
+use xds_api::maille::v1::{self, authorization_rule::Action, rate_limit::Key};
+
+use super::route::server_side::selection;
+use crate::model::kinds::RateLimitPolicySpec;
+use crate::model::kinds::rate_limit_policy::{
+    KeyedLimit, RATE_LIMIT_LEVEL, RateLimitKey, RateLimitScope,
+};
+use crate::model::policy_attachment::target_key;
+use crate::model::{Health, Mesh, MeshMode, Name, in_namespace};
+
+/// The rate limit policies of one workload.
+#[derive(Debug)]
+pub(super) struct WorkloadLimits(Vec<v1::RateLimitPolicy>);
+
+impl WorkloadLimits {
+    /// Collects the policies that apply to a workload. Those of routes come first, so that their
+    /// rejected requests do not use the tokens of a whole Service. Audit-mode policies come last.
+    pub(super) fn new(mesh: &Mesh, workload: &Name) -> Self {
+        let candidates = in_namespace(mesh.rate_limit_policies(), &workload.namespace);
+        let mut policies: Vec<v1::RateLimitPolicy> = candidates
+            .filter_map(|(name, entry)| policy(mesh, name, &entry.object.spec, workload))
+            .collect();
+        policies.sort_by_key(|policy| (policy.audit, policy.matches.is_empty()));
+        Self(policies)
+    }
+
+    /// Returns every port that has a policy.
+    pub(super) fn ports(&self) -> impl Iterator<Item = u16> + '_ {
+        let ports = self.0.iter().flat_map(|policy| &policy.ports);
+        ports.filter_map(|port| u16::try_from(*port).ok())
+    }
+
+    /// Returns the policies of a port.
+    pub(super) fn for_port(&self, port: u16) -> impl Iterator<Item = &v1::RateLimitPolicy> {
+        let policies = self.0.iter();
+        policies.filter(move |policy| policy.ports.contains(&u32::from(port)))
+    }
+
+    /// Returns whether a server that cannot limit rates must deny all requests to a port.
+    pub(super) fn is_enforced(&self, port: u16) -> bool {
+        self.for_port(port).any(|policy| !policy.audit)
+    }
+
+    /// Adds the policies to a native sidecar's config, which must list all of [`Self::ports`]. A
+    /// sidecar that is too old for them gets a deny rule for each enforced policy.
+    pub(super) fn add_to(self, inbound: &mut v1::Inbound, level: u32) {
+        if level >= RATE_LIMIT_LEVEL {
+            inbound.rate_limits = self.0;
+            return;
+        }
+        for policy in self.0.iter().filter(|policy| !policy.audit) {
+            let ports = inbound.ports.iter_mut();
+            for port in ports.filter(|port| policy.ports.contains(&port.port)) {
+                port.rules.push(v1::AuthorizationRule {
+                    action: Action::Deny as i32,
+                    policy: policy.name.clone(),
+                    ..v1::AuthorizationRule::default()
+                });
+            }
+        }
+    }
+}
+
+/// Translates a policy, or returns `None` if it does not apply to the workload.
+fn policy(
+    mesh: &Mesh,
+    name: &Name,
+    spec: &RateLimitPolicySpec,
+    workload: &Name,
+) -> Option<v1::RateLimitPolicy> {
+    let ports = mesh.rate_limited_ports(name, spec, workload);
+    if ports.is_empty() {
+        return None;
+    }
+    // A Service has no rules, and thus no matches.
+    let target = target_key(name, &spec.target_ref);
+    let matches = selection(mesh, &target, spec.target_ref.section_name.as_deref());
+    let matches = matches
+        .into_iter()
+        .map(|(condition, is_limited)| v1::RateLimitMatch {
+            r#match: Some(condition),
+            is_limited,
+        });
+    let total = spec.total.map(|total| v1::RateLimit {
+        key: Key::None as i32,
+        name: String::new(),
+        requests: total.requests,
+        period_seconds: total.unit.seconds(),
+        burst: total.burst.unwrap_or(total.requests),
+    });
+    Some(v1::RateLimitPolicy {
+        name: name.to_string(),
+        ports: ports.into_iter().map(u32::from).collect(),
+        audit: spec.audit,
+        matches: matches.collect(),
+        // The total comes last, so that a client over its own limit adds no demand for it.
+        limits: spec.per_key.iter().map(keyed_limit).chain(total).collect(),
+        replicas: (spec.scope == RateLimitScope::Mesh).then(|| replicas(mesh, name, spec)),
+    })
+}
+
+fn keyed_limit(limit: &KeyedLimit) -> v1::RateLimit {
+    let (key, name) = match limit.key {
+        RateLimitKey::Identity => (Key::Identity, None),
+        RateLimitKey::Address => (Key::Address, None),
+        RateLimitKey::Header => (
+            Key::Header,
+            limit.header.as_deref().map(str::to_ascii_lowercase),
+        ),
+    };
+    v1::RateLimit {
+        key: key as i32,
+        name: name.unwrap_or_default(),
+        requests: limit.requests,
+        period_seconds: limit.unit.seconds(),
+        burst: limit.burst.unwrap_or(limit.requests),
+    }
+}
+
+/// Counts the ready workloads that enforce a policy.
+fn replicas(mesh: &Mesh, name: &Name, spec: &RateLimitPolicySpec) -> v1::RateLimitReplicas {
+    let services = mesh.rate_limited_services(name, spec).into_iter();
+    let ready: BTreeMap<Name, MeshMode> = services
+        .flat_map(|(service, port)| mesh.endpoints(&service, port))
+        .filter(|endpoint| endpoint.health == Health::Healthy)
+        .map(|endpoint| (endpoint.name, endpoint.mesh))
+        .collect();
+    let count = |mode: MeshMode| {
+        let count = ready.values().filter(|found| **found == mode).count();
+        u32::try_from(count).unwrap_or(u32::MAX)
+    };
+    v1::RateLimitReplicas {
+        native: count(MeshMode::Native),
+        envoy: count(MeshMode::Envoy),
+    }
+}

@@ -1,0 +1,60 @@
+//! Decides whether a policy applies to a request, and which bucket the request uses.
+
+use crate::policy::normalize;
+use crate::snapshot::{RateLimitKey, RateLimitMatch};
+use aws_lc_rs::digest::{SHA256, digest};
+use http::HeaderValue;
+use http::request::Parts;
+use std::net::IpAddr;
+use xds_api::rate_limit::TOTAL_KEY;
+
+/// A request and its client.
+#[derive(Debug)]
+pub struct LimitedRequest<'a> {
+    /// The request's head.
+    pub head: &'a Parts,
+    /// The client's verified SPIFFE ID.
+    pub identity: Option<&'a str>,
+    /// The source address of the connection.
+    pub address: IpAddr,
+}
+
+impl LimitedRequest<'_> {
+    /// Returns whether the matches select the path as it was sent, or as most servers read it.
+    pub(super) fn is_selected_by(&self, matches: &[RateLimitMatch]) -> bool {
+        let selects = |path: &str| {
+            let mut matches = matches.iter();
+            let first = matches.find(|it| it.condition.matches_with_path(path, self.head));
+            first.is_some_and(|it| it.is_limited)
+        };
+        let path = self.head.uri.path();
+        matches.is_empty() || selects(path) || {
+            let normalized = normalize(path);
+            normalized != path && selects(&normalized)
+        }
+    }
+
+    /// Returns the key of the request's bucket. All requests without the attribute have one key.
+    pub(super) fn key(&self, key: &RateLimitKey) -> u64 {
+        match key {
+            RateLimitKey::Total => TOTAL_KEY,
+            RateLimitKey::Identity => hash(self.identity.unwrap_or_default().as_bytes()),
+            RateLimitKey::Address => match self.address.to_canonical() {
+                IpAddr::V4(address) => hash(&address.octets()),
+                IpAddr::V6(address) => hash(&address.octets()),
+            },
+            RateLimitKey::Header(name) => {
+                let value = self.head.headers.get(name);
+                hash(value.map(HeaderValue::as_bytes).unwrap_or_default())
+            }
+        }
+    }
+}
+
+/// Hashes a value to a fixed size. All replicas must agree on the result, so the hash has no secret
+/// seed. It is cryptographic, so that a client cannot find a value that shares another's bucket.
+fn hash(value: &[u8]) -> u64 {
+    let digest = digest(&SHA256, value);
+    let prefix = digest.as_ref().first_chunk::<8>();
+    prefix.copied().map_or(0, u64::from_be_bytes)
+}

@@ -1,0 +1,198 @@
+//! Rate limiting by `RateLimitPolicy`, counted at the applications.
+
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use anyhow::ensure;
+use http_body_util::BodyExt;
+use hyper_util::rt::TokioIo;
+use maille_tests::client::call_grpc;
+use maille_tests::cluster::Cluster;
+use maille_tests::mesh::{self, Mesh, NAMESPACE, await_ok, object, route, send_line};
+use maille_tests::sidecar::{SidecarKind, SidecarSpec};
+use maille_tests::{ports, wait};
+use serde_json::{Value, json};
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+for_each_kind!(local_limits_hold_for_each_key_and_in_total);
+
+const REPLICAS: [&str; 5] = ["one", "two", "three", "four", "five"];
+/// The time within which shares must follow a change in load.
+const SETTLING_TIME: Duration = Duration::from_secs(3);
+/// The time over which a rate is measured.
+const WINDOW: Duration = Duration::from_millis(1_500);
+/// Allows for several measurements, because a stall of the machine spoils one.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+async fn local_limits_hold_for_each_key_and_in_total(
+    kinds: [SidecarKind; 2],
+) -> anyhow::Result<()> {
+    let mut mesh = Mesh::start_with_kinds(kinds, "http", &[]).await?;
+    let listen = mesh.add_services("http", &[("web", "one")]).await?[0];
+    let rule = |name: &str, prefix: &str| {
+        json!({
+            "name": name, "backendRefs": [{"name": "web", "port": 80}],
+            "matches": [{"path": {"type": "PathPrefix", "value": prefix}}],
+        })
+    };
+    let rules = json!([
+        rule("login", "/login"),
+        rule("help", "/login/help"),
+        rule("rest", "/")
+    ]);
+    let login = json!({
+        "targetRef": {"kind": "HTTPRoute", "name": "web", "sectionName": "login"},
+        "perKey": [{"key": "Header", "header": "x-key", "requests": 2, "unit": "Hour"}],
+    });
+    let total = json!({"targetRef": {"name": "web"}, "total": {"requests": 200, "burst": 100}});
+    let audit = json!({
+        "targetRef": {"name": "web", "port": 80}, "audit": true,
+        "perKey": [{"key": "Identity", "requests": 1, "unit": "Hour"}],
+    });
+    let objects = [
+        route("web", &rules),
+        limit("login", &login),
+        limit("total", &total),
+        limit("audit", &audit),
+    ];
+    mesh.apply(&objects.join("\n---\n")).await?;
+    // The server starts last, because Envoy's open connections would not see a first policy.
+    let server = SidecarSpec::server(NAMESPACE, "one", "http", ports::free());
+    mesh.add_server(server).await?;
+    await_ok(listen).await?;
+
+    for (line, expected) in [
+        ("GET /login x-key=ann", 200),
+        ("GET /login/sso?next=1 x-key=ann", 200),
+        ("GET /login x-key=ann", 429),
+        ("GET /login/help x-key=ann", 200),
+        ("GET /login x-key=bob", 200),
+        ("GET /login", 200),
+        ("GET /login", 200),
+        ("GET /login", 429),
+    ] {
+        let response = send_line(listen, line).await?;
+        ensure!(response.status == expected, "{line}: {}", response.status);
+        ensure!(!response.body.contains("maille-limit"), "a header leaks");
+        if expected == 429 {
+            let seconds: u32 = response.header("retry-after").parse()?;
+            ensure!((1_700..=1_801).contains(&seconds), "Retry-After: {seconds}");
+        }
+    }
+    let status = call_grpc(listen, "/login/Call x-key=ann")
+        .await?
+        .grpc_status();
+    ensure!(status == "8", "gRPC status {status}");
+    let received = mesh.application("one").attempts("ann");
+    ensure!(received == 3, "the application received {received}");
+    if kinds[1] == SidecarKind::Native {
+        let metrics = mesh.servers["one"].sidecar.metrics().await?;
+        let series = r#"maille_rate_limited_total{policy="shop/login",mode="enforce"} 3"#;
+        ensure!(metrics.contains(series), "no {series} in {metrics}");
+    }
+
+    let _load = start_load(listen, 3);
+    wait::until("the total holds within 2 %", TIMEOUT, async || {
+        check_rate(&mesh, 200.0, 0.02).await
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mesh_wide_limit_follows_the_load_and_outlives_the_leader() -> anyhow::Result<()> {
+    let (cluster, kinds) = (Cluster::bootstrap(3).await?, [SidecarKind::Native; 2]);
+    let mut mesh = Mesh::start_on(cluster, kinds, "http", &REPLICAS).await?;
+    let mut services = vec![("web", "one")];
+    services.extend(REPLICAS.map(|name| (name, name)));
+    let listeners = mesh.add_services("http", &services).await?;
+    for listen in &listeners {
+        await_ok(*listen).await?;
+    }
+    let spec = json!({
+        "targetRef": {"kind": "HTTPRoute", "name": "web"}, "scope": "Mesh",
+        "total": {"requests": 1_000},
+    });
+    let objects = [skewed_route(0), limit("web", &spec)];
+    mesh.apply(&objects.join("\n---\n")).await?;
+    // Of 1,600 requests a second, equal shares would admit only 360.
+    let _load = start_load(listeners[0], 8);
+    wait::until("the limit holds within 10 %", TIMEOUT, async || {
+        check_rate(&mesh, 1_000.0, 0.1).await
+    })
+    .await?;
+
+    // The next measurements span the election and the new leader's warm-up.
+    let leader = mesh.cluster.ready().await?;
+    mesh.cluster.kill(leader).await?;
+    let rates = [admitted_rate(&mesh).await, admitted_rate(&mesh).await];
+    let mean = rates.iter().sum::<f64>() / 2.0;
+    ensure!(
+        (900.0..=1_100.0).contains(&mean),
+        "admitted {rates:?} a second"
+    );
+
+    let mut busiest = 0;
+    wait::until("the shares follow the load in time", TIMEOUT, async || {
+        busiest = (busiest + 1) % REPLICAS.len();
+        mesh.apply(&skewed_route(busiest)).await?;
+        sleep(SETTLING_TIME).await;
+        check_rate(&mesh, 1_000.0, 0.1).await
+    })
+    .await
+}
+
+fn limit(name: &str, spec: &Value) -> String {
+    object("RateLimitPolicy", name, spec)
+}
+
+/// Builds a route that sends 90 % of the requests to one replica, and the rest to the others.
+fn skewed_route(busiest: usize) -> String {
+    let backends = REPLICAS.map(|name| {
+        let weight = if name == REPLICAS[busiest] { 36 } else { 1 };
+        json!({"name": name, "port": 80, "weight": weight})
+    });
+    route("web", &json!([{"backendRefs": backends}]))
+}
+
+/// Sends 200 requests a second on each of several connections, until the result is dropped.
+fn start_load(listen: SocketAddr, connections: usize) -> JoinSet<anyhow::Result<()>> {
+    (0..connections).map(|_| send_steadily(listen)).collect()
+}
+
+async fn send_steadily(listen: SocketAddr) -> anyhow::Result<()> {
+    let io = TokioIo::new(TcpStream::connect(listen).await?);
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(io).await?;
+    tokio::spawn(connection);
+    let mut ticks = tokio::time::interval(Duration::from_millis(5));
+    loop {
+        ticks.tick().await;
+        sender.ready().await?;
+        let request = mesh::request("GET /")?;
+        let response = sender.send_request(request).await?;
+        response.into_body().collect().await?;
+    }
+}
+
+/// Measures the requests a second that all applications receive.
+async fn admitted_rate(mesh: &Mesh) -> f64 {
+    let received = || -> u64 {
+        mesh.servers
+            .values()
+            .map(|it| it.application.requests())
+            .sum()
+    };
+    let (before, start) = (received(), Instant::now());
+    sleep(WINDOW).await;
+    (received() - before) as f64 / start.elapsed().as_secs_f64()
+}
+
+async fn check_rate(mesh: &Mesh, expected: f64, tolerance: f64) -> anyhow::Result<()> {
+    let rate = admitted_rate(mesh).await;
+    ensure!(
+        (rate / expected - 1.0).abs() <= tolerance,
+        "admitted {rate:.0} a second"
+    );
+    Ok(())
+}
