@@ -1,5 +1,6 @@
 //! Decides whether a policy applies to a request, and which bucket the request uses.
 
+use crate::jwt::Claims;
 use crate::policy::normalize;
 use crate::snapshot::{RateLimitKey, RateLimitMatch};
 use aws_lc_rs::digest::{SHA256, digest};
@@ -43,6 +44,11 @@ impl LimitedRequest<'_> {
                 IpAddr::V4(address) => hash(&address.octets()),
                 IpAddr::V6(address) => hash(&address.octets()),
             },
+            RateLimitKey::Claim(name) => {
+                let claims = self.head.extensions.get::<Claims>();
+                let value = claims.and_then(|claims| claims.get(name));
+                hash(value.unwrap_or_default().as_bytes())
+            }
             RateLimitKey::Header(name) => {
                 let value = self.head.headers.get(name);
                 hash(value.map(HeaderValue::as_bytes).unwrap_or_default())

@@ -71,6 +71,8 @@ pub enum RateLimitKey {
     Address,
     /// The first value of a header.
     Header(#[serde(serialize_with = "readable")] HeaderName),
+    /// A claim of the verified JWT.
+    Claim(Box<str>),
 }
 
 /// The ready replicas that share a mesh-wide limit.

@@ -32,7 +32,7 @@ pub(super) fn rate_limit_policy_view(mesh: &Mesh, name: &Name) -> Option<ObjectV
 }
 
 fn keyed_text(limit: &KeyedLimit) -> String {
-    let name = limit.header.clone();
+    let name = limit.header.clone().or_else(|| limit.claim.clone());
     let name = name.unwrap_or_else(|| format!("{:?}", limit.key));
     format!("{name}={}", rate(limit.requests, limit.unit))
 }

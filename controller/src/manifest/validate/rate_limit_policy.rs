@@ -23,6 +23,10 @@ pub(super) fn check(spec: &RateLimitPolicySpec, validator: &mut ObjectValidator<
         if header.is_some() != (limit.key == RateLimitKey::Header) {
             validator.error(&at, "set `header` if, and only if, `key` is `Header`");
         }
+        let claim = limit.claim.as_deref();
+        if claim.is_some() != (limit.key == RateLimitKey::Claim) || claim == Some("") {
+            validator.error(&at, "name a `claim` if, and only if, `key` is `Claim`");
+        }
         if header.is_some_and(|name| name.eq_ignore_ascii_case("host")) {
             let message = "HTTP/2 requests have no `Host` header; use another key";
             validator.error(format!("{at}.header"), message);
@@ -53,6 +57,8 @@ mod tests {
         check(&keyed("Header"), "set `header`");
         check(&keyed("Address, header: x-user"), "set `header`");
         check(&keyed("Header, header: Host"), "use another key");
+        check(&keyed("Claim, claim: sub"), "");
+        check(&keyed("Claim"), "name a `claim`");
         let five = ["{key: Address, requests: 1}"; 5].join(", ");
         check(&format!("perKey: [{five}]"), "at most 4");
     }

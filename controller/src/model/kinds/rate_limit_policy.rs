@@ -81,6 +81,9 @@ pub struct KeyedLimit {
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(extend("format" = StringFormat::HeaderName))]
     pub header: Option<String>,
+    /// The name of the claim, if `key` is `Claim`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub claim: Option<String>,
     /// The number of requests in each `unit` of time.
     #[schemars(range(min = 1, max = 100_000_000))]
     pub requests: u32,
@@ -102,6 +105,8 @@ pub enum RateLimitKey {
     Address,
     /// The first value of a request header.
     Header,
+    /// A claim of the token that a `JWTPolicy` has verified.
+    Claim,
 }
 
 /// The unit of time of a rate.

@@ -107,6 +107,7 @@ fn keyed_limit(limit: &KeyedLimit) -> v1::RateLimit {
     let (key, name) = match limit.key {
         RateLimitKey::Identity => (Key::Identity, None),
         RateLimitKey::Address => (Key::Address, None),
+        RateLimitKey::Claim => (Key::Claim, limit.claim.clone()),
         RateLimitKey::Header => (
             Key::Header,
             limit.header.as_deref().map(str::to_ascii_lowercase),

@@ -52,6 +52,10 @@ fn limit(proto: &v1::RateLimit) -> Result<RateLimit, ValidationError> {
         Ok(Key::Identity) => RateLimitKey::Identity,
         Ok(Key::Address) => RateLimitKey::Address,
         Ok(Key::Header) => RateLimitKey::Header(header_name(&proto.name).within("name")?),
+        Ok(Key::Claim) => {
+            not_empty("name", &proto.name)?;
+            RateLimitKey::Claim(proto.name.as_str().into())
+        }
         Err(_) => return invalid("key", format!("unknown value {}", proto.key)),
     };
     Ok(RateLimit {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use xds_api::envoy::config::route::v3::header_matcher::HeaderMatchSpecifier;
 use xds_api::envoy::config::route::v3::rate_limit::Action;
 use xds_api::envoy::config::route::v3::rate_limit::action::{
-    ActionSpecifier, GenericKey, HeaderValueMatch, RequestHeaders,
+    ActionSpecifier, GenericKey, HeaderValueMatch, MetaData, RequestHeaders,
 };
 use xds_api::envoy::config::route::v3::route_match::PathSpecifier;
 use xds_api::envoy::config::route::v3::{HeaderMatcher, RateLimit, RouteMatch};
@@ -17,6 +17,8 @@ use xds_api::envoy::extensions::common::ratelimit::v3::LocalRateLimitDescriptor;
 use xds_api::envoy::extensions::common::ratelimit::v3::rate_limit_descriptor::Entry;
 use xds_api::envoy::extensions::filters::http::local_ratelimit::v3::LocalRateLimit;
 use xds_api::envoy::r#type::matcher::v3::string_matcher::MatchPattern;
+use xds_api::envoy::r#type::metadata::v3::MetadataKey;
+use xds_api::envoy::r#type::metadata::v3::metadata_key::{PathSegment, path_segment::Segment};
 use xds_api::envoy::r#type::v3::TokenBucket;
 use xds_api::maille::v1::{self, rate_limit::Key};
 
@@ -31,6 +33,9 @@ const MATCH: &str = "match";
 const KEY: &str = "key";
 /// The value of a `match` entry, and the key of the requests that lack the attribute.
 const NO_VALUE: &str = "-";
+/// The dynamic metadata in which the JWT filter stores a verified token's payload.
+const JWT_FILTER: &str = "envoy.filters.http.jwt_authn";
+const JWT_PAYLOAD: &str = "payload";
 
 pub(super) fn add_policy(config: &mut LocalRateLimit, policy: &v1::RateLimitPolicy) {
     let selectors = selectors(&policy.matches);
@@ -129,6 +134,7 @@ fn key_actions(limit: &v1::RateLimit) -> Vec<Option<ActionSpecifier>> {
         Key::None => vec![None],
         Key::Identity => vec![header(IDENTITY_HEADER)],
         Key::Address => vec![header(ADDRESS_HEADER)],
+        Key::Claim => vec![Some(claim(&limit.name))],
         Key::Header => {
             let absent = header_matcher(&limit.name, HeaderMatchSpecifier::PresentMatch(false));
             vec![
@@ -137,6 +143,20 @@ fn key_actions(limit: &v1::RateLimit) -> Vec<Option<ActionSpecifier>> {
             ]
         }
     }
+}
+
+fn claim(name: &str) -> ActionSpecifier {
+    let path = [JWT_PAYLOAD, name].map(|key| PathSegment {
+        segment: Some(Segment::Key(key.to_owned())),
+    });
+    ActionSpecifier::Metadata(MetaData {
+        descriptor_key: KEY.to_owned(),
+        metadata_key: Some(MetadataKey {
+            key: JWT_FILTER.to_owned(),
+            path: path.into(),
+        }),
+        default_value: NO_VALUE.to_owned(),
+    })
 }
 
 fn condition(key: &str, headers: Vec<HeaderMatcher>, is_expected: bool) -> ActionSpecifier {
