@@ -15,6 +15,7 @@ mod detect;
 mod faults;
 mod foreign_identities;
 mod jwt;
+mod rate_limits;
 mod table;
 mod trace_collector;
 mod untargeted;
@@ -118,6 +119,7 @@ impl<'a> Audience<'a> {
         found.extend(jwt::ineffective_target(self.mesh, object));
         found.extend(trace_collector::unusable(self.mesh, object));
         found.extend(faults::headless_target(self.mesh, object));
+        found.extend(rate_limits::foreign_backend(self.mesh, object));
         found.extend(self.differences(object));
         found
     }

@@ -18,12 +18,14 @@ mod translate;
 
 mod loads;
 mod key_refresh;
+mod shares;
 mod traffic;
 
 pub use clients::UnhealthyStreams;
 pub use key_refresh::KeyRefreshService;
 pub use loads::LoadReportService;
 pub use server::{DiscoveryService, NodeFilter, ResourceHashes, XdsServer};
+pub use shares::ShareService;
 pub use traffic::TrafficReportService;
 pub(crate) use translate::native::DEFAULT_TTL_SECONDS;
 pub(crate) use translate::{CONNECT_TIMEOUT, mtls_at};

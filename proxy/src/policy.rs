@@ -6,7 +6,7 @@ mod headers;
 mod matching;
 mod token;
 
-pub use path::{RequestPath, leading_slashes};
+pub use path::{RequestPath, leading_slashes, normalize};
 
 use crate::jwt::Claims;
 use crate::snapshot::{InboundPort, MtlsMode, RuleAction};

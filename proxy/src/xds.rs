@@ -14,6 +14,7 @@ mod publish;
 mod lrs;
 mod key_refresh;
 mod traffic;
+mod shares;
 mod reporting;
 mod persist;
 mod state;
@@ -25,6 +26,6 @@ mod workload;
 
 pub use client::{XdsSettings, start};
 pub use key_refresh::start_key_refresh;
-pub use reporting::start_reporting;
+pub use reporting::{ReportSources, start_reporting};
 pub use resolver::{XdsHandle, XdsLookup, XdsStatus};
 pub use workload::WorkloadInfo;

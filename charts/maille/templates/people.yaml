@@ -20,6 +20,7 @@ rules:
       - trafficpolicies
       - faultpolicies
       - jwtpolicies
+      - ratelimitpolicies
       - meshsettings
       - proxies
       - loads
@@ -44,6 +45,7 @@ rules:
       - trafficpolicies
       - faultpolicies
       - jwtpolicies
+      - ratelimitpolicies
     verbs: [create, update, patch, delete, deletecollection]
 ---
 # A Workload can point a Service at any address, as Endpoints can. Kubernetes removed Endpoints from

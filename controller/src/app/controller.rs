@@ -25,8 +25,7 @@ use crate::k8s;
 use crate::peer_ca::ClusterSecrets;
 use crate::supervise::Supervisor;
 use crate::telemetry::{self, Metrics};
-use crate::xds::KeyRefreshService;
-use crate::xds::TrafficReportService;
+use crate::xds::{KeyRefreshService, ShareService, TrafficReportService};
 
 /// Runs a controller until it receives a stop signal.
 pub(super) fn run(config: Config, options: RaftOptions) -> Result<(), AppError> {
@@ -173,6 +172,10 @@ async fn start(
     let others = Routes::new(loads.server())
         .add_service(KeyRefreshService::server(keys))
         .add_service(traffic)
+        .add_service(ShareService::server(
+            context.node.raft.clone(),
+            &context.metrics,
+        ))
         .add_service(identity);
     let services = xds.service(others.add_service(registration));
     mesh_port::serve(&stage, ports.xds, tls.config(), &context, &audit, services);

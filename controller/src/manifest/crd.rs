@@ -13,6 +13,7 @@ pub const CUSTOM_KINDS: [Kind; 6] = [
     Kind::TrafficPolicy,
     Kind::FaultPolicy,
     Kind::JwtPolicy,
+    Kind::RateLimitPolicy,
     Kind::MeshSettings,
 ];
 
@@ -109,6 +110,10 @@ fn columns(kind: Kind) -> &'static [Column] {
                 "string",
                 ".status.conditions[?(@.type==\"KeysReady\")].reason",
             ),
+        ],
+        Kind::RateLimitPolicy => &[
+            ("Target", "string", ".spec.targetRef.name"),
+            ("Scope", "string", ".spec.scope"),
         ],
         Kind::Workload => &[("Addresses", "string", ".spec.addresses")],
         Kind::MeshSettings => &[("mTLS", "string", ".spec.mtls.mode")],

@@ -107,6 +107,12 @@ pub const fn aliases(kind: Kind) -> &'static [&'static str] {
         Kind::TrafficPolicy => &["trafficpolicy", "trafficpolicies", "tp"],
         Kind::FaultPolicy => &["faultpolicy", "faultpolicies", "fault", "faults"],
         Kind::JwtPolicy => &["jwtpolicy", "jwtpolicies", "jwt"],
+        Kind::RateLimitPolicy => &[
+            "ratelimitpolicy",
+            "ratelimitpolicies",
+            "ratelimit",
+            "ratelimits",
+        ],
         Kind::MeshSettings => &["meshsettings", "meshsetting", "settings"],
     }
 }

@@ -8,6 +8,7 @@ mod grpc_route;
 mod http_route;
 mod jwt_policy;
 mod mesh_settings;
+mod rate_limit_policy;
 mod regexes;
 mod route;
 mod service;
@@ -50,6 +51,7 @@ pub(super) fn object(object: &AnyObject, node: &Node, findings: &mut Findings) {
         AnyObject::JwtPolicy(object) => jwt_policy::check(&object.spec, validator),
         AnyObject::TrafficPolicy(object) => traffic_policy::check(&object.spec, validator),
         AnyObject::FaultPolicy(policy) => fault_policy::check(object, &policy.spec, validator),
+        AnyObject::RateLimitPolicy(object) => rate_limit_policy::check(&object.spec, validator),
         AnyObject::MeshSettings(object) => mesh_settings::check(&object.spec, validator),
     }
 }

@@ -66,13 +66,14 @@ impl Mesh {
         match policy.kind() {
             Kind::JwtPolicy => target_in(&self.jwt_policies, &policy.name),
             Kind::FaultPolicy => target_in(&self.fault_policies, &policy.name),
+            Kind::RateLimitPolicy => target_in(&self.rate_limit_policies, &policy.name),
             _ => None,
         }
     }
 
     /// Returns all policies that have a [`PolicyTarget`].
     pub fn attached_policies(&self) -> impl Iterator<Item = (ObjectKey, &PolicyTarget)> {
-        targets_in(&self.fault_policies).chain(targets_in(&self.jwt_policies))
+targets_in(&self.fault_policies).chain(targets_in(&self.jwt_policies)).chain(targets_in(&self.rate_limit_policies))
     }
 
     /// Returns the Services whose requests a policy may affect.

@@ -9,6 +9,7 @@ use crate::http::SharedSlots;
 use crate::identity::{Credentials, Identity};
 use crate::inbound::{self, Inbound, InboundDemux};
 use crate::jwt::KeyRefreshQueue;
+use crate::limiter::RateLimiter;
 use crate::metrics::Metrics;
 use crate::net::{self, FdStore};
 use crate::outbound::{self, Outbound, OutboundDemux, SourceResolver, UidMap};
@@ -57,6 +58,7 @@ struct ServedWorkload {
     tls: watch::Receiver<Option<Arc<TlsContext>>>,
     metrics: Metrics,
     traffic: TrafficMonitor,
+    limiter: RateLimiter,
     tasks: Tasks,
     rejection_log: Arc<LogThrottle<String>>,
     key_refresh: KeyRefreshQueue,
@@ -76,6 +78,7 @@ impl From<&RunningWorkload> for ServedWorkload {
             tls: watch_tls_context(&state.identity, deny, &state.tasks),
             metrics: state.metrics.clone(),
             traffic: state.traffic.clone(),
+            limiter: state.limiter.clone(),
             tasks: state.tasks.clone(),
             rejection_log: Arc::default(),
             key_refresh: state.start_key_refresh(),
@@ -303,6 +306,7 @@ impl DataPath {
             tls_context: workload.tls.clone(),
             metrics: workload.metrics.clone(),
             traffic: workload.traffic.clone(),
+            limiter: workload.limiter.clone(),
             access_log: self.access_log.clone(),
             tasks: workload.tasks.clone(),
             drain: drain.clone(),

@@ -6,6 +6,7 @@ use crate::config::Config;
 use crate::control_plane::Controllers;
 use crate::identity::{self, Identity, JoinMethod};
 use crate::jwt::KeyRefreshQueue;
+use crate::limiter::RateLimiter;
 use crate::metrics::Metrics;
 use crate::registration::{self, Registration};
 use crate::snapshot::{DestinationResolver, Snapshot};
@@ -32,6 +33,7 @@ pub(super) struct RunningWorkload {
     /// Labelled with the workload's name if there are several workloads.
     pub(super) metrics: Metrics,
     pub(super) traffic: TrafficMonitor,
+    pub(super) limiter: RateLimiter,
     pub(super) tasks: Tasks,
 }
 
@@ -95,6 +97,7 @@ impl RunningWorkload {
             xds,
             metrics: metrics.clone(),
             traffic: TrafficMonitor::default(),
+            limiter: RateLimiter::default(),
             tasks: tasks.clone(),
         })
     }
@@ -133,8 +136,11 @@ impl RunningWorkload {
             xds_workload(&self.config),
             self.identity.clone(),
             self.xds.snapshots().clone(),
-            self.metrics.loads().clone(),
-            self.traffic.clone(),
+            xds::ReportSources {
+                metrics: self.metrics.clone(),
+                traffic: self.traffic.clone(),
+                limiter: self.limiter.clone(),
+            },
             &self.tasks,
         );
     }

@@ -5,12 +5,12 @@ use super::headers::{GRPC_STATUS, is_grpc};
 use crate::filter::FilterStop;
 use crate::http1::SyntaxError;
 use crate::jwt::TokenError;
-use crate::record::{DENIED, RecordKind, UNAUTHENTICATED};
+use crate::record::{DENIED, RATE_LIMITED, RecordKind, UNAUTHENTICATED};
 use crate::snapshot::InjectedFailure;
 use crate::transport;
 use bytes::Bytes;
 use h2::Reason;
-use http::header::{CONTENT_LENGTH, CONTENT_TYPE, WWW_AUTHENTICATE};
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 
 /// The header that names the failure in every local error response.
@@ -62,6 +62,8 @@ pub enum Failure {
     NotHttp,
     /// A `FaultPolicy` ended the last attempt.
     Injected(InjectedFailure),
+    /// A `RateLimitPolicy` rejected the request. The client may retry after this many seconds.
+    RateLimited(u16),
 }
 
 /// The format that a local response must have to match its request.
@@ -195,6 +197,10 @@ impl Failure {
             ),
             Self::NotHttp => ("not_http", "received non-HTTP data on an HTTP port"),
             Self::Injected(_) => ("fault", "a FaultPolicy injected this failure"),
+            Self::RateLimited(_) => (
+                RATE_LIMITED,
+                "the request exceeds the destination's rate limit",
+            ),
         }
     }
 
@@ -212,6 +218,7 @@ impl Failure {
             Self::BadResponse => (StatusCode::BAD_GATEWAY, 14),
             Self::Denied => (StatusCode::FORBIDDEN, 7),
             Self::Unauthenticated(_) => (StatusCode::UNAUTHORIZED, 16),
+            Self::RateLimited(_) => (StatusCode::TOO_MANY_REQUESTS, 8),
             Self::BadRequest | Self::NotHttp => (StatusCode::BAD_REQUEST, 3),
             Self::Injected(failure) => match failure {
                 InjectedFailure::HttpStatus(status) => (status, grpc_status_for(status)),
@@ -308,6 +315,9 @@ impl Failure {
         let mut response = Response::new(Body::empty());
         let headers = response.headers_mut();
         headers.insert(ERROR_HEADER, HeaderValue::from_static(name));
+        if let Self::RateLimited(seconds) = self {
+            headers.insert(RETRY_AFTER, HeaderValue::from(seconds));
+        }
         if style.is_grpc {
             headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
             headers.insert(GRPC_STATUS, HeaderValue::from(code));

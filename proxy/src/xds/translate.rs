@@ -7,6 +7,7 @@ mod unsupported;
 mod inbound;
 mod jwt;
 mod listener;
+mod rate_limit;
 mod route;
 mod secret;
 mod strict;

@@ -90,6 +90,7 @@ kinds! {
     TrafficPolicy = 4, "TrafficPolicy", "trafficpolicies", TrafficPolicySpec;
     FaultPolicy = 9, "FaultPolicy", "faultpolicies", FaultPolicySpec;
     JwtPolicy = 11, "JWTPolicy", "jwtpolicies", JwtPolicySpec;
+    RateLimitPolicy = 10, "RateLimitPolicy", "ratelimitpolicies", RateLimitPolicySpec;
     MeshSettings = 5, "MeshSettings", "meshsettings", MeshSettingsSpec;
 }
 

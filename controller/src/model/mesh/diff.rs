@@ -61,6 +61,11 @@ impl Mesh {
         );
         diff_table(&self.fault_policies, &newer.fault_policies, &mut changes);
         diff_expired_faults(self, newer, &mut changes);
+        diff_table(
+            &self.rate_limit_policies,
+            &newer.rate_limit_policies,
+            &mut changes,
+        );
         diff_table(&self.workloads, &newer.workloads, &mut changes);
         diff_table(&self.jwt_policies, &newer.jwt_policies, &mut changes);
         for name in self.policies_with_changed_keys(newer) {

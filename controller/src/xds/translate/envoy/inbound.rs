@@ -16,7 +16,7 @@ use super::access_log::AccessLogBuilder;
 use super::tls::{accept_allowed_peers, accept_trust_domain};
 use super::{
     BLACKHOLE, OPAQUE_ALPN, allowed_peers, application_cluster, authorization, chain,
-    envoy_instance, http, jwt,
+    envoy_instance, http, jwt, rate_limit,
 };
 use crate::model::kinds::{AccessLog, MtlsMode};
 use crate::model::{Mesh, Name};
@@ -24,6 +24,7 @@ use crate::xds::names::{self, AllowedPeersName, JwtFilterName};
 use crate::xds::translate::authz::jwt::WorkloadJwtPolicies;
 use crate::xds::translate::authz::revoked;
 use crate::xds::translate::messages::uint32;
+use crate::xds::translate::rate_limits::WorkloadLimits;
 use crate::xds::translate::upstream::protocol::{may_be_http, may_be_opaque};
 use crate::xds::translate::upstream::sni;
 use crate::xds::translate::workload::declared::port_protocols;
@@ -53,6 +54,7 @@ struct InboundPort<'a> {
     jwt_filter: Option<JwtFilterName>,
     access_log: AccessLog,
     modern: bool,
+    limits: &'a WorkloadLimits,
 }
 
 /// Translates the inbound listener. `modern` means Envoy 1.40 or later. Older versions NACK the
@@ -75,6 +77,7 @@ pub(super) fn translate(
     };
     let declared = protocols(Some(instance), mesh.workload(workload));
     let jwt_policies = WorkloadJwtPolicies::new(mesh, workload, &labels);
+    let limits = WorkloadLimits::new(mesh, workload);
     let ports: Vec<InboundPort> = port_protocols(mesh, workload, &labels)
         .into_iter()
         .filter(|(number, _)| instance.port(*number).is_some())
@@ -90,6 +93,7 @@ pub(super) fn translate(
             }),
             access_log,
             modern,
+            limits: &limits,
         })
         .collect();
 
@@ -203,6 +207,12 @@ impl InboundPort<'_> {
             // The rules need the claims.
             rules.insert(0, jwt::http_filter(name));
         }
+        rules.extend(rate_limit::filters(
+            self.limits,
+            self.workload,
+            self.number,
+            self.modern,
+        ));
         let log = self.log(tls).requests();
         http::inbound_filter(&self.cluster(), rules, log, self.modern)
     }
@@ -250,6 +260,9 @@ fn links(mesh: &Mesh, ports: &[InboundPort]) -> Vec<ResourceRef> {
             rules.extend(authorization::names(port.workload, port.number, true));
             if let Some(name) = &port.jwt_filter {
                 links.push((TypeUrl::Extension, name.to_string().into()));
+            }
+            if port.modern {
+                links.extend(rate_limit::links(port.limits, port.workload, port.number));
             }
         }
         if may_be_opaque(port.protocol) {
