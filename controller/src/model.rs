@@ -13,6 +13,7 @@ pub mod apply;
 pub mod attachment;
 pub mod codec;
 pub mod command;
+pub mod egress;
 pub mod endpoint;
 pub mod exposure;
 mod fault_expiry;

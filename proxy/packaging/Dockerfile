@@ -5,11 +5,13 @@
 # capability only if the file has it too. It is permitted but not effective, because the kernel
 # would otherwise refuse to start the proxy in a container without it.
 FROM debian:12-slim AS capability
-RUN apt-get update && apt-get install --yes --no-install-recommends libcap2-bin
+RUN apt-get update && apt-get install --yes --no-install-recommends ca-certificates libcap2-bin
 COPY maille-proxy /
 RUN setcap cap_net_raw=p /maille-proxy
 
 FROM scratch
 COPY --from=capability /maille-proxy /usr/bin/
+# The system roots of a BackendTLSPolicy.
+COPY --from=capability /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 USER 2740
 ENTRYPOINT ["/usr/bin/maille-proxy"]

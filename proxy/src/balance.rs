@@ -77,12 +77,13 @@ impl<T> Balancer<T> {
         if Arc::ptr_eq(&state.cluster, cluster) && Arc::ptr_eq(&state.source, source) {
             return;
         }
-        // Per-endpoint data embeds the connect timeout, so rebuild it if that changes.
-        let same_timeout = state.cluster.connect_timeout == cluster.connect_timeout;
+        // Per-endpoint data embeds these settings, so rebuild it if they change.
+        let is_reusable = state.cluster.connect_timeout == cluster.connect_timeout
+            && state.cluster.external == cluster.external;
         let previous = state
             .endpoints
             .iter()
-            .filter(|_| same_timeout)
+            .filter(|_| is_reusable)
             .map(|previous| (previous.key(), previous.clone()))
             .collect();
         let next = BalancerState::new(

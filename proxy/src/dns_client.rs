@@ -1,5 +1,9 @@
 //! Upstream DNS client. Forwards raw queries to the host's resolvers, or to the configured ones.
 
+mod hosts;
+
+pub use hosts::HostResolver;
+
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use rand::RngExt;

@@ -12,6 +12,7 @@ mod failure;
 mod h1;
 mod handler;
 mod headers;
+mod host;
 mod interim;
 mod large_heads;
 mod connection_auth;
@@ -35,6 +36,7 @@ pub use headers::{
     FORWARDED_CLIENT_CERT, grpc_status, is_grpc, strip_hop_by_hop, strip_response_hop_by_hop,
     strip_xfcc,
 };
+pub use host::{authority_host, request_host};
 pub use interim::Interim;
 pub use large_heads::HeadReservation;
 pub use mesh::{Recipient, StreamInfo, StreamKind, restore_request};

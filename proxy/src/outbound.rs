@@ -14,6 +14,7 @@ pub use demux::OutboundDemux;
 pub use source_workload::SourceResolver;
 pub use uid_map::UidMap;
 
+use crate::dns_client::HostResolver;
 use crate::metrics::Direction;
 use crate::net;
 use crate::rate_limit::LogThrottle;
@@ -31,8 +32,10 @@ use tokio::time::Instant;
 /// The settings of the outbound path.
 #[derive(Debug, Clone, Default)]
 pub struct OutboundSettings {
-    /// Whether destinations outside the mesh may be reached.
+    /// Whether unlisted destinations outside the mesh may be reached, if the mesh allows it too.
     pub egress: bool,
+    /// The resolver of external hosts.
+    pub dns: Arc<HostResolver>,
     /// Address ranges that exist only inside the mesh, and are never dialled directly.
     pub virtual_ranges: Vec<ipnet::IpNet>,
     /// The ports on which sidecars serve metrics.
@@ -64,7 +67,8 @@ impl Outbound {
                 shared.clone(),
                 Direction::Outbound,
                 settings.locality.clone(),
-            ),
+            )
+            .with_dns(settings.dns.clone()),
             bindings: Mutex::default(),
             shared,
             settings,
@@ -103,7 +107,8 @@ impl Outbound {
             return Box::pin(self.passthrough(stream, destination)).await;
         }
         let is_external = self.is_external(destination.ip());
-        let timeout = if is_external && self.shared.resolver.is_disconnected() {
+        let may_leave = is_external || self.lists_port(destination.port());
+        let timeout = if may_leave && self.shared.resolver.is_disconnected() {
             Duration::ZERO
         } else {
             RESOLVE_TIMEOUT
@@ -117,7 +122,7 @@ impl Outbound {
             Resolution::Unavailable if is_external => {
                 Box::pin(self.egress(stream, destination)).await;
             }
-            Resolution::Unavailable => self.reject_unknown(stream, &name),
+            Resolution::Unavailable => Box::pin(self.egress_if_listed(stream, destination)).await,
         }
     }
 

@@ -35,6 +35,8 @@ pub struct Record {
     pub server: Party,
     /// The namespace and name of the endpoint of the last attempt.
     pub server_workload: Option<(Arc<str>, Arc<str>)>,
+    /// The host that the client asked for, if the destination is outside the mesh.
+    pub host: Option<Arc<str>>,
     /// Whether the last attempt reached a sidecar that reports its inbound traffic.
     pub is_reported_by_server: bool,
     /// Whether the server's sidecar denied the outbound request or connection.
@@ -139,6 +141,7 @@ impl Record {
             client: Party::default(),
             server: Party::default(),
             server_workload: None,
+            host: None,
             is_reported_by_server: false,
             is_denied_by_server: false,
             operation: None,

@@ -9,6 +9,7 @@ mod clusters;
 mod connect;
 mod destination;
 mod endpoint;
+mod external;
 mod fault;
 mod mirror;
 mod redirect;
@@ -23,12 +24,13 @@ pub use connect::{UpstreamConnection, UpstreamGuard};
 pub use destination::{BoundBackends, Destination};
 pub use endpoint::OpaqueError;
 
+use crate::dns_client::HostResolver;
 use crate::metrics::Direction;
 use crate::record::Party;
 use crate::shared::WorkerContext;
 use crate::snapshot::Locality;
 use clusters::ClusterCache;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// Timeout for the control plane to resolve a destination, or to refresh a service whose endpoints
@@ -45,6 +47,8 @@ pub struct Router {
     /// This workload's locality.
     locality: Locality,
     cache: Mutex<ClusterCache>,
+    /// The resolver of external hosts.
+    dns: Arc<HostResolver>,
 }
 
 /// The client of a request or connection.
@@ -64,6 +68,12 @@ impl Router {
             direction,
             locality,
             cache: Mutex::default(),
+            dns: Arc::default(),
         }
+    }
+
+    /// Sets the resolver of external hosts. Without one, external clusters are unreachable.
+    pub fn with_dns(self, dns: Arc<HostResolver>) -> Self {
+        Self { dns, ..self }
     }
 }

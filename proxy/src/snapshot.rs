@@ -2,6 +2,7 @@
 //! atomically and read without locks. Their serialized form is the config dump at `/config`.
 
 mod cluster;
+mod egress;
 mod fault;
 mod resolver;
 mod inbound;
@@ -14,6 +15,10 @@ mod upstreams;
 pub use cluster::{
     Balancing, Cluster, ClusterLimits, Endpoint, EndpointHealth, Endpoints, HashKey, Locality,
     MeshAddress, MeshProtocol, OutlierConfig, RetryBudget,
+};
+pub use egress::{
+    EXTERNAL_SUFFIX, EgressMode, EgressPolicy, ExternalCluster, ExternalPort, HostPatterns,
+    HostSource, TlsOrigination, normalize_host,
 };
 pub use fault::{Faults, InjectedFailure};
 pub use inbound::{

@@ -2,10 +2,12 @@
 //! its endpoint's identity.
 
 mod deny;
+mod external;
 mod socket;
 mod verify;
 
 pub use deny::DenyList;
+pub use external::ExternalTlsClient;
 pub use socket::AbortableSocket;
 pub use verify::peer_identity;
 

@@ -24,10 +24,12 @@ mod send;
 mod sender;
 mod server;
 mod tunnel;
+mod external;
 mod flow_control;
 
 pub use connection::{Connection, ServerKind, StreamLease};
 pub use connector::MtlsConnector;
+pub use external::{ExternalConnector, ExternalStream};
 pub use flow_control::UnreadBytes;
 pub use keepalive::{ClientPings, PingScanner};
 pub use pool::{DialError, Http2Pool};

@@ -1,6 +1,6 @@
-//! A DNS client that queries a sidecar's DNS listener, and returns addresses with their TTL.
+//! A DNS client that queries a sidecar's DNS listener, and a DNS server for hosts outside the mesh.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -10,6 +10,8 @@ use tokio::net::UdpSocket;
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// `A` and `AAAA` (RFC 1035 §3.2.2, RFC 3596 §2.1).
 const TYPES: [u16; 2] = [1, 28];
+/// The size of a message's header (RFC 1035 §4.1.1).
+const HEADER_LEN: usize = 12;
 
 /// A client with its own UDP socket.
 #[derive(Debug)]
@@ -58,6 +60,44 @@ impl DnsClient {
         parse_record(&response[packet.len()..length])
             .with_context(|| format!("{name}: malformed response"))
     }
+}
+
+/// Serves `A` records over UDP until the runtime stops. Other queries get an empty response. Fails
+/// if `address` cannot be bound.
+pub async fn serve(address: SocketAddr, records: &[(&str, Ipv4Addr)]) -> anyhow::Result<()> {
+    let mut known = Vec::new();
+    for (name, ip) in records {
+        known.push((encode_query(0, name, TYPES[0])?.split_off(HEADER_LEN), *ip));
+    }
+    let socket = UdpSocket::bind(address).await?;
+    tokio::spawn(async move {
+        let mut query = [0; 512];
+        while let Ok((length, client)) = socket.recv_from(&mut query).await {
+            if let Some(response) = respond(&query[..length], &known) {
+                socket.send_to(&response, client).await.ok();
+            }
+        }
+    });
+    Ok(())
+}
+
+/// Builds the response to a query. `known` has the encoded question of each record.
+fn respond(query: &[u8], known: &[(Vec<u8>, Ipv4Addr)]) -> Option<Vec<u8>> {
+    let rest = query.get(HEADER_LEN..)?;
+    // The name's empty last label is followed by the type and the class.
+    let question = rest.get(..rest.iter().position(|byte| *byte == 0)? + 5)?;
+    let found = known
+        .iter()
+        .find(|(it, _)| it.eq_ignore_ascii_case(question));
+    let mut response = query[..2].to_vec();
+    response.extend([0x81, 0x80, 0, 1, 0, u8::from(found.is_some()), 0, 0, 0, 0]);
+    response.extend(question);
+    if let Some((_, ip)) = found {
+        // A pointer to the question's name, `A`, `IN`, a TTL of 60 s and the length.
+        response.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 60, 0, 4]);
+        response.extend(ip.octets());
+    }
+    Some(response)
 }
 
 fn encode_query(id: u16, name: &str, kind: u16) -> anyhow::Result<Vec<u8>> {

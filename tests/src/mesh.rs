@@ -226,7 +226,9 @@ pub fn object(kind: &str, name: &str, spec: &Value) -> String {
 pub fn object_in(namespace: &str, kind: &str, name: &str, spec: &Value) -> String {
     let version = match kind {
         "Service" => "v1",
-        "HTTPRoute" | "GRPCRoute" | "TLSRoute" | "TCPRoute" => "gateway.networking.k8s.io/v1",
+        "HTTPRoute" | "GRPCRoute" | "TLSRoute" | "TCPRoute" | "BackendTLSPolicy" => {
+            "gateway.networking.k8s.io/v1"
+        }
         _ => "maille.dev/v1alpha1",
     };
     let object = json!({"apiVersion": version, "kind": kind, "metadata": {"name": name, "namespace": namespace}, "spec": spec});

@@ -21,10 +21,10 @@ rules:
     resources: [endpointslices]
     verbs: [get, list, watch]
   - apiGroups: [gateway.networking.k8s.io]
-    resources: [httproutes, grpcroutes, tlsroutes, tcproutes, referencegrants]
+    resources: [httproutes, grpcroutes, tlsroutes, tcproutes, referencegrants, backendtlspolicies]
     verbs: [get, list, watch]
   - apiGroups: [maille.dev]
-    resources: [workloads, authorizationpolicies, trafficpolicies, faultpolicies, meshsettings]
+    resources: [workloads, authorizationpolicies, trafficpolicies, faultpolicies, externalservices, meshsettings]
     verbs: [get, list, watch]
   # Size injected containers to fit their namespace.
   - apiGroups: [""]
@@ -32,10 +32,10 @@ rules:
     verbs: [list, watch]
   # Report the status of the mesh's resources.
   - apiGroups: [gateway.networking.k8s.io]
-    resources: [httproutes/status, grpcroutes/status, tlsroutes/status, tcproutes/status]
+    resources: [httproutes/status, grpcroutes/status, tlsroutes/status, tcproutes/status, backendtlspolicies/status]
     verbs: [patch]
   - apiGroups: [maille.dev]
-    resources: [workloads/status, authorizationpolicies/status, trafficpolicies/status, faultpolicies/status, meshsettings/status]
+    resources: [workloads/status, authorizationpolicies/status, trafficpolicies/status, faultpolicies/status, externalservices/status, meshsettings/status]
     verbs: [patch]
   # Validate the service account tokens of pods.
   - apiGroups: [authentication.k8s.io]

@@ -19,6 +19,8 @@ rules:
       - authorizationpolicies
       - trafficpolicies
       - faultpolicies
+      - externalservices
+      - backendtlspolicies
       - meshsettings
       - proxies
       - loads
@@ -42,11 +44,12 @@ rules:
       - authorizationpolicies
       - trafficpolicies
       - faultpolicies
+      - backendtlspolicies
     verbs: [create, update, patch, delete, deletecollection]
 ---
 # A Workload can point a Service at any address, as Endpoints can. Kubernetes removed Endpoints from
 # the edit role for that reason (CVE-2021-25740), so this role is not aggregated: bind it
-# explicitly.
+# explicitly. It also covers ExternalServices, which lift a namespace's egress restriction.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -55,7 +58,7 @@ metadata:
     {{- include "maille.labels" . | nindent 4 }}
 rules:
   - apiGroups: [maille.dev]
-    resources: [workloads]
+    resources: [workloads, externalservices]
     verbs: [create, update, patch, delete, deletecollection]
 ---
 # A join token gives a host the identity of a service account, so creating one is limited to users

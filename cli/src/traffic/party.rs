@@ -11,15 +11,16 @@ use xds_api::maille::v1::{Mesh, Party, TrafficSelector};
 pub(crate) struct PartyView {
     /// Empty outside the mesh.
     pub(crate) namespace: String,
-    /// An IP address for the kind `Address`.
+    /// An IP address for the kind `Address`, and a DNS name for `Host`.
     pub(crate) name: String,
-    /// `Workload`, an owner's kind, `Service`, `ServiceAccount`, `Namespace`, `Address`, `Hidden` or
-    /// `Other`.
+    /// `Workload`, an owner's kind, `Service`, `ServiceAccount`, `Namespace`, `Address`, `Host`,
+    /// `Hidden` or `Other`.
     pub(crate) kind: String,
 }
 
 impl PartyView {
     pub(crate) const ADDRESS: &str = "Address";
+    pub(crate) const HOST: &str = "Host";
     pub(crate) const NAMESPACE: &str = "Namespace";
     pub(crate) const SERVICE: &str = "Service";
     pub(crate) const WORKLOAD: &str = "Workload";
@@ -44,6 +45,7 @@ impl PartyView {
             Kind::ServiceAccount => ("ServiceAccount", &party.name),
             Kind::Namespace => (Self::NAMESPACE, &party.name),
             Kind::Address => (Self::ADDRESS, &party.address),
+            Kind::Host => (Self::HOST, &party.name),
             Kind::Hidden => ("Hidden", &party.name),
             Kind::Any => ("Other", &party.name),
         };
@@ -80,7 +82,7 @@ impl PartyView {
     pub(crate) fn label(&self) -> &str {
         match self.kind.as_str() {
             Self::NAMESPACE => &self.namespace,
-            Self::ADDRESS if self.name.is_empty() => "(outside the mesh)",
+            Self::ADDRESS | Self::HOST if self.name.is_empty() => "(outside the mesh)",
             "Hidden" => "(other namespaces)",
             "Other" => "(other)",
             _ => &self.name,

@@ -72,7 +72,7 @@ mod tests {
 
     #[test]
     fn kinds_are_named_as_in_kubernetes() {
-        let expected = "services httproutes grpcroutes tlsroutes tcproutes workloads authorizationpolicies trafficpolicies faultpolicies meshsettings";
+        let expected = "services httproutes grpcroutes tlsroutes tcproutes workloads authorizationpolicies trafficpolicies faultpolicies externalservices backendtlspolicies meshsettings";
         assert_eq!(Kind::ALL.map(plural).join(" "), expected);
     }
 }

@@ -1,5 +1,6 @@
 //! Renders objects for `maille get`: their stored JSON with a status, and table cells. No I/O.
 
+mod egress;
 mod explain;
 mod fault_policy;
 mod implicit;
@@ -91,6 +92,8 @@ fn to_proto(
             .get(name)
             .map(|entry| traffic_policy_view(mesh, name, entry)),
         Kind::FaultPolicy => fault_policy::fault_policy_view(mesh, name),
+        Kind::ExternalService => egress::external_service_view(mesh, name),
+        Kind::BackendTlsPolicy => egress::tls_policy_view(mesh, name),
         _ => Some(settings::settings_view(mesh)),
     };
     let mut view = view.unwrap_or_default();
@@ -306,9 +309,10 @@ fn workloads_of(mesh: &Mesh, namespace: &str) -> Vec<Name> {
 }
 
 fn target_text(target: &TargetRef) -> String {
+    let name = target.kind.service("", &target.name).name;
     match target.port {
-        Some(port) => format!("{}:{port}", target.name),
-        None => target.name.clone(),
+        Some(port) => format!("{name}:{port}"),
+        None => name,
     }
 }
 

@@ -3,9 +3,10 @@
 use super::SupportLevel::{self, Full, Ignored, Partial, Rejected};
 use super::feature::{FeatureRow, features};
 use super::{detect, faults, re2_limits};
-use crate::model::Kind;
 use crate::model::kinds::http_route::Filter;
+use crate::model::kinds::is_default;
 use crate::model::kinds::traffic_policy::{Algorithm, RetryOn};
+use crate::model::{AnyObject, Kind};
 
 impl Feature {
     /// Returns the feature that a filter belongs to.
@@ -293,6 +294,35 @@ features! {
         envoy: Full,
         grpc: Partial("the controllers end the faults, so they continue while the controllers are down"),
         detect: |object| faults::field(object, "expiresAt", |spec| spec.expires_at.is_some()),
+    }
+    EgressModes {
+        label: "`MeshSettings.egress`",
+        envoy: Partial(
+            "`Audit` acts as `Allow`; `Deny` also blocks pods that are dialled by address, unless they are behind a headless Service; blocked hosts are not reported",
+        ),
+        grpc: Ignored("no proxy sees the application's other connections; restrict them with a firewall"),
+        detect: |object| match object {
+            AnyObject::MeshSettings(settings) if !is_default(&settings.spec.egress) => {
+                Some("spec.egress".to_owned())
+            }
+            _ => None,
+        },
+    }
+    ExternalServices {
+        label: "`ExternalService`",
+        envoy: Partial(
+            "wildcard hosts and the hosts of `tcp` ports count as unlisted; a `TCPRoute` or `TLSRoute` does not attach; statistics do not name the hosts",
+        ),
+        grpc: Ignored("the application connects directly, and calls that a route sends to an ExternalService fail"),
+        detect: |object| detect::kind(object, Kind::ExternalService),
+    }
+    TlsOrigination {
+        label: "`BackendTLSPolicy`",
+        envoy: Partial(
+            "requests to wildcard hosts fail with status 503; `System` requires the file `/etc/ssl/certs/ca-certificates.crt`",
+        ),
+        grpc: Ignored("the application connects directly, and must use TLS itself"),
+        detect: |object| detect::kind(object, Kind::BackendTlsPolicy),
     }
     RoundRobin {
         label: "load balancing: `roundRobin`",

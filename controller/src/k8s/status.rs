@@ -3,6 +3,7 @@
 //! A route has conditions for each parent Service, next to other controllers' entries for their
 //! parents. Maille's own kinds have one list of conditions for the whole object.
 
+mod backend_tls;
 pub(super) mod writer;
 
 use std::collections::BTreeMap;
@@ -48,6 +49,7 @@ pub(super) fn desired_status(
 ) -> Option<Value> {
     match key.kind() {
         kind if kind.is_route() => route_status(key, entry, context),
+        Kind::BackendTlsPolicy => backend_tls::status(key, entry, context),
         _ => resource_status(key, entry, context),
     }
 }
@@ -55,6 +57,7 @@ pub(super) fn desired_status(
 /// Whether ACKs are needed: the object is committed, and this generation has not been `Live` yet.
 pub(super) fn awaits_acks(key: &ObjectKey, entry: &ResourceEntry, state: &State) -> bool {
     !key.kind().is_route()
+        && key.kind() != Kind::BackendTlsPolicy
         && !has_been_live(entry)
         && matches!(
             object_status(key, entry, state),

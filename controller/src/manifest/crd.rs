@@ -7,11 +7,12 @@ use crate::model::Kind;
 use crate::model::kinds::{StringFormat, mesh_settings::SETTINGS_NAME};
 
 /// The kinds that Maille defines, as opposed to Kubernetes or Gateway API.
-pub const CUSTOM_KINDS: [Kind; 5] = [
+pub const CUSTOM_KINDS: [Kind; 6] = [
     Kind::Workload,
     Kind::AuthorizationPolicy,
     Kind::TrafficPolicy,
     Kind::FaultPolicy,
+    Kind::ExternalService,
     Kind::MeshSettings,
 ];
 
@@ -101,6 +102,7 @@ fn columns(kind: Kind) -> &'static [Column] {
             ("Target", "string", ".spec.targetRef.name"),
             ("Expires", "string", ".spec.expiresAt"),
         ],
+        Kind::ExternalService => &[("Hosts", "string", ".spec.hosts")],
         Kind::Workload => &[("Addresses", "string", ".spec.addresses")],
         Kind::MeshSettings => &[("mTLS", "string", ".spec.mtls.mode")],
         _ => &[],

@@ -31,7 +31,7 @@ const GROUPS: [(&str, &str); 9] = [
     ),
     (
         "gateway.networking.k8s.io",
-        "BackendLBPolicy BackendTLSPolicy Gateway GatewayClass ListenerSet ReferenceGrant UDPRoute",
+        "BackendLBPolicy Gateway GatewayClass ListenerSet ReferenceGrant UDPRoute",
     ),
 ];
 

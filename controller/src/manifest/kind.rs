@@ -58,7 +58,8 @@ fn has_version(kind: Kind, api_version: &str) -> bool {
     let is_older = api_version.split_once('/').is_some_and(|(group, version)| {
         group == foreign::group(kind.api_version()) && OLDER_ROUTE_VERSIONS.contains(&version)
     });
-    api_version == kind.api_version() || (kind.is_route() && is_older)
+    api_version == kind.api_version()
+        || ((kind.is_route() || kind == Kind::BackendTlsPolicy) && is_older)
 }
 
 fn unknown_kind(api_version: &str, name: &str) -> String {
@@ -106,6 +107,8 @@ pub const fn aliases(kind: Kind) -> &'static [&'static str] {
         ],
         Kind::TrafficPolicy => &["trafficpolicy", "trafficpolicies", "tp"],
         Kind::FaultPolicy => &["faultpolicy", "faultpolicies", "fault", "faults"],
+        Kind::ExternalService => &["externalservice", "externalservices", "external"],
+        Kind::BackendTlsPolicy => &["backendtlspolicy", "backendtlspolicies", "btlspolicy"],
         Kind::MeshSettings => &["meshsettings", "meshsetting", "settings"],
     }
 }

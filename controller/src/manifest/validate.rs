@@ -3,6 +3,7 @@
 //! There is one file per kind. Each route filter validates itself, in `model::kinds::http_route`.
 
 mod authorization_policy;
+mod egress;
 mod fault_policy;
 mod grpc_route;
 mod http_route;
@@ -35,6 +36,7 @@ pub(super) fn object(object: &AnyObject, node: &Node, findings: &mut Findings) {
         regexes::check(object, validator);
         route::check_parents(spec.parents(), &object.metadata().namespace, validator);
     }
+    egress::check_references(object, validator);
     match object {
         AnyObject::Service(object) => service::check(&object.spec, validator),
         AnyObject::HttpRoute(object) => http_route::check(&object.spec, validator),
@@ -48,5 +50,7 @@ pub(super) fn object(object: &AnyObject, node: &Node, findings: &mut Findings) {
         AnyObject::TrafficPolicy(object) => traffic_policy::check(&object.spec, validator),
         AnyObject::FaultPolicy(policy) => fault_policy::check(object, &policy.spec, validator),
         AnyObject::MeshSettings(object) => mesh_settings::check(&object.spec, validator),
+        AnyObject::ExternalService(object) => egress::check(&object.spec, validator),
+        AnyObject::BackendTlsPolicy(object) => egress::check_tls_policy(&object.spec, validator),
     }
 }

@@ -30,8 +30,10 @@
 
 pub mod access_log;
 pub mod authorization_policy;
+pub mod backend_tls_policy;
 pub mod duration;
 pub mod exposure;
+pub mod external_service;
 pub mod fault_policy;
 mod format;
 pub mod grpc_route;
@@ -55,8 +57,10 @@ pub mod workload;
 
 pub use access_log::{AccessLog, AccessLogs};
 pub use authorization_policy::{Action, AuthorizationPolicy, AuthorizationPolicySpec};
+pub use backend_tls_policy::BackendTlsPolicySpec;
 pub use duration::Duration;
 pub use exposure::Exposure;
+pub use external_service::ExternalServiceSpec;
 pub use fault_policy::{FaultPolicy, FaultPolicySpec};
 pub use format::StringFormat;
 pub use grpc_route::{GrpcRoute, GrpcRouteSpec};

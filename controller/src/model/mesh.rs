@@ -9,6 +9,7 @@ use imbl::{OrdMap, OrdSet};
 use super::{
     AnyObject, Instance, Kind, Name, ObjectKey, Revocations, Root, RootPhase,
     attachment::AttachmentIndex,
+    egress::service_name,
     endpoint::LabelIndex,
     exposure::ExposureIndex,
     in_namespace,
@@ -16,6 +17,8 @@ use super::{
         AuthorizationPolicySpec, FaultPolicySpec, GrpcRouteSpec, HttpRouteSpec, MeshSettingsSpec,
         Object, ServicePort, ServiceSpec, Spec, TcpRouteSpec, TlsRouteSpec, TrafficPolicySpec,
         WorkloadSpec,
+        backend_tls_policy::BackendTlsPolicySpec,
+        external_service::ExternalServiceSpec,
         mesh_settings::{SETTINGS_NAME, SETTINGS_NAMESPACE},
     },
     multimap::{self, MultiMap},
@@ -84,6 +87,10 @@ pub struct Mesh {
     /// passed, in Unix seconds.
     pub(super) faults_expired_until: Option<i64>,
     pub(super) settings: ObjectTable<MeshSettingsSpec>,
+    pub(super) external_services: ObjectTable<ExternalServiceSpec>,
+    /// Derived from `external_services`: the Services that routes and policies attach to.
+    pub(super) external_specs: OrdMap<Name, Arc<ServiceSpec>>,
+    pub(super) backend_tls_policies: ObjectTable<BackendTlsPolicySpec>,
     pub(super) instances: OrdMap<Name, Arc<InstanceEntry>>,
     pub(super) vips: OrdMap<Name, Vip>,
     /// Derived from `vips`.
@@ -158,9 +165,22 @@ impl Mesh {
         &self.services
     }
 
-    /// Returns a Service's spec.
+    /// Returns a Service's spec. See [`super::egress`] for the names of external services.
     pub fn service(&self, name: &Name) -> Option<&ServiceSpec> {
-        Some(&self.services.get(name)?.object.spec)
+        match self.services.get(name) {
+            Some(entry) => Some(&entry.object.spec),
+            None => self.external_specs.get(name).map(|spec| &**spec),
+        }
+    }
+
+    /// Returns all external services.
+    pub const fn external_services(&self) -> &ObjectTable<ExternalServiceSpec> {
+        &self.external_services
+    }
+
+    /// Returns all backend TLS policies.
+    pub const fn backend_tls_policies(&self) -> &ObjectTable<BackendTlsPolicySpec> {
+        &self.backend_tls_policies
     }
 
     /// Returns a Service's port.
@@ -311,6 +331,8 @@ impl Mesh {
             Kind::TrafficPolicy => &self.traffic_policies,
             Kind::FaultPolicy => &self.fault_policies,
             Kind::MeshSettings => &self.settings,
+            Kind::ExternalService => &self.external_services,
+            Kind::BackendTlsPolicy => &self.backend_tls_policies,
         }
     }
 
@@ -357,6 +379,12 @@ impl Mesh {
             AnyObject::TrafficPolicy(object) => meta.put(&mut self.traffic_policies, object),
             AnyObject::FaultPolicy(object) => meta.put(&mut self.fault_policies, object),
             AnyObject::MeshSettings(object) => meta.put(&mut self.settings, object),
+            AnyObject::ExternalService(object) => {
+                let spec = Arc::new(object.spec.to_service());
+                self.external_specs.insert(service_name(&meta.name), spec);
+                meta.put(&mut self.external_services, object)
+            }
+            AnyObject::BackendTlsPolicy(object) => meta.put(&mut self.backend_tls_policies, object),
         };
         self.attach(&key);
         existed
@@ -384,6 +412,11 @@ impl Mesh {
             Kind::TrafficPolicy => self.traffic_policies.remove(&key.name).is_some(),
             Kind::FaultPolicy => self.fault_policies.remove(&key.name).is_some(),
             Kind::MeshSettings => self.settings.remove(&key.name).is_some(),
+            Kind::ExternalService => {
+                self.external_specs.remove(&service_name(&key.name));
+                self.external_services.remove(&key.name).is_some()
+            }
+            Kind::BackendTlsPolicy => self.backend_tls_policies.remove(&key.name).is_some(),
         }
     }
 

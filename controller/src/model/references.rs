@@ -1,6 +1,7 @@
 //! Referential integrity: every reference must resolve, and a referenced object cannot be deleted.
 
 pub mod conditions;
+pub mod egress;
 mod policies;
 pub mod routes;
 
@@ -27,6 +28,8 @@ pub fn check(before: &Mesh, after: &Mesh, changed: &[ObjectKey]) -> Vec<ObjectPr
             Kind::Workload => checker.check_workload(key),
             Kind::AuthorizationPolicy => checker.check_authorization_policy(key),
             Kind::TrafficPolicy => checker.check_traffic_policy(key),
+            Kind::ExternalService => checker.check_external_service(key, before),
+            Kind::BackendTlsPolicy => checker.check_tls_policy(key),
             _ => checker.check_attached_policy(key),
         }
     }
@@ -107,7 +110,10 @@ impl ReferenceChecker<'_> {
         let mut policies = in_namespace(&self.mesh.traffic_policies, &key.name.namespace);
         let duplicate = policies.find(|(name, other)| {
             let other = &other.object.spec.target_ref;
-            **name != key.name && other.name == target.name && other.port == target.port
+            **name != key.name
+                && other.kind == target.kind
+                && other.name == target.name
+                && other.port == target.port
         });
         if let Some((other, _)) = duplicate {
             let message =
@@ -192,10 +198,12 @@ fn lookup<'a>(
             .flatten()
             .map(|name| format!(" (did you mean {name}?)"))
             .unwrap_or_default();
-        let message = format!(
-            "Service {} does not exist{hint}; apply it first, or in the same apply",
-            reference.service
-        );
+        let missing = match super::egress::external_name(&reference.service) {
+            Some(name) => format!("ExternalService {name}"),
+            None => format!("Service {}", reference.service),
+        };
+        let message =
+            format!("{missing} does not exist{hint}; apply it first, or in the same apply");
         return Err((format!("{}.name", reference.path), message));
     };
     if let Some(port) = reference.port.filter(|port| spec.port(*port).is_none()) {
@@ -241,7 +249,7 @@ fn policy_target(mesh: &Mesh, name: &Name) -> Option<ServiceReference> {
 
 fn target_reference(policy: &Name, target: &TargetRef) -> ServiceReference {
     ServiceReference {
-        service: Name::new(policy.namespace.as_str(), target.name.as_str()),
+        service: target.kind.service(&policy.namespace, &target.name),
         port: target.port,
         path: "spec.targetRef".to_owned(),
     }

@@ -52,6 +52,7 @@ impl FlowResolver {
             }
             let service = service_name(&flow.backend).or_else(|| service_name(&flow.service));
             let server = self.remember(&reported, found);
+            let server = server.or_else(|| host_party(&reported));
             let server = server.or_else(|| service.as_ref().map(service_party));
             flow.server = Some(complete(server, reported));
             flow.client = None;
@@ -101,6 +102,15 @@ pub(crate) fn service_party(service: &Name) -> Party {
         name: service.name.clone(),
         ..Party::default()
     }
+}
+
+/// Describes a server outside the mesh by the host that the client asked for.
+fn host_party(reported: &Party) -> Option<Party> {
+    (reported.kind() == Kind::Host).then(|| Party {
+        kind: Kind::Host.into(),
+        name: reported.name.clone(),
+        ..Party::default()
+    })
 }
 
 /// Describes a client by the service account of its identity.

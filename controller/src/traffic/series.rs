@@ -77,7 +77,7 @@ impl Series {
             Fold::Peer => {
                 for peer in flow.client.iter_mut().chain(&mut flow.server) {
                     peer.address.clear();
-                    if !peer.owner_name.is_empty() {
+                    if !peer.owner_name.is_empty() || peer.kind() == api::party::Kind::Host {
                         peer.name.clear();
                     }
                 }

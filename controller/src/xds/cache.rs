@@ -230,7 +230,11 @@ impl ResourceCache {
             Some((locality, port)) => {
                 self.get_for_locality(locality, scope, published, name, &port)
             }
-            None => self.get(scope, published, kind, name),
+            None => self.get(scope, published, kind, name).or_else(|| {
+                let is_listener = scope.dialect == Dialect::Native && kind == TypeUrl::Listener;
+                let level = scope.older_level.filter(|_| is_listener)?;
+                super::translate::native::deny_for_older_proxy(mesh, client.namespace, level, name)
+            }),
         }
     }
 

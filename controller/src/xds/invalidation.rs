@@ -10,6 +10,7 @@ use xds_api::type_url::TypeUrl;
 use super::names::{self, ListenerName};
 use super::scope::Dialect;
 use super::translate::envoy_filters_in_use;
+use crate::model::egress::external_name;
 use crate::model::references::upstream_service;
 use crate::model::{Instance, Kind, Mesh, MeshChange, Name, ObjectKey, Rollout, in_namespace};
 
@@ -252,6 +253,12 @@ fn diff_keys(older: &Mesh, newer: &Mesh) -> Invalidation {
             MeshChange::Object(key) if key.kind() == Kind::MeshSettings => {
                 return Invalidation::All;
             }
+            // These are rare, and may affect every workload.
+            MeshChange::Object(key)
+                if matches!(key.kind(), Kind::ExternalService | Kind::BackendTlsPolicy) =>
+            {
+                return Invalidation::All;
+            }
             MeshChange::Roots => {
                 keys.insert(InvalidationKey::TrustRoots);
                 if older.trust_domain() != newer.trust_domain() {
@@ -270,6 +277,14 @@ fn diff_keys(older: &Mesh, newer: &Mesh) -> Invalidation {
         }
     }
     add_services(&meshes, changed, routed, &mut keys);
+    // Envoy's egress listeners and routes combine the routes of several external services.
+    let is_external = |key: &InvalidationKey| match key {
+        InvalidationKey::Routes(service) => external_name(service).is_some(),
+        _ => false,
+    };
+    if keys.iter().any(is_external) {
+        return Invalidation::All;
+    }
     Invalidation::Keys(keys)
 }
 
@@ -281,8 +296,8 @@ fn add_object(meshes: &[&Mesh; 2], key: &ObjectKey, keys: &mut Keys) {
                 .iter()
                 .filter_map(|mesh| mesh.traffic_policies().get(name));
             for policy in policies {
-                let target = &policy.object.spec.target_ref.name;
-                let target = Name::new(name.namespace.as_str(), target.as_str());
+                let target = &policy.object.spec.target_ref;
+                let target = target.kind.service(&name.namespace, &target.name);
                 keys.extend([
                     InvalidationKey::Service(target.clone()),
                     InvalidationKey::Routes(target.clone()),

@@ -7,6 +7,8 @@ use std::sync::Arc;
 use xds_api::type_url::TypeUrl;
 
 use crate::model::Name;
+use crate::model::egress::service_name;
+use crate::model::kinds::external_service::EXTERNAL_SUFFIX;
 use crate::model::kinds::route::BackendRef;
 
 /// A service port, which names routes, clusters and endpoints.
@@ -137,7 +139,7 @@ impl ListenerName {
                 Err(_) => {
                     let (host, port) = rest.rsplit_once(':')?;
                     Self::Port(ServicePortRef {
-                        service: parse_host(host)?,
+                        service: parse_host(host).or_else(|| parse_external_host(host))?,
                         port: parse_port(port)?,
                     })
                 }
@@ -311,6 +313,13 @@ fn parse_host(text: &str) -> Option<Name> {
     let (service, namespace) = text.split_once('.')?;
     let is_label = |part: &str| !part.is_empty() && !part.contains(['.', '/', ':']);
     (is_label(service) && is_label(namespace)).then(|| Name::new(namespace, service))
+}
+
+/// Parses `<name>.external.<namespace>`.
+fn parse_external_host(text: &str) -> Option<Name> {
+    let (name, namespace) = text.rsplit_once('.')?;
+    let name = name.strip_suffix(EXTERNAL_SUFFIX)?;
+    Some(service_name(&parse_host(&format!("{name}.{namespace}"))?))
 }
 
 fn parse_port(text: &str) -> Option<u16> {

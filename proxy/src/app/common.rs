@@ -121,12 +121,7 @@ impl Components {
     /// Starts the DNS server for mesh names.
     pub(super) async fn start_dns(&self, fd_store: &FdStore) -> anyhow::Result<()> {
         let binds = &self.config.listen.dns;
-        let resolvers = if self.config.resolvers.is_empty() {
-            let own_addresses = binds.iter().map(|bind| bind.address).collect();
-            DnsUpstreams::from_resolv_conf(RESOLV_CONF.into(), own_addresses)
-        } else {
-            DnsUpstreams::from_addresses(self.config.resolvers.clone())
-        };
+        let resolvers = dns_upstreams(&self.config);
         let clients = self.workloads.iter().map(|workload| workload.xds.clone());
         dns::start(
             binds,
@@ -158,5 +153,15 @@ impl Components {
             tasks: self.tasks,
             task_exits: self.task_exits,
         }
+    }
+}
+
+/// Returns the resolvers for names outside the mesh.
+pub(super) fn dns_upstreams(config: &Config) -> DnsUpstreams {
+    if config.resolvers.is_empty() {
+        let own_addresses = config.listen.dns.iter().map(|bind| bind.address).collect();
+        DnsUpstreams::from_resolv_conf(RESOLV_CONF.into(), own_addresses)
+    } else {
+        DnsUpstreams::from_addresses(config.resolvers.clone())
     }
 }

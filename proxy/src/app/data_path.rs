@@ -1,9 +1,10 @@
 //! The inbound and outbound accept loops, on one or more workers.
 
-use super::common::Components;
+use super::common::{Components, dns_upstreams};
 use super::workload::RunningWorkload;
 use crate::access_log::AccessLog;
 use crate::config::{BindAddress, Config, Egress};
+use crate::dns_client::HostResolver;
 use crate::drain::Drain;
 use crate::http::SharedSlots;
 use crate::identity::{Credentials, Identity};
@@ -330,6 +331,7 @@ impl DataPath {
         let metrics = self.config.listen.metrics.iter();
         let outbound = outbound::OutboundSettings {
             egress: self.config.egress == Egress::Allow,
+            dns: Arc::new(HostResolver::new(dns_upstreams(&self.config))),
             virtual_ranges: self.config.virtual_ranges.clone(),
             metrics_ports: metrics.map(|bind| bind.address.port()).collect(),
             locality: workload.locality(),

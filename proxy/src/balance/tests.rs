@@ -34,6 +34,7 @@ fn n_endpoints(count: u16) -> Arc<Endpoints> {
 
 fn cluster(balancing: Balancing) -> Cluster {
     Cluster {
+        external: None,
         name: "demo/api:80".into(),
         namespace: "demo".into(),
         service: "api".into(),

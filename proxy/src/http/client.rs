@@ -16,7 +16,7 @@ use crate::net::{ConnectError, Dialer};
 use crate::supervise::Tasks;
 use crate::tcp::Stream;
 use crate::tls::TlsContext;
-use crate::transport::{Http2Pool, MtlsConnector};
+use crate::transport::{ExternalConnector, ExternalStream, Http2Pool, MtlsConnector};
 use exchange::{classify_dial_error, exchange};
 use http::header::CONTENT_LENGTH;
 use http::{HeaderValue, Method, Request, Response, Version};
@@ -58,6 +58,7 @@ enum DialMode {
     Mtls(MtlsConnector),
     /// Through the peer's sidecar, to this port.
     Tunnel(HeaderValue),
+    External(ExternalConnector),
 }
 
 /// Where an HTTP/1 connection returns to after its response.
@@ -119,6 +120,17 @@ impl HttpClient {
         Self::from_parts(DialMode::Tunnel(port), peer, timeout, limits, tasks)
     }
 
+    /// Creates a client for an external host, with one connector for HTTP/1 and one for HTTP/2.
+    pub fn external(
+        [http1, http2]: [ExternalConnector; 2],
+        timeout: Duration,
+        limits: HttpLimits,
+        tasks: Tasks,
+    ) -> Self {
+        let http2 = Http2Pool::external(http2, limits, tasks.clone());
+        Self::from_parts(DialMode::External(http1), http2, timeout, limits, tasks)
+    }
+
     fn from_parts(
         dial: DialMode,
         http2: Arc<Http2Pool>,
@@ -127,7 +139,7 @@ impl HttpClient {
         tasks: Tasks,
     ) -> Self {
         let idle_timeout = match dial {
-            DialMode::Plain(_) | DialMode::Tunnel(_) => APP_IDLE_TIMEOUT,
+            DialMode::Plain(_) | DialMode::Tunnel(_) | DialMode::External(_) => APP_IDLE_TIMEOUT,
             DialMode::Mtls(_) => PROXY_IDLE_TIMEOUT,
         };
         Self {
@@ -145,7 +157,9 @@ impl HttpClient {
     pub async fn connect(&self) -> Result<TcpStream, ConnectError> {
         match &self.dial {
             DialMode::Plain(dialer) => dialer.connect(self.connect_timeout).await,
-            DialMode::Mtls(_) | DialMode::Tunnel(_) => Err(ConnectError::NoAddress),
+            DialMode::Mtls(_) | DialMode::Tunnel(_) | DialMode::External(_) => {
+                Err(ConnectError::NoAddress)
+            }
         }
     }
 
@@ -254,6 +268,14 @@ impl HttpClient {
                 let dialled = connector.dial(self.connect_timeout).await;
                 let (tls, tls_context) = dialled.map_err(|error| classify_dial_error(&error))?;
                 (Stream::new(TlsStream::Client(tls)), Some(tls_context))
+            }
+            DialMode::External(connector) => {
+                let dialled = connector.dial(self.connect_timeout).await;
+                let stream = match dialled.map_err(|error| classify_dial_error(&error))?.0 {
+                    ExternalStream::Plain(socket) => Stream::new(socket),
+                    ExternalStream::Tls(tls) => Stream::new(TlsStream::Client(*tls)),
+                };
+                (stream, None)
             }
             DialMode::Tunnel(port) => {
                 let opened = tunnel(&self.http2, port, self.connect_timeout, || ()).await;

@@ -47,6 +47,8 @@ pub enum Failure {
     OutOfCapacity,
     /// This workload's authorization policy denied the request.
     Denied,
+    /// The destination is outside the mesh, and the egress policy does not list it.
+    EgressDenied,
     /// The request is invalid and cannot be forwarded.
     BadRequest,
     /// The request's head exceeds the configured limits.
@@ -173,7 +175,7 @@ impl Failure {
                 "the destination does not exist or was removed",
             ),
             Self::Connect => ("connect", "cannot connect to the endpoint"),
-            Self::Tls => ("tls", "cannot establish mTLS with the endpoint"),
+            Self::Tls => ("tls", "cannot establish TLS with the endpoint"),
             Self::Refused | Self::Unprocessed => ("refused", "the endpoint refused the stream"),
             Self::Reset => (
                 "reset",
@@ -185,6 +187,10 @@ impl Failure {
                 "the service's request limit is reached (circuit breaker)",
             ),
             Self::Denied => (DENIED, "the request is denied by the destination's policy"),
+            Self::EgressDenied => (
+                "egress_denied",
+                "egress is denied, and no ExternalService lists this host and port",
+            ),
             Self::BadRequest => (
                 "bad_request",
                 "the request is invalid and cannot be forwarded",
@@ -206,7 +212,7 @@ impl Failure {
             Self::HeadersTooLarge => (StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, 8),
             Self::UriTooLong => (StatusCode::URI_TOO_LONG, 3),
             Self::BadResponse => (StatusCode::BAD_GATEWAY, 14),
-            Self::Denied => (StatusCode::FORBIDDEN, 7),
+            Self::Denied | Self::EgressDenied => (StatusCode::FORBIDDEN, 7),
             Self::BadRequest | Self::NotHttp => (StatusCode::BAD_REQUEST, 3),
             Self::Injected(failure) => match failure {
                 InjectedFailure::HttpStatus(status) => (status, grpc_status_for(status)),

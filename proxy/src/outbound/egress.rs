@@ -1,12 +1,16 @@
 //! Connections to destinations outside the mesh, and to the metrics ports of other sidecars.
 
+mod connection;
+mod requests;
+
 use super::Outbound;
 use crate::http::Failure;
 use crate::metrics::Direction;
 use crate::net;
-use crate::snapshot::Resolution;
+use crate::snapshot::{EgressMode, EgressPolicy, Resolution};
 use crate::tcp::Stream;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
 
@@ -15,21 +19,70 @@ const EGRESS_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Outbound {
     /// Applies the egress policy to a destination that the mesh does not know.
-    pub(super) async fn egress(&self, stream: TcpStream, destination: SocketAddr) {
-        let is_virtual = self
-            .settings
-            .virtual_ranges
-            .iter()
-            .any(|range| range.contains(&destination.ip()));
-        if is_virtual || !self.settings.egress {
-            let reason = if is_virtual {
-                "no_destination"
-            } else {
-                "egress_denied"
-            };
-            return self.reject(stream, &destination.to_string(), reason);
+    pub(super) async fn egress(self: &Arc<Self>, stream: TcpStream, destination: SocketAddr) {
+        let applies = |policy: &Arc<EgressPolicy>| {
+            let is_restricted = policy.mode != EgressMode::Allow || !self.settings.egress;
+            is_restricted || policy.has_port(destination.port())
+        };
+        let policy = self.egress_policy().filter(applies);
+        if self.is_virtual(destination.ip()) {
+            self.reject(stream, &destination.to_string(), "no_destination");
+        } else if let Some(policy) = policy {
+            // Boxed, so that a connection that is only passed through stays small.
+            Box::pin(connection::serve(
+                self.clone(),
+                policy,
+                stream,
+                destination,
+                true,
+            ))
+            .await;
+        } else if self.egress_mode() == EgressMode::Deny {
+            self.reject(
+                stream,
+                &destination.to_string(),
+                Failure::EgressDenied.name(),
+            );
+        } else {
+            self.passthrough(stream, destination).await;
         }
-        self.passthrough(stream, destination).await;
+    }
+
+    /// Serves a connection to an address that may be in the mesh, while no controller can tell.
+    /// Only a listed host is reached, because the proxy resolves that itself.
+    pub(super) async fn egress_if_listed(self: &Arc<Self>, stream: TcpStream, address: SocketAddr) {
+        let policy = self.egress_policy();
+        match policy.filter(|it| it.has_port(address.port()) && !self.is_virtual(address.ip())) {
+            Some(policy) => connection::serve(self.clone(), policy, stream, address, false).await,
+            None => self.reject(stream, &address.to_string(), "no_destination"),
+        }
+    }
+
+    fn is_virtual(&self, address: IpAddr) -> bool {
+        let mut ranges = self.settings.virtual_ranges.iter();
+        ranges.any(|range| range.contains(&address))
+    }
+
+    fn egress_policy(&self) -> Option<Arc<EgressPolicy>> {
+        self.shared
+            .snapshot(|snapshot| snapshot.inbound.as_ref()?.egress.clone())
+    }
+
+    /// Returns whether the egress policy lists any host for a port.
+    pub(super) fn lists_port(&self, port: u16) -> bool {
+        self.egress_policy().is_some_and(|it| it.has_port(port))
+    }
+
+    /// Returns the stricter of the mesh's mode and the sidecar's own setting. A sidecar without any
+    /// config denies, because the mesh may.
+    fn egress_mode(&self) -> EgressMode {
+        self.shared.snapshot(|snapshot| match &snapshot.inbound {
+            Some(inbound) if self.settings.egress => {
+                let policy = inbound.egress.as_ref();
+                policy.map_or(EgressMode::Allow, |policy| policy.mode)
+            }
+            _ => EgressMode::Deny,
+        })
     }
 
     /// Relays a connection unchanged to its original destination.
@@ -64,7 +117,8 @@ impl Outbound {
 
     /// Returns whether a scrape is allowed. With egress disabled, its target must be in the mesh.
     pub(super) async fn may_scrape(&self, name: &str) -> bool {
-        self.settings.egress || matches!(self.resolve(name).await, Resolution::Found(_))
+        self.egress_mode() != EgressMode::Deny
+            || matches!(self.resolve(name).await, Resolution::Found(_))
     }
 
     /// Returns whether the connection scrapes another sidecar's metrics, which are served in

@@ -3,7 +3,7 @@
 use super::Outbound;
 use crate::detect::sni::{SniResult, parse_sni};
 use crate::router::{BoundBackends, Destination};
-use crate::snapshot::{Listener, Routes, Snapshot};
+use crate::snapshot::{EXTERNAL_SUFFIX, Listener, Routes, Snapshot};
 use std::collections::HashMap;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, PoisonError, Weak};
@@ -122,7 +122,9 @@ impl Outbound {
         let name = format!("{}/{}:{}", config.namespace, config.service, config.port);
         let bind = |backends| self.router.bind_backends(&name, "", backends, snapshot);
         let mut destination = self.router.bind(name.as_str().into(), routes, snapshot);
-        destination.subscription = Some(config.name.clone());
+        destination.is_external = config.service.ends_with(EXTERNAL_SUFFIX);
+        // The control plane has no newer endpoints for an external service.
+        destination.subscription = (!destination.is_external).then(|| config.name.clone());
         BoundListener {
             config: config.clone(),
             destination,

@@ -304,6 +304,7 @@ async fn no_port_is_healthy_before_the_policy_arrives() {
             namespace: "shop".into(),
             workload: "web-1".into(),
             identity: spiffe("shop", "web").into(),
+            egress: None,
             ports: Default::default(),
             default: Arc::new(InboundPort {
                 protocol: Protocol::Detect,

@@ -3,6 +3,7 @@
 use super::Router;
 use super::destination::{BoundBackend, Destination};
 use super::endpoint::EndpointClient;
+use super::external::ExternalClient;
 use crate::balance::{Balancer, EndpointState};
 use crate::snapshot::{Endpoint, Snapshot};
 use std::collections::HashMap;
@@ -45,7 +46,13 @@ impl Router {
         let metrics = &self.shared.metrics;
         let new_client = |endpoint: &Endpoint| {
             let load = metrics.loads().cluster(name).locality(&endpoint.locality);
-            EndpointClient::new(endpoint, cluster.connect_timeout, &self.shared, load)
+            let timeout = cluster.connect_timeout;
+            match cluster.external.clone() {
+                Some(config) => {
+                    EndpointClient::external(ExternalClient::new(self, config, timeout), load)
+                }
+                None => EndpointClient::new(endpoint, timeout, &self.shared, load),
+            }
         };
         let mut cache = self.cache();
         if let Some(balancer) = cache.balancers.get(name) {

@@ -57,7 +57,8 @@ impl Router {
                 .ok_or(OpaqueError::Unavailable("the service has no endpoints"))?;
             record.attempt(&lease.state.endpoint);
             let on_connected = || lease.record_connected(Instant::now());
-            let connected = lease.state.data.connect(timeout, on_connected).await;
+            let host = record.host.clone();
+            let connected = lease.state.data.connect(timeout, host, on_connected).await;
             report_outcome(cluster, &lease, &connected);
             record.is_reported_by_server = lease.state.data.reports_traffic();
             let error = match connected {

@@ -22,6 +22,8 @@ pub struct Destination {
     pub routes: Option<Arc<Routes>>,
     /// Whether the requests are the proxy's own. Those are never traced.
     pub is_internal: bool,
+    /// Whether it is an external service, whose records name the requested host.
+    pub is_external: bool,
     /// `None` if tracing is off.
     pub(super) tracing: Option<Arc<TracingConfig>>,
     /// One entry for each route.
@@ -117,6 +119,7 @@ impl Router {
             unrouted: self.request_metrics(&name, "", ""),
             subscription: None,
             is_internal: false,
+            is_external: false,
             tracing: snapshot.tracing().cloned(),
             name,
         }

@@ -1,5 +1,6 @@
 //! The per-endpoint client: sends requests and opens connections over the endpoint's transport.
 
+use super::external::ExternalClient;
 use crate::http::{
     Body, ConnectionAuth, ExchangeError, Failure, HttpClient, TunnelError, exchange, tunnel,
 };
@@ -44,6 +45,8 @@ enum EndpointTransport {
     },
     /// In plaintext, for an endpoint outside the mesh.
     Plain(Arc<HttpClient>),
+    /// By DNS name, for an external service.
+    External(Box<ExternalClient>),
 }
 
 /// The reason why an opaque connection could not be opened.
@@ -70,6 +73,13 @@ impl EndpointClient {
     ) -> Self {
         Self {
             transport: EndpointTransport::new(endpoint, connect_timeout, shared),
+            load,
+        }
+    }
+
+    pub(super) fn external(client: ExternalClient, load: Arc<LocalityLoad>) -> Self {
+        Self {
+            transport: EndpointTransport::External(Box::new(client)),
             load,
         }
     }
@@ -107,6 +117,8 @@ impl EndpointClient {
             EndpointTransport::Interop { client, .. } | EndpointTransport::Plain(client) => {
                 client.exchange(request, queue).await
             }
+            // Boxed, so that it takes no space in the tasks of other requests.
+            EndpointTransport::External(client) => Box::pin(client.exchange(request, queue)).await,
         }
     }
 
@@ -122,19 +134,23 @@ impl EndpointClient {
             EndpointTransport::Interop { client, .. } | EndpointTransport::Plain(client) => {
                 Some(client)
             }
+            // It is the only endpoint of its cluster.
+            EndpointTransport::External(_) => None,
         };
         client.is_some_and(|client| client.has_pinned_connection(auth))
     }
 
     /// Opens an opaque connection. Calls `on_connected` once the proxy of a meshed endpoint is
-    /// connected.
+    /// connected. `host` is the external host that the client asked for.
     pub(super) async fn connect(
         &self,
         timeout: Duration,
+        host: Option<Arc<str>>,
         on_connected: impl FnOnce(),
     ) -> Result<Stream, OpaqueError> {
         match &self.transport {
             EndpointTransport::Plain(client) => Ok(Stream::new(client.connect().await?)),
+            EndpointTransport::External(client) => Box::pin(client.connect(host)).await,
             EndpointTransport::Interop { opaque, .. } => {
                 let (tls, _) = opaque.dial(timeout).await?;
                 on_connected();

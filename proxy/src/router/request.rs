@@ -8,7 +8,7 @@ use super::{ClientInfo, Router};
 use crate::balance::CircuitPermit;
 use crate::filter::{FilterContext, FilterStop};
 use crate::http::{
-    Body, Failure, ResponseGuard, ResponseStyle, Upgrade, strip_response_hop_by_hop,
+    Body, Failure, ResponseGuard, ResponseStyle, Upgrade, request_host, strip_response_hop_by_hop,
 };
 use crate::record::{Record, RecordKind};
 use crate::recorder::Recorder;
@@ -51,6 +51,9 @@ impl Router {
         );
         (record.client, record.started) = (client.party.clone(), started);
         record.is_internal = destination.is_internal;
+        if destination.is_external {
+            record.host = request_host(&request);
+        }
         let mut recorder = Recorder::request(record, &destination.unrouted, &self.shared.traffic);
         if let Some(details) = recorder.inspect(&request) {
             request.body_mut().set_counter(&details.received);

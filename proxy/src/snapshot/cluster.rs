@@ -130,6 +130,9 @@ pub struct Cluster {
     pub outlier: Option<OutlierConfig>,
     /// The circuit breakers.
     pub limits: ClusterLimits,
+    /// The servers of an external service, which replace the address of the only endpoint.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub external: Option<Arc<super::ExternalCluster>>,
 }
 
 /// The health that an endpoint reports.

@@ -198,6 +198,9 @@ pub struct InboundResource {
     /// The tracing config. `None` disables tracing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tracing: Option<Arc<TracingConfig>>,
+    /// The egress policy. `None` allows all egress.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub egress: Option<Arc<super::EgressPolicy>>,
 }
 
 impl InboundResource {

@@ -118,7 +118,10 @@ pub struct Roots {
     pub revoked: Arc<Revocations>,
 }
 
-fn fingerprints<S: Serializer>(certificates: &[Vec<u8>], out: S) -> Result<S::Ok, S::Error> {
+pub(super) fn fingerprints<S: Serializer>(
+    certificates: &[Vec<u8>],
+    out: S,
+) -> Result<S::Ok, S::Error> {
     let fingerprint = |der: &Vec<u8>| hex::encode(digest(&SHA256, der));
     out.collect_seq(certificates.iter().map(fingerprint))
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 #[test]
 fn a_cluster_shows_its_hash_key_and_outlier_detection() {
     let cluster = json!(Cluster {
+        external: None,
         name: "shop/api:80".into(),
         namespace: "shop".into(),
         service: "api".into(),

@@ -415,6 +415,7 @@ pub(crate) fn server_snapshot(protocol: Protocol) -> Snapshot {
         namespace: "demo".into(),
         workload: "api".into(),
         identity: SERVER.into(),
+        egress: None,
         ports: HashMap::new(),
         default: Arc::new(port),
         upstreams: Vec::new(),
@@ -437,6 +438,7 @@ pub(crate) fn client_snapshot(
         namespace: "demo".into(),
         workload: "web".into(),
         identity: CLIENT.into(),
+        egress: None,
         ports: HashMap::new(),
         default: server_snapshot(Protocol::Detect)
             .inbound
@@ -462,6 +464,7 @@ pub(crate) fn client_snapshot(
         sni_routes: Vec::new(),
     };
     let cluster = Cluster {
+        external: None,
         name: SERVICE.into(),
         namespace: "demo".into(),
         service: "api".into(),

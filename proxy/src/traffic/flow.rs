@@ -20,6 +20,7 @@ pub(super) struct FlowKey {
     identity: Option<Arc<str>>,
     address: Option<IpAddr>,
     workload: Option<(Arc<str>, Arc<str>)>,
+    host: Option<Arc<str>>,
     port: u16,
     service: Option<Arc<str>>,
     backend: Option<Arc<str>>,
@@ -41,6 +42,7 @@ impl FlowKey {
             identity: peer.identity.clone(),
             address: peer.address.map(|address| address.ip().to_canonical()),
             workload: record.server_workload.clone(),
+            host: record.host.clone(),
             port: record.server.address.map_or(0, |address| address.port()),
             service: is_outbound.then(|| record.service.clone()),
             backend: record.backend.clone(),
@@ -55,9 +57,10 @@ impl FlowKey {
         self.outcome
     }
 
-    /// Drops the attributes that any client can vary: the path, and a plaintext peer's address.
+    /// Drops the attributes that any client can vary: the path, the external host, and a
+    /// plaintext peer's address.
     pub(super) fn drop_details(&mut self) {
-        self.operation = None;
+        (self.operation, self.host) = (None, None);
         self.address = self.address.filter(|_| self.is_mtls);
     }
 
@@ -77,13 +80,18 @@ impl FlowKey {
 
     pub(super) fn to_flow(&self) -> api::Flow {
         let (namespace, name) = self.workload.clone().unzip();
-        let peer = api::Party {
+        let mut peer = api::Party {
             namespace: text(namespace),
             name: text(name),
             identity: text(self.identity.as_ref()),
             address: text(self.address),
             ..api::Party::default()
         };
+        // A route may have sent the request for an external host to a workload.
+        if let Some(host) = self.host.as_deref().filter(|_| peer.name.is_empty()) {
+            peer.set_kind(api::party::Kind::Host);
+            host.clone_into(&mut peer.name);
+        }
         let (client, server) = match self.direction {
             Direction::Inbound => (Some(peer), None),
             Direction::Outbound => (None, Some(peer)),

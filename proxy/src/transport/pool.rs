@@ -3,6 +3,7 @@
 
 use super::connection::{Connection, ServerKind, StreamLease};
 use super::connector::MtlsConnector;
+use super::external::{ExternalConnector, ExternalStream};
 use crate::config::HttpLimits;
 use crate::net::{ConnectError, Dialer};
 use crate::supervise::Tasks;
@@ -72,6 +73,7 @@ struct PoolEntry {
 enum Connector {
     Plain(Dialer),
     Mtls(MtlsConnector),
+    External(ExternalConnector),
 }
 
 impl Http2Pool {
@@ -83,6 +85,11 @@ impl Http2Pool {
     /// Creates a pool for an application, or for an endpoint outside the mesh.
     pub fn plain(dialer: Dialer, limits: HttpLimits, tasks: Tasks) -> Arc<Self> {
         Self::new(Connector::Plain(dialer), limits, tasks)
+    }
+
+    /// Creates a pool for one host of an external service.
+    pub fn external(connector: ExternalConnector, limits: HttpLimits, tasks: Tasks) -> Arc<Self> {
+        Self::new(Connector::External(connector), limits, tasks)
     }
 
     fn new(connector: Connector, limits: HttpLimits, tasks: Tasks) -> Arc<Self> {
@@ -185,6 +192,15 @@ impl Http2Pool {
                     Connection::open(stream, ServerKind::Other, &self.limits, &self.tasks).await;
                 (opened.map_err(handshake_error(address))?, None)
             }
+            Connector::External(connector) => {
+                let (stream, address) = connector.dial(timeout).await?;
+                let (server, limits, tasks) = (ServerKind::Other, &self.limits, &self.tasks);
+                let opened = match stream {
+                    ExternalStream::Plain(io) => Connection::open(io, server, limits, tasks).await,
+                    ExternalStream::Tls(io) => Connection::open(*io, server, limits, tasks).await,
+                };
+                (opened.map_err(handshake_error(address))?, None)
+            }
             Connector::Mtls(mtls) => {
                 let dialed = mtls.dial(timeout).await;
                 let (tls, context) =
@@ -211,7 +227,7 @@ impl Http2Pool {
 impl Connector {
     fn tls_context(&self) -> Option<Arc<TlsContext>> {
         match self {
-            Self::Plain(_) => None,
+            Self::Plain(_) | Self::External(_) => None,
             Self::Mtls(mtls) => mtls.context(),
         }
     }

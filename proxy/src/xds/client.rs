@@ -400,12 +400,15 @@ impl ClientTask {
         }
     }
 
-    /// Subscribes to the explicit upstreams before their first use.
+    /// Subscribes to the explicit upstreams and the external services before their first use.
     fn pin_upstreams(&self) {
         let snapshot = self.xds.current();
         let inbound = snapshot.inbound.iter();
         let targets = inbound.flat_map(|inbound| &inbound.upstreams);
         let targets = targets.map(|upstream| Arc::clone(&upstream.target));
+        let egress = snapshot.inbound.iter().flat_map(|inbound| &inbound.egress);
+        let external = egress.flat_map(|policy| policy.with_hosts());
+        let targets = targets.chain(external.map(|port| Arc::clone(&port.listener)));
         self.xds.shared.subscriptions.pin(targets);
         self.xds.shared.wakeup.notify_one();
     }

@@ -2,6 +2,7 @@
 //! unsupported field is rejected by name, so that the NACK identifies it.
 
 mod cluster;
+mod egress;
 mod endpoints;
 mod unsupported;
 mod inbound;

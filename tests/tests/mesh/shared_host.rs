@@ -36,7 +36,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// Covers a drain: deregistration, `drainDelay` and `drainTimeout`.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Re-executes the current test to run `body` in a network namespace that has only loopback.
+/// Re-executes the current test to run `body` in a network namespace that has only loopback, and
+/// in a private mount namespace.
 pub(crate) fn run_in_netns(body: impl Future<Output = anyhow::Result<()>>) {
     if let Some(marker) = std::env::var_os(IN_NAMESPACE_VAR) {
         let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -51,7 +52,7 @@ pub(crate) fn run_in_netns(body: impl Future<Output = anyhow::Result<()>>) {
     ];
     for command in prerequisites {
         let result = Command::new("unshare")
-            .args(["--net", "sh", "-c", command])
+            .args(["--net", "--mount", "sh", "-c", command])
             .output();
         if !result.as_ref().is_ok_and(|output| output.status.success()) {
             return maille_tests::tier::skip(format!("cannot run `{command}` in a namespace"));
@@ -66,7 +67,7 @@ pub(crate) fn run_in_netns(body: impl Future<Output = anyhow::Result<()>>) {
     let marker = directory.path().join("passed");
     let script = "ip link set lo up && exec \"$0\" \"$@\"";
     let status = Command::new("unshare")
-        .args(["--net", "sh", "-c", script])
+        .args(["--net", "--mount", "sh", "-c", script])
         .arg(std::env::current_exe().unwrap())
         .args(["--exact", test, "--nocapture"])
         .env(IN_NAMESPACE_VAR, &marker)

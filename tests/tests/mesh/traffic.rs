@@ -3,6 +3,7 @@
 mod authz;
 mod controllers;
 mod counts;
+mod egress;
 mod envoy;
 mod fixture;
 mod live;

@@ -163,6 +163,10 @@ impl ResourceIndex {
         let source = translate::source(&object.metadata)?;
         let metadata = mesh_metadata(key, &object.metadata);
         let (kind, spec) = (key.kind(), &object.data["spec"]);
+        let mut targets = spec["targetRefs"].as_array().into_iter().flatten();
+        if kind == Kind::BackendTlsPolicy && !targets.any(routes::is_external_service) {
+            return None;
+        }
         let parsed = if kind.is_route() {
             match routes::parse(kind, &metadata, spec, &self.grants) {
                 RouteOutcome::Foreign => return None,
@@ -222,8 +226,9 @@ pub(crate) fn mesh_metadata(key: &ObjectKey, metadata: &ObjectMeta) -> Metadata 
         name: key.name.name.clone(),
         namespace: key.name.namespace.clone(),
         labels: metadata.labels.clone().unwrap_or_default(),
-        // Only routes are ordered by age.
-        creation_timestamp: created.filter(|_| key.kind().is_route()),
+        // Only Gateway API's kinds are ordered by age.
+        creation_timestamp: created
+            .filter(|_| key.kind().is_route() || key.kind() == Kind::BackendTlsPolicy),
         ..Metadata::default()
     }
 }

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use super::reference_grant::{GATEWAY_API, ReferenceGrants};
 use crate::manifest::{ManifestProblem, ParsedManifests, value};
+use crate::model::kinds::external_service::EXTERNAL_GROUP;
 use crate::model::kinds::http_route::mirror::{BackendPosition, all_backends_mut};
 use crate::model::kinds::route::{BackendRef, BackendRefusal, ParentRef, ServiceKind};
 use crate::model::kinds::{AnyObject, Metadata};
@@ -83,7 +84,10 @@ pub(crate) fn apply_grants(mut object: AnyObject, grants: &ReferenceGrants) -> R
         let service = backend.service(&name);
         // A consumer route needs no grant: it affects only its own clients, which could call the
         // backend directly.
-        let needs_grant = is_producer && service.namespace != name.namespace;
+        // Validation limits external backends to those that the route's namespace may reach.
+        let needs_grant = is_producer
+            && service.namespace != name.namespace
+            && backend.kind == ServiceKind::Service;
         if needs_grant && backend.refused != Some(BackendRefusal::InvalidKind) {
             let granted = grants.permits(kind, &name.namespace, &service);
             is_known &= granted.is_some();
@@ -117,8 +121,14 @@ pub(crate) fn service_parents(spec: &Value) -> impl Iterator<Item = &Value> {
     let parents = spec["parentRefs"].as_array().into_iter().flatten();
     parents.filter(|parent| {
         let group = parent["group"].as_str().unwrap_or(GATEWAY_API);
-        parent["kind"] == "Service" && matches!(group, "" | "core" | GATEWAY_API)
+        is_external_service(parent)
+            || (parent["kind"] == "Service" && matches!(group, "" | "core" | GATEWAY_API))
     })
+}
+
+/// Returns whether a reference names an `ExternalService`.
+pub(crate) fn is_external_service(reference: &Value) -> bool {
+    reference["group"] == EXTERNAL_GROUP && reference["kind"] == Kind::ExternalService.name()
 }
 
 /// Splits `status.parents` into the mesh's entries and those of other controllers.
@@ -130,9 +140,14 @@ pub(crate) fn partition_parent_statuses(data: &Value) -> (Vec<&Value>, Vec<&Valu
 
 fn parents(spec: &Value) -> Vec<ParentRef> {
     let parse_parent = |parent: &Value| {
+        let (group, kind) = if is_external_service(parent) {
+            (EXTERNAL_GROUP, ServiceKind::ExternalService)
+        } else {
+            ("", ServiceKind::Service)
+        };
         Some(ParentRef {
-            group: String::new(),
-            kind: ServiceKind::Service,
+            group: group.to_owned(),
+            kind,
             name: string_field(parent, "name")?,
             namespace: string_field(parent, "namespace"),
             port: port(parent),
@@ -171,7 +186,7 @@ fn normalize(kind: Kind, spec: &mut Value) -> BTreeMap<(usize, BackendPosition),
         for (position, backend) in backends(raw) {
             let kind = backend["kind"].as_str().unwrap_or("Service");
             let group = backend["group"].as_str().unwrap_or_default();
-            if kind == "Service" && matches!(group, "" | "core") {
+            if is_external_service(backend) || (kind == "Service" && matches!(group, "" | "core")) {
                 continue;
             }
             let mut placeholder = json!({"name": PLACEHOLDER, "port": port(backend).unwrap_or(1)});

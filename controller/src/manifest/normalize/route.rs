@@ -58,7 +58,8 @@ fn normalize_parent(parent: &mut Node, kind: Kind, path: &str, findings: &mut Fi
     let default_group = foreign::group(kind.api_version());
     parent.retain(|key, value| key.name != "group" || value.text() != Some(default_group));
     let parent_kind = parent.get("kind").map_or(Some("Gateway"), Node::text);
-    let is_other = parent_kind.is_some_and(|name| suggest(name, &["Service"]).is_none());
+    let is_other =
+        parent_kind.is_some_and(|name| suggest(name, &["Service", "ExternalService"]).is_none());
     let known = ["group", "kind", "name", "namespace", "port", "sectionName"];
     let mut names = parent.entries().iter().map(|(key, _)| key.name.as_str());
     if is_other && parent.get("name").is_some() && names.all(|name| known.contains(&name)) {

@@ -22,6 +22,8 @@ pub(super) fn check(spec: &MeshSettingsSpec, validator: &mut ObjectValidator<'_>
     let scopes = items("spec.accessLog", "overrides", &spec.access_log.overrides)
         .map(|(at, item)| (at, (&item.namespace, &item.match_labels)));
     validator.reject_duplicates(scopes, "override");
+    let scopes = items("spec.egress", "overrides", &spec.egress.overrides);
+    validator.reject_duplicates(scopes.map(|(at, item)| (at, &item.namespace)), "override");
     if let Some(lifetime) = spec.identity.leaf_lifetime
         && !(LEAF_LIFETIME.0..=LEAF_LIFETIME.1).contains(&lifetime)
     {

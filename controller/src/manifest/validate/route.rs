@@ -19,7 +19,7 @@ pub(super) fn check_parents(
 ) {
     let service = |parent: &ParentRef| {
         let namespace = parent.namespace.as_deref().unwrap_or(namespace);
-        (namespace.to_owned(), parent.name.clone())
+        parent.kind.service(namespace, &parent.name)
     };
     let numbered = || parents.iter().enumerate();
     validator.reject_duplicates(

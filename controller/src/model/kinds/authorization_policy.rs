@@ -54,11 +54,12 @@ pub struct LabelSelector {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schemars(transform = ordered::<Self>)]
 pub struct TargetRef {
-    /// The API group. Only the core group is supported. Default: core.
+    /// The API group, which is `maille.dev` for an ExternalService. Default: core.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[schemars(extend("enum" = [""]))]
+    #[schemars(extend("enum" = ["", "maille.dev"]))]
     pub group: String,
-    /// The kind of the target. Only `Service` is supported. Default: `Service`.
+    /// The kind of the target. Only a TrafficPolicy may target an ExternalService.
+    /// Default: `Service`.
     #[serde(default)]
     pub kind: ServiceKind,
     /// The name of a Service in the policy's namespace.

@@ -6,6 +6,7 @@
 
 use serde_json::Value;
 
+use super::external_service::EGRESS_LEVEL;
 use super::{AnyObject, Kind, fault_policy::FAULT_POLICY_LEVEL};
 
 struct GatedField {
@@ -53,7 +54,34 @@ const FIELDS: &[GatedField] = &[
     authorization_field("spec.rules.to.hosts", 2),
     authorization_field("spec.rules.to.notHosts", 2),
     authorization_field("spec.rules.to.headers", 2),
+    egress_field(Kind::ExternalService, "spec"),
+    egress_field(Kind::BackendTlsPolicy, "spec"),
+    egress_field(Kind::MeshSettings, "spec.egress"),
+    // Only a reference to an `ExternalService` is stored with a group.
+    egress_field(Kind::TrafficPolicy, "spec.targetRef.group"),
+    egress_field(Kind::HttpRoute, PARENT_GROUP),
+    egress_field(Kind::HttpRoute, BACKEND_GROUP),
+    egress_field(Kind::HttpRoute, MIRROR_GROUP),
+    egress_field(Kind::GrpcRoute, PARENT_GROUP),
+    egress_field(Kind::GrpcRoute, BACKEND_GROUP),
+    egress_field(Kind::GrpcRoute, MIRROR_GROUP),
+    egress_field(Kind::TlsRoute, PARENT_GROUP),
+    egress_field(Kind::TlsRoute, BACKEND_GROUP),
+    egress_field(Kind::TcpRoute, PARENT_GROUP),
+    egress_field(Kind::TcpRoute, BACKEND_GROUP),
 ];
+
+const PARENT_GROUP: &str = "spec.parentRefs.group";
+const BACKEND_GROUP: &str = "spec.rules.backendRefs.group";
+const MIRROR_GROUP: &str = "spec.rules.filters.requestMirror.backendRef.group";
+
+const fn egress_field(kind: Kind, path: &'static str) -> GatedField {
+    GatedField {
+        kind,
+        path,
+        level: EGRESS_LEVEL,
+    }
+}
 
 const fn authorization_field(path: &'static str, level: u32) -> GatedField {
     GatedField {

@@ -56,6 +56,10 @@ pub struct MeshSettingsSpec {
     /// send spans to an OpenTelemetry collector. Default: off.
     #[serde(default, skip_serializing_if = "is_default")]
     pub tracing: Option<TracingSettings>,
+    /// The action for destinations that are neither in the mesh nor in an ExternalService.
+    /// Default: allow.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub egress: super::external_service::EgressSettings,
 }
 
 /// The mesh-wide mTLS mode and its overrides.

@@ -89,6 +89,8 @@ kinds! {
         AuthorizationPolicySpec;
     TrafficPolicy = 4, "TrafficPolicy", "trafficpolicies", TrafficPolicySpec;
     FaultPolicy = 9, "FaultPolicy", "faultpolicies", FaultPolicySpec;
+    ExternalService = 12, "ExternalService", "externalservices", ExternalServiceSpec;
+    BackendTlsPolicy = 13, "BackendTLSPolicy", "backendtlspolicies", BackendTlsPolicySpec;
     MeshSettings = 5, "MeshSettings", "meshsettings", MeshSettingsSpec;
 }
 
@@ -97,6 +99,7 @@ impl Kind {
     pub const fn api_version(self) -> &'static str {
         match self {
             Kind::Service => "v1",
+            Kind::BackendTlsPolicy => "gateway.networking.k8s.io/v1",
             kind if kind.is_route() => "gateway.networking.k8s.io/v1",
             _ => "maille.dev/v1alpha1",
         }

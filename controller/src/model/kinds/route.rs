@@ -7,19 +7,19 @@ use super::{
     GrpcRouteSpec, HttpRouteSpec, ServicePort, StringFormat, TcpRouteSpec, TlsRouteSpec,
     http_route::Filter, is_default, ordered,
 };
-use crate::model::Name;
+use crate::model::{Name, egress};
 
 /// A Service that the route attaches to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schemars(transform = ordered::<Self>)]
 pub struct ParentRef {
-    /// The API group. Only the core group is supported. Default: core.
+    /// The API group, which is `maille.dev` for an ExternalService. Default: core.
     // `core` is stored as the empty string.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[schemars(extend("enum" = ["", "core"]))]
+    #[schemars(extend("enum" = ["", "core", "maille.dev"]))]
     pub group: String,
-    /// The kind of the parent. Only `Service` is supported.
+    /// The kind of the parent.
     pub kind: ServiceKind,
     /// The name of the Service.
     #[schemars(extend("format" = StringFormat::Label))]
@@ -44,7 +44,7 @@ impl ParentRef {
     /// Returns the Service's name, defaulting the namespace to that of `route`.
     pub fn service(&self, route: &Name) -> Name {
         let namespace = self.namespace.as_deref().unwrap_or(&route.namespace);
-        Name::new(namespace, self.name.as_str())
+        self.kind.service(namespace, &self.name)
     }
 
     /// Returns whether the reference selects this port of the Service.
@@ -57,12 +57,25 @@ impl ParentRef {
     }
 }
 
-/// The only kind that a reference may have.
+/// The kinds that a reference may have.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum ServiceKind {
     /// core v1 `Service`.
     #[default]
     Service,
+    /// Maille's `ExternalService`.
+    ExternalService,
+}
+
+impl ServiceKind {
+    /// Returns the name under which [`crate::model::Mesh::service`] finds an object of this kind.
+    pub fn service(self, namespace: &str, name: &str) -> Name {
+        let name = Name::new(namespace, name);
+        match self {
+            Self::Service => name,
+            Self::ExternalService => egress::service_name(&name),
+        }
+    }
 }
 
 /// A weighted backend.
@@ -70,12 +83,12 @@ pub enum ServiceKind {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schemars(transform = ordered::<Self>)]
 pub struct BackendRef {
-    /// The API group. Only the core group is supported. Default: core.
+    /// The API group, which is `maille.dev` for an ExternalService. Default: core.
     // `core` is stored as the empty string.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[schemars(extend("enum" = ["", "core"]))]
+    #[schemars(extend("enum" = ["", "core", "maille.dev"]))]
     pub group: String,
-    /// The kind of the backend. Only `Service` is supported. Default: `Service`.
+    /// The kind of the backend. Default: `Service`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub kind: ServiceKind,
     /// The name of the Service.
@@ -115,7 +128,7 @@ impl BackendRef {
     /// Returns the Service's name, defaulting the namespace to that of `route`.
     pub fn service(&self, route: &Name) -> Name {
         let namespace = self.namespace.as_deref().unwrap_or(&route.namespace);
-        Name::new(namespace, self.name.as_str())
+        self.kind.service(namespace, &self.name)
     }
 }
 

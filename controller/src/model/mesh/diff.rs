@@ -62,6 +62,16 @@ impl Mesh {
         diff_table(&self.fault_policies, &newer.fault_policies, &mut changes);
         diff_expired_faults(self, newer, &mut changes);
         diff_table(&self.workloads, &newer.workloads, &mut changes);
+        diff_table(
+            &self.external_services,
+            &newer.external_services,
+            &mut changes,
+        );
+        diff_table(
+            &self.backend_tls_policies,
+            &newer.backend_tls_policies,
+            &mut changes,
+        );
         changes.extend(changed_names(&self.vips, &newer.vips).map(MeshChange::Vip));
         changes.extend(changed_names(&self.instances, &newer.instances).map(MeshChange::Instance));
         changes

@@ -11,6 +11,7 @@ mod authorization;
 mod allowed_peers;
 mod chain;
 mod cluster;
+mod egress;
 pub(super) mod endpoints;
 mod http;
 mod inbound;
@@ -67,12 +68,14 @@ pub(crate) fn translate(
         TypeUrl::Listener => listener(mesh, name, client),
         TypeUrl::Route => match PodPort::parse(&name) {
             Some(port) => route::translate_pod(Dialect::Envoy, mesh, name, &port),
-            None => {
-                let port = ServicePortRef::parse(&name)?;
-                route::translate(Dialect::Envoy, mesh, name, &port, client)
-            }
+            None => match ServicePortRef::parse(&name) {
+                Some(port) => route::translate(Dialect::Envoy, mesh, name, &port, client),
+                None => egress::routes::translate(mesh, &name),
+            },
         },
-        TypeUrl::Cluster => cluster::translate(mesh, name),
+        TypeUrl::Cluster => {
+            egress::cluster::translate(mesh, &name).or_else(|| cluster::translate(mesh, name))
+        }
         TypeUrl::Endpoints => match PodPort::parse(&name) {
             Some(port) => pods::endpoint(mesh, name, &port, endpoints::lb_endpoint),
             None => {
@@ -107,7 +110,8 @@ fn listener(mesh: &Mesh, name: Arc<str>, client: Option<&str>) -> Option<Transla
             None => pod::listener(mesh, name, addr),
         },
         ListenerName::Upstream(workload, listen) => {
-            outbound::explicit_listener(mesh, name, &workload, listen)
+            outbound::explicit_listener(mesh, name.clone(), &workload, listen)
+                .or_else(|| egress::listener(mesh, &name, &workload, listen))
         }
         _ => None,
     }
@@ -157,7 +161,9 @@ pub(crate) fn workload_listeners(mesh: &Mesh, workload_name: &Name) -> BTreeSet<
     let upstreams = workload_spec.iter().flat_map(|spec| &spec.upstreams);
     let explicit =
         upstreams.map(|upstream| ListenerName::Upstream(workload_name.clone(), upstream.listen));
-    let names = redirected.into_iter().chain(explicit);
+    let egress = egress::listen_addresses(mesh, workload_name).into_iter();
+    let egress = egress.map(|listen| ListenerName::Upstream(workload_name.clone(), listen));
+    let names = redirected.into_iter().chain(explicit).chain(egress);
     names
         .map(|name| (TypeUrl::Listener, name.resource()))
         .collect()

@@ -5,6 +5,7 @@
 //! mesh's ordering, so that equal meshes produce identical bytes on every controller.
 
 mod cluster;
+mod egress;
 pub(super) mod endpoints;
 mod host;
 mod inbound;
@@ -15,6 +16,7 @@ mod secret;
 #[cfg(test)]
 pub(crate) mod tests;
 
+pub(crate) use egress::deny_for_older_proxy;
 pub(crate) use host::DEFAULT_TTL_SECONDS;
 
 use std::sync::Arc;
@@ -66,7 +68,8 @@ pub(crate) fn translate(
         TypeUrl::Cluster => cluster::translate(mesh, name.clone(), &ServicePortRef::parse(&name)?),
         TypeUrl::Endpoints => {
             let port = ServicePortRef::parse(&name)?;
-            locality::endpoints(mesh, name, &port, "", endpoints::lb_endpoint)
+            egress::endpoints(mesh, &name, &port)
+                .or_else(|| locality::endpoints(mesh, name, &port, "", endpoints::lb_endpoint))
         }
         TypeUrl::Secret => secret::translate(mesh, name),
         TypeUrl::Extension => None,

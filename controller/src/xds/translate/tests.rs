@@ -21,6 +21,7 @@ use crate::model::{Command, Instance, Kind, ObjectKey, Observe, ObservedObject};
 
 mod cached;
 mod declared;
+mod egress;
 mod exposure;
 mod faults;
 mod opaque_ports;

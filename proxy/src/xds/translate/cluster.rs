@@ -43,6 +43,8 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Cluster, Validat
         [entry] => limits(entry).within("circuit_breakers.thresholds[0]")?,
         _ => return invalid("circuit_breakers.thresholds", "must have at most one entry"),
     };
+    let external = destination.external.as_ref().map(super::egress::cluster);
+    let external = external.transpose().within("external")?;
     Ok(Cluster {
         name: Arc::clone(name),
         balancing: balancing(&destination)?,
@@ -52,6 +54,7 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Cluster, Validat
         connect_timeout,
         outlier: outlier.within("outlier_detection")?,
         limits,
+        external,
     })
 }
 

@@ -47,6 +47,11 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<InboundResource,
     let upstreams = inbound.upstreams.iter().enumerate();
     let upstreams = upstreams.map(|(index, proto)| upstream(proto).within_item("upstreams", index));
     let tracing = inbound.tracing.as_ref().map(tracing_config).transpose();
+    let egress = inbound
+        .egress
+        .as_ref()
+        .map(super::egress::policy)
+        .transpose();
     Ok(InboundResource {
         namespace: namespace.as_str().into(),
         workload: workload.as_str().into(),
@@ -56,6 +61,7 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<InboundResource,
         upstreams: upstreams.collect::<Result<_, _>>()?,
         access_log: access_log(inbound.access_log)?,
         tracing: tracing.within("tracing")?.map(Arc::new),
+        egress: egress.within("egress")?,
     })
 }
 

@@ -30,7 +30,9 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Roots, Validatio
     let revoked = revoked.within("validation_context.custom_validator_config")?;
     let field = "validation_context.trusted_ca.inline_bytes";
     let source = context.trusted_ca.and_then(|source| source.specifier);
-    let Specifier::InlineBytes(pem) = required(field, source)?;
+    let Specifier::InlineBytes(pem) = required(field, source)? else {
+        return invalid(field, "must have `inline_bytes`");
+    };
     let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem)
         .map(|certificate| certificate.map(|der| der.to_vec()))
         .collect();

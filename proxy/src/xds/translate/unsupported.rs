@@ -69,6 +69,7 @@ impl StripSupported for Cluster {
         self.transport_socket = original.transport_socket;
         self.lrs_server = original.lrs_server;
         self.load_assignment = original.load_assignment;
+        self.dns_lookup_family = original.dns_lookup_family;
         self.typed_extension_protocol_options = original.typed_extension_protocol_options;
     }
 }

@@ -30,6 +30,9 @@ pub(super) fn table(resource: &PartyView, data: &ResourceData) -> Markup {
 
 /// Returns whether a policy selects the resource or any of its workloads.
 fn applies(spec: &Value, resource: &PartyView, workloads: &[WorkloadSummary]) -> bool {
+    if spec["targetRef"]["kind"] == "ExternalService" {
+        return false;
+    }
     if let Some(service) = spec["targetRef"]["name"].as_str() {
         let is_endpoint = |it: &WorkloadSummary| it.services.iter().any(|name| name == service);
         return (resource.kind == PartyView::SERVICE && resource.name == service)

@@ -96,7 +96,7 @@ fn unlimited_by_default(mut thresholds: Thresholds) -> CircuitBreakers {
 
 /// Builds a policy's circuit breakers. Connect failures are always retried, but Envoy counts them
 /// against the same retry budget as configured retries.
-fn circuit_breakers(policy: &PortPolicy) -> CircuitBreakers {
+pub(super) fn circuit_breakers(policy: &PortPolicy) -> CircuitBreakers {
     let mut thresholds = thresholds(policy).unwrap_or_default();
     let configured = policy.retries.as_ref().and_then(|retries| retries.budget);
     if configured.is_none() {
@@ -259,7 +259,7 @@ fn blackhole(name: Arc<str>) -> TranslatedResource {
     TranslatedResource::leaf(name, &cluster)
 }
 
-fn base_cluster(name: &str, discovery: DiscoveryType) -> Cluster {
+pub(super) fn base_cluster(name: &str, discovery: DiscoveryType) -> Cluster {
     Cluster {
         name: name.to_owned(),
         cluster_discovery_type: Some(ClusterDiscoveryType::Type(discovery as i32)),
@@ -280,7 +280,7 @@ fn single_endpoint(cluster: &str, address: SocketAddr) -> ClusterLoadAssignment 
 }
 
 /// Uses the downstream HTTP version upstream. Over TLS, ALPN then announces it.
-fn downstream_protocol() -> UpstreamProtocolOptions {
+pub(super) fn downstream_protocol() -> UpstreamProtocolOptions {
     UpstreamProtocolOptions::UseDownstreamProtocolConfig(UseDownstreamHttpConfig {
         http_protocol_options: None,
         http2_protocol_options: Some(Http2ProtocolOptions {
@@ -295,7 +295,7 @@ fn explicit_protocol(protocol: ProtocolConfig) -> UpstreamProtocolOptions {
     })
 }
 
-fn protocol_options(options: UpstreamProtocolOptions) -> BTreeMap<String, Any> {
+pub(super) fn protocol_options(options: UpstreamProtocolOptions) -> BTreeMap<String, Any> {
     let options = HttpProtocolOptions {
         upstream_protocol_options: Some(options),
         ..Default::default()

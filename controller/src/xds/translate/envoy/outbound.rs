@@ -10,7 +10,7 @@ use xds_api::envoy::config::listener::v3::{Filter, FilterChain, FilterChainMatch
 use xds_api::maille::v1::Protocol;
 use xds_api::type_url::TypeUrl;
 
-use super::{BLACKHOLE, PASSTHROUGH, chain, envoy_instance, http, opaque_cluster, split};
+use super::{BLACKHOLE, chain, egress, envoy_instance, http, opaque_cluster, split};
 use crate::model::references::upstream_service;
 use crate::model::vip::ranges;
 use crate::model::{Mesh, Name};
@@ -23,8 +23,8 @@ use crate::xds::translate::upstream::protocol::{may_be_http, may_be_opaque};
 use crate::xds::translate::{ResourceRef, TranslatedResource};
 
 /// Translates the listener that receives redirected connections and hands each to the listener of
-/// its original destination. Other traffic is passed through, except that connections to unassigned
-/// virtual IPs or to this listener itself are dropped.
+/// its original destination. Other traffic follows the egress mode, except that connections to
+/// unassigned virtual IPs or to this listener itself are dropped.
 pub(super) fn redirect_listener(
     mesh: &Mesh,
     name: Arc<str>,
@@ -57,8 +57,8 @@ pub(super) fn redirect_listener(
         blackhole("itself", itself),
         blackhole("no service", any_vip),
     ];
-    let passthrough = chain::tcp_proxy(PASSTHROUGH, PASSTHROUGH);
-    listener.default_filter_chain = Some(chain(PASSTHROUGH, passthrough));
+    let unlisted = egress::default_cluster(mesh, &workload.namespace);
+    listener.default_filter_chain = Some(chain(unlisted, chain::tcp_proxy(unlisted, unlisted)));
     Some(TranslatedResource::leaf(name, &listener))
 }
 

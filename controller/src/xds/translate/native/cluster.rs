@@ -21,7 +21,10 @@ pub(super) fn translate(
     port: &ServicePortRef,
 ) -> Option<TranslatedResource> {
     mesh.service_port(&port.service, port.port)?;
-    Some(eds_cluster(name, port, &policy(mesh, port)))
+    let (mut policy, external) = (policy(mesh, port), super::egress::cluster(mesh, port));
+    // The only endpoint of an external cluster stands for many servers, so it is never ejected.
+    policy.ejection = policy.ejection.filter(|_| external.is_none());
+    Some(eds_cluster(name, port, &policy, external))
 }
 
 /// Builds an EDS cluster that follows `policy` and reports metrics under `port`.
@@ -29,6 +32,7 @@ pub(super) fn eds_cluster(
     name: Arc<str>,
     port: &ServicePortRef,
     policy: &PortPolicy,
+    external: Option<v1::ExternalCluster>,
 ) -> TranslatedResource {
     let destination = Destination {
         namespace: port.service.namespace.clone(),
@@ -36,6 +40,7 @@ pub(super) fn eds_cluster(
         port: u32::from(port.port),
         balancer: balancer(&policy.balancer) as i32,
         hash_header: hash_header(&policy.balancer),
+        external,
     };
     let cluster = Cluster {
         connect_timeout: Some(duration(policy.connect_timeout)),

@@ -61,6 +61,7 @@ pub(super) fn translate(
             AccessLog::Json => v1::AccessLog::Json,
         } as i32,
         tracing: WorkloadTracing::new(mesh, workload).map(tracing_message),
+        egress: super::egress::policy(mesh, &workload.namespace),
     };
     let listener = Listener {
         name: name.to_string(),

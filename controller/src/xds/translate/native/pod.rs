@@ -27,5 +27,5 @@ pub(super) fn listener(mesh: &Mesh, name: Arc<str>, port: &PodPort) -> Option<Tr
 pub(super) fn cluster(mesh: &Mesh, name: Arc<str>, port: &PodPort) -> Option<TranslatedResource> {
     let pod = PodTarget::new(mesh, port)?;
     let policy = pod.policy(mesh, port);
-    Some(cluster::eds_cluster(name, &pod.target(port), &policy))
+    Some(cluster::eds_cluster(name, &pod.target(port), &policy, None))
 }

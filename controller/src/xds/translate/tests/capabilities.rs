@@ -219,6 +219,13 @@ fn example(feature: Feature) -> Option<[Command; 2]> {
             faults("reset: {percent: 5}"),
             faults("reset: {percent: 5}, expiresAt: '2020-01-01T00:00:00Z'"),
         ],
+        Feature::EgressModes => settings("mtls: {mode: Strict}, egress: {mode: Deny}"),
+        Feature::ExternalServices => {
+            let spec = "hosts: [api.test], ports: [{port: 443, appProtocol: tls}]";
+            added(manifest(Kind::ExternalService, ("shop", "api"), spec))
+        }
+        // The hashes do not cover external clusters. `egress.rs` tests them.
+        Feature::TlsOrigination => return None,
         Feature::RoundRobin => policies([
             "balancer: {type: ringHash, hashHeader: x-user}",
             "balancer: {type: roundRobin}",

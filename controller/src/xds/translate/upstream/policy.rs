@@ -61,7 +61,11 @@ fn affinity(mesh: &Mesh, port: &ServicePortRef) -> Option<Balancer> {
 fn matching_spec<'a>(mesh: &'a Mesh, port: &ServicePortRef) -> Option<&'a TrafficPolicySpec> {
     let policies = in_namespace(mesh.traffic_policies(), &port.service.namespace);
     let specs = policies.map(|(_, entry)| &entry.object.spec);
-    let targeting = specs.filter(|spec| spec.target_ref.name == port.service.name);
+    let targeting = specs.filter(|spec| {
+        let target = &spec.target_ref;
+        port.service.name.starts_with(&target.name)
+            && target.kind.service(&port.service.namespace, &target.name) == port.service
+    });
     let mut service_wide = None;
     for spec in targeting {
         match spec.target_ref.port {

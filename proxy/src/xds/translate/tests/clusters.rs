@@ -21,6 +21,7 @@ fn translates_every_field() {
         port: 80,
         balancer: v1::Balancer::Maglev.into(),
         hash_header: "x-user".into(),
+        external: None,
     });
     message.outlier_detection = Some(cds::OutlierDetection {
         consecutive_5xx: number(7),

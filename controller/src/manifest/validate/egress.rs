@@ -1,0 +1,148 @@
+//! Cross-field validation of `ExternalService`, and of the references to one.
+
+use super::{ObjectValidator, items};
+use crate::model::AnyObject;
+use crate::model::kinds::external_service::EXTERNAL_GROUP;
+use crate::model::kinds::http_route::mirror::all_backends;
+use crate::model::kinds::mesh_settings::SETTINGS_NAMESPACE;
+use crate::model::kinds::route::ServiceKind;
+use crate::model::kinds::{AppProtocol, BackendTlsPolicySpec, ExternalServiceSpec};
+
+/// The limit on hosts and on networks. An Envoy has one cluster for each host and port.
+const MAX_DESTINATIONS: usize = 64;
+/// The limit on ports. Every sidecar of the namespace subscribes to each of them.
+const MAX_PORTS: usize = 16;
+
+pub(super) fn check(spec: &ExternalServiceSpec, validator: &mut ObjectValidator<'_>) {
+    if spec.hosts.is_empty() && spec.networks.is_empty() {
+        validator.error("spec", "there is no destination; set `hosts` or `networks`");
+    }
+    for (field, count, limit) in [
+        ("hosts", spec.hosts.len(), MAX_DESTINATIONS),
+        ("networks", spec.networks.len(), MAX_DESTINATIONS),
+        ("ports", spec.ports.len(), MAX_PORTS),
+    ] {
+        if count > limit {
+            let message = format!("at most {limit} {field} are allowed; split the ExternalService");
+            validator.error(format!("spec.{field}"), message);
+        }
+    }
+    validator.reject_duplicates(items("spec", "hosts", &spec.hosts), "host");
+    let ports = || items("spec", "ports", &spec.ports);
+    validator.reject_duplicates(ports().map(|(at, port)| (at + ".port", port.port)), "port");
+    let names = ports().map(|(at, port)| (at + ".name", &port.name));
+    validator.reject_duplicates(names.filter(|(_, name)| !name.is_empty()), "port name");
+    let has_wildcard = spec.exact_hosts().count() < spec.hosts.len();
+    for (at, port) in ports() {
+        if has_wildcard && port.app_protocol == AppProtocol::Tcp {
+            let message = "a `tcp` connection names no host, so a wildcard cannot match it; list the exact hosts, or use `networks`";
+            validator.error(format!("{at}.appProtocol"), message);
+        }
+        if spec.hosts.is_empty() && port.target_port.is_some() {
+            let message = "`targetPort` applies only to `hosts`; remove it";
+            validator.error(format!("{at}.targetPort"), message);
+        }
+    }
+}
+
+/// Reports a policy without effect. Its other problems are reference errors, with which a Kubernetes
+/// policy is still committed, and fails its requests.
+pub(super) fn check_tls_policy(spec: &BackendTlsPolicySpec, validator: &mut ObjectValidator<'_>) {
+    if !spec.target_refs.iter().any(|target| target.is_external()) {
+        let message =
+            format!("no target has `group: {EXTERNAL_GROUP}` and `kind: ExternalService`");
+        validator.error("spec.targetRefs", message);
+    }
+}
+
+/// Checks the references of any object that may name an `ExternalService`.
+pub(super) fn check_references(object: &AnyObject, validator: &mut ObjectValidator<'_>) {
+    match object {
+        AnyObject::TrafficPolicy(policy) => {
+            let target = &policy.spec.target_ref;
+            check_group("spec.targetRef", &target.group, target.kind, validator);
+        }
+        AnyObject::AuthorizationPolicy(policy) => {
+            let target = policy.spec.target_ref.as_ref();
+            if target.is_some_and(|it| it.kind != ServiceKind::Service || !it.group.is_empty()) {
+                let message = "the server's sidecar authorizes, so the target must be a Service in the core group";
+                validator.error("spec.targetRef", message);
+            }
+        }
+        _ => {}
+    }
+    let Some(route) = object.route() else {
+        return;
+    };
+    for (at, parent) in items("spec", "parentRefs", route.parents()) {
+        check_group(&at, &parent.group, parent.kind, validator);
+    }
+    let allowed = [object.metadata().namespace.as_str(), SETTINGS_NAMESPACE];
+    for (index, rule) in route.rules().into_iter().enumerate() {
+        for (position, backend) in all_backends(rule.backend_refs, rule.filters) {
+            let at = format!("spec.rules[{index}].{position}");
+            check_group(&at, &backend.group, backend.kind, validator);
+            // Otherwise a route would give its namespace the egress of another.
+            let namespace = backend.namespace.as_deref();
+            if backend.kind == ServiceKind::ExternalService
+                && namespace.is_some_and(|namespace| !allowed.contains(&namespace))
+            {
+                let message = format!(
+                    "a route may use only the ExternalServices of its own namespace and of `{SETTINGS_NAMESPACE}`"
+                );
+                validator.error(format!("{at}.namespace"), message);
+            }
+        }
+    }
+}
+
+fn check_group(at: &str, group: &str, kind: ServiceKind, validator: &mut ObjectValidator<'_>) {
+    if (group == EXTERNAL_GROUP) != (kind == ServiceKind::ExternalService) {
+        let message =
+            format!("`group: {EXTERNAL_GROUP}` and `kind: ExternalService` must be set together");
+        validator.error(at, message);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::manifest::read;
+    use crate::model::Kind;
+
+    fn check(kind: Kind, spec: &str, expected: &str) {
+        let version = kind.api_version();
+        let text = format!(
+            "apiVersion: {version}\nkind: {kind}\nmetadata: {{name: a}}\nspec: {{{spec}}}\n"
+        );
+        let problems = read([("a.yaml", text.as_str())]).problems;
+        let found = format!("{problems:?}");
+        assert_eq!(problems.is_empty(), expected.is_empty(), "{text}{found}");
+        assert!(found.contains(expected), "{text}{found}");
+    }
+
+    #[test]
+    fn unusable_external_services_and_references_are_rejected() {
+        for (destination, protocol, expected) in [
+            ("hosts: ['*.example.com']", "tls", ""),
+            ("networks: [192.0.2.0/24]", "tcp", ""),
+            ("hosts: ['*.example.com']", "tcp", "names no host"),
+            ("hosts: []", "tls", "no destination"),
+            ("hosts: [a.test, a.test]", "tls", "duplicate host"),
+        ] {
+            let spec = format!("{destination}, ports: [{{port: 1, appProtocol: {protocol}}}]");
+            check(Kind::ExternalService, &spec, expected);
+        }
+        let external = "group: maille.dev, kind: ExternalService, name: api";
+        let route = |namespace: &str| {
+            format!(
+                "parentRefs: [{{{external}}}], rules: [{{backendRefs: [{{{external}, namespace: {namespace}, port: 80}}]}}]"
+            )
+        };
+        check(Kind::HttpRoute, &route("maille-system"), "");
+        check(Kind::HttpRoute, &route("bank"), "its own namespace");
+        let target = format!("targetRef: {{{external}}}");
+        check(Kind::AuthorizationPolicy, &target, "must be a Service");
+        let without_group = "targetRef: {kind: ExternalService, name: api}, timeout: 1s";
+        check(Kind::TrafficPolicy, without_group, "set together");
+    }
+}

@@ -1,0 +1,154 @@
+//! Envoy's clusters for external hosts. Each resolves one exact host by DNS.
+
+use std::sync::Arc;
+
+use xds_api::envoy::config::cluster::v3::Cluster;
+use xds_api::envoy::config::cluster::v3::cluster::{DiscoveryType, DnsLookupFamily, LbPolicy};
+use xds_api::envoy::config::core::v3::socket_address::PortSpecifier;
+use xds_api::envoy::config::core::v3::{
+    Address, DataSource, SocketAddress, TransportSocket, address, data_source,
+};
+use xds_api::envoy::config::endpoint::v3::lb_endpoint::HostIdentifier;
+use xds_api::envoy::config::endpoint::v3::{
+    ClusterLoadAssignment, Endpoint, LbEndpoint, LocalityLbEndpoints,
+};
+use xds_api::envoy::extensions::transport_sockets::tls::v3::common_tls_context::ValidationContextType;
+use xds_api::envoy::extensions::transport_sockets::tls::v3::subject_alt_name_matcher::SanType;
+use xds_api::envoy::extensions::transport_sockets::tls::v3::tls_parameters::TlsProtocol;
+use xds_api::envoy::extensions::transport_sockets::tls::v3::{
+    CertificateValidationContext, CommonTlsContext, SubjectAltNameMatcher, TlsParameters,
+    UpstreamTlsContext,
+};
+use xds_api::runtime::pem;
+
+use crate::model::Mesh;
+use crate::model::egress::ExternalTarget;
+use crate::model::kinds::backend_tls_policy::TrustedRoots;
+use crate::xds::names::ServicePortRef;
+use crate::xds::translate::TranslatedResource;
+use crate::xds::translate::envoy::cluster::{
+    base_cluster, circuit_breakers, downstream_protocol, protocol_options,
+};
+use crate::xds::translate::envoy::{OPAQUE_SUFFIX, opaque_cluster};
+use crate::xds::translate::messages::{TLS_SOCKET, duration, exact_matcher, transport_socket};
+use crate::xds::translate::upstream::external::{originated_tls, port_ref};
+use crate::xds::translate::upstream::policy::policy;
+
+/// The original-destination cluster for requests to unlisted hosts.
+pub(super) const HTTP_PASSTHROUGH: &str = "passthrough/http";
+/// The system's root certificates in Envoy's images, and on Debian, Ubuntu and Alpine.
+const SYSTEM_ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
+
+/// Returns the name of the cluster for one host of a port. The port's own name stands for its first
+/// exact host.
+pub(super) fn name(target: ExternalTarget<'_>, host: &str) -> String {
+    format!("{}@{host}", port_ref(target))
+}
+
+/// Translates an egress cluster. Returns `None` for any other name.
+pub(crate) fn translate(mesh: &Mesh, name: &Arc<str>) -> Option<TranslatedResource> {
+    let cluster = if **name == *HTTP_PASSTHROUGH {
+        Cluster {
+            lb_policy: LbPolicy::ClusterProvided as i32,
+            ..base_cluster(name, DiscoveryType::OriginalDst)
+        }
+    } else {
+        host_cluster(mesh, name)?
+    };
+    let cluster = Cluster {
+        typed_extension_protocol_options: protocol_options(downstream_protocol()),
+        ..cluster
+    };
+    Some(TranslatedResource::leaf(name.clone(), &cluster))
+}
+
+fn host_cluster(mesh: &Mesh, name: &str) -> Option<Cluster> {
+    let (port, requested) = match name.split_once('@') {
+        Some((port, host)) => (port, Some(host)),
+        None => (name.strip_suffix(OPAQUE_SUFFIX).unwrap_or(name), None),
+    };
+    let port = ServicePortRef::parse(port)?;
+    let target = mesh.external_target(&port.service, port.port)?;
+    let mut hosts = target.spec.exact_hosts();
+    let host = hosts.find(|host| requested.is_none_or(|requested| requested == *host));
+    let (policy, tls) = (policy(mesh, &port), originated_tls(mesh, target));
+    let is_usable = tls.as_ref().is_none_or(|tls| tls.roots.is_some());
+    let Some(host) = host.filter(|_| is_usable) else {
+        // Without endpoints, every request fails.
+        return Some(base_cluster(name, DiscoveryType::Static));
+    };
+    let server_name = tls.as_ref().and_then(|tls| tls.server_name.as_deref());
+    let server_name = server_name.unwrap_or(host);
+    let roots = tls.as_ref().and_then(|tls| tls.roots.as_ref());
+    let endpoints = LocalityLbEndpoints {
+        lb_endpoints: vec![endpoint(host, target.port.target(), server_name)],
+        ..Default::default()
+    };
+    Some(Cluster {
+        alt_stat_name: if target.port.app_protocol.is_http() {
+            port.to_string()
+        } else {
+            opaque_cluster(&port)
+        },
+        connect_timeout: Some(duration(policy.connect_timeout)),
+        circuit_breakers: Some(circuit_breakers(&policy)),
+        dns_lookup_family: DnsLookupFamily::V4Preferred as i32,
+        load_assignment: Some(ClusterLoadAssignment {
+            cluster_name: name.to_owned(),
+            endpoints: vec![endpoints],
+        }),
+        transport_socket: roots.map(|roots| tls_socket(server_name, roots)),
+        ..base_cluster(name, DiscoveryType::LogicalDns)
+    })
+}
+
+fn endpoint(host: &str, port: u16, server_name: &str) -> LbEndpoint {
+    let socket = SocketAddress {
+        // The final dot disables the search domains.
+        address: format!("{host}."),
+        port_specifier: Some(PortSpecifier::PortValue(u32::from(port))),
+    };
+    let endpoint = Endpoint {
+        address: Some(Address {
+            address: Some(address::Address::SocketAddress(socket)),
+        }),
+        hostname: server_name.to_owned(),
+    };
+    LbEndpoint {
+        host_identifier: Some(HostIdentifier::Endpoint(endpoint)),
+        ..Default::default()
+    }
+}
+
+fn tls_socket(server_name: &str, roots: &TrustedRoots) -> TransportSocket {
+    let specifier = match roots {
+        TrustedRoots::System => data_source::Specifier::Filename(SYSTEM_ROOTS.to_owned()),
+        TrustedRoots::Pinned(roots) => {
+            let text: String = roots.iter().map(|root| pem::certificate(root)).collect();
+            data_source::Specifier::InlineBytes(text.into_bytes().into())
+        }
+    };
+    let validation = CertificateValidationContext {
+        trusted_ca: Some(DataSource {
+            specifier: Some(specifier),
+        }),
+        match_typed_subject_alt_names: vec![SubjectAltNameMatcher {
+            san_type: SanType::Dns as i32,
+            matcher: Some(exact_matcher(server_name)),
+        }],
+        ..Default::default()
+    };
+    let common = CommonTlsContext {
+        tls_params: Some(TlsParameters {
+            tls_minimum_protocol_version: TlsProtocol::TlSv12 as i32,
+            tls_maximum_protocol_version: TlsProtocol::TlSv13 as i32,
+        }),
+        validation_context_type: Some(ValidationContextType::ValidationContext(validation)),
+        ..Default::default()
+    };
+    let context = UpstreamTlsContext {
+        common_tls_context: Some(common),
+        auto_host_sni: true,
+    };
+    transport_socket(TLS_SOCKET, &context)
+}

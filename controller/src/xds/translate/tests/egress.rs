@@ -1,0 +1,105 @@
+//! Tests of the translation of egress policy.
+
+use serde_json::{Value, json};
+use xds_api::envoy::config::core::v3::Metadata;
+use xds_api::maille::v1::Destination;
+
+use super::cached::CachedMesh;
+use super::*;
+use crate::model::kinds::feature_levels::unsupported_field;
+use crate::xds::translate::native::deny_for_older_proxy;
+
+const PORT: &str = "shop/api.external:80";
+
+fn api() -> CachedMesh {
+    let mut mesh = CachedMesh::new();
+    let ports = json!([{"name": "web", "port": 80, "targetPort": 443, "appProtocol": "http"}]);
+    let spec = json!({"hosts": ["api.test", "*.cdn.test"], "ports": ports});
+    mesh.put(Kind::ExternalService, "shop/api", spec);
+    mesh
+}
+
+fn reference() -> Value {
+    json!({"group": "maille.dev", "kind": "ExternalService", "name": "api"})
+}
+
+fn destination(metadata: Option<Metadata>) -> Destination {
+    let entries = metadata.unwrap().typed_filter_metadata;
+    Destination::decode(entries["maille.v1"].value.clone()).unwrap()
+}
+
+#[test]
+fn a_tls_policy_verifies_the_server_or_fails_every_request() {
+    let mut mesh = api();
+    let mut check = |validation: Value, server_name: &str, is_usable: bool| {
+        let spec = json!({"targetRefs": [reference()], "validation": validation});
+        mesh.put(Kind::BackendTlsPolicy, "shop/api", spec);
+        let native: Cluster = mesh.get(Dialect::Native, TypeUrl::Cluster, PORT).unwrap();
+        let tls = destination(native.metadata).external.unwrap().tls.unwrap();
+        assert_eq!(tls.server_name, server_name);
+        assert_eq!((tls.system_roots, tls.roots.len()), (is_usable, 0));
+        let envoy: Cluster = mesh.get(Dialect::Envoy, TypeUrl::Cluster, PORT).unwrap();
+        assert_eq!(envoy.load_assignment.is_some(), is_usable);
+        assert_eq!(envoy.transport_socket.is_some(), is_usable);
+    };
+    let system = |name: &str| json!({"hostname": name, "wellKnownCACertificates": "System"});
+    check(system("a.cdn.test"), "", true);
+    check(system("other.test"), "other.test", true);
+    let references = json!([{"kind": "ConfigMap", "name": "ca"}]);
+    let unresolved = json!({"hostname": "api.test", "caCertificateRefs": references});
+    check(unresolved, "", false);
+}
+
+#[test]
+fn envoy_has_a_virtual_host_for_each_exact_host_with_its_policy() {
+    let mut mesh = api();
+    let timeout = |mesh: &CachedMesh| {
+        let name = "egress/shop/80/nowhere";
+        let table: RouteConfiguration = mesh.get(Dialect::Envoy, TypeUrl::Route, name).unwrap();
+        let names: Vec<&str> = table.virtual_hosts.iter().map(|it| &*it.name).collect();
+        assert_eq!(names, ["api.test", "unlisted"]);
+        let Some(Action::Route(action)) = &table.virtual_hosts[0].routes[0].action else {
+            panic!("the route does not forward");
+        };
+        let cluster = route_action::ClusterSpecifier::Cluster(format!("{PORT}@api.test"));
+        assert_eq!(action.cluster_specifier, Some(cluster));
+        action.timeout.as_ref().unwrap().seconds
+    };
+    assert_eq!(timeout(&mesh), 0);
+    let policy = json!({"targetRef": reference(), "timeout": "3s"});
+    mesh.put(Kind::TrafficPolicy, "shop/api", policy);
+    assert_eq!(timeout(&mesh), 3);
+}
+
+#[test]
+fn an_external_service_applies_to_its_namespace_and_older_proxies_fail_closed() {
+    let mut mesh = api();
+    let egress = json!({"overrides": [{"namespace": "shop", "mode": "Deny"}]});
+    let settings = json!({ "egress": egress });
+    mesh.put(Kind::MeshSettings, "maille-system/default", settings);
+    let mesh = mesh.log.state.mesh();
+    let name: Arc<str> = "out/192.0.2.1:443".into();
+    for (namespace, targets, level, is_dropped) in [
+        ("shop", 1, 1, true),
+        ("shop", 1, 2, false),
+        ("bank", 0, 1, false),
+    ] {
+        assert_eq!(mesh.external_targets(namespace).len(), targets);
+        let listener = deny_for_older_proxy(mesh, namespace, level, &name);
+        assert_eq!(listener.is_some(), is_dropped, "{namespace} at {level}");
+    }
+}
+
+#[test]
+fn references_to_external_services_wait_for_the_feature_level() {
+    let backends = json!({"rules": [{"backendRefs": [reference()]}]});
+    for (kind, spec) in [
+        (Kind::HttpRoute, json!({"parentRefs": [reference()]})),
+        (Kind::TcpRoute, backends),
+        (Kind::TrafficPolicy, json!({"targetRef": reference()})),
+    ] {
+        let object = json!({ "spec": spec }).to_string();
+        assert!(unsupported_field(kind, &object, 1).is_some(), "{object}");
+        assert!(unsupported_field(kind, &object, 2).is_none(), "{object}");
+    }
+}

@@ -1,0 +1,132 @@
+//! The client of an external service's cluster, with one connection pool for each host.
+
+use super::Router;
+use super::endpoint::OpaqueError;
+use crate::config::HttpLimits;
+use crate::dns_client::HostResolver;
+use crate::http::{Body, ExchangeError, Failure, HttpClient, request_host};
+use crate::rate_limit::LogThrottle;
+use crate::snapshot::ExternalCluster;
+use crate::supervise::Tasks;
+use crate::tcp::Stream;
+use crate::tls::ExternalTlsClient;
+use crate::transport::{ExternalConnector, ExternalStream};
+use http::uri::Scheme;
+use http::{Request, Response, Uri, Version};
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio_rustls::TlsStream;
+
+/// The pools are dropped at this number. A wildcard lets an application ask for any number of hosts.
+const MAX_HOSTS: usize = 256;
+
+/// The transport of the one endpoint that stands for all servers of an external cluster.
+#[derive(Debug)]
+pub(super) struct ExternalClient {
+    config: Arc<ExternalCluster>,
+    /// The TLS clients for HTTP/1 and for HTTP/2.
+    tls: Option<[ExternalTlsClient; 2]>,
+    dns: Arc<HostResolver>,
+    connect_timeout: Duration,
+    limits: HttpLimits,
+    tasks: Tasks,
+    log_throttle: Arc<LogThrottle<String>>,
+    clients: Mutex<HashMap<Arc<str>, Arc<HttpClient>>>,
+}
+
+impl ExternalClient {
+    pub(super) fn new(
+        router: &Router,
+        config: Arc<ExternalCluster>,
+        connect_timeout: Duration,
+    ) -> Self {
+        let tls = config.tls.as_ref();
+        let tls =
+            tls.map(|tls| [false, true].map(|is_http2| ExternalTlsClient::new(tls, is_http2)));
+        Self {
+            config,
+            tls,
+            dns: router.dns.clone(),
+            connect_timeout,
+            limits: router.shared.limits,
+            tasks: router.shared.tasks.clone(),
+            log_throttle: Arc::default(),
+            clients: Mutex::default(),
+        }
+    }
+
+    /// Sends a request to its host. See [`HttpClient::exchange`] for `queue`.
+    pub(super) async fn exchange<Q>(
+        &self,
+        mut request: Request<Body>,
+        queue: impl Fn() -> Result<Q, Failure>,
+    ) -> Result<Response<Body>, ExchangeError> {
+        let host = self.select_host(request_host(&request));
+        let client = self.client(host.ok_or(Failure::NoEndpoint)?);
+        if self.tls.is_some() && request.version() == Version::HTTP_2 {
+            use_https(request.uri_mut());
+        }
+        client.exchange(request, queue).await
+    }
+
+    /// Opens an opaque connection to the `requested` host.
+    pub(super) async fn connect(&self, requested: Option<Arc<str>>) -> Result<Stream, OpaqueError> {
+        let no_host = OpaqueError::Unavailable("the external service has no exact host");
+        let connector = self.connector(self.select_host(requested).ok_or(no_host)?, false);
+        Ok(match connector.dial(self.connect_timeout).await?.0 {
+            ExternalStream::Plain(socket) => Stream::new(socket),
+            ExternalStream::Tls(tls) => Stream::new(TlsStream::Client(*tls)),
+        })
+    }
+
+    /// Returns the requested host if it is one of the cluster's. A route may also send the traffic
+    /// for another host here, which goes to the first exact one.
+    fn select_host(&self, requested: Option<Arc<str>>) -> Option<Arc<str>> {
+        let hosts = &self.config.hosts;
+        let listed = requested.filter(|host| hosts.specificity(host).is_some());
+        listed.or_else(|| hosts.exact().next().cloned())
+    }
+
+    fn connector(&self, host: Arc<str>, is_http2: bool) -> ExternalConnector {
+        let is_exact = self.config.hosts.exact().any(|exact| *exact == host);
+        let tls = self.tls.as_ref();
+        ExternalConnector {
+            host,
+            port: self.config.target_port,
+            is_exact,
+            dns: self.dns.clone(),
+            tls: tls.map(|clients| clients[usize::from(is_http2)].clone()),
+            log_throttle: self.log_throttle.clone(),
+        }
+    }
+
+    fn client(&self, host: Arc<str>) -> Arc<HttpClient> {
+        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(client) = clients.get(&host) {
+            return client.clone();
+        }
+        if clients.len() >= MAX_HOSTS {
+            clients.clear();
+        }
+        let connectors = [false, true].map(|is_http2| self.connector(host.clone(), is_http2));
+        let (timeout, tasks) = (self.connect_timeout, self.tasks.clone());
+        let client = Arc::new(HttpClient::external(
+            connectors,
+            timeout,
+            self.limits,
+            tasks,
+        ));
+        clients.insert(host, client.clone());
+        client
+    }
+}
+
+/// Changes the `:scheme` of an HTTP/2 request, which servers compare with the transport.
+fn use_https(uri: &mut Uri) {
+    let mut parts = uri.clone().into_parts();
+    parts.scheme = parts.scheme.map(|_| Scheme::HTTPS);
+    if let Ok(changed) = Uri::from_parts(parts) {
+        *uri = changed;
+    }
+}

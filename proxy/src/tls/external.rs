@@ -1,0 +1,85 @@
+//! TLS origination to external services. The server's certificate is always verified, and the
+//! workload's own is never presented.
+
+use super::{AbortableSocket, TLS_BUFFER, TlsError, with_timeout};
+use crate::snapshot::TlsOrigination;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::{ClientConfig, RootCertStore};
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio_rustls::client::TlsStream;
+
+const HTTP1_ALPN: &[u8] = b"http/1.1";
+const HTTP2_ALPN: &[u8] = b"h2";
+
+/// Read once, when the first policy needs them.
+static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    if roots.is_empty() {
+        tracing::warn!(
+            "found no system root certificates, so TLS origination fails; install ca-certificates or set SSL_CERT_FILE, and restart the sidecar"
+        );
+    }
+    Arc::new(roots)
+});
+
+/// The TLS client of one external cluster, for one HTTP version.
+#[derive(Debug, Clone)]
+pub struct ExternalTlsClient {
+    server_name: Option<Arc<str>>,
+    config: Result<Arc<ClientConfig>, TlsError>,
+    is_http2: bool,
+}
+
+impl ExternalTlsClient {
+    /// Creates a client that offers only HTTP/2 or only HTTP/1.1.
+    pub fn new(settings: &TlsOrigination, is_http2: bool) -> Self {
+        Self {
+            server_name: settings.server_name.clone(),
+            config: client_config(settings, if is_http2 { HTTP2_ALPN } else { HTTP1_ALPN }),
+            is_http2,
+        }
+    }
+
+    /// Performs the handshake on a connection to `host`.
+    pub async fn connect(
+        &self,
+        host: &str,
+        stream: TcpStream,
+        timeout: Duration,
+    ) -> Result<TlsStream<AbortableSocket>, TlsError> {
+        let name = self.server_name.as_deref().unwrap_or(host).to_owned();
+        let name = ServerName::try_from(name).map_err(|error| TlsError::Peer(error.to_string()))?;
+        let connector = tokio_rustls::TlsConnector::from(self.config.clone()?);
+        let handshake = connector.connect_with(name, AbortableSocket::new(stream), |state| {
+            state.set_buffer_limit(Some(TLS_BUFFER))
+        });
+        let tls = with_timeout(timeout, handshake).await?;
+        // A server without ALPN speaks HTTP/1.
+        if self.is_http2 && tls.get_ref().1.alpn_protocol() != Some(HTTP2_ALPN) {
+            return Err(TlsError::Protocol);
+        }
+        Ok(tls)
+    }
+}
+
+fn client_config(settings: &TlsOrigination, alpn: &[u8]) -> Result<Arc<ClientConfig>, TlsError> {
+    let roots = if settings.system_roots {
+        Arc::clone(&SYSTEM_ROOTS)
+    } else {
+        let mut roots = RootCertStore::empty();
+        let pinned = settings.roots.iter();
+        roots.add_parsable_certificates(pinned.map(|der| CertificateDer::from(der.as_slice())));
+        Arc::new(roots)
+    };
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let mut config = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .map_err(TlsError::Certificate)?
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    config.alpn_protocols = vec![alpn.to_vec()];
+    Ok(Arc::new(config))
+}
