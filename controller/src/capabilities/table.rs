@@ -5,7 +5,9 @@ use super::feature::{FeatureRow, features};
 use super::{detect, faults, jwt, rate_limits, re2_limits};
 use crate::model::Kind;
 use crate::model::kinds::http_route::Filter;
+use crate::model::kinds::is_default;
 use crate::model::kinds::traffic_policy::{Algorithm, RetryOn};
+use crate::model::{AnyObject, Kind};
 
 impl Feature {
     /// Returns the feature that a filter belongs to.
@@ -345,6 +347,35 @@ features! {
         envoy: Partial("needs Envoy 1.40; excess requests are counted only in Envoy's own statistics"),
         grpc: Ignored("excess calls are allowed and not reported"),
         detect: rate_limits::audited,
+    }
+    EgressModes {
+        label: "`MeshSettings.egress`",
+        envoy: Partial(
+            "`Audit` acts as `Allow`; `Deny` also blocks pods that are dialled by address, unless they are behind a headless Service; blocked hosts are not reported",
+        ),
+        grpc: Ignored("no proxy sees the application's other connections; restrict them with a firewall"),
+        detect: |object| match object {
+            AnyObject::MeshSettings(settings) if !is_default(&settings.spec.egress) => {
+                Some("spec.egress".to_owned())
+            }
+            _ => None,
+        },
+    }
+    ExternalServices {
+        label: "`ExternalService`",
+        envoy: Partial(
+            "wildcard hosts and the hosts of `tcp` ports count as unlisted; a `TCPRoute` or `TLSRoute` does not attach; statistics do not name the hosts",
+        ),
+        grpc: Ignored("the application connects directly, and calls that a route sends to an ExternalService fail"),
+        detect: |object| detect::kind(object, Kind::ExternalService),
+    }
+    TlsOrigination {
+        label: "`BackendTLSPolicy`",
+        envoy: Partial(
+            "requests to wildcard hosts fail with status 503; `System` requires the file `/etc/ssl/certs/ca-certificates.crt`",
+        ),
+        grpc: Ignored("the application connects directly, and must use TLS itself"),
+        detect: |object| detect::kind(object, Kind::BackendTlsPolicy),
     }
     RoundRobin {
         label: "load balancing: `roundRobin`",

@@ -14,6 +14,7 @@ pub const CUSTOM_KINDS: [Kind; 6] = [
     Kind::FaultPolicy,
     Kind::JwtPolicy,
     Kind::RateLimitPolicy,
+    Kind::ExternalService,
     Kind::MeshSettings,
 ];
 
@@ -115,6 +116,7 @@ fn columns(kind: Kind) -> &'static [Column] {
             ("Target", "string", ".spec.targetRef.name"),
             ("Scope", "string", ".spec.scope"),
         ],
+        Kind::ExternalService => &[("Hosts", "string", ".spec.hosts")],
         Kind::Workload => &[("Addresses", "string", ".spec.addresses")],
         Kind::MeshSettings => &[("mTLS", "string", ".spec.mtls.mode")],
         _ => &[],

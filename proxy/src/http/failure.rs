@@ -50,6 +50,8 @@ pub enum Failure {
     Denied,
     /// This workload's JWT policy requires a token, and the request has no valid one.
     Unauthenticated(TokenError),
+    /// The destination is outside the mesh, and the egress policy does not list it.
+    EgressDenied,
     /// The request is invalid and cannot be forwarded.
     BadRequest,
     /// The request's head exceeds the configured limits.
@@ -178,7 +180,7 @@ impl Failure {
                 "the destination does not exist or was removed",
             ),
             Self::Connect => ("connect", "cannot connect to the endpoint"),
-            Self::Tls => ("tls", "cannot establish mTLS with the endpoint"),
+            Self::Tls => ("tls", "cannot establish TLS with the endpoint"),
             Self::Refused | Self::Unprocessed => ("refused", "the endpoint refused the stream"),
             Self::Reset => (
                 "reset",
@@ -191,6 +193,10 @@ impl Failure {
             ),
             Self::Denied => (DENIED, "the request is denied by the destination's policy"),
             Self::Unauthenticated(error) => (UNAUTHENTICATED, error.message()),
+            Self::EgressDenied => (
+                "egress_denied",
+                "egress is denied, and no ExternalService lists this host and port",
+            ),
             Self::BadRequest => (
                 "bad_request",
                 "the request is invalid and cannot be forwarded",
@@ -216,7 +222,7 @@ impl Failure {
             Self::HeadersTooLarge => (StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, 8),
             Self::UriTooLong => (StatusCode::URI_TOO_LONG, 3),
             Self::BadResponse => (StatusCode::BAD_GATEWAY, 14),
-            Self::Denied => (StatusCode::FORBIDDEN, 7),
+            Self::Denied | Self::EgressDenied => (StatusCode::FORBIDDEN, 7),
             Self::Unauthenticated(_) => (StatusCode::UNAUTHORIZED, 16),
             Self::RateLimited(_) => (StatusCode::TOO_MANY_REQUESTS, 8),
             Self::BadRequest | Self::NotHttp => (StatusCode::BAD_REQUEST, 3),

@@ -213,6 +213,9 @@ pub struct InboundResource {
     /// The rate limit policies, in the order of evaluation.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub rate_limits: Vec<Arc<RateLimitPolicy>>,
+    /// The egress policy. `None` allows all egress.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub egress: Option<Arc<super::EgressPolicy>>,
 }
 
 impl InboundResource {

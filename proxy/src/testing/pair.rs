@@ -419,6 +419,7 @@ pub(crate) fn server_snapshot(protocol: Protocol) -> Snapshot {
         namespace: "demo".into(),
         workload: "api".into(),
         identity: SERVER.into(),
+        egress: None,
         ports: HashMap::new(),
         default: Arc::new(port),
         upstreams: Vec::new(),
@@ -442,6 +443,7 @@ pub(crate) fn client_snapshot(
         namespace: "demo".into(),
         workload: "web".into(),
         identity: CLIENT.into(),
+        egress: None,
         ports: HashMap::new(),
         default: server_snapshot(Protocol::Detect)
             .inbound
@@ -468,6 +470,7 @@ pub(crate) fn client_snapshot(
         sni_routes: Vec::new(),
     };
     let cluster = Cluster {
+        external: None,
         name: SERVICE.into(),
         namespace: "demo".into(),
         service: "api".into(),

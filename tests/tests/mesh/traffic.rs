@@ -4,6 +4,7 @@ mod authz;
 mod browser;
 mod controllers;
 mod counts;
+mod egress;
 mod envoy;
 mod fixture;
 mod live;

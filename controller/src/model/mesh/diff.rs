@@ -71,6 +71,16 @@ impl Mesh {
         for name in self.policies_with_changed_keys(newer) {
             changes.push(MeshChange::Object(ObjectKey::new(Kind::JwtPolicy, name)));
         }
+        diff_table(
+            &self.external_services,
+            &newer.external_services,
+            &mut changes,
+        );
+        diff_table(
+            &self.backend_tls_policies,
+            &newer.backend_tls_policies,
+            &mut changes,
+        );
         changes.extend(changed_names(&self.vips, &newer.vips).map(MeshChange::Vip));
         changes.extend(changed_names(&self.instances, &newer.instances).map(MeshChange::Instance));
         changes

@@ -71,6 +71,7 @@ pub(super) fn translate(
         } as i32,
         tracing: WorkloadTracing::new(mesh, workload).map(tracing_message),
         rate_limits: Vec::new(),
+        egress: super::egress::policy(mesh, &workload.namespace),
     };
     limits.add_to(&mut inbound, mesh.level());
     let listener = Listener {

@@ -236,6 +236,13 @@ fn example(feature: Feature) -> Option<[Command; 2]> {
         Feature::RateLimits => rate_limit("scope: Local"),
         Feature::MeshRateLimits => rate_limit("scope: Mesh"),
         Feature::RateLimitAudit => rate_limit("audit: true"),
+        Feature::EgressModes => settings("mtls: {mode: Strict}, egress: {mode: Deny}"),
+        Feature::ExternalServices => {
+            let spec = "hosts: [api.test], ports: [{port: 443, appProtocol: tls}]";
+            added(manifest(Kind::ExternalService, ("shop", "api"), spec))
+        }
+        // The hashes do not cover external clusters. `egress.rs` tests them.
+        Feature::TlsOrigination => return None,
         Feature::RoundRobin => policies([
             "balancer: {type: ringHash, hashHeader: x-user}",
             "balancer: {type: roundRobin}",
