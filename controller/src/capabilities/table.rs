@@ -3,7 +3,6 @@
 use super::SupportLevel::{self, Full, Ignored, Partial, Rejected};
 use super::feature::{FeatureRow, features};
 use super::{detect, faults, jwt, rate_limits, re2_limits};
-use crate::model::Kind;
 use crate::model::kinds::http_route::Filter;
 use crate::model::kinds::is_default;
 use crate::model::kinds::traffic_policy::{Algorithm, RetryOn};

@@ -7,7 +7,7 @@ use crate::model::Kind;
 use crate::model::kinds::{StringFormat, mesh_settings::SETTINGS_NAME};
 
 /// The kinds that Maille defines, as opposed to Kubernetes or Gateway API.
-pub const CUSTOM_KINDS: [Kind; 6] = [
+pub const CUSTOM_KINDS: [Kind; 8] = [
     Kind::Workload,
     Kind::AuthorizationPolicy,
     Kind::TrafficPolicy,

@@ -73,7 +73,9 @@ impl Mesh {
 
     /// Returns all policies that have a [`PolicyTarget`].
     pub fn attached_policies(&self) -> impl Iterator<Item = (ObjectKey, &PolicyTarget)> {
-targets_in(&self.fault_policies).chain(targets_in(&self.jwt_policies)).chain(targets_in(&self.rate_limit_policies))
+        targets_in(&self.fault_policies)
+            .chain(targets_in(&self.jwt_policies))
+            .chain(targets_in(&self.rate_limit_policies))
     }
 
     /// Returns the Services whose requests a policy may affect.

@@ -46,7 +46,7 @@ pub(super) struct DataPath {
 /// The workloads whose connections the sidecar handles.
 enum ServedWorkloads {
     /// All connections belong to one workload.
-    Single(ServedWorkload),
+    Single(Box<ServedWorkload>),
     /// Connections must be demultiplexed.
     Multiple(Arc<SourceResolver>, Vec<ServedWorkload>),
 }
@@ -175,7 +175,7 @@ impl DataPath {
         fd_store: Arc<FdStore>,
     ) -> anyhow::Result<Self> {
         let workloads = match &components.workloads[..] {
-            [state] if !multiple => ServedWorkloads::Single(ServedWorkload::from(state)),
+            [state] if !multiple => ServedWorkloads::Single(Box::new(state.into())),
             states => {
                 let workloads = states.iter().map(ServedWorkload::from).collect();
                 ServedWorkloads::Multiple(source_resolver(states, &components.metrics)?, workloads)
@@ -206,7 +206,7 @@ impl DataPath {
     /// Starts each workload's span exporter on the main thread, whose runtime outlives shutdown.
     fn start_exporters(&self, drain: &Drain) {
         let workloads = match &*self.workloads {
-            ServedWorkloads::Single(workload) => std::slice::from_ref(workload),
+            ServedWorkloads::Single(workload) => std::slice::from_ref(&**workload),
             ServedWorkloads::Multiple(_, workloads) => workloads.as_slice(),
         };
         for workload in workloads {

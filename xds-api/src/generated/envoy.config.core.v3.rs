@@ -178,13 +178,15 @@ impl ::prost::Name for RetryPolicy {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DataSource {
-    #[prost(oneof = "data_source::Specifier", tags = "2")]
+    #[prost(oneof = "data_source::Specifier", tags = "1, 2")]
     pub specifier: ::core::option::Option<data_source::Specifier>,
 }
 /// Nested message and enum types in `DataSource`.
 pub mod data_source {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Specifier {
+        #[prost(string, tag = "1")]
+        Filename(::prost::alloc::string::String),
         #[prost(bytes, tag = "2")]
         InlineBytes(::prost::bytes::Bytes),
     }

@@ -84,9 +84,27 @@ impl ::prost::Name for Policy {
         "type.googleapis.com/envoy.config.rbac.v3.Policy".into()
     }
 }
+/// Matches the request's dynamic metadata.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SourcedMetadata {
+    #[prost(message, optional, tag = "1")]
+    pub metadata_matcher: ::core::option::Option<
+        super::super::super::r#type::matcher::v3::MetadataMatcher,
+    >,
+}
+impl ::prost::Name for SourcedMetadata {
+    const NAME: &'static str = "SourcedMetadata";
+    const PACKAGE: &'static str = "envoy.config.rbac.v3";
+    fn full_name() -> ::prost::alloc::string::String {
+        "envoy.config.rbac.v3.SourcedMetadata".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/envoy.config.rbac.v3.SourcedMetadata".into()
+    }
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Permission {
-    #[prost(oneof = "permission::Rule", tags = "1, 2, 3, 4, 8, 10")]
+    #[prost(oneof = "permission::Rule", tags = "1, 2, 3, 4, 8, 10, 14")]
     pub rule: ::core::option::Option<permission::Rule>,
 }
 /// Nested message and enum types in `Permission`.
@@ -120,6 +138,8 @@ pub mod permission {
         NotRule(::prost::alloc::boxed::Box<super::Permission>),
         #[prost(message, tag = "10")]
         UrlPath(super::super::super::super::r#type::matcher::v3::PathMatcher),
+        #[prost(message, tag = "14")]
+        SourcedMetadata(super::SourcedMetadata),
     }
 }
 impl ::prost::Name for Permission {

@@ -328,7 +328,7 @@ pub struct CommonTlsContext {
     >,
     #[prost(string, repeated, tag = "4")]
     pub alpn_protocols: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    #[prost(oneof = "common_tls_context::ValidationContextType", tags = "7, 8")]
+    #[prost(oneof = "common_tls_context::ValidationContextType", tags = "3, 7, 8")]
     pub validation_context_type: ::core::option::Option<
         common_tls_context::ValidationContextType,
     >,
@@ -360,6 +360,8 @@ pub mod common_tls_context {
     }
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum ValidationContextType {
+        #[prost(message, tag = "3")]
+        ValidationContext(super::CertificateValidationContext),
         #[prost(message, tag = "7")]
         ValidationContextSdsSecretConfig(super::SdsSecretConfig),
         #[prost(message, tag = "8")]

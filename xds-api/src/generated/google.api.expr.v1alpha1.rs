@@ -97,13 +97,15 @@ impl ::prost::Name for Expr {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Constant {
-    #[prost(oneof = "constant::ConstantKind", tags = "6")]
+    #[prost(oneof = "constant::ConstantKind", tags = "3, 6")]
     pub constant_kind: ::core::option::Option<constant::ConstantKind>,
 }
 /// Nested message and enum types in `Constant`.
 pub mod constant {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum ConstantKind {
+        #[prost(int64, tag = "3")]
+        Int64Value(i64),
         #[prost(string, tag = "6")]
         StringValue(::prost::alloc::string::String),
     }

@@ -62,6 +62,13 @@ pub mod envoy {
                 }
             }
         }
+        pub mod common {
+            pub mod ratelimit {
+                pub mod v3 {
+                    include!("envoy.extensions.common.ratelimit.v3.rs");
+                }
+            }
+        }
         pub mod filters {
             pub mod common {
                 pub mod fault {
@@ -84,6 +91,16 @@ pub mod envoy {
                 pub mod header_mutation {
                     pub mod v3 {
                         include!("envoy.extensions.filters.http.header_mutation.v3.rs");
+                    }
+                }
+                pub mod jwt_authn {
+                    pub mod v3 {
+                        include!("envoy.extensions.filters.http.jwt_authn.v3.rs");
+                    }
+                }
+                pub mod local_ratelimit {
+                    pub mod v3 {
+                        include!("envoy.extensions.filters.http.local_ratelimit.v3.rs");
                     }
                 }
                 pub mod rbac {
@@ -231,6 +248,11 @@ pub mod envoy {
         pub mod matcher {
             pub mod v3 {
                 include!("envoy.r#type.matcher.v3.rs");
+            }
+        }
+        pub mod metadata {
+            pub mod v3 {
+                include!("envoy.r#type.metadata.v3.rs");
             }
         }
         pub mod tracing {

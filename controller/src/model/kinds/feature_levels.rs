@@ -6,8 +6,8 @@
 
 use serde_json::Value;
 
-use super::jwt_policy::JWT_POLICY_LEVEL;
 use super::external_service::EGRESS_LEVEL;
+use super::jwt_policy::JWT_POLICY_LEVEL;
 use super::{AnyObject, Kind, fault_policy::FAULT_POLICY_LEVEL};
 
 struct GatedField {

@@ -14,7 +14,12 @@ use crate::dashboard::pages::{inventory, query};
 use crate::traffic::{self, PartyView};
 
 /// The kinds of policy that the page lists.
-const POLICY_KINDS: [&str; 4] = ["AuthorizationPolicy", "JWTPolicy", "TrafficPolicy", "RateLimitPolicy"];
+const POLICY_KINDS: [&str; 4] = [
+    "AuthorizationPolicy",
+    "JWTPolicy",
+    "TrafficPolicy",
+    "RateLimitPolicy",
+];
 
 pub(super) struct ResourceData {
     pub(super) inbound: TrafficResponse,
