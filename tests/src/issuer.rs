@@ -17,6 +17,11 @@ use crate::{client, ports, wait};
 /// The issuer first generates two RSA keys.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// A valid JWK Set for a test that signs no token. It has the public key of RFC 8037's example.
+pub const UNUSED_JWKS: &str = r#"{"keys": [
+    {"kty": "OKP", "crv": "Ed25519", "x": "11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"}
+]}"#;
+
 /// A running issuer. Dropping it stops the process. `tests/peers/jose/main.go` lists its paths and
 /// keys.
 #[derive(Debug)]

@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use http_body_util::{BodyExt, Full};
-use hyper::Request;
 use hyper::body::Bytes;
+use hyper::http::request::Builder;
+use hyper::{Method, Request};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -31,6 +32,8 @@ pub struct Load {
     pub address: SocketAddr,
     /// The `Host` or `:authority`.
     pub authority: String,
+    /// The bearer token of every request.
+    pub token: Option<String>,
 }
 
 /// The results of a load.
@@ -72,17 +75,13 @@ impl Load {
             LoadProtocol::Http1 => {
                 for _ in 0..self.workers {
                     let sender = self.http1().await?;
-                    workers.spawn(http1_worker(sender, self.authority.clone(), deadline));
+                    workers.spawn(http1_worker(sender, self.clone(), deadline));
                 }
             }
             LoadProtocol::Grpc => {
                 let sender = self.http2().await?;
                 for _ in 0..self.workers {
-                    workers.spawn(grpc_worker(
-                        sender.clone(),
-                        self.authority.clone(),
-                        deadline,
-                    ));
+                    workers.spawn(grpc_worker(sender.clone(), self.clone(), deadline));
                 }
             }
         }
@@ -96,6 +95,14 @@ impl Load {
         report.elapsed = started.elapsed();
         report.latencies.sort_unstable();
         Ok(report)
+    }
+
+    fn request(&self, method: Method, uri: &str) -> Builder {
+        let request = Request::builder().method(method).uri(uri);
+        match &self.token {
+            Some(token) => request.header("authorization", format!("Bearer {token}")),
+            None => request,
+        }
     }
 
     async fn connect(&self) -> anyhow::Result<TcpStream> {
@@ -145,15 +152,16 @@ impl WorkerCounts {
 
 async fn http1_worker(
     mut sender: hyper::client::conn::http1::SendRequest<Full<Bytes>>,
-    authority: String,
+    load: Load,
     deadline: Instant,
 ) -> WorkerCounts {
     let mut counts = WorkerCounts::default();
     while Instant::now() < deadline && sender.ready().await.is_ok() {
         let started = Instant::now();
         let result = async {
-            let request = Request::get("/bench")
-                .header("host", &authority)
+            let request = load
+                .request(Method::GET, "/bench")
+                .header("host", &load.authority)
                 .body(Full::default())?;
             let response = sender.send_request(request).await?;
             if !response.status().is_success() {
@@ -170,7 +178,7 @@ async fn http1_worker(
 
 async fn grpc_worker(
     mut sender: hyper::client::conn::http2::SendRequest<Full<Bytes>>,
-    authority: String,
+    load: Load,
     deadline: Instant,
 ) -> WorkerCounts {
     // An uncompressed gRPC frame with a five-byte message.
@@ -179,7 +187,9 @@ async fn grpc_worker(
     while Instant::now() < deadline && sender.ready().await.is_ok() {
         let started = Instant::now();
         let result = async {
-            let request = Request::post(format!("http://{authority}/bench.Echo/Unary"))
+            let uri = format!("http://{}/bench.Echo/Unary", load.authority);
+            let request = load
+                .request(Method::POST, &uri)
                 .header("content-type", "application/grpc")
                 .header("te", "trailers")
                 .body(Full::new(Bytes::from_static(MESSAGE)))?;

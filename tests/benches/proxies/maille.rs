@@ -2,9 +2,11 @@
 //! authorization and metrics enabled.
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::time::Instant;
 
 use anyhow::Context;
+use maille_tests::binaries::Binaries;
 use maille_tests::cluster::Cluster;
 use maille_tests::ports;
 use maille_tests::process::Process;
@@ -24,8 +26,14 @@ pub(crate) struct Maille {
     _sidecars: [Sidecar; 2],
 }
 
-/// Starts the mesh in front of `backend`, which serves both protocols.
-pub(crate) async fn start(backend: SocketAddr) -> anyhow::Result<Maille> {
+/// Starts the mesh in front of `backend`, which serves both protocols. It has the additional
+/// `policies`, and its sidecars run `binary` if that is given.
+pub(crate) async fn start(
+    backend: SocketAddr,
+    policies: &str,
+    binary: Option<&Path>,
+) -> anyhow::Result<Maille> {
+    let binary = binary.map_or_else(|| Binaries::get().proxy(), Path::to_owned);
     let cluster = Cluster::bootstrap(3).await?;
     let mut plan = SidecarSpec::client("bench", "server");
     for (name, port, protocol) in [("http1", 80, "http1"), ("grpc", 90, "grpc")] {
@@ -34,7 +42,12 @@ pub(crate) async fn start(backend: SocketAddr) -> anyhow::Result<Maille> {
     }
     let (http1, grpc) = (ports::free(), ports::free());
     cluster.apply(&objects(http1, grpc)).await?;
-    let server = Sidecar::start(&cluster, plan).await?;
+    if !policies.is_empty() {
+        cluster.apply(policies).await?;
+    }
+    let mut server = Sidecar::start(&cluster, plan).await?;
+    server.restart_as(&binary).await?;
+    server.ready().await?;
     let mut client = Sidecar::start(&cluster, SidecarSpec::client("bench", "client")).await?;
 
     let mut times = Vec::new();
@@ -46,7 +59,7 @@ pub(crate) async fn start(backend: SocketAddr) -> anyhow::Result<Maille> {
             .kill()
             .await?;
         let started = Instant::now();
-        client.restart().await?;
+        client.restart_as(&binary).await?;
         client.ready().await?;
         times.push(started.elapsed().as_secs_f64() * 1e3);
     }

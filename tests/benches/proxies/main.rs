@@ -1,6 +1,7 @@
 //! Proxy benchmark: CPU per 1,000 requests through a pair of sidecars over mTLS, alternating with
 //! an Envoy pair and a bare relay pair in one run. Run it with `make bench`, with `ENVOY` set to
-//! Envoy's binary.
+//! Envoy's binary. It then measures the optional features. If `BASELINE_PROXY` names an older
+//! `maille-proxy`, it also compares this build with that one.
 #![allow(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 use std::path::PathBuf;
@@ -14,6 +15,7 @@ use crate::pair::ProxyPair;
 
 mod certificates;
 mod envoy;
+mod features;
 mod maille;
 mod pair;
 mod relay;
@@ -37,7 +39,7 @@ async fn main() -> anyhow::Result<()> {
     let directory = tempfile::tempdir()?;
     certificates::write(directory.path())?;
     let backend = Backend::start("bench", "127.0.0.1:0".parse()?).await?;
-    let maille = maille::start(backend.address()).await?;
+    let maille = maille::start(backend.address(), "", None).await?;
     println!(
         "maille: ready {:.0} ms after startup, median of {} starts",
         maille.ready_millis,
@@ -57,7 +59,8 @@ async fn main() -> anyhow::Result<()> {
             compare(&pairs, kind, workers).await?;
         }
     }
-    Ok(())
+    drop(pairs);
+    features::run(directory.path(), backend.address()).await
 }
 
 /// Runs one load on the pairs in turn, and prints their medians and CPU ratio to Envoy.
@@ -125,6 +128,7 @@ async fn send(
         duration: time,
         address,
         authority,
+        token: pair.token.clone(),
     }
     .run()
     .await

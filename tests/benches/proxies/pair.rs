@@ -15,6 +15,8 @@ pub(crate) struct ProxyPair {
     pub(crate) grpc: SocketAddr,
     /// The `Host` that is routed to the backend.
     pub(crate) authority: String,
+    /// The bearer token of every request.
+    pub(crate) token: Option<String>,
     children: Vec<Child>,
     pids: Vec<u32>,
 }
@@ -27,6 +29,7 @@ impl ProxyPair {
             http1,
             grpc,
             authority,
+            token: None,
             children: Vec::new(),
             pids: Vec::new(),
         }

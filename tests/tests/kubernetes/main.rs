@@ -15,6 +15,7 @@ mod identity;
 mod injection;
 mod install;
 mod members;
+mod policies;
 mod rbac;
 mod routes;
 mod sidecars;

@@ -1,5 +1,5 @@
-//! Kubernetes RBAC alone decides what a user may do with the CLI. The checks in `traffic` share this
-//! test's cluster.
+//! Kubernetes RBAC alone decides what a user may do with the CLI. The checks in `traffic` and
+//! `policies` share this test's cluster.
 
 use anyhow::{Context, ensure};
 use maille_tests::binaries::Binaries;
@@ -151,6 +151,7 @@ fn a_namespace_viewer_can_only_read_that_namespace() -> anyhow::Result<()> {
         )
         .await?;
 
-        crate::traffic::check_each_command_names_its_part(cluster).await
+        crate::traffic::check_each_command_names_its_part(cluster).await?;
+        crate::policies::check_policies_take_effect(cluster).await
     })
 }

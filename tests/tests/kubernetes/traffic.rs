@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::sync::SETTLE_TIMEOUT;
 
-const NAMESPACE: &str = "store";
+pub(crate) const NAMESPACE: &str = "store";
 const POLICY: &str = "store/no-intruder";
 
 /// httpd runs `index.cgi` for a directory that has no index page.
@@ -102,7 +102,7 @@ async fn deploy(cluster: &Kubernetes) -> anyhow::Result<()> {
 }
 
 /// Runs a command in the namespace, and returns its stdout followed by its stderr.
-async fn run(cluster: &Kubernetes, line: &str) -> anyhow::Result<String> {
+pub(crate) async fn run(cluster: &Kubernetes, line: &str) -> anyhow::Result<String> {
     let kubeconfig = format!("--kubeconfig={}", cluster.kubeconfig().display());
     let mut arguments = vec![kubeconfig.as_str()];
     arguments.extend(line.split(' '));

@@ -3,6 +3,7 @@
 
 mod check;
 mod configuration;
+mod new_kinds;
 mod protocol;
 mod traffic;
 

@@ -14,11 +14,12 @@ use crate::dashboard::pages::{inventory, query};
 use crate::traffic::{self, PartyView};
 
 /// The kinds of policy that the page lists.
-const POLICY_KINDS: [&str; 4] = [
+const POLICY_KINDS: [&str; 5] = [
     "AuthorizationPolicy",
     "JWTPolicy",
     "TrafficPolicy",
     "RateLimitPolicy",
+    "FaultPolicy",
 ];
 
 pub(super) struct ResourceData {

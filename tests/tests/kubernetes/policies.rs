@@ -1,0 +1,91 @@
+//! Faults, JWTs, rate limits and egress, written with kubectl. Each is accepted in its status, and
+//! `maille tap` shows its effect on the applications of `traffic`.
+
+use anyhow::ensure;
+use maille_tests::issuer::UNUSED_JWKS;
+use maille_tests::kubernetes::{Crds, Kubernetes};
+use maille_tests::mesh::object_in;
+use maille_tests::{subset, wait};
+use serde_json::{Value, json};
+
+use crate::sync::SETTLE_TIMEOUT;
+use crate::traffic::{NAMESPACE, run};
+
+/// The name of every object.
+const NAME: &str = "example";
+
+pub(crate) async fn check_policies_take_effect(cluster: &Kubernetes) -> anyhow::Result<()> {
+    cluster.install_crds(Crds::GatewayApi).await?;
+    let target = json!({"kind": "Service", "name": "api"});
+    let abort = json!({"percent": 100, "httpStatus": 418});
+    let issuer = json!({"issuer": "shop", "audiences": ["api"], "jwks": UNUSED_JWKS});
+    let hourly = json!({"requests": 1, "unit": "Hour"});
+    for (kind, spec, filter, reason) in [
+        (
+            "FaultPolicy",
+            json!({"targetRef": target, "abort": abort}),
+            "deploy/caller --status=418",
+            "fault",
+        ),
+        (
+            "JWTPolicy",
+            json!({"targetRef": target, "issuers": [issuer]}),
+            "deploy/api --status=401",
+            "unauthenticated",
+        ),
+        (
+            "RateLimitPolicy",
+            json!({"targetRef": target, "scope": "Mesh", "total": hourly}),
+            "deploy/api --status=429",
+            "rate_limited",
+        ),
+    ] {
+        create(cluster, kind, &spec, "/status/conditions").await?;
+        let output = run(cluster, &format!("tap {filter} --limit=1 --duration=30s")).await?;
+        ensure!(output.contains(reason), "{kind}: no {reason} in\n{output}");
+        cluster
+            .kubectl(&["-n", NAMESPACE, "delete", kind, NAME])
+            .await?;
+    }
+
+    let service = json!({"hosts": ["pay.test"], "ports": [{"port": 80, "appProtocol": "http"}]});
+    create(cluster, "ExternalService", &service, "/status/conditions").await?;
+    let tls = json!({
+        "targetRefs": [{"group": "maille.dev", "kind": "ExternalService", "name": NAME}],
+        "validation": {"hostname": "pay.test", "wellKnownCACertificates": "System"},
+    });
+    create(
+        cluster,
+        "BackendTLSPolicy",
+        &tls,
+        "/status/ancestors/0/conditions",
+    )
+    .await
+}
+
+/// Creates an object, and waits until the conditions at the JSON pointer `conditions` accept it.
+async fn create(
+    cluster: &Kubernetes,
+    kind: &str,
+    spec: &Value,
+    conditions: &str,
+) -> anyhow::Result<()> {
+    cluster
+        .apply(&object_in(NAMESPACE, kind, NAME, spec))
+        .await?;
+    let accepted = json!({"type": "Accepted", "status": "True"});
+    wait::until_slow(
+        &format!("the {kind} is accepted"),
+        SETTLE_TIMEOUT,
+        async || {
+            let get = ["-n", NAMESPACE, "get", kind, NAME, "-o", "json"];
+            let object: Value = serde_json::from_str(&cluster.kubectl(&get).await?)?;
+            let found = object
+                .pointer(conditions)
+                .and_then(|all| subset::find(all, &accepted));
+            ensure!(found.is_some(), "{object}");
+            anyhow::Ok(())
+        },
+    )
+    .await
+}

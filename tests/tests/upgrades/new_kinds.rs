@@ -1,0 +1,79 @@
+//! An upgraded mesh accepts new kinds and fields, but only after its feature level has risen.
+
+use anyhow::{Context, ensure};
+use maille_tests::binaries::Binaries;
+use maille_tests::issuer::UNUSED_JWKS;
+use maille_tests::mesh::{object, object_in, route, service};
+use serde_json::json;
+use xds_api::node::LEVEL;
+
+use crate::{released_cluster, replace_all, wait_for_level};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_kinds_wait_for_the_feature_level() -> anyhow::Result<()> {
+    let mut cluster = released_cluster().await?;
+    let app = service("app", "app", "http").to_string();
+    cluster.apply(&app).await?;
+    replace_all(&mut cluster, Binaries::get()).await?;
+    for (_, manifest) in manifests() {
+        let error = cluster.apply(&manifest).await.err();
+        let error = error.with_context(|| format!("accepted too early: {manifest}"))?;
+        let message = format!("{error:#}");
+        let has_reason = ["one minute after the last one was upgraded", "upgrade "]
+            .iter()
+            .any(|reason| message.contains(reason));
+        ensure!(has_reason, "{manifest}: {message}");
+    }
+
+    wait_for_level(&mut cluster, LEVEL).await?;
+    for (kind, manifest) in manifests() {
+        cluster.apply(&manifest).await.context(kind)?;
+        let listed = cluster.cli(&["get", kind, "-A", "-o", "json"]).await?;
+        ensure!(listed.stdout.contains(kind), "{kind}: {listed:?}");
+    }
+    Ok(())
+}
+
+/// Returns the kind and the manifest of an object for each policy of feature level 2.
+fn manifests() -> Vec<(&'static str, String)> {
+    let target = json!({"kind": "Service", "name": "app"});
+    let issuer = json!({"issuer": "shop", "audiences": ["app"], "jwks": UNUSED_JWKS});
+    let specs = [
+        (
+            "FaultPolicy",
+            json!({"targetRef": target, "reset": {"percent": 5}}),
+        ),
+        (
+            "RateLimitPolicy",
+            json!({"targetRef": target, "total": {"requests": 10}}),
+        ),
+        (
+            "JWTPolicy",
+            json!({"targetRef": target, "issuers": [issuer]}),
+        ),
+        (
+            "ExternalService",
+            json!({"hosts": ["api.test"], "ports": [{"port": 80, "appProtocol": "http"}]}),
+        ),
+        (
+            "BackendTLSPolicy",
+            json!({
+                "targetRefs": [{"group": "maille.dev", "kind": "ExternalService", "name": "new"}],
+                "validation": {"hostname": "api.test", "wellKnownCACertificates": "System"},
+            }),
+        ),
+        (
+            "AuthorizationPolicy",
+            json!({"action": "Deny", "rules": [{"to": [{"hosts": ["admin.test"]}]}]}),
+        ),
+    ];
+    let retry = json!([{"retry": {"attempts": 2}, "backendRefs": [{"name": "app", "port": 80}]}]);
+    let egress = json!({"egress": {"mode": "Audit"}});
+    let mut manifests = specs
+        .map(|(kind, spec)| (kind, object(kind, "new", &spec)))
+        .to_vec();
+    manifests.push(("HTTPRoute", route("app", &retry)));
+    let settings = object_in("maille-system", "MeshSettings", "default", &egress);
+    manifests.push(("MeshSettings", settings));
+    manifests
+}
