@@ -18,6 +18,9 @@ use xds_api::services::Service;
 #[path = "against_envoy/golden.rs"]
 mod golden;
 
+/// The one field that Maille declares outside Envoy's oneof. `tls.proto` has the reason.
+const OUTSIDE_ITS_ONEOF: &str = ".CommonTlsContext.validation_context";
+
 /// All named definitions, as a map from `message.field` to `number label type`.
 #[derive(Default)]
 struct Definitions(BTreeMap<String, String>);
@@ -52,6 +55,7 @@ impl Definitions {
         for field in &message.field {
             let oneof = field
                 .oneof_index
+                .filter(|_| !format!("{name}.{}", field.name()).ends_with(OUTSIDE_ITS_ONEOF))
                 .map(|index| message.oneof_decl[index as usize].name());
             let definition = format!(
                 "{} {:?} {:?} {} {}",

@@ -72,6 +72,29 @@ spec:
                       description: "The clients to match. Any one entry must match. Default: any client, including plaintext clients."
                       items:
                         properties:
+                          claims:
+                            description: "Conditions on the claims of the token that a JWTPolicy has verified. All must match. On an opaque connection, a rule with claims matches only in a `Deny` policy. Default: none."
+                            items:
+                              properties:
+                                name:
+                                  description: >-
+                                    The name of a top-level claim that is a string, a boolean or a list of strings.
+                                    `scope` is split at spaces.
+                                  type: string
+                                notValues:
+                                  description: "Values to exclude. A request without a token matches only in a `Deny` policy. Default: none."
+                                  items:
+                                    type: string
+                                  type: array
+                                values:
+                                  description: "Values of the claim or of one of its elements, exact or with one trailing `*`. Default: any, or no claim."
+                                  items:
+                                    type: string
+                                  type: array
+                              required:
+                              - name
+                              type: object
+                            type: array
                           identities:
                             description: "Client SPIFFE IDs, exact or with one trailing `*`. Default: any."
                             items:
@@ -206,14 +229,16 @@ spec:
                 description: "Selects the workloads behind a Service, on the Service's target ports. Default: all workloads in the namespace."
                 properties:
                   group:
-                    description: "The API group. Only the core group is supported. Default: core."
+                    description: "The API group, which is `maille.dev` for an ExternalService. Default: core."
                     enum:
                     - ""
+                    - maille.dev
                     type: string
                   kind:
-                    description: "The kind of the target. Only `Service` is supported. Default: `Service`."
+                    description: "The kind of the target. Only a TrafficPolicy may target an ExternalService. Default: `Service`."
                     enum:
                     - Service
+                    - ExternalService
                     type: string
                   name:
                     description: The name of a Service in the policy's namespace.

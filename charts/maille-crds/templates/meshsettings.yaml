@@ -233,12 +233,61 @@ spec:
                     pattern: ^\+?(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+$
                     type: string
                 type: object
+              egress:
+                description: "The action for destinations that are neither in the mesh nor in an ExternalService. Default: allow."
+                properties:
+                  mode:
+                    description: "The mode of namespaces without an override. `Audit` allows the traffic, and marks what `Deny` would reject. Default: `Allow`."
+                    enum:
+                    - Allow
+                    - Audit
+                    - Deny
+                    type: string
+                  overrides:
+                    description: "The modes of single namespaces. Default: none."
+                    items:
+                      properties:
+                        mode:
+                          description: The mode for these clients.
+                          enum:
+                          - Allow
+                          - Audit
+                          - Deny
+                          type: string
+                        namespace:
+                          description: The namespace of the clients.
+                          maxLength: 63
+                          pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                          type: string
+                      required:
+                      - namespace
+                      - mode
+                      type: object
+                    type: array
+                type: object
               identity:
                 description: "Workload certificate settings. Default: the defaults of its fields."
                 properties:
                   leafLifetime:
                     description: "The lifetime of workload certificates, from 10m to 48h. Default: 24h."
                     pattern: ^\+?(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+$
+                    type: string
+                type: object
+              jwt:
+                description: "The URLs from which the keys of a JWTPolicy may be fetched. Default: the defaults of its fields."
+                properties:
+                  allowedNetworks:
+                    description: "Exceptions to the rule that the leader never connects to a loopback, link-local or cloud metadata address. Default: none."
+                    items:
+                      type: string
+                    type: array
+                  allowedUrls:
+                    description: "The URLs that the leader may fetch, exact or with one trailing `*` in the path. An `http` URL must be listed. Default: all `https` URLs."
+                    items:
+                      type: string
+                    type: array
+                  caCertificates:
+                    description: "CA certificates in PEM, which the leader trusts in addition to the system's roots. Default: none."
                     type: string
                 type: object
               mtls:

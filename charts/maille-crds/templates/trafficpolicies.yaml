@@ -177,14 +177,16 @@ spec:
                 description: The Service to which the policy applies.
                 properties:
                   group:
-                    description: "The API group. Only the core group is supported. Default: core."
+                    description: "The API group, which is `maille.dev` for an ExternalService. Default: core."
                     enum:
                     - ""
+                    - maille.dev
                     type: string
                   kind:
-                    description: "The kind of the target. Only `Service` is supported. Default: `Service`."
+                    description: "The kind of the target. Only a TrafficPolicy may target an ExternalService. Default: `Service`."
                     enum:
                     - Service
+                    - ExternalService
                     type: string
                   name:
                     description: The name of a Service in the policy's namespace.

@@ -390,7 +390,7 @@ fn the_reference_describes_shared_structures_once() {
         "numerator",
         "weight",
         "replaceFullPath",
-        "attempts",
+        "perTryTimeout",
     ] {
         let rows = page.lines().filter(|line| {
             let name = line

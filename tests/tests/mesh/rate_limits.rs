@@ -10,7 +10,7 @@ use maille_tests::client::call_grpc;
 use maille_tests::cluster::Cluster;
 use maille_tests::mesh::{self, Mesh, NAMESPACE, await_ok, object, route, send_line};
 use maille_tests::sidecar::{SidecarKind, SidecarSpec};
-use maille_tests::{ports, wait};
+use maille_tests::{ports, tier, wait};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -110,16 +110,19 @@ async fn a_mesh_wide_limit_follows_the_load_and_outlives_the_leader() -> anyhow:
     for listen in &listeners {
         await_ok(*listen).await?;
     }
+    // Debug builds that share two cores with other tests cannot offer 1,600 requests a second.
+    let (requests, connections): (u32, usize) = tier::short_or_full((250, 2), (1_000, 8));
+    let expected = f64::from(requests);
     let spec = json!({
         "targetRef": {"kind": "HTTPRoute", "name": "web"}, "scope": "Mesh",
-        "total": {"requests": 1_000},
+        "total": {"requests": requests},
     });
     let objects = [skewed_route(0), limit("web", &spec)];
     mesh.apply(&objects.join("\n---\n")).await?;
-    // Of 1,600 requests a second, equal shares would admit only 360.
-    let _load = start_load(listeners[0], 8);
+    // The load is 1.6 times the limit. Equal shares would admit only 36 % of the limit.
+    let _load = start_load(listeners[0], connections);
     wait::until("the limit holds within 10 %", TIMEOUT, async || {
-        check_rate(&mesh, 1_000.0, 0.1).await
+        check_rate(&mesh, expected, 0.1).await
     })
     .await?;
 
@@ -129,7 +132,7 @@ async fn a_mesh_wide_limit_follows_the_load_and_outlives_the_leader() -> anyhow:
     let rates = [admitted_rate(&mesh).await, admitted_rate(&mesh).await];
     let mean = rates.iter().sum::<f64>() / 2.0;
     ensure!(
-        (900.0..=1_100.0).contains(&mean),
+        (mean / expected - 1.0).abs() <= 0.1,
         "admitted {rates:?} a second"
     );
 
@@ -138,7 +141,7 @@ async fn a_mesh_wide_limit_follows_the_load_and_outlives_the_leader() -> anyhow:
         busiest = (busiest + 1) % REPLICAS.len();
         mesh.apply(&skewed_route(busiest)).await?;
         sleep(SETTLING_TIME).await;
-        check_rate(&mesh, 1_000.0, 0.1).await
+        check_rate(&mesh, expected, 0.1).await
     })
     .await
 }

@@ -326,9 +326,13 @@ pub struct CommonTlsContext {
     pub tls_certificate_provider_instance: ::core::option::Option<
         CertificateProviderPluginInstance,
     >,
+    /// Envoy has this in the oneof, so set only one of them. prost encodes a oneof at the position of
+    /// its lowest number, so declaring it there would change the bytes of released resources.
+    #[prost(message, optional, tag = "3")]
+    pub validation_context: ::core::option::Option<CertificateValidationContext>,
     #[prost(string, repeated, tag = "4")]
     pub alpn_protocols: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    #[prost(oneof = "common_tls_context::ValidationContextType", tags = "3, 7, 8")]
+    #[prost(oneof = "common_tls_context::ValidationContextType", tags = "7, 8")]
     pub validation_context_type: ::core::option::Option<
         common_tls_context::ValidationContextType,
     >,
@@ -360,8 +364,6 @@ pub mod common_tls_context {
     }
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum ValidationContextType {
-        #[prost(message, tag = "3")]
-        ValidationContext(super::CertificateValidationContext),
         #[prost(message, tag = "7")]
         ValidationContextSdsSecretConfig(super::SdsSecretConfig),
         #[prost(message, tag = "8")]

@@ -118,7 +118,7 @@ fn common_context(validation: ValidationContextType, alpn: &[&str]) -> CommonTls
         }],
         validation_context_type: Some(validation),
         alpn_protocols: alpn.iter().map(|&protocol| protocol.to_owned()).collect(),
-        tls_certificate_provider_instance: None,
+        ..Default::default()
     }
 }
 

@@ -12,7 +12,6 @@ use xds_api::envoy::config::endpoint::v3::lb_endpoint::HostIdentifier;
 use xds_api::envoy::config::endpoint::v3::{
     ClusterLoadAssignment, Endpoint, LbEndpoint, LocalityLbEndpoints,
 };
-use xds_api::envoy::extensions::transport_sockets::tls::v3::common_tls_context::ValidationContextType;
 use xds_api::envoy::extensions::transport_sockets::tls::v3::subject_alt_name_matcher::SanType;
 use xds_api::envoy::extensions::transport_sockets::tls::v3::tls_parameters::TlsProtocol;
 use xds_api::envoy::extensions::transport_sockets::tls::v3::{
@@ -143,7 +142,7 @@ fn tls_socket(server_name: &str, roots: &TrustedRoots) -> TransportSocket {
             tls_minimum_protocol_version: TlsProtocol::TlSv12 as i32,
             tls_maximum_protocol_version: TlsProtocol::TlSv13 as i32,
         }),
-        validation_context_type: Some(ValidationContextType::ValidationContext(validation)),
+        validation_context: Some(validation),
         ..Default::default()
     };
     let context = UpstreamTlsContext {

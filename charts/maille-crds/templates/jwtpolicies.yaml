@@ -1,0 +1,215 @@
+# Generated from controller/src/model/kinds. Do not edit; run `UPDATE_DOCS=1 cargo test -p maille-controller definitions`.
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  annotations:
+    helm.sh/resource-policy: keep
+  labels:
+    app.kubernetes.io/name: maille-crds
+    app.kubernetes.io/part-of: maille
+  name: jwtpolicies.maille.dev
+spec:
+  group: maille.dev
+  names:
+    categories:
+    - maille
+    kind: JWTPolicy
+    listKind: JWTPolicyList
+    plural: jwtpolicies
+    singular: jwtpolicy
+  scope: Namespaced
+  versions:
+  - additionalPrinterColumns:
+    - jsonPath: .spec.targetRef.name
+      name: Service
+      type: string
+    - jsonPath: .status.conditions[?(@.type=="KeysReady")].reason
+      name: Keys
+      type: string
+    - jsonPath: .status.conditions[?(@.type=="Accepted")].status
+      name: Accepted
+      type: string
+    - jsonPath: .status.conditions[?(@.type=="Live")].status
+      name: Live
+      type: string
+    - jsonPath: .metadata.creationTimestamp
+      name: Age
+      type: date
+    name: v1alpha1
+    schema:
+      openAPIV3Schema:
+        description: "Requires a valid JSON Web Token, as `Authorization: Bearer`, in the requests to the workloads behind a Service. The server's proxy verifies the token before it applies authorization policies. Opaque connections to the targeted ports are denied."
+        properties:
+          apiVersion:
+            type: string
+          kind:
+            type: string
+          metadata:
+            type: object
+          spec:
+            properties:
+              claimHeaders:
+                description: "The claims to copy to request headers. A client cannot set these headers. Default: none."
+                items:
+                  properties:
+                    claim:
+                      description: >-
+                        The name of a top-level claim, without a `.`. A list or an object is copied as
+                        JSON in base64.
+                      type: string
+                    header:
+                      description: The name of the header. The header is absent if the claim is.
+                      maxLength: 256
+                      pattern: ^[-!#$%&'*+.^_`|~0-9A-Za-z]+$
+                      type: string
+                  required:
+                  - claim
+                  - header
+                  type: object
+                type: array
+              exempt:
+                description: "The requests that need no token. Any one entry must match. A valid token still provides its claims, and an invalid one is ignored. Default: none."
+                items:
+                  properties:
+                    methods:
+                      description: "HTTP methods. Default: all."
+                      items:
+                        maxLength: 64
+                        pattern: ^[-!#$%&'*+.^_`|~0-9A-Z]+$
+                        type: string
+                      type: array
+                    notPaths:
+                      description: "Request paths to exclude from this exemption. Only one entry of `exempt` may have them. Default: none."
+                      items:
+                        maxLength: 4096
+                        pattern: ^(/.*|\*)$
+                        type: string
+                      type: array
+                    paths:
+                      description: "Request paths, exact or with one trailing `*`. Default: all."
+                      items:
+                        maxLength: 4096
+                        pattern: ^(/.*|\*)$
+                        type: string
+                      type: array
+                  type: object
+                type: array
+              issuers:
+                description: The issuers whose tokens are accepted.
+                items:
+                  properties:
+                    audiences:
+                      description: The accepted audiences. The `aud` claim must contain one of them.
+                      items:
+                        type: string
+                      minItems: 1
+                      type: array
+                    discoveryUrl:
+                      description: "The URL of an OpenID Connect discovery document, which usually ends in `/.well-known/openid-configuration`. The leader fetches its `jwks_uri`. Default: none."
+                      type: string
+                    issuer:
+                      description: The exact value of the `iss` claim.
+                      type: string
+                    jwks:
+                      description: "The public keys, as the JSON text of a JWK Set. Default: none."
+                      type: string
+                    jwksUrl:
+                      description: "The URL of a JWK Set, which the leader fetches. Default: none."
+                      type: string
+                    refreshInterval:
+                      description: "The time between two fetches of the keys, from 1s to 24h. Default: `5m`."
+                      pattern: ^\+?(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+$
+                      type: string
+                  required:
+                  - issuer
+                  - audiences
+                  type: object
+                minItems: 1
+                type: array
+              targetRef:
+                description: >-
+                  The Service, or the port of a Service, to which the policy applies. Routes are
+                  not supported; use `exempt` instead.
+                properties:
+                  group:
+                    description: "The API group. Default: the group of `kind`."
+                    enum:
+                    - ""
+                    - gateway.networking.k8s.io
+                    type: string
+                  kind:
+                    description: "The kind of the target. Default: `Service`."
+                    enum:
+                    - Service
+                    - HTTPRoute
+                    - GRPCRoute
+                    type: string
+                  name:
+                    description: The name of the target, in the policy's namespace.
+                    maxLength: 253
+                    pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                    type: string
+                  port:
+                    description: "Restricts the policy to one port of a Service. Default: all ports."
+                    maximum: 65535
+                    minimum: 1
+                    type: integer
+                  sectionName:
+                    description: "Restricts the policy to the rule of a route that has this name. Default: all rules."
+                    maxLength: 253
+                    pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                    type: string
+                required:
+                - name
+                type: object
+            required:
+            - targetRef
+            - issuers
+            type: object
+          status:
+            description: The observed state of the resource, written by the controller.
+            properties:
+              conditions:
+                items:
+                  properties:
+                    lastTransitionTime:
+                      format: date-time
+                      type: string
+                    message:
+                      description: A description of the problem and how to fix it.
+                      type: string
+                    observedGeneration:
+                      description: The generation of the resource that this condition describes.
+                      format: int64
+                      type: integer
+                    reason:
+                      description: A machine-readable reason for the status.
+                      type: string
+                    status:
+                      enum:
+                      - "True"
+                      - "False"
+                      - Unknown
+                      type: string
+                    type:
+                      description: "The condition type. `Accepted`: the mesh has accepted the resource as written. `Live`: every proxy has acknowledged it."
+                      type: string
+                  required:
+                  - type
+                  - status
+                  - reason
+                  - message
+                  - lastTransitionTime
+                  type: object
+                type: array
+                x-kubernetes-list-map-keys:
+                - type
+                x-kubernetes-list-type: map
+            type: object
+        required:
+        - spec
+        type: object
+    served: true
+    storage: true
+    subresources:
+      status: {}
