@@ -185,7 +185,7 @@ fn our_protos() -> (PathBuf, Vec<PathBuf>) {
 
 #[test]
 fn every_definition_matches_envoy() {
-    let (root, files) = our_protos();
+    let (root, mut files) = our_protos();
     let packages = ["envoy", "google"];
     let ours = protox::compile(&files, [&root]).unwrap();
     let ours = Definitions::new(&ours.file, &packages).0;
@@ -204,6 +204,9 @@ fn every_definition_matches_envoy() {
     .iter()
     .map(|item| envoy.join(item))
     .collect();
+    // protox resolves relative names in every package that it has seen, imported or not. The fault
+    // filter's package `filters.common` would hide the `common` that this file refers to.
+    files.sort_by_key(|file| !file.ends_with("local_rate_limit.proto"));
     let theirs = protox::compile(&files, &includes).unwrap();
     let mut theirs = Definitions::new(&theirs.file, &packages).0;
     for (name, definition) in SINCE_1_36 {
