@@ -137,7 +137,7 @@ fn shows_mutual_tls(printed: &str) -> bool {
         let mut lines = frame.lines();
         lines.any(|line| line.starts_with(&prefix) && line.contains(&identity))
     };
-    frame.contains("\nshop/api:80 ") && CLIENTS.into_iter().all(is_seen)
+    frame.contains("\nshop/api ") && CLIENTS.into_iter().all(is_seen)
 }
 
 #[test]
