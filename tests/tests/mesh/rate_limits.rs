@@ -19,10 +19,12 @@ use tokio::time::sleep;
 for_each_kind!(local_limits_hold_for_each_key_and_in_total);
 
 const REPLICAS: [&str; 5] = ["one", "two", "three", "four", "five"];
+/// Enough to sustain the load while a busy machine delays each response by 100 ms.
+const CONNECTIONS: u32 = 40;
 /// The time within which shares must follow a change in load.
 const SETTLING_TIME: Duration = Duration::from_secs(3);
 /// The time over which a rate is measured.
-const WINDOW: Duration = Duration::from_millis(1_500);
+const WINDOW: Duration = Duration::from_secs(2);
 /// Allows for several measurements, because a stall of the machine spoils one.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -93,7 +95,7 @@ async fn local_limits_hold_for_each_key_and_in_total(
         ensure!(metrics.contains(series), "no {series} in {metrics}");
     }
 
-    let _load = start_load(listen, 3);
+    let _load = start_load(listen, 400);
     wait::until("the total holds within 2 %", TIMEOUT, async || {
         check_rate(&mesh, 200.0, 0.02).await
     })
@@ -111,7 +113,7 @@ async fn a_mesh_wide_limit_follows_the_load_and_outlives_the_leader() -> anyhow:
         await_ok(*listen).await?;
     }
     // Debug builds that share two cores with other tests cannot offer 1,600 requests a second.
-    let (requests, connections): (u32, usize) = tier::short_or_full((250, 2), (1_000, 8));
+    let requests: u32 = tier::short_or_full(250, 1_000);
     let expected = f64::from(requests);
     let spec = json!({
         "targetRef": {"kind": "HTTPRoute", "name": "web"}, "scope": "Mesh",
@@ -120,7 +122,7 @@ async fn a_mesh_wide_limit_follows_the_load_and_outlives_the_leader() -> anyhow:
     let objects = [skewed_route(0), limit("web", &spec)];
     mesh.apply(&objects.join("\n---\n")).await?;
     // The load is 1.6 times the limit. Equal shares would admit only 36 % of the limit.
-    let _load = start_load(listeners[0], connections);
+    let _load = start_load(listeners[0], requests * 8 / 5);
     wait::until("the limit holds within 10 %", TIMEOUT, async || {
         check_rate(&mesh, expected, 0.1).await
     })
@@ -159,16 +161,23 @@ fn skewed_route(busiest: usize) -> String {
     route("web", &json!([{"backendRefs": backends}]))
 }
 
-/// Sends 200 requests a second on each of several connections, until the result is dropped.
-fn start_load(listen: SocketAddr, connections: usize) -> JoinSet<anyhow::Result<()>> {
-    (0..connections).map(|_| send_steadily(listen)).collect()
+/// Sends `rate` requests a second until the result is dropped.
+fn start_load(listen: SocketAddr, rate: u32) -> JoinSet<anyhow::Result<()>> {
+    let interval = Duration::from_secs(1) * CONNECTIONS / rate;
+    (0..CONNECTIONS)
+        .map(|index| send_steadily(listen, interval * index / CONNECTIONS, interval))
+        .collect()
 }
 
-async fn send_steadily(listen: SocketAddr) -> anyhow::Result<()> {
+async fn send_steadily(
+    listen: SocketAddr,
+    offset: Duration,
+    interval: Duration,
+) -> anyhow::Result<()> {
     let io = TokioIo::new(TcpStream::connect(listen).await?);
     let (mut sender, connection) = hyper::client::conn::http1::handshake(io).await?;
     tokio::spawn(connection);
-    let mut ticks = tokio::time::interval(Duration::from_millis(5));
+    let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + offset, interval);
     loop {
         ticks.tick().await;
         sender.ready().await?;
