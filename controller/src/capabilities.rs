@@ -12,8 +12,12 @@ mod dialect;
 mod re2_limits;
 mod feature;
 mod detect;
+mod faults;
 mod foreign_identities;
+mod jwt;
+mod rate_limits;
 mod table;
+mod trace_collector;
 mod untargeted;
 
 use std::cell::OnceCell;
@@ -112,6 +116,10 @@ impl<'a> Audience<'a> {
     pub(crate) fn warnings(&self, object: &AnyObject) -> Vec<(String, String)> {
         let mut found = foreign_identities::find(self.mesh, object);
         found.extend(untargeted::empty_target(self.mesh, object));
+        found.extend(jwt::ineffective_target(self.mesh, object));
+        found.extend(trace_collector::unusable(self.mesh, object));
+        found.extend(faults::headless_target(self.mesh, object));
+        found.extend(rate_limits::foreign_backend(self.mesh, object));
         found.extend(self.differences(object));
         found
     }

@@ -20,7 +20,10 @@ pub use loads::{
 pub use requests::RequestMetrics;
 
 use bounded::BoundedFamily;
-use labels::{GrpcLabels, LatencyLabels, OverflowLabels, StatusLabels};
+use labels::{
+    FaultLabels, GrpcLabels, LatencyLabels, OverflowLabels, PolicyLabels, RateLimitLabels,
+    SpanLabels, StatusLabels,
+};
 use latency::LatencyHistogram;
 use prometheus_client::encoding::EncodeMetric;
 use prometheus_client::encoding::text::{encode_eof, encode_registry};
@@ -64,6 +67,10 @@ struct Families {
     written: BoundedFamily<ConnectionLabels, Counter>,
     retries: BoundedFamily<RetryLabels, Counter>,
     mirrored: BoundedFamily<MirrorLabels, Counter>,
+    spans: BoundedFamily<SpanLabels, Counter>,
+    faults: BoundedFamily<FaultLabels, Counter>,
+    rate_limited: BoundedFamily<RateLimitLabels, Counter>,
+    rate_limit_evictions: BoundedFamily<PolicyLabels, Counter>,
     ejections: BoundedFamily<ClusterLabels, Counter>,
     authorizations: BoundedFamily<AuthorizationLabels, Counter>,
     handshakes: BoundedFamily<HandshakeLabels, Counter>,
@@ -84,27 +91,27 @@ pub struct ConnectionMetrics {
 #[derive(Debug, Clone)]
 pub struct ByteCount {
     total: Arc<Counter>,
-    /// An optional counter of only this connection.
-    per_connection: Option<Counter>,
+    /// The counters of the connection's flow and of its record.
+    others: Vec<Counter>,
 }
 
 impl ByteCount {
     fn new(total: Arc<Counter>) -> Self {
         Self {
             total,
-            per_connection: None,
+            others: Vec::new(),
         }
     }
 
     /// Also adds the bytes to `counter`.
     pub fn add_counter(&mut self, counter: &Counter) {
-        self.per_connection = Some(counter.clone());
+        self.others.push(counter.clone());
     }
 
     /// Adds `count` bytes.
     pub fn inc_by(&self, count: u64) {
         self.total.inc_by(count);
-        if let Some(counter) = &self.per_connection {
+        for counter in &self.others {
             counter.inc_by(count);
         }
     }
@@ -167,6 +174,13 @@ impl Metrics {
             ),
             retries: builder.family("retries", "Request retries, by outcome"),
             mirrored: builder.family("mirrored", "Mirrored requests, by outcome"),
+            spans: builder.family("trace_spans", "Spans of sampled requests, by outcome"),
+            faults: builder.family("faults_injected", "Faults that a FaultPolicy injected"),
+            rate_limited: builder.family("rate_limited", "Requests over a rate limit"),
+            rate_limit_evictions: builder.family(
+                "rate_limit_evictions",
+                "Keys evicted from the table of a rate limit",
+            ),
             ejections: builder.family("ejections", "Endpoints ejected by outlier detection"),
             authorizations: builder.family(
                 "authorizations",
@@ -269,6 +283,37 @@ impl Metrics {
             outcome,
         };
         self.families.mirrored.get(&labels, self.workload()).inc();
+    }
+
+    /// Counts spans with this outcome.
+    pub fn spans(&self, outcome: &'static str, count: usize) {
+        let labels = SpanLabels { outcome };
+        let counter = self.families.spans.get(&labels, self.workload());
+        counter.inc_by(count as u64);
+    }
+
+    /// Returns the counter of one type of fault that `policy` injects into requests to `service`.
+    pub fn faults(&self, service: &str, policy: &str, fault: &'static str) -> Arc<Counter> {
+        let labels = FaultLabels {
+            service: service.to_owned(),
+            policy: policy.to_owned(),
+            fault,
+        };
+        self.families.faults.get(&labels, self.workload())
+    }
+
+    /// Returns the counter of the requests over a limit of `policy`.
+    pub fn rate_limited(&self, policy: &str, mode: &'static str) -> Arc<Counter> {
+        let policy = policy.to_owned();
+        let labels = RateLimitLabels { policy, mode };
+        self.families.rate_limited.get(&labels, self.workload())
+    }
+
+    /// Returns the counter of the keys that were evicted from the tables of `policy`.
+    pub fn rate_limit_evictions(&self, policy: &str) -> Arc<Counter> {
+        let policy = policy.to_owned();
+        let family = &self.families.rate_limit_evictions;
+        family.get(&PolicyLabels { policy }, self.workload())
     }
 
     /// Returns the counter of a cluster's outlier ejections.

@@ -2,11 +2,18 @@
 //! [`crate::recorder`] passes it to every consumer when the request or connection completes.
 
 mod details;
+mod operation;
+mod outcome;
+mod spans;
 
+pub(crate) use details::header_text;
 pub use details::{RecordDetails, RequestHead};
+pub use operation::operation;
+pub use outcome::{DENIED, Outcome, OutcomeReason, RATE_LIMITED, UNAUTHENTICATED};
 
 use crate::metrics::{Direction, is_grpc_server_error};
 use crate::snapshot::Endpoint;
+use crate::trace::{RequestTrace, TraceId};
 use http::StatusCode;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -26,6 +33,18 @@ pub struct Record {
     pub client: Party,
     /// The endpoint of the last attempt, or this workload if the traffic is inbound.
     pub server: Party,
+    /// The namespace and name of the endpoint of the last attempt.
+    pub server_workload: Option<(Arc<str>, Arc<str>)>,
+    /// The host that the client asked for, if the destination is outside the mesh.
+    pub host: Option<Arc<str>>,
+    /// Whether the last attempt reached a sidecar that reports its inbound traffic.
+    pub is_reported_by_server: bool,
+    /// Whether the server's sidecar denied the outbound request or connection.
+    pub is_denied_by_server: bool,
+    /// Whether the server's sidecar rejected the outbound request for exceeding a rate limit.
+    pub is_rate_limited_by_server: bool,
+    /// The gRPC method, or the HTTP method and path template. See [`operation`].
+    pub operation: Option<Arc<str>>,
     /// The name of the route that matched.
     pub route: Option<Arc<str>>,
     /// The cluster of the backend that was selected.
@@ -42,6 +61,12 @@ pub struct Record {
     pub grpc_status: Option<u32>,
     /// Why the request or connection did not complete normally.
     pub reason: Option<EndReason>,
+    /// The trace that the request belongs to, if it is sampled.
+    pub trace_id: Option<TraceId>,
+    /// The spans of a sampled request, until it completes.
+    pub trace: Option<Box<RequestTrace>>,
+    /// Whether the proxy sent the request for itself, as it does to export spans.
+    pub is_internal: bool,
     /// The arrival of the request head, or of the connection.
     pub started: Instant,
     /// The time until the server's response head.
@@ -53,7 +78,7 @@ pub struct Record {
 }
 
 /// The subject of a [`Record`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum RecordKind {
     /// An HTTP request.
     Http,
@@ -92,7 +117,7 @@ impl EndReason {
     pub fn name(self) -> &'static str {
         match self {
             Self::Failed(name) => name,
-            Self::Plaintext | Self::Revoked => "denied",
+            Self::Plaintext | Self::Revoked => DENIED,
             Self::Reset => "reset",
             Self::Cancelled => "cancelled",
         }
@@ -117,6 +142,12 @@ impl Record {
             service,
             client: Party::default(),
             server: Party::default(),
+            server_workload: None,
+            host: None,
+            is_reported_by_server: false,
+            is_denied_by_server: false,
+            is_rate_limited_by_server: false,
+            operation: None,
             route: None,
             backend: None,
             attempts: 0,
@@ -125,6 +156,9 @@ impl Record {
             status: None,
             grpc_status: None,
             reason: None,
+            trace_id: None,
+            trace: None,
+            is_internal: false,
             started: Instant::now(),
             first_byte: None,
             duration: Duration::ZERO,
@@ -135,10 +169,19 @@ impl Record {
     /// Records an attempt to reach `endpoint`.
     pub fn attempt(&mut self, endpoint: &Endpoint) {
         self.attempts += 1;
+        self.server_workload = Some((endpoint.namespace.clone(), endpoint.workload.clone()));
         self.server = Party {
             address: Some(endpoint.address),
             identity: endpoint.mesh.as_ref().map(|mesh| mesh.identity.clone()),
         };
+    }
+
+    /// Records an attempt that ended before an endpoint was picked.
+    pub fn unsent_attempt(&mut self) {
+        self.attempts += 1;
+        self.server = Party::default();
+        self.server_workload = None;
+        self.is_reported_by_server = false;
     }
 
     /// Returns the party at the other end from this workload.

@@ -4,6 +4,7 @@ use crate::access_log::AccessLog;
 use crate::config::HttpLimits;
 use crate::drain::Drain;
 use crate::http::{self, Handler, SharedSlots};
+use crate::limiter::RateLimiter;
 use crate::metrics::{Direction, Metrics};
 use crate::record::{Record, RecordKind};
 use crate::recorder::Recorder;
@@ -11,6 +12,8 @@ use crate::snapshot::{DestinationResolver, Snapshot};
 use crate::supervise::Tasks;
 use crate::tcp::Stream;
 use crate::tls::TlsContext;
+use crate::trace::SpanQueue;
+use crate::traffic::TrafficMonitor;
 use crate::transport;
 use futures_util::FutureExt;
 use std::net::SocketAddr;
@@ -27,12 +30,18 @@ pub struct WorkerContext {
     pub tls_context: watch::Receiver<Option<Arc<TlsContext>>>,
     /// The traffic metrics.
     pub metrics: Metrics,
+    /// The traffic statistics and taps.
+    pub traffic: TrafficMonitor,
+    /// The token buckets of inbound rate limits.
+    pub limiter: RateLimiter,
     /// The access log of inbound traffic.
     pub access_log: AccessLog,
     /// The spawner of connection tasks.
     pub tasks: Tasks,
     /// Tracks in-flight work for graceful shutdown.
     pub drain: Drain,
+    /// The workload's queue of finished spans.
+    pub spans: SpanQueue,
     /// Limits on HTTP messages and streams.
     pub limits: HttpLimits,
     /// The slots for requests that the HTTP/2 clients of this direction share.
@@ -67,7 +76,7 @@ impl WorkerContext {
     /// Starts recording a connection to `service`, which is empty if that is unknown.
     pub fn record_connection(&self, direction: Direction, service: &str) -> Box<Recorder> {
         let record = Record::new(direction, RecordKind::Connection, service.into());
-        Recorder::connection(record, &self.metrics)
+        Recorder::connection(record, &self.metrics, &self.traffic)
     }
 
     /// Records traffic that was rejected before it could be routed or authorized.

@@ -2,28 +2,39 @@
 //! atomically and read without locks. Their serialized form is the config dump at `/config`.
 
 mod cluster;
+mod egress;
+mod fault;
 mod resolver;
 mod inbound;
 mod listener;
+mod rate_limit;
 mod route;
 #[cfg(test)]
 mod tests;
+mod token;
 mod upstreams;
 
 pub use cluster::{
     Balancing, Cluster, ClusterLimits, Endpoint, EndpointHealth, Endpoints, HashKey, Locality,
     MeshAddress, MeshProtocol, OutlierConfig, RetryBudget,
 };
+pub use egress::{
+    EXTERNAL_SUFFIX, EgressMode, EgressPolicy, ExternalCluster, ExternalPort, HostPatterns,
+    HostSource, TlsOrigination, normalize_host,
+};
+pub use fault::{Faults, InjectedFailure};
 pub use inbound::{
-    AccessLogFormat, ExplicitListener, InboundPort, InboundResource, MtlsMode, Pattern, Rule,
-    RuleAction,
+    AccessLogFormat, ExplicitListener, HeaderRule, InboundPort, InboundResource, MtlsMode, Pattern,
+    Rule, RuleAction, RuleConditions, TracingConfig,
 };
 pub use listener::{Host, Listener, Protocol, Revocations, Roots, SniRoute};
+pub use rate_limit::{RateLimit, RateLimitKey, RateLimitMatch, RateLimitPolicy, RateLimitReplicas};
 pub use resolver::{DestinationResolver, InUse, Resolution, ResolveFuture, RevalidateFuture};
 pub use route::{
     Backend, Backends, DirectResponse, Forward, Redirect, RedirectPath, RetryOn, RetryPolicy,
-    Route, RouteAction, Routes,
+    Route, RouteAction, Routes, SessionPersistence,
 };
+pub use token::{ClaimRule, MissingToken, TokenExemption};
 pub use upstreams::{UpstreamWorker, Upstreams};
 
 use crate::serialize::sorted;
@@ -61,4 +72,11 @@ pub struct Snapshot {
     /// Trust roots by trust domain.
     #[serde(serialize_with = "sorted")]
     pub roots: ResourceMap<Roots>,
+}
+
+impl Snapshot {
+    /// Returns the workload's tracing config, or `None` if tracing is off.
+    pub fn tracing(&self) -> Option<&Arc<TracingConfig>> {
+        self.inbound.as_ref()?.tracing.as_ref()
+    }
 }

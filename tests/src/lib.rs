@@ -3,6 +3,8 @@
 
 pub mod wait;
 
+pub mod subset;
+
 pub mod tier;
 
 pub mod ports;
@@ -27,6 +29,10 @@ pub mod application;
 
 pub mod opaque;
 
+pub mod collector;
+
+pub mod issuer;
+
 pub mod load;
 
 pub mod admin;
@@ -36,6 +42,8 @@ pub mod cluster;
 pub mod identity;
 
 pub mod fleet;
+
+pub mod reporters;
 
 pub mod xds_stream;
 

@@ -8,14 +8,19 @@ pub mod runtime;
 
 pub mod duration;
 pub mod expired_renewal;
+pub mod histogram;
 pub mod issuance;
 pub mod join_token;
+pub mod jwt;
 pub mod load_metrics;
 pub mod log_filter;
 pub mod mesh_version;
+pub mod otlp;
 pub mod pod_templates;
+pub mod rate_limit;
 pub mod re2;
 pub mod spiffe;
+pub mod traffic;
 pub mod yaml;
 
 mod convergence;
@@ -35,4 +40,4 @@ mod deprecated;
 #[doc(hidden)]
 #[allow(deprecated, reason = "keeps the released paths")]
 pub use deprecated::{conversation, host_names, lapsed, no_proxy, pem, stderr};
-pub use generated::{envoy, google, maille};
+pub use generated::{envoy, google, maille, opentelemetry};

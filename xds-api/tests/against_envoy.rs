@@ -18,6 +18,9 @@ use xds_api::services::Service;
 #[path = "against_envoy/golden.rs"]
 mod golden;
 
+/// The one field that Maille declares outside Envoy's oneof. `tls.proto` has the reason.
+const OUTSIDE_ITS_ONEOF: &str = ".CommonTlsContext.validation_context";
+
 /// All named definitions, as a map from `message.field` to `number label type`.
 #[derive(Default)]
 struct Definitions(BTreeMap<String, String>);
@@ -52,6 +55,7 @@ impl Definitions {
         for field in &message.field {
             let oneof = field
                 .oneof_index
+                .filter(|_| !format!("{name}.{}", field.name()).ends_with(OUTSIDE_ITS_ONEOF))
                 .map(|index| message.oneof_decl[index as usize].name());
             let definition = format!(
                 "{} {:?} {:?} {} {}",
@@ -181,7 +185,7 @@ fn our_protos() -> (PathBuf, Vec<PathBuf>) {
 
 #[test]
 fn every_definition_matches_envoy() {
-    let (root, files) = our_protos();
+    let (root, mut files) = our_protos();
     let packages = ["envoy", "google"];
     let ours = protox::compile(&files, [&root]).unwrap();
     let ours = Definitions::new(&ours.file, &packages).0;
@@ -200,6 +204,9 @@ fn every_definition_matches_envoy() {
     .iter()
     .map(|item| envoy.join(item))
     .collect();
+    // protox resolves relative names in every package that it has seen, imported or not. The fault
+    // filter's package `filters.common` would hide the `common` that this file refers to.
+    files.sort_by_key(|file| !file.ends_with("local_rate_limit.proto"));
     let theirs = protox::compile(&files, &includes).unwrap();
     let mut theirs = Definitions::new(&theirs.file, &packages).0;
     for (name, definition) in SINCE_1_36 {

@@ -18,6 +18,11 @@ rules:
       - workloads
       - authorizationpolicies
       - trafficpolicies
+      - faultpolicies
+      - jwtpolicies
+      - ratelimitpolicies
+      - externalservices
+      - backendtlspolicies
       - meshsettings
       - proxies
       - loads
@@ -40,11 +45,15 @@ rules:
       - tcproutes
       - authorizationpolicies
       - trafficpolicies
+      - faultpolicies
+      - jwtpolicies
+      - ratelimitpolicies
+      - backendtlspolicies
     verbs: [create, update, patch, delete, deletecollection]
 ---
 # A Workload can point a Service at any address, as Endpoints can. Kubernetes removed Endpoints from
 # the edit role for that reason (CVE-2021-25740), so this role is not aggregated: bind it
-# explicitly.
+# explicitly. It also covers ExternalServices, which lift a namespace's egress restriction.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -53,7 +62,7 @@ metadata:
     {{- include "maille.labels" . | nindent 4 }}
 rules:
   - apiGroups: [maille.dev]
-    resources: [workloads]
+    resources: [workloads, externalservices]
     verbs: [create, update, patch, delete, deletecollection]
 ---
 # A join token gives a host the identity of a service account, so creating one is limited to users
@@ -68,6 +77,19 @@ metadata:
 rules:
   - apiGroups: [maille.dev]
     resources: [tokens]
+    verbs: [create]
+---
+# A tap shows the paths of individual requests, so viewers and editors do not get it by default.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: maille-tap
+  labels:
+    rbac.authorization.k8s.io/aggregate-to-admin: "true"
+    {{- include "maille.labels" . | nindent 4 }}
+rules:
+  - apiGroups: [maille.dev]
+    resources: [taps]
     verbs: [create]
 ---
 # Lets a user connect to the controllers: request a client certificate and forward a port through

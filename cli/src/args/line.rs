@@ -127,6 +127,7 @@ fn prints_json(command: &Command) -> bool {
         | Command::Uninject(_)
         | Command::Envoy(_)
         | Command::Grpc(_)
+        | Command::Dashboard(_)
         | Command::Completions(_) => false,
         Command::Snapshot(snapshot) => matches!(snapshot.action, SnapshotAction::Save { .. }),
         _ => true,

@@ -1,7 +1,11 @@
 //! Renders objects for `maille get`: their stored JSON with a status, and table cells. No I/O.
 
+mod egress;
 mod explain;
+mod fault_policy;
 mod implicit;
+mod jwt_policy;
+mod rate_limit_policy;
 mod routes;
 mod settings;
 
@@ -85,10 +89,15 @@ fn to_proto(
             .authorization_policies()
             .get(name)
             .map(|entry| authorization_policy_view(mesh, name, entry)),
+        Kind::JwtPolicy => jwt_policy::jwt_policy_view(mesh, name),
         Kind::TrafficPolicy => mesh
             .traffic_policies()
             .get(name)
             .map(|entry| traffic_policy_view(mesh, name, entry)),
+        Kind::FaultPolicy => fault_policy::fault_policy_view(mesh, name),
+        Kind::RateLimitPolicy => rate_limit_policy::rate_limit_policy_view(mesh, name),
+        Kind::ExternalService => egress::external_service_view(mesh, name),
+        Kind::BackendTlsPolicy => egress::tls_policy_view(mesh, name),
         _ => Some(settings::settings_view(mesh)),
     };
     let mut view = view.unwrap_or_default();
@@ -304,9 +313,10 @@ fn workloads_of(mesh: &Mesh, namespace: &str) -> Vec<Name> {
 }
 
 fn target_text(target: &TargetRef) -> String {
+    let name = target.kind.service("", &target.name).name;
     match target.port {
-        Some(port) => format!("{}:{port}", target.name),
-        None => target.name.clone(),
+        Some(port) => format!("{name}:{port}"),
+        None => name,
     }
 }
 

@@ -90,6 +90,30 @@ pub(super) fn per_try_timeout(object: &AnyObject) -> Option<String> {
     Some(format!("spec.rules[{index}].timeouts.backendRequest"))
 }
 
+pub(super) fn route_retry(object: &AnyObject) -> Option<String> {
+    let AnyObject::HttpRoute(route) = object else {
+        return None;
+    };
+    let mut rules = route.spec.rules.iter();
+    let index = rules.position(|rule| rule.retry.is_some())?;
+    Some(format!("spec.rules[{index}].retry"))
+}
+
+pub(super) fn session_persistence(object: &AnyObject) -> Option<String> {
+    let index = match object {
+        AnyObject::HttpRoute(route) => {
+            let mut rules = route.spec.rules.iter();
+            rules.position(|rule| rule.session_persistence.is_some())?
+        }
+        AnyObject::GrpcRoute(route) => {
+            let mut rules = route.spec.rules.iter();
+            rules.position(|rule| rule.session_persistence.is_some())?
+        }
+        _ => return None,
+    };
+    Some(format!("spec.rules[{index}].sessionPersistence"))
+}
+
 pub(super) fn kind(object: &AnyObject, kind: Kind) -> Option<String> {
     (object.kind() == kind).then(|| "spec".to_owned())
 }
@@ -109,11 +133,27 @@ pub(super) fn denied_paths(object: &AnyObject) -> Option<String> {
         return None;
     };
     let mut rules = policy.spec.rules.iter().enumerate();
-    let path = rules.find_map(|(rule_index, rule)| {
-        let index = rule.to.iter().position(|to| !to.paths.is_empty())?;
-        Some(format!("spec.rules[{rule_index}].to[{index}].paths"))
-    });
-    path.filter(|_| policy.spec.action == Action::Deny)
+    rules.find_map(|(rule_index, rule)| {
+        let mut to = rule.to.iter();
+        let (index, field) = match policy.spec.action {
+            Action::Deny => (to.position(|to| !to.paths.is_empty())?, "paths"),
+            Action::Allow => (to.position(|to| !to.not_paths.is_empty())?, "notPaths"),
+        };
+        Some(format!("spec.rules[{rule_index}].to[{index}].{field}"))
+    })
+}
+
+pub(super) fn source_networks(object: &AnyObject) -> Option<String> {
+    let AnyObject::AuthorizationPolicy(policy) = object else {
+        return None;
+    };
+    let mut rules = policy.spec.rules.iter().enumerate();
+    rules.find_map(|(rule_index, rule)| {
+        let mut sources = rule.from.iter();
+        let index =
+            sources.position(|from| !from.networks.is_empty() || !from.not_networks.is_empty())?;
+        Some(format!("spec.rules[{rule_index}].from[{index}]"))
+    })
 }
 
 pub(super) fn audit_mode(object: &AnyObject) -> Option<String> {
@@ -146,6 +186,14 @@ pub(super) fn access_log(object: &AnyObject) -> Option<String> {
         _ => false,
     };
     is_set.then(|| "spec.accessLog".to_owned())
+}
+
+pub(super) fn tracing(object: &AnyObject) -> Option<String> {
+    let AnyObject::MeshSettings(settings) = object else {
+        return None;
+    };
+    let is_set = settings.spec.tracing.is_some();
+    is_set.then(|| "spec.tracing".to_owned())
 }
 
 pub(super) fn upstreams(object: &AnyObject) -> Option<String> {

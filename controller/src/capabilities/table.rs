@@ -2,10 +2,11 @@
 
 use super::SupportLevel::{self, Full, Ignored, Partial, Rejected};
 use super::feature::{FeatureRow, features};
-use super::{detect, re2_limits};
-use crate::model::Kind;
+use super::{detect, faults, jwt, rate_limits, re2_limits};
 use crate::model::kinds::http_route::Filter;
+use crate::model::kinds::is_default;
 use crate::model::kinds::traffic_policy::{Algorithm, RetryOn};
+use crate::model::{AnyObject, Kind};
 
 impl Feature {
     /// Returns the feature that a filter belongs to.
@@ -55,6 +56,22 @@ features! {
         envoy: Full,
         grpc: Partial("applied only if retries are disabled"),
         detect: detect::per_try_timeout,
+    }
+    RouteRetries {
+        label: "`HTTPRoute`: `retry`",
+        envoy: Partial("`backoff` is not a minimum: Envoy's delay is random, and may be shorter"),
+        grpc: Partial(
+            "calls are retried on `UNAVAILABLE`, whatever `codes` lists, and the delay may be shorter than `backoff`",
+        ),
+        detect: detect::route_retry,
+    }
+    SessionPersistence {
+        label: "`HTTPRoute`, `GRPCRoute`: `sessionPersistence`",
+        envoy: Partial(
+            "a session does not override the weights of several backends; `absoluteTimeout` always makes the cookie permanent, and does not apply to `type: Header`",
+        ),
+        grpc: Ignored("calls are balanced as usual; use `ringHash` by a header instead"),
+        detect: detect::session_persistence,
     }
     Redirects {
         label: "`RequestRedirect`",
@@ -120,8 +137,21 @@ features! {
         envoy: Full,
         grpc: Full,
     }
+    AuthorizationConditions {
+        label: "`AuthorizationPolicy`: hosts, headers and negation",
+        envoy: Full,
+        grpc: Full,
+    }
+    SourceNetworks {
+        label: "`AuthorizationPolicy`: `networks`, `notNetworks`",
+        envoy: Partial(
+            "only for HTTP; on an opaque connection, an `Allow` rule with networks never matches, and a `Deny` rule matches every address",
+        ),
+        grpc: Full,
+        detect: detect::source_networks,
+    }
     DeniedPaths {
-        label: "`AuthorizationPolicy`: paths in a `Deny` policy",
+        label: "`AuthorizationPolicy`: `paths` in a `Deny` policy, `notPaths` in an `Allow` policy",
         envoy: Partial(
             "Envoy also denies any path that percent-encodes a character of a denied path (such as `%2F`), or has `;` where a denied path has `/`, because an application might treat it as the denied path",
         ),
@@ -133,6 +163,28 @@ features! {
         envoy: Partial("would-be denials are counted without a name, and are not logged"),
         grpc: Ignored("would-be denials are allowed and not reported"),
         detect: detect::audit_mode,
+    }
+    Jwt {
+        label: "`JWTPolicy`",
+        envoy: Partial(
+            "a wrong audience, an oversized token and a claim header with `_` for `-` get 403; a claim header with other punctuation or in HTTP/2 trailers is not removed; after a port's first policy, open connections get 403 for up to Envoy's drain time",
+        ),
+        grpc: Partial("tokens cannot be verified, so every call that is not exempt is denied"),
+        detect: |object| detect::kind(object, Kind::JwtPolicy),
+    }
+    JwtKeyRefresh {
+        label: "`JWTPolicy`: refreshing the keys on an unknown `kid`",
+        envoy: Ignored(
+            "new keys arrive after `refreshInterval`, or when a native sidecar meets one",
+        ),
+        grpc: Ignored("proxyless gRPC verifies no tokens"),
+        detect: jwt::fetched_keys,
+    }
+    JwtClaims {
+        label: "`AuthorizationPolicy`: `claims`",
+        envoy: Full,
+        grpc: Partial("every call is treated as one without a token"),
+        detect: jwt::claims,
     }
     PlainText {
         label: "`MeshSettings.mtls`: accepting plaintext in `Permissive` mode",
@@ -147,6 +199,14 @@ features! {
         ),
         grpc: Ignored("not applicable to proxyless gRPC"),
         detect: detect::access_log,
+    }
+    Tracing {
+        label: "`MeshSettings.tracing`",
+        envoy: Partial(
+            "needs Envoy 1.40; B3 headers are not read; spans have only some of OpenTelemetry's attributes, and each outbound request has an additional server span",
+        ),
+        grpc: Ignored("a proxyless gRPC application creates its own spans"),
+        detect: detect::tracing,
     }
     RevokedIdentities {
         label: "revoking an identity (`maille ca revoke`), including its open connections",
@@ -245,6 +305,77 @@ features! {
             })
         },
     }
+    Faults {
+        label: "`FaultPolicy`: `delay`, `abort`, `headers`",
+        envoy: Partial(
+            "faults are injected once for each request, so retries and per-attempt timeouts do not see them; a Service's first policy reaches open connections only after Envoy's drain time",
+        ),
+        grpc: Partial("faults are injected once for each call, so retries do not see them"),
+        detect: |object| detect::kind(object, Kind::FaultPolicy),
+    }
+    FaultResets {
+        label: "`FaultPolicy.reset`",
+        envoy: Partial("injected as an abort with status 503"),
+        grpc: Partial("injected as an abort with `UNAVAILABLE`"),
+        detect: |object| faults::field(object, "reset", |spec| spec.reset.is_some()),
+    }
+    FaultExpiry {
+        label: "`FaultPolicy.expiresAt`",
+        envoy: Full,
+        grpc: Partial("the controllers end the faults, so they continue while the controllers are down"),
+        detect: |object| faults::field(object, "expiresAt", |spec| spec.expires_at.is_some()),
+    }
+    RateLimits {
+        label: "`RateLimitPolicy`",
+        envoy: Partial(
+            "an Envoy before 1.40 denies all requests to the port; each port has its own buckets, and a change to its policies refills them; a rule's query conditions are ignored; a port's first policy reaches open connections only after Envoy's drain time",
+        ),
+        grpc: Rejected("a proxyless gRPC server cannot limit rates, so all calls to the port fail with `PERMISSION_DENIED`"),
+        detect: rate_limits::enforced,
+    }
+    MeshRateLimits {
+        label: "`RateLimitPolicy` with `scope: Mesh`",
+        envoy: Partial(
+            "each Envoy gets the limit divided by the number of ready replicas, whatever its demand; a change of that number refills its buckets",
+        ),
+        grpc: Rejected("as for any `RateLimitPolicy`"),
+        detect: rate_limits::mesh_wide,
+    }
+    RateLimitAudit {
+        label: "`RateLimitPolicy.audit`",
+        envoy: Partial("needs Envoy 1.40; excess requests are counted only in Envoy's own statistics"),
+        grpc: Ignored("excess calls are allowed and not reported"),
+        detect: rate_limits::audited,
+    }
+    EgressModes {
+        label: "`MeshSettings.egress`",
+        envoy: Partial(
+            "`Audit` acts as `Allow`; `Deny` also blocks pods that are dialled by address, unless they are behind a headless Service; blocked hosts are not reported",
+        ),
+        grpc: Ignored("no proxy sees the application's other connections; restrict them with a firewall"),
+        detect: |object| match object {
+            AnyObject::MeshSettings(settings) if !is_default(&settings.spec.egress) => {
+                Some("spec.egress".to_owned())
+            }
+            _ => None,
+        },
+    }
+    ExternalServices {
+        label: "`ExternalService`",
+        envoy: Partial(
+            "wildcard hosts and the hosts of `tcp` ports count as unlisted; a `TCPRoute` or `TLSRoute` does not attach; statistics do not name the hosts",
+        ),
+        grpc: Ignored("the application connects directly, and calls that a route sends to an ExternalService fail"),
+        detect: |object| detect::kind(object, Kind::ExternalService),
+    }
+    TlsOrigination {
+        label: "`BackendTLSPolicy`",
+        envoy: Partial(
+            "requests to wildcard hosts fail with status 503; `System` requires the file `/etc/ssl/certs/ca-certificates.crt`",
+        ),
+        grpc: Ignored("the application connects directly, and must use TLS itself"),
+        detect: |object| detect::kind(object, Kind::BackendTlsPolicy),
+    }
     RoundRobin {
         label: "load balancing: `roundRobin`",
         envoy: Full,
@@ -292,11 +423,21 @@ features! {
         grpc: Partial("errors are gRPC status codes; the application provides its own metrics"),
     }
     LoadReports {
-        label: "load reports for `maille stat`: requests by Service and port, failures, requests in flight, connections",
+        label: "statistics of outbound traffic (`maille stat`, `edges`, `routes`, the dashboard)",
         envoy: Partial(
-            "no latencies; requests in the first seconds after Envoy discovers a Service may be missing",
+            "counts by Service only, with each attempt as a request; no latencies, routes or bytes; requests in the first seconds after Envoy discovers a Service may be missing",
         ),
-        grpc: Partial("no latencies and no opaque connections"),
+        grpc: Partial("counts by Service only, with each attempt as a request; no latencies or routes"),
+    }
+    InboundReports {
+        label: "statistics of inbound traffic (`maille stat`, `edges`, `authz`, the dashboard)",
+        envoy: Partial("only what meshed clients report: no plaintext clients, denials or policies"),
+        grpc: Partial("only what meshed clients report: no denials or policies"),
+    }
+    Tap {
+        label: "`maille tap`, `maille top`",
+        envoy: Ignored("tap the native sidecar at the other end instead"),
+        grpc: Ignored("tap the native sidecar at the other end instead"),
     }
     Agent {
         label: "DNS, application health checks and registration (provided by the agent for Envoy and gRPC)",

@@ -7,10 +7,14 @@ use crate::model::Kind;
 use crate::model::kinds::{StringFormat, mesh_settings::SETTINGS_NAME};
 
 /// The kinds that Maille defines, as opposed to Kubernetes or Gateway API.
-pub const CUSTOM_KINDS: [Kind; 4] = [
+pub const CUSTOM_KINDS: [Kind; 8] = [
     Kind::Workload,
     Kind::AuthorizationPolicy,
     Kind::TrafficPolicy,
+    Kind::FaultPolicy,
+    Kind::JwtPolicy,
+    Kind::RateLimitPolicy,
+    Kind::ExternalService,
     Kind::MeshSettings,
 ];
 
@@ -96,6 +100,23 @@ fn columns(kind: Kind) -> &'static [Column] {
             ("Service", "string", ".spec.targetRef.name"),
         ],
         Kind::TrafficPolicy => &[("Service", "string", ".spec.targetRef.name")],
+        Kind::FaultPolicy => &[
+            ("Target", "string", ".spec.targetRef.name"),
+            ("Expires", "string", ".spec.expiresAt"),
+        ],
+        Kind::JwtPolicy => &[
+            ("Service", "string", ".spec.targetRef.name"),
+            (
+                "Keys",
+                "string",
+                ".status.conditions[?(@.type==\"KeysReady\")].reason",
+            ),
+        ],
+        Kind::RateLimitPolicy => &[
+            ("Target", "string", ".spec.targetRef.name"),
+            ("Scope", "string", ".spec.scope"),
+        ],
+        Kind::ExternalService => &[("Hosts", "string", ".spec.hosts")],
         Kind::Workload => &[("Addresses", "string", ".spec.addresses")],
         Kind::MeshSettings => &[("mTLS", "string", ".spec.mtls.mode")],
         _ => &[],

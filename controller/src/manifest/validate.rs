@@ -3,12 +3,17 @@
 //! There is one file per kind. Each route filter validates itself, in `model::kinds::http_route`.
 
 mod authorization_policy;
+mod egress;
+mod fault_policy;
 mod grpc_route;
 mod http_route;
+mod jwt_policy;
 mod mesh_settings;
+mod rate_limit_policy;
 mod regexes;
 mod route;
 mod service;
+mod session;
 mod tcp_route;
 mod tls_route;
 mod traffic_policy;
@@ -34,6 +39,7 @@ pub(super) fn object(object: &AnyObject, node: &Node, findings: &mut Findings) {
         regexes::check(object, validator);
         route::check_parents(spec.parents(), &object.metadata().namespace, validator);
     }
+    egress::check_references(object, validator);
     match object {
         AnyObject::Service(object) => service::check(&object.spec, validator),
         AnyObject::HttpRoute(object) => http_route::check(&object.spec, validator),
@@ -44,7 +50,12 @@ pub(super) fn object(object: &AnyObject, node: &Node, findings: &mut Findings) {
         AnyObject::AuthorizationPolicy(object) => {
             authorization_policy::check(&object.spec, validator)
         }
+        AnyObject::JwtPolicy(object) => jwt_policy::check(&object.spec, validator),
         AnyObject::TrafficPolicy(object) => traffic_policy::check(&object.spec, validator),
+        AnyObject::FaultPolicy(policy) => fault_policy::check(object, &policy.spec, validator),
+        AnyObject::RateLimitPolicy(object) => rate_limit_policy::check(&object.spec, validator),
         AnyObject::MeshSettings(object) => mesh_settings::check(&object.spec, validator),
+        AnyObject::ExternalService(object) => egress::check(&object.spec, validator),
+        AnyObject::BackendTlsPolicy(object) => egress::check_tls_policy(&object.spec, validator),
     }
 }

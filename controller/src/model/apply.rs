@@ -4,6 +4,7 @@
 mod cluster;
 mod instances;
 mod issuance;
+mod key_sets;
 mod level;
 mod objects;
 mod observe;
@@ -29,13 +30,13 @@ impl State {
         self.expire();
         if let Some(result) = self.cached_response(proposal) {
             // Something may still have expired.
-            self.rebase_rollout();
+            self.update_derived();
             return result;
         }
         let result = self
             .execute(proposal)
             .unwrap_or_else(|rejection| ApplyResult::rejected(0, rejection));
-        self.rebase_rollout();
+        self.update_derived();
         let applied = ApplyResult {
             index: self.mesh.index,
             ..result
@@ -86,7 +87,19 @@ impl State {
             Command::Observe(command) => self.observe(command, &author),
             Command::Revoke(revocation) => self.revoke(revocation, &author),
             Command::Unrevoke(command) => self.unrevoke(command),
+            Command::UpdateKeySet(command) => Ok(self.update_key_set(command)),
             Command::Tick => Ok(ApplyResult::default()),
+        }
+    }
+
+    /// Updates the parts of the mesh that are derived from its objects and from the time.
+    fn update_derived(&mut self) {
+        // Staged fault policies expire too, so the rollout must be current first.
+        self.rebase_rollout();
+        let now = self.time_seconds();
+        if self.mesh.expire_faults(now) {
+            self.touch_mesh();
+            self.rebase_rollout();
         }
     }
 

@@ -30,20 +30,29 @@
 
 pub mod access_log;
 pub mod authorization_policy;
+pub mod backend_tls_policy;
 pub mod duration;
 pub mod exposure;
+pub mod external_service;
+pub mod fault_policy;
 mod format;
 pub mod grpc_route;
 pub mod http_route;
 pub mod feature_levels;
+pub mod jwt_policy;
+pub mod key_url;
 pub mod mesh_settings;
 pub mod metadata;
 pub mod object;
+pub mod policy_target;
+pub mod rate_limit_policy;
 mod regexes;
 pub mod route;
 pub mod service;
+pub mod tap;
 pub mod tcp_route;
 pub mod tls_route;
+pub mod trace;
 pub mod traffic_policy;
 mod transforms;
 pub(crate) mod validator;
@@ -51,14 +60,19 @@ pub mod workload;
 
 pub use access_log::{AccessLog, AccessLogs};
 pub use authorization_policy::{Action, AuthorizationPolicy, AuthorizationPolicySpec};
+pub use backend_tls_policy::BackendTlsPolicySpec;
 pub use duration::Duration;
 pub use exposure::Exposure;
+pub use external_service::ExternalServiceSpec;
+pub use fault_policy::{FaultPolicy, FaultPolicySpec};
 pub use format::StringFormat;
 pub use grpc_route::{GrpcRoute, GrpcRouteSpec};
 pub use http_route::{HttpRoute, HttpRouteSpec};
+pub use jwt_policy::{JwtPolicy, JwtPolicySpec};
 pub use mesh_settings::{MeshSettings, MeshSettingsSpec, MtlsMode};
 pub use metadata::Metadata;
 pub use object::{AnyObject, Kind, KindError, Object, Spec};
+pub use rate_limit_policy::{RateLimitPolicy, RateLimitPolicySpec};
 pub use route::RouteSpec;
 pub use service::{
     AppProtocol, InternalTrafficPolicy, PortRef, Service, ServicePort, ServiceSpec, ServiceType,
@@ -66,6 +80,7 @@ pub use service::{
 };
 pub use tcp_route::{TcpRoute, TcpRouteSpec};
 pub use tls_route::{TlsRoute, TlsRouteSpec};
+pub use trace::{TraceSampling, TracingSettings};
 pub use traffic_policy::{TrafficPolicy, TrafficPolicySpec};
 use transforms::{labels, ordered};
 use validator::ObjectValidator;

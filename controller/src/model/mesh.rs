@@ -9,13 +9,18 @@ use imbl::{OrdMap, OrdSet};
 use super::{
     AnyObject, Instance, Kind, Name, ObjectKey, Revocations, Root, RootPhase,
     attachment::AttachmentIndex,
+    egress::service_name,
     endpoint::LabelIndex,
     exposure::ExposureIndex,
     in_namespace,
+    key_sets::{KeySet, KeySource},
+    kinds::JwtPolicySpec,
     kinds::{
-        AuthorizationPolicySpec, GrpcRouteSpec, HttpRouteSpec, MeshSettingsSpec, Object,
-        ServicePort, ServiceSpec, Spec, TcpRouteSpec, TlsRouteSpec, TrafficPolicySpec,
-        WorkloadSpec,
+        AuthorizationPolicySpec, FaultPolicySpec, GrpcRouteSpec, HttpRouteSpec, MeshSettingsSpec,
+        Object, RateLimitPolicySpec, ServicePort, ServiceSpec, Spec, TcpRouteSpec, TlsRouteSpec,
+        TrafficPolicySpec, WorkloadSpec,
+        backend_tls_policy::BackendTlsPolicySpec,
+        external_service::ExternalServiceSpec,
         mesh_settings::{SETTINGS_NAME, SETTINGS_NAMESPACE},
     },
     multimap::{self, MultiMap},
@@ -78,8 +83,20 @@ pub struct Mesh {
     pub(super) tcp_routes: ObjectTable<TcpRouteSpec>,
     pub(super) workloads: ObjectTable<WorkloadSpec>,
     pub(super) authorization_policies: ObjectTable<AuthorizationPolicySpec>,
+    pub(super) jwt_policies: ObjectTable<JwtPolicySpec>,
+    /// The keys that the leader has fetched for the JWT policies.
+    pub(super) key_sets: OrdMap<KeySource, Arc<KeySet>>,
     pub(super) traffic_policies: ObjectTable<TrafficPolicySpec>,
+    pub(super) fault_policies: ObjectTable<FaultPolicySpec>,
+    /// Derived from the fault policies and the state's time: the latest `expiresAt` that has
+    /// passed, in Unix seconds.
+    pub(super) faults_expired_until: Option<i64>,
+    pub(super) rate_limit_policies: ObjectTable<RateLimitPolicySpec>,
     pub(super) settings: ObjectTable<MeshSettingsSpec>,
+    pub(super) external_services: ObjectTable<ExternalServiceSpec>,
+    /// Derived from `external_services`: the Services that routes and policies attach to.
+    pub(super) external_specs: OrdMap<Name, Arc<ServiceSpec>>,
+    pub(super) backend_tls_policies: ObjectTable<BackendTlsPolicySpec>,
     pub(super) instances: OrdMap<Name, Arc<InstanceEntry>>,
     pub(super) vips: OrdMap<Name, Vip>,
     /// Derived from `vips`.
@@ -154,9 +171,22 @@ impl Mesh {
         &self.services
     }
 
-    /// Returns a Service's spec.
+    /// Returns a Service's spec. See [`super::egress`] for the names of external services.
     pub fn service(&self, name: &Name) -> Option<&ServiceSpec> {
-        Some(&self.services.get(name)?.object.spec)
+        match self.services.get(name) {
+            Some(entry) => Some(&entry.object.spec),
+            None => self.external_specs.get(name).map(|spec| &**spec),
+        }
+    }
+
+    /// Returns all external services.
+    pub const fn external_services(&self) -> &ObjectTable<ExternalServiceSpec> {
+        &self.external_services
+    }
+
+    /// Returns all backend TLS policies.
+    pub const fn backend_tls_policies(&self) -> &ObjectTable<BackendTlsPolicySpec> {
+        &self.backend_tls_policies
     }
 
     /// Returns a Service's port.
@@ -199,9 +229,19 @@ impl Mesh {
         &self.authorization_policies
     }
 
+    /// Returns all JWT policies.
+    pub const fn jwt_policies(&self) -> &ObjectTable<JwtPolicySpec> {
+        &self.jwt_policies
+    }
+
     /// Returns all traffic policies.
     pub const fn traffic_policies(&self) -> &ObjectTable<TrafficPolicySpec> {
         &self.traffic_policies
+    }
+
+    /// Returns all fault policies, including expired ones.
+    pub const fn fault_policies(&self) -> &ObjectTable<FaultPolicySpec> {
+        &self.fault_policies
     }
 
     /// Returns the `MeshSettings`, if they exist.
@@ -299,8 +339,13 @@ impl Mesh {
             Kind::TcpRoute => &self.tcp_routes,
             Kind::Workload => &self.workloads,
             Kind::AuthorizationPolicy => &self.authorization_policies,
+            Kind::JwtPolicy => &self.jwt_policies,
             Kind::TrafficPolicy => &self.traffic_policies,
+            Kind::FaultPolicy => &self.fault_policies,
+            Kind::RateLimitPolicy => &self.rate_limit_policies,
             Kind::MeshSettings => &self.settings,
+            Kind::ExternalService => &self.external_services,
+            Kind::BackendTlsPolicy => &self.backend_tls_policies,
         }
     }
 
@@ -344,8 +389,17 @@ impl Mesh {
             AnyObject::AuthorizationPolicy(object) => {
                 meta.put(&mut self.authorization_policies, object)
             }
+            AnyObject::JwtPolicy(object) => meta.put(&mut self.jwt_policies, object),
             AnyObject::TrafficPolicy(object) => meta.put(&mut self.traffic_policies, object),
+            AnyObject::FaultPolicy(object) => meta.put(&mut self.fault_policies, object),
+            AnyObject::RateLimitPolicy(object) => meta.put(&mut self.rate_limit_policies, object),
             AnyObject::MeshSettings(object) => meta.put(&mut self.settings, object),
+            AnyObject::ExternalService(object) => {
+                let spec = Arc::new(object.spec.to_service());
+                self.external_specs.insert(service_name(&meta.name), spec);
+                meta.put(&mut self.external_services, object)
+            }
+            AnyObject::BackendTlsPolicy(object) => meta.put(&mut self.backend_tls_policies, object),
         };
         self.attach(&key);
         existed
@@ -370,8 +424,16 @@ impl Mesh {
                 existed
             }
             Kind::AuthorizationPolicy => self.authorization_policies.remove(&key.name).is_some(),
+            Kind::JwtPolicy => self.jwt_policies.remove(&key.name).is_some(),
             Kind::TrafficPolicy => self.traffic_policies.remove(&key.name).is_some(),
+            Kind::FaultPolicy => self.fault_policies.remove(&key.name).is_some(),
+            Kind::RateLimitPolicy => self.rate_limit_policies.remove(&key.name).is_some(),
             Kind::MeshSettings => self.settings.remove(&key.name).is_some(),
+            Kind::ExternalService => {
+                self.external_specs.remove(&service_name(&key.name));
+                self.external_services.remove(&key.name).is_some()
+            }
+            Kind::BackendTlsPolicy => self.backend_tls_policies.remove(&key.name).is_some(),
         }
     }
 

@@ -1,6 +1,8 @@
 //! Referential integrity: every reference must resolve, and a referenced object cannot be deleted.
 
 pub mod conditions;
+pub mod egress;
+mod policies;
 pub mod routes;
 
 use std::collections::BTreeMap;
@@ -19,11 +21,16 @@ pub fn check(before: &Mesh, after: &Mesh, changed: &[ObjectKey]) -> Vec<ObjectPr
     checker.check_services(changed, before);
     for key in changed {
         match key.kind() {
-            kind if kind.is_route() => checker.check_route(key),
+            kind if kind.is_route() => {
+                checker.check_route(key);
+                checker.check_policies_of_route(key, before);
+            }
             Kind::Workload => checker.check_workload(key),
             Kind::AuthorizationPolicy => checker.check_authorization_policy(key),
             Kind::TrafficPolicy => checker.check_traffic_policy(key),
-            _ => {}
+            Kind::ExternalService => checker.check_external_service(key, before),
+            Kind::BackendTlsPolicy => checker.check_tls_policy(key),
+            _ => checker.check_attached_policy(key),
         }
     }
     checker.problems.sort();
@@ -103,7 +110,10 @@ impl ReferenceChecker<'_> {
         let mut policies = in_namespace(&self.mesh.traffic_policies, &key.name.namespace);
         let duplicate = policies.find(|(name, other)| {
             let other = &other.object.spec.target_ref;
-            **name != key.name && other.name == target.name && other.port == target.port
+            **name != key.name
+                && other.kind == target.kind
+                && other.name == target.name
+                && other.port == target.port
         });
         if let Some((other, _)) = duplicate {
             let message =
@@ -188,10 +198,12 @@ fn lookup<'a>(
             .flatten()
             .map(|name| format!(" (did you mean {name}?)"))
             .unwrap_or_default();
-        let message = format!(
-            "Service {} does not exist{hint}; apply it first, or in the same apply",
-            reference.service
-        );
+        let missing = match super::egress::external_name(&reference.service) {
+            Some(name) => format!("ExternalService {name}"),
+            None => format!("Service {}", reference.service),
+        };
+        let message =
+            format!("{missing} does not exist{hint}; apply it first, or in the same apply");
         return Err((format!("{}.name", reference.path), message));
     };
     if let Some(port) = reference.port.filter(|port| spec.port(*port).is_none()) {
@@ -237,7 +249,7 @@ fn policy_target(mesh: &Mesh, name: &Name) -> Option<ServiceReference> {
 
 fn target_reference(policy: &Name, target: &TargetRef) -> ServiceReference {
     ServiceReference {
-        service: Name::new(policy.namespace.as_str(), target.name.as_str()),
+        service: target.kind.service(&policy.namespace, &target.name),
         port: target.port,
         path: "spec.targetRef".to_owned(),
     }
@@ -260,7 +272,10 @@ fn all_references(mesh: &Mesh) -> impl Iterator<Item = (ObjectKey, ServiceRefere
     let workloads = mesh.workloads.keys();
     let workloads =
         workloads.flat_map(move |name| keyed(Kind::Workload, name, upstreams(mesh, name)));
-    routes.chain(policies).chain(traffic).chain(workloads)
+    let policies = policies
+        .chain(traffic)
+        .chain(policies::service_references(mesh));
+    routes.chain(policies).chain(workloads)
 }
 
 fn keyed(

@@ -3,7 +3,9 @@
 #![allow(clippy::unwrap_used)]
 
 mod apply;
+mod faults;
 mod golden;
+mod key_sets;
 pub(crate) mod observe;
 mod pods;
 mod properties;

@@ -1,6 +1,8 @@
 //! Cache invalidation: maps a mesh change to the resources that it may affect. Invalidating too
 //! much is harmless, because versions are content hashes. Invalidating too little is a bug.
 
+mod rate_limits;
+
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
@@ -10,6 +12,7 @@ use xds_api::type_url::TypeUrl;
 use super::names::{self, ListenerName};
 use super::scope::Dialect;
 use super::translate::envoy_filters_in_use;
+use crate::model::egress::external_name;
 use crate::model::references::upstream_service;
 use crate::model::{Instance, Kind, Mesh, MeshChange, Name, ObjectKey, Rollout, in_namespace};
 
@@ -78,6 +81,7 @@ impl InvalidationKey {
                 prefix(Listener, format!("serve/{name}/")),
                 prefix(Cluster, format!("app/{name}:")),
                 prefix(Extension, format!("authz/{name}:")),
+                prefix(Extension, format!("limit/{name}:")),
                 prefix(Secret, format!("callers/{name}:")),
             ],
             Self::TrustRoots => vec![
@@ -252,6 +256,12 @@ fn diff_keys(older: &Mesh, newer: &Mesh) -> Invalidation {
             MeshChange::Object(key) if key.kind() == Kind::MeshSettings => {
                 return Invalidation::All;
             }
+            // These are rare, and may affect every workload.
+            MeshChange::Object(key)
+                if matches!(key.kind(), Kind::ExternalService | Kind::BackendTlsPolicy) =>
+            {
+                return Invalidation::All;
+            }
             MeshChange::Roots => {
                 keys.insert(InvalidationKey::TrustRoots);
                 if older.trust_domain() != newer.trust_domain() {
@@ -270,6 +280,15 @@ fn diff_keys(older: &Mesh, newer: &Mesh) -> Invalidation {
         }
     }
     add_services(&meshes, changed, routed, &mut keys);
+    rate_limits::add_workloads(&meshes, &mut keys);
+    // Envoy's egress listeners and routes combine the routes of several external services.
+    let is_external = |key: &InvalidationKey| match key {
+        InvalidationKey::Routes(service) => external_name(service).is_some(),
+        _ => false,
+    };
+    if keys.iter().any(is_external) {
+        return Invalidation::All;
+    }
     Invalidation::Keys(keys)
 }
 
@@ -281,8 +300,8 @@ fn add_object(meshes: &[&Mesh; 2], key: &ObjectKey, keys: &mut Keys) {
                 .iter()
                 .filter_map(|mesh| mesh.traffic_policies().get(name));
             for policy in policies {
-                let target = &policy.object.spec.target_ref.name;
-                let target = Name::new(name.namespace.as_str(), target.as_str());
+                let target = &policy.object.spec.target_ref;
+                let target = target.kind.service(&name.namespace, &target.name);
                 keys.extend([
                     InvalidationKey::Service(target.clone()),
                     InvalidationKey::Routes(target.clone()),
@@ -292,7 +311,17 @@ fn add_object(meshes: &[&Mesh; 2], key: &ObjectKey, keys: &mut Keys) {
                 add_headless_pods(meshes, &target, keys);
             }
         }
+        Kind::FaultPolicy => {
+            let targeted = meshes
+                .iter()
+                .flat_map(|mesh| mesh.services_targeted_by(key));
+            let services: BTreeSet<Name> = targeted.collect();
+            // The listeners of Envoy and gRPC have a fault filter only where a policy needs it.
+            add_listeners(meshes, &services, keys);
+            keys.extend(services.into_iter().map(InvalidationKey::Routes));
+        }
         Kind::AuthorizationPolicy => add_namespace_workloads(meshes, &name.namespace, keys),
+        Kind::JwtPolicy => add_namespace_workloads(meshes, &name.namespace, keys),
         Kind::Workload => add_workload(meshes, name, keys),
         // `diff_keys` handles the other kinds.
         _ => {}

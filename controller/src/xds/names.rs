@@ -7,6 +7,8 @@ use std::sync::Arc;
 use xds_api::type_url::TypeUrl;
 
 use crate::model::Name;
+use crate::model::egress::service_name;
+use crate::model::kinds::external_service::EXTERNAL_SUFFIX;
 use crate::model::kinds::route::BackendRef;
 
 /// A service port, which names routes, clusters and endpoints.
@@ -137,7 +139,7 @@ impl ListenerName {
                 Err(_) => {
                     let (host, port) = rest.rsplit_once(':')?;
                     Self::Port(ServicePortRef {
-                        service: parse_host(host)?,
+                        service: parse_host(host).or_else(|| parse_external_host(host))?,
                         port: parse_port(port)?,
                     })
                 }
@@ -178,7 +180,10 @@ pub(crate) fn owner(kind: TypeUrl, name: &str) -> Option<Name> {
             _ => None,
         },
         TypeUrl::Cluster => AppClusterName::parse(name).map(|application| application.workload),
-        TypeUrl::Extension => Some(AuthzName::parse(name)?.workload),
+        TypeUrl::Extension => JwtFilterName::parse(name)
+            .map(|filter| filter.workload)
+            .or_else(|| Some(RateLimitName::parse(name)?.workload))
+            .or_else(|| Some(AuthzName::parse(name)?.workload)),
         TypeUrl::Secret => AllowedPeersName::parse(name).map(|callers| callers.workload),
         TypeUrl::Endpoints | TypeUrl::Route => None,
     }
@@ -243,6 +248,56 @@ impl fmt::Display for AuthzName {
         let layer = if self.is_http { "http" } else { "tcp" };
         let action = if self.is_deny { "deny" } else { "allow" };
         write!(f, "authz/{}:{}/{layer}/{action}", self.workload, self.port)
+    }
+}
+
+/// `authz/<namespace>/<workload>:<port>/http/jwt`: the JWT filter of an Envoy's port.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct JwtFilterName {
+    pub(crate) workload: Name,
+    pub(crate) port: u16,
+}
+
+impl JwtFilterName {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let port = ServicePortRef::parse(text.strip_prefix("authz/")?.strip_suffix("/http/jwt")?)?;
+        Some(Self {
+            workload: port.service,
+            port: port.port,
+        })
+    }
+}
+
+impl fmt::Display for JwtFilterName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "authz/{}:{}/http/jwt", self.workload, self.port)
+    }
+}
+
+/// `limit/<namespace>/<workload>:<port>/<enforce or audit>`: the rate limits of an Envoy's port.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct RateLimitName {
+    pub(crate) workload: Name,
+    pub(crate) port: u16,
+    pub(crate) is_audit: bool,
+}
+
+impl RateLimitName {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let (port, mode) = text.strip_prefix("limit/")?.rsplit_once('/')?;
+        let port = ServicePortRef::parse(port)?;
+        matches!(mode, "enforce" | "audit").then(|| Self {
+            workload: port.service,
+            port: port.port,
+            is_audit: mode == "audit",
+        })
+    }
+}
+
+impl fmt::Display for RateLimitName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mode = if self.is_audit { "audit" } else { "enforce" };
+        write!(f, "limit/{}:{}/{mode}", self.workload, self.port)
     }
 }
 
@@ -311,6 +366,13 @@ fn parse_host(text: &str) -> Option<Name> {
     let (service, namespace) = text.split_once('.')?;
     let is_label = |part: &str| !part.is_empty() && !part.contains(['.', '/', ':']);
     (is_label(service) && is_label(namespace)).then(|| Name::new(namespace, service))
+}
+
+/// Parses `<name>.external.<namespace>`.
+fn parse_external_host(text: &str) -> Option<Name> {
+    let (name, namespace) = text.rsplit_once('.')?;
+    let name = name.strip_suffix(EXTERNAL_SUFFIX)?;
+    Some(service_name(&parse_host(&format!("{name}.{namespace}"))?))
 }
 
 fn parse_port(text: &str) -> Option<u16> {

@@ -5,10 +5,13 @@ use crate::admin;
 use crate::config::Config;
 use crate::control_plane::Controllers;
 use crate::identity::{self, Identity, JoinMethod};
+use crate::jwt::KeyRefreshQueue;
+use crate::limiter::RateLimiter;
 use crate::metrics::Metrics;
 use crate::registration::{self, Registration};
 use crate::snapshot::{DestinationResolver, Snapshot};
 use crate::supervise::{ReadinessGuard, Tasks};
+use crate::traffic::TrafficMonitor;
 use crate::xds::{self, XdsHandle};
 use crate::{files, health};
 use anyhow::Context;
@@ -29,6 +32,8 @@ pub(super) struct RunningWorkload {
     pub(super) addresses: watch::Sender<Vec<IpAddr>>,
     /// Labelled with the workload's name if there are several workloads.
     pub(super) metrics: Metrics,
+    pub(super) traffic: TrafficMonitor,
+    pub(super) limiter: RateLimiter,
     pub(super) tasks: Tasks,
 }
 
@@ -91,6 +96,8 @@ impl RunningWorkload {
             identity,
             xds,
             metrics: metrics.clone(),
+            traffic: TrafficMonitor::default(),
+            limiter: RateLimiter::default(),
             tasks: tasks.clone(),
         })
     }
@@ -122,16 +129,33 @@ impl RunningWorkload {
         }
     }
 
-    /// Starts load reporting (LRS) to the control plane.
-    pub(super) fn report_loads(&self) {
-        xds::start_load_reports(
+    /// Starts sending load reports and traffic statistics to the control plane.
+    pub(super) fn start_reporting(&self) {
+        xds::start_reporting(
             self.controllers.clone(),
             xds_workload(&self.config),
             self.identity.clone(),
             self.xds.snapshots().clone(),
-            self.metrics.loads().clone(),
+            xds::ReportSources {
+                metrics: self.metrics.clone(),
+                traffic: self.traffic.clone(),
+                limiter: self.limiter.clone(),
+            },
             &self.tasks,
         );
+    }
+
+    /// Starts requesting new JWT keys for the issuers that are added to the returned queue.
+    pub(super) fn start_key_refresh(&self) -> KeyRefreshQueue {
+        let queue = KeyRefreshQueue::default();
+        xds::start_key_refresh(
+            self.controllers.clone(),
+            xds_workload(&self.config),
+            &self.identity,
+            queue.clone(),
+            &self.tasks,
+        );
+        queue
     }
 
     /// Starts health checks and registration. Returns `None` for a pod, whose address, readiness

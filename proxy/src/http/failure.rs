@@ -4,11 +4,13 @@ use super::body::Body;
 use super::headers::{GRPC_STATUS, is_grpc};
 use crate::filter::FilterStop;
 use crate::http1::SyntaxError;
-use crate::record::RecordKind;
+use crate::jwt::TokenError;
+use crate::record::{DENIED, RATE_LIMITED, RecordKind, UNAUTHENTICATED};
+use crate::snapshot::InjectedFailure;
 use crate::transport;
 use bytes::Bytes;
 use h2::Reason;
-use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 
 /// The header that names the failure in every local error response.
@@ -46,6 +48,10 @@ pub enum Failure {
     OutOfCapacity,
     /// This workload's authorization policy denied the request.
     Denied,
+    /// This workload's JWT policy requires a token, and the request has no valid one.
+    Unauthenticated(TokenError),
+    /// The destination is outside the mesh, and the egress policy does not list it.
+    EgressDenied,
     /// The request is invalid and cannot be forwarded.
     BadRequest,
     /// The request's head exceeds the configured limits.
@@ -56,6 +62,10 @@ pub enum Failure {
     BadResponse,
     /// An HTTP port received non-HTTP data.
     NotHttp,
+    /// A `FaultPolicy` ended the last attempt.
+    Injected(InjectedFailure),
+    /// A `RateLimitPolicy` rejected the request. The client may retry after this many seconds.
+    RateLimited(u16),
 }
 
 /// The format that a local response must have to match its request.
@@ -170,7 +180,7 @@ impl Failure {
                 "the destination does not exist or was removed",
             ),
             Self::Connect => ("connect", "cannot connect to the endpoint"),
-            Self::Tls => ("tls", "cannot establish mTLS with the endpoint"),
+            Self::Tls => ("tls", "cannot establish TLS with the endpoint"),
             Self::Refused | Self::Unprocessed => ("refused", "the endpoint refused the stream"),
             Self::Reset => (
                 "reset",
@@ -181,15 +191,22 @@ impl Failure {
                 "overloaded",
                 "the service's request limit is reached (circuit breaker)",
             ),
-            Self::Denied => (
-                "denied",
-                "the request is denied by the destination's policy",
+            Self::Denied => (DENIED, "the request is denied by the destination's policy"),
+            Self::Unauthenticated(error) => (UNAUTHENTICATED, error.message()),
+            Self::EgressDenied => (
+                "egress_denied",
+                "egress is denied, and no ExternalService lists this host and port",
             ),
             Self::BadRequest => (
                 "bad_request",
                 "the request is invalid and cannot be forwarded",
             ),
             Self::NotHttp => ("not_http", "received non-HTTP data on an HTTP port"),
+            Self::Injected(_) => ("fault", "a FaultPolicy injected this failure"),
+            Self::RateLimited(_) => (
+                RATE_LIMITED,
+                "the request exceeds the destination's rate limit",
+            ),
         }
     }
 
@@ -205,8 +222,16 @@ impl Failure {
             Self::HeadersTooLarge => (StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, 8),
             Self::UriTooLong => (StatusCode::URI_TOO_LONG, 3),
             Self::BadResponse => (StatusCode::BAD_GATEWAY, 14),
-            Self::Denied => (StatusCode::FORBIDDEN, 7),
+            Self::Denied | Self::EgressDenied => (StatusCode::FORBIDDEN, 7),
+            Self::Unauthenticated(_) => (StatusCode::UNAUTHORIZED, 16),
+            Self::RateLimited(_) => (StatusCode::TOO_MANY_REQUESTS, 8),
             Self::BadRequest | Self::NotHttp => (StatusCode::BAD_REQUEST, 3),
+            Self::Injected(failure) => match failure {
+                InjectedFailure::HttpStatus(status) => (status, grpc_status_for(status)),
+                InjectedFailure::GrpcStatus(code) => (StatusCode::SERVICE_UNAVAILABLE, code.into()),
+                InjectedFailure::Reset => Self::Reset.codes(),
+                InjectedFailure::Timeout => Self::Timeout.codes(),
+            },
             Self::NoEndpoint
             | Self::NoDestination
             | Self::Connect
@@ -220,6 +245,18 @@ impl Failure {
     /// Returns the name used in metrics and in the `maille-error` header.
     pub fn name(self) -> &'static str {
         self.describe().0
+    }
+
+    /// Returns whether a response is another sidecar's report of this failure.
+    pub fn is_reported_in(self, headers: &HeaderMap) -> bool {
+        headers
+            .get(ERROR_HEADER)
+            .is_some_and(|name| name == self.name())
+    }
+
+    /// Returns whether a response is another sidecar's report that the request has no valid token.
+    pub fn is_unauthenticated_in(headers: &HeaderMap) -> bool {
+        Self::Unauthenticated(TokenError::Missing).is_reported_in(headers)
     }
 
     /// Returns the HTTP status.
@@ -284,11 +321,22 @@ impl Failure {
         let mut response = Response::new(Body::empty());
         let headers = response.headers_mut();
         headers.insert(ERROR_HEADER, HeaderValue::from_static(name));
+        if let Self::RateLimited(seconds) = self {
+            headers.insert(RETRY_AFTER, HeaderValue::from(seconds));
+        }
         if style.is_grpc {
             headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
             headers.insert(GRPC_STATUS, HeaderValue::from(code));
             headers.insert(GRPC_MESSAGE, HeaderValue::from_static(text));
             return response;
+        }
+        if let Self::Unauthenticated(error) = self {
+            // RFC 6750 §3.
+            let challenge = match error {
+                TokenError::Missing => "Bearer",
+                _ => "Bearer error=\"invalid_token\"",
+            };
+            headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static(challenge));
         }
         let text = format!("maille: {text}\n");
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
@@ -296,6 +344,19 @@ impl Failure {
         *response.body_mut() = Body::full(Bytes::from(text));
         *response.status_mut() = status;
         style.apply(response)
+    }
+}
+
+/// Returns the status that a gRPC client derives from an HTTP status, by gRPC's "HTTP to gRPC
+/// Status Code Mapping".
+fn grpc_status_for(status: StatusCode) -> u32 {
+    match status.as_u16() {
+        400 => 13,
+        401 => 16,
+        403 => 7,
+        404 => 12,
+        429 | 502..=504 => 14,
+        _ => 2,
     }
 }
 

@@ -4,14 +4,19 @@
 use super::{ConnectionAddrs, Inbound};
 use crate::config::HttpLimits;
 use crate::http::HttpClient;
+use crate::limiter::PolicyLimiter;
 use crate::metrics::{AuthorizationLabels, Direction, Metrics, RequestLabels, RequestMetrics};
 use crate::net::Dialer;
-use crate::policy::{PeerIdentity, RequestAttributes, Verdict, authorize, may_allow_requests};
-use crate::snapshot::{self, AccessLogFormat, InboundPort, Protocol};
+use crate::policy::{
+    ClientAttributes, PeerIdentity, RequestAttributes, Verdict, authorize, may_allow_requests,
+};
+use crate::record::Record;
+use crate::shared::WorkerContext;
+use crate::snapshot::{self, AccessLogFormat, InboundPort, Protocol, TracingConfig};
 use crate::supervise::Tasks;
 use prometheus_client::metrics::counter::Counter;
 use std::collections::HashMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -74,7 +79,11 @@ pub(super) struct PortView {
     pub(super) http2: Option<Arc<HttpClient>>,
     pub(super) requests: Arc<RequestMetrics>,
     pub(super) service: Arc<str>,
+    /// The rate limit policies of the port, in the order of evaluation.
+    pub(super) rate_limits: Vec<PolicyLimiter>,
     peer: Option<PeerIdentity>,
+    /// The source address of the connection.
+    source: IpAddr,
     metrics: Metrics,
     allowed: Arc<Counter>,
 }
@@ -91,12 +100,13 @@ impl Inbound {
         let application =
             |dedicated_to: Option<&PeerIdentity>| self.application(port, addrs, dedicated_to);
         Some(Arc::new(PortView::new(
-            self.shared.metrics.clone(),
+            &self.shared,
             inbound,
             port,
             application(None),
             application(peer),
             peer,
+            addrs.client.ip(),
         )))
     }
 
@@ -110,13 +120,15 @@ impl Inbound {
 
 impl PortView {
     fn new(
-        metrics: Metrics,
+        shared: &WorkerContext,
         inbound: Arc<snapshot::InboundResource>,
         port: u16,
         application: Option<Arc<HttpClient>>,
         http2: Option<Arc<HttpClient>>,
         peer: Option<&PeerIdentity>,
+        source: IpAddr,
     ) -> Self {
+        let metrics = shared.metrics.clone();
         let service: Arc<str> = format!("{}/{}:{port}", inbound.namespace, inbound.workload).into();
         let peer_name = peer.map_or_else(String::new, |peer| peer.id.to_string());
         let allowed = metrics.authorization(&AuthorizationLabels {
@@ -134,6 +146,7 @@ impl PortView {
         });
         Self {
             policy: inbound.port(port).clone(),
+            rate_limits: super::rate_limit::limiters(shared, &inbound, port),
             inbound,
             port,
             application,
@@ -141,8 +154,16 @@ impl PortView {
             requests,
             service,
             peer: peer.cloned(),
+            source,
             metrics,
             allowed,
+        }
+    }
+
+    fn client(&self) -> ClientAttributes<'_> {
+        ClientAttributes {
+            peer: self.peer.as_ref(),
+            address: self.source,
         }
     }
 
@@ -161,6 +182,11 @@ impl PortView {
         self.inbound.access_log
     }
 
+    /// Returns the tracing config, if tracing is enabled.
+    pub(super) fn tracing(&self) -> Option<&TracingConfig> {
+        self.inbound.tracing.as_deref()
+    }
+
     /// Authorizes a request, or the whole connection, and counts the decision.
     pub(super) fn allows(&self, request: Option<RequestAttributes<'_>>) -> bool {
         self.authorize(request).is_allowed()
@@ -168,7 +194,7 @@ impl PortView {
 
     /// Like [`Self::allows`], but returns the verdict with the deciding policy.
     pub(super) fn authorize(&self, request: Option<RequestAttributes<'_>>) -> Verdict<'_> {
-        let verdict = authorize(&self.policy, self.peer.as_ref(), request);
+        let verdict = authorize(&self.policy, self.client(), request);
         match verdict {
             Verdict::Allow(_) => {
                 self.allowed.inc();
@@ -182,14 +208,16 @@ impl PortView {
         verdict
     }
 
-    /// Returns the policy that decides on the whole connection.
-    pub(super) fn connection_policy(&self) -> Option<&str> {
-        authorize(&self.policy, self.peer.as_ref(), None).policy()
+    /// Records the policies that decide on the whole connection.
+    pub(super) fn record_connection_verdict(&self, record: &mut Record) {
+        let verdict = authorize(&self.policy, self.client(), None);
+        record.policy = verdict.policy().map(Into::into);
+        record.audit = verdict.audit().map(Into::into);
     }
 
     /// Authorizes an open connection again, without counting the decision.
     pub(super) fn still_allows(&self) -> bool {
-        authorize(&self.policy, self.peer.as_ref(), None).is_allowed()
+        authorize(&self.policy, self.client(), None).is_allowed()
     }
 
     /// Returns how long to wait for the client before checking whether the server sends first.
@@ -197,7 +225,7 @@ impl PortView {
     /// denies opaque bytes, because its first bytes then decide.
     pub(super) fn head_start(&self, delay: Duration) -> Option<Duration> {
         let speaks_first = self.policy.protocol == Protocol::Detect
-            && (self.still_allows() || !may_allow_requests(&self.policy, self.peer.as_ref()));
+            && (self.still_allows() || !may_allow_requests(&self.policy, self.client()));
         speaks_first.then_some(delay)
     }
 

@@ -1,7 +1,9 @@
 //! Inbound HTTP requests: authorization, filters and forwarding to the application.
 
+use super::authenticate::authenticate;
 use super::authorize::authorize;
 use super::port::PortView;
+use super::rate_limit::enforce_rate_limits;
 use super::{ConnectionAddrs, Inbound};
 use crate::filter::{
     Filter, FilterContext, Filters, ForwardedForFilter, HeaderChange, HeaderChanges,
@@ -12,9 +14,10 @@ use crate::http::{
 };
 use crate::metrics::Direction;
 use crate::policy::PeerIdentity;
-use crate::record::{Party, Record, RecordKind, RequestHead};
+use crate::record::{Party, Record, RecordKind};
 use crate::recorder::Recorder;
 use crate::snapshot::Protocol;
+use crate::trace::SpanRole;
 use crate::transport;
 use h2::Reason;
 use http::{HeaderValue, Request, Response, Version};
@@ -126,11 +129,15 @@ impl InboundCaller {
             // endpoint.
             return (Failure::Refused.response(style), Some(Failure::Refused));
         };
-        let mut recorder =
-            Recorder::request(self.record(&view, style.record_kind()), &view.requests);
+        let (shared, record) = (
+            &self.inbound.shared,
+            self.record(&view, style.record_kind()),
+        );
+        let mut recorder = Recorder::request(record, &view.requests, &shared.traffic);
         if let Some(format) = view.access_log() {
-            let head = RequestHead::new(&request);
-            let details = recorder.log_to(&self.inbound.shared.access_log, format, Some(head));
+            recorder.log_to(&shared.access_log, format);
+        }
+        if let Some(details) = recorder.inspect(&request) {
             request.body_mut().set_counter(&details.received);
         }
         let result = self.forward(&view, request, &mut recorder.record).await;
@@ -163,8 +170,21 @@ impl InboundCaller {
         request: Request<Body>,
         record: &mut Record,
     ) -> Result<Response<Body>, Failure> {
-        let (mut head, body) = request.into_parts();
+        let (mut head, mut body) = request.into_parts();
+        if let Some(config) = view.tracing() {
+            let queue = &self.inbound.shared.spans;
+            record.start_trace(SpanRole::Server, config, queue, &mut head);
+        }
+        if let Some(verifier) = &view.policy.jwt {
+            authenticate(
+                verifier,
+                &mut head,
+                &mut body,
+                &self.inbound.settings.key_refresh,
+            )?;
+        }
         authorize(view, &mut head, record)?;
+        enforce_rate_limits(self, view, &head, record)?;
         strip_hop_by_hop(&mut head.headers);
         strip_xfcc(&mut head.headers);
         let mut context = FilterContext::default();

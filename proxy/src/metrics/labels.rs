@@ -103,6 +103,15 @@ label_sets! {
     /// overloaded, body_too_large or broken_off.
     pub MirrorLabels { service: String, backend: String, outcome: &'static str } folds { service, backend }
 
+    /// Labels of an injected fault. `fault` is delay, abort or reset.
+    pub(super) FaultLabels { service: String, policy: String, fault: &'static str } folds { service, policy }
+
+    /// Labels of a request over a rate limit. `mode` is enforce or audit.
+    pub(super) RateLimitLabels { policy: String, mode: &'static str } folds { policy }
+
+    /// Labels of a policy.
+    pub(super) PolicyLabels { policy: String } folds { policy }
+
     /// Labels of a cluster.
     pub ClusterLabels { cluster: String } folds { cluster }
 
@@ -113,6 +122,9 @@ label_sets! {
 
     /// Labels of a TLS handshake.
     pub HandshakeLabels { role: &'static str, outcome: &'static str } folds {}
+
+    /// Labels of a span. `outcome` is exported, failed or dropped.
+    pub(super) SpanLabels { outcome: &'static str } folds {}
 
     /// Labels of a protocol detection result.
     pub DetectLabels { direction: Direction, protocol: &'static str } folds {}

@@ -4,11 +4,11 @@ use super::attempt::{Attempt, ReplayableRequest};
 use super::destination::{BoundBackend, BoundRoute, Destination};
 use super::redirect::redirect;
 use super::retry::RequestSender;
-use super::{ClientInfo, Router};
+use super::{ClientInfo, Router, session};
 use crate::balance::CircuitPermit;
 use crate::filter::{FilterContext, FilterStop};
 use crate::http::{
-    Body, Failure, ResponseGuard, ResponseStyle, Upgrade, strip_response_hop_by_hop,
+    Body, Failure, ResponseGuard, ResponseStyle, Upgrade, request_host, strip_response_hop_by_hop,
 };
 use crate::record::{Record, RecordKind};
 use crate::recorder::Recorder;
@@ -40,7 +40,7 @@ impl Router {
         &self,
         destination: &Destination,
         client: &ClientInfo,
-        request: Request<Body>,
+        mut request: Request<Body>,
         started: Instant,
     ) -> Response<Body> {
         let style = ResponseStyle::from_request(&request);
@@ -50,8 +50,16 @@ impl Router {
             destination.name.clone(),
         );
         (record.client, record.started) = (client.party.clone(), started);
-        let mut recorder = Recorder::request(record, &destination.unrouted);
+        record.is_internal = destination.is_internal;
+        if destination.is_external {
+            record.host = request_host(&request);
+        }
+        let mut recorder = Recorder::request(record, &destination.unrouted, &self.shared.traffic);
+        if let Some(details) = recorder.inspect(&request) {
+            request.body_mut().set_counter(&details.received);
+        }
         let (mut head, body) = request.into_parts();
+        self.start_trace(destination, &mut head, &mut recorder.record);
         let forwarding = match self.decide(destination, client, &mut head, &mut recorder) {
             Ok(Decision::Forward(forwarding)) => forwarding,
             Ok(Decision::Respond(response)) => {
@@ -83,7 +91,9 @@ impl Router {
     ) -> Result<Decision<'a>, Failure> {
         let (route, bound) = destination.select(head).ok_or(Failure::NoRoute)?;
         recorder.record.route = Some(route.name.clone());
-        let backend = bound.backends.choose(head.extensions.get());
+        let (backend, session) =
+            session::resume(&route.action, &bound.backends, &head.headers).unzip();
+        let backend = backend.or_else(|| bound.backends.choose(head.extensions.get()));
         let cluster = backend.and_then(|backend| backend.cluster.as_deref());
         // Session affinity uses the headers that the client sent, not those that filters set.
         let key = cluster.map_or(0, |cluster| cluster.hash_key(client.hash, head));
@@ -114,6 +124,7 @@ impl Router {
                         backend,
                         cluster,
                         key,
+                        session,
                         deadline,
                     };
                     return Ok(Decision::Forward(Forwarding {
@@ -148,10 +159,15 @@ impl Forwarding<'_> {
         } = self.sender;
         // The timeout covers only the handshake of an upgrade such as WebSocket.
         let is_upgraded = upgrade.is_some_and(|upgrade| upgrade.is_accepted_by(response.status()));
+        recorder.record.is_denied_by_server = Failure::Denied.is_reported_in(response.headers())
+            || Failure::is_unauthenticated_in(response.headers());
+        recorder.record.is_rate_limited_by_server =
+            Failure::RateLimited(0).is_reported_in(response.headers());
         strip_response_hop_by_hop(&mut response);
         for filters in [&backend.filters, &forward.filters, &self.route.filters] {
             filters.on_response(response.headers_mut(), &self.context);
         }
+        session::establish(&self.sender, &attempt.lease.state, response.headers_mut());
         recorder.set_load(attempt.load);
         ResponseGuard::new(recorder)
             .with_deadline(deadline.filter(|_| !is_upgraded))

@@ -7,6 +7,8 @@ use super::clusters::{ClusterBalancer, TriedEndpoints};
 use super::destination::{BoundBackend, Destination};
 use super::endpoint::EndpointClient;
 use super::retry_policy::{is_retriable_grpc_status, should_retry};
+use super::session::SessionEndpoint;
+use super::spans::{end_attempt_span, start_attempt_span};
 use crate::backoff::Backoff;
 use crate::balance::EndpointLease;
 use crate::http::{Body, ConnectionAuth, ExchangeError, Failure, grpc_status, is_grpc};
@@ -31,6 +33,8 @@ pub(super) struct RequestSender<'a> {
     pub(super) cluster: &'a ClusterBalancer,
     /// The key for consistent hashing.
     pub(super) key: u64,
+    /// The endpoint of the request's session, which gets the first attempt.
+    pub(super) session: Option<SessionEndpoint>,
     pub(super) deadline: Option<Instant>,
 }
 
@@ -48,7 +52,7 @@ impl RequestSender<'_> {
                 .await
                 .map_err(|_| Failure::Timeout)?,
         };
-        if let Err(Failure::NoEndpoint) = result {
+        if let Err(Failure::NoEndpoint | Failure::Injected(_)) = result {
             // There is no endpoint to count the request for.
             self.backend.load.record_drop();
         }
@@ -76,13 +80,24 @@ impl RequestSender<'_> {
         let mut backoff = Backoff::new(policy.backoff_base, policy.backoff_max);
         let mut request = original.request();
         loop {
-            let limits = AttemptLimits {
+            let mut limits = AttemptLimits {
                 timeout: per_try_timeout,
                 may_fail_over: retries < max_retries
                     && should_retry::<()>(policy, &Err(Failure::Reset)),
             };
-            let sending = self.send_with_failover(request, original, &mut tried, limits, record);
-            let (mut result, attempt) = sending.await?;
+            let injected = match &self.forward.faults {
+                // Boxed, so that it takes no space in the tasks of other routes.
+                Some(faults) => Box::pin(self.inject_faults(faults, &mut limits, record)).await,
+                None => None,
+            };
+            let (mut result, attempt) = if let Some(failure) = injected {
+                (Err(failure), None)
+            } else {
+                let sending =
+                    self.send_with_failover(request, original, &mut tried, limits, record);
+                let (result, attempt) = sending.await?;
+                (result, Some(attempt))
+            };
             let retriable = should_retry(policy, &result)
                 || (max_retries > 0 && has_retriable_trailers(policy, &mut result));
             if retries > 0 && !retriable && result.as_ref().is_ok_and(is_success) {
@@ -94,25 +109,25 @@ impl RequestSender<'_> {
                 .deadline
                 .is_some_and(|deadline| deadline <= Instant::now());
             if retries >= max_retries || timed_out || !retriable {
-                return Ok((result?, attempt));
+                return final_result(result, attempt);
             }
             if !original.is_replayable() {
                 self.count_retry("body_too_large");
-                return Ok((result?, attempt));
+                return final_result(result, attempt);
             }
             permit = self.cluster.try_retry();
             if permit.is_none() {
                 self.count_retry("refused_by_budget");
-                return Ok((result?, attempt));
+                return final_result(result, attempt);
             }
             self.count_retry("sent");
             retries += 1;
-            tried.push(attempt.lease.state.clone());
+            tried.extend(attempt.as_ref().map(|attempt| attempt.lease.state.clone()));
             drop((result, attempt));
             // Do this before the backoff, or the old attempt would keep reading the body and
             // overflow the buffer.
             request = original.request();
-            tokio::time::sleep(backoff.next_delay()).await;
+            tokio::time::sleep(backoff.next_delay().max(policy.backoff_min)).await;
         }
     }
 
@@ -151,8 +166,11 @@ impl RequestSender<'_> {
             };
             let lease = self.pick(auth, tried).ok_or(Failure::NoEndpoint)?;
             record.attempt(&lease.state.endpoint);
+            request = start_attempt_span(record, request);
             let sending = send_attempt(cluster, lease, request, auth, limits, Some(original));
-            let (result, attempt) = sending.await;
+            let (mut result, attempt) = sending.await;
+            record.is_reported_by_server = attempt.lease.state.data.reports_traffic();
+            end_attempt_span(record, &mut result);
             let result = match result {
                 Err(ExchangeError::Failed(failure))
                     if failure.is_safe_to_retry() && original.is_replayable() =>
@@ -192,18 +210,29 @@ impl RequestSender<'_> {
         metrics.retries(&self.destination.name, outcome).inc();
     }
 
-    /// Picks an endpoint. Prefers the one that the client's authenticated connection is pinned to.
+    /// Picks an endpoint. Prefers the one that the client's authenticated connection is pinned to,
+    /// and then that of its session.
     fn pick(
         &self,
         auth: Option<&ConnectionAuth>,
         tried: &TriedEndpoints,
     ) -> Option<EndpointLease<EndpointClient>> {
         let cluster = self.cluster;
-        match auth.and_then(|auth| cluster.find(|client| client.has_pinned_connection(auth))) {
+        let pinned =
+            auth.and_then(|auth| cluster.find(|client| client.has_pinned_connection(auth)));
+        match pinned.or_else(|| self.session.clone().filter(|_| tried.is_empty())) {
             Some(endpoint) => Some(EndpointLease::new(endpoint, Instant::now())),
             None => cluster.pick(Instant::now(), self.key, tried),
         }
     }
+}
+
+/// Pairs the last response with its attempt. Only an injected failure has no attempt.
+fn final_result(
+    result: Result<Response<Body>, Failure>,
+    attempt: Option<Attempt>,
+) -> Result<AttemptResponse, Failure> {
+    Ok((result?, attempt.ok_or(Failure::NoEndpoint)?))
 }
 
 /// Returns whether a gRPC response without messages has a retriable status in its trailers. Servers

@@ -1,9 +1,13 @@
 //! The workload's inbound config: mTLS mode, authorization rules and explicit listeners.
 
+use super::RateLimitPolicy;
 use super::listener::Protocol;
+use super::token::{ClaimRule, MissingToken};
+use crate::jwt::JwtVerifier;
 use crate::serialize::sorted;
+use ipnet::IpNet;
 use serde::{Serialize, Serializer};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -79,10 +83,67 @@ pub struct Rule {
     pub identities: Vec<Pattern>,
     /// Namespaces of the peer's identity. Plaintext matches only an empty list.
     pub namespaces: Vec<Arc<str>>,
+    /// The trust domain of the rule's namespaces, which is the workload's.
+    #[serde(skip)]
+    pub trust_domain: Arc<str>,
     /// HTTP methods.
     pub methods: Vec<Arc<str>>,
     /// Paths of requests, without their query.
     pub paths: Vec<Pattern>,
+    /// Networks, hosts, headers and negation.
+    #[serde(flatten)]
+    pub conditions: RuleConditions,
+}
+
+/// Further conditions of a [`Rule`]. A `not_` list matches if none of its entries does.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RuleConditions {
+    /// Excluded SPIFFE IDs.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub not_identities: Vec<Pattern>,
+    /// Excluded namespaces.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub not_namespaces: Vec<Arc<str>>,
+    /// Networks of the connection's source address.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub networks: Vec<IpNet>,
+    /// Excluded networks.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub not_networks: Vec<IpNet>,
+    /// Excluded HTTP methods.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub not_methods: Vec<Arc<str>>,
+    /// Excluded paths.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub not_paths: Vec<Pattern>,
+    /// Host names without a port, optionally starting with `*.`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub hosts: Vec<Arc<str>>,
+    /// Excluded hosts.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub not_hosts: Vec<Arc<str>>,
+    /// Conditions on headers. All must match.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub headers: Vec<HeaderRule>,
+    /// Conditions on the claims of the verified token. All must match.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub claims: Vec<ClaimRule>,
+    /// The condition with which a JWT policy's deny rule requires a token.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub missing_token: Option<MissingToken>,
+}
+
+/// A rule's condition on one request header.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct HeaderRule {
+    /// The name, in lower case.
+    pub name: Arc<str>,
+    /// The values, one of which the header must have. Empty means no condition.
+    pub values: Vec<Pattern>,
+    /// Excluded values.
+    pub not_values: Vec<Pattern>,
 }
 
 /// The policy of one inbound port.
@@ -99,6 +160,9 @@ pub struct InboundPort {
     pub default_deny: bool,
     /// The policy in audit mode that would otherwise require a match.
     pub audited_by: Option<Arc<str>>,
+    /// The verifier of tokens, if a JWT policy applies.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub jwt: Option<Arc<JwtVerifier>>,
 }
 
 /// The format of access log lines.
@@ -109,6 +173,18 @@ pub enum AccessLogFormat {
     Apache,
     /// One JSON object per line.
     Json,
+}
+
+/// The workload's distributed tracing config.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct TracingConfig {
+    /// The collector's listener: `out/<service>.<namespace>:<port>`.
+    pub collector: Arc<str>,
+    /// The share of requests without a sampling decision that are traced, in parts per million.
+    pub sampled_per_million: u32,
+    /// The OpenTelemetry resource attributes, such as `service.name`.
+    pub resource: BTreeMap<String, String>,
 }
 
 /// The workload's own listener resource.
@@ -131,6 +207,15 @@ pub struct InboundResource {
     /// The access log format. `None` disables the log.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub access_log: Option<AccessLogFormat>,
+    /// The tracing config. `None` disables tracing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tracing: Option<Arc<TracingConfig>>,
+    /// The rate limit policies, in the order of evaluation.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub rate_limits: Vec<Arc<RateLimitPolicy>>,
+    /// The egress policy. `None` allows all egress.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub egress: Option<Arc<super::EgressPolicy>>,
 }
 
 impl InboundResource {

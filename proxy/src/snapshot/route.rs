@@ -1,5 +1,6 @@
 //! HTTP routes with precompiled matchers, in evaluation order.
 
+use super::Faults;
 use crate::filter::Filters;
 use crate::matcher::RouteMatch;
 use crate::serialize::readable;
@@ -57,9 +58,30 @@ pub struct Forward {
     pub timeout: Option<Duration>,
     /// The retry policy.
     pub retry: RetryPolicy,
+    /// The faults to inject into each attempt.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub faults: Option<Arc<Faults>>,
+    /// The session persistence, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub session: Option<Arc<SessionPersistence>>,
     /// The filters that follow the route's.
     #[serde(flatten, serialize_with = "forward_filters")]
     pub filters: Filters,
+}
+
+/// The settings that keep the requests of a session on one endpoint.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SessionPersistence {
+    /// The name of the cookie or header. It is a valid header name.
+    pub name: Box<str>,
+    /// Whether the session token is in a header instead of a cookie.
+    pub in_header: bool,
+    /// How long a session lasts after it was established.
+    #[serde(serialize_with = "readable")]
+    pub timeout: Option<Duration>,
+    /// Whether the cookie has the timeout as its `Max-Age`.
+    pub permanent: bool,
 }
 
 /// A set of weighted backends.
@@ -131,6 +153,12 @@ pub struct RetryPolicy {
     /// The upper bound of the backoff range.
     #[serde(serialize_with = "readable")]
     pub backoff_max: Duration,
+    /// The shortest backoff, whatever the jitter.
+    #[serde(serialize_with = "readable", skip_serializing_if = "Duration::is_zero")]
+    pub backoff_min: Duration,
+    /// Whether a per-try timeout triggers a retry, regardless of `on`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub on_timeout: bool,
 }
 
 impl Default for RetryPolicy {
@@ -148,6 +176,8 @@ impl Default for RetryPolicy {
             per_try_timeout: None,
             backoff_base: Duration::ZERO,
             backoff_max: Duration::ZERO,
+            backoff_min: Duration::ZERO,
+            on_timeout: false,
         }
     }
 }

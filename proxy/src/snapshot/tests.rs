@@ -8,6 +8,7 @@ use std::time::Duration;
 #[test]
 fn a_cluster_shows_its_hash_key_and_outlier_detection() {
     let cluster = json!(Cluster {
+        external: None,
         name: "shop/api:80".into(),
         namespace: "shop".into(),
         service: "api".into(),
@@ -63,6 +64,8 @@ fn a_rule_shows_its_patterns_as_text() {
         namespaces: vec!["shop".into()],
         methods: vec!["GET".into()],
         paths: vec![Pattern::new("/admin")],
+        trust_domain: "mesh.test".into(),
+        conditions: Default::default(),
     };
     let expected = json!({
         "action": "woulddeny",

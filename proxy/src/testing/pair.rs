@@ -2,6 +2,7 @@
 //! snapshots.
 
 use super::Authority;
+use super::spans::tracing_config;
 use crate::access_log::AccessLog;
 use crate::config::{ClientAddress, HttpLimits};
 use crate::drain::Drain;
@@ -18,6 +19,7 @@ use crate::snapshot::{
     ResourceMap, RetryPolicy, RevalidateFuture, Route, RouteAction, Routes, Snapshot, Upstreams,
 };
 use crate::supervise::{self, Tasks};
+use crate::trace::SpanQueue;
 use crate::{inbound, outbound};
 use socket2::{Domain, Socket, Type};
 use std::cell::RefCell;
@@ -26,8 +28,9 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::net::TcpListener;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
+use xds_api::opentelemetry::proto::trace::v1::Span;
 
 pub(crate) const SERVICE: &str = "demo/api:80";
 pub(crate) const OUT: &str = "out/api.demo:80";
@@ -85,6 +88,7 @@ pub(crate) struct TestProxy {
     pub(crate) drain: Drain,
     pub(crate) shared: WorkerContext,
     lines: LogBuffer,
+    spans: Mutex<mpsc::Receiver<Span>>,
 }
 
 /// An in-memory access log.
@@ -110,6 +114,7 @@ impl TestProxy {
         let drain = Drain::default();
         let metrics = Metrics::new();
         let lines = LogBuffer::default();
+        let (span_queue, spans) = SpanQueue::new(&metrics);
         let withheld: Arc<Mutex<Option<Snapshot>>> = Arc::default();
         let resolver = FakeResolver {
             receiver,
@@ -121,9 +126,12 @@ impl TestProxy {
             resolver: Arc::new(resolver),
             tls_context: mesh,
             metrics: metrics.clone(),
+            traffic: crate::traffic::TrafficMonitor::default(),
+            limiter: crate::limiter::RateLimiter::default(),
             access_log: AccessLog::with_output(&metrics, lines.clone()),
             tasks: tasks.clone(),
             drain: drain.clone(),
+            spans: span_queue,
             limits: HttpLimits::default(),
             slots: SharedSlots::new(&HttpLimits::default()),
         };
@@ -135,6 +143,7 @@ impl TestProxy {
             drain,
             shared,
             lines,
+            spans: Mutex::new(spans),
         }
     }
 
@@ -148,6 +157,20 @@ impl TestProxy {
         let mut snapshot = Snapshot::clone(&self.snapshots.borrow());
         change(&mut snapshot);
         self.snapshots.send_replace(Arc::new(snapshot));
+    }
+
+    /// Traces every request.
+    pub(crate) fn enable_tracing(&self) {
+        self.change(|snapshot| {
+            let inbound = Arc::make_mut(snapshot.inbound.as_mut().unwrap());
+            inbound.tracing = Some(Arc::new(tracing_config()));
+        });
+    }
+
+    /// Removes the finished spans from the queue, and returns them.
+    pub(crate) fn take_spans(&self) -> Vec<Span> {
+        let mut spans = self.spans.lock().unwrap();
+        std::iter::from_fn(|| spans.try_recv().ok()).collect()
     }
 
     /// Returns the lines of the access log.
@@ -253,6 +276,7 @@ impl ProxyPair {
             applications: HashMap::from([(application.port(), None)]),
             addresses: Vec::new(),
             listen_addresses: vec![address],
+            key_refresh: Default::default(),
             multi_workload: false,
             client_address,
             log_throttle: Arc::default(),
@@ -375,6 +399,8 @@ pub(crate) fn forward() -> Forward {
         backends: Arc::new(Backends::single(SERVICE)),
         timeout: None,
         retry: RetryPolicy::default(),
+        faults: None,
+        session: None,
         filters: Filters::default(),
     }
 }
@@ -387,15 +413,19 @@ pub(crate) fn server_snapshot(protocol: Protocol) -> Snapshot {
         rules: Vec::new(),
         default_deny: false,
         audited_by: None,
+        jwt: None,
     };
     let inbound = InboundResource {
         namespace: "demo".into(),
         workload: "api".into(),
         identity: SERVER.into(),
+        egress: None,
         ports: HashMap::new(),
         default: Arc::new(port),
         upstreams: Vec::new(),
         access_log: None,
+        tracing: None,
+        rate_limits: Vec::new(),
     };
     Snapshot {
         inbound: Some(Arc::new(inbound)),
@@ -413,6 +443,7 @@ pub(crate) fn client_snapshot(
         namespace: "demo".into(),
         workload: "web".into(),
         identity: CLIENT.into(),
+        egress: None,
         ports: HashMap::new(),
         default: server_snapshot(Protocol::Detect)
             .inbound
@@ -424,6 +455,8 @@ pub(crate) fn client_snapshot(
             target: OUT.into(),
         }],
         access_log: None,
+        tracing: None,
+        rate_limits: Vec::new(),
     };
     let http = !matches!(protocol, Protocol::Tcp | Protocol::Tls);
     let listener = Listener {
@@ -437,6 +470,7 @@ pub(crate) fn client_snapshot(
         sni_routes: Vec::new(),
     };
     let cluster = Cluster {
+        external: None,
         name: SERVICE.into(),
         namespace: "demo".into(),
         service: "api".into(),

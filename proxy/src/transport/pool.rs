@@ -3,12 +3,14 @@
 
 use super::connection::{Connection, ServerKind, StreamLease};
 use super::connector::MtlsConnector;
+use super::external::{ExternalConnector, ExternalStream};
 use crate::config::HttpLimits;
 use crate::net::{ConnectError, Dialer};
 use crate::supervise::Tasks;
-use crate::tls::{TlsContext, TlsError};
+use crate::tls::{Revision, TlsContext, TlsError};
 use std::io;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -56,6 +58,8 @@ pub struct Http2Pool {
     connections: Mutex<Vec<PoolEntry>>,
     /// Serializes connection attempts, and holds the time and error of the last one if it failed.
     connect_lock: Arc<tokio::sync::Mutex<Option<(Instant, DialError)>>>,
+    /// Whether the last connection attempt reached a sidecar with the current protocol revision.
+    is_current_sidecar: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -69,6 +73,7 @@ struct PoolEntry {
 enum Connector {
     Plain(Dialer),
     Mtls(MtlsConnector),
+    External(ExternalConnector),
 }
 
 impl Http2Pool {
@@ -82,6 +87,11 @@ impl Http2Pool {
         Self::new(Connector::Plain(dialer), limits, tasks)
     }
 
+    /// Creates a pool for one host of an external service.
+    pub fn external(connector: ExternalConnector, limits: HttpLimits, tasks: Tasks) -> Arc<Self> {
+        Self::new(Connector::External(connector), limits, tasks)
+    }
+
     fn new(connector: Connector, limits: HttpLimits, tasks: Tasks) -> Arc<Self> {
         Arc::new(Self {
             connector,
@@ -89,7 +99,13 @@ impl Http2Pool {
             tasks,
             connections: Mutex::default(),
             connect_lock: Arc::default(),
+            is_current_sidecar: AtomicBool::new(false),
         })
+    }
+
+    /// Returns whether the last connection attempt reached a sidecar with the current revision.
+    pub fn is_current_sidecar(&self) -> bool {
+        self.is_current_sidecar.load(Relaxed)
     }
 
     /// Returns the limits of its connections.
@@ -176,9 +192,22 @@ impl Http2Pool {
                     Connection::open(stream, ServerKind::Other, &self.limits, &self.tasks).await;
                 (opened.map_err(handshake_error(address))?, None)
             }
+            Connector::External(connector) => {
+                let (stream, address) = connector.dial(timeout).await?;
+                let (server, limits, tasks) = (ServerKind::Other, &self.limits, &self.tasks);
+                let opened = match stream {
+                    ExternalStream::Plain(io) => Connection::open(io, server, limits, tasks).await,
+                    ExternalStream::Tls(io) => Connection::open(*io, server, limits, tasks).await,
+                };
+                (opened.map_err(handshake_error(address))?, None)
+            }
             Connector::Mtls(mtls) => {
-                let (tls, context) = mtls.dial(timeout).await?;
+                let dialed = mtls.dial(timeout).await;
+                let (tls, context) =
+                    dialed.inspect_err(|_| self.is_current_sidecar.store(false, Relaxed))?;
                 let server = mtls.server(tls.get_ref().1);
+                let is_current = server == ServerKind::Proxy(Revision::Current);
+                self.is_current_sidecar.store(is_current, Relaxed);
                 let opened = Connection::open(tls, server, &self.limits, &self.tasks).await;
                 (
                     opened.map_err(handshake_error(mtls.address()))?,
@@ -198,7 +227,7 @@ impl Http2Pool {
 impl Connector {
     fn tls_context(&self) -> Option<Arc<TlsContext>> {
         match self {
-            Self::Plain(_) => None,
+            Self::Plain(_) | Self::External(_) => None,
             Self::Mtls(mtls) => mtls.context(),
         }
     }

@@ -2,10 +2,13 @@
 //! unsupported field is rejected by name, so that the NACK identifies it.
 
 mod cluster;
+mod egress;
 mod endpoints;
 mod unsupported;
 mod inbound;
+mod jwt;
 mod listener;
+mod rate_limit;
 mod route;
 mod secret;
 mod strict;

@@ -84,9 +84,27 @@ impl ::prost::Name for Policy {
         "type.googleapis.com/envoy.config.rbac.v3.Policy".into()
     }
 }
+/// Matches the request's dynamic metadata.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SourcedMetadata {
+    #[prost(message, optional, tag = "1")]
+    pub metadata_matcher: ::core::option::Option<
+        super::super::super::r#type::matcher::v3::MetadataMatcher,
+    >,
+}
+impl ::prost::Name for SourcedMetadata {
+    const NAME: &'static str = "SourcedMetadata";
+    const PACKAGE: &'static str = "envoy.config.rbac.v3";
+    fn full_name() -> ::prost::alloc::string::String {
+        "envoy.config.rbac.v3.SourcedMetadata".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/envoy.config.rbac.v3.SourcedMetadata".into()
+    }
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Permission {
-    #[prost(oneof = "permission::Rule", tags = "1, 2, 3, 4, 10")]
+    #[prost(oneof = "permission::Rule", tags = "1, 2, 3, 4, 8, 10, 14")]
     pub rule: ::core::option::Option<permission::Rule>,
 }
 /// Nested message and enum types in `Permission`.
@@ -116,8 +134,12 @@ pub mod permission {
         Any(bool),
         #[prost(message, tag = "4")]
         Header(super::super::super::route::v3::HeaderMatcher),
+        #[prost(message, tag = "8")]
+        NotRule(::prost::alloc::boxed::Box<super::Permission>),
         #[prost(message, tag = "10")]
         UrlPath(super::super::super::super::r#type::matcher::v3::PathMatcher),
+        #[prost(message, tag = "14")]
+        SourcedMetadata(super::SourcedMetadata),
     }
 }
 impl ::prost::Name for Permission {
@@ -132,7 +154,7 @@ impl ::prost::Name for Permission {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Principal {
-    #[prost(oneof = "principal::Identifier", tags = "1, 2, 3, 4")]
+    #[prost(oneof = "principal::Identifier", tags = "1, 2, 3, 4, 8, 10")]
     pub identifier: ::core::option::Option<principal::Identifier>,
 }
 /// Nested message and enum types in `Principal`.
@@ -179,6 +201,11 @@ pub mod principal {
         Any(bool),
         #[prost(message, tag = "4")]
         Authenticated(Authenticated),
+        #[prost(message, tag = "8")]
+        NotId(::prost::alloc::boxed::Box<super::Principal>),
+        /// The source address of the connection, regardless of headers and the PROXY protocol.
+        #[prost(message, tag = "10")]
+        DirectRemoteIp(super::super::super::core::v3::CidrRange),
     }
 }
 impl ::prost::Name for Principal {

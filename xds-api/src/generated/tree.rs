@@ -48,6 +48,11 @@ pub mod envoy {
                 include!("envoy.config.route.v3.rs");
             }
         }
+        pub mod trace {
+            pub mod v3 {
+                include!("envoy.config.trace.v3.rs");
+            }
+        }
     }
     pub mod extensions {
         pub mod access_loggers {
@@ -57,11 +62,45 @@ pub mod envoy {
                 }
             }
         }
+        pub mod common {
+            pub mod ratelimit {
+                pub mod v3 {
+                    include!("envoy.extensions.common.ratelimit.v3.rs");
+                }
+            }
+        }
         pub mod filters {
+            pub mod common {
+                pub mod fault {
+                    pub mod v3 {
+                        include!("envoy.extensions.filters.common.fault.v3.rs");
+                    }
+                }
+            }
             pub mod http {
                 pub mod cors {
                     pub mod v3 {
                         include!("envoy.extensions.filters.http.cors.v3.rs");
+                    }
+                }
+                pub mod fault {
+                    pub mod v3 {
+                        include!("envoy.extensions.filters.http.fault.v3.rs");
+                    }
+                }
+                pub mod header_mutation {
+                    pub mod v3 {
+                        include!("envoy.extensions.filters.http.header_mutation.v3.rs");
+                    }
+                }
+                pub mod jwt_authn {
+                    pub mod v3 {
+                        include!("envoy.extensions.filters.http.jwt_authn.v3.rs");
+                    }
+                }
+                pub mod local_ratelimit {
+                    pub mod v3 {
+                        include!("envoy.extensions.filters.http.local_ratelimit.v3.rs");
                     }
                 }
                 pub mod rbac {
@@ -72,6 +111,11 @@ pub mod envoy {
                 pub mod router {
                     pub mod v3 {
                         include!("envoy.extensions.filters.http.router.v3.rs");
+                    }
+                }
+                pub mod stateful_session {
+                    pub mod v3 {
+                        include!("envoy.extensions.filters.http.stateful_session.v3.rs");
                     }
                 }
             }
@@ -125,6 +169,25 @@ pub mod envoy {
                     }
                 }
             }
+            pub mod stateful_session {
+                pub mod cookie {
+                    pub mod v3 {
+                        include!("envoy.extensions.http.stateful_session.cookie.v3.rs");
+                    }
+                }
+                pub mod header {
+                    pub mod v3 {
+                        include!("envoy.extensions.http.stateful_session.header.v3.rs");
+                    }
+                }
+            }
+        }
+        pub mod request_id {
+            pub mod uuid {
+                pub mod v3 {
+                    include!("envoy.extensions.request_id.uuid.v3.rs");
+                }
+            }
         }
         pub mod retry {
             pub mod host {
@@ -138,6 +201,20 @@ pub mod envoy {
                 pub mod previous_priorities {
                     pub mod v3 {
                         include!("envoy.extensions.retry.priority.previous_priorities.v3.rs");
+                    }
+                }
+            }
+        }
+        pub mod tracers {
+            pub mod opentelemetry {
+                pub mod resource_detectors {
+                    pub mod v3 {
+                        include!("envoy.extensions.tracers.opentelemetry.resource_detectors.v3.rs");
+                    }
+                }
+                pub mod samplers {
+                    pub mod v3 {
+                        include!("envoy.extensions.tracers.opentelemetry.samplers.v3.rs");
                     }
                 }
             }
@@ -163,9 +240,24 @@ pub mod envoy {
         }
     }
     pub mod r#type {
+        pub mod http {
+            pub mod v3 {
+                include!("envoy.r#type.http.v3.rs");
+            }
+        }
         pub mod matcher {
             pub mod v3 {
                 include!("envoy.r#type.matcher.v3.rs");
+            }
+        }
+        pub mod metadata {
+            pub mod v3 {
+                include!("envoy.r#type.metadata.v3.rs");
+            }
+        }
+        pub mod tracing {
+            pub mod v3 {
+                include!("envoy.r#type.tracing.v3.rs");
             }
         }
         pub mod v3 {
@@ -213,5 +305,31 @@ pub mod google {
 pub mod maille {
     pub mod v1 {
         include!("maille.v1.rs");
+    }
+}
+pub mod opentelemetry {
+    pub mod proto {
+        pub mod collector {
+            pub mod trace {
+                pub mod v1 {
+                    include!("opentelemetry.proto.collector.trace.v1.rs");
+                }
+            }
+        }
+        pub mod common {
+            pub mod v1 {
+                include!("opentelemetry.proto.common.v1.rs");
+            }
+        }
+        pub mod resource {
+            pub mod v1 {
+                include!("opentelemetry.proto.resource.v1.rs");
+            }
+        }
+        pub mod trace {
+            pub mod v1 {
+                include!("opentelemetry.proto.trace.v1.rs");
+            }
+        }
     }
 }

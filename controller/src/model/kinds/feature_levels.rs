@@ -6,7 +6,9 @@
 
 use serde_json::Value;
 
-use super::{AnyObject, Kind};
+use super::external_service::EGRESS_LEVEL;
+use super::jwt_policy::JWT_POLICY_LEVEL;
+use super::{AnyObject, Kind, fault_policy::FAULT_POLICY_LEVEL};
 
 struct GatedField {
     kind: Kind,
@@ -17,11 +19,104 @@ struct GatedField {
 }
 
 /// Each release adds its new fields, and removes those whose level has become the lowest supported.
-const FIELDS: &[GatedField] = &[GatedField {
-    kind: Kind::Service,
-    path: "spec.exposure",
-    level: 2,
-}];
+const FIELDS: &[GatedField] = &[
+    GatedField {
+        kind: Kind::FaultPolicy,
+        path: "spec",
+        level: FAULT_POLICY_LEVEL,
+    },
+    GatedField {
+        kind: Kind::RateLimitPolicy,
+        path: "spec",
+        level: super::rate_limit_policy::RATE_LIMIT_LEVEL,
+    },
+    GatedField {
+        kind: Kind::Service,
+        path: "spec.exposure",
+        level: 2,
+    },
+    GatedField {
+        kind: Kind::MeshSettings,
+        path: "spec.tap",
+        level: 2,
+    },
+    GatedField {
+        kind: Kind::MeshSettings,
+        path: "spec.tracing",
+        level: 2,
+    },
+    GatedField {
+        kind: Kind::HttpRoute,
+        path: "spec.rules.retry",
+        level: 2,
+    },
+    GatedField {
+        kind: Kind::HttpRoute,
+        path: "spec.rules.sessionPersistence",
+        level: 2,
+    },
+    GatedField {
+        kind: Kind::GrpcRoute,
+        path: "spec.rules.sessionPersistence",
+        level: 2,
+    },
+    authorization_field("spec.rules.from.notIdentities", 2),
+    authorization_field("spec.rules.from.notNamespaces", 2),
+    authorization_field("spec.rules.from.networks", 2),
+    authorization_field("spec.rules.from.notNetworks", 2),
+    authorization_field("spec.rules.to.notPorts", 2),
+    authorization_field("spec.rules.to.notMethods", 2),
+    authorization_field("spec.rules.to.notPaths", 2),
+    authorization_field("spec.rules.to.hosts", 2),
+    authorization_field("spec.rules.to.notHosts", 2),
+    authorization_field("spec.rules.to.headers", 2),
+    authorization_field("spec.rules.from.claims", JWT_POLICY_LEVEL),
+    GatedField {
+        kind: Kind::JwtPolicy,
+        path: "spec",
+        level: JWT_POLICY_LEVEL,
+    },
+    GatedField {
+        kind: Kind::MeshSettings,
+        path: "spec.jwt",
+        level: JWT_POLICY_LEVEL,
+    },
+    egress_field(Kind::ExternalService, "spec"),
+    egress_field(Kind::BackendTlsPolicy, "spec"),
+    egress_field(Kind::MeshSettings, "spec.egress"),
+    // Only a reference to an `ExternalService` is stored with a group.
+    egress_field(Kind::TrafficPolicy, "spec.targetRef.group"),
+    egress_field(Kind::HttpRoute, PARENT_GROUP),
+    egress_field(Kind::HttpRoute, BACKEND_GROUP),
+    egress_field(Kind::HttpRoute, MIRROR_GROUP),
+    egress_field(Kind::GrpcRoute, PARENT_GROUP),
+    egress_field(Kind::GrpcRoute, BACKEND_GROUP),
+    egress_field(Kind::GrpcRoute, MIRROR_GROUP),
+    egress_field(Kind::TlsRoute, PARENT_GROUP),
+    egress_field(Kind::TlsRoute, BACKEND_GROUP),
+    egress_field(Kind::TcpRoute, PARENT_GROUP),
+    egress_field(Kind::TcpRoute, BACKEND_GROUP),
+];
+
+const PARENT_GROUP: &str = "spec.parentRefs.group";
+const BACKEND_GROUP: &str = "spec.rules.backendRefs.group";
+const MIRROR_GROUP: &str = "spec.rules.filters.requestMirror.backendRef.group";
+
+const fn egress_field(kind: Kind, path: &'static str) -> GatedField {
+    GatedField {
+        kind,
+        path,
+        level: EGRESS_LEVEL,
+    }
+}
+
+const fn authorization_field(path: &'static str, level: u32) -> GatedField {
+    GatedField {
+        kind: Kind::AuthorizationPolicy,
+        path,
+        level,
+    }
+}
 
 fn fields_after(kind: Kind, level: u32) -> impl Iterator<Item = &'static GatedField> {
     let is_newer = move |field: &&GatedField| field.kind == kind && field.level > level;

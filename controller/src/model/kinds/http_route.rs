@@ -4,7 +4,9 @@ pub mod cors;
 mod headers;
 pub mod mirror;
 mod redirect;
+mod retry;
 mod rewrite;
+pub mod session;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -17,7 +19,9 @@ use cors::Cors;
 pub use headers::{Header, HeaderModifier};
 use mirror::RequestMirror;
 pub use redirect::{Redirect, Scheme};
+pub use retry::RouteRetry;
 pub use rewrite::{PathModifier, UrlRewrite};
+use session::SessionPersistence;
 
 /// An `HTTPRoute` object.
 pub type HttpRoute = Object<HttpRouteSpec>;
@@ -62,6 +66,13 @@ pub struct Rule {
     /// Timeouts. `0s` disables a timeout. Default: see TrafficPolicy.
     #[serde(default, skip_serializing_if = "is_default")]
     pub timeouts: Option<Timeouts>,
+    /// Retries connection errors, per-attempt timeouts and the listed statuses, for every method.
+    /// Replaces `attempts`, `on` and `backoff` of a TrafficPolicy. Default: see TrafficPolicy.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub retry: Option<RouteRetry>,
+    /// Sends the requests of a session to the same endpoint, regardless of backend weights.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub session_persistence: Option<SessionPersistence>,
     /// Why the rule is unsupported. Its requests get a 500 response. Set only on Kubernetes routes,
     /// because `maille apply` rejects the whole route.
     #[serde(default, skip_serializing_if = "is_default")]

@@ -7,8 +7,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AccessLogs, Duration, Object, StringFormat, TrafficPolicySpec, is_default, labels, ordered,
-    traffic_policy,
+    AccessLogs, Duration, Object, StringFormat, TracingSettings, TrafficPolicySpec, is_default,
+    labels, ordered, traffic_policy,
 };
 
 /// The mesh's settings.
@@ -46,9 +46,24 @@ pub struct MeshSettingsSpec {
     /// DNS settings. Default: the defaults of its fields.
     #[serde(default, skip_serializing_if = "is_default")]
     pub dns: DnsSettings,
+    /// The URLs from which the keys of a JWTPolicy may be fetched. Default: the defaults of its
+    /// fields.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub jwt: super::jwt_policy::JwtSettings,
+    /// The header and query values that `maille tap` may show. Default: a few common headers.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub tap: super::tap::TapSettings,
     /// Access logging. Sidecars log each inbound request and opaque connection to standard output.
     #[serde(default, skip_serializing_if = "is_default")]
     pub access_log: AccessLogs,
+    /// Distributed tracing. Sidecars propagate the trace context of HTTP and gRPC requests, and
+    /// send spans to an OpenTelemetry collector. Default: off.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub tracing: Option<TracingSettings>,
+    /// The action for destinations that are neither in the mesh nor in an ExternalService.
+    /// Default: allow.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub egress: super::external_service::EgressSettings,
 }
 
 /// The mesh-wide mTLS mode and its overrides.

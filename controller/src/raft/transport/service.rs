@@ -366,6 +366,17 @@ impl Peer for PeerService {
         }))
     }
 
+    async fn grant_shares(
+        &self,
+        request: Request<proto::GrantSharesRequest>,
+    ) -> RpcResult<proto::ShareResponse> {
+        self.check_envelope(&request.get_ref().envelope, request.extensions())?;
+        let forwarded = request.into_inner();
+        let request = forwarded.request.unwrap_or_default();
+        let response = self.raft.grant_shares(&forwarded.holder, &request);
+        response.map(Response::new)
+    }
+
     async fn roster(
         &self,
         request: Request<proto::RosterRequest>,
@@ -391,6 +402,27 @@ impl Peer for PeerService {
         self.check_envelope(&request.get_ref().envelope, request.extensions())?;
         let response = self.query_handler()?.loads(request.into_inner());
         response.await.map(Response::new)
+    }
+
+    async fn traffic_here(
+        &self,
+        request: Request<proto::TrafficHereRequest>,
+    ) -> RpcResult<proto::TrafficResponse> {
+        self.check_envelope(&request.get_ref().envelope, request.extensions())?;
+        let response = self.query_handler()?.traffic(request.into_inner());
+        response.await.map(Response::new)
+    }
+
+    type TapHereStream = crate::raft::PeerTapStream;
+
+    async fn tap_here(
+        &self,
+        request: Request<proto::TapHereRequest>,
+    ) -> RpcResult<Self::TapHereStream> {
+        self.check_envelope(&request.get_ref().envelope, request.extensions())?;
+        self.query_handler()?
+            .tap(request.into_inner())
+            .map(Response::new)
     }
 
     async fn issued_here(

@@ -11,14 +11,20 @@ mod authorization;
 mod allowed_peers;
 mod chain;
 mod cluster;
+mod egress;
 pub(super) mod endpoints;
 mod http;
 mod inbound;
+mod jwt;
 mod outbound;
 mod pod;
+mod rate_limit;
 mod secret;
 mod split;
 mod tls;
+mod trace;
+
+pub(crate) use trace::with_tracing;
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -32,10 +38,13 @@ use xds_api::type_url::TypeUrl;
 use super::messages::extension;
 use super::route::l4::BLACKHOLE;
 use super::upstream::{assignment, locality, pods};
+use super::workload::trace::collector;
 use super::{ResourceRef, TranslatedResource, route};
 use crate::model::{Instance, Mesh, Name};
+use crate::xds::names::JwtFilterName;
 use crate::xds::names::{
-    AllowedPeersName, AppClusterName, AuthzName, ListenerName, PodPort, ServicePortRef, SplitName,
+    AllowedPeersName, AppClusterName, AuthzName, ListenerName, PodPort, RateLimitName,
+    ServicePortRef, SplitName,
 };
 use crate::xds::scope::Dialect;
 
@@ -43,6 +52,8 @@ use crate::xds::scope::Dialect;
 const PASSTHROUGH: &str = "passthrough";
 /// The name suffix of a cluster that carries opaque connections.
 pub(crate) const OPAQUE_SUFFIX: &str = "/tcp";
+/// The name suffix of the cluster through which spans are exported.
+const COLLECTOR_SUFFIX: &str = "/otlp";
 /// The ALPN protocol of an opaque connection carried in a dedicated TLS connection.
 const OPAQUE_ALPN: &str = "maille-tcp";
 /// Listeners for node ports in one Envoy. Each pair of node address and port needs its own, at
@@ -61,12 +72,14 @@ pub(crate) fn translate(
         TypeUrl::Listener => listener(mesh, name, client),
         TypeUrl::Route => match PodPort::parse(&name) {
             Some(port) => route::translate_pod(Dialect::Envoy, mesh, name, &port),
-            None => {
-                let port = ServicePortRef::parse(&name)?;
-                route::translate(Dialect::Envoy, mesh, name, &port, client)
-            }
+            None => match ServicePortRef::parse(&name) {
+                Some(port) => route::translate(Dialect::Envoy, mesh, name, &port, client),
+                None => egress::routes::translate(mesh, &name),
+            },
         },
-        TypeUrl::Cluster => cluster::translate(mesh, name),
+        TypeUrl::Cluster => {
+            egress::cluster::translate(mesh, &name).or_else(|| cluster::translate(mesh, name))
+        }
         TypeUrl::Endpoints => match PodPort::parse(&name) {
             Some(port) => pods::endpoint(mesh, name, &port, endpoints::lb_endpoint),
             None => {
@@ -78,9 +91,15 @@ pub(crate) fn translate(
             Some(callers) => allowed_peers::translate(mesh, name, &callers),
             None => secret::translate(mesh, name),
         },
+        TypeUrl::Extension if RateLimitName::parse(&name).is_some() => {
+            rate_limit::translate(mesh, name)
+        }
         TypeUrl::Extension => match SplitName::parse(&name) {
             Some(split) => split::translate(mesh, name, &split, client),
-            None => authorization::translate(mesh, name.clone(), &AuthzName::parse(&name)?),
+            None => match JwtFilterName::parse(&name) {
+                Some(filter) => jwt::translate(mesh, name, &filter),
+                None => authorization::translate(mesh, name.clone(), &AuthzName::parse(&name)?),
+            },
         },
     }
 }
@@ -101,7 +120,8 @@ fn listener(mesh: &Mesh, name: Arc<str>, client: Option<&str>) -> Option<Transla
             None => pod::listener(mesh, name, addr),
         },
         ListenerName::Upstream(workload, listen) => {
-            outbound::explicit_listener(mesh, name, &workload, listen)
+            outbound::explicit_listener(mesh, name.clone(), &workload, listen)
+                .or_else(|| egress::listener(mesh, &name, &workload, listen))
         }
         _ => None,
     }
@@ -117,7 +137,7 @@ pub(crate) fn legacy_inbound(mesh: &Mesh, name: &Arc<str>) -> Option<TranslatedR
 }
 
 /// Returns the wildcard resources that all Envoys share: the listeners of services and of pods
-/// behind headless services.
+/// behind headless services, and the clusters that no listener links to.
 pub(crate) fn wildcard_resources(mesh: &Mesh) -> BTreeSet<ResourceRef> {
     let services = mesh.services().iter().flat_map(|(service, entry)| {
         let external = entry.object.spec.exposure.addresses.iter().copied();
@@ -130,7 +150,8 @@ pub(crate) fn wildcard_resources(mesh: &Mesh) -> BTreeSet<ResourceRef> {
     let listeners =
         addresses.map(|addr| (TypeUrl::Listener, ListenerName::Address(addr).resource()));
     let clusters = [PASSTHROUGH, BLACKHOLE].map(|name| (TypeUrl::Cluster, name.into()));
-    listeners.chain(clusters).collect()
+    let collector = collector(mesh).map(|port| (TypeUrl::Cluster, collector_cluster(&port).into()));
+    listeners.chain(clusters).chain(collector).collect()
 }
 
 /// Returns the lowest node ports that fit [`MAX_NODE_PORT_LISTENERS`], each at every node.
@@ -150,7 +171,9 @@ pub(crate) fn workload_listeners(mesh: &Mesh, workload_name: &Name) -> BTreeSet<
     let upstreams = workload_spec.iter().flat_map(|spec| &spec.upstreams);
     let explicit =
         upstreams.map(|upstream| ListenerName::Upstream(workload_name.clone(), upstream.listen));
-    let names = redirected.into_iter().chain(explicit);
+    let egress = egress::listen_addresses(mesh, workload_name).into_iter();
+    let egress = egress.map(|listen| ListenerName::Upstream(workload_name.clone(), listen));
+    let names = redirected.into_iter().chain(explicit).chain(egress);
     names
         .map(|name| (TypeUrl::Listener, name.resource()))
         .collect()
@@ -171,6 +194,9 @@ pub(crate) fn placeholder(kind: TypeUrl, name: &Arc<str>) -> Option<Arc<Resource
             TranslatedResource::leaf(name, &routes)
         }
         TypeUrl::Endpoints => assignment(name, Vec::new()),
+        TypeUrl::Extension if JwtFilterName::parse(&name).is_some() => jwt::placeholder(name),
+        // The port no longer exists, so its authorization filters deny everything.
+        TypeUrl::Extension if RateLimitName::parse(&name).is_some() => rate_limit::unlimited(name),
         TypeUrl::Extension => {
             let deny_all = authorization::deny_all(AuthzName::parse(&name)?.is_http);
             TranslatedResource::leaf(name.clone(), &extension(&name, deny_all))
@@ -203,6 +229,11 @@ fn application_address(instance: &Instance, port: u16) -> Option<SocketAddr> {
 /// Returns the name of the cluster that carries opaque connections to a port.
 fn opaque_cluster(port: &impl Display) -> String {
     format!("{port}{OPAQUE_SUFFIX}")
+}
+
+/// Returns the name of the cluster through which spans are exported to a port.
+fn collector_cluster(port: &ServicePortRef) -> String {
+    format!("{port}{COLLECTOR_SUFFIX}")
 }
 
 /// Returns the name of the cluster for a local application port.

@@ -3,14 +3,18 @@
 pub(super) mod matching;
 pub(super) mod grpc_match;
 mod retry;
+mod session;
 mod action;
+pub(super) mod fault;
 pub(super) mod filter;
 pub(super) mod l4;
+pub(super) mod server_side;
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use xds_api::envoy::config::route::v3::route::Action;
 use xds_api::envoy::config::route::v3::{Route, RouteConfiguration};
 use xds_api::type_url::TypeUrl;
 
@@ -86,12 +90,14 @@ pub(crate) fn route_config(
     let (mut routes, mut clusters) = (Vec::new(), BTreeSet::new());
     for candidate in &candidates {
         let translated = candidate.translate(&actions);
-        routes.extend(translated.routes);
+        let owner = effective.iter().find(|key| key.name == *candidate.route);
+        let (owner, rule) = (owner.copied(), candidate.rule.name.as_deref());
+        routes.extend(fault::apply(&actions, owner, rule, translated.routes));
         clusters.extend(translated.clusters);
     }
     // A service with routes serves only the requests that they match.
     if effective.is_empty() {
-        routes.push(actions.default_route());
+        routes = fault::apply(&actions, None, None, vec![actions.default_route()]);
         clusters.insert(port.resource());
     }
     Some((route_configuration(name, routes), clusters))
@@ -129,8 +135,19 @@ impl RouteCandidate<'_> {
             self.no_backend_status,
             &mut clusters,
         );
+        let mut extensions = BTreeMap::new();
+        if matches!(action, Action::Route(_)) {
+            let (dialect, level) = (actions.dialect, actions.mesh.level());
+            if let Some(config) = &self.rule.retry {
+                extensions.extend(retry::native_extension(dialect, level, config));
+            }
+            if let Some(config) = &self.rule.session_persistence {
+                extensions.extend(session::route_extension(dialect, level, &name, config));
+            }
+        }
         let route = Route {
             name,
+            typed_per_filter_config: extensions,
             r#match: Some(route_match(&self.condition)),
             action: Some(action),
             ..Default::default()

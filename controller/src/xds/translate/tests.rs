@@ -21,10 +21,15 @@ use crate::model::{Command, Instance, Kind, ObjectKey, Observe, ObservedObject};
 
 mod cached;
 mod declared;
+mod egress;
 mod exposure;
+mod faults;
+mod rate_limits;
 mod opaque_ports;
 mod capabilities;
 mod readiness;
+mod route_retry;
+mod sessions;
 
 const SERVICES: &str = "
 apiVersion: v1

@@ -5,13 +5,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use xds_api::maille::v1;
 use xds_api::maille::v1::authorization_rule::Action as RuleAction;
 
+use super::jwt::{WorkloadJwtPolicies, claim_condition};
 use crate::model::kinds::authorization_policy::{
-    Action, AuthorizationPolicySpec, AuthorizationRule, Operation, Source, TargetRef,
+    Action, AuthorizationPolicySpec, AuthorizationRule, HeaderCondition, Operation, Source,
+    TargetRef,
 };
 use crate::model::kinds::mesh_settings::DefaultAuthorization;
 use crate::model::kinds::metadata::selects;
 use crate::model::kinds::{Kind, ServicePort};
 use crate::model::{Mesh, Name, in_namespace};
+
+/// The feature level from which native sidecars know `AuthorizationRule.conditions`.
+const CONDITIONS_LEVEL: u32 = 2;
 
 /// The ports that a policy applies to.
 #[derive(Debug)]
@@ -35,6 +40,8 @@ pub(crate) struct WorkloadRules<'a> {
     policies: Vec<AppliedPolicy<'a>>,
     /// The mesh default, which applies if there is no allow policy.
     default: DefaultAuthorization,
+    /// The JWT policies, each of which adds a deny rule to its ports.
+    pub(crate) jwt: WorkloadJwtPolicies<'a>,
 }
 
 impl<'a> WorkloadRules<'a> {
@@ -57,20 +64,22 @@ impl<'a> WorkloadRules<'a> {
         Self {
             policies,
             default: default.unwrap_or_default(),
+            jwt: WorkloadJwtPolicies::new(mesh, workload, labels),
         }
     }
 
     /// Returns every port that a policy mentions.
     pub(crate) fn named_ports(&self) -> impl Iterator<Item = u16> + '_ {
-        self.policies.iter().flat_map(|policy| {
+        let named = self.policies.iter().flat_map(|policy| {
             let targeted = match &policy.scope {
                 PortScope::All => BTreeSet::new(),
                 PortScope::Ports(ports) => ports.clone(),
             };
             let operations = policy.spec.rules.iter().flat_map(|rule| &rule.to);
-            let named = operations.flat_map(|operation| operation.ports.iter().copied());
-            targeted.into_iter().chain(named)
-        })
+            let named = operations.flat_map(|to| to.ports.iter().chain(&to.not_ports));
+            targeted.into_iter().chain(named.copied())
+        });
+        named.chain(self.jwt.ports())
     }
 
     /// Returns the rules for a port.
@@ -84,7 +93,9 @@ impl<'a> WorkloadRules<'a> {
     }
 
     fn rules(&self, port: Option<u16>) -> Vec<v1::AuthorizationRule> {
-        let mut rules = Vec::new();
+        // This rule is first, so that a missing token is reported as such.
+        let jwt = port.and_then(|port| self.jwt.for_port(port));
+        let mut rules = Vec::from_iter(jwt.map(|policy| policy.deny_rule()));
         for policy in self.policies.iter().filter(|policy| policy.covers(port)) {
             for rule in &policy.spec.rules {
                 rules.extend(policy.expand(rule, port));
@@ -145,6 +156,7 @@ impl AppliedPolicy<'_> {
         };
         to.iter()
             .filter(|to| to.ports.is_empty() || port.is_some_and(|port| to.ports.contains(&port)))
+            .filter(|to| port.is_none_or(|port| !to.not_ports.contains(&port)))
             .flat_map(|operation| from.iter().map(move |source| (source, operation)))
             .map(|(source, operation)| v1::AuthorizationRule {
                 action: action as i32,
@@ -153,9 +165,49 @@ impl AppliedPolicy<'_> {
                 namespaces: source.namespaces.clone(),
                 methods: operation.methods.clone(),
                 paths: operation.paths.clone(),
+                conditions: conditions(source, operation),
             })
             .collect()
     }
+}
+
+/// Returns `None` if there are no conditions, so that the rule has its level 1 encoding.
+fn conditions(source: &Source, operation: &Operation) -> Option<v1::AuthorizationConditions> {
+    let header = |header: &HeaderCondition| v1::AuthorizationHeader {
+        name: header.name.to_ascii_lowercase(),
+        values: header.values.clone(),
+        not_values: header.not_values.clone(),
+    };
+    let conditions = v1::AuthorizationConditions {
+        not_identities: source.not_identities.clone(),
+        not_namespaces: source.not_namespaces.clone(),
+        networks: source.networks.clone(),
+        not_networks: source.not_networks.clone(),
+        not_methods: operation.not_methods.clone(),
+        not_paths: operation.not_paths.clone(),
+        hosts: operation.hosts.clone(),
+        not_hosts: operation.not_hosts.clone(),
+        headers: operation.headers.iter().map(header).collect(),
+        claims: source.claims.iter().map(claim_condition).collect(),
+        missing_token: None,
+    };
+    (conditions != v1::AuthorizationConditions::default()).then_some(conditions)
+}
+
+/// Adapts rules to a native sidecar's feature level. If the sidecar does not know a rule's
+/// conditions, a deny rule applies without them, and an allow rule is dropped. The port's
+/// `default_deny` does not depend on the rules, so the sidecar can only deny more.
+pub(crate) fn at_level(
+    mut rules: Vec<v1::AuthorizationRule>,
+    level: u32,
+) -> Vec<v1::AuthorizationRule> {
+    if level < CONDITIONS_LEVEL {
+        rules.retain_mut(|rule| {
+            let denies = matches!(rule.action(), RuleAction::Deny | RuleAction::WouldDeny);
+            rule.conditions.take().is_none() || denies
+        });
+    }
+    rules
 }
 
 /// Returns the ports that a policy applies to, or `None` if it does not select the workload.
@@ -178,7 +230,7 @@ fn port_scope(
 
 /// Returns the workload's ports behind a Service, or `None` if the Service neither selects the
 /// workload nor lists it in an EndpointSlice.
-fn targeted_ports(
+pub(super) fn targeted_ports(
     mesh: &Mesh,
     workload: &Name,
     labels: &BTreeMap<String, String>,

@@ -118,7 +118,7 @@ fn common_context(validation: ValidationContextType, alpn: &[&str]) -> CommonTls
         }],
         validation_context_type: Some(validation),
         alpn_protocols: alpn.iter().map(|&protocol| protocol.to_owned()).collect(),
-        tls_certificate_provider_instance: None,
+        ..Default::default()
     }
 }
 
@@ -133,7 +133,9 @@ fn agent_source() -> ConfigSource {
         target_specifier: Some(TargetSpecifier::EnvoyGrpc(EnvoyGrpc {
             cluster_name: AGENT_CLUSTER.to_owned(),
             retry_policy: Some(retry),
+            ..Default::default()
         })),
+        ..Default::default()
     };
     let source = ApiConfigSource {
         api_type: ApiType::DeltaGrpc as i32,

@@ -9,11 +9,12 @@ use xds_api::maille::v1::{self, Inbound, InboundPort, Protocol};
 use crate::model::kinds::{AccessLog, MtlsMode, WorkloadSpec};
 use crate::model::references::upstream_service;
 use crate::model::{Mesh, Name};
-use crate::xds::translate::TranslatedResource;
-use crate::xds::translate::authz::rules::WorkloadRules;
+use crate::xds::translate::authz::rules::{WorkloadRules, at_level};
 use crate::xds::translate::messages::metadata;
+use crate::xds::translate::rate_limits::WorkloadLimits;
 use crate::xds::translate::workload::declared::port_protocols;
 use crate::xds::translate::workload::{access_log, identity, mtls_mode, overrides};
+use crate::xds::translate::{TranslatedResource, WorkloadTracing};
 
 pub(super) fn translate(
     mesh: &Mesh,
@@ -35,21 +36,29 @@ pub(super) fn translate(
     for port in rules.named_ports().chain(overridden.copied()) {
         protocols.entry(port).or_insert(Protocol::Detect);
     }
+    let limits = WorkloadLimits::new(mesh, workload);
+    for port in limits.ports() {
+        protocols.entry(port).or_insert(Protocol::Detect);
+    }
     let ports = protocols.into_iter().map(|(port, protocol)| InboundPort {
         port: u32::from(port),
         protocol: protocol as i32,
         mtls: mtls(Some(port)),
-        rules: rules.for_port(port),
+        rules: at_level(rules.for_port(port), mesh.level()),
         default_deny: rules.denies_by_default(Some(port)),
         audited_by: rules.audited_by(Some(port)),
+        jwt: rules
+            .jwt
+            .for_port(port)
+            .and_then(|policy| policy.verification(mesh)),
     });
-    let inbound = Inbound {
+    let mut inbound = Inbound {
         namespace: workload.namespace.clone(),
         workload: workload.name.clone(),
         identity,
         ports: ports.collect(),
         default_mtls: mtls(None),
-        default_rules: rules.for_other_ports(),
+        default_rules: at_level(rules.for_other_ports(), mesh.level()),
         default_deny: rules.denies_by_default(None),
         default_audited_by: rules.audited_by(None),
         upstreams: spec
@@ -60,13 +69,27 @@ pub(super) fn translate(
             AccessLog::Apache => v1::AccessLog::Apache,
             AccessLog::Json => v1::AccessLog::Json,
         } as i32,
+        tracing: WorkloadTracing::new(mesh, workload).map(tracing_message),
+        rate_limits: Vec::new(),
+        egress: super::egress::policy(mesh, &workload.namespace),
     };
+    limits.add_to(&mut inbound, mesh.level());
     let listener = Listener {
         name: name.to_string(),
         metadata: metadata(&inbound),
         ..Default::default()
     };
     Some(TranslatedResource::leaf(name, &listener))
+}
+
+fn tracing_message(tracing: WorkloadTracing) -> v1::Tracing {
+    v1::Tracing {
+        collector_namespace: tracing.collector.service.namespace,
+        collector_service: tracing.collector.service.name,
+        collector_port: u32::from(tracing.collector.port),
+        sampled_per_million: tracing.sampled_per_million,
+        resource: tracing.resource,
+    }
 }
 
 fn upstreams(workload: &Name, spec: &WorkloadSpec) -> Vec<v1::Upstream> {

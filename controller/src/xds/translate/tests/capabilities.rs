@@ -22,6 +22,7 @@ const GUEST: &str = "spiffe://test.mesh/ns/shop/sa/guest";
 /// Returns a mesh with the service `web` and one of its workloads for each dialect.
 fn mesh() -> TestLog {
     let mut log = TestLog::new();
+    log.set_level(xds_api::node::LEVEL);
     let trust = SetTrust {
         roots: vec![Root {
             certificate: vec![7; 100].into(),
@@ -107,7 +108,15 @@ fn example(feature: Feature) -> Option<[Command; 2]> {
         let name = ("maille-system", "default");
         ["mtls: {mode: Strict}", more].map(|spec| puts(&manifest(Kind::MeshSettings, name, spec)))
     };
+    let faults = |more: &str| {
+        let spec = format!("targetRef: {{name: web}}, {more}");
+        puts(&manifest(Kind::FaultPolicy, ("shop", "web"), &spec))
+    };
     let added = |more: String| [puts(WEB), puts(&more)];
+    let rate_limit = |more: &str| {
+        let spec = format!("targetRef: {{name: web}}, total: {{requests: 5}}, {more}");
+        added(manifest(Kind::RateLimitPolicy, ("shop", "web"), &spec))
+    };
     let revoked = |subject: &str, ends_at| {
         let revocation = Revocation {
             subject: subject.to_owned(),
@@ -130,6 +139,8 @@ fn example(feature: Feature) -> Option<[Command; 2]> {
             http_route(""),
             http_route("timeouts: {backendRequest: 1s}, "),
         ],
+        Feature::RouteRetries => [http_route(""), http_route("retry: {codes: [500]}, ")],
+        Feature::SessionPersistence => [http_route(""), http_route("sessionPersistence: {}, ")],
         Feature::Redirects => {
             let rule =
                 "filters: [{type: RequestRedirect, requestRedirect: {hostname: other.test}}]";
@@ -156,6 +167,14 @@ fn example(feature: Feature) -> Option<[Command; 2]> {
             );
             added(manifest(Kind::HttpRoute, ("desk", "web"), &spec))
         }
+        Feature::AuthorizationConditions => {
+            let spec = "action: Deny, rules: [{to: [{notHosts: [web.shop]}]}]";
+            added(manifest(Kind::AuthorizationPolicy, ("shop", "web"), spec))
+        }
+        Feature::SourceNetworks => {
+            let spec = "action: Deny, rules: [{from: [{networks: [10.0.0.0/8]}]}]";
+            added(manifest(Kind::AuthorizationPolicy, ("shop", "web"), spec))
+        }
         Feature::DeniedPaths => {
             let spec = "action: Deny, rules: [{to: [{paths: ['/admin/*']}]}]";
             added(manifest(Kind::AuthorizationPolicy, ("shop", "web"), spec))
@@ -167,10 +186,22 @@ fn example(feature: Feature) -> Option<[Command; 2]> {
             );
             added(manifest(Kind::AuthorizationPolicy, ("shop", "web"), &spec))
         }
+        Feature::Jwt => {
+            let spec = "targetRef: {name: web}, issuers: [{issuer: a, audiences: [web], jwksUrl: 'https://a.example/keys'}]";
+            added(manifest(Kind::JwtPolicy, ("shop", "web"), spec))
+        }
+        Feature::JwtKeyRefresh => return None,
+        Feature::JwtClaims => {
+            let spec = "rules: [{from: [{claims: [{name: sub, values: [ann]}]}]}]";
+            added(manifest(Kind::AuthorizationPolicy, ("shop", "web"), spec))
+        }
         Feature::PlainText => {
             settings("mtls: {mode: Strict, overrides: [{namespace: shop, mode: Permissive}]}")
         }
         Feature::AccessLogs => settings("mtls: {mode: Strict}, accessLog: {format: json}"),
+        Feature::Tracing => settings(
+            "mtls: {mode: Strict}, tracing: {collector: {name: web, namespace: shop, port: 81}}",
+        ),
         Feature::RevokedIdentities => revoked(GUEST, 0),
         Feature::RevokedCertificates => revoked(&"ab".repeat(32), 1_900_000_000),
         Feature::Upstreams => {
@@ -196,6 +227,22 @@ fn example(feature: Feature) -> Option<[Command; 2]> {
         }
         Feature::HttpStatuses => retries(["on: [internal]", "on: [internal, gateway-error]"]),
         Feature::Resets => retries(["on: [internal]", "on: [internal, reset]"]),
+        Feature::Faults => [puts(WEB), faults("abort: {percent: 5, httpStatus: 500}")],
+        Feature::FaultResets => [puts(WEB), faults("reset: {percent: 5}")],
+        Feature::FaultExpiry => [
+            faults("reset: {percent: 5}"),
+            faults("reset: {percent: 5}, expiresAt: '2020-01-01T00:00:00Z'"),
+        ],
+        Feature::RateLimits => rate_limit("scope: Local"),
+        Feature::MeshRateLimits => rate_limit("scope: Mesh"),
+        Feature::RateLimitAudit => rate_limit("audit: true"),
+        Feature::EgressModes => settings("mtls: {mode: Strict}, egress: {mode: Deny}"),
+        Feature::ExternalServices => {
+            let spec = "hosts: [api.test], ports: [{port: 443, appProtocol: tls}]";
+            added(manifest(Kind::ExternalService, ("shop", "api"), spec))
+        }
+        // The hashes do not cover external clusters. `egress.rs` tests them.
+        Feature::TlsOrigination => return None,
         Feature::RoundRobin => policies([
             "balancer: {type: ringHash, hashHeader: x-user}",
             "balancer: {type: roundRobin}",
@@ -221,7 +268,12 @@ fn example(feature: Feature) -> Option<[Command; 2]> {
                 ..client(Dialect::Native, locality)
             })
         }),
-        Feature::OpenConnections | Feature::Telemetry | Feature::LoadReports | Feature::Agent => {
+        Feature::OpenConnections
+        | Feature::Telemetry
+        | Feature::LoadReports
+        | Feature::InboundReports
+        | Feature::Tap
+        | Feature::Agent => {
             return None;
         }
     })
@@ -253,6 +305,19 @@ fn rejects_all(dialect: Dialect, log: &TestLog) -> bool {
     })
 }
 
+/// Returns whether the proxyless gRPC server has the filter that stands in for a rate limit.
+fn grpc_server_denies_for_rate_limit(log: &TestLog) -> bool {
+    let name = format!("serve/shop/{}/0.0.0.0:8080", Dialect::Grpc.name()).into();
+    let found = translate(
+        Dialect::Grpc,
+        log.state.mesh(),
+        TypeUrl::Listener,
+        &name,
+        None,
+    );
+    found.is_some_and(|found| String::from_utf8_lossy(found.resource.body()).contains("rate-limit"))
+}
+
 #[test]
 fn capability_table_matches_the_resources_sent() {
     for row in &TABLE {
@@ -261,6 +326,9 @@ fn capability_table_matches_the_resources_sent() {
         };
         let [without, with] = example.map(|command| {
             let mut log = mesh();
+            if row.feature == Feature::Tracing {
+                log.set_level(2);
+            }
             log.run(command).into_result().unwrap();
             log
         });
@@ -269,7 +337,8 @@ fn capability_table_matches_the_resources_sent() {
             let support = row.feature.support(dialect);
             let is_rejected = matches!(support, SupportLevel::Rejected(_));
             let expected = (support.is_sent() || is_rejected, is_rejected);
-            let found = (is_changed, rejects_all(dialect, &with));
+            let is_denied = dialect == Dialect::Grpc && grpc_server_denies_for_rate_limit(&with);
+            let found = (is_changed, is_denied || rejects_all(dialect, &with));
             assert_eq!(found, expected, "{:?} {dialect:?}: {support}", row.feature);
         }
     }

@@ -15,6 +15,7 @@ fn policy(change: impl FnOnce(&mut v1::Inbound)) -> Listener {
             rules: vec![rule()],
             default_deny: true,
             audited_by: "shop/later".into(),
+            jwt: None,
         }],
         upstreams: vec![v1::Upstream {
             listen: "[::1]:9001".into(),
@@ -22,6 +23,13 @@ fn policy(change: impl FnOnce(&mut v1::Inbound)) -> Listener {
             service: "api".into(),
             port: 80,
         }],
+        tracing: Some(v1::Tracing {
+            collector_namespace: "otel".into(),
+            collector_service: "collector".into(),
+            collector_port: 4317,
+            sampled_per_million: 1_000,
+            resource: [("service.name".to_owned(), "web".to_owned())].into(),
+        }),
         ..Default::default()
     };
     change(&mut inbound);
@@ -40,6 +48,10 @@ fn rule() -> v1::AuthorizationRule {
         namespaces: vec!["bank".into()],
         methods: vec!["PUT".into()],
         paths: vec!["/a".into(), "/b/*".into()],
+        conditions: Some(v1::AuthorizationConditions {
+            not_networks: vec!["10.0.0.0/8".into()],
+            ..Default::default()
+        }),
     }
 }
 
@@ -65,6 +77,8 @@ fn translates_every_field() {
         [Pattern::Exact("/a".into()), Pattern::Prefix("/b/".into())]
     );
     assert_eq!((&*rule.methods[0], &*rule.namespaces[0]), ("PUT", "bank"));
+    assert_eq!(&*rule.trust_domain, "mesh.test");
+    assert_eq!(rule.conditions.not_networks[0].to_string(), "10.0.0.0/8");
     let other = found.port(81);
     assert_eq!(
         (other.protocol, other.mtls, other.audited_by.as_deref()),
@@ -72,6 +86,10 @@ fn translates_every_field() {
     );
     assert_eq!(&*found.upstreams[0].target, "out/api.shop:80");
     assert_eq!(found.upstreams[0].listen.to_string(), "[::1]:9001");
+    let tracing = found.tracing.as_ref().unwrap();
+    assert_eq!(&*tracing.collector, "out/collector.otel:4317");
+    assert_eq!(tracing.sampled_per_million, 1_000);
+    assert_eq!(tracing.resource["service.name"], "web");
 }
 
 #[test]
@@ -99,6 +117,21 @@ fn invalid_values_are_rejected() {
     check(
         |proto| proto.ports[0].rules[0].paths = vec!["/*/x".into()],
         "ports[0].rules[0].paths[0]: \"/*/x\" may contain * only at the end",
+    );
+    check(
+        |proto| proto.tracing.as_mut().unwrap().collector_port = 0,
+        "tracing.collector_port: 0 is not a valid port",
+    );
+    check(
+        |proto| proto.tracing.as_mut().unwrap().sampled_per_million = 1_000_001,
+        "tracing.sampled_per_million: is more than a million",
+    );
+    check(
+        |proto| {
+            let conditions = proto.ports[0].rules[0].conditions.get_or_insert_default();
+            conditions.networks = vec!["10/8".into()];
+        },
+        "ports[0].rules[0].conditions.networks[0]: \"10/8\" is not a valid CIDR",
     );
     check(|proto| proto.identity.clear(), "identity: is empty");
     check(

@@ -122,6 +122,27 @@ fn translates_forwarding() {
 }
 
 #[test]
+fn translates_the_retry_extension() {
+    let extension = v1::RouteRetry {
+        min_backoff_millis: 100,
+        on_timeout: true,
+    };
+    let any = xds_api::google::protobuf::Any {
+        type_url: <v1::RouteRetry as prost::Name>::type_url(),
+        value: prost::Message::encode_to_vec(&extension).into(),
+    };
+    let mut proto = route(prefix("/"), ProtoAction::Route(to_cluster(PORT)));
+    proto
+        .typed_per_filter_config
+        .insert("maille.retry".into(), any);
+    let RouteAction::Forward(forward) = translate_route(proto).unwrap().action else {
+        panic!("no forward");
+    };
+    assert_eq!(forward.retry.backoff_min, Duration::from_millis(100));
+    assert!(forward.retry.on_timeout);
+}
+
+#[test]
 fn a_substitution_is_converted_to_regex_crate_syntax() {
     let mut action = to_cluster(PORT);
     action.regex_rewrite = Some(matcher::RegexMatchAndSubstitute {
@@ -337,6 +358,37 @@ fn translates_mirrors() {
     check(
         with(foreign),
         "route.request_mirror_policies[0]: contains fields that are only supported by Envoy or gRPC",
+    );
+}
+
+#[test]
+fn translates_faults() {
+    use xds_api::google::protobuf::Any;
+    use xds_api::maille::v1::{FaultInjection, fault_injection::Failure};
+    let with = |failure: Failure| {
+        let faults = FaultInjection {
+            policy: "shop/p".into(),
+            failure_percent: 5,
+            failure: Some(failure),
+            ..Default::default()
+        };
+        let any = Any {
+            type_url: <FaultInjection as prost::Name>::type_url(),
+            value: faults.encode_to_vec().into(),
+        };
+        let mut proto = route(prefix("/"), ProtoAction::Route(to_cluster(PORT)));
+        proto.typed_per_filter_config = [("maille.fault".to_owned(), any)].into();
+        proto
+    };
+    let found = translate_route(with(Failure::HttpStatus(503))).unwrap();
+    let expected = json!({
+        "policy": "shop/p", "delayPercent": 0, "delay": null, "failurePercent": 5,
+        "failure": {"httpStatus": 503}, "expiresAt": null,
+    });
+    assert_eq!(json!(found)["action"]["forward"]["faults"], expected);
+    check(
+        with(Failure::GrpcStatus(0)),
+        "typed_per_filter_config.maille.fault.grpc_status: must be from 1 to 16",
     );
 }
 
