@@ -212,7 +212,8 @@ pub enum Command {
     Envoy(envoy::Envoy),
     /// Print the bootstrap configuration of a proxyless gRPC app.
     Grpc(grpc::Grpc),
-    /// Show success rate, request rate, latency percentiles and denials for each resource of a kind.
+    /// Show success rate, request rate, latency percentiles and denials for each resource of a
+    /// kind.
     ///
     /// Proxies report to the controllers every few seconds, and the controllers keep 15 minutes in
     /// memory. A value that was not reported is shown as `-`, never as 0. Example:
@@ -224,8 +225,8 @@ pub enum Command {
     Edges(traffic::Edges),
     /// List route rules with their traffic, before and after retries.
     ///
-    /// Requests that no rule covers are grouped by gRPC method or path template. SUCCESS and RPS are
-    /// what clients see after retries; the ACTUAL columns count each attempt.
+    /// Requests that no rule covers are grouped by gRPC method or path template. SUCCESS and RPS
+    /// are what clients see after retries; the ACTUAL columns count each attempt.
     Routes(objects::Routes),
     /// Show allowed, denied and audited traffic by policy and client, or suggest policies.
     Authz(traffic::Authz),

@@ -116,7 +116,7 @@ impl SharedBucket {
 }
 
 impl Division {
-    /// Satisfies the smallest demands first. Whatever nobody demands is divided equally.
+    /// Satisfies the smallest demands first. The remainder is divided equally.
     fn new(mut demands: Vec<f64>) -> Self {
         demands.sort_unstable_by(f64::total_cmp);
         let count = demands.len() as f64;

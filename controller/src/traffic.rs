@@ -1,8 +1,8 @@
 //! The traffic that proxies have reported to this controller, in memory, and the taps on them.
 //!
 //! `resolve` names both ends of a reported flow. `history` stores one workload's reports, and
-//! `table` those of all workloads within a memory budget. `query` filters and groups them, as far as
-//! `view` lets the user see them. `xds::traffic` receives the reports, and `fleet` merges the
+//! `table` those of all workloads within a memory budget. `query` filters and groups them, as far
+//! as `view` lets the user see them. `xds::traffic` receives the reports, and `fleet` merges the
 //! results of all controllers.
 
 mod resolve;

@@ -1,5 +1,5 @@
-//! The dashboard's access to the controllers. It runs for days, during which certificates expire and
-//! pods are replaced.
+//! The dashboard's access to the controllers. It runs for days, during which certificates expire
+//! and pods are replaced.
 
 use std::cell::RefCell;
 

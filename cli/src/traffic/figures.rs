@@ -1,4 +1,5 @@
-//! The rates, percentages and percentiles of some traffic. An unknown value is `-` or `null`, never 0.
+//! The rates, percentages and percentiles of some traffic. An unknown value is `-` or `null`, never
+//! 0.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Names the ends of a flow. A proxy knows its peer's address and identity, and the mesh knows which
-//! pod of which Deployment that is.
+//! Names the ends of a flow. A proxy knows its peer's address and identity, and the mesh knows
+//! which pod of which Deployment that is.
 
 use std::collections::HashMap;
 use std::net::IpAddr;

@@ -1,5 +1,5 @@
-//! One period of a workload's traffic, encoded, because most periods are stored far longer than they
-//! are read.
+//! One period of a workload's traffic, encoded, because most periods are stored far longer than
+//! they are read.
 
 use std::collections::BTreeMap;
 

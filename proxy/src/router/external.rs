@@ -18,7 +18,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio_rustls::TlsStream;
 
-/// The pools are dropped at this number. A wildcard lets an application ask for any number of hosts.
+/// The pools are dropped at this number. A wildcard lets an application ask for any number of
+/// hosts.
 const MAX_HOSTS: usize = 256;
 
 /// The transport of the one endpoint that stands for all servers of an external cluster.

@@ -85,7 +85,8 @@ impl Tap {
         }
     }
 
-    /// Offers a connection that has just opened. It may stay open for days, so it gets an event now.
+    /// Offers a connection that has just opened. It may stay open for days, so it gets an event
+    /// now.
     pub(super) fn on_open(&mut self, record: &Record) {
         if let Some(details) = self.matching_details(record).filter(|_| !self.config.count) {
             self.push(record, details, true);

@@ -1,4 +1,5 @@
-//! The traffic reporting stream: sends statistics and tapped requests, and receives the taps to run.
+//! The traffic reporting stream: sends statistics and tapped requests, and receives the taps to
+//! run.
 
 use super::lrs::INTERVAL_BOUNDS;
 use super::stream::{OPEN_TIMEOUT, XdsStreamError, expect_response, send_report};

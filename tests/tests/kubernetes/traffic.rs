@@ -1,5 +1,5 @@
-//! "api is failing: who calls it, on which route, and why?" `/checkout/` fails every second request,
-//! a policy denies one caller, and another caller has no sidecar.
+//! "api is failing: who calls it, on which route, and why?" `/checkout/` fails every second
+//! request, a policy denies one caller, and another caller has no sidecar.
 
 use anyhow::{Context, ensure};
 use maille_tests::binaries::Binaries;

@@ -146,7 +146,8 @@ fn keep_highest<K: Ord, V, R: Ord>(
 pub(super) mod tests {
     use super::*;
 
-    /// Builds a chain of `count` workloads, `per_namespace` to a namespace, of which the last fails.
+    /// Builds a chain of `count` workloads, `per_namespace` to a namespace, of which the last
+    /// fails.
     pub(in crate::dashboard::graph) fn chain(count: usize, per_namespace: usize) -> Vec<EdgeRow> {
         let party = |n: usize| {
             PartyView::new(

@@ -45,8 +45,8 @@ pub(super) fn check(spec: &ExternalServiceSpec, validator: &mut ObjectValidator<
     }
 }
 
-/// Reports a policy without effect. Its other problems are reference errors, with which a Kubernetes
-/// policy is still committed, and fails its requests.
+/// Reports a policy without effect. Its other problems are reference errors, with which a
+/// Kubernetes policy is still committed, and fails its requests.
 pub(super) fn check_tls_policy(spec: &BackendTlsPolicySpec, validator: &mut ObjectValidator<'_>) {
     if !spec.target_refs.iter().any(|target| target.is_external()) {
         let message =

@@ -109,8 +109,8 @@ async fn check_connections(admin: &User, db: SocketAddr) -> anyhow::Result<()> {
     admin.await_rows(&cases).await
 }
 
-/// A true percentile lies between the application's delay and the duration that the client measured,
-/// however busy the machine is.
+/// A true percentile lies between the application's delay and the duration that the client
+/// measured, however busy the machine is.
 async fn check_percentiles(admin: &User, slow: SocketAddr) -> anyhow::Result<()> {
     let delay_millis = |rank: usize| -> u64 {
         match rank {

@@ -1,4 +1,5 @@
-//! An Envoy client in `maille stat`. Envoy reports a denial as a success, so the server supplies it.
+//! An Envoy client in `maille stat`. Envoy reports a denial as a success, so the server supplies
+//! it.
 
 use anyhow::ensure;
 use maille_tests::mesh::{NAMESPACE, await_ok};

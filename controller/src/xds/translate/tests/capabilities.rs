@@ -305,7 +305,7 @@ fn rejects_all(dialect: Dialect, log: &TestLog) -> bool {
     })
 }
 
-/// Returns whether the proxyless gRPC server has the filter that stands in for a rate limit.
+/// Returns whether the proxyless gRPC server has the deny filter that replaces a rate limit.
 fn grpc_server_denies_for_rate_limit(log: &TestLog) -> bool {
     let name = format!("serve/shop/{}/0.0.0.0:8080", Dialect::Grpc.name()).into();
     let found = translate(
