@@ -8,6 +8,7 @@ pub mod runtime;
 
 pub mod duration;
 pub mod expired_renewal;
+pub mod gateway;
 pub mod histogram;
 pub mod issuance;
 pub mod join_token;

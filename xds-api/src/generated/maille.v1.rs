@@ -1138,6 +1138,12 @@ pub struct TlsOrigination {
     /// Trusted certificates, in DER.
     #[prost(bytes = "bytes", repeated, tag = "3")]
     pub roots: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// If either list has an entry, the certificate must have one of these subject alternative names,
+    /// and `server_name` is only the SNI.
+    #[prost(string, repeated, tag = "4")]
+    pub dns_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "5")]
+    pub uris: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for TlsOrigination {
     const NAME: &'static str = "TlsOrigination";
@@ -1588,6 +1594,13 @@ pub struct Destination {
     /// Set for an ExternalService, whose `service` is `<name>.external`. From feature level 2.
     #[prost(message, optional, tag = "6")]
     pub external: ::core::option::Option<ExternalCluster>,
+    /// Set if a BackendTLSPolicy targets the Service. Only gateways use it. From feature level 2.
+    #[prost(message, optional, tag = "7")]
+    pub gateway_tls: ::core::option::Option<TlsOrigination>,
+    /// The port's declared protocol if it is HTTP/2 or gRPC. A gateway uses HTTP/2 for these backends
+    /// and for gRPC requests, and HTTP/1.1 otherwise. From feature level 2.
+    #[prost(bool, tag = "8")]
+    pub is_http2: bool,
 }
 impl ::prost::Name for Destination {
     const NAME: &'static str = "Destination";
@@ -7839,6 +7852,633 @@ pub mod admin_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "maille.v1.Admin";
     impl<T> tonic::server::NamedService for AdminServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FetchKeysRequest {
+    #[prost(message, optional, tag = "1")]
+    pub node: ::core::option::Option<super::super::envoy::config::core::v3::Node>,
+    /// The name of a Gateway in the node's namespace.
+    #[prost(string, tag = "2")]
+    pub gateway: ::prost::alloc::string::String,
+    /// Values of `GatewayCertificate.key_id`.
+    #[prost(string, repeated, tag = "3")]
+    pub key_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for FetchKeysRequest {
+    const NAME: &'static str = "FetchKeysRequest";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.FetchKeysRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.FetchKeysRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FetchKeysResponse {
+    /// Private keys in DER (PKCS #8, PKCS #1 or SEC1), by key ID. A key that the Gateway does not use
+    /// on this controller is omitted.
+    #[prost(btree_map = "string, bytes", tag = "1")]
+    pub keys: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::bytes::Bytes,
+    >,
+}
+impl ::prost::Name for FetchKeysResponse {
+    const NAME: &'static str = "FetchKeysResponse";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.FetchKeysResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.FetchKeysResponse".into()
+    }
+}
+/// In a Listener named `gateway/<namespace>/<name>`. The HTTP routes are in the RouteConfigurations
+/// `gateway/<namespace>/<name>/<shard>`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Gateway {
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "3")]
+    pub ports: ::prost::alloc::vec::Vec<GatewayPort>,
+    #[prost(message, optional, tag = "4")]
+    pub edge: ::core::option::Option<GatewayEdge>,
+    /// Presented to backends that have a BackendTLSPolicy.
+    #[prost(message, optional, tag = "5")]
+    pub backend_certificate: ::core::option::Option<GatewayCertificate>,
+    /// True if the Gateway names a backend certificate that cannot be used. TLS to backends then fails.
+    #[prost(bool, tag = "6")]
+    pub is_backend_certificate_invalid: bool,
+    /// IP addresses to listen on. Empty: those of the proxy's own configuration.
+    #[prost(string, repeated, tag = "7")]
+    pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for Gateway {
+    const NAME: &'static str = "Gateway";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.Gateway".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.Gateway".into()
+    }
+}
+/// The treatment of clients outside the mesh. The controller applies the defaults, so all limits are
+/// positive.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GatewayEdge {
+    /// The number of proxies in front of the gateway whose `X-Forwarded-*` headers are trusted.
+    #[prost(uint32, tag = "1")]
+    pub trusted_hops: u32,
+    /// Whether every connection starts with a PROXY protocol header, of version 1 or 2.
+    #[prost(bool, tag = "2")]
+    pub proxy_protocol: bool,
+    /// For each proxy.
+    #[prost(uint32, tag = "3")]
+    pub max_connections: u32,
+    /// For each proxy and client address.
+    #[prost(uint32, tag = "4")]
+    pub max_connections_per_client: u32,
+    /// For the PROXY header, the TLS handshake and the head of a request.
+    #[prost(uint64, tag = "5")]
+    pub header_timeout_millis: u64,
+    /// For a client that neither sends the rest of a request body nor reads the response.
+    #[prost(uint64, tag = "6")]
+    pub body_timeout_millis: u64,
+    /// For an HTTP connection without requests.
+    #[prost(uint64, tag = "7")]
+    pub idle_timeout_millis: u64,
+}
+impl ::prost::Name for GatewayEdge {
+    const NAME: &'static str = "GatewayEdge";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.GatewayEdge".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.GatewayEdge".into()
+    }
+}
+/// The listeners of one TCP port. They are all HTTP, one of TCP, or any mix of the TLS protocols.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GatewayPort {
+    #[prost(uint32, tag = "1")]
+    pub port: u32,
+    /// Their hostnames differ. The most specific one that matches the SNI or the request's host wins.
+    #[prost(message, repeated, tag = "2")]
+    pub listeners: ::prost::alloc::vec::Vec<GatewayListener>,
+    /// Absent if HTTPS clients need no certificate.
+    #[prost(message, optional, tag = "3")]
+    pub client_validation: ::core::option::Option<ClientValidation>,
+}
+impl ::prost::Name for GatewayPort {
+    const NAME: &'static str = "GatewayPort";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.GatewayPort".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.GatewayPort".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GatewayListener {
+    /// Unique in the Gateway, and without a slash: the listener's name, followed by
+    /// `@<name>.<namespace>` if it comes from a ListenerSet.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(enumeration = "gateway_listener::Protocol", tag = "2")]
+    pub protocol: i32,
+    /// In lower case, optionally starting with `*.`. Empty matches every host.
+    #[prost(string, tag = "3")]
+    pub hostname: ::prost::alloc::string::String,
+    /// At least one if the listener terminates TLS. The proxy uses the first that suits the client.
+    #[prost(message, repeated, tag = "4")]
+    pub certificates: ::prost::alloc::vec::Vec<GatewayCertificate>,
+    /// The TLSRoutes or the TCPRoute. The most specific hostname wins, and ties go to the first.
+    #[prost(message, repeated, tag = "5")]
+    pub routes: ::prost::alloc::vec::Vec<ConnectionRoute>,
+    /// The policies of the Gateway and of the listener. They are evaluated before a route's.
+    #[prost(message, optional, tag = "6")]
+    pub policy: ::core::option::Option<GatewayPolicy>,
+}
+/// Nested message and enum types in `GatewayListener`.
+pub mod gateway_listener {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Protocol {
+        Unspecified = 0,
+        Http = 1,
+        Https = 2,
+        TlsPassthrough = 3,
+        TlsTerminate = 4,
+        Tcp = 5,
+    }
+    impl Protocol {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "PROTOCOL_UNSPECIFIED",
+                Self::Http => "PROTOCOL_HTTP",
+                Self::Https => "PROTOCOL_HTTPS",
+                Self::TlsPassthrough => "PROTOCOL_TLS_PASSTHROUGH",
+                Self::TlsTerminate => "PROTOCOL_TLS_TERMINATE",
+                Self::Tcp => "PROTOCOL_TCP",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "PROTOCOL_UNSPECIFIED" => Some(Self::Unspecified),
+                "PROTOCOL_HTTP" => Some(Self::Http),
+                "PROTOCOL_HTTPS" => Some(Self::Https),
+                "PROTOCOL_TLS_PASSTHROUGH" => Some(Self::TlsPassthrough),
+                "PROTOCOL_TLS_TERMINATE" => Some(Self::TlsTerminate),
+                "PROTOCOL_TCP" => Some(Self::Tcp),
+                _ => None,
+            }
+        }
+    }
+}
+impl ::prost::Name for GatewayListener {
+    const NAME: &'static str = "GatewayListener";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.GatewayListener".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.GatewayListener".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GatewayCertificate {
+    /// `<namespace>/<name>`, for messages.
+    #[prost(string, tag = "1")]
+    pub secret: ::prost::alloc::string::String,
+    /// In DER, leaf first.
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub chain: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// The SHA-256 of the leaf's SubjectPublicKeyInfo, in hex.
+    #[prost(string, tag = "3")]
+    pub key_id: ::prost::alloc::string::String,
+}
+impl ::prost::Name for GatewayCertificate {
+    const NAME: &'static str = "GatewayCertificate";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.GatewayCertificate".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.GatewayCertificate".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClientValidation {
+    /// Trusted certificates, in DER. Without any, no client certificate is valid.
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub roots: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// Whether clients without a valid certificate are accepted too.
+    #[prost(bool, tag = "2")]
+    pub allow_insecure_fallback: bool,
+}
+impl ::prost::Name for ClientValidation {
+    const NAME: &'static str = "ClientValidation";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.ClientValidation".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.ClientValidation".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ConnectionRoute {
+    /// `<namespace>/<route>#<rule>`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Server names, optionally starting with `*.`. Empty matches every connection.
+    #[prost(string, repeated, tag = "2")]
+    pub hostnames: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "3")]
+    pub backends: ::prost::alloc::vec::Vec<ConnectionBackend>,
+    #[prost(message, optional, tag = "4")]
+    pub policy: ::core::option::Option<GatewayPolicy>,
+}
+impl ::prost::Name for ConnectionRoute {
+    const NAME: &'static str = "ConnectionRoute";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.ConnectionRoute".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.ConnectionRoute".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConnectionBackend {
+    /// A cluster without a CDS entry rejects its share of the connections.
+    #[prost(string, tag = "1")]
+    pub cluster: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub weight: u32,
+}
+impl ::prost::Name for ConnectionBackend {
+    const NAME: &'static str = "ConnectionBackend";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.ConnectionBackend".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.ConnectionBackend".into()
+    }
+}
+/// The policies of a listener or of a route rule. For an HTTP rule, it is in the Route's
+/// `typed_per_filter_config` under the key "maille.policy". The fields have the same meaning as in
+/// `InboundPort` and `Inbound`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GatewayPolicy {
+    #[prost(message, repeated, tag = "1")]
+    pub rules: ::prost::alloc::vec::Vec<AuthorizationRule>,
+    #[prost(bool, tag = "2")]
+    pub default_deny: bool,
+    #[prost(string, tag = "3")]
+    pub audited_by: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "4")]
+    pub jwt: ::core::option::Option<JwtVerification>,
+    /// Without `ports` and `matches`. All uses of a policy's name share its token buckets.
+    #[prost(message, repeated, tag = "5")]
+    pub rate_limits: ::prost::alloc::vec::Vec<RateLimitPolicy>,
+}
+impl ::prost::Name for GatewayPolicy {
+    const NAME: &'static str = "GatewayPolicy";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.GatewayPolicy".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.GatewayPolicy".into()
+    }
+}
+/// Generated client implementations.
+pub mod gateway_keys_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Served on the xDS port. Private keys are not xDS resources, so that no cache, dump or diff of
+    /// those can contain one.
+    #[derive(Debug, Clone)]
+    pub struct GatewayKeysClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl GatewayKeysClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> GatewayKeysClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> GatewayKeysClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            GatewayKeysClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns private keys of the Secrets that a Gateway uses, to a proxy with the Gateway's identity.
+        pub async fn fetch_keys(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FetchKeysRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FetchKeysResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/maille.v1.GatewayKeys/FetchKeys",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("maille.v1.GatewayKeys", "FetchKeys"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod gateway_keys_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with GatewayKeysServer.
+    #[async_trait]
+    pub trait GatewayKeys: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns private keys of the Secrets that a Gateway uses, to a proxy with the Gateway's identity.
+        async fn fetch_keys(
+            &self,
+            request: tonic::Request<super::FetchKeysRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FetchKeysResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Served on the xDS port. Private keys are not xDS resources, so that no cache, dump or diff of
+    /// those can contain one.
+    #[derive(Debug)]
+    pub struct GatewayKeysServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> GatewayKeysServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for GatewayKeysServer<T>
+    where
+        T: GatewayKeys,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/maille.v1.GatewayKeys/FetchKeys" => {
+                    #[allow(non_camel_case_types)]
+                    struct FetchKeysSvc<T: GatewayKeys>(pub Arc<T>);
+                    impl<
+                        T: GatewayKeys,
+                    > tonic::server::UnaryService<super::FetchKeysRequest>
+                    for FetchKeysSvc<T> {
+                        type Response = super::FetchKeysResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::FetchKeysRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as GatewayKeys>::fetch_keys(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FetchKeysSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for GatewayKeysServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "maille.v1.GatewayKeys";
+    impl<T> tonic::server::NamedService for GatewayKeysServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
