@@ -5,6 +5,7 @@ mod controllers;
 mod denied;
 mod failover;
 mod first_byte;
+mod gateway;
 mod matrix;
 mod outage;
 mod packets;
@@ -176,6 +177,7 @@ enum CheckGroup {
     Denied,
     Xfcc,
     FirstByte,
+    Gateway,
     Matrix,
     Strict,
     Failover,
@@ -187,7 +189,7 @@ enum CheckGroup {
 /// The order matters: the outage check's idle destination is called early and then not until the
 /// end, and strict mTLS stays on after its check.
 #[rustfmt::skip]
-const GROUPS: [(CheckGroup, &str, &[&str]); 11] = [
+const GROUPS: [(CheckGroup, &str, &[&str]); 12] = [
     (CheckGroup::Controllers, "controllers and leader election", &["controllers"]),
     (CheckGroup::Traffic, "every protocol over IPv4 and IPv6", &traffic::NAMES),
     (CheckGroup::Wire, "encryption on the wire", &["tls13-on-the-wire"]),
@@ -195,6 +197,7 @@ const GROUPS: [(CheckGroup, &str, &[&str]); 11] = [
     (CheckGroup::Denied, "authorization of a denied identity", &["denied-identity"]),
     (CheckGroup::Xfcc, "forged x-forwarded-client-cert header", &["forged-xfcc"]),
     (CheckGroup::FirstByte, "server-first protocol", &["server-first-first-byte"]),
+    (CheckGroup::Gateway, "ingress gateway", &[gateway::NAME]),
     (CheckGroup::Matrix, "every client type with every server type", &[matrix::PREFIX]),
     (CheckGroup::Strict, "strict mTLS", &["strict-refuses-plaintext"]),
     (CheckGroup::Failover, "controller failover", &failover::NAMES),
@@ -211,6 +214,7 @@ impl CheckGroup {
             CheckGroup::Denied => denied::run(mesh).await,
             CheckGroup::Xfcc => xfcc::run(mesh).await,
             CheckGroup::FirstByte => first_byte::run(mesh).await,
+            CheckGroup::Gateway => gateway::run(mesh).await,
             CheckGroup::Matrix => matrix::run(args, mesh).await,
             CheckGroup::Strict => strict::run(mesh).await,
             CheckGroup::Failover => failover::run(args, mesh).await,

@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 use super::namespaces::Host;
 
 pub(crate) use objects::{
-    NO_GUESTS, NO_STRANGERS, PRIVATE_PATH, objects, settings, test_object, to_yaml, upstreams,
+    NO_GUESTS, NO_STRANGERS, PRIVATE_PATH, gateway_objects, objects, settings, test_object,
+    to_yaml, upstreams,
 };
 pub(crate) use proxyless::{FRESH_PROXYLESS, ProxylessApps, SPLIT, proxyless_apps};
 
@@ -133,6 +134,12 @@ pub(crate) const API_V2: Workload = api("api-v2", "v2", 23);
 const GREETER: Workload = server_workload("greeter", &[GRPC], 24);
 /// The server-first TCP service.
 pub(crate) const BANNER_HOST: Workload = server_workload("banner", &[BANNER], 25);
+/// The ingress gateway in front of [`WEB`]. The Gateway has the same name.
+pub(crate) const GATEWAY: Workload = Workload {
+    account: "edge-maille",
+    check_only: false,
+    ..client_workload("edge", 29)
+};
 /// A client that is denied the API's private path. It serves nothing.
 pub(crate) const GUEST: Workload = client_workload("guest", 26);
 const STRANGER: Workload = client_workload("stranger", 28);
@@ -201,7 +208,7 @@ pub(crate) fn workloads(sets: &[WorkloadSet]) -> Vec<Workload> {
         .flat_map(WorkloadSet::workloads)
         .collect::<Vec<_>>();
     all.extend(proxyless_apps(sets).iter().flat_map(|all| all.workloads()));
-    all.extend([GUEST, API_V1_SPARE]);
+    all.extend([GATEWAY, GUEST, API_V1_SPARE]);
     all
 }
 
@@ -218,6 +225,11 @@ impl Workload {
     /// Returns the workload's SPIFFE ID.
     pub(crate) fn identity(&self) -> String {
         format!("spiffe://{TRUST_DOMAIN}/ns/{NAMESPACE}/sa/{}", self.account)
+    }
+
+    /// Returns whether the workload is the gateway, which has no application and no redirection.
+    pub(crate) fn is_gateway(&self) -> bool {
+        self.name == GATEWAY.name
     }
 
     /// Returns the workload's labels. The label `app` is its service account.

@@ -26,6 +26,8 @@ pub(crate) enum PortRole {
     Metrics,
     /// Envoy's admin interface, which listens on its host's loopback.
     EnvoyAdmin,
+    /// The gateway's public listener.
+    Gateway,
     /// The application itself, identified by its port in the mesh.
     Application(u16),
     /// An explicit listener.
@@ -55,13 +57,15 @@ impl Layout {
                 .map(|role| (name.to_string(), role)),
             );
         }
+        keys.push((demo::GATEWAY.name.to_string(), PortRole::Gateway));
         for workload in demo::workloads(sets) {
             let applications = workload
                 .ports
                 .iter()
                 .map(|port| PortRole::Application(port.number))
                 .chain([PortRole::Application(demo::BANNER_DIRECT)]);
-            let upstreams = demo::targets(sets).into_iter().flat_map(|target| {
+            let targets = demo::targets(sets).into_iter();
+            let upstreams = targets.filter(|_| !workload.is_gateway()).flat_map(|target| {
                 [Family::V4, Family::V6].map(|family| PortRole::Upstream(family, target))
             });
             let roles = [
@@ -105,6 +109,7 @@ impl Layout {
                 PortRole::Admin => 4790,
                 PortRole::Metrics => 4791,
                 PortRole::EnvoyAdmin => 4792,
+                PortRole::Gateway => 8080,
                 PortRole::Application(port) => port,
                 PortRole::Upstream(_, target) => target.port,
             },
@@ -141,6 +146,11 @@ impl Layout {
     /// Returns the address at which the hub reaches a port of a sidecar.
     pub(crate) fn sidecar(&self, workload: &Workload, role: PortRole) -> SocketAddr {
         self.address(workload.name, workload.host, role)
+    }
+
+    /// Returns the address at which the hub reaches the gateway's listener.
+    pub(crate) fn gateway(&self) -> SocketAddr {
+        self.sidecar(&demo::GATEWAY, PortRole::Gateway)
     }
 
     /// Returns Envoy's admin address, which is reachable only from its host.

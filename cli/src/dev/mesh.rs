@@ -84,6 +84,7 @@ impl DemoMesh {
         };
         let mut objects = demo::objects(sets);
         objects.push(demo::settings(false, for_checks));
+        objects.extend(demo::gateway_objects(mesh.context.layout.gateway().port()));
         objects.extend(
             workloads
                 .iter()
@@ -197,9 +198,11 @@ impl DemoMesh {
         self.await_ready(workload).await
     }
 
-    /// Returns a frontend's address: redirected to its sidecar with namespaces, direct on loopback.
+    /// Returns the address at which visitors reach a frontend. Only the first one is behind the
+    /// gateway.
     fn frontend_address(&self, web: &Workload) -> String {
         match self.context.layout {
+            _ if web.name == demo::WEB.name => self.context.layout.gateway().to_string(),
             Layout::Namespaces => self.context.layout.external_address(web, 8080),
             Layout::Loopback(_) => self.context.layout.application(web, 8080).to_string(),
         }

@@ -84,8 +84,8 @@ impl DemoContext {
 
     /// Installs the redirection rules in a workload's namespace.
     pub(crate) async fn redirect(&self, workload: &Workload) -> Outcome {
-        // A proxyless gRPC app needs no redirection.
-        if !self.layout.has_namespaces() || workload.kind == DataPlane::Grpc {
+        let needs_redirection = workload.kind != DataPlane::Grpc && !workload.is_gateway();
+        if !self.layout.has_namespaces() || !needs_redirection {
             return Ok(());
         }
         let ports = workload
@@ -125,6 +125,7 @@ impl DemoContext {
             chown_to_proxy(&token)?;
         }
         let role = match workload.kind {
+            DataPlane::Native if workload.is_gateway() => "gateway",
             DataPlane::Native => "run",
             DataPlane::Envoy | DataPlane::Grpc => "agent",
         };
@@ -189,6 +190,10 @@ impl DemoContext {
         });
         if workload.kind == DataPlane::Grpc {
             config["agent"] = json!({"kind": "grpc"});
+        }
+        if workload.is_gateway() {
+            let listen = [self.layout.gateway().ip()];
+            config["gateway"] = json!({"name": workload.name, "listen": listen});
         }
         if !self.layout.has_namespaces() {
             let listen = |role| self.layout.sidecar(workload, role).to_string();

@@ -19,6 +19,7 @@ use crate::terminal::{Screen, is_quit};
 use super::app::tally::TallyReport;
 use super::demo::Workload;
 use super::mesh::DemoMesh;
+use super::namespaces::{HUB, Namespaces};
 use super::process::AppProcess;
 
 /// Short enough to respond to keys, and long enough to use little CPU.
@@ -74,6 +75,13 @@ fn hint(mesh: &DemoMesh) {
     eprint(&format!(
         "in another terminal: export MAILLE_SOCKET={sockets}"
     ));
+    let curl = format!("curl -i http://{}/", mesh.context.layout.gateway());
+    if mesh.context.layout.has_namespaces() {
+        let hub = Namespaces::new(mesh.context.run.id()).name(HUB);
+        eprint(&format!("call the gateway: ip netns exec {hub} {curl}"));
+    } else {
+        eprint(&format!("call the gateway: {curl}"));
+    }
     eprint(
         "then try: maille stat -A; maille edges -A; maille tap -A; maille routes -n demo; maille status",
     );

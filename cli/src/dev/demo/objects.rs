@@ -3,11 +3,12 @@
 use serde_json::{Value, json};
 
 use super::{
-    DataPlane, FRESH, FRESH_PROXYLESS, GREETER, GUEST, HTTP, HTTP2, IDLE, NAMESPACE, ProxylessApps,
-    SECURE, SETS, SPLIT, Workload, WorkloadSet, proxyless_apps,
+    DataPlane, FRESH, FRESH_PROXYLESS, GATEWAY, GREETER, GUEST, HTTP, HTTP2, IDLE, NAMESPACE, ProxylessApps,
+    SECURE, SETS, SPLIT, WEB, Workload, WorkloadSet, proxyless_apps,
 };
 
 const MAILLE_API: &str = "maille.dev/v1alpha1";
+const GATEWAY_API: &str = "gateway.networking.k8s.io/v1";
 
 /// Returns the objects that do not depend on the network layout.
 pub(crate) fn objects(sets: &[WorkloadSet]) -> Vec<Value> {
@@ -89,7 +90,21 @@ fn split_route(service: &str, port: u16, [major, minor]: [&str; 2]) -> Value {
     let parents = json!([{"group": "", "kind": "Service", "name": service, "port": port}]);
     let rules = json!([{"backendRefs": [backend(major, 90), backend(minor, 10)]}]);
     let spec = json!({"parentRefs": parents, "rules": rules});
-    object("gateway.networking.k8s.io/v1", "HTTPRoute", service, spec)
+    object(GATEWAY_API, "HTTPRoute", service, spec)
+}
+
+/// Builds the Gateway, which listens on `port`, and its route to the web frontend.
+pub(crate) fn gateway_objects(port: u16) -> [Value; 2] {
+    let listeners = json!([{"name": "http", "protocol": "HTTP", "port": port}]);
+    let gateway = json!({"gatewayClassName": "maille", "listeners": listeners});
+    let route = json!({
+        "parentRefs": [{"group": "gateway.networking.k8s.io", "kind": "Gateway", "name": GATEWAY.name}],
+        "rules": [{"backendRefs": [{"name": WEB.account, "port": HTTP.number}]}],
+    });
+    [
+        object(GATEWAY_API, "Gateway", GATEWAY.name, gateway),
+        object(GATEWAY_API, "HTTPRoute", WEB.account, route),
+    ]
 }
 
 /// The path that guests are denied.
