@@ -26,6 +26,9 @@ struct RuleView {
     route: String,
     rule: usize,
     services: Vec<String>,
+    /// The Gateways and ListenerSets, such as `gateway/edge`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    gateways: Vec<String>,
     matches: Vec<String>,
     backends: Vec<String>,
     filters: Vec<String>,
@@ -158,15 +161,15 @@ async fn objects(
 
 fn rules_of(object: &api::Object, route: &Value) -> Vec<RuleView> {
     let spec = &route["spec"];
-    let services = spec["parentRefs"]
-        .items()
-        .map(reference)
-        .collect::<Vec<_>>();
-    // Only a TLSRoute has these.
-    let names: Vec<String> = spec["hostnames"]
-        .items()
-        .map(|name| name.text().to_owned())
-        .collect();
+    let is_gateway = |parent: &&Value| matches!(parent["kind"].text(), "Gateway" | "ListenerSet");
+    let (gateways, services): (Vec<_>, Vec<_>) = spec["parentRefs"].items().partition(is_gateway);
+    let with_kind = |parent: &Value| {
+        let kind = parent["kind"].text().to_lowercase();
+        format!("{kind}/{}", reference(parent))
+    };
+    let gateways: Vec<String> = gateways.into_iter().map(with_kind).collect();
+    let services: Vec<String> = services.into_iter().map(reference).collect();
+    let hostnames: Vec<&str> = spec["hostnames"].items().map(Value::text).collect();
     spec["rules"]
         .items()
         .enumerate()
@@ -176,10 +179,8 @@ fn rules_of(object: &api::Object, route: &Value) -> Vec<RuleView> {
             route: object.name.clone(),
             rule: index + 1,
             services: services.clone(),
-            matches: {
-                let matches = rule["matches"].items().map(describe_match);
-                names.iter().cloned().chain(matches).collect()
-            },
+            gateways: gateways.clone(),
+            matches: describe_matches(&hostnames, rule),
             backends: rule["backendRefs"].items().map(describe_backend).collect(),
             filters: rule["filters"]
                 .items()
@@ -224,7 +225,7 @@ fn table(rules: &[RuleView], unrouted: &[OperationView]) -> Rows {
             rule.namespace.clone(),
             rule.route.clone(),
             rule.rule.to_string(),
-            joined(&rule.services, ",", "-"),
+            joined(&[&*rule.services, &rule.gateways].concat(), ",", "-"),
             joined(&rule.matches, " | ", "everything"),
             joined(&rule.backends, " ", "-"),
             or_dash(&rule.timeout),
@@ -248,6 +249,19 @@ fn table(rules: &[RuleView], unrouted: &[OperationView]) -> Rows {
         );
     }
     rows
+}
+
+/// Lists the alternatives of a rule. Each match applies to all of the route's hostnames.
+fn describe_matches(hostnames: &[&str], rule: &Value) -> Vec<String> {
+    let matches: Vec<String> = rule["matches"].items().map(describe_match).collect();
+    if hostnames.is_empty() {
+        matches
+    } else if matches.is_empty() {
+        hostnames.iter().map(ToString::to_string).collect()
+    } else {
+        let with_hosts = |condition| format!("{} {condition}", hostnames.join(","));
+        matches.into_iter().map(with_hosts).collect()
+    }
 }
 
 fn describe_match(value: &Value) -> String {
@@ -366,6 +380,19 @@ mod tests {
         let lines = lines("TLSRoute", &route);
         let expected = "demo api 1 db db.example | *.db.example db:5432 -";
         assert_eq!(lines[1], expected);
+    }
+
+    #[test]
+    fn gateway_parent_is_not_a_service() {
+        let route = json!({"spec": {
+            "parentRefs": [{"kind": "Gateway", "name": "edge"}],
+            "hostnames": ["a.example", "b.example"],
+            "rules": [{"matches": [{"path": {"value": "/x"}}], "backendRefs": [{"name": "api", "port": 80}]}],
+        }});
+        let expected = "demo api 1 gateway/edge a.example,b.example /x api:80 -";
+        assert_eq!(lines("HTTPRoute", &route)[1], expected);
+        let rules = rules_of(&object("HTTPRoute"), &route);
+        assert!(!has_parent(&rules[0], "edge"));
     }
 
     #[test]

@@ -22,6 +22,9 @@ const POLICY_KINDS: [&str; 5] = [
     "FaultPolicy",
 ];
 
+/// The kinds of route that a policy can target.
+const ROUTE_KINDS: [&str; 2] = ["HTTPRoute", "GRPCRoute"];
+
 pub(super) struct ResourceData {
     pub(super) inbound: TrafficResponse,
     pub(super) outbound: TrafficResponse,
@@ -33,6 +36,8 @@ pub(super) struct ResourceData {
     pub(super) inventory: WorkloadsResponse,
     /// All those of the namespace that the user may read.
     pub(super) policies: Vec<Object>,
+    /// The routes of the namespace, to resolve the targets of policies.
+    pub(super) route_objects: Vec<Object>,
 }
 
 impl ResourceData {
@@ -93,6 +98,7 @@ impl ResourceData {
             by_pod,
             inventory,
             policies,
+            route_objects,
         ) = try_join!(
             query(client, inbound(callers)),
             query(client, outbound(edges)),
@@ -105,7 +111,8 @@ impl ResourceData {
             ),
             query(client, at_server(by_pod)),
             inventory(client, Some(selector.clone())),
-            policies(client.clone(), &selector.namespace),
+            list(client.clone(), &POLICY_KINDS, &selector.namespace),
+            list(client.clone(), &ROUTE_KINDS, &selector.namespace),
         )?;
         Ok(Self {
             inbound,
@@ -121,6 +128,7 @@ impl ResourceData {
             by_pod,
             inventory,
             policies,
+            route_objects,
         })
     }
 
@@ -134,9 +142,9 @@ impl ResourceData {
     }
 }
 
-async fn policies(mut client: Client, namespace: &str) -> Result<Vec<Object>, Status> {
+async fn list(mut client: Client, kinds: &[&str], namespace: &str) -> Result<Vec<Object>, Status> {
     let mut objects = Vec::new();
-    for kind in POLICY_KINDS {
+    for &kind in kinds {
         let request = GetRequest {
             kind: kind.to_owned(),
             namespace: namespace.to_owned(),
