@@ -59,7 +59,8 @@ lint-scripts: setup-system
 	cd tests/peers/porcupine && go vet . && test -z "$$(gofmt -l .)"
 	cd tests/peers/otel-collector && go vet . && test -z "$$(gofmt -l .)"
 
-# Gateway API's conformance suite for meshes. ARGS: its options, such as `--run-test=MeshBasic`.
+# Gateway API's conformance suite. ARGS: its options, such as `--run-test=MeshBasic`, or
+# `--unmeshed-backends` for only the gateway tests, with backends that have no sidecar.
 conformance: setup-system
 	tests/peers/fetch etcd coredns gateway-api kubernetes conformance
 	@$(BUILD) --quiet

@@ -1,5 +1,5 @@
-//! `make conformance`: runs the Gateway API mesh conformance suite against Maille, in a local
-//! Kubernetes cluster. Fails if any test fails.
+//! `make conformance`: runs Gateway API's conformance suite for gateways and meshes against Maille,
+//! in a local Kubernetes cluster. Fails if any test fails.
 #![allow(clippy::print_stdout, reason = "prints the result of each test")]
 
 use std::fs::File;
@@ -9,22 +9,30 @@ use std::process::Stdio;
 
 use anyhow::{Context, ensure};
 use maille_tests::binaries::repository;
-use maille_tests::kubernetes::{Crds, Image, Kubernetes, server_pod};
+use maille_tests::kubernetes::{Image, Kubernetes};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 
-const VALUES: &str = "--set=image.tag=dev,image.pullPolicy=Never,storage.memory=true";
+const VALUES: &str =
+    "--set=image.tag=dev,image.pullPolicy=Never,storage.memory=true,gateways.enabled=true";
 /// The output of `tests/peers/fetch conformance`.
 const SUITE_DIR: &str = "target/peers/conformance";
-/// The image that the suite's manifests name.
-const ECHO_IMAGE: &str = "registry.k8s.io/gateway-api/echo-advanced:v1.5.1";
-/// Namespaces in which the suite waits for pods that only its gateway manifests create.
-const GATEWAY_NAMESPACES: [&str; 2] = [
-    "gateway-conformance-app-backend",
-    "gateway-conformance-web-backend",
+/// The option that runs only the gateway profiles, with backends outside the mesh.
+const UNMESHED_OPTION: &str = "--unmeshed-backends";
+/// The image that the suite's mesh manifests name.
+const MESH_ECHO_IMAGE: &str = "registry.k8s.io/gateway-api/echo-advanced:v1.5.1";
+/// The images that its gateway manifests name. Only the UDP tests call CoreDNS, but its pod must be
+/// ready, so it runs the echo server too.
+const GATEWAY_IMAGES: [&str; 4] = [
+    "registry.k8s.io/gateway-api/echo-basic:v1.5.1",
+    "registry.k8s.io/gateway-api/echo-basic:v1.6.0-dev.2",
+    "registry.k8s.io/gateway-api/echo-basic:v1.6.0-dev.3",
+    "registry.k8s.io/coredns/coredns:v1.12.2",
 ];
-/// The supported features beyond the core of the profiles.
-const FEATURES: [&str; 14] = [
+/// The range of static Gateway addresses. kube-proxy serves an address only if it has a route.
+const STATIC_RANGE: &str = "203.0.113.0/24";
+/// The mesh features. The gateway features are those that the GatewayClass claims in its status.
+const MESH_FEATURES: [&str; 9] = [
     "MeshClusterIPMatching",
     "MeshConsumerRoute",
     "MeshHTTPRouteBackendRequestHeaderModification",
@@ -34,19 +42,17 @@ const FEATURES: [&str; 14] = [
     "MeshHTTPRouteRedirectPort",
     "MeshHTTPRouteRewritePath",
     "MeshHTTPRouteSchemeRedirect",
-    // The suite does not class these as mesh features, but some of its mesh tests require them.
-    "HTTPRoute303RedirectStatusCode",
-    "HTTPRoute307RedirectStatusCode",
-    "HTTPRoute308RedirectStatusCode",
-    "HTTPRouteParentRefPort",
-    "HTTPRouteResponseHeaderModification",
 ];
-const ARGUMENTS: [&str; 9] = [
+const GATEWAY_PROFILES: &str = "GATEWAY-HTTP,GATEWAY-GRPC,GATEWAY-TLS,GATEWAY-TCP";
+const ARGUMENTS: [&str; 11] = [
     "-test.run=^TestConformance$",
     // Report each test as it finishes, rather than all at the end.
     "-test.v=test2json",
-    "--conformance-profiles=MESH-HTTP,MESH-GRPC",
-    "--namespace-labels=maille.dev/inject=enabled",
+    "--gateway-class=maille",
+    "--usable-address=203.0.113.10",
+    "--unusable-address=127.0.0.1",
+    // The cluster is discarded anyway.
+    "--cleanup-base-resources=false",
     // The suite writes no report without all of these.
     "--organization=maille",
     "--project=maille",
@@ -59,7 +65,11 @@ fn main() -> anyhow::Result<()> {
     println!("Starting a single-node Kubernetes cluster, isolated in its own namespaces.");
     Kubernetes::run_until(interrupted(), async |cluster| {
         prepare(cluster).await?;
-        run_suite(cluster).await
+        let result = run_suite(cluster).await;
+        if result.is_err() {
+            save_controller_logs(cluster).await?;
+        }
+        result
     })
 }
 
@@ -71,30 +81,73 @@ async fn interrupted() -> std::io::Result<()> {
 
 async fn prepare(cluster: &Kubernetes) -> anyhow::Result<()> {
     cluster.load_product().await?;
-    cluster
-        .load_image(&echo_archive(cluster.directory())?)
-        .await?;
-    cluster.install_crds(Crds::GatewayApi).await?;
+    let images = cluster.directory().join("images");
+    cluster.load_image(&mesh_echo_archive(&images)?).await?;
+    let echo = repository(SUITE_DIR).join("echo-basic");
+    for reference in GATEWAY_IMAGES {
+        let image = Image::new(reference, &["/echo-basic"]).file(&echo, "echo-basic");
+        cluster.load_image(&image.archive(&images)?).await?;
+    }
+    let route = ["route", "add", STATIC_RANGE, "dev", "node0"];
+    let output = cluster.on_node(Path::new("ip"), &route).await?;
+    ensure!(output.code == Some(0), "ip route: {}", output.stderr);
+    // The retry tests need the experimental channel.
+    let crds = format!("--filename={}/crds", repository(SUITE_DIR).display());
+    cluster.kubectl(&["apply", "--server-side", &crds]).await?;
+    let wait = ["wait", "--for=condition=Established", "crd", "--all"];
+    cluster.kubectl(&wait).await?;
     let manifests = cluster.maille(&["install", VALUES]).await?;
     cluster.apply(&manifests).await?;
-    cluster.maille(&["check"]).await?;
-    for namespace in GATEWAY_NAMESPACES {
-        cluster.kubectl(&["create", "namespace", namespace]).await?;
-        let pod = vec![server_pod("idle")];
-        cluster.apply_in(namespace, pod).await?;
+    cluster.maille(&["check"]).await.map(drop)
+}
+
+/// Returns the features that the GatewayClass claims, so that no claim goes untested.
+async fn gateway_features(cluster: &Kubernetes) -> anyhow::Result<Vec<String>> {
+    let class = "gatewayclass/maille";
+    let wait = ["wait", "--for=jsonpath={.status.supportedFeatures}", class];
+    cluster.kubectl(&wait).await?;
+    let format = "--output=jsonpath={.status.supportedFeatures[*].name}";
+    let names = cluster.kubectl(&["get", class, format]).await?;
+    Ok(names.split_whitespace().map(str::to_owned).collect())
+}
+
+/// Returns the suite's profiles and features, followed by the user's own options.
+async fn suite_options(cluster: &Kubernetes) -> anyhow::Result<Vec<String>> {
+    let (unmeshed, extra): (Vec<_>, Vec<_>) = std::env::args()
+        .skip(1)
+        .partition(|option| option == UNMESHED_OPTION);
+    let mut features = gateway_features(cluster).await?;
+    let mut profiles = GATEWAY_PROFILES.to_owned();
+    let mut options = Vec::new();
+    if unmeshed.is_empty() {
+        features.extend(MESH_FEATURES.map(str::to_owned));
+        profiles.push_str(",MESH-HTTP,MESH-GRPC");
+        options.push("--namespace-labels=maille.dev/inject=enabled".to_owned());
     }
+    options.push(format!("--conformance-profiles={profiles}"));
+    options.push(format!("--supported-features={}", features.join(",")));
+    options.extend(extra);
+    Ok(options)
+}
+
+async fn save_controller_logs(cluster: &Kubernetes) -> anyhow::Result<()> {
+    let pods = "--selector=app.kubernetes.io/name=maille-controller";
+    let command = ["logs", "-n", "maille-system", pods, "--tail=-1", "--prefix"];
+    let file = repository("target/conformance-controllers.log");
+    std::fs::write(&file, cluster.kubectl(&command).await?)?;
+    println!("The controllers' logs are in {}.", file.display());
     Ok(())
 }
 
-/// Builds the image archive of the suite's echo application, which comes from Istio.
-fn echo_archive(directory: &Path) -> anyhow::Result<PathBuf> {
+/// Builds the image archive of the mesh tests' echo application, which comes from Istio.
+fn mesh_echo_archive(directory: &Path) -> anyhow::Result<PathBuf> {
     let peer = repository(SUITE_DIR);
-    Image::new(ECHO_IMAGE, &["/usr/bin/server"])
+    Image::new(MESH_ECHO_IMAGE, &["/usr/bin/server"])
         .file(&peer.join("server"), "usr/bin/server")
         .file(&peer.join("client"), "usr/bin/client")
         .file(&peer.join("cert.crt"), "cert.crt")
         .file(&peer.join("cert.key"), "cert.key")
-        .archive(&directory.join("images"))
+        .archive(directory)
 }
 
 /// Runs the suite. Like every process started from here, it runs in the node's network.
@@ -110,9 +163,8 @@ async fn run_suite(cluster: &Kubernetes) -> anyhow::Result<()> {
     }
     let mut suite = Command::new(repository(SUITE_DIR).join("suite"))
         .args(ARGUMENTS)
-        .arg(format!("--supported-features={}", FEATURES.join(",")))
         .arg(format!("--report-output={}", report.display()))
-        .args(std::env::args_os().skip(1))
+        .args(suite_options(cluster).await?)
         .env("KUBECONFIG", cluster.kubeconfig())
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
@@ -136,10 +188,10 @@ async fn run_suite(cluster: &Kubernetes) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Parses the result of a mesh test, or of a failed subtest, from a line of output.
+/// Parses the result of a test, or of a failed subtest, from a line of output.
 fn parse_result(line: &str) -> Option<(&str, &str)> {
     let (_, rest) = line.split_once("\u{16}--- ")?;
     let (result, test) = rest.split_once(": TestConformance/")?;
-    let is_reported = test.starts_with("Mesh") && (result == "FAIL" || !test.contains('/'));
+    let is_reported = result == "FAIL" || !test.contains('/');
     is_reported.then_some((result, test))
 }

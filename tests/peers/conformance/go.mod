@@ -6,6 +6,7 @@ tool (
 	istio.io/istio/pkg/test/echo/cmd/client
 	istio.io/istio/pkg/test/echo/cmd/server
 	sigs.k8s.io/gateway-api/conformance
+	sigs.k8s.io/gateway-api/conformance/echo-basic
 )
 
 require (
