@@ -36,6 +36,8 @@ pub(crate) struct EventView {
     pub(crate) port: u32,
     pub(crate) mtls: bool,
     pub(crate) client_identity: String,
+    /// The address of a gateway's outside client.
+    pub(crate) client_address: String,
     pub(crate) method: String,
     pub(crate) authority: String,
     pub(crate) path: String,
@@ -84,6 +86,7 @@ impl From<TapEvent> for EventView {
             port: flow.port,
             mtls: flow.mtls,
             client_identity: flow.client.map(|it| it.identity).unwrap_or_default(),
+            client_address: event.client_address,
             method: event.method,
             authority: event.authority,
             path: event.path,
@@ -139,6 +142,7 @@ impl EventView {
         let bytes = |count: u64| when(self.event == "close", format_bytes(count as f64));
         let mut fields = vec![
             ("reason", when(!is_status, self.error.clone())),
+            ("from", self.client_address.clone()),
             ("tls", when(!self.mtls, "none".to_owned())),
             ("route", self.route.clone()),
             (
