@@ -13,8 +13,7 @@ use maille_tests::kubernetes::{Image, Kubernetes};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 
-const VALUES: &str =
-    "--set=image.tag=dev,image.pullPolicy=Never,storage.memory=true,gateways.enabled=true";
+const VALUES: &str = "--set=image.tag=dev,image.pullPolicy=Never,storage.memory=true";
 /// The output of `tests/peers/fetch conformance`.
 const SUITE_DIR: &str = "target/peers/conformance";
 /// The option that runs only the gateway profiles, with backends outside the mesh.
@@ -50,7 +49,7 @@ const ARGUMENTS: [&str; 11] = [
     "-test.v=test2json",
     "--gateway-class=maille",
     "--usable-address=203.0.113.10",
-    "--unusable-address=127.0.0.1",
+    "--unusable-address=198.51.100.10",
     // The cluster is discarded anyway.
     "--cleanup-base-resources=false",
     // The suite writes no report without all of these.
@@ -96,7 +95,9 @@ async fn prepare(cluster: &Kubernetes) -> anyhow::Result<()> {
     cluster.kubectl(&["apply", "--server-side", &crds]).await?;
     let wait = ["wait", "--for=condition=Established", "crd", "--all"];
     cluster.kubectl(&wait).await?;
-    let manifests = cluster.maille(&["install", VALUES]).await?;
+    let gateways =
+        format!("--set=gateways.enabled=true,gateways.externalIPRanges={{{STATIC_RANGE}}}");
+    let manifests = cluster.maille(&["install", VALUES, &gateways]).await?;
     cluster.apply(&manifests).await?;
     cluster.maille(&["check"]).await.map(drop)
 }
@@ -104,8 +105,9 @@ async fn prepare(cluster: &Kubernetes) -> anyhow::Result<()> {
 /// Returns the features that the GatewayClass claims, so that no claim goes untested.
 async fn gateway_features(cluster: &Kubernetes) -> anyhow::Result<Vec<String>> {
     let class = "gatewayclass/maille";
-    let wait = ["wait", "--for=jsonpath={.status.supportedFeatures}", class];
-    cluster.kubectl(&wait).await?;
+    for condition in ["--for=create", "--for=condition=Accepted"] {
+        cluster.kubectl(&["wait", condition, class]).await?;
+    }
     let format = "--output=jsonpath={.status.supportedFeatures[*].name}";
     let names = cluster.kubectl(&["get", class, format]).await?;
     Ok(names.split_whitespace().map(str::to_owned).collect())
