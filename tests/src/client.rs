@@ -134,7 +134,7 @@ pub async fn call_grpc(address: SocketAddr, line: &str) -> anyhow::Result<HttpRe
     send_h2(address, request.body(body)?).await
 }
 
-async fn read(response: Response<Incoming>) -> anyhow::Result<HttpResponse> {
+pub(crate) async fn read(response: Response<Incoming>) -> anyhow::Result<HttpResponse> {
     let (head, body) = response.into_parts();
     let body = body
         .collect()
@@ -150,9 +150,9 @@ async fn read(response: Response<Incoming>) -> anyhow::Result<HttpResponse> {
     })
 }
 
-async fn with_timeout(
-    work: impl Future<Output = anyhow::Result<HttpResponse>>,
-) -> anyhow::Result<HttpResponse> {
+pub(crate) async fn with_timeout<T>(
+    work: impl Future<Output = anyhow::Result<T>>,
+) -> anyhow::Result<T> {
     tokio::time::timeout(TIMEOUT, work)
         .await
         .with_context(|| format!("no response within {TIMEOUT:?}"))?

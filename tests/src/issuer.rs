@@ -1,10 +1,13 @@
-//! An OpenID Connect issuer on loopback, which signs tokens with go-jose.
+//! Token issuers: an OpenID Connect issuer on loopback, which signs tokens with go-jose, and an
+//! in-process signer for tests that must not need Go.
 
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, ensure};
+use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use http_body_util::Full;
 use hyper::Request;
 use hyper::body::Bytes;
@@ -21,6 +24,24 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 pub const UNUSED_JWKS: &str = r#"{"keys": [
     {"kty": "OKP", "crv": "Ed25519", "x": "11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"}
 ]}"#;
+
+/// Generates a key. Returns an entry for a `JWTPolicy`'s `issuers` that trusts it, and a token of
+/// the subject `ann` that is valid for an hour.
+pub fn inline_issuer_and_token() -> anyhow::Result<(Value, String)> {
+    let key = Ed25519KeyPair::generate()?;
+    let public = BASE64_URL_SAFE_NO_PAD.encode(key.public_key());
+    let jwks = json!({"keys": [{"kty": "OKP", "crv": "Ed25519", "kid": "one", "x": public}]});
+    let issuer = json!({"issuer": "inline", "audiences": ["web"], "jwks": jwks.to_string()});
+    let expiry = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs() + 3600;
+    let parts = [
+        json!({"alg": "EdDSA", "kid": "one"}),
+        json!({"iss": "inline", "aud": "web", "sub": "ann", "exp": expiry}),
+    ];
+    let signed = parts.map(|part| BASE64_URL_SAFE_NO_PAD.encode(part.to_string()));
+    let signed = signed.join(".");
+    let signature = BASE64_URL_SAFE_NO_PAD.encode(key.sign(signed.as_bytes()));
+    Ok((issuer, format!("{signed}.{signature}")))
+}
 
 /// A running issuer. Dropping it stops the process. `tests/peers/jose/main.go` lists its paths and
 /// keys.

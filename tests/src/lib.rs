@@ -51,6 +51,8 @@ pub mod sidecar;
 
 pub mod mesh;
 
+pub mod gateway;
+
 pub mod grpc_apps;
 
 pub mod kubernetes;

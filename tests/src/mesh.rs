@@ -21,6 +21,8 @@ use crate::wait;
 
 /// The namespace of all its objects.
 pub const NAMESPACE: &str = "shop";
+/// The host of a request that specifies none.
+pub const HOST: &str = "service.test";
 /// Registration is followed by a health check and two xDS pushes before the first response.
 const REACHABLE_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -235,9 +237,8 @@ pub fn object(kind: &str, name: &str, spec: &Value) -> String {
 pub fn object_in(namespace: &str, kind: &str, name: &str, spec: &Value) -> String {
     let version = match kind {
         "Service" => "v1",
-        "HTTPRoute" | "GRPCRoute" | "TLSRoute" | "TCPRoute" | "BackendTLSPolicy" => {
-            "gateway.networking.k8s.io/v1"
-        }
+        "HTTPRoute" | "GRPCRoute" | "TLSRoute" | "TCPRoute" | "BackendTLSPolicy" | "Gateway"
+        | "ListenerSet" | "ReferenceGrant" => "gateway.networking.k8s.io/v1",
         _ => "maille.dev/v1alpha1",
     };
     let object = json!({"apiVersion": version, "kind": kind, "metadata": {"name": name, "namespace": namespace}, "spec": spec});
@@ -268,7 +269,7 @@ pub fn request(line: &str) -> anyhow::Result<Request<Full<Bytes>>> {
         words.next().context("expected a path")?,
     );
     let mut request = Request::builder().method(method).uri(path);
-    let mut host = "service.test";
+    let mut host = HOST;
     for word in words {
         let (name, value) = word.split_once('=').context("expected a header")?;
         if name == "host" {

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use tokio::process::Command;
+use xds_api::gateway::service_account;
 use xds_api::node::{ENVOY_AGENT, GRPC_AGENTS, NATIVE_AGENT};
 
 use crate::admin;
@@ -53,6 +54,8 @@ pub struct SidecarSpec {
     pub ports: Vec<(String, u16, String, SocketAddr)>,
     /// Additional labels.
     pub labels: BTreeMap<String, String>,
+    /// The name of the Gateway that the proxy serves. `None` for a sidecar.
+    pub gateway: Option<String>,
 }
 
 impl SidecarSpec {
@@ -65,6 +68,15 @@ impl SidecarSpec {
             name,
             ports: Vec::new(),
             labels: BTreeMap::new(),
+            gateway: None,
+        }
+    }
+
+    /// Describes the proxy of a Gateway. The workload is named after the Gateway's service account.
+    pub fn gateway(namespace: &str, gateway: &str) -> SidecarSpec {
+        SidecarSpec {
+            gateway: Some(gateway.to_owned()),
+            ..SidecarSpec::client(namespace, &service_account(gateway))
         }
     }
 
@@ -200,6 +212,11 @@ impl Sidecar {
         if self.plan.kind == SidecarKind::Grpc {
             config["agent"] = json!({"kind": "grpc"});
         }
+        if let Some(name) = &self.plan.gateway {
+            config["gateway"] = json!({"name": name, "listen": ["127.0.0.1"]});
+            config["listen"] =
+                json!({"mesh": [self.mesh], "admin": self.admin, "metrics": [self.metrics]});
+        }
         config
     }
 
@@ -232,6 +249,7 @@ impl Sidecar {
             previous.kill().await?;
         }
         let role = match self.plan.kind {
+            SidecarKind::Native if self.plan.gateway.is_some() => "gateway",
             SidecarKind::Native => "run",
             SidecarKind::Envoy | SidecarKind::Grpc => "agent",
         };
@@ -369,11 +387,12 @@ impl Sidecar {
     /// Returns the anonymous resident memory in KiB. Pages of the binary are excluded, because the
     /// proxy releases them once and they are paged back in on demand.
     pub fn resident_kib(&self) -> anyhow::Result<u64> {
-        let pid = self
-            .process
-            .as_ref()
-            .and_then(Process::pid)
-            .context("the proxy is not running")?;
-        proc_stats::anonymous(pid)
+        proc_stats::anonymous(self.pid()?)
+    }
+
+    /// Returns the PID of the proxy. Fails if it is not running.
+    pub fn pid(&self) -> anyhow::Result<u32> {
+        let pid = self.process.as_ref().and_then(Process::pid);
+        pid.context("the proxy is not running")
     }
 }

@@ -2,4 +2,5 @@
 
 mod envoy;
 mod faults;
+mod gateway;
 pub(crate) mod getting_started;

@@ -13,7 +13,7 @@ use maille_tests::check::Checker;
 use maille_tests::cluster::{self, Cluster, TRUST_DOMAIN, new_writer_id};
 use maille_tests::mesh::{NAMESPACE, object, route, service};
 use maille_tests::process::{self, ProcessOutput};
-use maille_tests::sidecar::{Sidecar, SidecarKind, SidecarSpec};
+use maille_tests::sidecar::{Sidecar, SidecarSpec};
 use maille_tests::wait;
 use serde_json::{Value, json};
 use xds_api::generated::maille::v1 as api;
@@ -88,16 +88,7 @@ async fn invalid_objects_are_rejected_with_their_position() -> anyhow::Result<()
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_join_tokens_are_rejected() -> anyhow::Result<()> {
     let cluster = Cluster::bootstrap(1).await?;
-    let client = |token: &str| {
-        let (namespace, name) = (NAMESPACE.to_owned(), format!("w-{token}"));
-        SidecarSpec {
-            kind: SidecarKind::Native,
-            namespace,
-            name,
-            ports: Vec::new(),
-            labels: Default::default(),
-        }
-    };
+    let client = |token: &str| SidecarSpec::client(NAMESPACE, &format!("w-{token}"));
     let with_token = async |name: &str, token: &str, expected: &[&str]| {
         let mut sidecar = Sidecar::prepare(&cluster, client(name), |_| ()).await?;
         std::fs::write(sidecar.config_path().with_file_name("token"), token)?;

@@ -14,6 +14,7 @@ mod resource_limits;
 mod grpc_routes;
 mod filters;
 mod faults;
+mod gateway;
 mod rate_limits;
 mod check;
 mod cli;

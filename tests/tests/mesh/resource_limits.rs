@@ -16,12 +16,16 @@ use hyper_util::rt::TokioIo;
 use maille_tests::mesh::{Mesh, await_ok, send_line};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
 /// A metric family folds labels into `other` at 1,000 series, and a histogram series has 14 lines.
 const MAX_METRIC_LINES: usize = 20_000;
 
-fn report_memory(scenario: &str, before: u64, during: u64, after: u64) {
+/// Held by a test that opens 10,000 sockets. Two at once could exceed the limit on open files.
+pub(crate) static MANY_SOCKETS: Mutex<()> = Mutex::const_new(());
+
+pub(crate) fn report_memory(scenario: &str, before: u64, during: u64, after: u64) {
     eprintln!(
         "proxy memory with {scenario}: before {before} KiB, during {during} KiB, after {after} KiB"
     );

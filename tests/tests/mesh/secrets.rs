@@ -74,7 +74,7 @@ fn contains(haystack: &[u8], needles: &[Vec<u8>]) -> bool {
 }
 
 /// Returns the private scalar of a PKCS#8 P-256 key: the 32-byte octet string of RFC 5915.
-fn scalar(pem: &str) -> anyhow::Result<Vec<u8>> {
+pub(crate) fn scalar(pem: &str) -> anyhow::Result<Vec<u8>> {
     let text: String = pem
         .lines()
         .filter(|line| !line.starts_with("-----"))
@@ -87,15 +87,30 @@ fn scalar(pem: &str) -> anyhow::Result<Vec<u8>> {
     Ok(der[offset + 5..offset + 37].to_vec())
 }
 
-/// Returns whether a file contains a secret in any encoding, even across line breaks.
-fn file_contains(path: &Path, secret: &[u8]) -> anyhow::Result<bool> {
+/// Returns the files below `directory` that contain one of the secrets.
+pub(crate) fn files_containing(
+    directory: &Path,
+    secrets: &[&[u8]],
+) -> anyhow::Result<Vec<PathBuf>> {
+    let (mut paths, mut hits) = (Vec::new(), Vec::new());
+    files(directory, &mut paths)?;
+    for path in paths {
+        if file_contains(&path, secrets)? {
+            hits.push(path);
+        }
+    }
+    Ok(hits)
+}
+
+/// Returns whether a file contains one of the secrets in any encoding, even across line breaks.
+fn file_contains(path: &Path, secrets: &[&[u8]]) -> anyhow::Result<bool> {
     let bytes = std::fs::read(path).with_context(|| format!("reading {}", path.display()))?;
     let joined: Vec<u8> = bytes
         .iter()
         .copied()
         .filter(|byte| !matches!(byte, b'\n' | b'\r'))
         .collect();
-    let needles = encodings(secret);
+    let needles: Vec<_> = secrets.iter().copied().flat_map(encodings).collect();
     Ok(contains(&bytes, &needles) || contains(&joined, &needles))
 }
 
@@ -168,17 +183,17 @@ fn the_scan_finds_a_secret_in_every_encoding() -> anyhow::Result<()> {
             [b"before ".as_slice(), &encoded, b" behind"].concat(),
         )?;
         ensure!(
-            file_contains(&file, &secret)?,
+            file_contains(&file, &[&secret])?,
             "{:?}",
             String::from_utf8_lossy(&encoded)
         );
     }
     ensure!(
-        file_contains(&directory.path().join("root.key"), &secret)?,
+        file_contains(&directory.path().join("root.key"), &[&secret])?,
         "not found in its own PEM file"
     );
     ensure!(
-        !file_contains(&directory.path().join("root.crt"), &secret)?,
+        !file_contains(&directory.path().join("root.crt"), &[&secret])?,
         "found in the certificate"
     );
     Ok(())
@@ -228,14 +243,7 @@ async fn no_file_contains_the_root_key_or_the_data_key() -> anyhow::Result<()> {
     };
     ensure!(named("backup.snapshot") && named("c1.log"), "{paths:?}");
     let data_key = data_key(&backup, &cluster.path().join("secrets"))?;
-    for (name, secret) in [("root", &secret), ("data", &data_key)] {
-        let mut hits = Vec::new();
-        for path in &paths {
-            if file_contains(path, secret)? {
-                hits.push(path);
-            }
-        }
-        ensure!(hits.is_empty(), "the {name} key appears in {hits:?}");
-    }
+    let hits = files_containing(cluster.path(), &[&secret, &data_key])?;
+    ensure!(hits.is_empty(), "a key appears in {hits:?}");
     Ok(())
 }

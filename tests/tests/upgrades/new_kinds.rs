@@ -2,8 +2,11 @@
 
 use anyhow::{Context, ensure};
 use maille_tests::binaries::Binaries;
+use maille_tests::gateway::{
+    GATEWAY, TestAuthority, gateway_spec, http_route, listener, parent, prefix_rule, secret_grant,
+};
 use maille_tests::issuer::UNUSED_JWKS;
-use maille_tests::mesh::{object, object_in, route, service};
+use maille_tests::mesh::{HOST, NAMESPACE, object, object_in, route, service};
 use serde_json::json;
 use xds_api::node::LEVEL;
 
@@ -15,8 +18,9 @@ async fn new_kinds_wait_for_the_feature_level() -> anyhow::Result<()> {
     let app = service("app", "app", "http").to_string();
     cluster.apply(&app).await?;
     replace_all(&mut cluster, Binaries::get()).await?;
-    for (_, manifest) in manifests() {
-        let error = cluster.apply(&manifest).await.err();
+    let (policies, gateways) = (policy_manifests(), gateway_manifests()?);
+    for (_, manifest) in policies.iter().chain(&gateways) {
+        let error = cluster.apply(manifest).await.err();
         let error = error.with_context(|| format!("accepted too early: {manifest}"))?;
         let message = format!("{error:#}");
         let has_reason = ["one minute after the last one was upgraded", "upgrade "]
@@ -26,7 +30,7 @@ async fn new_kinds_wait_for_the_feature_level() -> anyhow::Result<()> {
     }
 
     wait_for_level(&mut cluster, LEVEL).await?;
-    for (kind, manifest) in manifests() {
+    for (kind, manifest) in policies.into_iter().chain(gateways) {
         cluster.apply(&manifest).await.context(kind)?;
         let listed = cluster.cli(&["get", kind, "-A", "-o", "json"]).await?;
         ensure!(listed.stdout.contains(kind), "{kind}: {listed:?}");
@@ -35,7 +39,7 @@ async fn new_kinds_wait_for_the_feature_level() -> anyhow::Result<()> {
 }
 
 /// Returns the kind and the manifest of an object for each policy of feature level 2.
-fn manifests() -> Vec<(&'static str, String)> {
+fn policy_manifests() -> Vec<(&'static str, String)> {
     let target = json!({"kind": "Service", "name": "app"});
     let issuer = json!({"issuer": "shop", "audiences": ["app"], "jwks": UNUSED_JWKS});
     let specs = [
@@ -76,4 +80,30 @@ fn manifests() -> Vec<(&'static str, String)> {
     let settings = object_in("maille-system", "MeshSettings", "default", &egress);
     manifests.push(("MeshSettings", settings));
     manifests
+}
+
+/// Returns the same for the kinds of ingress gateways, each after those that it refers to.
+fn gateway_manifests() -> anyhow::Result<Vec<(&'static str, String)>> {
+    let authority = TestAuthority::new("public root")?;
+    let class = json!({
+        "apiVersion": "gateway.networking.k8s.io/v1", "kind": "GatewayClass",
+        "metadata": {"name": "new"}, "spec": {"controllerName": "maille.dev/gateway"},
+    });
+    let mut gateway = gateway_spec(&[listener("http", "HTTP", 80)]);
+    gateway["allowedListeners"] = json!({"namespaces": {"from": "Same"}});
+    let set = json!({"parentRef": parent(), "listeners": [listener("more", "HTTP", 8080)]});
+    let parameters = json!({"trustedHops": 1});
+    Ok(vec![
+        ("GatewayClass", class.to_string()),
+        ("Secret", authority.issue(HOST)?.secret(NAMESPACE, "new")),
+        ("ConfigMap", authority.config_map(NAMESPACE, "new")),
+        ("ReferenceGrant", secret_grant("team")),
+        (
+            "GatewayParameters",
+            object("GatewayParameters", "new", &parameters),
+        ),
+        ("Gateway", object("Gateway", GATEWAY, &gateway)),
+        ("ListenerSet", object("ListenerSet", "new", &set)),
+        ("HTTPRoute", http_route("new", &[prefix_rule("/", "app")])),
+    ])
 }

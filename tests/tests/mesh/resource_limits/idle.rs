@@ -5,12 +5,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use maille_tests::mesh::{Mesh, await_ok, send_line};
-use maille_tests::process::Process;
 use maille_tests::wait;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::report_memory;
+use super::{MANY_SOCKETS, report_memory};
 
 /// The budget of a connection that has sent nothing: its socket and a 2 KiB task.
 const UNUSED_KIB: u64 = 5;
@@ -23,10 +22,7 @@ const RETAINED_KIB: u64 = 8 * 1024;
 
 /// Counts the proxy's open file descriptors, including its sockets.
 fn open_fds(mesh: &Mesh) -> anyhow::Result<usize> {
-    let process = mesh.caller.process.as_ref();
-    let pid = process
-        .and_then(Process::pid)
-        .context("the proxy is not running")?;
+    let pid = mesh.caller.pid()?;
     Ok(std::fs::read_dir(format!("/proc/{pid}/fd"))?.count())
 }
 
@@ -105,6 +101,7 @@ async fn check_idle_cost(
 async fn idle_connections_use_little_memory_and_release_it() -> anyhow::Result<()> {
     let mut mesh = Mesh::start("http", &["one"]).await?;
     let listen = mesh.add_service("idle", "one").await?;
+    let _sockets = MANY_SOCKETS.lock().await;
     check_idle_cost(&mesh, listen, 10_000, false, UNUSED_KIB).await?;
     check_idle_cost(&mesh, listen, 2_000, true, KEEP_ALIVE_KIB).await
 }

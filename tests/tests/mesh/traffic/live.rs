@@ -12,13 +12,13 @@ use super::fixture::TIMEOUT;
 use super::user::User;
 
 /// A running command. The log of its process has both stdout and stderr.
-pub(super) struct LiveCommand {
+pub(crate) struct LiveCommand {
     pub(super) process: Process,
 }
 
 impl LiveCommand {
     /// Starts a command, and waits until it reports that this many sidecars have confirmed the tap.
-    pub(super) async fn start(
+    pub(crate) async fn start(
         user: &User,
         line: &str,
         sidecars: usize,
@@ -54,7 +54,7 @@ impl LiveCommand {
     }
 
     /// Waits until the tap has printed exactly the events of an array.
-    pub(super) async fn await_events(&self, expected: &Value) -> anyhow::Result<()> {
+    pub(crate) async fn await_events(&self, expected: &Value) -> anyhow::Result<()> {
         wait::until(&format!("the tap shows {expected}"), TIMEOUT, async || {
             let events = Value::Array(self.events());
             wait::ensure(subset::matches(&events, expected), self.process.tail())

@@ -13,14 +13,14 @@ use serde_json::Value;
 use super::fixture::TIMEOUT;
 
 /// A user of the CLI, who always connects to the first controller.
-pub(super) struct User {
+pub(crate) struct User {
     /// The directory of the user's certificate.
     pub(super) directory: PathBuf,
     endpoint: String,
 }
 
 impl User {
-    pub(super) fn new(cluster: &Cluster, directory: &Path) -> User {
+    pub(crate) fn new(cluster: &Cluster, directory: &Path) -> User {
         User {
             directory: directory.to_owned(),
             endpoint: cluster.controllers[0].address("admin").to_string(),
@@ -41,25 +41,25 @@ impl User {
     }
 
     /// Runs a command, whatever its exit code.
-    pub(super) async fn try_run(&self, line: &str) -> anyhow::Result<ProcessOutput> {
+    pub(crate) async fn try_run(&self, line: &str) -> anyhow::Result<ProcessOutput> {
         process::run(&Binaries::get().cli(), &self.arguments(line), TIMEOUT).await
     }
 
     /// Runs a command that must succeed.
-    pub(super) async fn run(&self, line: &str) -> anyhow::Result<ProcessOutput> {
+    pub(crate) async fn run(&self, line: &str) -> anyhow::Result<ProcessOutput> {
         let output = self.try_run(line).await?;
         ensure!(output.code == Some(0), "maille {line}: {output:?}");
         Ok(output)
     }
 
     /// Runs a command with `-o json`.
-    pub(super) async fn json(&self, line: &str) -> anyhow::Result<Value> {
+    pub(crate) async fn json(&self, line: &str) -> anyhow::Result<Value> {
         let output = self.run(&format!("{line} -o json")).await?;
         serde_json::from_str(&output.stdout).with_context(|| format!("maille {line}: {output:?}"))
     }
 
     /// Waits until the JSON output of a command has the expected fields, and returns it.
-    pub(super) async fn await_json(&self, line: &str, expected: &Value) -> anyhow::Result<Value> {
+    pub(crate) async fn await_json(&self, line: &str, expected: &Value) -> anyhow::Result<Value> {
         let condition = format!("`maille {line}` shows {expected}");
         wait::until_slow(&condition, TIMEOUT, async || {
             let actual = self.json(line).await?;
@@ -71,7 +71,7 @@ impl User {
 
     /// Waits until each `stat` command shows only its row. Then checks them all again, because a
     /// request that is counted twice shows only after both ends have reported.
-    pub(super) async fn await_rows(&self, cases: &[(&str, Value)]) -> anyhow::Result<()> {
+    pub(crate) async fn await_rows(&self, cases: &[(&str, Value)]) -> anyhow::Result<()> {
         for (line, row) in cases.iter().chain(cases) {
             self.await_json(line, &serde_json::json!({"rows": [row]}))
                 .await?;

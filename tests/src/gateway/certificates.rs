@@ -1,0 +1,124 @@
+//! A certificate authority outside the mesh, for a gateway's listeners and their clients.
+
+use std::sync::Arc;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use rcgen::{
+    BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, PKCS_ECDSA_P256_SHA256,
+    PKCS_RSA_SHA256, PublicKeyData,
+};
+use rustls::client::Resumption;
+use rustls::{ClientConfig, RootCertStore};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use serde_json::json;
+use xds_api::runtime::pem;
+
+/// A self-signed root.
+#[derive(Debug)]
+pub struct TestAuthority {
+    issuer: Issuer<'static, KeyPair>,
+    root: CertificateDer<'static>,
+}
+
+/// A leaf certificate and its private key.
+#[derive(Debug)]
+pub struct TestCertificate {
+    pub der: CertificateDer<'static>,
+    key: KeyPair,
+}
+
+impl TestAuthority {
+    /// Generates a root with this common name.
+    pub fn new(name: &str) -> anyhow::Result<TestAuthority> {
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
+        let mut parameters = CertificateParams::new(Vec::new())?;
+        parameters.distinguished_name.push(DnType::CommonName, name);
+        parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let root = parameters.self_signed(&key)?.der().clone();
+        Ok(TestAuthority {
+            issuer: Issuer::new(parameters, key),
+            root,
+        })
+    }
+
+    /// Returns the root certificate as PEM.
+    pub fn pem(&self) -> String {
+        pem::certificate(&self.root)
+    }
+
+    /// Issues a certificate for a new P-256 key.
+    pub fn issue(&self, host: &str) -> anyhow::Result<TestCertificate> {
+        self.sign(host, KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?)
+    }
+
+    /// Issues a certificate for a new 2048-bit RSA key.
+    pub fn issue_rsa(&self, host: &str) -> anyhow::Result<TestCertificate> {
+        self.sign(host, KeyPair::generate_for(&PKCS_RSA_SHA256)?)
+    }
+
+    fn sign(&self, host: &str, key: KeyPair) -> anyhow::Result<TestCertificate> {
+        let parameters = CertificateParams::new(vec![host.to_owned()])?;
+        let der = parameters.signed_by(&key, &self.issuer)?.der().clone();
+        Ok(TestCertificate { der, key })
+    }
+
+    /// Builds the config of a client that trusts only this root. Resumption is off, so that each
+    /// connection sees the server's current certificate.
+    pub fn client_config(
+        &self,
+        identity: Option<&TestCertificate>,
+    ) -> anyhow::Result<Arc<ClientConfig>> {
+        let mut roots = RootCertStore::empty();
+        roots.add(self.root.clone())?;
+        let builder = ClientConfig::builder().with_root_certificates(roots);
+        let mut config = match identity {
+            Some(identity) => {
+                let key = PrivateKeyDer::Pkcs8(identity.key.serialize_der().into());
+                builder.with_client_auth_cert(vec![identity.der.clone()], key)?
+            }
+            None => builder.with_no_client_auth(),
+        };
+        config.resumption = Resumption::disabled();
+        Ok(Arc::new(config))
+    }
+
+    /// Builds a ConfigMap that has the root in `ca.crt`.
+    pub fn config_map(&self, namespace: &str, name: &str) -> String {
+        let object = json!({
+            "apiVersion": "v1", "kind": "ConfigMap",
+            "metadata": {"name": name, "namespace": namespace}, "data": {"ca.crt": self.pem()},
+        });
+        format!("{object:#}")
+    }
+}
+
+impl TestCertificate {
+    /// Returns the certificate as PEM.
+    pub fn pem(&self) -> String {
+        pem::certificate(&self.der)
+    }
+
+    /// Returns the private key as PKCS #8 PEM.
+    pub fn key_pem(&self) -> String {
+        self.key.serialize_pem()
+    }
+
+    /// Returns the ID by which a gateway fetches the private key.
+    pub fn key_id(&self) -> String {
+        let info = self.key.subject_public_key_info();
+        let hash = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, &info);
+        let digits = hash.as_ref().iter().map(|byte| format!("{byte:02x}"));
+        digits.collect()
+    }
+
+    /// Builds a TLS Secret, as `kubectl create secret tls` does.
+    pub fn secret(&self, namespace: &str, name: &str) -> String {
+        let [chain, key] = [self.pem(), self.key_pem()].map(|text| BASE64_STANDARD.encode(text));
+        let object = json!({
+            "apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/tls",
+            "metadata": {"name": name, "namespace": namespace},
+            "data": {"tls.crt": chain, "tls.key": key},
+        });
+        format!("{object:#}")
+    }
+}
