@@ -3,6 +3,7 @@
 mod agent;
 mod common;
 mod data_path;
+mod gateway;
 mod join;
 mod workload;
 mod ready;
@@ -39,6 +40,11 @@ pub fn run_sidecar(configs: ProxyConfig, fd_store: FdStore) -> anyhow::Result<()
     run(&first, workloads, async |log| {
         sidecar::serve(configs, fd_store, log).await
     })
+}
+
+/// Runs an ingress gateway, which is a sidecar with public listeners and without an application.
+pub fn run_gateway(config: Config) -> anyhow::Result<()> {
+    run_sidecar(ProxyConfig::Single(Box::new(config)), FdStore::from_env())
 }
 
 /// Runs the agent for an Envoy or a proxyless gRPC app until shutdown or a fatal error.

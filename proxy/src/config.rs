@@ -3,6 +3,7 @@
 
 mod agent;
 mod fields;
+mod gateway;
 mod health;
 mod workloads;
 mod listen;
@@ -18,6 +19,7 @@ mod workload;
 
 pub use agent::{AgentConfig, AgentKind};
 pub use errors::{FieldError, InvalidConfig};
+pub use gateway::GatewayConfig;
 pub use health::{HealthCheck, HealthProbe};
 pub use listen::{BindAddress, ListenConfig};
 pub use pod::PodConfig;
@@ -110,6 +112,9 @@ pub struct Config {
     pub probes: Vec<ContainerProbe>,
     /// The agent's settings, which a sidecar ignores.
     pub agent: AgentConfig,
+    /// The Gateway that the proxy serves, if it is an ingress gateway.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gateway: Option<GatewayConfig>,
 }
 
 /// The source of the join token.
@@ -179,6 +184,7 @@ struct PerWorkload {
 /// Parses and validates the top-level fields of a configuration file.
 fn read_config(mut fields: FieldReader<'_>) -> Option<ProxyConfig> {
     let multiple = has_multiple_workloads(&fields);
+    let is_gateway = fields.has("gateway");
     let controllers = read_controllers(&mut fields);
     let controller_resolvers = read_resolvers(&mut fields, "controllerResolvers");
     let join_token = read_join_token(&mut fields);
@@ -189,10 +195,9 @@ fn read_config(mut fields: FieldReader<'_>) -> Option<ProxyConfig> {
         let text = "is missing; list the controllers, or provide a join token that contains them";
         fields.error("controllers", text);
     }
-    let data_directory: Option<PathBuf> = fields.string("dataDir");
-    let data_directory = data_directory.unwrap_or_else(|| DATA_DIRECTORY.into());
+    let data_directory = read_data_directory(&mut fields, is_gateway);
     let trust_domain: Option<String> = fields.string("trustDomain");
-    let workload = read_workload(&mut fields, multiple, pod.is_some());
+    let mut workload = read_workload(&mut fields, multiple, pod.is_some());
     if let Some(pod) = &pod {
         pod.validate(
             &fields,
@@ -203,7 +208,7 @@ fn read_config(mut fields: FieldReader<'_>) -> Option<ProxyConfig> {
         );
     }
     let listed = workloads::read(&mut fields, &data_directory);
-    let listen = ListenConfig::read(fields.mapping("listen"));
+    let listen = ListenConfig::read(fields.mapping("listen"), is_gateway);
     let advertise = read_advertise(fields.mapping("advertise"), &listen);
     let egress = fields.keyword("egress").unwrap_or_default();
     let virtual_ranges = fields.strings("virtualRanges");
@@ -226,6 +231,14 @@ fn read_config(mut fields: FieldReader<'_>) -> Option<ProxyConfig> {
         &data_directory,
         workload.as_ref().filter(|_| !multiple),
     );
+    let gateway = fields.optional_mapping("gateway");
+    let gateway = gateway.and_then(GatewayConfig::read);
+    if let (Some(gateway), Some(workload)) = (&gateway, &mut workload) {
+        gateway.apply_account(&fields, workload);
+    }
+    if is_gateway {
+        gateway::reject_sidecar_settings(&fields, multiple, redirection, &client_address);
+    }
     if let Some(workload) = &workload {
         validate_workload(&fields, "workload", workload, &listen, redirection);
     }
@@ -236,9 +249,7 @@ fn read_config(mut fields: FieldReader<'_>) -> Option<ProxyConfig> {
     fields.finish();
     let virtual_ranges = virtual_ranges.unwrap_or_else(default_ranges);
     let drain_timeout = drain_timeout.unwrap_or(Duration::from_secs(30));
-    // A pod's peers already know that it is terminating when its sidecar gets the signal.
-    let delay = Duration::from_secs(u64::from(pod.is_none()));
-    let drain_delay = drain_delay.unwrap_or(delay);
+    let drain_delay = drain_delay.unwrap_or(default_drain_delay(is_gateway, pod.is_some()));
     let build = |entry: PerWorkload| Config {
         controllers: controllers.clone(),
         controller_resolvers: controller_resolvers.clone(),
@@ -262,6 +273,7 @@ fn read_config(mut fields: FieldReader<'_>) -> Option<ProxyConfig> {
         log_format,
         probes: probes.clone(),
         agent: entry.agent,
+        gateway: gateway.clone(),
     };
     if multiple {
         let workloads = listed.into_iter().map(build).collect();
@@ -298,6 +310,23 @@ fn read_workload(
         workloads::WorkloadLayout::Single
     };
     WorkloadConfig::read(workload, layout).map(|read| read.workload)
+}
+
+fn read_data_directory(fields: &mut FieldReader<'_>, is_gateway: bool) -> PathBuf {
+    let default = if is_gateway {
+        gateway::DATA_DIRECTORY
+    } else {
+        DATA_DIRECTORY
+    };
+    fields.string("dataDir").unwrap_or_else(|| default.into())
+}
+
+fn default_drain_delay(is_gateway: bool, is_pod: bool) -> Duration {
+    if is_gateway {
+        return gateway::DRAIN_DELAY;
+    }
+    // A pod's peers already know that it is terminating when its sidecar gets the signal.
+    Duration::from_secs(u64::from(!is_pod))
 }
 
 fn read_log(fields: &mut FieldReader<'_>) -> String {

@@ -1,4 +1,5 @@
-//! `maille-proxy`: the sidecar proxy, and the agent for Envoy and proxyless gRPC applications.
+//! `maille-proxy`: the sidecar proxy, the ingress gateway, and the agent for Envoy and proxyless
+//! gRPC applications.
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use maille_proxy::app::{self, Registered};
@@ -35,6 +36,13 @@ enum Command {
     /// On SIGTERM or SIGINT, the proxy drains its connections and exits. A second signal makes it
     /// exit immediately.
     Run(ConfigArgs),
+    /// Run an ingress gateway.
+    ///
+    /// The proxy serves the listeners of the Gateway that gateway.name selects in the
+    /// configuration. On SIGTERM or SIGINT, it reports that it is not ready, keeps accepting
+    /// connections for drainDelay, drains them and exits. A second signal makes it exit
+    /// immediately.
+    Gateway(ConfigArgs),
     /// Run the agent for an Envoy or a proxyless gRPC application.
     ///
     /// The agent does not proxy application traffic. It provides the workload's certificate and
@@ -113,16 +121,22 @@ fn main() -> ExitCode {
             // Do this first, so that clients do not wait on the sockets of a sidecar with an
             // invalid config.
             let fd_store = FdStore::from_env();
-            with_config(&settings, Ok, |config| {
+            with_config(&settings, ProxyConfig::without_gateway, |config| {
                 exit_code(app::run_sidecar(config, fd_store))
             })
         }
+        Command::Gateway(settings) => with_config(&settings, ProxyConfig::into_gateway, |config| {
+            exit_code(app::run_gateway(config))
+        }),
         Command::Agent {
             settings,
             envoy_admin,
-        } => with_config(&settings, ProxyConfig::into_single, |config| {
-            exit_code(app::run_agent(config, envoy_admin))
-        }),
+        } => {
+            let convert = |config: ProxyConfig| config.without_gateway()?.into_single();
+            with_config(&settings, convert, |config| {
+                exit_code(app::run_agent(config, envoy_admin))
+            })
+        }
         Command::CheckConfig(settings) => with_config(&settings, Ok, |config| {
             print(io::stdout(), config.to_yaml());
             ExitCode::SUCCESS

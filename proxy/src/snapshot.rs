@@ -4,6 +4,7 @@
 mod cluster;
 mod egress;
 mod fault;
+mod gateway;
 mod resolver;
 mod inbound;
 mod listener;
@@ -23,6 +24,10 @@ pub use egress::{
     HostSource, TlsOrigination, normalize_host,
 };
 pub use fault::{Faults, InjectedFailure};
+pub use gateway::{
+    ClientValidation, ConnectionRoute, Gateway, GatewayCertificate, GatewayEdge, GatewayListener,
+    GatewayPolicy, GatewayPort, GatewaySnapshot, ListenerProtocol, Shard, VirtualHost,
+};
 pub use inbound::{
     AccessLogFormat, ExplicitListener, HeaderRule, InboundPort, InboundResource, MtlsMode, Pattern,
     Rule, RuleAction, RuleConditions, TracingConfig,
@@ -35,7 +40,7 @@ pub use route::{
     Route, RouteAction, Routes, SessionPersistence,
 };
 pub use token::{ClaimRule, MissingToken, TokenExemption};
-pub use upstreams::{UpstreamWorker, Upstreams};
+pub use upstreams::{BindReporter, BindTracker, GatewayPorts, UpstreamWorker, Upstreams};
 
 use crate::serialize::sorted;
 use serde::Serialize;
@@ -72,6 +77,9 @@ pub struct Snapshot {
     /// Trust roots by trust domain.
     #[serde(serialize_with = "sorted")]
     pub roots: ResourceMap<Roots>,
+    /// The served Gateway. `None` in a sidecar, and while the Gateway is absent or incomplete.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gateway: Option<Arc<GatewaySnapshot>>,
 }
 
 impl Snapshot {

@@ -3,7 +3,8 @@
 //! `state` is a pure state machine that turns responses into requests and snapshots. `client` is
 //! the task that drives it, `stream` does IO with timeouts, and `reporting` sends load reports
 //! (`lrs`) and traffic statistics (`traffic`). The last config is cached on disk (`persist` decides
-//! when), and stays in effect while the control plane is unreachable.
+//! when), and stays in effect while the control plane is unreachable. `gateway` adds the
+//! resources and private keys of an ingress gateway.
 
 mod client;
 mod resolver;
@@ -11,6 +12,7 @@ mod disk;
 mod subscriptions;
 mod deferred_ack;
 mod publish;
+mod gateway;
 mod lrs;
 mod key_refresh;
 mod traffic;

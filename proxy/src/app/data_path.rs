@@ -1,6 +1,7 @@
 //! The inbound and outbound accept loops, on one or more workers.
 
 use super::common::{Components, dns_upstreams};
+use super::gateway::GatewayWorkers;
 use super::workload::RunningWorkload;
 use crate::access_log::AccessLog;
 use crate::config::{BindAddress, Config, Egress};
@@ -66,13 +67,14 @@ struct ServedWorkload {
     spans: SpanQueue,
     /// The receiving end of `spans`, until the exporter starts.
     span_receiver: Mutex<Option<mpsc::Receiver<Span>>>,
+    gateway: Option<GatewayWorkers>,
 }
 
 impl From<&RunningWorkload> for ServedWorkload {
     fn from(state: &RunningWorkload) -> Self {
         let deny = deny_list(&state.xds, &state.tasks);
         let (spans, span_receiver) = SpanQueue::new(&state.metrics);
-        Self {
+        let mut workload = Self {
             config: state.config.clone(),
             addresses: state.addresses.clone(),
             resolver: Arc::new(state.xds.clone()),
@@ -85,7 +87,11 @@ impl From<&RunningWorkload> for ServedWorkload {
             key_refresh: state.start_key_refresh(),
             spans,
             span_receiver: Mutex::new(Some(span_receiver)),
-        }
+            gateway: None,
+        };
+        let key_refresh = workload.key_refresh.clone();
+        workload.gateway = GatewayWorkers::new(state, workload.locality(), key_refresh);
+        workload
     }
 }
 
@@ -268,6 +274,9 @@ impl DataPath {
                     accept_until_handover(accepting, drain.clone(), is_inherited)
                 });
                 self.follow_upstreams(outbound, pending.pop());
+                if let Some(gateway) = &workload.gateway {
+                    gateway.start_worker(self.worker_context(workload, drain));
+                }
             }
             ServedWorkloads::Multiple(source, workloads) => {
                 let build = |(index, workload)| {

@@ -91,7 +91,8 @@ impl RunningProxy {
 
     async fn drain(&self) {
         let started = Instant::now();
-        if self.config.pod.is_some() {
+        let is_gateway = self.config.gateway.is_some();
+        if self.config.pod.is_some() && !is_gateway {
             self.wait_for_application().await;
         }
         // A workload that never registered has no clients to notify.
@@ -100,14 +101,15 @@ impl RunningProxy {
         let withdrawals: Vec<_> = withdrawals
             .map(|registration| registration.withdraw(WITHDRAW_TIMEOUT))
             .collect();
-        if !withdrawals.is_empty() {
+        if !withdrawals.is_empty() || is_gateway {
             let committed = join_all(withdrawals).await;
             if committed.contains(&false) {
                 warn!(
                     "cannot notify the control plane of the drain; peers will notice only when their requests fail"
                 );
             }
-            // Give peers time to receive the withdrawal and stop sending new requests.
+            // Give peers time to receive the withdrawal and stop sending new requests. A gateway's
+            // load balancer needs that time to notice that it is not ready.
             tokio::time::sleep(self.config.drain_delay).await;
         }
         let spent = match self.config.pod {

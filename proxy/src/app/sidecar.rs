@@ -2,6 +2,7 @@
 
 use super::common::Components;
 use super::data_path::DataPath;
+use super::gateway::GatewayReadiness;
 use super::shutdown::Signals;
 use super::workload::RunningWorkload;
 use crate::config::ProxyConfig;
@@ -30,6 +31,11 @@ pub(super) async fn serve(
     let signals = Signals::new().context("cannot install signal handlers")?;
     let readiness = Readiness::default();
     let conditions = ReadyConditions::for_workloads(&configs, &readiness);
+    let gateway = configs
+        .workloads()
+        .iter()
+        .find_map(|it| it.gateway.as_ref());
+    let gateway = gateway.map(|gateway| GatewayReadiness::new(&readiness, gateway));
     let multiple = matches!(configs, ProxyConfig::Multiple(..));
     let components = Components::start(configs, None, log, readiness)?;
     // Pending before `/ready` can succeed, because `await` queries the two in that order.
@@ -50,6 +56,9 @@ pub(super) async fn serve(
     }
     let fd_store = Arc::new(fd_store);
     DataPath::new(&components, multiple, fd_store.clone())?.start(&drain, listeners)?;
+    if let (Some(gateway), Some(workload)) = (gateway, components.workloads.first()) {
+        workload.tasks.spawn(gateway.track(workload.xds.clone()));
+    }
     components.start_dns(&fd_store).await?;
     // Close inherited sockets that this sidecar does not use.
     drop(fd_store);

@@ -87,6 +87,7 @@ impl RunningWorkload {
             controllers: controllers.clone(),
             workload: xds_workload(&config),
             directory: config.data_directory.clone(),
+            gateway: config.gateway.as_ref().map(|it| it.name.to_string()),
         };
         let xds = xds::start(settings, identity.clone(), publish, tasks);
         Ok(Self {

@@ -46,10 +46,10 @@ pub struct ListenConfig {
 }
 
 impl ListenConfig {
-    pub(super) fn read(mut fields: FieldReader<'_>) -> Self {
-        let outbound = read_binds(&mut fields, "outbound", loopback(OUTBOUND_PORT));
+    pub(super) fn read(mut fields: FieldReader<'_>, is_gateway: bool) -> Self {
+        let outbound = read_redirected(&mut fields, "outbound", OUTBOUND_PORT, is_gateway);
         let mesh = read_binds(&mut fields, "mesh", unspecified(MESH_PORT));
-        let dns = read_binds(&mut fields, "dns", loopback(DNS_PORT));
+        let dns = read_redirected(&mut fields, "dns", DNS_PORT, is_gateway);
         let metrics = read_binds(&mut fields, "metrics", unspecified(METRICS_PORT));
         let admin = fields.string("admin").map(|ConfigAddress(address)| address);
         let admin = admin.unwrap_or(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), ADMIN_PORT));
@@ -91,6 +91,22 @@ impl ListenConfig {
             }
         }
     }
+}
+
+/// Reads a listener for the application's redirected traffic. A gateway has no application.
+fn read_redirected(
+    fields: &mut FieldReader<'_>,
+    name: &'static str,
+    port: u16,
+    is_gateway: bool,
+) -> Vec<BindAddress> {
+    if !is_gateway {
+        return read_binds(fields, name, loopback(port));
+    }
+    if !read_binds(fields, name, Vec::new()).is_empty() {
+        fields.error(name, "cannot be combined with gateway; remove it");
+    }
+    Vec::new()
 }
 
 fn read_binds(

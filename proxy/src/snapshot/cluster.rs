@@ -133,6 +133,12 @@ pub struct Cluster {
     /// The servers of an external service, which replace the address of the only endpoint.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub external: Option<Arc<super::ExternalCluster>>,
+    /// The TLS that a gateway originates, if a `BackendTLSPolicy` targets the service.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gateway_tls: Option<Arc<super::TlsOrigination>>,
+    /// Whether the port is declared as HTTP/2 or gRPC. Only gateways use this.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_http2: bool,
 }
 
 /// The health that an endpoint reports.

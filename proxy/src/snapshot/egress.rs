@@ -153,6 +153,13 @@ pub struct TlsOrigination {
     /// Trusted certificates, in DER.
     #[serde(serialize_with = "super::listener::fingerprints")]
     pub roots: Vec<Vec<u8>>,
+    /// If this or `uris` has entries, the certificate must have one of these subject alternative
+    /// names, and `server_name` is only the SNI.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub dns_names: Vec<Arc<str>>,
+    /// The subject alternative names of type URI.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub uris: Vec<Arc<str>>,
 }
 
 #[cfg(test)]

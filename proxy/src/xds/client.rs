@@ -2,10 +2,11 @@
 
 use super::deferred_ack::DeferredAck;
 use super::disk::ConfigCache;
+use super::gateway::{GatewayEvent, GatewayState, GatewayStream};
 use super::persist::{Persister, SAVE_DELAY, SAVE_INDEX_DELAY};
 use super::resolver::{XdsHandle, XdsStatus};
 use super::state::XdsState;
-use super::stream::{IDLE_TIMEOUT, XdsStreamError, open, recv, send};
+use super::stream::{IDLE_TIMEOUT, XdsStreamError, open, recv, send, sleep_until};
 use super::workload::WorkloadInfo;
 use crate::backoff::Backoff;
 use crate::config::HostPort;
@@ -25,6 +26,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Streaming;
 use tracing::{debug, info, warn};
 use xds_api::envoy::service::discovery::v3::{DeltaDiscoveryRequest, DeltaDiscoveryResponse};
+use xds_api::gateway::RESOURCE_PREFIX;
 use xds_api::type_url::TypeUrl;
 
 /// The backoff range between rounds over all controllers. It starts low, because the others are up
@@ -54,6 +56,8 @@ pub struct XdsSettings {
     pub workload: WorkloadInfo,
     /// The directory for the last good config. Must exist.
     pub directory: PathBuf,
+    /// The name of the Gateway to serve, in the workload's namespace.
+    pub gateway: Option<String>,
 }
 
 /// Starts the client, which waits for the first certificate and sends snapshots to `publish`. If a
@@ -75,7 +79,8 @@ pub fn start(
     }
     let xds = XdsHandle::new(publish);
     if let Some(state) = &restored {
-        let is_on_demand = |name: &&Arc<str>| !name.starts_with("in/");
+        let is_on_demand =
+            |name: &&Arc<str>| !name.starts_with("in/") && !name.starts_with(RESOURCE_PREFIX);
         let listeners = state.store().by_type(TypeUrl::Listener).keys();
         let on_demand = listeners.filter(is_on_demand).cloned();
         xds.shared.subscriptions.restore(on_demand);
@@ -90,7 +95,11 @@ fn new_state(settings: &XdsSettings, credentials: &Credentials) -> XdsState {
     let workload = &settings.workload;
     let inbound = format!("in/{}/{}", workload.namespace, workload.name);
     let roots = format!("roots/{}", credentials.trust_domain);
-    XdsState::new(credentials.identity.clone(), inbound.into(), roots.into())
+    let mut state = XdsState::new(credentials.identity.clone(), inbound.into(), roots.into());
+    if let Some(gateway) = &settings.gateway {
+        state.serve_gateway(&workload.namespace, gateway);
+    }
+    state
 }
 
 fn restore(state: &mut XdsState, disk: &ConfigCache, credentials: &Credentials) {
@@ -226,6 +235,9 @@ impl ClientTask {
         self.state.unsubscribe(&changes.removed);
         self.state.subscribe(&changes.added);
         let claim = self.settings.workload.claim(credentials);
+        let gateway = self.settings.gateway.clone();
+        let gateway = gateway
+            .map(|name| Box::new(GatewayStream::new(channel.clone(), claim.to_node(), name)));
         for request in self.state.connect(claim) {
             if requests.try_send(request).is_err() {
                 return XdsStreamError::Closed;
@@ -244,7 +256,8 @@ impl ClientTask {
         self.xds.shared.status.send_modify(|status| {
             status.controller = Some(controller.to_string());
         });
-        let Err(reason) = self.event_loop(credentials, &requests, responses).await;
+        let events = self.event_loop(credentials, &requests, responses, gateway);
+        let Err(reason) = events.await;
         reason
     }
 
@@ -253,6 +266,7 @@ impl ClientTask {
         credentials: &Arc<Credentials>,
         requests: &mpsc::Sender<DeltaDiscoveryRequest>,
         mut responses: Streaming<DeltaDiscoveryResponse>,
+        mut gateway: Option<Box<GatewayStream>>,
     ) -> Result<std::convert::Infallible, XdsStreamError> {
         let xds = self.xds.clone();
         let mut idle_deadline = Instant::now() + IDLE_TIMEOUT;
@@ -267,9 +281,11 @@ impl ClientTask {
                     }
                     self.adopt_pushed(&response);
                     self.sync_subscriptions(requests).await?;
-                    if let Some(request) = self.handle_response(response)? {
-                        send(requests, request).await?;
+                    if let Some(gateway) = &mut gateway {
+                        gateway.observe(&response, &self.state);
                     }
+                    let reply = self.handle_response(response)?;
+                    send_reply(requests, reply, gateway.as_deref_mut()).await?;
                     if self.paused_until.is_some() {
                         self.sync_subscriptions(requests).await?;
                     }
@@ -278,7 +294,14 @@ impl ClientTask {
                 }
                 () = xds.shared.wakeup.notified() => self.sync_subscriptions(requests).await?,
                 () = sleep_until(self.paused_until) => self.sync_subscriptions(requests).await?,
-                bind_error = self.deferred_ack.due(&xds) => self.send_deferred_ack(bind_error, requests).await?,
+                bind_error = self.deferred_ack.due(&xds) => {
+                    let reply = self.take_deferred_ack(bind_error);
+                    send_reply(requests, reply, gateway.as_deref_mut()).await?;
+                }
+                event = next_gateway_event(gateway.as_deref_mut(), &self.state, &xds) => {
+                    let reply = self.handle_gateway_event(event, gateway.as_deref_mut())?;
+                    send_reply(requests, reply, None).await?;
+                }
                 () = sleep_until(self.response_deadline) => return Err(XdsStreamError::Timeout(RESPONSE_TIMEOUT)),
                 () = sleep_until(self.persister.deadline()) => self.begin_save(),
                 outcome = self.persister.join() => self.persister.handle_result(outcome),
@@ -333,6 +356,7 @@ impl ClientTask {
         }
         shared.status.send_modify(|status| {
             status.cut_off = partition;
+            status.gateway_waits_for = gateway_delay(&self.state);
             record_outcome(status, outcome.rejection);
         });
         if outcome.changed {
@@ -348,13 +372,9 @@ impl ClientTask {
         Ok(Some(outcome.request))
     }
 
-    /// Sends the inbound listener's deferred ACK, or a NACK if a port could not be bound.
-    async fn send_deferred_ack(
-        &mut self,
-        bind_error: Option<String>,
-        requests: &mpsc::Sender<DeltaDiscoveryRequest>,
-    ) -> Result<(), XdsStreamError> {
-        let request = match (std::mem::take(&mut self.deferred_ack), bind_error) {
+    /// Returns the inbound listener's deferred ACK, or a NACK if a port could not be bound.
+    fn take_deferred_ack(&mut self, bind_error: Option<String>) -> Option<DeltaDiscoveryRequest> {
+        match (std::mem::take(&mut self.deferred_ack), bind_error) {
             (DeferredAck::Pending(ack, _), None) => Some(*ack),
             (DeferredAck::Pending(ack, _), Some(reason)) => {
                 self.deferred_ack = DeferredAck::Rejected;
@@ -364,11 +384,36 @@ impl ClientTask {
             }
             // Subscribe again, so that the server resends the listener and gets an ACK.
             (DeferredAck::Rejected | DeferredAck::Nothing, _) => self.state.resubscribe_inbound(),
-        };
-        match request {
-            Some(request) => send(requests, request).await,
-            None => Ok(()),
         }
+    }
+
+    /// Applies a gateway's event, and publishes the snapshot. Returns the request to send.
+    fn handle_gateway_event(
+        &mut self,
+        event: GatewayEvent,
+        gateway: Option<&mut GatewayStream>,
+    ) -> Result<Option<DeltaDiscoveryRequest>, XdsStreamError> {
+        let Some(gateway) = gateway else {
+            return Ok(None);
+        };
+        let request = gateway.handle(event, &mut self.state)?;
+        let shared = &self.xds.shared;
+        let snapshot = self.state.snapshot();
+        if !Arc::ptr_eq(&snapshot, &self.xds.current()) {
+            shared.snapshots.send_replace(snapshot);
+        }
+        let nack = request.as_ref().and_then(|it| it.error_detail.as_ref());
+        if let Some(nack) = nack {
+            let refusal = nack.message.as_str();
+            warn!(refusal, "cannot serve the Gateway as configured (NACK)");
+        }
+        shared.status.send_modify(|status| {
+            status.gateway_waits_for = gateway_delay(&self.state);
+            if let Some(nack) = nack {
+                record_outcome(status, Some(nack.message.clone()));
+            }
+        });
+        Ok(request)
     }
 
     /// Sends the pending subscribe and unsubscribe requests.
@@ -426,6 +471,27 @@ impl ClientTask {
     }
 }
 
+/// Sends a reply, unless `gateway` defers it.
+async fn send_reply(
+    requests: &mpsc::Sender<DeltaDiscoveryRequest>,
+    reply: Option<DeltaDiscoveryRequest>,
+    gateway: Option<&mut GatewayStream>,
+) -> Result<(), XdsStreamError> {
+    let reply = match gateway {
+        Some(gateway) => reply.and_then(|reply| gateway.defer(reply)),
+        None => reply,
+    };
+    match reply {
+        Some(request) => send(requests, request).await,
+        None => Ok(()),
+    }
+}
+
+fn gateway_delay(state: &XdsState) -> Option<String> {
+    let reason = state.gateway().and_then(GatewayState::delay_reason);
+    reason.map(str::to_owned)
+}
+
 fn record_outcome(status: &mut XdsStatus, rejection: Option<String>) {
     match rejection {
         None => status.accepted += 1,
@@ -436,9 +502,15 @@ fn record_outcome(status: &mut XdsStatus, rejection: Option<String>) {
     }
 }
 
-async fn sleep_until(deadline: Option<Instant>) {
-    match deadline {
-        Some(deadline) => tokio::time::sleep_until(deadline).await,
-        None => std::future::pending().await,
+/// Waits for the next event of a gateway. Never completes in a sidecar.
+async fn next_gateway_event(
+    stream: Option<&mut GatewayStream>,
+    state: &XdsState,
+    xds: &XdsHandle,
+) -> GatewayEvent {
+    match (stream, state.gateway()) {
+        // Boxed, so that a sidecar's task needs no space for it.
+        (Some(stream), Some(state)) => Box::pin(stream.next(state, xds.gateway_ports())).await,
+        _ => std::future::pending().await,
     }
 }

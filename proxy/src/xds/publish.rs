@@ -103,7 +103,7 @@ impl SnapshotBuilder<'_> {
         next
     }
 
-    fn value(&self, (kind, name): &Key) -> Option<&ResourceValue> {
+    pub(super) fn value(&self, (kind, name): &Key) -> Option<&ResourceValue> {
         Some(&self.store.by_type(*kind).get(name)?.value)
     }
 
@@ -131,8 +131,9 @@ impl SnapshotBuilder<'_> {
             (None, TypeUrl::Route) => drop(next.routes.remove(name)),
             (None, TypeUrl::Cluster) => drop(next.clusters.remove(name)),
             (None, TypeUrl::Endpoints) => drop(next.endpoints.remove(name)),
-            // Listeners are updated after everything else. Trust roots are never removed.
+            // Listeners and Gateways are updated last. Trust roots are never removed.
             (Some(ResourceValue::Listener(_)), _)
+            | (Some(ResourceValue::Gateway(_) | ResourceValue::Shard(_)), _)
             | (None, TypeUrl::Secret | TypeUrl::Extension) => {}
         }
     }

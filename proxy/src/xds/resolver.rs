@@ -2,8 +2,8 @@
 
 use super::subscriptions::{SubscriptionState, Subscriptions};
 use crate::snapshot::{
-    DestinationResolver, Host, InUse, Resolution, ResolveFuture, RevalidateFuture, Snapshot,
-    Upstreams,
+    DestinationResolver, GatewayPorts, Host, InUse, Resolution, ResolveFuture, RevalidateFuture,
+    Snapshot, Upstreams,
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -31,6 +31,9 @@ pub struct XdsStatus {
     pub accepted: u64,
     /// The number of rejected responses.
     pub refused: u64,
+    /// The missing dependency that keeps the newest version of the Gateway from taking effect.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gateway_waits_for: Option<String>,
 }
 
 /// The result of an on-demand lookup.
@@ -57,6 +60,7 @@ pub(super) struct XdsShared {
     /// The time of the last response from a controller that is not partitioned, in Unix seconds.
     pub(super) last_response: AtomicI64,
     upstreams: Upstreams,
+    gateway_ports: GatewayPorts,
 }
 
 /// A handle to the config from the control plane. Cheap to clone.
@@ -90,6 +94,11 @@ impl XdsHandle {
     /// partitioned, which dates the config. Returns 0 if this process has received none.
     pub fn last_response_at(&self) -> i64 {
         self.shared.last_response.load(Ordering::Relaxed)
+    }
+
+    /// Returns the bind status of the Gateway's ports.
+    pub fn gateway_ports(&self) -> &GatewayPorts {
+        &self.shared.gateway_ports
     }
 
     /// Returns the number of on-demand subscriptions.

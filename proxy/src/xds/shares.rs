@@ -5,7 +5,7 @@ use super::stream::XdsStreamError;
 use crate::control_plane::call_with_timeout;
 use crate::limiter::{PolicyLimiter, RateLimiter};
 use crate::metrics::Metrics;
-use crate::snapshot::Snapshot;
+use crate::snapshot::{RateLimitPolicy, Snapshot};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -63,12 +63,18 @@ impl ShareClient {
 
     /// Frees the buckets of removed policies, and returns the mesh-wide policies.
     fn sync_policies(&mut self) -> Vec<PolicyLimiter> {
-        let Some(inbound) = self.snapshots.borrow_and_update().inbound.clone() else {
-            return Vec::new();
-        };
-        self.limiter.retain(&inbound.rate_limits);
-        let policies = inbound.rate_limits.iter();
-        let mesh_wide = policies.filter(|policy| policy.replicas.is_some());
+        let snapshot = self.snapshots.borrow_and_update().clone();
+        let mut policies: Vec<Arc<RateLimitPolicy>> = Vec::new();
+        if let Some(inbound) = &snapshot.inbound {
+            policies.extend_from_slice(&inbound.rate_limits);
+        }
+        if let Some(gateway) = &snapshot.gateway {
+            policies.extend(gateway.rate_limits().cloned());
+            policies.sort_by(|left, right| left.name.cmp(&right.name));
+            policies.dedup_by(|left, right| left.name == right.name && left.limits == right.limits);
+        }
+        self.limiter.retain(&policies);
+        let mesh_wide = policies.iter().filter(|policy| policy.replicas.is_some());
         mesh_wide
             .map(|policy| self.limiter.policy(policy, &self.metrics))
             .collect()

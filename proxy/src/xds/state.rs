@@ -1,7 +1,8 @@
 //! The xDS client's state machine and resource store. Pure: no clock, no IO.
 
+use super::gateway::GatewayState;
 use super::publish::{DependencyGraph, Key, SnapshotBuilder};
-use super::translate::{ResourceValue, translate};
+use super::translate::{ResourceValue, translate, translate_gateway};
 use crate::snapshot::Snapshot;
 use bytes::Bytes;
 use std::collections::{HashMap, HashSet};
@@ -78,6 +79,8 @@ pub(super) struct XdsState {
     /// The name of the workload's inbound listener.
     inbound: Arc<str>,
     snapshot: Arc<Snapshot>,
+    /// `None` in a sidecar.
+    gateway: Option<Box<GatewayState>>,
 }
 
 impl XdsState {
@@ -99,6 +102,26 @@ impl XdsState {
             identity,
             inbound,
             snapshot: Arc::default(),
+            gateway: None,
+        }
+    }
+
+    /// Also subscribes to a Gateway. Call this before `restore`.
+    pub(super) fn serve_gateway(&mut self, namespace: &str, name: &str) {
+        let gateway = GatewayState::new(namespace, name);
+        self.subscribe(&[Arc::clone(gateway.name())]);
+        self.gateway = Some(Box::new(gateway));
+    }
+
+    pub(super) fn gateway(&self) -> Option<&GatewayState> {
+        self.gateway.as_deref()
+    }
+
+    /// Changes the Gateway's state, and publishes the versions that are then complete.
+    pub(super) fn update_gateway(&mut self, change: impl FnOnce(&mut GatewayState)) {
+        if let Some(gateway) = self.gateway.as_deref_mut() {
+            change(gateway);
+            self.publish(&[]);
         }
     }
 
@@ -134,6 +157,8 @@ impl XdsState {
             names.map(move |name| (kind, Arc::clone(name)))
         });
         self.publish(&all.collect::<Vec<_>>());
+        // Nothing else is in transit.
+        self.update_gateway(GatewayState::end_grace);
     }
 
     /// Returns the current snapshot.
@@ -153,6 +178,12 @@ impl XdsState {
     pub(super) fn connect(&mut self, mut claim: NodeInfo) -> Vec<DeltaDiscoveryRequest> {
         self.min_version = self.version;
         claim.view = self.version;
+        if let Some(gateway) = &self.gateway {
+            // An empty version makes the server resend the Gateway. Otherwise it would count as
+            // ACKed, although its keys may be missing or its ports closed.
+            let name = Arc::clone(gateway.name());
+            self.client.restore(TypeUrl::Listener, name, String::new());
+        }
         self.client.connect(claim.to_node())
     }
 
@@ -163,6 +194,10 @@ impl XdsState {
     /// Estimates the unused routes and clusters that the server has not removed yet. A cluster's
     /// endpoints are removed last.
     pub(super) fn unused_count(&self) -> usize {
+        if self.gateway.is_some() {
+            // A gateway has no churn of subscriptions, and its clusters are not in the graph.
+            return 0;
+        }
         let count = |kind| self.store.by_type(kind).len();
         let clusters = count(TypeUrl::Cluster).max(count(TypeUrl::Endpoints));
         (count(TypeUrl::Route) + clusters).saturating_sub(self.graph.count())
@@ -187,9 +222,18 @@ impl XdsState {
         ack: DeltaDiscoveryRequest,
         reason: String,
     ) -> DeltaDiscoveryRequest {
-        let kind = TypeUrl::Listener;
+        self.reject_listener(&Arc::clone(&self.inbound), ack, reason)
+    }
+
+    /// Like `reject_inbound`, for any listener.
+    pub(super) fn reject_listener(
+        &mut self,
+        name: &str,
+        ack: DeltaDiscoveryRequest,
+        reason: String,
+    ) -> DeltaDiscoveryRequest {
         self.client
-            .reject_accepted(kind, &self.inbound, ack, reason)
+            .reject_accepted(TypeUrl::Listener, name, ack, reason)
     }
 
     /// Unsubscribes from listeners and removes them.
@@ -297,9 +341,14 @@ impl XdsState {
         match self.decode(kind, name, &arrived.body) {
             Ok(value) => {
                 self.rejected.remove(&key);
+                let body = match self.gateway {
+                    // A slice would retain the buffer of its response, which can be a megabyte.
+                    Some(_) => Bytes::copy_from_slice(&arrived.body),
+                    None => arrived.body.clone(),
+                };
                 let resource = StoredResource {
                     version: arrived.version.clone(),
-                    body: arrived.body.clone(),
+                    body,
                     value,
                 };
                 self.store.by_type_mut(kind).insert(name.clone(), resource);
@@ -318,6 +367,9 @@ impl XdsState {
         name: &Arc<str>,
         body: &Bytes,
     ) -> Result<ResourceValue, String> {
+        if self.gateway().is_some_and(|it| it.owns(kind, name)) {
+            return self.decode_gateway(kind, name, body);
+        }
         let value = translate(kind, name, body).map_err(|invalid| invalid.to_string())?;
         match &value {
             ResourceValue::Inbound(inbound) if inbound.identity != self.identity => Err(format!(
@@ -326,6 +378,22 @@ impl XdsState {
             )),
             _ => Ok(value),
         }
+    }
+
+    /// Retains the value of a resource that is only resent, so that the data path sees no change.
+    fn decode_gateway(
+        &self,
+        kind: TypeUrl,
+        name: &Arc<str>,
+        body: &Bytes,
+    ) -> Result<ResourceValue, String> {
+        let stored = self.store.by_type(kind).get(name);
+        if let Some(unchanged) = stored.filter(|stored| stored.body == *body) {
+            return Ok(unchanged.value.clone());
+        }
+        // The identity is `spiffe://<trust domain>/...`.
+        let trust_domain = self.identity.split('/').nth(2).unwrap_or_default();
+        translate_gateway(kind, name, body, trust_domain).map_err(|invalid| invalid.to_string())
     }
 
     fn remove(&mut self, kind: TypeUrl, name: &Arc<str>) {
@@ -345,7 +413,10 @@ impl XdsState {
             rejected: &self.rejected,
             version: self.version.unwrap_or_default(),
         };
-        let next = source.snapshot(&self.snapshot, touched, &mut self.graph);
+        let mut next = source.snapshot(&self.snapshot, touched, &mut self.graph);
+        if let Some(gateway) = &mut self.gateway {
+            gateway.update(&source, touched, &mut next);
+        }
         self.snapshot = Arc::new(next);
     }
 }

@@ -37,6 +37,8 @@ pub(super) enum XdsStreamError {
     Stale(#[from] StaleController),
     #[error("certificate renewed; reopening the stream")]
     Renewed,
+    #[error("cannot fetch the Gateway's private keys: {} ({:?})", .0.message(), .0.code())]
+    Keys(Status),
 }
 
 pub(super) async fn open(
@@ -91,6 +93,14 @@ pub(super) async fn send_report<T>(
         Ok(Ok(())) => Ok(()),
         Ok(Err(_)) => Err(XdsStreamError::Closed),
         Err(_) => Err(XdsStreamError::ReportsUnread(SEND_TIMEOUT)),
+    }
+}
+
+/// Sleeps until the deadline, or forever if there is none.
+pub(super) async fn sleep_until(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => tokio::time::sleep_until(deadline).await,
+        None => std::future::pending().await,
     }
 }
 

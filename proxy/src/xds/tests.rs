@@ -1,8 +1,10 @@
 //! Tests of the xDS client against a fake control plane: subscriptions, warming and restarts.
 #![allow(clippy::unwrap_used)]
 
+mod gateway_messages;
 mod messages;
 
+pub(crate) use gateway_messages::*;
 pub(crate) use messages::*;
 
 use super::client::RESPONSE_TIMEOUT;
@@ -109,6 +111,7 @@ impl Fixture {
                 locality: "eu/a".into(),
             },
             directory: self.directory.path().to_owned(),
+            gateway: None,
         };
         let identity = identity(snapshots, &tasks);
         let xds = start(settings, identity.clone(), publish, &tasks);
@@ -625,6 +628,7 @@ async fn a_corrupt_cached_config_is_ignored() {
             locality: String::new(),
         },
         directory: fixture.directory.path().to_owned(),
+        gateway: None,
     };
     let identity = identity::start(
         identity::IdentitySettings {

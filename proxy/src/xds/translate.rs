@@ -4,6 +4,7 @@
 mod cluster;
 mod egress;
 mod endpoints;
+mod gateway;
 mod unsupported;
 mod inbound;
 mod jwt;
@@ -15,9 +16,12 @@ mod strict;
 #[cfg(test)]
 mod tests;
 
+pub(super) use gateway::translate_gateway;
 pub(super) use strict::ValidationError;
 
-use crate::snapshot::{Cluster, Endpoints, Host, InboundResource, Listener, Roots, Routes};
+use crate::snapshot::{
+    Cluster, Endpoints, Gateway, Host, InboundResource, Listener, Roots, Routes, Shard,
+};
 use bytes::Bytes;
 use std::sync::Arc;
 use xds_api::type_url::TypeUrl;
@@ -32,6 +36,8 @@ pub(super) enum ResourceValue {
     Cluster(Arc<Cluster>),
     Endpoints(Arc<Endpoints>),
     Roots(Arc<Roots>),
+    Gateway(Arc<Gateway>),
+    Shard(Arc<Shard>),
 }
 
 /// Decodes and validates one resource.

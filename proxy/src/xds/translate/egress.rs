@@ -1,5 +1,6 @@
 //! Translates the egress policy and the clusters of external services.
 
+use super::inbound::strings;
 use super::strict::{FieldContext, ValidationError, invalid, port};
 use crate::snapshot::{
     EgressMode, EgressPolicy, ExternalCluster, ExternalPort, HostPatterns, HostSource,
@@ -51,16 +52,21 @@ fn entry(proto: &v1::ExternalPort) -> Result<ExternalPort, ValidationError> {
 pub(super) fn cluster(
     proto: &v1::ExternalCluster,
 ) -> Result<Arc<ExternalCluster>, ValidationError> {
-    let tls = proto.tls.as_ref().map(|tls| TlsOrigination {
-        server_name: (!tls.server_name.is_empty()).then(|| tls.server_name.as_str().into()),
-        system_roots: tls.system_roots,
-        roots: tls.roots.iter().map(|root| root.to_vec()).collect(),
-    });
     Ok(Arc::new(ExternalCluster {
         hosts: hosts(&proto.hosts)?,
         target_port: port("target_port", proto.target_port)?,
-        tls,
+        tls: proto.tls.as_ref().map(tls_origination),
     }))
+}
+
+pub(super) fn tls_origination(proto: &v1::TlsOrigination) -> TlsOrigination {
+    TlsOrigination {
+        server_name: (!proto.server_name.is_empty()).then(|| proto.server_name.as_str().into()),
+        system_roots: proto.system_roots,
+        roots: proto.roots.iter().map(|root| root.to_vec()).collect(),
+        dns_names: strings(&proto.dns_names),
+        uris: strings(&proto.uris),
+    }
 }
 
 fn hosts(patterns: &[String]) -> Result<HostPatterns, ValidationError> {

@@ -88,7 +88,7 @@ fn inbound_port(
     Ok((number, port))
 }
 
-fn audited_by(policy: &str) -> Option<Arc<str>> {
+pub(super) fn audited_by(policy: &str) -> Option<Arc<str>> {
     (!policy.is_empty()).then(|| policy.into())
 }
 
@@ -125,7 +125,10 @@ fn mtls(field: &str, number: i32) -> Result<MtlsMode, ValidationError> {
     }
 }
 
-fn rules(list: &[v1::AuthorizationRule], trust_domain: &str) -> Result<Vec<Rule>, ValidationError> {
+pub(super) fn rules(
+    list: &[v1::AuthorizationRule],
+    trust_domain: &str,
+) -> Result<Vec<Rule>, ValidationError> {
     let rule = |(index, proto)| {
         rule(proto, trust_domain)
             .map_err(|error: ValidationError| error.within(&format!("[{index}]")))

@@ -41,7 +41,7 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Routes, Validati
     })
 }
 
-fn route(mut proto: envoy::Route) -> Result<Route, ValidationError> {
+pub(super) fn route(mut proto: envoy::Route) -> Result<Route, ValidationError> {
     let faults = proto.typed_per_filter_config.remove(fault::NAME);
     let retry = proto.typed_per_filter_config.remove(RETRY_EXTENSION);
     let persistence = proto.typed_per_filter_config.remove(SESSION_EXTENSION);

@@ -3,6 +3,7 @@
 
 mod clusters;
 mod endpoint_lists;
+mod gateways;
 mod listeners;
 mod policies;
 mod regular_expressions;

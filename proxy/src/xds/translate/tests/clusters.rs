@@ -22,6 +22,11 @@ fn translates_every_field() {
         balancer: v1::Balancer::Maglev.into(),
         hash_header: "x-user".into(),
         external: None,
+        gateway_tls: Some(v1::TlsOrigination {
+            uris: vec!["spiffe://other/api".into()],
+            ..Default::default()
+        }),
+        is_http2: true,
     });
     message.outlier_detection = Some(cds::OutlierDetection {
         consecutive_5xx: number(7),
@@ -51,6 +56,8 @@ fn translates_every_field() {
         found.balancing,
         Balancing::Maglev(HashKey::Header("x-user".parse().unwrap()))
     );
+    assert!(found.is_http2);
+    assert_eq!(found.gateway_tls.as_ref().unwrap().uris.len(), 1);
     let outlier = found.outlier.as_ref().unwrap();
     assert_eq!(
         (outlier.consecutive_5xx, outlier.consecutive_gateway_failure),
