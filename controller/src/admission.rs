@@ -3,13 +3,14 @@
 //! `inject` and `uninject` are pure: they map a pod's JSON to the new JSON and an equivalent patch,
 //! and preserve unknown fields. `settings` is the table of pod and namespace annotations. `files`
 //! injects workloads in YAML files. `server` is the webhook, which uses this controller's local
-//! state and needs no leader or quorum.
+//! state and needs no leader or quorum. `gateway_pod` builds a gateway's pod from the same parts.
 
 mod conflicts;
 mod containers;
 mod patch;
 mod envoy;
 mod files;
+mod gateway_pod;
 mod inject;
 mod annotations;
 mod order;

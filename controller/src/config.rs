@@ -8,11 +8,13 @@ use serde::Serialize;
 use crate::telemetry::LogFormat;
 
 mod admission;
+mod gateways;
 mod naming;
 mod reader;
 mod resolve;
 
 pub use admission::{InjectionConfig, PullPolicy, WebhookConfig};
+pub use gateways::GatewaysConfig;
 pub(crate) use naming::parse_trust_domain;
 pub use naming::split_ordinal;
 pub use resolve::resolve;
@@ -95,6 +97,9 @@ pub struct Config {
 pub struct KubernetesConfig {
     /// The kubeconfig file. `None` uses the service account of this controller's pod.
     pub kubeconfig: Option<PathBuf>,
+    /// The settings of ingress gateways, if they are enabled. `injection` is then set too.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gateways: Option<GatewaysConfig>,
 }
 
 /// Listen addresses.
@@ -205,6 +210,11 @@ impl Config {
     pub fn is_pod(&self) -> bool {
         let kubernetes = self.kubernetes.as_ref();
         kubernetes.is_some_and(|settings| settings.kubeconfig.is_none())
+    }
+
+    /// Returns the settings of ingress gateways on Kubernetes, if they are enabled.
+    pub fn gateways(&self) -> Option<&GatewaysConfig> {
+        self.kubernetes.as_ref()?.gateways.as_ref()
     }
 
     /// Formats the resolved configuration for `check-config`. Contains no secrets: tokens are in

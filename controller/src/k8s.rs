@@ -5,6 +5,7 @@
 //! - `translate` (pure) converts Kubernetes objects into the mesh's model.
 //! - `sync` runs the sync loop, on the leader only.
 //! - `status` computes and writes the status of custom resources.
+//! - `gateways` provisions the Deployments and Services of ingress gateways.
 //! - `auth` does token review (TokenReview) and access review (SubjectAccessReview).
 //! - `reconcile` maintains the objects that the controllers own.
 //! - `validate` (pure) and `injection_events` serve the admission webhook.
@@ -15,6 +16,7 @@
 
 mod auth;
 mod client;
+mod gateways;
 mod injection_events;
 mod reconcile;
 mod status;
@@ -30,6 +32,7 @@ pub use client::cache::NamespaceCache;
 pub(crate) use client::resource_policy::ResourceList;
 pub use client::resource_policy::{ResourcePolicies, ResourcePolicy};
 pub use client::{K8sClientError, connect};
+pub use gateways::{GatewayPods, GatewaySupport};
 pub(crate) use injection_events::{EventPublisher, InjectionEventKind};
 pub use kube::Client;
 pub use reconcile::replicas::{ControllerStatefulSet, DesiredReplicas};

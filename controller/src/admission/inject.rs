@@ -33,8 +33,8 @@ const POD_SECURITY_LABEL: &str = "pod-security.kubernetes.io/enforce";
 /// The sidecar injector, configured from the controller's settings.
 #[derive(Debug, Clone)]
 pub struct Injector {
-    mesh: MeshConnection,
-    settings: SidecarSettings,
+    pub(super) mesh: MeshConnection,
+    pub(super) settings: SidecarSettings,
     native_sidecars: bool,
     /// Whether the CNI plugin redirects traffic.
     cni: bool,

@@ -86,6 +86,18 @@ pub(super) fn render(
     text
 }
 
+/// Renders the configuration of a gateway's proxy.
+pub(super) fn render_gateway(
+    mesh: &MeshConnection,
+    settings: &SidecarSettings,
+    account: &str,
+    gateway: &str,
+) -> String {
+    let common = render(mesh, settings, account, &Value::Null, &[]);
+    let section = escaped_json(&json!({"name": gateway}));
+    format!("{common}gateway: {section}\n")
+}
+
 /// Formats JSON that any YAML parser accepts and that Kubernetes does not expand.
 fn escaped_json(value: &Value) -> String {
     let mut text = String::new();

@@ -190,7 +190,8 @@ impl SidecarSettings {
         }
     }
 
-    fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
+    /// Applies one setting, named without its prefix.
+    pub(super) fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
         match table::SETTINGS.iter().find(|setting| setting.name == name) {
             Some(setting) => (setting.read)(self, value.trim()),
             None => Err(table::unknown_setting_error(name)),

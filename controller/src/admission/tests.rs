@@ -1,6 +1,7 @@
 //! Injection tests: the resulting pods, the reasons to skip or reject, and lossless uninjection.
 #![allow(clippy::unwrap_used)]
 
+mod gateway_pod;
 mod native_settings;
 mod reinvocation;
 mod resources;

@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::gateways::read_gateways;
 use super::naming;
 use super::reader::{FieldReader, read_document};
 use super::{
@@ -89,7 +90,8 @@ fn read(mut file: FieldReader, host: &str) -> Option<Config> {
     let root = read_root(&mut file);
     let kubernetes = read_kubernetes(&mut file);
     let webhook = admission::read_webhook(&mut file, &listen, kubernetes.is_some());
-    let injection = admission::read_injection(&mut file, webhook.is_some());
+    let has_gateways = kubernetes.iter().any(|section| section.gateways.is_some());
+    let injection = admission::read_injection(&mut file, webhook.is_some() || has_gateways);
     let log = read_log(&mut file);
     file.finish();
     let data_dir = PathBuf::from(data_dir?.value);
@@ -309,13 +311,12 @@ fn read_kubernetes(file: &mut FieldReader) -> Option<KubernetesConfig> {
     let mut fields = file.optional_section("kubernetes")?;
     let kubeconfig = fields.string("kubeconfig");
     let credentials = fields.string("credentials");
+    let gateways = read_gateways(&mut fields);
     fields.finish();
-    match (kubeconfig, credentials) {
-        (Some(kubeconfig), None) => Some(KubernetesConfig {
-            kubeconfig: Some(PathBuf::from(kubeconfig.value)),
-        }),
+    let kubeconfig = match (kubeconfig, credentials) {
+        (Some(kubeconfig), None) => Some(Some(PathBuf::from(kubeconfig.value))),
         (None, Some(credentials)) => credentials.parse(|text| match text {
-            POD_CREDENTIALS => Ok(KubernetesConfig { kubeconfig: None }),
+            POD_CREDENTIALS => Ok(None),
             _ => Err(format!(
                 "`{text}` is not supported; use `{POD_CREDENTIALS}`, or set `kubeconfig` instead"
             )),
@@ -324,8 +325,21 @@ fn read_kubernetes(file: &mut FieldReader) -> Option<KubernetesConfig> {
             credentials.reject("conflicts with `kubeconfig`; remove one of the two");
             None
         }
-        (None, None) => None,
-    }
+        (None, None) => {
+            if gateways.is_some() {
+                file.reject(
+                    "kubernetes",
+                    0,
+                    "needs `credentials` or `kubeconfig` for gateways",
+                );
+            }
+            None
+        }
+    };
+    Some(KubernetesConfig {
+        kubeconfig: kubeconfig?,
+        gateways,
+    })
 }
 
 fn read_log(file: &mut FieldReader) -> LogConfig {

@@ -1,9 +1,11 @@
 //! Computes the desired `status` of a custom resource. Pure; `writer` writes it.
 //!
-//! A route has conditions for each parent Service, next to other controllers' entries for their
-//! parents. Maille's own kinds have one list of conditions for the whole object.
+//! A route has conditions for each parent Service or Gateway, next to other controllers' entries
+//! for their parents. Maille's own kinds have one list of conditions for the whole object.
 
 mod backend_tls;
+mod gateway;
+mod gateway_class;
 pub(super) mod writer;
 
 use std::collections::BTreeMap;
@@ -14,10 +16,13 @@ use xds_api::maille::v1::Proxy;
 
 use crate::capabilities::Audience;
 use crate::k8s::sync::resource_index::{ParseOutcome, ResourceEntry, managed_elsewhere, messages};
+use crate::k8s::translate::reference_grant::GATEWAY_API;
 use crate::k8s::translate::routes::{self, CONTROLLER_NAME};
+use crate::model::gateway::CONTROLLER_NAME as GATEWAY_CONTROLLER;
 use crate::model::references::conditions::RouteCondition as Condition;
 use crate::model::references::{self, conditions};
-use crate::model::{AnyObject, Kind, ManagedBy, ObjectKey, State};
+use crate::model::{AnyObject, Kind, ObjectKey, State};
+use gateway::GatewayContext;
 
 /// The API's limit.
 const MAX_MESSAGE_CHARS: usize = 32_768;
@@ -39,6 +44,7 @@ pub(super) struct StatusContext<'a> {
     pub(super) clients: Option<&'a [Proxy]>,
     /// The kinds of client in the mesh that may not support a feature.
     pub(super) audience: Audience<'a>,
+    gateways: GatewayContext<'a>,
 }
 
 /// Returns an object's desired `status`, or `None` if it is up to date or not known yet.
@@ -50,14 +56,17 @@ pub(super) fn desired_status(
     match key.kind() {
         kind if kind.is_route() => route_status(key, entry, context),
         Kind::BackendTlsPolicy => backend_tls::status(key, entry, context),
+        Kind::GatewayClass => gateway_class::status(key, entry, context),
+        Kind::Gateway => gateway::gateway_status(key, entry, context),
+        Kind::ListenerSet => gateway::listener_set_status(key, entry, context),
+        Kind::ReferenceGrant => None,
         _ => resource_status(key, entry, context),
     }
 }
 
 /// Whether ACKs are needed: the object is committed, and this generation has not been `Live` yet.
 pub(super) fn awaits_acks(key: &ObjectKey, entry: &ResourceEntry, state: &State) -> bool {
-    !key.kind().is_route()
-        && key.kind() != Kind::BackendTlsPolicy
+    !key.kind().api_version().starts_with(GATEWAY_API)
         && !has_been_live(entry)
         && matches!(
             object_status(key, entry, state),
@@ -81,22 +90,15 @@ fn route_status(
     entry: &ResourceEntry,
     context: &StatusContext<'_>,
 ) -> Option<Value> {
-    let parents: Vec<&Value> = routes::service_parents(&entry.data["spec"]).collect();
-    let by_parent: Vec<Vec<Condition>> = match object_status(key, entry, context.state)? {
-        ObjectStatus::Committed => {
-            let all = conditions::route_conditions(context.state.mesh(), key).into_iter();
-            let partial = partial_support(key, context);
-            all.map(|item| item.into_iter().chain(partial.clone()).collect())
-                .collect()
-        }
-        ObjectStatus::Rejected(reason, message) => {
-            let rejected = Condition::failed("Accepted", reason, message);
-            vec![vec![rejected]; parents.len()]
-        }
-    };
+    let by_parent = parent_conditions(key, entry, context)?;
     let (ours, others) = routes::partition_parent_statuses(&entry.data);
-    let desired = parents.iter().zip(by_parent).map(|(parent, conditions)| {
-        let before = ours.iter().find(|item| item["parentRef"] == **parent);
+    let desired = by_parent.into_iter().map(|(parent, conditions)| {
+        let controller = if routes::is_gateway_parent(parent) {
+            GATEWAY_CONTROLLER
+        } else {
+            CONTROLLER_NAME
+        };
+        let before = ours.iter().find(|item| item["parentRef"] == *parent);
         let before = before.map_or(&Value::Null, |item| &item["conditions"]);
         let mut conditions = to_json(conditions, before, &entry.metadata, context.now);
         // The API server replaces the list atomically, so preserve other controllers' conditions.
@@ -106,7 +108,7 @@ fn route_status(
         conditions.extend(foreign.cloned());
         json!({
             "parentRef": parent,
-            "controllerName": CONTROLLER_NAME,
+            "controllerName": controller,
             "conditions": conditions,
         })
     });
@@ -115,6 +117,39 @@ fn route_status(
     differs.then(|| {
         let all = others.into_iter().cloned().chain(desired);
         json!({"parents": all.collect::<Vec<_>>()})
+    })
+}
+
+/// Returns a route's conditions for each of its parents that belongs to the mesh.
+fn parent_conditions<'a>(
+    key: &ObjectKey,
+    entry: &'a ResourceEntry,
+    context: &StatusContext<'_>,
+) -> Option<Vec<(&'a Value, Vec<Condition>)>> {
+    let parents = routes::mesh_parents(&entry.data["spec"], entry.has_gateways);
+    Some(match object_status(key, entry, context.state)? {
+        ObjectStatus::Committed => {
+            let all =
+                conditions::route_conditions_with(&mut context.gateways.resolver.borrow_mut(), key);
+            let mut all: Vec<(&Value, Vec<Condition>)> = parents.zip(all).collect();
+            all.retain(|(_, conditions)| !conditions.is_empty());
+            // Only Maille's own proxy serves a Gateway.
+            for (parent, conditions) in &mut all {
+                if !routes::is_gateway_parent(parent) {
+                    conditions.extend(partial_support(key, context));
+                }
+            }
+            all
+        }
+        ObjectStatus::Rejected(reason, message) => {
+            let rejected = Condition::failed("Accepted", reason, message);
+            let ours = parents.filter(|parent| {
+                !routes::is_gateway_parent(parent)
+                    || gateway::is_our_parent(parent, &key.name, context)
+            });
+            ours.map(|parent| (parent, vec![rejected.clone()]))
+                .collect()
+        }
     })
 }
 
@@ -197,7 +232,7 @@ enum ObjectStatus {
 
 /// Returns `None` while the outcome is not known.
 fn object_status(key: &ObjectKey, entry: &ResourceEntry, state: &State) -> Option<ObjectStatus> {
-    if state.managed_by(key.kind(), &key.name.namespace) == Some(ManagedBy::Cli) {
+    if !state.may_sync(key) {
         let message = managed_elsewhere(key.kind());
         return Some(ObjectStatus::Rejected("WrittenElsewhere", message));
     }
@@ -214,7 +249,10 @@ fn object_status(key: &ObjectKey, entry: &ResourceEntry, state: &State) -> Optio
         ParseOutcome::Foreign => Some(ObjectStatus::Committed),
         ParseOutcome::Accepted(json) => {
             let stored = state.mesh().stored(key);
-            if stored.is_some_and(|stored| **stored.json == **json) {
+            // The committed object may be a deleted one of the same name.
+            let committed = state.observed().get(key).map(|source| &source.uid);
+            let is_same = committed == entry.metadata.uid.as_ref();
+            if is_same && stored.is_some_and(|stored| **stored.json == **json) {
                 return Some(ObjectStatus::Committed);
             }
             if let Some((path, message)) = state.too_new(key.kind(), json) {

@@ -1,9 +1,12 @@
 //! The task that syncs Kubernetes objects into the Raft log. Runs on the leader only.
 //!
 //! `sources` produces watch events, `session` applies them to `resource_index` and `pending`, and
-//! `pending` diffs the observed objects against the committed state.
+//! `pending` diffs the observed objects against the committed state. `certificates` fetches the
+//! Secrets and ConfigMaps of gateways.
 
+mod certificates;
 mod etcd_restore;
+mod gateway_sources;
 mod metrics;
 pub(super) mod pending;
 pub(super) mod resource_index;
@@ -18,6 +21,9 @@ use kube::Client;
 use tokio::sync::watch;
 use tracing::{debug, info};
 
+use super::gateways::GatewaySupport;
+use super::gateways::deployed::DeployedGateways;
+use super::gateways::provisioner::Provisioner;
 use super::status::writer::{AckSource, StatusWriter};
 use crate::consensus::LeaderConsensus;
 use crate::model::{ApplyResult, Command, Observe, Proposal, State};
@@ -37,6 +43,8 @@ pub struct K8sSyncer {
     acks: Arc<dyn AckSource>,
     author: String,
     metrics: K8sSyncMetrics,
+    /// `None` unless gateways are enabled.
+    gateways: Option<GatewaySupport>,
 }
 
 impl std::fmt::Debug for K8sSyncer {
@@ -62,7 +70,14 @@ impl K8sSyncer {
             acks,
             author: format!("controller {controller}"),
             metrics,
+            gateways: None,
         }
+    }
+
+    /// Enables ingress gateways if `gateways` is set.
+    #[must_use]
+    pub fn with_gateways(self, gateways: Option<GatewaySupport>) -> Self {
+        Self { gateways, ..self }
     }
 
     /// Runs until the stage stops.
@@ -110,22 +125,34 @@ impl K8sSyncer {
         loop {
             let mut session = SyncSession::new(self, term, trust_domain.clone());
             session.pending = pending;
+            let deployed = watch::Sender::default();
             let status_writer = StatusWriter {
                 client: self.client.clone(),
                 acks: Arc::clone(&self.acks),
                 entries: session.entries.subscribe(),
                 states: self.log.state(),
+                deployed: deployed.subscribe(),
             };
             let restored = etcd_restore::wait_for_restore(&self.client, version);
             let restored = tokio::select! {
                 restored = session.run(&mut states, restored) => restored,
                 () = status_writer.run() => None,
+                () = self.provision(deployed) => None,
             };
             let Some(restored) = restored else { return };
             version = restored;
             let newest = etcd_restore::newest_version(&committed_state(&states));
             pending = PendingChanges::after_restore(newest);
         }
+    }
+
+    /// Provisions Gateways until the future is dropped.
+    async fn provision(&self, deployed: watch::Sender<Option<DeployedGateways>>) {
+        let Some(support) = self.gateways.clone() else {
+            return std::future::pending().await;
+        };
+        let provisioner = Provisioner::new(self.client.clone(), support);
+        Box::pin(provisioner.run(self.log.state(), deployed)).await;
     }
 
     /// Proposes a batch and returns the result of applying it.

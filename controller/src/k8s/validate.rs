@@ -33,7 +33,8 @@ pub fn validate(object: &Value, state: &State) -> ValidationResult {
     let kind = Kind::ALL
         .into_iter()
         .find(|kind| object["kind"] == kind.name() && versions::is_supported(*kind, version));
-    let Some(kind) = kind.filter(|kind| *kind != Kind::Service) else {
+    // The core kinds are Kubernetes' own.
+    let Some(kind) = kind.filter(|kind| kind.api_version() != "v1") else {
         return ValidationResult::default();
     };
     let Ok(object) = DynamicObject::deserialize(object) else {
@@ -50,7 +51,8 @@ pub fn validate(object: &Value, state: &State) -> ValidationResult {
         return result;
     }
     if kind.is_route() {
-        match routes::parse(kind, &metadata, spec, &ReferenceGrants::default()) {
+        // Whether a Gateway accepts the route is reported only in its status.
+        match routes::parse(kind, &metadata, spec, &ReferenceGrants::default(), false) {
             RouteOutcome::Foreign => return result,
             RouteOutcome::AwaitingGrants => {}
             RouteOutcome::Accepted(object) => {

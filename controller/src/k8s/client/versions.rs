@@ -67,6 +67,9 @@ impl ApiVersions {
 
     /// Returns the `apiVersion` in which to request a kind.
     pub(crate) fn api_version(&self, kind: WatchedKind) -> String {
+        if kind == WatchedKind::Objects(Kind::ReferenceGrant) {
+            return self.api_version(WatchedKind::Grants);
+        }
         match (self.chosen.get(&kind), kind) {
             (None, WatchedKind::Objects(kind)) => kind.api_version().to_owned(),
             (version, _) => format!("{GATEWAY_API}/{}", version.unwrap_or(&SUPPORTED[0])),

@@ -28,7 +28,8 @@ pub(crate) enum WatchedKind {
     Slices,
     /// Not committed. Nodes determine the locality of their pods.
     Nodes,
-    /// Not committed. ReferenceGrants determine how routes are translated.
+    /// Not committed. ReferenceGrants determine how routes with Service parents are translated.
+    /// For gateways, they are also watched and committed as `Objects`.
     Grants,
     /// The API versions in which the Gateway API kinds can be watched.
     Versions,

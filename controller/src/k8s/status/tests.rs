@@ -3,8 +3,10 @@
 use kube::api::DynamicObject;
 
 use super::*;
+use crate::k8s::gateways::deployed::DeployedGateway;
 use crate::k8s::sync::pending::{ItemKey, ObservedItem, PendingChanges};
 use crate::k8s::sync::resource_index::ResourceIndex;
+use crate::model::kinds::gateway::GATEWAY_LEVEL;
 use crate::model::tests::observe::too_many_services;
 use crate::model::tests::{TestLog, instance};
 use crate::model::{Command, MeshMode, Name, ObservedObject};
@@ -82,6 +84,7 @@ impl Fixture {
             now: NOW,
             clients,
             audience: Audience::new(self.log.state.mesh()),
+            gateways: GatewayContext::new(self.log.state.mesh(), None),
         };
         desired_status(key, entry, &context)
     }
@@ -462,6 +465,7 @@ fn conflicting_routes_of_a_port_report_conflicted() {
                 now: NOW,
                 clients: None,
                 audience: Audience::new(fixture.log.state.mesh()),
+                gateways: GatewayContext::new(fixture.log.state.mesh(), None),
             };
             let status = desired_status(key, entry, &context).unwrap();
             let accepted = &status["parents"][0]["conditions"][0]["reason"];
@@ -475,4 +479,44 @@ fn conflicting_routes_of_a_port_report_conflicted() {
     assert_eq!(actual, ["a Conflicted", "b Accepted"]);
     let actual = put(Kind::HttpRoute, "c", late);
     assert_eq!(actual, ["c Accepted", "a Conflicted", "b Conflicted"]);
+}
+
+#[test]
+fn gateways_and_their_routes_get_a_stable_status() {
+    let mut fixture = Fixture::new();
+    fixture.log.set_level(GATEWAY_LEVEL);
+    fixture.index.has_gateways = true;
+    let listener = json!({"name": "http", "port": 80, "protocol": "HTTP"});
+    let gateway = json!({"gatewayClassName": "maille", "listeners": [listener]});
+    let rules = json!([{"backendRefs": [{"name": "web", "port": 80}]}]);
+    let route = json!({"parentRefs": [{"name": "absent"}, {"name": "one"}], "rules": rules});
+    fixture.put(Kind::Gateway, &gateway, &Value::Null);
+    fixture.put(Kind::HttpRoute, &route, &Value::Null);
+    let desired = |fixture: &Fixture, kind: Kind| {
+        let (state, name) = (&fixture.log.state, Name::new("shop", "one"));
+        let unready = DeployedGateway {
+            uid: "u".to_owned(),
+            addresses: Vec::new(),
+            problem: Some(("Pending", String::new())),
+        };
+        let deployed = std::sync::Arc::new(BTreeMap::from([(name.clone(), unready)]));
+        let context = StatusContext {
+            state,
+            now: NOW,
+            clients: None,
+            audience: Audience::new(state.mesh()),
+            gateways: GatewayContext::new(state.mesh(), Some(deployed)),
+        };
+        let key = ObjectKey::new(kind, name);
+        desired_status(&key, fixture.index.entries().get(&key).unwrap(), &context)
+    };
+    let status = desired(&fixture, Kind::HttpRoute).unwrap();
+    assert_eq!(status["parents"].as_array().unwrap().len(), 1, "{status}");
+    assert_eq!(status["parents"][0]["controllerName"], "maille.dev/gateway");
+    let status = desired(&fixture, Kind::Gateway).unwrap();
+    assert_eq!(status["listeners"][0]["attachedRoutes"], 1);
+    let mut conditions = status["conditions"].as_array().unwrap().iter();
+    assert!(conditions.any(|item| item["type"] == "Programmed" && item["reason"] == "Pending"));
+    fixture.put(Kind::Gateway, &gateway, &status);
+    assert_eq!(desired(&fixture, Kind::Gateway), None);
 }

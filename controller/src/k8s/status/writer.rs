@@ -17,10 +17,11 @@ use tokio::time::Instant;
 use tracing::{debug, warn};
 use xds_api::maille::v1::Proxy;
 
-use super::{StatusContext, awaits_acks, desired_status};
+use super::{GatewayContext, StatusContext, awaits_acks, desired_status};
 use crate::capabilities::Audience;
 use crate::k8s::client::timeout::with_request_timeout;
 use crate::k8s::client::watch::{WatchedKind, api_resource};
+use crate::k8s::gateways::deployed::DeployedGateways;
 use crate::k8s::sync::resource_index::{ResourceEntries, ResourceEntry};
 use crate::model::{Kind, Mesh, MeshChange, MeshMode, ObjectKey, State};
 use crate::telemetry::error_chain;
@@ -63,6 +64,8 @@ pub(crate) struct StatusWriter {
     pub(crate) acks: Arc<dyn AckSource>,
     pub(crate) entries: watch::Receiver<ResourceEntries>,
     pub(crate) states: watch::Receiver<Arc<State>>,
+    /// The result of the provisioner's latest round.
+    pub(crate) deployed: watch::Receiver<Option<DeployedGateways>>,
 }
 
 impl StatusWriter {
@@ -73,6 +76,7 @@ impl StatusWriter {
         loop {
             let entries = self.entries.borrow_and_update().clone();
             let state = self.states.borrow_and_update().clone();
+            self.deployed.mark_unchanged();
             let needs_acks = entries
                 .iter()
                 .any(|(key, entry)| awaits_acks(key, entry, &state));
@@ -103,6 +107,7 @@ impl StatusWriter {
         loop {
             tokio::select! {
                 changed = self.entries.changed() => return changed,
+                Ok(()) = self.deployed.changed() => return Ok(()),
                 changed = self.states.changed() => {
                     changed?;
                     let state = self.states.borrow().clone();
@@ -130,9 +135,10 @@ impl StatusWriter {
             let entry = entries.get(key);
             entry.is_some_and(|entry| entry.metadata.resource_version == *version)
         });
+        let deployed = self.deployed.borrow().clone();
         // The cost depends on user-written routes, and this task also runs the Kubernetes watches.
         let task = tokio::task::spawn_blocking(move || {
-            status_updates(&entries, &state, clients.as_deref())
+            status_updates(&entries, &state, clients.as_deref(), deployed)
         });
         let Ok(mut updates) = task.await else {
             return false;
@@ -179,8 +185,16 @@ impl StatusWriter {
             },
             "status": status,
         });
-        let params = PatchParams::apply(FIELD_MANAGER).force();
-        let patch = Patch::Apply(patch);
+        // Unlike server-side apply, a merge patch tolerates fields that an older CRD lacks.
+        let (params, patch) = match kind {
+            Kind::GatewayClass | Kind::Gateway | Kind::ListenerSet => {
+                (PatchParams::apply(FIELD_MANAGER), Patch::Merge(patch))
+            }
+            _ => (
+                PatchParams::apply(FIELD_MANAGER).force(),
+                Patch::Apply(patch),
+            ),
+        };
         let read_version = entry.metadata.resource_version.clone();
         match objects.patch_status(&key.name.name, &params, &patch).await {
             Ok(patched) if patched.metadata.resource_version == read_version => {
@@ -213,6 +227,7 @@ fn status_updates(
     entries: &ResourceEntries,
     state: &State,
     clients: Option<&[Proxy]>,
+    deployed: Option<DeployedGateways>,
 ) -> Vec<StatusUpdate> {
     let now = Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
     let context = StatusContext {
@@ -220,6 +235,7 @@ fn status_updates(
         now: &now,
         clients,
         audience: Audience::new(state.mesh()),
+        gateways: GatewayContext::new(state.mesh(), deployed),
     };
     let updates = entries.iter().filter_map(|(key, entry)| {
         let status = desired_status(key, entry, &context)?;
@@ -300,6 +316,7 @@ mod tests {
             acks: Arc::new(NoClients),
             entries: watch::channel(ResourceEntries::new()).1,
             states: watch::channel(Arc::clone(&state)).1,
+            deployed: watch::channel(None).1,
         };
         let mut no_ops = NoOpWrites::new();
         for version in versions {
@@ -332,6 +349,7 @@ mod tests {
             acks: Arc::new(NoClients),
             entries: entries.subscribe(),
             states: states.subscribe(),
+            deployed: watch::channel(None).1,
         }
     }
 

@@ -420,7 +420,7 @@ fn has_observed_objects(namespace: &str, state: &State) -> bool {
     let mut instances = instances.take_while(|(name, _)| in_namespace(name));
     let mut objects = state.observed().keys();
     instances.any(|(_, entry)| entry.instance.source.is_some())
-        || objects.any(|key| key.kind() != Kind::MeshSettings && in_namespace(&key.name))
+        || objects.any(|key| !key.kind().is_cluster_scoped() && in_namespace(&key.name))
 }
 
 /// Whether a pod is unchanged apart from its resource version.

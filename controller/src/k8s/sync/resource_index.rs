@@ -31,6 +31,8 @@ pub(crate) struct ResourceEntry {
     /// `spec`, `status` and all other fields.
     pub(crate) data: Value,
     pub(crate) outcome: ParseOutcome,
+    /// Whether it was parsed with its references to Gateways.
+    pub(crate) has_gateways: bool,
 }
 
 /// The result of parsing a resource.
@@ -53,6 +55,8 @@ pub(crate) struct ResourceIndex {
     grants: ReferenceGrants,
     /// Whether the grants have changed since the routes were last evaluated.
     grants_changed: bool,
+    /// Whether routes with Gateway parents, and BackendTLSPolicies of Services, concern the mesh.
+    pub(crate) has_gateways: bool,
 }
 
 impl ResourceIndex {
@@ -101,6 +105,7 @@ impl ResourceIndex {
             metadata,
             data: object.data,
             outcome,
+            has_gateways: self.has_gateways,
         };
         self.entries.insert(key, entry.into());
         item
@@ -164,11 +169,15 @@ impl ResourceIndex {
         let metadata = mesh_metadata(key, &object.metadata);
         let (kind, spec) = (key.kind(), &object.data["spec"]);
         let mut targets = spec["targetRefs"].as_array().into_iter().flatten();
-        if kind == Kind::BackendTlsPolicy && !targets.any(routes::is_external_service) {
+        let is_for_mesh = |target: &Value| {
+            routes::is_external_service(target)
+                || (self.has_gateways && target["kind"] == "Service")
+        };
+        if kind == Kind::BackendTlsPolicy && !targets.any(is_for_mesh) {
             return None;
         }
         let parsed = if kind.is_route() {
-            match routes::parse(kind, &metadata, spec, &self.grants) {
+            match routes::parse(kind, &metadata, spec, &self.grants, self.has_gateways) {
                 RouteOutcome::Foreign => return None,
                 RouteOutcome::Accepted(object) => Ok(object),
                 RouteOutcome::Rejected(problems) => Err(ParseOutcome::Rejected(problems)),
@@ -208,11 +217,12 @@ impl ResourceIndex {
     }
 }
 
-/// Returns a resource's key in the mesh. The single `MeshSettings` is cluster-scoped in Kubernetes.
+/// Returns a resource's key in the mesh. Cluster-scoped kinds are stored under one namespace.
 pub(crate) fn object_key(kind: Kind, metadata: &ObjectMeta) -> ObjectKey {
-    let namespace = match kind {
-        Kind::MeshSettings => SETTINGS_NAMESPACE.to_owned(),
-        _ => metadata.namespace.clone().unwrap_or_default(),
+    let namespace = if kind.is_cluster_scoped() {
+        SETTINGS_NAMESPACE.to_owned()
+    } else {
+        metadata.namespace.clone().unwrap_or_default()
     };
     let name = metadata.name.clone().unwrap_or_default();
     ObjectKey::new(kind, Name::new(namespace, name))
@@ -222,13 +232,14 @@ pub(crate) fn object_key(kind: Kind, metadata: &ObjectMeta) -> ObjectKey {
 pub(crate) fn mesh_metadata(key: &ObjectKey, metadata: &ObjectMeta) -> Metadata {
     let created = metadata.creation_timestamp.as_ref();
     let created = created.map(|time| time.0.to_string());
+    let kind = key.kind();
+    let is_ordered = kind.is_route() || matches!(kind, Kind::BackendTlsPolicy | Kind::ListenerSet);
     Metadata {
         name: key.name.name.clone(),
         namespace: key.name.namespace.clone(),
         labels: metadata.labels.clone().unwrap_or_default(),
         // Only Gateway API's kinds are ordered by age.
-        creation_timestamp: created
-            .filter(|_| key.kind().is_route() || key.kind() == Kind::BackendTlsPolicy),
+        creation_timestamp: created.filter(|_| is_ordered),
         ..Metadata::default()
     }
 }
@@ -252,6 +263,7 @@ pub(crate) fn too_large(bytes: usize) -> String {
 pub(crate) fn managed_elsewhere(kind: Kind) -> String {
     let subject = match kind {
         Kind::MeshSettings => "MeshSettings are".to_owned(),
+        _ if kind.is_cluster_scoped() => format!("this {kind} is"),
         _ => format!("each {kind} in this namespace is"),
     };
     format!(

@@ -5,10 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{error, info, warn};
 
+use super::certificates::CertificateSync;
+use super::gateway_sources::{disabled, namespace_labels, touched};
 use super::pending::{ListOutcome, ObservedItem, PendingChanges};
 use super::resource_index::{ResourceEntries, ResourceIndex};
 use super::sources::{
@@ -17,10 +20,11 @@ use super::sources::{
 };
 use super::watch_set::WatchSet;
 use super::{K8sSyncer, RETRY_INTERVAL, committed_state};
-use crate::k8s::client::versions::ApiVersions;
+use crate::k8s::client::versions::{ApiVersions, ServedVersions};
 use crate::k8s::client::watch::WatchedKind;
 use crate::k8s::translate::reference_grant::ReferenceGrants;
-use crate::model::{Kind, Name, State};
+use crate::model::kinds::gateway::GATEWAY_LEVEL;
+use crate::model::{Kind, Name, Observe, State};
 
 /// Delay after a commit. The first change is proposed at once, and those that follow are batched: a
 /// rollout causes dozens within milliseconds.
@@ -43,11 +47,18 @@ pub(super) struct SyncSession<'a> {
     to_relist: BTreeSet<WatchedKind>,
     /// When to retry after a failed proposal.
     retry_at: Option<Instant>,
+    /// `None` unless gateways are enabled.
+    certificates: Option<CertificateSync>,
 }
 
 impl<'a> SyncSession<'a> {
     pub(super) fn new(syncer: &'a K8sSyncer, term: u64, trust_domain: String) -> Self {
+        let sealer = syncer
+            .gateways
+            .as_ref()
+            .map(|support| support.sealer.clone());
         Self {
+            certificates: sealer.map(|sealer| CertificateSync::new(&syncer.client, sealer)),
             syncer,
             term,
             trust_domain,
@@ -77,13 +88,46 @@ impl<'a> SyncSession<'a> {
             WatchedKind::Slices,
             WatchedKind::Versions,
         ];
-        // Gateway API kinds are watched once their versions are known.
-        let objects = Kind::ALL.into_iter().filter(|kind| !kind.is_route());
-        let objects = objects.map(WatchedKind::Objects);
-        for kind in kinds.into_iter().chain(objects) {
+        let state = committed_state(states);
+        self.index.has_gateways = self.supports_gateways(&state);
+        for kind in kinds.into_iter().chain(self.initial_kinds(&state)) {
             watches.insert(kind, self.watch(kind));
         }
+        drop(state);
         self.process_events(watches, states, restored).await
+    }
+
+    /// Returns the kinds of object that are watched from the start. Routes and ReferenceGrants are
+    /// watched once their versions are known.
+    fn initial_kinds(&self, state: &State) -> Vec<WatchedKind> {
+        let is_needed = |kind: Kind| match &self.syncer.gateways {
+            _ if !kind.is_gateway_kind() => !kind.is_route(),
+            Some(_) => kind != Kind::ReferenceGrant,
+            None => state.observed().keys().any(|key| key.kind() == kind),
+        };
+        let needed = Kind::ALL.into_iter().filter(|kind| is_needed(*kind));
+        needed.map(WatchedKind::Objects).collect()
+    }
+
+    /// Whether gateways are enabled, and all controllers support them.
+    fn supports_gateways(&self, state: &State) -> bool {
+        self.syncer.gateways.is_some() && state.mesh().level() >= GATEWAY_LEVEL
+    }
+
+    /// Translates routes and BackendTLSPolicies again once the feature level allows gateways.
+    fn follow_feature_level(&mut self, state: &State) {
+        if !self.index.has_gateways && self.supports_gateways(state) {
+            self.index.has_gateways = true;
+            let kinds = Kind::ALL.into_iter();
+            let kinds = kinds.filter(|kind| kind.is_route() || *kind == Kind::BackendTlsPolicy);
+            self.to_relist.extend(kinds.map(WatchedKind::Objects));
+        }
+    }
+
+    /// Whether nothing waits for a change of the committed state.
+    fn is_idle(&self, state: &State) -> bool {
+        let certificates = self.certificates.as_ref();
+        self.pending.is_empty() && certificates.is_none_or(|sync| sync.is_current(state.mesh()))
     }
 
     /// Runs the sync loop on the given watches.
@@ -97,6 +141,11 @@ impl<'a> SyncSession<'a> {
         loop {
             let unaddressed = states.borrow().mesh().unaddressed_count();
             self.syncer.metrics.set_unaddressed(unaddressed);
+            let certificates = self
+                .certificates
+                .as_ref()
+                .filter(|_| self.retry_at.is_none());
+            let fetch_at = certificates.and_then(|sync| sync.retry_at);
             tokio::select! {
                 next = watches.next() => match next {
                     Some(events) => self.handle_events(events, &committed_state(states)),
@@ -104,13 +153,15 @@ impl<'a> SyncSession<'a> {
                 },
                 // An object from `maille apply` that blocked a pending change may be gone.
                 changed = states.changed() => match changed {
-                    Ok(()) if self.pending.is_empty() => continue,
+                    Ok(()) if self.is_idle(&committed_state(states)) => continue,
                     Ok(()) => {}
                     Err(_) => return None,
                 },
                 version = &mut restored => return Some(version),
                 () = sleep_until_some(self.retry_at) => self.retry_at = None,
+                () = sleep_until_some(fetch_at) => {}
             }
+            self.follow_feature_level(&committed_state(states));
             // Changed grants may have changed some routes.
             for seen in self.index.reevaluate_routes() {
                 self.pending.upsert(seen);
@@ -135,6 +186,12 @@ impl<'a> SyncSession<'a> {
         match kind {
             WatchedKind::Namespaces => namespaces(client),
             WatchedKind::Objects(Kind::Service) => services(client),
+            WatchedKind::Objects(kind) if kind.is_gateway_kind() && self.certificates.is_none() => {
+                disabled(kind)
+            }
+            WatchedKind::Objects(Kind::Namespace) => namespace_labels(client),
+            WatchedKind::Objects(Kind::Secret) => touched::<Secret>(client, Kind::Secret),
+            WatchedKind::Objects(Kind::ConfigMap) => touched::<ConfigMap>(client, Kind::ConfigMap),
             WatchedKind::Objects(_) | WatchedKind::Grants => {
                 custom_resources(client, kind, &self.versions.api_version(kind))
             }
@@ -184,24 +241,35 @@ impl<'a> SyncSession<'a> {
                 WatchEvent::ResourceDeleted(_, grant) => {
                     self.index.update_grants(|grants| grants.remove(&grant))
                 }
+                WatchEvent::Touched(kind, name) => {
+                    if let Some(certificates) = &mut self.certificates {
+                        certificates.mark_stale(kind, name);
+                    }
+                }
                 WatchEvent::KindNotServed(WatchedKind::Grants) => {
                     self.index.update_grants(ReferenceGrants::mark_unavailable)
                 }
                 WatchEvent::KindNotServed(_) => {}
-                WatchEvent::ServedVersions(served) => {
-                    for kind in self.versions.choose(&served) {
-                        info!(
-                            ?kind,
-                            version = self.versions.api_version(kind),
-                            "watching this API version"
-                        );
-                        self.to_relist.insert(kind);
-                    }
-                    for kind in self.versions.removed_kinds(&served) {
-                        self.remove_kind(kind, state);
-                    }
-                }
+                WatchEvent::ServedVersions(served) => self.select_versions(&served, state),
             }
+        }
+    }
+
+    fn select_versions(&mut self, served: &ServedVersions, state: &State) {
+        for kind in self.versions.choose(served) {
+            info!(
+                ?kind,
+                version = self.versions.api_version(kind),
+                "watching this API version"
+            );
+            self.to_relist.insert(kind);
+            if kind == WatchedKind::Grants && self.syncer.gateways.is_some() {
+                self.to_relist
+                    .insert(WatchedKind::Objects(Kind::ReferenceGrant));
+            }
+        }
+        for kind in self.versions.removed_kinds(served) {
+            self.remove_kind(kind, state);
         }
     }
 
@@ -266,13 +334,26 @@ impl<'a> SyncSession<'a> {
         }
     }
 
+    /// Builds the next batch, with the Secrets and ConfigMaps that its objects reference.
+    async fn next_batch(&mut self, state: &State) -> Observe {
+        let batch = self.pending.next_batch(self.term, state);
+        let Some(certificates) = &mut self.certificates else {
+            return batch;
+        };
+        if certificates.refresh(state, &batch, &mut self.pending).await {
+            self.pending.next_batch(self.term, state)
+        } else {
+            batch
+        }
+    }
+
     /// Proposes batches until no difference remains, or until one fails, because later events may
     /// fix the failure. Returns whether anything was committed.
     async fn commit_pending(&mut self, states: &mut watch::Receiver<Arc<State>>) -> bool {
         let mut committed_any = false;
         while self.retry_at.is_none() {
             let state = states.borrow().clone();
-            let observe = self.pending.next_batch(self.term, &state);
+            let observe = self.next_batch(&state).await;
             if observe.is_empty() {
                 break;
             }

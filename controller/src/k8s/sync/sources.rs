@@ -55,6 +55,8 @@ pub(super) enum WatchEvent {
     ResourceUpserted(WatchedKind, Box<DynamicObject>),
     /// A deleted custom resource.
     ResourceDeleted(WatchedKind, Box<DynamicObject>),
+    /// A Secret or a ConfigMap changed or was deleted. Without a name, any of them may have.
+    Touched(Kind, Option<Name>),
     /// The cluster does not serve this kind.
     KindNotServed(WatchedKind),
     /// The Gateway API versions that the cluster serves.
@@ -261,7 +263,7 @@ pub(super) fn custom_resources(
 
 /// Watches the objects that `config` selects and converts their events. Errors are logged and
 /// retried.
-fn watch<K>(
+pub(super) fn watch<K>(
     api: Api<K>,
     config: Config,
     watched: WatchedKind,
@@ -293,7 +295,7 @@ where
 
 /// Returns a handler that translates each object with `convert`, and collects the pages of a list
 /// until it is complete.
-fn translate_events<K>(
+pub(super) fn translate_events<K>(
     kind: WatchedKind,
     convert: impl Fn(&K) -> Option<(ItemKey, Option<ObservedItem>)>,
 ) -> impl FnMut(Event<K>) -> Vec<WatchEvent> {

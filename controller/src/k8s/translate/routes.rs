@@ -1,7 +1,8 @@
 //! Translation of Gateway API routes.
 //!
-//! A route may also attach to gateways and use features that the mesh lacks. Parents other than
-//! Services are ignored. So are `hostnames` (GEP-1294), except in a TLSRoute, which has nothing
+//! A route may have other controllers' parents and use features that the mesh lacks. Parents other
+//! than Services are ignored, except for Gateways and ListenerSets if gateways are enabled. Without
+//! such a parent, `hostnames` are ignored too (GEP-1294), except in a TLSRoute, which has nothing
 //! else to match on. An unsupported rule is retained with its reason, and its requests fail rather
 //! than skip a filter. The whole route is rejected only if a rule's matches are invalid, because
 //! the affected requests are then unknown.
@@ -12,13 +13,14 @@ use serde_json::{Value, json};
 
 use super::reference_grant::{GATEWAY_API, ReferenceGrants};
 use crate::manifest::{ManifestProblem, ParsedManifests, value};
+use crate::model::gateway::CONTROLLER_NAME as GATEWAY_CONTROLLER;
 use crate::model::kinds::external_service::EXTERNAL_GROUP;
 use crate::model::kinds::http_route::mirror::{BackendPosition, all_backends_mut};
-use crate::model::kinds::route::{BackendRef, BackendRefusal, ParentRef, ServiceKind};
+use crate::model::kinds::route::{BackendRef, BackendRefusal, ParentKind, ParentRef, ServiceKind};
 use crate::model::kinds::{AnyObject, Metadata};
 use crate::model::{Kind, Name};
 
-/// The `controllerName` in a route's status.
+/// The `controllerName` in a route's status for a Service parent.
 pub(crate) const CONTROLLER_NAME: &str = "maille.dev/mesh";
 /// Name that the manifest parser sees in place of a parent or backend that this module parses.
 const PLACEHOLDER: &str = "read-elsewhere";
@@ -26,7 +28,7 @@ const PLACEHOLDER: &str = "read-elsewhere";
 /// The result of parsing a route.
 #[derive(Debug)]
 pub(crate) enum RouteOutcome {
-    /// None of its parents is a Service.
+    /// None of its parents concerns the mesh.
     Foreign,
     /// The route as the mesh stores it.
     Accepted(AnyObject),
@@ -36,19 +38,22 @@ pub(crate) enum RouteOutcome {
     AwaitingGrants,
 }
 
-/// Parses a route.
+/// Parses a route. With `has_gateways`, its Gateway and ListenerSet parents are retained.
 pub(crate) fn parse(
     kind: Kind,
     metadata: &Metadata,
     spec: &Value,
     grants: &ReferenceGrants,
+    has_gateways: bool,
 ) -> RouteOutcome {
-    let parents = parents(spec);
+    let parents: Vec<ParentRef> = mesh_parents(spec, has_gateways)
+        .filter_map(parent)
+        .collect();
     if parents.is_empty() {
         return RouteOutcome::Foreign;
     }
     let mut spec = spec.clone();
-    let foreign = normalize(kind, &mut spec);
+    let foreign = normalize(kind, &parents, &mut spec);
     let (mut object, rejected) = match parse_lenient(kind, metadata, spec) {
         Ok(parsed) => parsed,
         Err(problems) => return RouteOutcome::Rejected(problems),
@@ -73,9 +78,11 @@ pub(crate) fn apply_grants(mut object: AnyObject, grants: &ReferenceGrants) -> R
         return RouteOutcome::Foreign;
     };
     let (parents, rules) = route.parts_mut();
+    // The model evaluates the grants for Gateway parents.
     let is_producer = parents
         .iter()
-        .any(|parent| parent.service(&name).namespace == name.namespace);
+        .filter_map(|parent| parent.service(&name))
+        .any(|service| service.namespace == name.namespace);
     let mut is_known = true;
     let backends = rules
         .into_iter()
@@ -115,15 +122,38 @@ pub(crate) fn rejections(object: &AnyObject) -> Vec<String> {
     found
 }
 
-/// Returns the `parentRefs` that are Services. An omitted group defaults to Gateway API's, which
-/// has no Service kind, so it is treated as the core group.
+/// Returns the `parentRefs` that are Services.
 pub(crate) fn service_parents(spec: &Value) -> impl Iterator<Item = &Value> {
+    mesh_parents(spec, false)
+}
+
+/// Returns the `parentRefs` that the stored route has, in its order.
+pub(crate) fn mesh_parents(spec: &Value, has_gateways: bool) -> impl Iterator<Item = &Value> {
     let parents = spec["parentRefs"].as_array().into_iter().flatten();
-    parents.filter(|parent| {
-        let group = parent["group"].as_str().unwrap_or(GATEWAY_API);
-        is_external_service(parent)
-            || (parent["kind"] == "Service" && matches!(group, "" | "core" | GATEWAY_API))
+    parents.filter(move |parent| {
+        parent_kind(parent).is_some_and(|kind| has_gateways || !is_gateway(kind))
     })
+}
+
+/// Returns whether a parent reference names a Gateway or a ListenerSet.
+pub(crate) fn is_gateway_parent(parent: &Value) -> bool {
+    parent_kind(parent).is_some_and(is_gateway)
+}
+
+const fn is_gateway(kind: ParentKind) -> bool {
+    matches!(kind, ParentKind::Gateway | ParentKind::ListenerSet)
+}
+
+/// Returns the kind of a parent, if the mesh knows it. An omitted group defaults to Gateway API's,
+/// which has no Service kind, so for a Service it is treated as the core group.
+fn parent_kind(parent: &Value) -> Option<ParentKind> {
+    let group = parent["group"].as_str().unwrap_or(GATEWAY_API);
+    match (group, parent["kind"].as_str().unwrap_or("Gateway")) {
+        ("" | "core" | GATEWAY_API, "Service") => Some(ParentKind::Service),
+        (GATEWAY_API, "Gateway") => Some(ParentKind::Gateway),
+        (GATEWAY_API, "ListenerSet") => Some(ParentKind::ListenerSet),
+        _ => is_external_service(parent).then_some(ParentKind::ExternalService),
+    }
 }
 
 /// Returns whether a reference names an `ExternalService`.
@@ -135,26 +165,25 @@ pub(crate) fn is_external_service(reference: &Value) -> bool {
 pub(crate) fn partition_parent_statuses(data: &Value) -> (Vec<&Value>, Vec<&Value>) {
     let statuses = data["status"]["parents"].as_array();
     let statuses = statuses.into_iter().flatten();
-    statuses.partition(|parent| parent["controllerName"] == CONTROLLER_NAME)
+    statuses.partition(|parent| is_own_status(parent))
 }
 
-fn parents(spec: &Value) -> Vec<ParentRef> {
-    let parse_parent = |parent: &Value| {
-        let (group, kind) = if is_external_service(parent) {
-            (EXTERNAL_GROUP, ServiceKind::ExternalService)
-        } else {
-            ("", ServiceKind::Service)
-        };
-        Some(ParentRef {
-            group: group.to_owned(),
-            kind,
-            name: string_field(parent, "name")?,
-            namespace: string_field(parent, "namespace"),
-            port: port(parent),
-            section_name: string_field(parent, "sectionName"),
-        })
-    };
-    service_parents(spec).filter_map(parse_parent).collect()
+/// Returns whether the mesh wrote an entry of `status.parents` or `status.ancestors`.
+pub(crate) fn is_own_status(entry: &Value) -> bool {
+    let controller = entry["controllerName"].as_str();
+    controller == Some(CONTROLLER_NAME) || controller == Some(GATEWAY_CONTROLLER)
+}
+
+fn parent(parent: &Value) -> Option<ParentRef> {
+    let kind = parent_kind(parent)?;
+    Some(ParentRef {
+        group: kind.group().to_owned(),
+        kind,
+        name: string_field(parent, "name")?,
+        namespace: string_field(parent, "namespace"),
+        port: port(parent),
+        section_name: string_field(parent, "sectionName"),
+    })
 }
 
 fn string_field(value: &Value, field: &str) -> Option<String> {
@@ -168,9 +197,15 @@ fn port(value: &Value) -> Option<u16> {
 
 /// Strips fields that the manifest parser does not know and the mesh does not need. Replaces
 /// non-Service backends with placeholders, and returns them by rule and position.
-fn normalize(kind: Kind, spec: &mut Value) -> BTreeMap<(usize, BackendPosition), Value> {
+fn normalize(
+    kind: Kind,
+    parents: &[ParentRef],
+    spec: &mut Value,
+) -> BTreeMap<(usize, BackendPosition), Value> {
+    let has_gateway = parents.iter().any(|parent| is_gateway(parent.kind));
+    let has_service = parents.iter().any(|parent| !is_gateway(parent.kind));
     if let Some(fields) = spec.as_object_mut() {
-        if kind != Kind::TlsRoute {
+        if kind != Kind::TlsRoute && !has_gateway {
             fields.remove("hostnames");
         }
         fields.remove("useDefaultGateways");
@@ -178,7 +213,13 @@ fn normalize(kind: Kind, spec: &mut Value) -> BTreeMap<(usize, BackendPosition),
     keep_first(spec.get_mut("hostnames"), |name| {
         name.as_str().map(str::to_owned)
     });
-    spec["parentRefs"] = json!([{"kind": "Service", "name": PLACEHOLDER}]);
+    // Validation depends on the kinds of parent.
+    let service = has_service.then(|| json!({"kind": "Service", "name": PLACEHOLDER}));
+    let gateway = json!({"group": GATEWAY_API, "kind": "Gateway", "name": PLACEHOLDER});
+    spec["parentRefs"] = service
+        .into_iter()
+        .chain(has_gateway.then_some(gateway))
+        .collect();
     let mut foreign = BTreeMap::new();
     let rules = spec["rules"].as_array_mut().into_iter().flatten();
     for (rule, raw) in rules.enumerate() {

@@ -11,7 +11,7 @@ fn parse_with(grants: &ReferenceGrants, kind: Kind, spec: &Value) -> RouteOutcom
         namespace: "shop".to_owned(),
         ..Metadata::default()
     };
-    parse(kind, &metadata, spec, grants)
+    parse(kind, &metadata, spec, grants, false)
 }
 
 fn accepted(kind: Kind, spec: &Value) -> AnyObject {
