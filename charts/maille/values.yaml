@@ -67,6 +67,15 @@ cni:
   # NET_ADMIN. Install the `maille-cni` chart first. See docs/guides/cni.md.
   enabled: false
 
+gateways:
+  # Run an ingress gateway for each Gateway of the class `maille`, which the controllers create once
+  # the Gateway API CRDs are installed. This lets the controllers read Secrets, and create
+  # Deployments and Services, in all namespaces.
+  enabled: false
+  # Networks that are routed to the nodes, such as 192.0.2.0/24. A Gateway's static address in one
+  # of them becomes an external IP of its Service. Others are requested from the load balancer.
+  externalIPRanges: []
+
 # Set on OpenShift. Grants the `nonroot-v2` SCC (and `privileged` with `hostNetwork`), so that the
 # controllers can run with their fixed UID.
 openshift: false

@@ -37,6 +37,14 @@ advertise:
   domain: maille-peers.{{ include "maille.domain" . }}
 kubernetes:
   credentials: pod
+  {{- if .Values.gateways.enabled }}
+  gateways:
+    enabled: true
+    {{- with .Values.gateways.externalIPRanges }}
+    externalIPRanges:
+      {{- toYaml . | nindent 6 }}
+    {{- end }}
+  {{- end }}
 log:
   level: {{ .Values.log.level | quote }}
   format: {{ .Values.log.format }}

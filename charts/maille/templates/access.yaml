@@ -69,6 +69,38 @@ rules:
     resources: [mutatingwebhookconfigurations]
     resourceNames: [maille-injector]
     verbs: [get]
+  {{- if .Values.gateways.enabled }}
+  # Watch Gateways, report their status, and create the GatewayClass `maille`.
+  - apiGroups: [gateway.networking.k8s.io]
+    resources: [gatewayclasses, gateways, listenersets]
+    verbs: [get, list, watch]
+  - apiGroups: [gateway.networking.k8s.io]
+    resources: [gatewayclasses/status, gateways/status, listenersets/status]
+    verbs: [patch]
+  - apiGroups: [gateway.networking.k8s.io]
+    resources: [gatewayclasses]
+    verbs: [create]
+  - apiGroups: [maille.dev]
+    resources: [gatewayparameters]
+    verbs: [get, list, watch]
+  - apiGroups: [maille.dev]
+    resources: [gatewayparameters/status]
+    verbs: [patch]
+  # Read the certificates that Gateways reference. The watches request only metadata.
+  - apiGroups: [""]
+    resources: [secrets, configmaps]
+    verbs: [get, list, watch]
+  # Run each Gateway in its own namespace.
+  - apiGroups: [""]
+    resources: [serviceaccounts, services]
+    verbs: [get, list, watch, create, patch, delete]
+  - apiGroups: [apps]
+    resources: [deployments]
+    verbs: [get, list, watch, create, patch, delete]
+  - apiGroups: [policy]
+    resources: [poddisruptionbudgets]
+    verbs: [get, list, watch, create, patch, delete]
+  {{- end }}
   {{- if .Values.injector.enabled }}
   # Maintain the injector's caBundle, copy a namespace's inject annotation to its label, and record
   # events for pods.

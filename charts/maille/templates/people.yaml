@@ -23,6 +23,15 @@ rules:
       - ratelimitpolicies
       - externalservices
       - backendtlspolicies
+      - gateways
+      - listenersets
+      - gatewayclasses
+      - referencegrants
+      - gatewayparameters
+      # The mesh's copies, which never show a private key.
+      - secrets
+      - configmaps
+      - namespaces
       - meshsettings
       - proxies
       - loads
@@ -49,7 +58,23 @@ rules:
       - jwtpolicies
       - ratelimitpolicies
       - backendtlspolicies
+      - gatewayparameters
     verbs: [create, update, patch, delete, deletecollection]
+{{- if .Values.gateways.enabled }}
+---
+# A Gateway exposes Services to the outside, and a ReferenceGrant shares a namespace's Secrets, so
+# this role is not aggregated. It covers `maille apply`; kubectl needs Gateway API's own group.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: maille-edit-gateways
+  labels:
+    {{- include "maille.labels" . | nindent 4 }}
+rules:
+  - apiGroups: [maille.dev]
+    resources: [gateways, listenersets, referencegrants, secrets, configmaps]
+    verbs: [create, update, patch, delete, deletecollection]
+{{- end }}
 ---
 # A Workload can point a Service at any address, as Endpoints can. Kubernetes removed Endpoints from
 # the edit role for that reason (CVE-2021-25740), so this role is not aggregated: bind it

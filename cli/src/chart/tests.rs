@@ -195,6 +195,18 @@ fn controllers_may_evict_pods_only_with_the_cni_plugin() {
     assert_eq!([true, false].map(may_evict), [true, false]);
 }
 
+#[test]
+fn controllers_may_create_workloads_only_with_gateways() {
+    let permissions = |enabled: bool| {
+        let gateways = json!({"enabled": enabled, "externalIPRanges": ["192.0.2.0/24"]});
+        let overrides = json!({"gateways": gateways});
+        let written = ["deployments", "services", "gateways/status"];
+        written.map(|resource| may_write(&overrides, resource))
+    };
+    assert_eq!(permissions(true), [true; 3]);
+    assert_eq!(permissions(false), [false; 3]);
+}
+
 /// A duplicate key would prevent the controllers from starting.
 #[test]
 fn config_keys_set_by_the_chart_cannot_be_overridden() {

@@ -24,6 +24,10 @@ const VALUES_SECRET: &str = "maille-values";
 /// API path of the controllers' StatefulSets, in all namespaces.
 pub(super) const CONTROLLER_SETS: &str =
     "/apis/apps/v1/statefulsets?fieldSelector=metadata.name%3Dmaille-controller";
+/// API path of the GatewayClass that the controllers create.
+const CREATED_CLASSES: &str = "/apis/gateway.networking.k8s.io/v1/gatewayclasses?labelSelector=app.kubernetes.io%2Fmanaged-by%3Dmaille-controller";
+/// The label on the pods of a Gateway.
+pub(super) const GATEWAY_LABEL: &str = "maille.dev/gateway";
 /// Maximum number of pods listed in an error.
 const MAX_LISTED: usize = 10;
 
@@ -102,9 +106,8 @@ pub(super) async fn uninstall(
 ) -> Outcome {
     let kubernetes = Kubernetes::open(target).await?;
     let namespace = &target.control_plane_namespace;
-    let meshed = meshed_pods(&kubernetes.list("/api/v1/pods").await?);
-    if !meshed.is_empty() && !args.force {
-        return Err(still_meshed(&meshed));
+    if !args.force {
+        require_unused(kubernetes.list("/api/v1/pods").await?)?;
     }
     require_installed_in(&kubernetes.list(CONTROLLER_SETS).await?, namespace)?;
     let user_values = load_values(&kubernetes, namespace)
@@ -122,6 +125,11 @@ pub(super) async fn uninstall(
         roots["apiVersion"] = json!("v1");
         roots["kind"] = json!("ConfigMap");
         remaining.push(Manifest::new(roots)?);
+    }
+    for mut class in kubernetes.list(CREATED_CLASSES).await? {
+        class["apiVersion"] = json!("gateway.networking.k8s.io/v1");
+        class["kind"] = json!("GatewayClass");
+        remaining.push(Manifest::new(class)?);
     }
     remaining.extend(manifests(&user_values, namespace, part)?);
     remaining.extend(prune::find(&kubernetes, namespace, &remaining).await?);
@@ -322,6 +330,24 @@ fn object_ref(object: &Value) -> Value {
         metadata["namespace"] = namespace.clone();
     }
     json!({"apiVersion": object["apiVersion"], "kind": object["kind"], "metadata": metadata})
+}
+
+/// Fails if a sidecar or a gateway would lose its control plane.
+fn require_unused(pods: Vec<Value>) -> Outcome {
+    let is_gateway = |pod: &Value| pod["metadata"]["labels"].get(GATEWAY_LABEL).is_some();
+    let (gateways, others): (Vec<Value>, Vec<Value>) = pods.into_iter().partition(is_gateway);
+    let (gateways, meshed) = (meshed_pods(&gateways), meshed_pods(&others));
+    if !meshed.is_empty() {
+        return Err(still_meshed(&meshed));
+    }
+    if gateways.is_empty() {
+        return Ok(());
+    }
+    let listed = truncated_list(&gateways, gateways.len(), MAX_LISTED);
+    let message = format!("gateways are still running: {listed}");
+    Err(Failure::new(Exit::Refused, message).hint(
+        "delete their Gateways (`kubectl get gateways --all-namespaces`); with --force, they keep their last configuration until they restart or their certificates expire",
+    ))
 }
 
 /// Returns the active pods with sidecars, which would lose their control plane.

@@ -9,6 +9,7 @@ use serde_json::{Map, Value, json};
 use super::control_plane::configuration;
 use super::{CheckId, Finding, Scope, add_unknown, network, one_line};
 use crate::cluster::Cluster;
+use crate::commands::install::GATEWAY_LABEL;
 use crate::failure::{Failure, Outcome};
 use crate::inject::INJECT_KEY;
 use crate::json::ValueExt;
@@ -282,6 +283,8 @@ fn outdated_sidecars(meshed: &[&Value], namespaces: &[Value], image: &str) -> Fi
         let namespace = namespaces
             .iter()
             .find(|one| one["metadata"]["name"] == *pod_namespace);
+        // A gateway ignores its namespace's settings.
+        let namespace = namespace.filter(|_| pod["metadata"]["labels"][GATEWAY_LABEL].is_null());
         let image_override = image_override(pod).or_else(|| image_override(namespace?));
         image_override.unwrap_or_else(|| image.to_owned())
     };
