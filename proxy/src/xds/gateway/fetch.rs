@@ -1,5 +1,5 @@
 //! Fetches a Gateway's private keys from the controller of the xDS stream, which has sent their
-//! certificates and so is certain to know them.
+//! certificates and so has them too.
 
 use super::keys::{LoadedKey, load_key};
 use crate::backoff::Backoff;
@@ -21,6 +21,9 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_
 const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long requests may fail before the proxy moves to another controller.
 const FAILOVER_AFTER: Duration = Duration::from_secs(3);
+/// The same for a controller that omits keys: it is about to replace the Gateway, or cannot decrypt
+/// them. Longer than the wait of the ACK, so that the NACK names the Secret first.
+const OMITTED_FAILOVER_AFTER: Duration = Duration::from_secs(15);
 /// The keys in one request. Even with 8192-bit RSA, the response stays below a third of a MiB.
 const MAX_KEYS_PER_REQUEST: usize = 64;
 
@@ -79,21 +82,22 @@ impl KeyFetcher {
         let result = in_flight.await;
         self.in_flight = None;
         self.delay = self.backoff.next_delay();
-        match result {
-            // The controller omits the keys of a Gateway that it is about to replace.
-            Ok(keys) if keys.is_empty() => self.failing_since = None,
+        let (status, limit) = match result {
+            Ok(keys) if keys.is_empty() => {
+                let text = "the controller omits them; see its log, or apply the Secrets again";
+                (Status::not_found(text), OMITTED_FAILOVER_AFTER)
+            }
             Ok(keys) => {
                 self.reset();
                 return Ok(keys);
             }
-            Err(status) => {
-                let since = self.failing_since.get_or_insert_with(Instant::now);
-                if since.elapsed() >= FAILOVER_AFTER {
-                    return Err(status);
-                }
-                debug!(reason = status.message(), "cannot fetch keys; retrying");
-            }
+            Err(status) => (status, FAILOVER_AFTER),
+        };
+        let since = self.failing_since.get_or_insert_with(Instant::now);
+        if since.elapsed() >= limit {
+            return Err(status);
         }
+        debug!(reason = status.message(), "cannot fetch keys; retrying");
         Ok(Vec::new())
     }
 
