@@ -79,7 +79,9 @@ impl<T> Balancer<T> {
         }
         // Per-endpoint data embeds these settings, so rebuild it if they change.
         let is_reusable = state.cluster.connect_timeout == cluster.connect_timeout
-            && state.cluster.external == cluster.external;
+            && state.cluster.external == cluster.external
+            && state.cluster.gateway_tls == cluster.gateway_tls
+            && state.cluster.is_http2 == cluster.is_http2;
         let previous = state
             .endpoints
             .iter()

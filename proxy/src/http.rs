@@ -7,6 +7,7 @@
 
 mod admission;
 mod client;
+mod client_watch;
 mod body;
 mod failure;
 mod h1;
@@ -28,8 +29,9 @@ pub use body::{Body, BodyError};
 pub use client::HttpClient;
 pub use client::exchange::exchange;
 pub use client::tunnel::{TunnelError, tunnel};
+pub use client_watch::{BodyRole, BodyWatch, ClientTimeout, ClientWatch};
 pub use connection_auth::ConnectionAuth;
-pub use failure::{ExchangeError, Failure, ResponseStyle};
+pub use failure::{ERROR_HEADER, ExchangeError, Failure, ResponseStyle};
 pub use h1::{ReadError, reject_connection, serve_http1};
 pub use handler::{Handler, is_valid_target};
 pub use headers::{

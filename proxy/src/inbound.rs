@@ -16,7 +16,9 @@ mod port;
 mod rate_limit;
 mod request;
 
+pub(crate) use authenticate::authenticate as authenticate_request;
 pub use demux::InboundDemux;
+pub(crate) use rate_limit::acquire_tokens;
 
 use crate::config::ClientAddress;
 use crate::http::HttpClient;

@@ -40,6 +40,7 @@ pub mod router;
 pub mod trace_export;
 pub mod inbound;
 pub mod outbound;
+pub mod gateway;
 pub mod xds;
 pub mod dns;
 pub mod health;

@@ -67,6 +67,8 @@ pub struct Record {
     pub trace: Option<Box<RequestTrace>>,
     /// Whether the proxy sent the request for itself, as it does to export spans.
     pub is_internal: bool,
+    /// Whether the client is that of an ingress gateway, and so outside the mesh.
+    pub is_ingress: bool,
     /// The arrival of the request head, or of the connection.
     pub started: Instant,
     /// The time until the server's response head.
@@ -159,6 +161,7 @@ impl Record {
             trace_id: None,
             trace: None,
             is_internal: false,
+            is_ingress: false,
             started: Instant::now(),
             first_byte: None,
             duration: Duration::ZERO,

@@ -5,12 +5,14 @@
 //! through `request` (route and filters), `retry` (retries and failover), `attempt` and `endpoint`.
 
 mod attempt;
+mod backend_tls;
 mod clusters;
 mod connect;
 mod destination;
 mod endpoint;
 mod external;
 mod fault;
+mod gateway;
 mod mirror;
 mod redirect;
 mod request;
@@ -24,6 +26,8 @@ mod tests;
 pub use connect::{UpstreamConnection, UpstreamGuard};
 pub use destination::{BoundBackends, Destination};
 pub use endpoint::OpaqueError;
+pub use redirect::ListenerOrigin;
+pub use request::RecordedRequest;
 
 use crate::dns_client::HostResolver;
 use crate::metrics::Direction;
@@ -50,6 +54,8 @@ pub struct Router {
     cache: Mutex<ClusterCache>,
     /// The resolver of external hosts.
     dns: Arc<HostResolver>,
+    /// Whether requests get the protocol and the TLS that their backends require of a gateway.
+    is_gateway: bool,
 }
 
 /// The client of a request or connection.
@@ -70,11 +76,18 @@ impl Router {
             locality,
             cache: Mutex::default(),
             dns: Arc::default(),
+            is_gateway: false,
         }
     }
 
     /// Sets the resolver of external hosts. Without one, external clusters are unreachable.
     pub fn with_dns(self, dns: Arc<HostResolver>) -> Self {
         Self { dns, ..self }
+    }
+
+    /// Makes this the router of an ingress gateway.
+    pub fn for_gateway(mut self) -> Self {
+        self.is_gateway = true;
+        self
     }
 }

@@ -3,6 +3,7 @@
 
 mod deny;
 mod external;
+mod san;
 mod socket;
 mod verify;
 

@@ -32,7 +32,7 @@ pub use connector::MtlsConnector;
 pub use external::{ExternalConnector, ExternalStream};
 pub use flow_control::UnreadBytes;
 pub use keepalive::{ClientPings, PingScanner};
-pub use pool::{DialError, Http2Pool};
+pub use pool::{Dial, DialError, Http2Pool};
 pub use receive::RecvBody;
 pub use send::{SendBody, SendBodyError};
 pub use server::{ClientKind, ServerStream, serve};
@@ -103,6 +103,13 @@ const MAX_PENDING_RESETS: usize = 4 * MAX_STREAMS as usize;
 const SMALL_FRAME_BUDGET: usize = 32 * 1024 * 1024;
 /// The bytes that a stream may buffer while it waits for flow control.
 const SEND_BUFFER: usize = 256 * 1024;
+/// Streams per connection from a gateway's client, as in nginx.
+const EDGE_STREAMS: u32 = 128;
+/// The stream and connection window of a gateway's client, which never grows. It bounds the request
+/// bodies that one connection can make the gateway hold, and allows 20 MB/s at a 50 ms round trip.
+const EDGE_WINDOW: u32 = 1024 * 1024;
+/// The bytes that a stream may buffer for a gateway's client that does not read.
+const EDGE_SEND_BUFFER: usize = 64 * 1024;
 /// The idle timeout of a connection, slightly longer than that of typical clients.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// The size that HTTP/2 adds to each field of a header list (RFC 9113 §6.5.2).

@@ -43,6 +43,8 @@ pub(super) fn json(record: &Record, details: &RecordDetails) -> Vec<u8> {
     line.put_optional("status", record.status.map(u16::from));
     line.put_optional("grpc_status", record.grpc_status);
     line.put_optional("reason", record.reason.map(EndReason::name));
+    line.put_optional("route", record.route.as_ref());
+    line.put_optional("backend", record.backend.as_ref());
     line.put_optional("policy", record.policy.as_ref());
     line.put_optional("audit", record.audit.as_ref());
     line.put_optional("client", client.address);

@@ -35,6 +35,8 @@ fn n_endpoints(count: u16) -> Arc<Endpoints> {
 fn cluster(balancing: Balancing) -> Cluster {
     Cluster {
         external: None,
+        gateway_tls: None,
+        is_http2: false,
         name: "demo/api:80".into(),
         namespace: "demo".into(),
         service: "api".into(),

@@ -4,12 +4,13 @@ pub(super) mod replay;
 pub(super) mod tee;
 pub(super) mod guard;
 
+use super::client_watch::BodyWatch;
 use super::failure::Failure;
 use super::h1::{Incoming, ReadError};
 use super::headers::strip_xfcc;
 use crate::filter::FORWARDED_FOR;
 use crate::http1::FIELD_NAMES;
-use crate::transport::{RecvBody, StreamLease};
+use crate::transport::{RecvBody, StreamLease, strip_mesh_headers};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use guard::{ResponseGuard, data_len};
@@ -73,6 +74,8 @@ pub struct Body {
     guard: Option<Box<ResponseGuard>>,
     /// Counts the bytes read.
     counter: Option<Counter>,
+    /// Set if the body comes from or goes to a gateway's client.
+    watch: Option<BodyWatch>,
 }
 
 #[derive(Debug)]
@@ -228,6 +231,9 @@ impl Body {
             strip_xfcc(trailers);
             trailers.remove(FORWARDED_FOR);
         }
+        if self.watch.is_some() {
+            strip_mesh_headers(trailers);
+        }
     }
 
     /// Attaches a guard that observes the body until it ends.
@@ -239,6 +245,16 @@ impl Body {
     /// Adds the body's bytes to `counter` as they are read.
     pub fn set_counter(&mut self, counter: &Counter) {
         self.counter = Some(counter.clone());
+    }
+
+    /// Reports the body's progress to `watch`, and keeps the mesh's fields out of its trailers.
+    pub fn set_watch(&mut self, watch: BodyWatch) {
+        self.watch = Some(watch);
+    }
+
+    /// Replaces the content, but not the guard.
+    pub fn replace_content(&mut self, bytes: Bytes) {
+        self.source = Source::Full(bytes);
     }
 
     fn poll_source(
@@ -287,6 +303,7 @@ impl From<Source> for Body {
             clears_trailers: false,
             guard: None,
             counter: None,
+            watch: None,
         }
     }
 }
@@ -303,7 +320,13 @@ impl http_body::Body for Body {
         let mut frame = if guard.is_some_and(|guard| guard.poll_deadline(context)) {
             Some(Err(BodyError::TimedOut))
         } else {
-            ready!(self.poll_source(context))
+            let frame = self.poll_source(context);
+            let watch = self.watch.as_mut();
+            if watch.is_some_and(|watch| watch.on_poll(frame.is_ready(), context)) {
+                Some(Err(BodyError::TimedOut))
+            } else {
+                ready!(frame)
+            }
         };
         if let Some(trailers) = frame.iter_mut().flatten().find_map(Frame::trailers_mut) {
             self.filter_trailers(trailers);
@@ -318,9 +341,12 @@ impl http_body::Body for Body {
             Some(Err(error)) if self.is_grpc => error.grpc_trailers(),
             _ => None,
         };
-        let Some(trailers) = trailers else {
+        let Some(mut trailers) = trailers else {
             return Poll::Ready(frame);
         };
+        if self.watch.is_some() {
+            strip_mesh_headers(&mut trailers);
+        }
         let last = Some(Ok(Frame::trailers(trailers)));
         if let Some(guard) = &mut self.guard {
             guard.on_frame(last.as_ref());

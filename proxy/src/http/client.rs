@@ -16,7 +16,7 @@ use crate::net::{ConnectError, Dialer};
 use crate::supervise::Tasks;
 use crate::tcp::Stream;
 use crate::tls::TlsContext;
-use crate::transport::{ExternalConnector, ExternalStream, Http2Pool, MtlsConnector};
+use crate::transport::{Dial, ExternalConnector, ExternalStream, Http2Pool, MtlsConnector};
 use exchange::{classify_dial_error, exchange};
 use http::header::CONTENT_LENGTH;
 use http::{HeaderValue, Method, Request, Response, Version};
@@ -59,6 +59,7 @@ enum DialMode {
     /// Through the peer's sidecar, to this port.
     Tunnel(HeaderValue),
     External(ExternalConnector),
+    Custom(Arc<dyn Dial<Stream>>),
 }
 
 /// Where an HTTP/1 connection returns to after its response.
@@ -131,6 +132,17 @@ impl HttpClient {
         Self::from_parts(DialMode::External(http1), http2, timeout, limits, tasks)
     }
 
+    /// Creates a client whose HTTP/1 connections `http1` opens.
+    pub fn custom(
+        http1: Arc<dyn Dial<Stream>>,
+        http2: Arc<Http2Pool>,
+        timeout: Duration,
+        tasks: Tasks,
+    ) -> Self {
+        let limits = http2.limits();
+        Self::from_parts(DialMode::Custom(http1), http2, timeout, limits, tasks)
+    }
+
     fn from_parts(
         dial: DialMode,
         http2: Arc<Http2Pool>,
@@ -139,8 +151,8 @@ impl HttpClient {
         tasks: Tasks,
     ) -> Self {
         let idle_timeout = match dial {
-            DialMode::Plain(_) | DialMode::Tunnel(_) | DialMode::External(_) => APP_IDLE_TIMEOUT,
             DialMode::Mtls(_) => PROXY_IDLE_TIMEOUT,
+            _ => APP_IDLE_TIMEOUT,
         };
         Self {
             dial,
@@ -157,9 +169,7 @@ impl HttpClient {
     pub async fn connect(&self) -> Result<TcpStream, ConnectError> {
         match &self.dial {
             DialMode::Plain(dialer) => dialer.connect(self.connect_timeout).await,
-            DialMode::Mtls(_) | DialMode::Tunnel(_) | DialMode::External(_) => {
-                Err(ConnectError::NoAddress)
-            }
+            _ => Err(ConnectError::NoAddress),
         }
     }
 
@@ -276,6 +286,10 @@ impl HttpClient {
                     ExternalStream::Tls(tls) => Stream::new(TlsStream::Client(*tls)),
                 };
                 (stream, None)
+            }
+            DialMode::Custom(connector) => {
+                let dialled = connector.dial(self.connect_timeout).await;
+                (dialled.map_err(|error| classify_dial_error(&error))?, None)
             }
             DialMode::Tunnel(port) => {
                 let opened = tunnel(&self.http2, port, self.connect_timeout, || ()).await;

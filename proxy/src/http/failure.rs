@@ -14,7 +14,7 @@ use http::header::{CONTENT_LENGTH, CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 
 /// The header that names the failure in every local error response.
-pub(super) const ERROR_HEADER: HeaderName = HeaderName::from_static("maille-error");
+pub const ERROR_HEADER: HeaderName = HeaderName::from_static("maille-error");
 const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 
 /// The reason why there is no upstream response to forward.
@@ -66,6 +66,8 @@ pub enum Failure {
     Injected(InjectedFailure),
     /// A `RateLimitPolicy` rejected the request. The client may retry after this many seconds.
     RateLimited(u16),
+    /// A gateway does not serve the request's host on this connection.
+    Misdirected,
 }
 
 /// The format that a local response must have to match its request.
@@ -202,6 +204,7 @@ impl Failure {
                 "the request is invalid and cannot be forwarded",
             ),
             Self::NotHttp => ("not_http", "received non-HTTP data on an HTTP port"),
+            Self::Misdirected => ("misdirected", "the host needs a connection of its own"),
             Self::Injected(_) => ("fault", "a FaultPolicy injected this failure"),
             Self::RateLimited(_) => (
                 RATE_LIMITED,
@@ -220,6 +223,7 @@ impl Failure {
             Self::InvalidRoute(status) => (status, 14),
             Self::Overloaded | Self::OutOfCapacity => (StatusCode::SERVICE_UNAVAILABLE, 8),
             Self::HeadersTooLarge => (StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, 8),
+            Self::Misdirected => (StatusCode::MISDIRECTED_REQUEST, 14),
             Self::UriTooLong => (StatusCode::URI_TOO_LONG, 3),
             Self::BadResponse => (StatusCode::BAD_GATEWAY, 14),
             Self::Denied | Self::EgressDenied => (StatusCode::FORBIDDEN, 7),

@@ -1,9 +1,10 @@
 //! The request handler trait of the HTTP servers, and the check of a request target.
 
 use super::body::Body;
-use super::failure::Failure;
+use super::failure::{Failure, ResponseStyle};
 use h2::Reason;
 use http::{Method, Request, Response, Uri};
+use std::time::Duration;
 
 /// Responds to the requests of one connection.
 pub trait Handler: Send + Sync + 'static {
@@ -17,6 +18,21 @@ pub trait Handler: Send + Sync + 'static {
 
     /// Counts a request that the server has rejected without calling [`Self::handle`].
     fn count_rejection(&self, failure: Failure);
+
+    /// Returns the response to such a request.
+    fn rejection_response(&self, failure: Failure, style: ResponseStyle) -> Response<Body> {
+        failure.response(style)
+    }
+
+    /// Returns how long the rest of an HTTP/1 head may take after its first byte.
+    fn head_timeout(&self) -> Option<Duration> {
+        None
+    }
+
+    /// Returns how long an idle HTTP/1 connection waits for a last request before a shutdown.
+    fn shutdown_grace(&self) -> Option<Duration> {
+        None
+    }
 }
 
 /// Returns whether the target is valid for the method. CONNECT requires the authority form, and no

@@ -85,7 +85,8 @@ impl<H: Handler> Http2Server<H> {
 
     async fn reject(&self, respond: SendResponse<Bytes>, failure: Failure, style: ResponseStyle) {
         self.handler.count_rejection(failure);
-        send_final_response(respond, Recipient::APPLICATION, failure.response(style)).await;
+        let response = self.handler.rejection_response(failure, style);
+        send_final_response(respond, Recipient::APPLICATION, response).await;
     }
 
     /// Serves an admitted stream. `permits` is released when the response begins.

@@ -39,7 +39,7 @@ impl Upgrade {
 
     /// Returns whether this is an offer of TLS (RFC 2817), which servers almost always ignore.
     /// Apache HttpClient 5.4 adds one to ordinary requests.
-    pub(super) fn is_optional(&self) -> bool {
+    pub fn is_optional(&self) -> bool {
         let offered = self.0.as_ref().map(HeaderValue::as_bytes);
         offered.is_some_and(|offered| offered.starts_with(b"TLS/"))
     }

@@ -8,7 +8,7 @@ use http::request::Parts;
 
 /// Adds the extension `Claims` to a request, or else `TokenError`. Authorization then decides
 /// whether the request needs a token.
-pub(super) fn authenticate(
+pub(crate) fn authenticate(
     verifier: &JwtVerifier,
     head: &mut Parts,
     body: &mut Body,

@@ -29,13 +29,22 @@ pub(super) fn enforce_rate_limits(
     head: &Parts,
     record: &mut Record,
 ) -> Result<(), Failure> {
-    for limiter in &view.rate_limits {
-        let request = LimitedRequest {
-            head,
-            identity: caller.peer.as_ref().map(|peer| &*peer.id),
-            address: caller.addrs.client.ip(),
-        };
-        let Err(wait) = limiter.acquire(&request, record.started) else {
+    let request = LimitedRequest {
+        head,
+        identity: caller.peer.as_ref().map(|peer| &*peer.id),
+        address: caller.addrs.client.ip(),
+    };
+    acquire_tokens(&view.rate_limits, &request, record)
+}
+
+/// Like [`enforce_rate_limits`], for any list of policies.
+pub(crate) fn acquire_tokens(
+    limiters: &[PolicyLimiter],
+    request: &LimitedRequest<'_>,
+    record: &mut Record,
+) -> Result<(), Failure> {
+    for limiter in limiters {
+        let Err(wait) = limiter.acquire(request, record.started) else {
             continue;
         };
         let name = &*limiter.policy.name;

@@ -19,6 +19,16 @@ impl<S> Prefixed<S> {
         Self { prefix, stream }
     }
 
+    /// Returns the stream.
+    pub fn get_ref(&self) -> &S {
+        &self.stream
+    }
+
+    /// Returns the stream. Reading from it would skip the prefix.
+    pub fn get_mut(&mut self) -> &mut S {
+        &mut self.stream
+    }
+
     /// Returns the unread part of the prefix, and the stream.
     pub fn into_parts(self) -> (Bytes, S) {
         (self.prefix, self.stream)

@@ -4,6 +4,7 @@ use super::Router;
 use super::destination::{BoundBackend, Destination};
 use super::endpoint::EndpointClient;
 use super::external::ExternalClient;
+use super::gateway::GatewayBackend;
 use crate::balance::{Balancer, EndpointState};
 use crate::snapshot::{Endpoint, Snapshot};
 use std::collections::HashMap;
@@ -47,12 +48,17 @@ impl Router {
         let new_client = |endpoint: &Endpoint| {
             let load = metrics.loads().cluster(name).locality(&endpoint.locality);
             let timeout = cluster.connect_timeout;
-            match cluster.external.clone() {
+            let mut client = match cluster.external.clone() {
                 Some(config) => {
                     EndpointClient::external(ExternalClient::new(self, config, timeout), load)
                 }
                 None => EndpointClient::new(endpoint, timeout, &self.shared, load),
+            };
+            if self.is_gateway {
+                let backend = GatewayBackend::new(cluster, endpoint, &self.shared, &client.load);
+                client.gateway = Some(Box::new(backend));
             }
+            client
         };
         let mut cache = self.cache();
         if let Some(balancer) = cache.balancers.get(name) {

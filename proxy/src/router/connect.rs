@@ -58,7 +58,10 @@ impl Router {
             record.attempt(&lease.state.endpoint);
             let on_connected = || lease.record_connected(Instant::now());
             let host = record.host.clone();
-            let connected = lease.state.data.connect(timeout, host, on_connected).await;
+            let connected = match lease.state.data.backend_tls() {
+                Some(tls) if destination.originates_tls => tls.connect(timeout).await,
+                _ => lease.state.data.connect(timeout, host, on_connected).await,
+            };
             report_outcome(cluster, &lease, &connected);
             record.is_reported_by_server = lease.state.data.reports_traffic();
             let error = match connected {

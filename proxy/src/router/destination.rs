@@ -4,6 +4,7 @@
 use super::Router;
 use super::clusters::ClusterBalancer;
 use super::mirror::BoundMirror;
+use super::redirect::ListenerOrigin;
 use crate::filter::Filters;
 use crate::http::ConnectionAuth;
 use crate::metrics::{ClusterLoad, RequestLabels, RequestMetrics};
@@ -24,6 +25,10 @@ pub struct Destination {
     pub is_internal: bool,
     /// Whether it is an external service, whose records name the requested host.
     pub is_external: bool,
+    /// The gateway listener whose scheme and port are the defaults of redirects.
+    pub origin: Option<ListenerOrigin>,
+    /// Whether opaque connections get the TLS of a backend's `BackendTLSPolicy`.
+    pub originates_tls: bool,
     /// `None` if tracing is off.
     pub(super) tracing: Option<Arc<TracingConfig>>,
     /// One entry for each route.
@@ -55,14 +60,24 @@ pub(super) struct BoundBackend {
 }
 
 impl Destination {
-    /// Returns the first route that matches.
-    pub(super) fn select(&self, request: &Parts) -> Option<(&Route, &BoundRoute)> {
-        let mut routes = self.routes.as_ref()?.routes.iter().zip(&self.bound);
-        routes.find(|(route, _)| route.matches.matches(request))
+    /// Returns the index of the first route that matches the request with this `path`.
+    pub fn select(&self, path: &str, request: &Parts) -> Option<usize> {
+        let mut routes = self.routes.as_ref()?.routes.iter();
+        routes.position(|route| route.matches.matches_with_path(path, request))
+    }
+
+    pub(super) fn route(&self, index: usize) -> Option<(&Route, &BoundRoute)> {
+        let route = self.routes.as_ref()?.routes.get(index);
+        route.zip(self.bound.get(index))
     }
 }
 
 impl BoundBackends {
+    /// Returns whether any of the backends exists.
+    pub fn has_cluster(&self) -> bool {
+        self.iter().any(|backend| backend.cluster.is_some())
+    }
+
     pub(super) fn iter(&self) -> impl Iterator<Item = &BoundBackend> {
         self.0.iter().map(|(_, backend)| backend)
     }
@@ -120,6 +135,8 @@ impl Router {
             subscription: None,
             is_internal: false,
             is_external: false,
+            origin: None,
+            originates_tls: false,
             tracing: snapshot.tracing().cloned(),
             name,
         }

@@ -1,6 +1,8 @@
 //! The per-endpoint client: sends requests and opens connections over the endpoint's transport.
 
+use super::backend_tls::BackendTls;
 use super::external::ExternalClient;
+use super::gateway::GatewayBackend;
 use crate::http::{
     Body, ConnectionAuth, ExchangeError, Failure, HttpClient, TunnelError, exchange, tunnel,
 };
@@ -22,6 +24,8 @@ pub(super) struct EndpointClient {
     transport: EndpointTransport,
     /// The counters of the locality that the endpoint had when it was added.
     pub(super) load: Arc<LocalityLoad>,
+    /// Set if this proxy is a gateway.
+    pub(super) gateway: Option<Box<GatewayBackend>>,
 }
 
 /// How an endpoint is reached.
@@ -74,6 +78,7 @@ impl EndpointClient {
         Self {
             transport: EndpointTransport::new(endpoint, connect_timeout, shared),
             load,
+            gateway: None,
         }
     }
 
@@ -81,7 +86,13 @@ impl EndpointClient {
         Self {
             transport: EndpointTransport::External(Box::new(client)),
             load,
+            gateway: None,
         }
+    }
+
+    /// Returns the TLS that a `BackendTLSPolicy` requires of a gateway.
+    pub(super) fn backend_tls(&self) -> Option<&BackendTls> {
+        self.gateway.as_ref()?.tls.as_ref()
     }
 
     /// Sends a request. `auth` is its extension, if any. See [`exchange`] for the callbacks.
@@ -94,6 +105,14 @@ impl EndpointClient {
         queue: impl Fn() -> Result<Q, Failure>,
         may_fail_over: impl Fn() -> bool,
     ) -> Result<Response<Body>, ExchangeError> {
+        let request = match &self.gateway {
+            Some(backend) => backend.convert(request),
+            None => request,
+        };
+        if let Some(tls) = self.backend_tls() {
+            // Boxed, so that it takes no space in the tasks of other requests.
+            return Box::pin(tls.client.exchange(request, queue)).await;
+        }
         match &self.transport {
             EndpointTransport::Mesh {
                 peer,
@@ -125,6 +144,7 @@ impl EndpointClient {
     /// Returns whether the endpoint was last reached at a sidecar that reports its inbound traffic.
     pub(super) fn reports_traffic(&self) -> bool {
         matches!(&self.transport, EndpointTransport::Mesh { peer, .. } if peer.is_current_sidecar())
+            && self.backend_tls().is_none()
     }
 
     /// Returns whether the client's authenticated connection goes to this endpoint.
@@ -137,6 +157,7 @@ impl EndpointClient {
             // It is the only endpoint of its cluster.
             EndpointTransport::External(_) => None,
         };
+        let client = self.backend_tls().map(|tls| &tls.client).or(client);
         client.is_some_and(|client| client.has_pinned_connection(auth))
     }
 

@@ -43,8 +43,12 @@ impl ExternalClient {
         connect_timeout: Duration,
     ) -> Self {
         let tls = config.tls.as_ref();
-        let tls =
+        let mut tls =
             tls.map(|tls| [false, true].map(|is_http2| ExternalTlsClient::new(tls, is_http2)));
+        if router.is_gateway {
+            let snapshots = router.shared.resolver.snapshots();
+            tls = tls.map(|clients| clients.map(|client| client.for_gateway(snapshots)));
+        }
         Self {
             config,
             tls,

@@ -8,8 +8,22 @@ use http::header::{HOST, LOCATION};
 use http::request::Parts;
 use http::{HeaderValue, Response, Uri};
 
-/// Builds a redirect response.
-pub(super) fn redirect(request: &Parts, matched: &PathMatch, config: &Redirect) -> Response<Body> {
+/// The scheme and port of a gateway's listener.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ListenerOrigin {
+    /// `http` or `https`.
+    pub scheme: &'static str,
+    /// The port in the Gateway.
+    pub port: u16,
+}
+
+/// Builds a redirect response. Without an `origin`, the defaults are `http` and the request's port.
+pub(super) fn redirect(
+    request: &Parts,
+    matched: &PathMatch,
+    config: &Redirect,
+    origin: Option<ListenerOrigin>,
+) -> Response<Body> {
     let host = request.uri.authority().map(http::uri::Authority::as_str);
     let host = host.or_else(|| {
         request
@@ -19,14 +33,15 @@ pub(super) fn redirect(request: &Parts, matched: &PathMatch, config: &Redirect) 
     });
     let (host, request_port) = split_port(host.unwrap_or_default());
     let host = config.host.as_deref().unwrap_or(host);
-    let scheme = config.scheme.as_deref().unwrap_or("http");
+    let scheme = config.scheme.as_deref();
+    let scheme = scheme.unwrap_or(origin.map_or("http", |origin| origin.scheme));
     let default_port = if scheme == "https" { 443 } else { 80 };
     // A new scheme without a port implies its default port (Gateway API,
     // HTTPRequestRedirectFilter.port).
     let inherited_port = if config.scheme.is_some() {
         None
     } else {
-        request_port
+        origin.map(|origin| origin.port).or(request_port)
     };
     let port = config
         .port
@@ -88,6 +103,7 @@ mod tests {
             &request.into_parts().0,
             &PathMatch::Segments("/a".into()),
             &config,
+            None,
         );
         assert_eq!(response.headers()[LOCATION], expected);
         assert_eq!(response.status(), config.status);

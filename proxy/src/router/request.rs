@@ -34,15 +34,30 @@ struct Forwarding<'a> {
     permit: CircuitPermit,
 }
 
+/// A request whose record has started and whose route has been selected.
+#[derive(Debug)]
+pub struct RecordedRequest {
+    /// The head.
+    pub head: Parts,
+    /// The body.
+    pub body: Body,
+    /// The format of a local response.
+    pub style: ResponseStyle,
+    /// The record so far.
+    pub recorder: Box<Recorder>,
+    /// The result of [`Destination::select`].
+    pub route: Option<usize>,
+}
+
 impl Router {
     /// Routes a request, and records it. The route's timeout counts from `started`.
-    pub async fn route(
+    pub fn route(
         &self,
         destination: &Destination,
         client: &ClientInfo,
         mut request: Request<Body>,
         started: Instant,
-    ) -> Response<Body> {
+    ) -> impl Future<Output = Response<Body>> {
         let style = ResponseStyle::from_request(&request);
         let mut record = Record::new(
             self.direction,
@@ -60,7 +75,31 @@ impl Router {
         }
         let (mut head, body) = request.into_parts();
         self.start_trace(destination, &mut head, &mut recorder.record);
-        let forwarding = match self.decide(destination, client, &mut head, &mut recorder) {
+        let request = RecordedRequest {
+            route: destination.select(head.uri.path(), &head),
+            head,
+            body,
+            style,
+            recorder,
+        };
+        self.route_recorded(destination, client, request)
+    }
+
+    /// Applies the selected route to a request.
+    pub async fn route_recorded(
+        &self,
+        destination: &Destination,
+        client: &ClientInfo,
+        request: RecordedRequest,
+    ) -> Response<Body> {
+        let RecordedRequest {
+            mut head,
+            body,
+            style,
+            mut recorder,
+            route,
+        } = request;
+        let forwarding = match self.decide(destination, route, client, &mut head, &mut recorder) {
             Ok(Decision::Forward(forwarding)) => forwarding,
             Ok(Decision::Respond(response)) => {
                 // A redirect or a preflight response has no gRPC status to count.
@@ -81,15 +120,17 @@ impl Router {
         }
     }
 
-    /// Selects the route and the backend, and runs the request steps of their filters.
+    /// Selects the backend, and runs the request steps of the route's filters and its own.
     fn decide<'a>(
         &'a self,
         destination: &'a Destination,
+        route: Option<usize>,
         client: &ClientInfo,
         head: &mut Parts,
         recorder: &mut Recorder,
     ) -> Result<Decision<'a>, Failure> {
-        let (route, bound) = destination.select(head).ok_or(Failure::NoRoute)?;
+        let route = route.and_then(|index| destination.route(index));
+        let (route, bound) = route.ok_or(Failure::NoRoute)?;
         recorder.record.route = Some(route.name.clone());
         let (backend, session) =
             session::resume(&route.action, &bound.backends, &head.headers).unzip();
@@ -101,7 +142,9 @@ impl Router {
         let filtered = route.filters.on_request(head, &mut context);
         let mut response = match (filtered, &route.action) {
             (Err(stop), _) => stop.try_into()?,
-            (Ok(()), RouteAction::Redirect(to)) => redirect(head, &route.matches.path, to),
+            (Ok(()), RouteAction::Redirect(to)) => {
+                redirect(head, &route.matches.path, to, destination.origin)
+            }
             (Ok(()), RouteAction::Respond(direct)) => direct_response(direct)?,
             (Ok(()), RouteAction::Forward(forward)) => {
                 let backend = backend.ok_or(Failure::NoBackend)?;

@@ -195,9 +195,9 @@ impl Stream {
 
     /// Waits until the peer resets a tunnel. A socket reports a reset to reads and writes instead.
     pub fn poll_reset(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
-        match &mut self.transport {
-            Transport::Tunnel(tunnel) => tunnel.poll_reset(context),
-            Transport::Tcp(_) | Transport::Tls(_) => Poll::Pending,
+        match self.transport.tunnel() {
+            Some(tunnel) => tunnel.poll_reset(context),
+            None => Poll::Pending,
         }
     }
 
@@ -224,10 +224,12 @@ impl Stream {
     /// Returns a future that completes when the written bytes have been sent, or after a timeout.
     /// Await it before [`Self::reset`], which discards queued data.
     pub fn delivered(&mut self) -> impl Future<Output = ()> + use<> {
-        let sent: BoxFuture<'static, ()> = match &mut self.transport {
-            Transport::Tcp(socket) => net::wait_until_sent(socket).boxed(),
-            Transport::Tls(tls) => net::wait_until_sent(tls.get_ref().0.get_ref()).boxed(),
-            Transport::Tunnel(tunnel) => tunnel.sent().boxed(),
+        let sent: BoxFuture<'static, ()> = if let Some(tunnel) = self.transport.tunnel() {
+            tunnel.sent().boxed()
+        } else if let Some(socket) = self.transport.socket() {
+            net::wait_until_sent(socket).boxed()
+        } else {
+            std::future::ready(()).boxed()
         };
         tokio::time::timeout(LINGER, sent).map(drop)
     }
@@ -235,7 +237,7 @@ impl Stream {
     /// Makes the peer see a reset, at the latest when the stream is dropped. A socket that is shut
     /// down only closes: the kernel delivers the rest, and resets the peer if that sends more.
     pub fn reset(&mut self) {
-        if let Transport::Tunnel(tunnel) = &mut self.transport {
+        if let Some(tunnel) = self.transport.tunnel() {
             tunnel.reset();
         } else if let Some(socket) = self.transport.socket().filter(|_| !self.is_shut_down) {
             net::reset_on_close(socket);

@@ -1,5 +1,6 @@
 //! The transports that carry one connection of an application.
 
+use crate::net::Prefixed;
 use crate::tls::AbortableSocket;
 use crate::transport::Tunnel;
 use std::io::{self, IoSlice};
@@ -18,6 +19,8 @@ pub enum Transport {
     Tls(Box<TlsStream<AbortableSocket>>),
     /// A CONNECT stream between two sidecars.
     Tunnel(Box<Tunnel>),
+    /// A gateway's TLS with a client or a backend, over another transport.
+    Layered(Box<TlsStream<Prefixed<Transport>>>),
 }
 
 impl Transport {
@@ -27,6 +30,16 @@ impl Transport {
             Self::Tcp(socket) => Some(socket),
             Self::Tls(tls) => Some(tls.get_ref().0.get_ref()),
             Self::Tunnel(_) => None,
+            Self::Layered(tls) => tls.get_ref().0.get_ref().socket(),
+        }
+    }
+
+    /// Returns the tunnel that carries the connection, with or without TLS.
+    pub(super) fn tunnel(&mut self) -> Option<&mut Tunnel> {
+        match self {
+            Self::Tcp(_) | Self::Tls(_) => None,
+            Self::Tunnel(tunnel) => Some(tunnel),
+            Self::Layered(tls) => Prefixed::get_mut(TlsStream::get_mut(tls).0).tunnel(),
         }
     }
 }
@@ -43,6 +56,12 @@ impl From<TlsStream<AbortableSocket>> for Transport {
     }
 }
 
+impl From<TlsStream<Prefixed<Transport>>> for Transport {
+    fn from(tls: TlsStream<Prefixed<Transport>>) -> Self {
+        Self::Layered(Box::new(tls))
+    }
+}
+
 impl From<Tunnel> for Transport {
     fn from(tunnel: Tunnel) -> Self {
         Self::Tunnel(Box::new(tunnel))
@@ -55,6 +74,7 @@ macro_rules! delegate {
             Self::Tcp(io) => Pin::new(io).$method($($argument),*),
             Self::Tls(io) => Pin::new(io).$method($($argument),*),
             Self::Tunnel(io) => Pin::new(io).$method($($argument),*),
+            Self::Layered(io) => Pin::new(io).$method($($argument),*),
         }
     };
 }

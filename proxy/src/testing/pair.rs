@@ -471,6 +471,8 @@ pub(crate) fn client_snapshot(
     };
     let cluster = Cluster {
         external: None,
+        gateway_tls: None,
+        is_http2: false,
         name: SERVICE.into(),
         namespace: "demo".into(),
         service: "api".into(),

@@ -1,13 +1,18 @@
-//! TLS origination to external services. The server's certificate is always verified, and the
-//! workload's own is never presented.
+//! TLS origination to external services and to a gateway's backends. The server's certificate is
+//! always verified, and the workload's own is never presented.
 
+use super::san::SanVerifier;
 use super::{AbortableSocket, TLS_BUFFER, TlsError, with_timeout};
-use crate::snapshot::TlsOrigination;
+use crate::snapshot::{Snapshot, TlsOrigination};
+use rustls::client::Resumption;
 use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, RootCertStore};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use tokio::sync::watch;
 use tokio_rustls::client::TlsStream;
 
 const HTTP1_ALPN: &[u8] = b"http/1.1";
@@ -31,6 +36,8 @@ pub struct ExternalTlsClient {
     server_name: Option<Arc<str>>,
     config: Result<Arc<ClientConfig>, TlsError>,
     is_http2: bool,
+    /// The source of the Gateway's backend certificate, if this proxy is a gateway.
+    snapshots: Option<watch::Receiver<Arc<Snapshot>>>,
 }
 
 impl ExternalTlsClient {
@@ -40,7 +47,14 @@ impl ExternalTlsClient {
             server_name: settings.server_name.clone(),
             config: client_config(settings, if is_http2 { HTTP2_ALPN } else { HTTP1_ALPN }),
             is_http2,
+            snapshots: None,
         }
+    }
+
+    /// Makes each handshake present the Gateway's current backend certificate, if it has one.
+    pub fn for_gateway(mut self, snapshots: &watch::Receiver<Arc<Snapshot>>) -> Self {
+        self.snapshots = Some(snapshots.clone());
+        self
     }
 
     /// Performs the handshake on a connection to `host`.
@@ -50,18 +64,50 @@ impl ExternalTlsClient {
         stream: TcpStream,
         timeout: Duration,
     ) -> Result<TlsStream<AbortableSocket>, TlsError> {
+        self.handshake(host, AbortableSocket::new(stream), timeout)
+            .await
+    }
+
+    /// Like [`Self::connect`], over any transport.
+    pub async fn handshake<I: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        host: &str,
+        io: I,
+        timeout: Duration,
+    ) -> Result<TlsStream<I>, TlsError> {
         let name = self.server_name.as_deref().unwrap_or(host).to_owned();
         let name = ServerName::try_from(name).map_err(|error| TlsError::Peer(error.to_string()))?;
-        let connector = tokio_rustls::TlsConnector::from(self.config.clone()?);
-        let handshake = connector.connect_with(name, AbortableSocket::new(stream), |state| {
-            state.set_buffer_limit(Some(TLS_BUFFER))
-        });
+        let connector = tokio_rustls::TlsConnector::from(self.current_config()?);
+        let handshake =
+            connector.connect_with(name, io, |state| state.set_buffer_limit(Some(TLS_BUFFER)));
         let tls = with_timeout(timeout, handshake).await?;
         // A server without ALPN speaks HTTP/1.
         if self.is_http2 && tls.get_ref().1.alpn_protocol() != Some(HTTP2_ALPN) {
             return Err(TlsError::Protocol);
         }
         Ok(tls)
+    }
+
+    fn current_config(&self) -> Result<Arc<ClientConfig>, TlsError> {
+        let config = self.config.clone()?;
+        let snapshots = self.snapshots.as_ref();
+        let Some(served) = snapshots.and_then(|it| it.borrow().gateway.clone()) else {
+            return Ok(config);
+        };
+        let gateway = &served.gateway;
+        let certificate = gateway.backend_certificate.as_ref();
+        if certificate.is_none() && !gateway.is_backend_certificate_invalid {
+            return Ok(config);
+        }
+        let Some(key) = certificate.and_then(|it| it.certified_key()) else {
+            let text = "the Gateway's backend certificate is not usable; see the Gateway's status";
+            return Err(TlsError::Handshake(text.into()));
+        };
+        let mut config = ClientConfig::clone(&config);
+        config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(key.clone()));
+        // A resumed session would have the certificate of an earlier handshake.
+        config.resumption = Resumption::disabled();
+        Ok(Arc::new(config))
     }
 }
 
@@ -75,11 +121,16 @@ fn client_config(settings: &TlsOrigination, alpn: &[u8]) -> Result<Arc<ClientCon
         Arc::new(roots)
     };
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let verifier = SanVerifier::new(settings, &roots, &provider);
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(TlsError::Certificate)?
         .with_root_certificates(roots)
         .with_no_client_auth();
+    if let Some(verifier) = verifier {
+        let verifier = Arc::new(verifier);
+        config.dangerous().set_certificate_verifier(verifier);
+    }
     config.alpn_protocols = vec![alpn.to_vec()];
     Ok(Arc::new(config))
 }

@@ -16,7 +16,9 @@ const MAX_PATH_BYTES: usize = 1_024;
 
 pub(super) fn event(tap: &ProxyTap, record: &Record, details: &RecordDetails) -> TapEvent {
     let key = FlowKey::new(record);
+    let outside_client = record.client.address.filter(|_| record.is_ingress);
     let event = TapEvent {
+        client_address: text(outside_client.map(|address| address.ip())),
         direction: key.direction().into(),
         flow: Some(key.to_flow()),
         time_micros: details.time.as_microsecond(),

@@ -44,7 +44,12 @@ impl FlowKey {
             workload: record.server_workload.clone(),
             host: record.host.clone(),
             port: record.server.address.map_or(0, |address| address.port()),
-            service: is_outbound.then(|| record.service.clone()),
+            // A gateway's client calls no Service, so the route's backend takes its place.
+            service: if record.is_ingress {
+                record.backend.clone()
+            } else {
+                is_outbound.then(|| record.service.clone())
+            },
             backend: record.backend.clone(),
             route: record.route.clone().filter(|name| **name != *DEFAULT_ROUTE),
             operation: record.operation.clone(),

@@ -44,8 +44,13 @@ impl Default for PingScanner {
 
 impl PingScanner {
     /// Scans the next bytes of the connection, and returns the number of pings in them.
-    pub fn scan(&mut self, mut bytes: &[u8]) -> u32 {
-        let mut pings = 0;
+    pub fn scan(&mut self, bytes: &[u8]) -> u32 {
+        self.count_frames(bytes, |kind, flags| kind == PING && flags & ACK == 0)
+    }
+
+    /// Like [`Self::scan`], but counts the frames whose type and flags satisfy `is_counted`.
+    pub fn count_frames(&mut self, mut bytes: &[u8], is_counted: impl Fn(u8, u8) -> bool) -> u32 {
+        let mut frames = 0;
         loop {
             let skipped = self.skip.min(bytes.len());
             self.skip -= skipped;
@@ -54,10 +59,10 @@ impl PingScanner {
             self.header[self.filled..][..count].copy_from_slice(part);
             self.filled += count;
             if self.filled < FRAME_HEADER {
-                return pings;
+                return frames;
             }
             let [high, middle, low, kind, flags, ..] = self.header;
-            pings += u32::from(kind == PING && flags & ACK == 0);
+            frames += u32::from(is_counted(kind, flags));
             self.skip = u32::from_be_bytes([0, high, middle, low]) as usize;
             (self.filled, bytes) = (0, rest);
         }
@@ -90,7 +95,7 @@ impl ClientPings {
             let is_keepalive = || match client {
                 // A sidecar of the first release pings on its own behalf.
                 ClientKind::Proxy(revision) => revision == Revision::Current,
-                ClientKind::Workload | ClientKind::Unknown => {
+                ClientKind::Workload | ClientKind::Unknown | ClientKind::Edge => {
                     let last_write = last_write.lock().unwrap_or_else(PoisonError::into_inner);
                     last_write.elapsed() >= QUIET_PERIOD
                 }

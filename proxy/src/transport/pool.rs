@@ -8,6 +8,7 @@ use crate::config::HttpLimits;
 use crate::net::{ConnectError, Dialer};
 use crate::supervise::Tasks;
 use crate::tls::{Revision, TlsContext, TlsError};
+use futures_util::future::BoxFuture;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -44,9 +45,18 @@ pub enum DialError {
         /// The HTTP/2 error.
         reason: String,
     },
+    /// The connection under a gateway's TLS to a backend failed.
+    #[error("cannot reach the backend: {0}")]
+    Backend(String),
     /// All connections are full.
     #[error("all {MAX_CONNECTIONS} connections to this endpoint have reached their stream limit")]
     Full,
+}
+
+/// A connector that a higher layer provides, such as TLS inside a tunnel. `T` is the connection.
+pub trait Dial<T>: std::fmt::Debug + Send + Sync {
+    /// Opens a connection. `timeout` applies to each step separately.
+    fn dial(&self, timeout: Duration) -> BoxFuture<'_, Result<T, DialError>>;
 }
 
 /// A pool of HTTP/2 connections to one address.
@@ -74,6 +84,7 @@ enum Connector {
     Plain(Dialer),
     Mtls(MtlsConnector),
     External(ExternalConnector),
+    Custom(Arc<dyn Dial<Arc<Connection>>>),
 }
 
 impl Http2Pool {
@@ -90,6 +101,15 @@ impl Http2Pool {
     /// Creates a pool for one host of an external service.
     pub fn external(connector: ExternalConnector, limits: HttpLimits, tasks: Tasks) -> Arc<Self> {
         Self::new(Connector::External(connector), limits, tasks)
+    }
+
+    /// Creates a pool whose connections `connector` opens.
+    pub fn custom(
+        connector: Arc<dyn Dial<Arc<Connection>>>,
+        limits: HttpLimits,
+        tasks: Tasks,
+    ) -> Arc<Self> {
+        Self::new(Connector::Custom(connector), limits, tasks)
     }
 
     fn new(connector: Connector, limits: HttpLimits, tasks: Tasks) -> Arc<Self> {
@@ -201,6 +221,7 @@ impl Http2Pool {
                 };
                 (opened.map_err(handshake_error(address))?, None)
             }
+            Connector::Custom(connector) => (connector.dial(timeout).await?, None),
             Connector::Mtls(mtls) => {
                 let dialed = mtls.dial(timeout).await;
                 let (tls, context) =
@@ -227,7 +248,7 @@ impl Http2Pool {
 impl Connector {
     fn tls_context(&self) -> Option<Arc<TlsContext>> {
         match self {
-            Self::Plain(_) | Self::External(_) => None,
+            Self::Plain(_) | Self::External(_) | Self::Custom(_) => None,
             Self::Mtls(mtls) => mtls.context(),
         }
     }

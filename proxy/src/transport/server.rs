@@ -5,8 +5,9 @@ use super::flow_control::{UnreadBytes, WindowTuner};
 use super::keepalive::ClientPings;
 use super::receive::RecvBody;
 use super::{
-    CONNECTION_WINDOW, MAX_FRAME_SIZE, MAX_PEER_STREAMS, MAX_PENDING_RESETS, MAX_STREAMS,
-    SEND_BUFFER, SMALL_FRAME_BUDGET, STREAM_WINDOW, max_header_list_size,
+    CONNECTION_WINDOW, EDGE_SEND_BUFFER, EDGE_STREAMS, EDGE_WINDOW, MAX_FRAME_SIZE,
+    MAX_PEER_STREAMS, MAX_PENDING_RESETS, MAX_STREAMS, SEND_BUFFER, SMALL_FRAME_BUDGET,
+    STREAM_WINDOW, max_header_list_size,
 };
 use crate::config::HttpLimits;
 use crate::drain::DrainGuard;
@@ -47,6 +48,44 @@ pub enum ClientKind {
     Workload,
     /// A client outside the mesh.
     Unknown,
+    /// A client of a gateway, of which there may be tens of thousands.
+    Edge,
+}
+
+/// Returns the settings for a connection with this kind of client.
+fn builder(client: ClientKind, limits: &HttpLimits) -> h2::server::Builder {
+    let mut builder = h2::server::Builder::new();
+    let is_sidecar = matches!(client, ClientKind::Proxy(_));
+    builder
+        .initial_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW)
+        .max_header_list_size(max_header_list_size(limits, is_sidecar))
+        .max_send_buffer_size(SEND_BUFFER)
+        .enable_connect_protocol();
+    match client {
+        ClientKind::Proxy(_) => builder
+            .max_concurrent_streams(MAX_PEER_STREAMS)
+            .max_frame_size(MAX_FRAME_SIZE),
+        ClientKind::Workload => builder.max_concurrent_streams(limits.max_concurrent_streams),
+        ClientKind::Unknown => {
+            builder.max_concurrent_streams(limits.max_concurrent_streams.min(MAX_STREAMS))
+        }
+        ClientKind::Edge => builder
+            .max_concurrent_streams(limits.max_concurrent_streams.min(EDGE_STREAMS))
+            // A browser that leaves a page cancels all its requests at once.
+            .max_pending_accept_reset_streams(EDGE_STREAMS as usize)
+            .initial_window_size(EDGE_WINDOW)
+            .initial_connection_window_size(EDGE_WINDOW)
+            .data_frame_budget(EDGE_WINDOW as usize)
+            .max_send_buffer_size(EDGE_SEND_BUFFER),
+    };
+    if matches!(client, ClientKind::Proxy(_) | ClientKind::Workload) {
+        builder
+            .max_pending_accept_reset_streams(MAX_PENDING_RESETS)
+            .max_local_error_reset_streams(None)
+            .data_frame_budget(SMALL_FRAME_BUDGET);
+    }
+    builder
 }
 
 /// Serves a connection until the peer closes it. A drain or `closing` starts a graceful shutdown,
@@ -64,35 +103,11 @@ where
     H: Fn(ServerStream) -> F,
     F: Future<Output = ()>,
 {
-    let mut builder = h2::server::Builder::new();
-    let is_sidecar = matches!(client, ClientKind::Proxy(_));
-    match client {
-        ClientKind::Proxy(_) => builder
-            .max_concurrent_streams(MAX_PEER_STREAMS)
-            .max_frame_size(MAX_FRAME_SIZE),
-        ClientKind::Workload => builder.max_concurrent_streams(limits.max_concurrent_streams),
-        ClientKind::Unknown => {
-            builder.max_concurrent_streams(limits.max_concurrent_streams.min(MAX_STREAMS))
-        }
-    };
-    if client != ClientKind::Unknown {
-        builder
-            .max_pending_accept_reset_streams(MAX_PENDING_RESETS)
-            .max_local_error_reset_streams(None)
-            .data_frame_budget(SMALL_FRAME_BUDGET);
-    }
     let unread = Arc::new(UnreadBytes::default());
     let mut windows = WindowTuner::new(unread.clone());
     let pings = ClientPings::default();
     let io = unread.count_reads(pings.observe(io, client), |_| ());
-    let mut connection = builder
-        .initial_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW)
-        .max_header_list_size(max_header_list_size(&limits, is_sidecar))
-        .max_send_buffer_size(SEND_BUFFER)
-        .enable_connect_protocol()
-        .handshake::<_, Bytes>(io)
-        .await?;
+    let mut connection = builder(client, &limits).handshake::<_, Bytes>(io).await?;
     let mut streams = FuturesUnordered::new();
     let opened = Instant::now();
     let mut shutdown = pin!(async move {
@@ -107,7 +122,9 @@ where
     loop {
         let accepting = poll_fn(|context| {
             let accepted = connection.poll_accept(context);
-            windows.adjust(&mut connection, context);
+            if client != ClientKind::Edge {
+                windows.adjust(&mut connection, context);
+            }
             accepted
         });
         tokio::select! {

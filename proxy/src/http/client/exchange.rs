@@ -192,7 +192,7 @@ pub(in crate::http) fn classify_dial_error(error: &DialError) -> Failure {
         DialError::Tls { .. } | DialError::NoCertificate => Failure::Tls,
         // Another endpoint may have capacity.
         DialError::Full => Failure::Refused,
-        DialError::Connect(_) | DialError::Http2 { .. } => {
+        DialError::Connect(_) | DialError::Http2 { .. } | DialError::Backend(_) => {
             tracing::debug!(%error, "cannot connect to the endpoint");
             Failure::Connect
         }

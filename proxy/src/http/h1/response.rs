@@ -34,7 +34,8 @@ pub(super) struct RequestContext {
 
 /// Responds with `failure` to a client whose bytes cannot be served, and closes the connection.
 pub async fn reject_connection(stream: Stream, failure: Failure) {
-    reject(&Connection::new(stream, HttpLimits::default()), failure).await;
+    let response = failure.response(ResponseStyle::default());
+    reject(&Connection::new(stream, HttpLimits::default()), response).await;
 }
 
 /// Whether the connection can carry another request.
@@ -131,7 +132,7 @@ pub(super) async fn finish(connection: &Connection, reuse: Reuse) -> Reuse {
     Reuse::No
 }
 
-pub(super) async fn reject(connection: &Connection, failure: Failure) -> Reuse {
+pub(super) async fn reject(connection: &Connection, response: Response<Body>) -> Reuse {
     let exchange = RequestContext {
         method: Method::GET,
         version: Version::HTTP_11,
@@ -139,7 +140,6 @@ pub(super) async fn reject(connection: &Connection, failure: Failure) -> Reuse {
         awaits_continue: false,
         upgrade: None,
     };
-    let response = failure.response(ResponseStyle::default());
     if respond(connection, response, &exchange).await.is_some() {
         outgoing::shut_down(connection).await;
         discard_input(connection).await;

@@ -9,7 +9,7 @@ use crate::config::HttpLimits;
 use crate::drain::DrainGuard;
 use crate::http::body::Body;
 use crate::http::connection_auth::ConnectionAuth;
-use crate::http::failure::Failure;
+use crate::http::failure::{Failure, ResponseStyle};
 use crate::http::handler::Handler;
 use crate::http::interim::{Interim, NextResponse, expects_continue};
 use crate::http::large_heads::HeadReservation;
@@ -27,7 +27,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Poll, ready};
 use std::time::Duration;
 use tokio::sync::oneshot;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// How long an incomplete head may hold a share of the budget for large heads.
 const LARGE_HEAD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -60,7 +60,12 @@ pub async fn serve_http1(
                 Poll::Ready(has_request) => Poll::Ready(has_request.unwrap_or(false)),
             },
         );
-        if !has_request.await {
+        let mut has_request = has_request.await;
+        if !has_request && let Some(grace) = server.handler.shutdown_grace() {
+            let next = poll_fn(|context| server.connection.lock().poll_message(context));
+            has_request = matches!(Box::pin(timeout(grace, next)).await, Ok(Ok(true)));
+        }
+        if !has_request {
             return outgoing::shut_down(&server.connection).await;
         }
         // Boxed, so that the task of an idle connection stays small.
@@ -87,7 +92,8 @@ impl<H: Handler> Http1Server<H> {
             Ok(None) => return Reuse::No,
             Err(failure) => {
                 self.handler.count_rejection(failure);
-                return reject(connection, failure).await;
+                let style = ResponseStyle::default();
+                return reject(connection, self.handler.rejection_response(failure, style)).await;
             }
         };
         let is_responding = AtomicBool::new(false);
@@ -141,8 +147,11 @@ impl<H: Handler> Http1Server<H> {
             let mut state = self.connection.lock();
             let section = state.poll_head(context, &mut reader);
             reservation.grow_to(reader.buffered(), 0)?;
-            if section.is_pending() && !reservation.is_empty() {
-                let deadline = deadline.get_or_insert_with(|| Box::pin(sleep(LARGE_HEAD_TIMEOUT)));
+            let large_head_timeout = (!reservation.is_empty()).then_some(LARGE_HEAD_TIMEOUT);
+            if section.is_pending()
+                && let Some(limit) = self.handler.head_timeout().or(large_head_timeout)
+            {
+                let deadline = deadline.get_or_insert_with(|| Box::pin(sleep(limit)));
                 return deadline.as_mut().poll(context).map(|()| Ok(None));
             }
             let section = match ready!(section) {

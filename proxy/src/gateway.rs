@@ -1,0 +1,103 @@
+//! The ingress gateway: serves clients outside the mesh on a Gateway's ports, and passes their
+//! requests or bytes to the router.
+//!
+//! `ports` accepts a connection. `opening` reads its PROXY header, selects a listener by SNI and
+//! terminates TLS. `opaque` then relays bytes, or `connection` serves HTTP. `request` normalizes
+//! each request, and applies the listener's policies, the routes and the route's policies.
+
+mod host;
+mod path;
+mod headers;
+mod forwarded;
+mod proxy_protocol;
+mod flood;
+mod limits;
+mod termination;
+mod access;
+mod bindings;
+mod client;
+mod opaque;
+mod opening;
+mod request;
+mod connection;
+mod ports;
+#[cfg(test)]
+mod tests;
+
+use crate::dns_client::HostResolver;
+use crate::jwt::KeyRefreshQueue;
+use crate::metrics::Direction;
+use crate::router::Router;
+use crate::shared::WorkerContext;
+use crate::snapshot::{Gateway, Locality, Snapshot};
+use bindings::BindingCache;
+use limits::ConnectionLimiter;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex};
+use termination::TicketKeys;
+use xds_api::gateway::service_account;
+
+/// The settings of a gateway's public ports.
+#[derive(Debug, Clone, Default)]
+pub struct GatewaySettings {
+    /// The addresses to listen on, unless the Gateway has its own. Empty means all addresses.
+    pub listen: Vec<IpAddr>,
+    /// The number that is added to each listener's port.
+    pub port_offset: u16,
+    /// Whether each of several workers has its own socket on the same address.
+    pub reuse_port: bool,
+    /// This workload's locality.
+    pub locality: Locality,
+    /// The resolver of external hosts.
+    pub dns: Arc<HostResolver>,
+    /// Receives the issuers of tokens with an unknown key.
+    pub key_refresh: KeyRefreshQueue,
+    /// The state that all workers share.
+    pub shared: Arc<GatewayShared>,
+}
+
+/// The process-wide state of a gateway.
+#[derive(Debug, Default)]
+pub struct GatewayShared {
+    connections: Arc<ConnectionLimiter>,
+    tickets: TicketKeys,
+}
+
+/// The public side of one worker.
+#[derive(Debug)]
+pub struct GatewayServer {
+    shared: WorkerContext,
+    settings: GatewaySettings,
+    router: Router,
+    bindings: Mutex<BindingCache>,
+}
+
+impl GatewayServer {
+    /// Creates the server without opening any port.
+    pub fn new(shared: WorkerContext, settings: GatewaySettings) -> Arc<Self> {
+        let locality = settings.locality.clone();
+        let router = Router::new(shared.clone(), Direction::Outbound, locality);
+        Arc::new(Self {
+            router: router.with_dns(settings.dns.clone()).for_gateway(),
+            bindings: Mutex::default(),
+            shared,
+            settings,
+        })
+    }
+
+    /// Returns the current Gateway.
+    fn gateway(&self) -> Option<Arc<Gateway>> {
+        self.shared.snapshot(|snapshot| gateway_in(snapshot))
+    }
+}
+
+fn gateway_in(snapshot: &Snapshot) -> Option<Arc<Gateway>> {
+    snapshot.gateway.as_ref().map(|it| it.gateway.clone())
+}
+
+/// Returns the `service` of a port in metrics and records. On Kubernetes, that is the port of the
+/// Gateway's Service.
+fn service_label(gateway: &Gateway, port: u16) -> Arc<str> {
+    let (namespace, name) = (&gateway.namespace, service_account(&gateway.name));
+    format!("{namespace}/{name}:{port}").into()
+}
