@@ -18,6 +18,7 @@ mod tap;
 mod tests;
 
 pub use inventory::inventory;
+pub(crate) use inventory::is_healthy;
 pub use query::{TrafficTotals, validate_request};
 pub(crate) use resolve::{FlowResolver, service_party, workload_party};
 pub(crate) use series::{Coverage, Series};

@@ -17,11 +17,13 @@ mod session;
 mod translate;
 
 mod loads;
+mod gateway_keys;
 mod key_refresh;
 mod shares;
 mod traffic;
 
 pub use clients::UnhealthyStreams;
+pub use gateway_keys::GatewayKeyService;
 pub use key_refresh::KeyRefreshService;
 pub use loads::LoadReportService;
 pub use server::{DiscoveryService, NodeFilter, ResourceHashes, XdsServer};

@@ -25,7 +25,7 @@ use crate::k8s;
 use crate::peer_ca::ClusterSecrets;
 use crate::supervise::Supervisor;
 use crate::telemetry::{self, Metrics};
-use crate::xds::{KeyRefreshService, ShareService, TrafficReportService};
+use crate::xds::{GatewayKeyService, KeyRefreshService, ShareService, TrafficReportService};
 
 /// Runs a controller until it receives a stop signal.
 pub(super) fn run(config: Config, options: RaftOptions) -> Result<(), AppError> {
@@ -169,7 +169,9 @@ async fn start(
     fleet::start_rebalancing(&stage, xds.clone(), raft, slack, partitioned);
     let identity = IdentityService::server(authority.clone(), config.secrets.clone());
     let traffic = TrafficReportService::server(&stage, traffic.clone(), &context.metrics);
+    let (states, sealer) = (context.consensus.state(), authority.key_sealer());
     let others = Routes::new(loads.server())
+        .add_service(GatewayKeyService::server(states, sealer, &context.metrics))
         .add_service(KeyRefreshService::server(keys))
         .add_service(traffic)
         .add_service(ShareService::server(
@@ -183,7 +185,9 @@ async fn start(
 
     if let Some(client) = &context.kubernetes {
         let stage = supervisor.stage("kubernetes");
-        context.observer(client, Arc::clone(&clients)).start(&stage);
+        let gateways = context.gateway_support(injector.as_ref(), &authority);
+        let observer = context.observer(client, Arc::clone(&clients));
+        observer.with_gateways(gateways).start(&stage);
         if let (Some(listener), Some(injector)) = (ports.webhook, injector) {
             context.webhook(&stage, client, listener, injector, &tls);
         }

@@ -69,7 +69,8 @@ fn summary(mesh: &Mesh, name: &Name, mut party: Party) -> Option<WorkloadSummary
     })
 }
 
-fn is_healthy(instance: &Instance) -> bool {
+/// Returns whether all ports of an instance are healthy.
+pub(crate) fn is_healthy(instance: &Instance) -> bool {
     let listed = instance.ports.iter().map(|port| port.health);
     let mut ports = listed.chain(instance.other_ports);
     ports.all(|health| health == Health::Healthy as i32)

@@ -10,7 +10,7 @@ use xds_api::resource::Version;
 use xds_api::type_url::TypeUrl;
 
 use super::cache::{MeshSnapshot, ResourceCache};
-use super::names::{self, ListenerName, ServicePortRef};
+use super::names::{self, GatewayResource, ListenerName, ServicePortRef};
 use super::scope::{ClientContext, Dialect, Scope};
 use super::translate::{ResourceRef, envoy, relevant_location, routing_service, workload_location};
 use crate::model::Mesh;
@@ -157,8 +157,11 @@ pub(crate) fn all_names(mesh: &Mesh, kind: TypeUrl) -> BTreeSet<Arc<str>> {
         TypeUrl::Listener => listener_names(mesh),
         TypeUrl::Secret => BTreeSet::from([names::roots_secret(mesh.trust_domain())]),
         TypeUrl::Extension => BTreeSet::new(),
-        TypeUrl::Cluster | TypeUrl::Endpoints | TypeUrl::Route => {
-            ports(mesh).map(|port| port.resource()).collect()
+        TypeUrl::Cluster | TypeUrl::Endpoints => ports(mesh).map(|port| port.resource()).collect(),
+        TypeUrl::Route => {
+            let shards = mesh.gateways().keys().flat_map(GatewayResource::shards);
+            let services = ports(mesh).map(|port| port.resource());
+            services.chain(shards).collect()
         }
     }
 }
@@ -183,5 +186,6 @@ fn listener_names(mesh: &Mesh) -> BTreeSet<Arc<str>> {
         .chain(ports(mesh).map(ListenerName::Port))
         .chain(addresses)
         .map(|name| name.resource())
+        .chain(mesh.gateways().keys().map(GatewayResource::listener))
         .collect()
 }

@@ -1,6 +1,7 @@
 //! Cache invalidation: maps a mesh change to the resources that it may affect. Invalidating too
 //! much is harmless, because versions are content hashes. Invalidating too little is a bug.
 
+mod gateways;
 mod rate_limits;
 
 use std::collections::BTreeSet;
@@ -9,10 +10,11 @@ use std::sync::{Arc, OnceLock};
 
 use xds_api::type_url::TypeUrl;
 
-use super::names::{self, ListenerName};
+use super::names::{self, GatewayResource, ListenerName};
 use super::scope::Dialect;
 use super::translate::envoy_filters_in_use;
 use crate::model::egress::external_name;
+use crate::model::policy_attachment::target_key;
 use crate::model::references::upstream_service;
 use crate::model::{Instance, Kind, Mesh, MeshChange, Name, ObjectKey, Rollout, in_namespace};
 
@@ -31,6 +33,12 @@ pub(crate) enum InvalidationKey {
     Endpoints(Name),
     /// A workload's `in/…` listener, and its Envoy- or gRPC-specific resources.
     Workload(Name),
+    /// A Gateway's listener.
+    Gateway(Name),
+    /// All shards of a Gateway's routes.
+    GatewayRoutes(Name),
+    /// One shard of a Gateway's routes.
+    GatewayShard(Name, u8),
     /// The trust roots.
     TrustRoots,
 }
@@ -84,6 +92,11 @@ impl InvalidationKey {
                 prefix(Extension, format!("limit/{name}:")),
                 prefix(Secret, format!("callers/{name}:")),
             ],
+            Self::Gateway(name) => vec![exact(Listener, GatewayResource::listener(name))],
+            Self::GatewayRoutes(name) => vec![prefix(Route, GatewayResource::shard_prefix(name))],
+            Self::GatewayShard(name, shard) => {
+                vec![exact(Route, GatewayResource::shard(name, *shard))]
+            }
             Self::TrustRoots => vec![
                 prefix(Secret, names::roots_secret("").to_string()),
                 prefix(Secret, "peers/".to_owned()),
@@ -133,6 +146,9 @@ impl Invalidation {
             InvalidationKey::Pod(..)
             | InvalidationKey::Routes(_)
             | InvalidationKey::Workload(_)
+            | InvalidationKey::Gateway(_)
+            | InvalidationKey::GatewayRoutes(_)
+            | InvalidationKey::GatewayShard(..)
             | InvalidationKey::TrustRoots => false,
         })
     }
@@ -248,7 +264,9 @@ fn diff_keys(older: &Mesh, newer: &Mesh) -> Invalidation {
     // Collect the services first, because each search for references scans the whole mesh.
     let (mut changed, mut routed) = (BTreeSet::new(), BTreeSet::new());
     let meshes = [older, newer];
-    for change in older.diff(newer) {
+    let changes = older.diff(newer);
+    gateways::add_changes(&meshes, &changes, &mut keys);
+    for change in changes {
         match change {
             MeshChange::Incarnation | MeshChange::Level => return Invalidation::All,
             // Revocations appear in all trust bundles, in every Envoy's rules, and in endpoints.
@@ -257,9 +275,7 @@ fn diff_keys(older: &Mesh, newer: &Mesh) -> Invalidation {
                 return Invalidation::All;
             }
             // These are rare, and may affect every workload.
-            MeshChange::Object(key)
-                if matches!(key.kind(), Kind::ExternalService | Kind::BackendTlsPolicy) =>
-            {
+            MeshChange::Object(key) if affects_origination(&meshes, &key) => {
                 return Invalidation::All;
             }
             MeshChange::Roots => {
@@ -273,6 +289,9 @@ fn diff_keys(older: &Mesh, newer: &Mesh) -> Invalidation {
             }
             MeshChange::Object(key) if key.kind().is_route() => {
                 routed.extend(meshes.iter().flat_map(|mesh| mesh.services_routed_by(&key)));
+                if meshes.iter().any(|mesh| is_guarded_by_sidecars(mesh, &key)) {
+                    add_namespace_workloads(&meshes, &key.name.namespace, &mut keys);
+                }
             }
             MeshChange::Object(key) => add_object(&meshes, &key, &mut keys),
             MeshChange::Instance(name) => add_workload(&meshes, &name, &mut keys),
@@ -290,6 +309,31 @@ fn diff_keys(older: &Mesh, newer: &Mesh) -> Invalidation {
         return Invalidation::All;
     }
     Invalidation::Keys(keys)
+}
+
+/// Returns whether an object is an external service, or configures TLS origination.
+fn affects_origination(meshes: &[&Mesh; 2], key: &ObjectKey) -> bool {
+    match key.kind() {
+        Kind::ExternalService | Kind::BackendTlsPolicy => true,
+        Kind::ConfigMap => meshes.iter().any(|mesh| {
+            in_namespace(mesh.backend_tls_policies(), &key.name.namespace)
+                .flat_map(|(_, entry)| &entry.object.spec.validation.ca_certificate_refs)
+                .any(|reference| reference.name == key.name.name)
+        }),
+        _ => false,
+    }
+}
+
+/// Returns whether the sidecars of a route's backends have deny rules for its requests.
+fn is_guarded_by_sidecars(mesh: &Mesh, route: &ObjectKey) -> bool {
+    let namespace = route.name.namespace.as_str();
+    let jwt = in_namespace(mesh.jwt_policies(), namespace)
+        .map(|(name, entry)| (name, &entry.object.spec.target_ref));
+    let authorization = in_namespace(mesh.authorization_policies(), namespace)
+        .filter_map(|(name, entry)| Some((name, entry.object.spec.target_ref.as_ref()?)));
+    let mut targets = jwt.chain(authorization);
+    mesh.has_service_parent(route)
+        && targets.any(|(name, target)| target_key(name, target) == *route)
 }
 
 fn add_object(meshes: &[&Mesh; 2], key: &ObjectKey, keys: &mut Keys) {

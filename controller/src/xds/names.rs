@@ -1,5 +1,7 @@
 //! xDS resource names: parsing and formatting.
 
+mod gateway;
+
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -10,6 +12,8 @@ use crate::model::Name;
 use crate::model::egress::service_name;
 use crate::model::kinds::external_service::EXTERNAL_SUFFIX;
 use crate::model::kinds::route::BackendRef;
+
+pub(crate) use gateway::GatewayResource;
 
 /// A service port, which names routes, clusters and endpoints.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

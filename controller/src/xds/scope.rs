@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use super::translate::gateway_identity;
 pub(crate) use crate::capabilities::Dialect;
 use crate::model::{Mesh, Name, Rollout};
 
@@ -79,6 +80,11 @@ impl ClientIdentity {
             in_rollout: mesh.rollout().is_some_and(includes_client),
             older_level: self.older_level(mesh),
         }
+    }
+
+    /// Returns whether the client is a proxy of a Gateway, and so may have its resources and keys.
+    pub(crate) fn serves_gateway(&self, mesh: &Mesh, gateway: &Name) -> bool {
+        self.dialect == Dialect::Native && self.identity == gateway_identity(mesh, gateway)
     }
 
     /// Returns the client's feature level, if it is lower than the mesh's.

@@ -12,7 +12,7 @@ use xds_api::type_url::TypeUrl;
 
 use super::cache::{MeshSnapshot, ResourceCache};
 use super::dependencies::{DependencyGraph, LinkSource};
-use super::names;
+use super::names::{self, GatewayResource};
 use super::scope::{ClientContext, ClientIdentity, Dialect, Scope};
 use super::translate::{
     ResourceRef, TranslatedResource, WorkloadTracing, envoy, identity, workload_location,
@@ -74,6 +74,11 @@ impl<'a> ClientView<'a> {
     /// Returns a resource without the client's tracer, which adds no links.
     fn get_untraced(&self, kind: TypeUrl, name: &Arc<str>) -> Option<TranslatedResource> {
         if names::owner(kind, name).is_some_and(|owner| !self.is_owner(&owner)) {
+            return None;
+        }
+        if let Some(resource) = GatewayResource::parse(kind, name)
+            && !self.client.serves_gateway(self.mesh(), &resource.gateway)
+        {
             return None;
         }
         // Only this client gets that listener, so it is not cached.

@@ -8,8 +8,10 @@ use xds_api::maille::v1::rate_limit_shares_server::{RateLimitShares, RateLimitSh
 use xds_api::maille::v1::{ShareDemand, ShareRequest, ShareResponse};
 use xds_api::rate_limit::{MAX_LEASED_KEYS, MAX_LIMITS};
 
+use super::scope::ClientIdentity;
 use super::server::auth::{authorize, client_certificate};
-use crate::model::{Mesh, Name, Rollout};
+use super::translate::served_gateway;
+use crate::model::{Kind, Mesh, Name, ObjectKey, Rollout};
 use crate::raft::Raft;
 use crate::rate_limit::RateLimiter;
 use crate::telemetry::Metrics;
@@ -51,7 +53,11 @@ impl RateLimitShares for ShareService {
         self.requests
             .try_acquire(&holder, REQUEST_INTERVAL, Instant::now())?;
         validate(&request.demands)?;
-        if !enforces(state.mesh(), &client.workload, &request.policy) {
+        if let Some(gateway) = enforcing_gateway(state.mesh(), &client, &request.policy) {
+            // A request may pass both a Gateway and a sidecar that enforce the policy, so each
+            // Gateway has the whole limit.
+            request.policy = format!("{}@{gateway}", request.policy);
+        } else if !enforces(state.mesh(), &client.workload, &request.policy) {
             let text = format!("the requested RateLimitPolicy does not apply to {holder}");
             return Err(Status::permission_denied(text));
         }
@@ -74,6 +80,23 @@ fn validate(demands: &[ShareDemand]) -> Result<(), Status> {
             "a demand must name a limit, and be finite and not negative",
         ))
     }
+}
+
+/// Returns the client's Gateway if that enforces the policy `<namespace>/<name>`, which may be
+/// staged.
+fn enforcing_gateway<'a>(
+    mesh: &'a Mesh,
+    client: &ClientIdentity,
+    policy: &str,
+) -> Option<&'a Name> {
+    let (namespace, name) = policy.split_once('/')?;
+    let policy = ObjectKey::new(Kind::RateLimitPolicy, Name::new(namespace, name));
+    let mut meshes = std::iter::once(mesh).chain(mesh.rollout().map(Rollout::mesh));
+    meshes.find_map(|mesh| {
+        let gateway = served_gateway(mesh, &client.workload.namespace, &client.identity)?;
+        let targeted = mesh.gateways_targeted_by(&policy);
+        targeted.contains(gateway).then_some(gateway)
+    })
 }
 
 /// Returns whether a workload enforces the policy `<namespace>/<name>`, which may be staged. No

@@ -9,6 +9,7 @@ mod authz;
 mod workload;
 mod route;
 mod rate_limits;
+mod gateway_policy;
 
 pub(crate) mod envoy;
 pub(crate) mod grpc;
@@ -28,6 +29,7 @@ pub(super) use route::filter::envoy_filters_in_use;
 pub(crate) use upstream::locality::{relevant_location, workload_location};
 pub(super) use upstream::pods::PodTarget;
 pub(crate) use upstream::policy::CONNECT_TIMEOUT;
+pub(crate) use workload::gateway::{gateway_identity, served_gateway};
 pub(crate) use workload::trace::WorkloadTracing;
 pub(crate) use workload::{identity, mtls_at};
 

@@ -3,7 +3,8 @@
 pub struct RefreshKeysRequest {
     #[prost(message, optional, tag = "1")]
     pub node: ::core::option::Option<super::super::envoy::config::core::v3::Node>,
-    /// Issuers of the JWT policies in the node's namespace. Others are ignored.
+    /// Issuers of the JWT policies in the node's namespace, or of a gateway's routes. Others are
+    /// ignored.
     #[prost(string, repeated, tag = "2")]
     pub issuers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -2331,6 +2332,9 @@ pub struct TapEvent {
     pub trace_id: ::prost::alloc::string::String,
     #[prost(bool, tag = "16")]
     pub denied: bool,
+    /// The IP address of a gateway's client. Empty for a sidecar.
+    #[prost(string, tag = "17")]
+    pub client_address: ::prost::alloc::string::String,
 }
 /// Nested message and enum types in `TapEvent`.
 pub mod tap_event {

@@ -12,6 +12,7 @@ use crate::admin::{
     self, AdminBackends, AdminListeners, AdminService, AdminServices, Authenticator,
     ClientStatusService, MeshObjects, RaftClusterBackend,
 };
+use crate::admission::Injector;
 use crate::app::gauges::AlertGauges;
 use crate::app::{AppError, readiness};
 use crate::audit::Audit;
@@ -20,7 +21,9 @@ use crate::consensus::Consensus;
 use crate::fleet::{self, ClusterClients, LocalClients};
 use crate::health::Readiness;
 use crate::identity::{Authority, AuthoritySettings, Keyring, ServerTls, TokenReviewer};
-use crate::k8s::{AccessReviewer, Client, K8sSyncMetrics, K8sSyncer, K8sTokenReviewer};
+use crate::k8s::{
+    AccessReviewer, Client, GatewaySupport, K8sSyncMetrics, K8sSyncer, K8sTokenReviewer,
+};
 use crate::peer_ca::{self, K8sRbac, Kek};
 use crate::registration::{Leases, RegistrationService};
 use crate::supervise::Stage;
@@ -123,6 +126,19 @@ impl AppContext {
         K8sSyncer::new(client.clone(), log, clients, &self.config.name, metrics)
     }
 
+    /// Returns the sync's dependencies for Gateways, or `None` unless they are enabled.
+    pub(in crate::app) fn gateway_support(
+        &self,
+        injector: Option<&Injector>,
+        authority: &Authority,
+    ) -> Option<GatewaySupport> {
+        Some(GatewaySupport {
+            config: self.config.gateways()?.clone(),
+            pods: Arc::new(injector?.clone()),
+            sealer: authority.key_sealer(),
+        })
+    }
+
     pub(in crate::app) async fn admin(
         &self,
         stage: &Stage,
@@ -136,12 +152,13 @@ impl AppContext {
         let reviewer = reviewer.map(|reviewer| Arc::new(reviewer) as Arc<dyn K8sRbac>);
         let authenticator =
             Authenticator::new(&config.trust_domain, self.consensus.state(), reviewer);
+        let objects = MeshObjects::new(
+            Arc::clone(&self.consensus),
+            Arc::new(raft.clone()),
+            config.name.clone(),
+        );
         let backends = AdminBackends {
-            objects: Arc::new(MeshObjects::new(
-                Arc::clone(&self.consensus),
-                Arc::new(raft.clone()),
-                config.name.clone(),
-            )),
+            objects: Arc::new(objects.with_sealer(authority.key_sealer())),
             cluster: Arc::new(RaftClusterBackend::new(raft.clone(), &config.name)),
             clients: clients.clone(),
             traffic: clients.clone(),

@@ -1,7 +1,6 @@
 //! Invalidation of the workloads whose rate limits a change affects.
 
 use super::{InvalidationKey, Keys};
-use crate::model::kinds::policy_target::TargetKind;
 use crate::model::kinds::rate_limit_policy::RateLimitScope;
 use crate::model::policy_attachment::target_key;
 use crate::model::{Mesh, Name};
@@ -13,16 +12,9 @@ pub(super) fn add_workloads(meshes: &[&Mesh; 2], keys: &mut Keys) {
     for mesh in meshes {
         for (name, entry) in mesh.rate_limit_policies() {
             let spec = &entry.object.spec;
-            let target = target_key(name, &spec.target_ref).name;
-            let is_route_changed = match spec.target_ref.kind {
-                TargetKind::Service => false,
-                TargetKind::HttpRoute => {
-                    older.http_routes().get(&target) != newer.http_routes().get(&target)
-                }
-                TargetKind::GrpcRoute => {
-                    older.grpc_routes().get(&target) != newer.grpc_routes().get(&target)
-                }
-            };
+            let target = target_key(name, &spec.target_ref);
+            let [before, after] = meshes.map(|mesh| mesh.stored(&target).map(|it| it.json));
+            let is_route_changed = target.kind().is_route() && before != after;
             let is_changed = is_route_changed
                 || older.rate_limit_policies().get(name) != newer.rate_limit_policies().get(name);
             if !is_changed && spec.scope == RateLimitScope::Local {

@@ -1,6 +1,7 @@
 //! Session tests: which resources a subscription or a mesh change sends.
 #![allow(clippy::unwrap_used)]
 
+mod gateway;
 mod locality;
 mod pods;
 mod trace;

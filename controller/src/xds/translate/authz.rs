@@ -2,6 +2,7 @@
 
 pub(super) mod rules;
 pub(super) mod jwt;
+mod route_scope;
 pub(super) mod revoked;
 pub(super) mod rbac;
 pub(super) mod conditions;

@@ -7,6 +7,7 @@
 mod cluster;
 mod egress;
 pub(super) mod endpoints;
+mod gateway;
 mod host;
 mod inbound;
 mod outbound;
@@ -26,7 +27,7 @@ use xds_api::type_url::TypeUrl;
 use super::upstream::{locality, pods};
 use super::{TranslatedResource, route};
 use crate::model::Mesh;
-use crate::xds::names::{ListenerName, PodPort, ServicePortRef};
+use crate::xds::names::{GatewayResource, ListenerName, PodPort, ServicePortRef};
 use crate::xds::scope::Dialect;
 
 /// See `super::translate`.
@@ -37,6 +38,9 @@ pub(crate) fn translate(
     client: Option<&str>,
 ) -> Option<TranslatedResource> {
     let name = name.clone();
+    if let Some(resource) = GatewayResource::parse(kind, &name) {
+        return gateway::translate(mesh, name, &resource);
+    }
     // Listeners use a different naming scheme.
     let pod = PodPort::parse(&name).filter(|_| kind != TypeUrl::Listener);
     if let Some(port) = pod {

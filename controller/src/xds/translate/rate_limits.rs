@@ -85,6 +85,16 @@ fn policy(
             r#match: Some(condition),
             is_limited,
         });
+    Some(v1::RateLimitPolicy {
+        ports: ports.into_iter().map(u32::from).collect(),
+        matches: matches.collect(),
+        replicas: (spec.scope == RateLimitScope::Mesh).then(|| replicas(mesh, name, spec)),
+        ..limits_message(name, spec)
+    })
+}
+
+/// Translates the parts of a policy that are the same wherever it is enforced.
+pub(super) fn limits_message(name: &Name, spec: &RateLimitPolicySpec) -> v1::RateLimitPolicy {
     let total = spec.total.map(|total| v1::RateLimit {
         key: Key::None as i32,
         name: String::new(),
@@ -92,15 +102,13 @@ fn policy(
         period_seconds: total.unit.seconds(),
         burst: total.burst.unwrap_or(total.requests),
     });
-    Some(v1::RateLimitPolicy {
+    v1::RateLimitPolicy {
         name: name.to_string(),
-        ports: ports.into_iter().map(u32::from).collect(),
         audit: spec.audit,
-        matches: matches.collect(),
         // The total comes last, so that a client over its own limit adds no demand for it.
         limits: spec.per_key.iter().map(keyed_limit).chain(total).collect(),
-        replicas: (spec.scope == RateLimitScope::Mesh).then(|| replicas(mesh, name, spec)),
-    })
+        ..v1::RateLimitPolicy::default()
+    }
 }
 
 fn keyed_limit(limit: &KeyedLimit) -> v1::RateLimit {

@@ -1,4 +1,5 @@
-//! RDS: the HTTP routes of a service port. `l4` routes opaque connections.
+//! RDS: the HTTP routes of a service port. `gateway` has those of a Gateway, and `l4` routes opaque
+//! connections.
 
 pub(super) mod matching;
 pub(super) mod grpc_match;
@@ -7,6 +8,7 @@ mod session;
 mod action;
 pub(super) mod fault;
 pub(super) mod filter;
+pub(super) mod gateway;
 pub(super) mod l4;
 pub(super) mod server_side;
 
@@ -73,7 +75,7 @@ pub(crate) fn route_config(
     let actions = ActionBuilder {
         dialect,
         mesh,
-        port,
+        listener_port: port.port,
         policy: &policy,
     };
     let mut effective = mesh.effective_routes(&port.service, port.port, client);
@@ -92,12 +94,13 @@ pub(crate) fn route_config(
         let translated = candidate.translate(&actions);
         let owner = effective.iter().find(|key| key.name == *candidate.route);
         let (owner, rule) = (owner.copied(), candidate.rule.name.as_deref());
-        routes.extend(fault::apply(&actions, owner, rule, translated.routes));
+        routes.extend(fault::apply(&actions, port, owner, rule, translated.routes));
         clusters.extend(translated.clusters);
     }
     // A service with routes serves only the requests that they match.
     if effective.is_empty() {
-        routes = fault::apply(&actions, None, None, vec![actions.default_route()]);
+        let default = vec![actions.default_route(port)];
+        routes = fault::apply(&actions, port, None, None, default);
         clusters.insert(port.resource());
     }
     Some((route_configuration(name, routes), clusters))
@@ -111,13 +114,14 @@ pub(crate) fn translate_pod(
     port: &PodPort,
 ) -> Option<TranslatedResource> {
     let pod = PodTarget::new(mesh, port).filter(|pod| may_be_http(pod.protocol))?;
+    let cluster = ServicePortRef::parse(&name)?;
     let actions = ActionBuilder {
         dialect,
         mesh,
-        port: &ServicePortRef::parse(&name)?,
+        listener_port: cluster.port,
         policy: &pod.policy(mesh, port),
     };
-    let configuration = route_configuration(&name, vec![actions.default_route()]);
+    let configuration = route_configuration(&name, vec![actions.default_route(&cluster)]);
     let links = vec![(TypeUrl::Cluster, name.clone())];
     Some(TranslatedResource::new(name, &configuration, links))
 }

@@ -24,6 +24,8 @@ mod declared;
 mod egress;
 mod exposure;
 mod faults;
+mod gateway;
+mod route_policies;
 mod rate_limits;
 mod opaque_ports;
 mod capabilities;

@@ -1,6 +1,7 @@
 //! A workload's effective settings: identity, locality, port protocols, mTLS modes and access log.
 
 pub(super) mod declared;
+pub(super) mod gateway;
 pub(super) mod trace;
 
 use std::cmp::Reverse;

@@ -1,20 +1,25 @@
-//! Selects the JWT policy of each port of a workload, and translates it to the native dialect.
+//! Selects the JWT policies of each port of a workload, and translates them to the native dialect.
 //!
 //! A policy has two parts. The verification yields claims. A deny rule rejects the requests that
 //! have none. A client that cannot verify tokens gets only the rule, and so fails closed.
+//!
+//! A port has one verification. The policy of a route adds deny rules for the route's requests, and
+//! denies them all if it needs another verification than the port's.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use xds_api::maille::v1;
 use xds_api::maille::v1::authorization_rule::Action;
 
+use super::route_scope::RouteScope;
 use super::rules::targeted_ports;
 use crate::model::kinds::JwtPolicySpec;
-use crate::model::kinds::authorization_policy::TargetRef;
 use crate::model::kinds::jwt_policy::{
     ClaimCondition, ClaimHeader, JWT_POLICY_LEVEL, JwtExemption, JwtIssuer,
 };
+use crate::model::kinds::policy_target::TargetKind;
 use crate::model::{Mesh, Name, in_namespace};
+use crate::xds::translate::route::server_side::RequestPattern;
 
 /// A JWT policy that selects the workload.
 #[derive(Debug)]
@@ -22,31 +27,38 @@ pub(crate) struct AppliedJwtPolicy<'a> {
     name: &'a Name,
     pub(crate) spec: &'a JwtPolicySpec,
     ports: BTreeSet<u16>,
+    /// The requests of the targeted route, or `None` for the policy of a Service.
+    pub(crate) requests: Option<Vec<RequestPattern>>,
 }
 
 /// The JWT policies of one workload.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct WorkloadJwtPolicies<'a> {
-    /// Sorted with the policies of one port first, then by name.
+    /// Sorted with the policies of one port first and those of routes last, then by name.
     policies: Vec<AppliedJwtPolicy<'a>>,
 }
 
 impl<'a> WorkloadJwtPolicies<'a> {
     /// Collects the policies that select a workload.
     pub(crate) fn new(mesh: &'a Mesh, workload: &Name, labels: &BTreeMap<String, String>) -> Self {
-        let mut policies = Vec::new();
+        let mut policies: Vec<AppliedJwtPolicy<'a>> = Vec::new();
         for (name, entry) in in_namespace(mesh.jwt_policies(), &workload.namespace) {
             let spec = &entry.object.spec;
-            let target = TargetRef {
-                name: spec.target_ref.name.clone(),
-                port: spec.target_ref.port,
-                ..TargetRef::default()
+            let target = &spec.target_ref;
+            let found = if target.kind == TargetKind::Service {
+                targeted_ports(mesh, workload, labels, target).map(|ports| (ports, None))
+            } else {
+                let scope = RouteScope::new(mesh, name, target, workload);
+                scope.map(|scope| (scope.ports, Some(scope.requests)))
             };
-            if let Some(ports) = targeted_ports(mesh, workload, labels, &target) {
-                policies.push(AppliedJwtPolicy { name, spec, ports });
-            }
+            policies.extend(found.map(|(ports, requests)| AppliedJwtPolicy {
+                name,
+                spec,
+                ports,
+                requests,
+            }));
         }
-        policies.sort_by_key(|policy| policy.spec.target_ref.port.is_none());
+        policies.sort_by_key(|it| (it.requests.is_some(), it.spec.target_ref.port.is_none()));
         Self { policies }
     }
 
@@ -56,50 +68,89 @@ impl<'a> WorkloadJwtPolicies<'a> {
         ports.copied().collect()
     }
 
-    /// Returns the policy that applies to a port.
+    /// Returns the policy that determines how a port verifies tokens.
     pub(crate) fn for_port(&self, port: u16) -> Option<&AppliedJwtPolicy<'a>> {
         let mut policies = self.policies.iter();
         policies.find(|policy| policy.ports.contains(&port))
     }
+
+    /// Returns the policies of the routes that lead to a port.
+    pub(crate) fn of_routes(&self, port: u16) -> Vec<&AppliedJwtPolicy<'a>> {
+        let policies = self.policies.iter();
+        let found = policies.filter(|it| it.requests.is_some() && it.ports.contains(&port));
+        found.collect()
+    }
+
+    /// Builds the rules that deny a port's requests without a token, and its opaque connections.
+    pub(crate) fn deny_rules(&self, port: u16) -> Vec<v1::AuthorizationRule> {
+        let Some(verifying) = self.for_port(port) else {
+            return Vec::new();
+        };
+        let mut rules = Vec::new();
+        if verifying.requests.is_none() {
+            rules.push(deny_rule(verifying.name, verifying.spec));
+        }
+        for policy in self.of_routes(port) {
+            let is_verified = verifies_for(verifying.spec, policy.spec);
+            for pattern in policy.requests.iter().flatten() {
+                let exempt = policy.spec.exempt.iter().chain(&pattern.excluded);
+                rules.push(v1::AuthorizationRule {
+                    conditions: is_verified.then(|| missing_token(exempt)),
+                    ..pattern.deny_rule(policy.name)
+                });
+            }
+        }
+        rules
+    }
 }
 
-impl AppliedJwtPolicy<'_> {
-    /// Builds the rule that denies the requests without a token, and all opaque connections.
-    pub(crate) fn deny_rule(&self) -> v1::AuthorizationRule {
-        let exemption = |exemption: &JwtExemption| v1::JwtExemption {
-            methods: exemption.methods.clone(),
-            paths: exemption.paths.clone(),
-            not_paths: exemption.not_paths.clone(),
-        };
-        let exempt = self.spec.exempt.iter().map(exemption).collect();
-        v1::AuthorizationRule {
-            action: Action::Deny as i32,
-            policy: self.name.to_string(),
-            conditions: Some(v1::AuthorizationConditions {
-                missing_token: Some(v1::MissingToken { exempt }),
-                ..Default::default()
-            }),
-            ..Default::default()
-        }
-    }
+/// Returns whether the verification of `verifying` gives `other` all that it specifies.
+fn verifies_for(verifying: &JwtPolicySpec, other: &JwtPolicySpec) -> bool {
+    let mut headers = other.claim_headers.iter();
+    verifying.issuers == other.issuers && headers.all(|it| verifying.claim_headers.contains(it))
+}
 
-    /// Builds the verification for a native sidecar, or `None` if its feature level is too low.
-    pub(crate) fn verification(&self, mesh: &Mesh) -> Option<v1::JwtVerification> {
-        let issuer = |issuer: &JwtIssuer| v1::JwtIssuer {
-            issuer: issuer.issuer.clone(),
-            audiences: issuer.audiences.clone(),
-            jwks: mesh.issuer_keys(issuer).unwrap_or_default(),
-            is_fetched: issuer.jwks.is_none(),
-        };
-        let header = |item: &ClaimHeader| v1::JwtClaimHeader {
-            claim: item.claim.clone(),
-            header: item.header.to_ascii_lowercase(),
-        };
-        (mesh.level() >= JWT_POLICY_LEVEL).then(|| v1::JwtVerification {
-            issuers: self.spec.issuers.iter().map(issuer).collect(),
-            claim_headers: self.spec.claim_headers.iter().map(header).collect(),
-        })
+/// Builds the rule that denies the requests without a token, and all opaque connections.
+pub(crate) fn deny_rule(name: &Name, spec: &JwtPolicySpec) -> v1::AuthorizationRule {
+    v1::AuthorizationRule {
+        action: Action::Deny as i32,
+        policy: name.to_string(),
+        conditions: Some(missing_token(spec.exempt.iter())),
+        ..Default::default()
     }
+}
+
+fn missing_token<'a>(
+    exempt: impl Iterator<Item = &'a JwtExemption>,
+) -> v1::AuthorizationConditions {
+    let exemption = |exemption: &JwtExemption| v1::JwtExemption {
+        methods: exemption.methods.clone(),
+        paths: exemption.paths.clone(),
+        not_paths: exemption.not_paths.clone(),
+    };
+    let exempt = exempt.map(exemption).collect();
+    v1::AuthorizationConditions {
+        missing_token: Some(v1::MissingToken { exempt }),
+        ..Default::default()
+    }
+}
+
+/// Builds the verification for a native proxy, or `None` if its feature level is too low.
+pub(crate) fn verification(mesh: &Mesh, spec: &JwtPolicySpec) -> Option<v1::JwtVerification> {
+    let issuer = |issuer: &JwtIssuer| v1::JwtIssuer {
+        issuer: issuer.issuer.clone(),
+        audiences: issuer.audiences.clone(),
+        jwks: mesh.issuer_keys(issuer).unwrap_or_default(),
+        is_fetched: issuer.jwks.is_none(),
+    };
+    let header = |item: &ClaimHeader| v1::JwtClaimHeader {
+        claim: item.claim.clone(),
+        header: item.header.to_ascii_lowercase(),
+    };
+    (mesh.level() >= JWT_POLICY_LEVEL).then(|| v1::JwtVerification {
+        issuers: spec.issuers.iter().map(issuer).collect(),
+        claim_headers: spec.claim_headers.iter().map(header).collect(),
+    })
 }
 
 /// Translates a condition of an `AuthorizationPolicy`.

@@ -6,12 +6,13 @@ use xds_api::maille::v1;
 use xds_api::maille::v1::authorization_rule::Action as RuleAction;
 
 use super::jwt::{WorkloadJwtPolicies, claim_condition};
+use super::route_scope::unenforceable_policies;
 use crate::model::kinds::authorization_policy::{
     Action, AuthorizationPolicySpec, AuthorizationRule, HeaderCondition, Operation, Source,
-    TargetRef,
 };
 use crate::model::kinds::mesh_settings::DefaultAuthorization;
 use crate::model::kinds::metadata::selects;
+use crate::model::kinds::policy_target::{PolicyTarget, TargetKind};
 use crate::model::kinds::{Kind, ServicePort};
 use crate::model::{Mesh, Name, in_namespace};
 
@@ -42,6 +43,8 @@ pub(crate) struct WorkloadRules<'a> {
     default: DefaultAuthorization,
     /// The JWT policies, each of which adds a deny rule to its ports.
     pub(crate) jwt: WorkloadJwtPolicies<'a>,
+    /// The deny rules that replace the policies of routes, each with its port.
+    unenforceable: Vec<(u16, v1::AuthorizationRule)>,
 }
 
 impl<'a> WorkloadRules<'a> {
@@ -65,6 +68,25 @@ impl<'a> WorkloadRules<'a> {
             policies,
             default: default.unwrap_or_default(),
             jwt: WorkloadJwtPolicies::new(mesh, workload, labels),
+            unenforceable: unenforceable_policies(mesh, workload),
+        }
+    }
+
+    /// Collects the policies of a Gateway's listener or route. The mesh default does not apply to
+    /// those: the backends enforce it.
+    pub(crate) fn from_policies(listed: &[(&Name, &'a AuthorizationPolicySpec)]) -> Self {
+        let applied = listed.iter().map(|&(name, spec)| AppliedPolicy {
+            name: name.to_string(),
+            spec,
+            scope: PortScope::All,
+        });
+        let mut policies: Vec<AppliedPolicy<'a>> = applied.collect();
+        policies.sort_by_key(|policy| policy.spec.action != Action::Deny);
+        Self {
+            policies,
+            default: DefaultAuthorization::Allow,
+            jwt: WorkloadJwtPolicies::default(),
+            unenforceable: Vec::new(),
         }
     }
 
@@ -79,7 +101,8 @@ impl<'a> WorkloadRules<'a> {
             let named = operations.flat_map(|to| to.ports.iter().chain(&to.not_ports));
             targeted.into_iter().chain(named.copied())
         });
-        named.chain(self.jwt.ports())
+        let denied = self.unenforceable.iter().map(|(port, _)| *port);
+        named.chain(self.jwt.ports()).chain(denied)
     }
 
     /// Returns the rules for a port.
@@ -93,9 +116,12 @@ impl<'a> WorkloadRules<'a> {
     }
 
     fn rules(&self, port: Option<u16>) -> Vec<v1::AuthorizationRule> {
-        // This rule is first, so that a missing token is reported as such.
-        let jwt = port.and_then(|port| self.jwt.for_port(port));
-        let mut rules = Vec::from_iter(jwt.map(|policy| policy.deny_rule()));
+        // These rules are first, so that a missing token is reported as such.
+        let jwt = port.map(|port| self.jwt.deny_rules(port));
+        let mut rules = jwt.unwrap_or_default();
+        let denied = self.unenforceable.iter();
+        let denied = denied.filter(|(number, _)| Some(*number) == port);
+        rules.extend(denied.map(|(_, rule)| rule.clone()));
         for policy in self.policies.iter().filter(|policy| policy.covers(port)) {
             for rule in &policy.spec.rules {
                 rules.extend(policy.expand(rule, port));
@@ -224,6 +250,7 @@ fn port_scope(
     }
     match &spec.target_ref {
         None => Some(PortScope::All),
+        Some(target) if target.kind != TargetKind::Service => None,
         Some(target) => targeted_ports(mesh, workload, labels, target).map(PortScope::Ports),
     }
 }
@@ -234,7 +261,7 @@ pub(super) fn targeted_ports(
     mesh: &Mesh,
     workload: &Name,
     labels: &BTreeMap<String, String>,
-    target: &TargetRef,
+    target: &PolicyTarget,
 ) -> Option<BTreeSet<u16>> {
     let service = Name::new(workload.namespace.as_str(), target.name.as_str());
     let spec = mesh.service(&service)?;

@@ -35,7 +35,7 @@ use crate::model::kinds::jwt_policy::{ClaimHeader, JwtExemption, JwtIssuer};
 use crate::xds::names::JwtFilterName;
 use crate::xds::translate::TranslatedResource;
 use crate::xds::translate::authz::conditions::token::{PAYLOAD_KEY, TOKEN_HEADER, TOKEN_PREFIX};
-use crate::xds::translate::authz::jwt::WorkloadJwtPolicies;
+use crate::xds::translate::authz::jwt::{AppliedJwtPolicy, WorkloadJwtPolicies};
 use crate::xds::translate::messages::{extension, pack, regex_matcher};
 
 /// The verified tokens that each worker caches for each issuer.
@@ -58,7 +58,14 @@ pub(super) fn translate(
 ) -> Option<TranslatedResource> {
     let workload = &filter.workload;
     let policies = WorkloadJwtPolicies::new(mesh, workload, &mesh.merged_labels(workload));
-    let config = authentication(mesh, policies.for_port(filter.port)?.spec);
+    let verifying = policies.for_port(filter.port)?;
+    let config = authentication(mesh, verifying.spec, |required| {
+        if verifying.requests.is_none() {
+            rules(&verifying.spec.exempt, required)
+        } else {
+            route_rules(&policies.of_routes(filter.port), required)
+        }
+    });
     Some(resource(name, &config))
 }
 
@@ -72,7 +79,12 @@ fn resource(name: Arc<str>, config: &JwtAuthentication) -> TranslatedResource {
     TranslatedResource::leaf(name, &config)
 }
 
-fn authentication(mesh: &Mesh, spec: &JwtPolicySpec) -> JwtAuthentication {
+/// Builds the filter's config. `rules` receives the requirement of a valid token.
+fn authentication(
+    mesh: &Mesh,
+    spec: &JwtPolicySpec,
+    rules: impl FnOnce(&JwtRequirement) -> Vec<RequirementRule>,
+) -> JwtAuthentication {
     let mut providers = BTreeMap::new();
     for issuer in &spec.issuers {
         // Envoy rejects a provider without keys.
@@ -91,7 +103,7 @@ fn authentication(mesh: &Mesh, spec: &JwtPolicySpec) -> JwtAuthentication {
     };
     JwtAuthentication {
         providers,
-        rules: rules(&spec.exempt, &required),
+        rules: rules(&required),
     }
 }
 
@@ -136,15 +148,45 @@ fn rules(exempt: &[JwtExemption], required: &JwtRequirement) -> Vec<RequirementR
         for path in &exemption.not_paths {
             rules.push(rule(&[], path, required));
         }
-        for path in &exemption.paths {
-            rules.push(rule(&exemption.methods, path, &optional));
-        }
-        if exemption.paths.is_empty() {
-            rules.push(rule(&exemption.methods, "*", &optional));
-        }
+        rules.extend(path_rules(&exemption.methods, &exemption.paths, &optional));
     }
     rules.push(rule(&[], "*", required));
     rules
+}
+
+/// Builds the rules of a port that has only the policies of routes. Any token is verified. Where
+/// the rules are too lenient, the RBAC filter responds with 403 instead.
+fn route_rules(
+    policies: &[&AppliedJwtPolicy<'_>],
+    required: &JwtRequirement,
+) -> Vec<RequirementRule> {
+    let optional = requirement(RequiresType::AllowMissingOrFailed(Empty {}));
+    let mut rules = Vec::new();
+    for policy in policies {
+        let patterns = || policy.requests.iter().flatten();
+        // The last pattern has the exclusions of all earlier ones.
+        let excluded = patterns().next_back().into_iter();
+        let excluded = excluded.flat_map(|pattern| &pattern.excluded);
+        for exemption in policy.spec.exempt.iter().chain(excluded) {
+            rules.extend(path_rules(&exemption.methods, &exemption.paths, &optional));
+        }
+        for pattern in patterns() {
+            rules.extend(path_rules(&pattern.methods, &pattern.paths, required));
+        }
+    }
+    rules.push(rule(&[], "*", &optional));
+    rules
+}
+
+/// Builds a rule for each path, or one for all paths if there are none.
+fn path_rules(
+    methods: &[String],
+    paths: &[String],
+    requirement: &JwtRequirement,
+) -> Vec<RequirementRule> {
+    let any = paths.is_empty().then_some("*");
+    let paths = paths.iter().map(String::as_str).chain(any);
+    paths.map(|path| rule(methods, path, requirement)).collect()
 }
 
 fn rule(methods: &[String], path: &str, requirement: &JwtRequirement) -> RequirementRule {

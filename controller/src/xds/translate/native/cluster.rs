@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use xds_api::envoy::config::cluster::v3::{CircuitBreakers, Cluster};
-use xds_api::maille::v1::{self, Destination};
+use xds_api::maille::v1::{self, Destination, Protocol};
 
+use super::egress::tls_message;
 use crate::model::Mesh;
+use crate::model::kinds::gateway::GATEWAY_LEVEL;
 use crate::model::kinds::traffic_policy::{Algorithm, Balancer};
 use crate::xds::names::ServicePortRef;
 use crate::xds::translate::TranslatedResource;
@@ -13,7 +15,9 @@ use crate::xds::translate::messages::{duration, metadata};
 use crate::xds::translate::upstream::cluster::{
     base_eds_cluster, closest_lb_policy, eds_resource, thresholds, to_outlier_detection,
 };
+use crate::xds::translate::upstream::external::OriginatedTls;
 use crate::xds::translate::upstream::policy::{PortPolicy, policy};
+use crate::xds::translate::upstream::protocol::protocol_of;
 
 pub(super) fn translate(
     mesh: &Mesh,
@@ -24,15 +28,26 @@ pub(super) fn translate(
     let (mut policy, external) = (policy(mesh, port), super::egress::cluster(mesh, port));
     // The only endpoint of an external cluster stands for many servers, so it is never ejected.
     policy.ejection = policy.ejection.filter(|_| external.is_none());
-    Some(eds_cluster(name, port, &policy, external))
+    let mut extras = Destination {
+        external,
+        ..Destination::default()
+    };
+    if mesh.level() >= GATEWAY_LEVEL {
+        let tls = mesh.service_tls_policy(&port.service, port.port);
+        extras.gateway_tls = tls.map(|tls| tls_message(OriginatedTls::new(mesh, tls)));
+        let protocol = protocol_of(mesh, port);
+        extras.is_http2 = matches!(protocol, Some(Protocol::Http2 | Protocol::Grpc));
+    }
+    Some(eds_cluster(name, port, &policy, extras))
 }
 
-/// Builds an EDS cluster that follows `policy` and reports metrics under `port`.
+/// Builds an EDS cluster that follows `policy` and reports metrics under `port`. `extras` has the
+/// fields of the metadata that neither determines.
 pub(super) fn eds_cluster(
     name: Arc<str>,
     port: &ServicePortRef,
     policy: &PortPolicy,
-    external: Option<v1::ExternalCluster>,
+    extras: Destination,
 ) -> TranslatedResource {
     let destination = Destination {
         namespace: port.service.namespace.clone(),
@@ -40,7 +55,7 @@ pub(super) fn eds_cluster(
         port: u32::from(port.port),
         balancer: balancer(&policy.balancer) as i32,
         hash_header: hash_header(&policy.balancer),
-        external,
+        ..extras
     };
     let cluster = Cluster {
         connect_timeout: Some(duration(policy.connect_timeout)),

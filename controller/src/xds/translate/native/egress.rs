@@ -66,7 +66,7 @@ pub(super) fn cluster(mesh: &Mesh, port: &ServicePortRef) -> Option<v1::External
     })
 }
 
-fn tls_message(tls: OriginatedTls) -> v1::TlsOrigination {
+pub(super) fn tls_message(tls: OriginatedTls) -> v1::TlsOrigination {
     let pinned = match &tls.roots {
         Some(TrustedRoots::Pinned(roots)) => roots.as_slice(),
         Some(TrustedRoots::System) | None => &[],
@@ -75,6 +75,8 @@ fn tls_message(tls: OriginatedTls) -> v1::TlsOrigination {
         server_name: tls.server_name.unwrap_or_default(),
         system_roots: tls.roots == Some(TrustedRoots::System),
         roots: pinned.iter().map(|root| root.to_vec().into()).collect(),
+        dns_names: tls.dns_names,
+        uris: tls.uris,
     }
 }
 

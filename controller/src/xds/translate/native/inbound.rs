@@ -9,6 +9,7 @@ use xds_api::maille::v1::{self, Inbound, InboundPort, Protocol};
 use crate::model::kinds::{AccessLog, MtlsMode, WorkloadSpec};
 use crate::model::references::upstream_service;
 use crate::model::{Mesh, Name};
+use crate::xds::translate::authz::jwt::verification;
 use crate::xds::translate::authz::rules::{WorkloadRules, at_level};
 use crate::xds::translate::messages::metadata;
 use crate::xds::translate::rate_limits::WorkloadLimits;
@@ -50,7 +51,7 @@ pub(super) fn translate(
         jwt: rules
             .jwt
             .for_port(port)
-            .and_then(|policy| policy.verification(mesh)),
+            .and_then(|policy| verification(mesh, policy.spec)),
     });
     let mut inbound = Inbound {
         namespace: workload.namespace.clone(),

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use xds_api::maille::v1::Destination;
+
 use super::cluster;
 use super::outbound::{self, OpaqueRouting};
 use crate::model::Mesh;
@@ -27,5 +29,6 @@ pub(super) fn listener(mesh: &Mesh, name: Arc<str>, port: &PodPort) -> Option<Tr
 pub(super) fn cluster(mesh: &Mesh, name: Arc<str>, port: &PodPort) -> Option<TranslatedResource> {
     let pod = PodTarget::new(mesh, port)?;
     let policy = pod.policy(mesh, port);
-    Some(cluster::eds_cluster(name, &pod.target(port), &policy, None))
+    let (target, extras) = (pod.target(port), Destination::default());
+    Some(cluster::eds_cluster(name, &target, &policy, extras))
 }

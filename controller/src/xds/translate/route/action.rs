@@ -40,14 +40,15 @@ const REJECTED_SUFFIX: &str = "refused";
 pub(super) struct ActionBuilder<'a> {
     pub(super) dialect: Dialect,
     pub(super) mesh: &'a Mesh,
-    pub(super) port: &'a ServicePortRef,
+    /// The port that clients call, or 0 if only the proxy knows it.
+    pub(super) listener_port: u16,
     pub(super) policy: &'a PortPolicy,
 }
 
 impl ActionBuilder<'_> {
     /// Builds the only route of a port without routes, which forwards to the port's own cluster.
-    pub(super) fn default_route(&self) -> Route {
-        let cluster = ClusterSpecifier::Cluster(self.port.to_string());
+    pub(super) fn default_route(&self, port: &ServicePortRef) -> Route {
+        let cluster = ClusterSpecifier::Cluster(port.to_string());
         let action = self.forward(cluster, &Rule::default(), NO_BACKEND_STATUS);
         Route {
             name: "default".to_owned(),

@@ -20,6 +20,7 @@ use crate::model::kinds::fault_policy::FAULT_POLICY_LEVEL;
 use crate::model::kinds::http_route::Match;
 use crate::model::policy_attachment::PolicyScope;
 use crate::model::{Name, ObjectKey};
+use crate::xds::names::ServicePortRef;
 use crate::xds::scope::Dialect;
 use crate::xds::translate::messages::regex_matcher;
 
@@ -30,6 +31,7 @@ const GRPC_CONTENT_TYPE: &str = "application/grpc([+;].*)?";
 /// Adds the effective policy's faults to `routes`, which belong to the given route and rule.
 pub(super) fn apply(
     actions: &ActionBuilder<'_>,
+    port: &ServicePortRef,
     route: Option<&ObjectKey>,
     rule: Option<&str>,
     routes: Vec<Route>,
@@ -40,8 +42,8 @@ pub(super) fn apply(
         return routes;
     }
     let scope = PolicyScope {
-        service: &actions.port.service,
-        port: actions.port.port,
+        service: &port.service,
+        port: port.port,
         route,
         rule,
     };
@@ -54,7 +56,7 @@ pub(super) fn apply(
 }
 
 /// Returns the routes that replace `route`, in order.
-fn with_faults(
+pub(super) fn with_faults(
     dialect: Dialect,
     name: &Name,
     spec: &FaultPolicySpec,
@@ -94,10 +96,15 @@ fn conditions(dialect: Dialect, spec: &FaultPolicySpec) -> Vec<HeaderMatcher> {
     // Envoy would abort other requests with the HTTP status 200.
     let is_grpc_only = spec.abort.is_some_and(|abort| abort.grpc_status.is_some());
     if is_grpc_only && dialect != Dialect::Grpc {
-        let is_grpc = HeaderMatchSpecifier::StringMatch(regex_matcher(GRPC_CONTENT_TYPE));
-        headers.push(header_matcher("content-type", is_grpc));
+        headers.push(grpc_content_type());
     }
     headers
+}
+
+/// Builds the condition that a request is a gRPC call.
+pub(super) fn grpc_content_type() -> HeaderMatcher {
+    let is_grpc = HeaderMatchSpecifier::StringMatch(regex_matcher(GRPC_CONTENT_TYPE));
+    header_matcher("content-type", is_grpc)
 }
 
 /// Makes a route's timeout include the delay, or returns `None` if it has no timeout.

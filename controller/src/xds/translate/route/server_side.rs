@@ -7,8 +7,21 @@ use xds_api::envoy::config::route::v3::RouteMatch;
 
 use super::matching::route_match;
 use super::{RouteCandidate, candidates};
-use crate::model::kinds::http_route::{Filter, Match};
+use crate::model::kinds::http_route::{Filter, Match, PathMatch, PathMatchType};
+use crate::model::kinds::jwt_policy::JwtExemption;
 use crate::model::{Mesh, ObjectKey};
+
+/// The characters of a route's path that the path of an authorization rule cannot match literally.
+const SPECIAL_CHARACTERS: [char; 3] = ['*', '%', ';'];
+
+/// Requests in the terms of an authorization rule. An empty list matches all.
+#[derive(Debug, Default)]
+pub(crate) struct RequestPattern {
+    pub(crate) methods: Vec<String>,
+    pub(crate) paths: Vec<String>,
+    /// The requests that another rule of the route takes first.
+    pub(crate) excluded: Vec<JwtExemption>,
+}
 
 /// Returns a route's matches by precedence, each with whether it selects the request. The first
 /// match decides, and no match means no. `rule` restricts the selection to the rule of that name.
@@ -17,6 +30,60 @@ pub(crate) fn selection(
     route: &ObjectKey,
     rule: Option<&str>,
 ) -> Vec<(RouteMatch, bool)> {
+    let matches = ranked_matches(mesh, route, rule).into_iter();
+    let convert = |(condition, selects): (Match, bool)| (route_match(&condition), selects);
+    matches.map(convert).collect()
+}
+
+/// Returns patterns that cover the same selection, for a policy that guards access.
+///
+/// Unlike a route, a deny rule also matches the other spellings of a path. Headers and queries are
+/// ignored, because a client could omit them and call the server directly.
+pub(crate) fn request_patterns(
+    mesh: &Mesh,
+    route: &ObjectKey,
+    rule: Option<&str>,
+) -> Vec<RequestPattern> {
+    if route.kind().routes_connections() {
+        return vec![RequestPattern::default()];
+    }
+    let (mut patterns, mut excluded) = (Vec::new(), Vec::new());
+    for (condition, selects) in ranked_matches(mesh, route, rule) {
+        let methods = Vec::from_iter(condition.method);
+        let path = condition.path.as_ref();
+        let (paths, is_exact) = path.map_or((Vec::new(), true), path_patterns);
+        if selects {
+            patterns.push(RequestPattern {
+                methods,
+                paths,
+                excluded: excluded.clone(),
+            });
+        } else if is_exact && condition.headers.is_empty() && condition.query_params.is_empty() {
+            excluded.push(JwtExemption {
+                methods,
+                paths,
+                not_paths: Vec::new(),
+            });
+        }
+    }
+    patterns
+}
+
+/// Returns the patterns that cover a path match, and whether they cover nothing else.
+fn path_patterns(path: &PathMatch) -> (Vec<String>, bool) {
+    let value = path.value.as_str();
+    match (path.match_type, value.split_once(SPECIAL_CHARACTERS)) {
+        (PathMatchType::RegularExpression, _) => (Vec::new(), false),
+        (_, Some((start, _))) => (vec![format!("{start}*")], false),
+        (PathMatchType::Exact, None) => (vec![value.to_owned()], true),
+        (PathMatchType::PathPrefix, None) => match value.trim_end_matches('/') {
+            "" => (Vec::new(), true),
+            prefix => (vec![prefix.to_owned(), format!("{prefix}/*")], true),
+        },
+    }
+}
+
+fn ranked_matches(mesh: &Mesh, route: &ObjectKey, rule: Option<&str>) -> Vec<(Match, bool)> {
     let is_selected =
         |candidate: &RouteCandidate<'_>| rule.is_none() || candidate.rule.name.as_deref() == rule;
     let mut candidates = candidates(mesh, &[route]);
@@ -28,13 +95,13 @@ pub(crate) fn selection(
     {
         candidates.retain(is_selected);
     }
-    let mut matches: Vec<(RouteMatch, bool)> = candidates
+    let mut matches: Vec<(Match, bool)> = candidates
         .iter()
         .map(|candidate| {
             if is_selected(candidate) {
-                (route_match(&after_filters(candidate)), true)
+                (after_filters(candidate), true)
             } else {
-                (route_match(&candidate.condition), false)
+                (candidate.condition.clone(), false)
             }
         })
         .collect();

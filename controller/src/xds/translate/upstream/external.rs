@@ -1,8 +1,8 @@
-//! The cluster settings of an `ExternalService` that all dialects share.
+//! The cluster settings of an `ExternalService` that all dialects share, and TLS origination.
 
 use crate::model::Mesh;
 use crate::model::egress::{ExternalTarget, service_name};
-use crate::model::kinds::backend_tls_policy::TrustedRoots;
+use crate::model::kinds::backend_tls_policy::{BackendTlsPolicy, TrustedRoots};
 use crate::xds::names::ServicePortRef;
 
 /// The TLS that a proxy originates.
@@ -11,16 +11,30 @@ pub(crate) struct OriginatedTls {
     pub(crate) server_name: Option<String>,
     /// `None` if the policy is unusable, so that all requests must fail.
     pub(crate) roots: Option<TrustedRoots>,
+    /// If there are any of these or of `uris`, the certificate needs one of them instead of the
+    /// server name.
+    pub(crate) dns_names: Vec<String>,
+    pub(crate) uris: Vec<String>,
+}
+
+impl OriginatedTls {
+    /// Translates a policy.
+    pub(crate) fn new(mesh: &Mesh, policy: &BackendTlsPolicy) -> Self {
+        let validation = &policy.spec.validation;
+        Self {
+            server_name: Some(validation.hostname.clone()),
+            roots: mesh.trusted_roots(policy).ok(),
+            dns_names: validation.dns_names(),
+            uris: validation.uris(),
+        }
+    }
 }
 
 /// Returns the TLS to originate to a port, if it has a `BackendTLSPolicy`.
 pub(crate) fn originated_tls(mesh: &Mesh, target: ExternalTarget<'_>) -> Option<OriginatedTls> {
-    let policy = mesh.tls_policy(target)?;
-    let hostname = &policy.validation.hostname;
-    Some(OriginatedTls {
-        server_name: (!target.spec.covers(hostname)).then(|| hostname.clone()),
-        roots: policy.trusted_roots().ok(),
-    })
+    let mut tls = OriginatedTls::new(mesh, mesh.tls_policy(target)?);
+    tls.server_name.take_if(|name| target.spec.covers(name));
+    Some(tls)
 }
 
 /// Returns the name of a port's routes and cluster.

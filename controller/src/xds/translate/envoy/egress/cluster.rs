@@ -30,7 +30,7 @@ use crate::xds::translate::envoy::cluster::{
 };
 use crate::xds::translate::envoy::{OPAQUE_SUFFIX, opaque_cluster};
 use crate::xds::translate::messages::{TLS_SOCKET, duration, exact_matcher, transport_socket};
-use crate::xds::translate::upstream::external::{originated_tls, port_ref};
+use crate::xds::translate::upstream::external::{OriginatedTls, originated_tls, port_ref};
 use crate::xds::translate::upstream::policy::policy;
 
 /// The original-destination cluster for requests to unlisted hosts.
@@ -78,7 +78,6 @@ fn host_cluster(mesh: &Mesh, name: &str) -> Option<Cluster> {
     };
     let server_name = tls.as_ref().and_then(|tls| tls.server_name.as_deref());
     let server_name = server_name.unwrap_or(host);
-    let roots = tls.as_ref().and_then(|tls| tls.roots.as_ref());
     let endpoints = LocalityLbEndpoints {
         lb_endpoints: vec![endpoint(host, target.port.target(), server_name)],
         ..Default::default()
@@ -96,7 +95,7 @@ fn host_cluster(mesh: &Mesh, name: &str) -> Option<Cluster> {
             cluster_name: name.to_owned(),
             endpoints: vec![endpoints],
         }),
-        transport_socket: roots.map(|roots| tls_socket(server_name, roots)),
+        transport_socket: tls.as_ref().and_then(|tls| tls_socket(server_name, tls)),
         ..base_cluster(name, DiscoveryType::LogicalDns)
     })
 }
@@ -119,8 +118,9 @@ fn endpoint(host: &str, port: u16, server_name: &str) -> LbEndpoint {
     }
 }
 
-fn tls_socket(server_name: &str, roots: &TrustedRoots) -> TransportSocket {
-    let specifier = match roots {
+/// Returns `None` if the policy is unusable.
+fn tls_socket(server_name: &str, tls: &OriginatedTls) -> Option<TransportSocket> {
+    let specifier = match tls.roots.as_ref()? {
         TrustedRoots::System => data_source::Specifier::Filename(SYSTEM_ROOTS.to_owned()),
         TrustedRoots::Pinned(roots) => {
             let text: String = roots.iter().map(|root| pem::certificate(root)).collect();
@@ -131,10 +131,7 @@ fn tls_socket(server_name: &str, roots: &TrustedRoots) -> TransportSocket {
         trusted_ca: Some(DataSource {
             specifier: Some(specifier),
         }),
-        match_typed_subject_alt_names: vec![SubjectAltNameMatcher {
-            san_type: SanType::Dns as i32,
-            matcher: Some(exact_matcher(server_name)),
-        }],
+        match_typed_subject_alt_names: accepted_names(server_name, tls),
         ..Default::default()
     };
     let common = CommonTlsContext {
@@ -149,5 +146,19 @@ fn tls_socket(server_name: &str, roots: &TrustedRoots) -> TransportSocket {
         common_tls_context: Some(common),
         auto_host_sni: true,
     };
-    transport_socket(TLS_SOCKET, &context)
+    Some(transport_socket(TLS_SOCKET, &context))
+}
+
+/// Returns the subject alternative names of which the certificate needs one.
+fn accepted_names(server_name: &str, tls: &OriginatedTls) -> Vec<SubjectAltNameMatcher> {
+    let matcher = |san_type: SanType, name: &str| SubjectAltNameMatcher {
+        san_type: san_type as i32,
+        matcher: Some(exact_matcher(name)),
+    };
+    if tls.dns_names.is_empty() && tls.uris.is_empty() {
+        return vec![matcher(SanType::Dns, server_name)];
+    }
+    let dns_names = tls.dns_names.iter().map(|it| matcher(SanType::Dns, it));
+    let uris = tls.uris.iter().map(|it| matcher(SanType::Uri, it));
+    dns_names.chain(uris).collect()
 }

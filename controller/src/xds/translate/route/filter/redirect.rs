@@ -32,10 +32,11 @@ fn apply(out: &mut RuleRoutes<'_>) {
         Scheme::Http => "http".to_owned(),
         Scheme::Https => "https".to_owned(),
     });
+    let actions = out.actions;
     let action = RedirectAction {
         scheme_rewrite_specifier: scheme.map(SchemeRewriteSpecifier::SchemeRedirect),
         host_redirect: redirect.hostname.clone().unwrap_or_default(),
-        port_redirect: u32::from(port(redirect, out.actions.dialect, out.actions.port.port)),
+        port_redirect: u32::from(port(redirect, actions.dialect, actions.listener_port)),
         path_rewrite_specifier: None,
         response_code: response_code(redirect.status_code) as i32,
     };

@@ -1,0 +1,140 @@
+//! Invalidation of the resources of Gateways. A change to a route, its backends or its policies
+//! affects only the shards of its hostnames.
+
+use std::collections::BTreeSet;
+
+use super::{InvalidationKey, Keys};
+use crate::model::gateway::resolve;
+use crate::model::kinds::policy_target::PolicyTarget;
+use crate::model::kinds::rate_limit_policy::RateLimitScope;
+use crate::model::policy_attachment::target_key;
+use crate::model::{Kind, Mesh, MeshChange, Name, ObjectKey};
+use crate::xds::translate::served_gateway;
+
+/// Adds the Gateway resources that `changes` may affect.
+pub(super) fn add_changes(meshes: &[&Mesh; 2], changes: &[MeshChange], keys: &mut Keys) {
+    if meshes.iter().all(|mesh| mesh.gateways().is_empty()) {
+        return;
+    }
+    let (mut kinds, mut namespaces) = (BTreeSet::new(), BTreeSet::new());
+    let mut has_new_replicas = false;
+    for change in changes {
+        match change {
+            MeshChange::Object(key) => {
+                kinds.insert(key.kind());
+                if key.kind() == Kind::Namespace {
+                    namespaces.insert(key.name.name.as_str());
+                }
+                meshes.iter().for_each(|mesh| add_object(mesh, key, keys));
+            }
+            MeshChange::Instance(name) => {
+                has_new_replicas |= meshes.iter().any(|mesh| is_replica(mesh, name));
+            }
+            _ => {}
+        }
+    }
+    if kinds.iter().any(|kind| kind.is_gateway_kind()) {
+        add_listeners(meshes, kinds.contains(&Kind::ReferenceGrant), keys);
+    }
+    for mesh in meshes {
+        if !namespaces.is_empty() {
+            // A listener may select routes by the labels of their namespace.
+            let routes = mesh.routes();
+            let routes = routes.filter(|route| namespaces.contains(route.name.namespace.as_str()));
+            routes.for_each(|route| add_route(mesh, &route, keys));
+        }
+        if has_new_replicas {
+            add_shared_limits(mesh, keys);
+        }
+    }
+}
+
+fn add_object(mesh: &Mesh, key: &ObjectKey, keys: &mut Keys) {
+    let name = &key.name;
+    match key.kind() {
+        kind if kind.is_route() => add_route(mesh, key, keys),
+        Kind::Service => add_routes_to(mesh, name, keys),
+        Kind::Gateway => {
+            keys.insert(InvalidationKey::GatewayRoutes(name.clone()));
+        }
+        Kind::ListenerSet => {
+            let set = mesh.listener_sets().get(name);
+            let parent = set.map(|entry| entry.object.spec.gateway(name));
+            keys.extend(parent.map(InvalidationKey::GatewayRoutes));
+        }
+        Kind::TrafficPolicy => {
+            if let Some(entry) = mesh.traffic_policies().get(name) {
+                let target = &entry.object.spec.target_ref;
+                let service = target.kind.service(&name.namespace, &target.name);
+                add_routes_to(mesh, &service, keys);
+            }
+        }
+        _ => {
+            if let Some(target) = mesh.any_policy_target(key) {
+                add_target(mesh, name, target, keys);
+            }
+        }
+    }
+}
+
+/// Adds the listener of every Gateway, because any of them may refer to a changed Secret, class or
+/// the like. Adds its routes if it serves other listeners now, or if `has_new_grants`.
+fn add_listeners(meshes: &[&Mesh; 2], has_new_grants: bool, keys: &mut Keys) {
+    let gateways = meshes.iter().flat_map(|mesh| mesh.gateways().keys());
+    for name in gateways.collect::<BTreeSet<&Name>>() {
+        keys.insert(InvalidationKey::Gateway(name.clone()));
+        if has_new_grants || served_listeners(meshes[0], name) != served_listeners(meshes[1], name)
+        {
+            keys.insert(InvalidationKey::GatewayRoutes(name.clone()));
+        }
+    }
+}
+
+fn served_listeners(mesh: &Mesh, gateway: &Name) -> Option<Vec<String>> {
+    let resolved = resolve(mesh, gateway)?;
+    let ids = resolved.served().map(|listener| listener.id.clone());
+    let ids: Vec<String> = ids.collect();
+    Some(ids)
+}
+
+fn add_route(mesh: &Mesh, route: &ObjectKey, keys: &mut Keys) {
+    for gateway in mesh.gateways_of(route) {
+        for shard in mesh.shards_of(route) {
+            keys.insert(InvalidationKey::GatewayShard(gateway.clone(), shard));
+        }
+        if route.kind().routes_connections() {
+            keys.insert(InvalidationKey::Gateway(gateway));
+        }
+    }
+}
+
+fn add_routes_to(mesh: &Mesh, service: &Name, keys: &mut Keys) {
+    for route in mesh.gateway_routes_to(service) {
+        add_route(mesh, route, keys);
+    }
+}
+
+fn add_target(mesh: &Mesh, policy: &Name, target: &PolicyTarget, keys: &mut Keys) {
+    let target = target_key(policy, target);
+    if target.kind() == Kind::Gateway {
+        keys.insert(InvalidationKey::Gateway(target.name));
+    } else if target.kind().is_route() {
+        add_route(mesh, &target, keys);
+    }
+}
+
+fn is_replica(mesh: &Mesh, workload: &Name) -> bool {
+    mesh.instance(workload).is_some_and(|instance| {
+        served_gateway(mesh, &workload.namespace, &instance.identity).is_some()
+    })
+}
+
+/// Adds the targets of the mesh-wide rate limits, which contain the number of replicas.
+fn add_shared_limits(mesh: &Mesh, keys: &mut Keys) {
+    for (name, entry) in mesh.rate_limit_policies() {
+        let spec = &entry.object.spec;
+        if spec.scope == RateLimitScope::Mesh {
+            add_target(mesh, name, &spec.target_ref, keys);
+        }
+    }
+}

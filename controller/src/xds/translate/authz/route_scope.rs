@@ -1,0 +1,74 @@
+//! The traffic of a workload that a policy selects by a route with a Service parent.
+
+use std::collections::BTreeSet;
+
+use xds_api::maille::v1;
+use xds_api::maille::v1::authorization_rule::Action;
+
+use crate::model::kinds::policy_target::{PolicyTarget, TargetKind};
+use crate::model::policy_attachment::target_key;
+use crate::model::{Mesh, Name, in_namespace};
+use crate::xds::translate::route::server_side::{RequestPattern, request_patterns};
+
+/// The ports of a workload that a route leads to, and the route's requests.
+#[derive(Debug)]
+pub(super) struct RouteScope {
+    pub(super) ports: BTreeSet<u16>,
+    pub(super) requests: Vec<RequestPattern>,
+}
+
+impl RouteScope {
+    /// Returns `None` unless the target is a route with a Service parent that leads to the
+    /// workload.
+    pub(super) fn new(
+        mesh: &Mesh,
+        policy: &Name,
+        target: &PolicyTarget,
+        workload: &Name,
+    ) -> Option<Self> {
+        if matches!(target.kind, TargetKind::Service | TargetKind::Gateway) {
+            return None;
+        }
+        let ports = mesh.enforcing_ports(policy, target, workload);
+        if ports.is_empty() {
+            return None;
+        }
+        let route = target_key(policy, target);
+        let requests = request_patterns(mesh, &route, target.section_name.as_deref());
+        Some(Self { ports, requests })
+    }
+}
+
+impl RequestPattern {
+    /// Builds the rule that denies all these requests.
+    pub(super) fn deny_rule(&self, policy: &Name) -> v1::AuthorizationRule {
+        v1::AuthorizationRule {
+            action: Action::Deny as i32,
+            policy: policy.to_string(),
+            methods: self.methods.clone(),
+            paths: self.paths.clone(),
+            ..Default::default()
+        }
+    }
+}
+
+/// Returns the deny rules, each with its port, for the `AuthorizationPolicy`s of routes with a
+/// Service parent. A sidecar cannot limit such a policy to the route. `maille apply` rejects it,
+/// but Kubernetes stores it, and the route's requests then fail closed.
+pub(super) fn unenforceable_policies(
+    mesh: &Mesh,
+    workload: &Name,
+) -> Vec<(u16, v1::AuthorizationRule)> {
+    let mut rules = Vec::new();
+    for (name, entry) in in_namespace(mesh.authorization_policies(), &workload.namespace) {
+        let spec = &entry.object.spec;
+        if let Some(target) = spec.target_ref.as_ref().filter(|_| !spec.audit)
+            && let Some(scope) = RouteScope::new(mesh, name, target, workload)
+        {
+            for &port in &scope.ports {
+                rules.extend(scope.requests.iter().map(|it| (port, it.deny_rule(name))));
+            }
+        }
+    }
+    rules
+}

@@ -1,0 +1,142 @@
+//! A Gateway's listener, `gateway/<namespace>/<name>`: its ports, certificates and policies.
+//! `shard` has its HTTP routes. Private keys are in neither.
+
+mod connections;
+mod shard;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use xds_api::envoy::config::listener::v3::Listener;
+use xds_api::maille::v1::{self, gateway_listener::Protocol};
+use xds_api::type_url::TypeUrl;
+
+use crate::model::Mesh;
+use crate::model::gateway::{
+    BackendCertificate, Certificate, ClientValidation, ListenerProtocol, ResolvedGateway,
+    ResolvedListener, listener_policies, resolve,
+};
+use crate::model::kinds::GatewayParametersSpec;
+use crate::model::kinds::gateway::GATEWAY_LEVEL;
+use crate::xds::names::GatewayResource;
+use crate::xds::translate::gateway_policy::PolicySite;
+use crate::xds::translate::messages::metadata;
+use crate::xds::translate::{TranslatedResource, cluster_links};
+
+/// Translates the listener or a shard. Both exist even if the Gateway serves no listener.
+pub(super) fn translate(
+    mesh: &Mesh,
+    name: Arc<str>,
+    resource: &GatewayResource,
+) -> Option<TranslatedResource> {
+    if mesh.level() < GATEWAY_LEVEL {
+        return None;
+    }
+    let gateway = resolve(mesh, &resource.gateway)?;
+    Some(match resource.shard {
+        Some(number) => shard::translate(mesh, name, &gateway, number),
+        None => gateway_listener(mesh, name, &gateway),
+    })
+}
+
+fn gateway_listener(mesh: &Mesh, name: Arc<str>, gateway: &ResolvedGateway) -> TranslatedResource {
+    let mut clusters = BTreeSet::new();
+    let mut by_port = BTreeMap::<u16, Vec<v1::GatewayListener>>::new();
+    for listener in gateway.served() {
+        let message = listener_message(mesh, gateway, listener, &mut clusters);
+        by_port.entry(listener.port).or_default().extend(message);
+    }
+    let ports = by_port
+        .into_iter()
+        .map(|(port, listeners)| v1::GatewayPort {
+            port: u32::from(port),
+            listeners,
+            client_validation: gateway.client_validation.get(&port).map(client_validation),
+        });
+    let backend = &gateway.backend_certificate;
+    let message = v1::Gateway {
+        namespace: gateway.name.namespace.clone(),
+        name: gateway.name.name.clone(),
+        ports: ports.collect(),
+        edge: Some(edge(&gateway.parameters)),
+        backend_certificate: match backend {
+            BackendCertificate::Valid(valid) => Some(certificate(valid)),
+            BackendCertificate::None | BackendCertificate::Invalid => None,
+        },
+        is_backend_certificate_invalid: matches!(backend, BackendCertificate::Invalid),
+        addresses: gateway.addresses.iter().map(ToString::to_string).collect(),
+    };
+    let listener = Listener {
+        name: name.to_string(),
+        metadata: metadata(&message),
+        ..Default::default()
+    };
+    let mut links = cluster_links(clusters);
+    links.extend(GatewayResource::shards(&gateway.name).map(|name| (TypeUrl::Route, name)));
+    TranslatedResource::new(name, &listener, links)
+}
+
+/// Translates a listener, and adds the clusters of its connection routes to `clusters`.
+fn listener_message(
+    mesh: &Mesh,
+    gateway: &ResolvedGateway,
+    listener: &ResolvedListener,
+    clusters: &mut BTreeSet<Arc<str>>,
+) -> Option<v1::GatewayListener> {
+    let protocol = match listener.protocol? {
+        ListenerProtocol::Http => Protocol::Http,
+        ListenerProtocol::Https => Protocol::Https,
+        ListenerProtocol::TlsPassthrough => Protocol::TlsPassthrough,
+        ListenerProtocol::TlsTerminate => Protocol::TlsTerminate,
+        ListenerProtocol::Tcp => Protocol::Tcp,
+    };
+    let site = PolicySite {
+        mesh,
+        gateway: &gateway.name,
+        port: listener.port,
+    };
+    let mut routes = Vec::new();
+    if !matches!(protocol, Protocol::Http | Protocol::Https) {
+        for route in gateway.connection_routes(mesh, listener) {
+            routes.push(connections::translate(site, listener, route, clusters));
+        }
+    }
+    Some(v1::GatewayListener {
+        id: listener.id.clone(),
+        protocol: protocol as i32,
+        hostname: listener.hostname.clone(),
+        certificates: listener.certificates.iter().map(certificate).collect(),
+        routes,
+        policy: site.translate(&listener_policies(mesh, gateway, listener)),
+    })
+}
+
+fn certificate(certificate: &Certificate) -> v1::GatewayCertificate {
+    let secret = certificate.spec();
+    let chain = secret.chain();
+    v1::GatewayCertificate {
+        secret: certificate.name.to_string(),
+        chain: chain.iter().map(|der| der.to_vec().into()).collect(),
+        key_id: secret.key_id.clone(),
+    }
+}
+
+fn client_validation(validation: &ClientValidation) -> v1::ClientValidation {
+    let roots = validation.roots.iter();
+    v1::ClientValidation {
+        roots: roots.map(|der| der.to_vec().into()).collect(),
+        allow_insecure_fallback: validation.allow_insecure_fallback,
+    }
+}
+
+fn edge(parameters: &GatewayParametersSpec) -> v1::GatewayEdge {
+    v1::GatewayEdge {
+        trusted_hops: parameters.trusted_hops,
+        proxy_protocol: parameters.proxy_protocol,
+        max_connections: parameters.max_connections(),
+        max_connections_per_client: parameters.max_connections_per_client(),
+        header_timeout_millis: parameters.header_timeout().as_millis(),
+        body_timeout_millis: parameters.body_timeout().as_millis(),
+        idle_timeout_millis: parameters.idle_timeout().as_millis(),
+    }
+}

@@ -1,0 +1,114 @@
+//! The HTTP routes of one hostname of a Gateway.
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use xds_api::envoy::config::route::v3::Route;
+use xds_api::gateway::POLICY_KEY;
+
+use super::action::ActionBuilder;
+use super::{RouteCandidate, candidates, drop_unsupported, fault};
+use crate::model::gateway::rule_policies;
+use crate::model::kinds::http_route::mirror::all_backends;
+use crate::model::kinds::http_route::{Filter, Rule};
+use crate::model::{Kind, Mesh, ObjectKey};
+use crate::xds::names::ServicePortRef;
+use crate::xds::scope::Dialect;
+use crate::xds::translate::gateway_policy::PolicySite;
+use crate::xds::translate::messages::pack;
+use crate::xds::translate::upstream::policy::{PortPolicy, policy};
+
+/// Translates `routes`, which must be in the order that breaks ties, and adds the clusters that
+/// they reference to `clusters`.
+///
+/// Gateway API has no precedence between the two kinds. If a hostname has both, the `GRPCRoute`s
+/// come first, and match only gRPC calls.
+pub(crate) fn host_routes(
+    site: PolicySite<'_>,
+    routes: &[&ObjectKey],
+    clusters: &mut BTreeSet<Arc<str>>,
+) -> Vec<Route> {
+    let is_grpc = |route: &ObjectKey| route.kind() == Kind::GrpcRoute;
+    let has_http = routes.iter().any(|route| !is_grpc(route));
+    let mut ranked: Vec<(&ObjectKey, RouteCandidate<'_>)> = Vec::new();
+    for &route in routes {
+        let found = candidates(site.mesh, &[route]);
+        ranked.extend(found.into_iter().map(|candidate| (route, candidate)));
+    }
+    ranked.sort_by_key(|(route, candidate)| (!is_grpc(route), candidate.precedence));
+    let mut out = Vec::new();
+    for (route, mut candidate) in ranked {
+        drop_unsupported(Dialect::Native, &mut candidate.rule);
+        apply_grants(site.mesh, route, &mut candidate.rule);
+        for mut translated in rule_routes(site, route, &candidate, clusters) {
+            if has_http && is_grpc(route) {
+                let condition = translated.r#match.get_or_insert_default();
+                condition.headers.push(fault::grpc_content_type());
+            }
+            out.push(translated);
+        }
+    }
+    out
+}
+
+/// Translates one match of a rule, with the rule's policies.
+fn rule_routes(
+    site: PolicySite<'_>,
+    route: &ObjectKey,
+    candidate: &RouteCandidate<'_>,
+    clusters: &mut BTreeSet<Arc<str>>,
+) -> Vec<Route> {
+    let traffic_policy = backend_policy(site.mesh, route, &candidate.rule);
+    let actions = ActionBuilder {
+        dialect: Dialect::Native,
+        mesh: site.mesh,
+        // Listeners share routes, so the proxy fills in the port.
+        listener_port: 0,
+        policy: &traffic_policy,
+    };
+    let translated = candidate.translate(&actions);
+    clusters.extend(translated.clusters);
+    let mut routes = translated.routes;
+    let policies = rule_policies(site.mesh, route, candidate.rule.name.as_deref());
+    if let Some(message) = site.translate(&policies) {
+        let packed = pack(&message);
+        for item in &mut routes {
+            let configs = &mut item.typed_per_filter_config;
+            configs.insert(POLICY_KEY.to_owned(), packed.clone());
+        }
+    }
+    let Some((name, spec)) = policies.fault else {
+        return routes;
+    };
+    let expand = |item| fault::with_faults(Dialect::Native, name, spec, item);
+    routes.into_iter().flat_map(expand).collect()
+}
+
+/// Returns the policy that supplies a rule's default timeout and retries. A Gateway's route has no
+/// parent Service, so it is that of the first backend that gets traffic.
+fn backend_policy(mesh: &Mesh, route: &ObjectKey, rule: &Rule) -> PortPolicy {
+    let mut backends = rule.backend_refs.iter();
+    match backends.find(|backend| backend.weight > 0 && backend.refused.is_none()) {
+        Some(backend) => policy(mesh, &ServicePortRef::of_backend(&route.name, backend)),
+        None => PortPolicy::default(),
+    }
+}
+
+/// Marks the backends and mirrors that a Gateway may not use. The stored marks are those for
+/// Service parents.
+fn apply_grants(mesh: &Mesh, route: &ObjectKey, rule: &mut Cow<'_, Rule>) {
+    let is_current = all_backends(&rule.backend_refs, &rule.filters)
+        .all(|(_, backend)| backend.refused == mesh.gateway_backend_refusal(route, backend));
+    if is_current {
+        return;
+    }
+    let rule = rule.to_mut();
+    let mirrors = rule.filters.iter_mut().filter_map(|filter| match filter {
+        Filter::RequestMirror { request_mirror } => Some(&mut request_mirror.backend_ref),
+        _ => None,
+    });
+    for backend in rule.backend_refs.iter_mut().chain(mirrors) {
+        backend.refused = mesh.gateway_backend_refusal(route, backend);
+    }
+}
