@@ -8,7 +8,8 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use maille_tests::binaries::Binaries;
 use maille_tests::cluster::Cluster;
-use maille_tests::mesh::object;
+use maille_tests::gateway::{GATEWAY, TestAuthority, gateway_spec, https_listener, listener};
+use maille_tests::mesh::{HOST, NAMESPACE, object};
 use maille_tests::process;
 use serde_json::{Value, json};
 
@@ -24,12 +25,10 @@ const SERVICES: [(&str, u16); 6] = [
     ("db-next", 5432),
 ];
 /// Kinds that examples show and Maille does not read.
-const FOREIGN_KINDS: [&str; 7] = [
+const FOREIGN_KINDS: [&str; 5] = [
     "Certificate",
     "Deployment",
-    "Namespace",
     "NetworkPolicy",
-    "ReferenceGrant",
     "RoleBinding",
     "ServiceAccount",
 ];
@@ -42,6 +41,7 @@ async fn every_yaml_example_is_valid() -> anyhow::Result<()> {
         let spec = json!({"selector": {"app": name}, "ports": [{"port": port}]});
         cluster.apply(&object("Service", name, &spec)).await?;
     }
+    cluster.apply(&assumed_gateway()?).await?;
     let (mut checked, mut errors) = (0, Vec::new());
     for page in Page::all()? {
         for block in page.blocks_in("yaml") {
@@ -55,6 +55,22 @@ async fn every_yaml_example_is_valid() -> anyhow::Result<()> {
     ensure!(checked > 0, "no page has an example");
     ensure!(errors.is_empty(), "{}", errors.join("\n"));
     Ok(())
+}
+
+/// Builds the Gateway `edge`, the Secret `site` and the ConfigMap `clients`, which the examples
+/// also assume in the namespace `shop`.
+fn assumed_gateway() -> anyhow::Result<String> {
+    let authority = TestAuthority::new("public root")?;
+    let listeners = [
+        listener("http", "HTTP", 80),
+        https_listener("https", 443, &["site"]),
+    ];
+    let objects = [
+        authority.issue(HOST)?.secret(NAMESPACE, "site"),
+        authority.config_map(NAMESPACE, "clients"),
+        object("Gateway", GATEWAY, &gateway_spec(&listeners)),
+    ];
+    Ok(objects.join("\n---\n"))
 }
 
 async fn validate(cluster: &Cluster, block: &Block) -> anyhow::Result<()> {

@@ -14,11 +14,12 @@ use maille_tests::binaries::{Binaries, repository};
 use maille_tests::tier::skip;
 
 /// Every installed unit.
-const UNITS: [&str; 4] = [
+const UNITS: [&str; 5] = [
     "maille-controller",
     "maille-proxy",
     "maille-agent",
     "maille-init",
+    "maille-gateway",
 ];
 /// The UID by which `maille-init` recognizes the sidecar.
 const PROXY_UID: &str = "2740";
@@ -127,6 +128,7 @@ fn unpacked_binaries_run_and_units_and_examples_are_valid() {
         ("maille-controller", "controller.yaml"),
         ("maille-proxy", "proxy.yaml"),
         ("maille-proxy", "proxy-shared.yaml"),
+        ("maille-proxy", "gateway.yaml"),
     ] {
         let file = root.join(format!("usr/share/doc/{name}/examples/{example}"));
         run(program(name).arg("check-config").arg("--config").arg(file));
@@ -210,7 +212,12 @@ fn check_units(root: &Path) {
         );
     }
     // These have keys in memory, so they must not dump core.
-    for name in ["maille-controller", "maille-proxy", "maille-agent"] {
+    for name in [
+        "maille-controller",
+        "maille-proxy",
+        "maille-agent",
+        "maille-gateway",
+    ] {
         assert_eq!(unit_value(&read(name), "LimitCORE"), "1", "{name}");
     }
     let proxy = read("maille-proxy");
@@ -334,7 +341,7 @@ fn packages_install_without_starting_anything_and_purge_without_a_trace() {
     assert_eq!(mode("var/lib/maille"), 0o700);
     let wants_dir = root.join("etc/systemd/system/multi-user.target.wants");
     let enabled = |unit: &str| wants_dir.join(format!("{unit}.service")).is_symlink();
-    assert_eq!(UNITS.map(enabled), [true, true, false, false]);
+    assert_eq!(UNITS.map(enabled), [true, true, false, false, false]);
 
     // Reinstall, as an upgrade does. The user's changes must be kept.
     let options = root.join("etc/maille/init.conf");

@@ -17,8 +17,8 @@ use crate::resource_limits::{MANY_SOCKETS, report_memory};
 
 const SLOW_HEAD: &str = "GET / HTTP/1.1\r\nhost: service.test\r\nx-slow: ";
 const SLOW_BODY: &str = "POST / HTTP/1.1\r\nhost: service.test\r\ncontent-length: 1000000\r\n\r\nx";
-/// The budget of a connection that has sent nothing: its socket and its task.
-const SILENT_KIB: u64 = 5;
+/// The budget of a connection that has sent nothing: its task, and the state of a handshake.
+const SILENT_KIB: u64 = 12;
 /// The budget of a TLS connection: its session, its buffers, and a request in flight.
 const TLS_KIB: u64 = 80;
 /// Growth that does not depend on the number of connections: pools and allocator overhead.

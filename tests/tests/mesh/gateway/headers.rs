@@ -40,7 +40,8 @@ async fn forwarded(client: &EdgeClient, line: &str) -> anyhow::Result<[String; 3
 
 pub(super) async fn check_forwarded_headers(fixture: &Fixture) -> anyhow::Result<()> {
     let (http, https) = (&fixture.http, &fixture.https);
-    let trusted = "203.0.113.1,203.0.113.2,127.0.0.1";
+    // The address before the trusted one is the client's own claim.
+    let trusted = "203.0.113.2,127.0.0.1";
     for (hops, client, line, expected) in [
         (0, https, "GET /", ["127.0.0.1", "https", "service.test"]),
         (0, http, FORGED, ["127.0.0.1", "http", "service.test"]),

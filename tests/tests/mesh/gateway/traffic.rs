@@ -1,10 +1,12 @@
 //! `maille stat`, `edges` and `tap` show a gateway's requests.
 
+use anyhow::ensure;
 use maille_tests::gateway::{http_route, prefix_rule};
 use maille_tests::mesh::service;
+use maille_tests::{subset, wait};
 use serde_json::json;
 
-use super::fixture::Fixture;
+use super::fixture::{Fixture, TIMEOUT};
 use crate::traffic::live::LiveCommand;
 
 pub(super) async fn check_commands_show_the_gateway(fixture: &Fixture) -> anyhow::Result<()> {
@@ -34,6 +36,10 @@ pub(super) async fn check_commands_show_the_gateway(fixture: &Fixture) -> anyhow
         "client": {"name": gateway}, "server": {"name": "one"}, "security": "mtls",
         "clientIdentity": fixture.proxy.identity(),
     });
-    let (line, edges) = ("edges --to svc/orders", json!({"edges": [edge]}));
-    admin.await_json(line, &edges).await.map(drop)
+    wait::until_slow("`maille edges` shows the gateway", TIMEOUT, async || {
+        let output = admin.json("edges").await?;
+        ensure!(subset::find(&output["edges"], &edge).is_some(), "{output}");
+        anyhow::Ok(())
+    })
+    .await
 }

@@ -59,7 +59,7 @@ impl User {
     }
 
     /// Waits until the JSON output of a command has the expected fields, and returns it.
-    pub(crate) async fn await_json(&self, line: &str, expected: &Value) -> anyhow::Result<Value> {
+    pub(super) async fn await_json(&self, line: &str, expected: &Value) -> anyhow::Result<Value> {
         let condition = format!("`maille {line}` shows {expected}");
         wait::until_slow(&condition, TIMEOUT, async || {
             let actual = self.json(line).await?;
