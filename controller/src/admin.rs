@@ -21,6 +21,7 @@ mod permissions;
 mod rollouts;
 mod rotation;
 mod read_batcher;
+mod secrets;
 mod server;
 mod strict_ports;
 mod tap;

@@ -14,6 +14,7 @@ mod feature;
 mod detect;
 mod faults;
 mod foreign_identities;
+mod gateways;
 mod jwt;
 mod rate_limits;
 mod table;
@@ -96,6 +97,9 @@ impl<'a> Audience<'a> {
     /// Returns the path and message of each setting that some of the clients do not fully support.
     fn differences(&self, object: &AnyObject) -> Vec<(String, String)> {
         let mut found = Vec::new();
+        if gateways::is_only_for_gateways(self.mesh, object) {
+            return found;
+        }
         for row in &TABLE {
             let Some(path) = (row.detect)(object) else {
                 continue;
@@ -117,6 +121,8 @@ impl<'a> Audience<'a> {
         let mut found = foreign_identities::find(self.mesh, object);
         found.extend(untargeted::empty_target(self.mesh, object));
         found.extend(jwt::ineffective_target(self.mesh, object));
+        found.extend(jwt::shared_verification(self.mesh, object));
+        found.extend(gateways::unserved(self.mesh, object));
         found.extend(trace_collector::unusable(self.mesh, object));
         found.extend(faults::headless_target(self.mesh, object));
         found.extend(rate_limits::foreign_backend(self.mesh, object));

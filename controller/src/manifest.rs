@@ -20,12 +20,17 @@ pub mod schema;
 mod validate;
 pub mod value;
 
+use std::sync::Arc;
+
 use crate::model::{
     AnyObject, Kind, Name, ObjectKey,
     kinds::{
         StringFormat,
+        gateway::GATEWAY_GROUP,
         http_route::mirror::all_backends_mut,
         mesh_settings::{SETTINGS_NAME, SETTINGS_NAMESPACE},
+        policy_target::TargetKind,
+        secret::PrivateKey,
     },
     limits::MAX_OBJECT_BYTES,
 };
@@ -61,6 +66,8 @@ pub struct ParsedObject {
     pub key: ObjectKey,
     /// The validated object.
     pub object: AnyObject,
+    /// The key of a Secret. It is not in `object` until the caller seals it.
+    pub private_key: Option<PrivateKey>,
     file: String,
     node: Node,
 }
@@ -89,8 +96,12 @@ fn object_key(object: &AnyObject) -> ObjectKey {
 /// avoids copies of a huge tree.
 const MAX_OBJECT_VALUES: usize = MAX_OBJECT_BYTES / 2;
 
-/// Validates one object. Returns `None` if `findings` has errors.
-fn parse_object(node: &mut Node, findings: &mut Findings) -> Result<Option<AnyObject>, Skip> {
+/// Validates one object, and separates a Secret's key from it. Returns `None` if `findings` has
+/// errors.
+fn parse_object(
+    node: &mut Node,
+    findings: &mut Findings,
+) -> Result<Option<(AnyObject, Option<PrivateKey>)>, Skip> {
     if !matches!(node.value, Value::Map(_)) {
         let message = format!(
             "expected an object with apiVersion, kind, metadata and spec, found {}",
@@ -103,6 +114,7 @@ fn parse_object(node: &mut Node, findings: &mut Findings) -> Result<Option<AnyOb
         return Ok(None);
     };
     normalize::object(node, kind, findings)?;
+    let body = normalize::take_body(node, kind, findings)?;
     let too_large = |findings: &mut Findings| {
         let message =
             format!("this {kind} is above the limit of {MAX_OBJECT_BYTES} bytes; split it");
@@ -116,14 +128,15 @@ fn parse_object(node: &mut Node, findings: &mut Findings) -> Result<Option<AnyOb
     if !findings.errors.is_empty() {
         return Ok(None);
     }
-    let Some(object) = deserialize(node, kind, findings) else {
+    let Some(mut object) = deserialize(node, kind, findings) else {
         return Ok(None);
     };
+    let private_key = body.fill(&mut object);
     if object.to_json().len() > MAX_OBJECT_BYTES {
         return too_large(findings);
     }
     validate::object(&object, node, findings);
-    Ok(findings.errors.is_empty().then_some(object))
+    Ok(findings.errors.is_empty().then_some((object, private_key)))
 }
 
 fn check_fields(node: &Node, kind: Kind, findings: &mut Findings) {
@@ -162,7 +175,7 @@ fn check_name(metadata: &Node, kind: Kind, findings: &mut Findings) {
         return;
     };
     let checked = match kind {
-        Kind::Service | Kind::ExternalService => StringFormat::Label.check(name),
+        Kind::Service | Kind::ExternalService | Kind::Namespace => StringFormat::Label.check(name),
         Kind::MeshSettings if name != SETTINGS_NAME => Err(format!(
             "a mesh has only one MeshSettings; its name must be `{SETTINGS_NAME}`"
         )),
@@ -176,7 +189,7 @@ fn check_name(metadata: &Node, kind: Kind, findings: &mut Findings) {
 fn deserialize(node: &Node, kind: Kind, findings: &mut Findings) -> Option<AnyObject> {
     let mut json = node.to_strict_json();
     json["apiVersion"] = kind.api_version().into();
-    if kind == Kind::MeshSettings {
+    if kind.is_cluster_scoped() {
         json["metadata"]["namespace"] = SETTINGS_NAMESPACE.into();
     }
     match AnyObject::from_json(kind, &json.to_string()) {
@@ -191,12 +204,24 @@ fn deserialize(node: &Node, kind: Kind, findings: &mut Findings) -> Option<AnyOb
     }
 }
 
-/// Replaces the API group `core` with its short form, so that equal objects serialize identically.
+/// Gives API groups their stored form, so that equal objects serialize identically, and so that the
+/// feature level can gate references to the newer kinds.
 fn canonicalize(mut object: AnyObject) -> AnyObject {
+    if let AnyObject::AuthorizationPolicy(policy) = &mut object
+        && let Some(target) = &mut Arc::make_mut(policy).spec.target_ref
+        && target.kind != TargetKind::Service
+    {
+        GATEWAY_GROUP.clone_into(&mut target.group);
+    }
     let Some(route) = object.route_mut() else {
         return object;
     };
     let (parents, rules) = route.parts_mut();
+    for parent in parents.iter_mut() {
+        if parent.kind.has_listeners() && parent.group.is_empty() {
+            GATEWAY_GROUP.clone_into(&mut parent.group);
+        }
+    }
     let parents = parents.iter_mut().map(|parent| &mut parent.group);
     let backends = rules
         .into_iter()

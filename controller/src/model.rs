@@ -11,12 +11,14 @@
 pub mod response;
 pub mod apply;
 pub mod attachment;
+mod backend_tls;
 pub mod codec;
 pub mod command;
 pub mod egress;
 pub mod endpoint;
 pub mod exposure;
 mod fault_expiry;
+pub mod gateway;
 pub mod instance;
 pub mod issuance;
 pub mod key_sets;

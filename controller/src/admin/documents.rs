@@ -21,7 +21,7 @@ use crate::{
         command::{DeleteObject, PutObject, WriteObjects},
         kinds::{http_route::mirror::all_backends, metadata::DEFAULT_NAMESPACE, route::ParentRef},
         limits::MAX_WRITE_BYTES,
-        mesh::settings_name,
+        mesh::cluster_name,
     },
 };
 
@@ -33,7 +33,8 @@ const MAX_REPORTED_ERRORS: usize = 100;
 pub(super) struct WritePlan {
     pub(super) write: WriteObjects,
     pub(super) warnings: Vec<String>,
-    objects: Vec<ParsedObject>,
+    /// For an apply, these are in the order of `write.puts`.
+    pub(super) objects: Vec<ParsedObject>,
     /// The objects of mesh kinds that the documents define but the mesh skips.
     pub(super) skipped: Vec<ObjectKey>,
     /// The memory of the parsed documents, in bytes.
@@ -177,7 +178,11 @@ impl WritePlan {
             let Some(route) = object.route_mut() else {
                 continue;
             };
-            let is_local = |parent: &ParentRef| parent.service(name).namespace == name.namespace;
+            // The model requires a grant for the backends of a Gateway's route.
+            let is_local = |parent: &ParentRef| {
+                let service = parent.service(name);
+                service.is_some_and(|service| service.namespace == name.namespace)
+            };
             if !route.parents().iter().any(is_local) {
                 continue;
             }
@@ -236,7 +241,7 @@ impl WritePlan {
 }
 
 /// Returns INVALID_ARGUMENT, with the validation errors as `maille.v1.Problems` in its details.
-fn validation_status(mut problems: Vec<ManifestProblem>) -> Status {
+pub(super) fn validation_status(mut problems: Vec<ManifestProblem>) -> Status {
     problems.sort();
     let count = problems.len();
     let message = match problems.as_slice() {
@@ -284,10 +289,10 @@ pub(super) fn parse_kind(name: &str) -> Result<Kind, Status> {
     kind::from_alias(name).ok_or_else(|| Status::invalid_argument(kind::unknown_alias(name)))
 }
 
-/// Qualifies an object name. `MeshSettings` has a fixed namespace; others default to `default`.
+/// Qualifies an object name. A cluster-scoped kind has a fixed namespace; others use `default`.
 pub(super) fn qualify(kind: Kind, namespace: &str, name: &str) -> Name {
     match (kind, namespace) {
-        (Kind::MeshSettings, _) => Name::new(settings_name().namespace, name),
+        _ if kind.is_cluster_scoped() => cluster_name(name),
         (_, "") => Name::new(DEFAULT_NAMESPACE, name),
         _ => Name::new(namespace, name),
     }

@@ -13,6 +13,7 @@ use super::{
 };
 use crate::{
     consensus::{Consensus, ConsensusError},
+    identity::KeySealer,
     model::ApplyResult,
     raft::{Consistency, Raft, StateRead},
 };
@@ -52,6 +53,7 @@ pub struct MeshObjects {
     consensus: Arc<dyn Consensus>,
     reader: Arc<dyn StateReader>,
     controller: String,
+    sealer: Option<KeySealer>,
 }
 
 impl MeshObjects {
@@ -65,6 +67,15 @@ impl MeshObjects {
             consensus,
             reader,
             controller: controller.into(),
+            sealer: None,
+        }
+    }
+
+    /// Lets the backend store Secrets that have a private key.
+    pub fn with_sealer(self, sealer: KeySealer) -> Self {
+        Self {
+            sealer: Some(sealer),
+            ..self
         }
     }
 
@@ -102,7 +113,9 @@ impl ObjectBackend for MeshObjects {
         principal: &Principal,
         request: api::ApplyRequest,
     ) -> Result<api::ApplyResponse, Status> {
-        let plan = budget::plan_puts(request.documents, request.namespace).await?;
+        let mut plan = budget::plan_puts(request.documents, request.namespace).await?;
+        plan.seal_keys(principal, &*self.consensus, self.sealer.as_ref())
+            .await?;
         let (key, dry_run) = ((request.client, request.sequence), request.dry_run);
         let applied = self.write(&plan, principal, key, dry_run).await?;
         let mut state = self.consensus.state().borrow().clone();
@@ -148,10 +161,14 @@ impl ObjectBackend for MeshObjects {
     ) -> Result<api::DeleteResponse, Status> {
         let key = (request.client.clone(), request.sequence);
         let (dry_run, ignore_not_found) = (request.dry_run, request.ignore_not_found);
+        let is_from_file = !request.documents.is_empty();
         let memory = budget::reserve(&request.documents).await?;
         let mut plan = memory
             .plan(move || documents::plan_deletes(&request))
             .await?;
+        if is_from_file {
+            plan.skip_undeletable(principal, &*self.consensus).await?;
+        }
         if ignore_not_found || !plan.skipped.is_empty() {
             // Authorize first, so that the response does not reveal which objects exist.
             plan.authorize(principal).await?;

@@ -1,7 +1,6 @@
 //! The permission that each RPC requires, as a certificate role and as a Kubernetes RBAC rule.
 //! `docs/guides/admin-access.md` documents the same table.
 
-use crate::manifest::kind;
 use crate::model::Kind;
 use crate::peer_ca::Role;
 
@@ -46,24 +45,17 @@ pub(super) const TAP: Permission = permission(Role::Editor, "create", "taps");
 
 /// The permission to view objects of a kind.
 pub(super) fn view(kind: Kind) -> Permission {
-    permission(Role::Viewer, "get", plural(kind))
+    permission(Role::Viewer, "get", kind.plural())
 }
 
 /// The permissions to write objects of a kind, whether or not they exist.
 pub(super) fn put(kind: Kind) -> [Permission; 2] {
-    ["create", "update"].map(|verb| permission(Role::Editor, verb, plural(kind)))
+    ["create", "update"].map(|verb| permission(Role::Editor, verb, kind.plural()))
 }
 
 /// The permission to delete objects of a kind.
 pub(super) fn delete(kind: Kind) -> Permission {
-    permission(Role::Editor, "delete", plural(kind))
-}
-
-/// Returns the kind's Kubernetes resource name.
-fn plural(kind: Kind) -> &'static str {
-    let mut aliases = kind::aliases(kind).iter();
-    let found = aliases.find(|name| name.ends_with('s'));
-    found.expect("every kind has a plural alias")
+    permission(Role::Editor, "delete", kind.plural())
 }
 
 #[cfg(test)]
@@ -72,7 +64,10 @@ mod tests {
 
     #[test]
     fn kinds_are_named_as_in_kubernetes() {
-        let expected = "services httproutes grpcroutes tlsroutes tcproutes workloads authorizationpolicies trafficpolicies faultpolicies jwtpolicies ratelimitpolicies externalservices backendtlspolicies meshsettings";
-        assert_eq!(Kind::ALL.map(plural).join(" "), expected);
+        let expected = "services httproutes grpcroutes tlsroutes tcproutes workloads authorizationpolicies trafficpolicies faultpolicies jwtpolicies ratelimitpolicies externalservices backendtlspolicies gateways listenersets gatewayclasses gatewayparameters referencegrants secrets configmaps namespaces meshsettings";
+        assert_eq!(
+            Kind::ALL.map(|kind| view(kind).resource).join(" "),
+            expected
+        );
     }
 }

@@ -12,7 +12,7 @@ use xds_api::spiffe::SpiffeId;
 
 use super::permissions::Permission;
 use crate::identity::now;
-use crate::model::{ApplyResult, Command, Kind, ObjectKey, Proposal, State};
+use crate::model::{ApplyResult, Command, ObjectKey, Proposal, State};
 use crate::peer_ca::{AccessRequest, AdminGrant, K8sRbac, K8sUser, Role};
 use crate::pki::{self, CertificateInfo};
 use crate::tls::Caller;
@@ -200,8 +200,7 @@ impl Principal {
         permission: Permission,
     ) -> Result<(), Status> {
         let namespace = match (&self.authorizer, key.kind()) {
-            // MeshSettings are cluster-scoped in Kubernetes.
-            (Authorizer::Rbac(_), Kind::MeshSettings) => "",
+            (Authorizer::Rbac(_), kind) if kind.is_cluster_scoped() => "",
             _ => key.name.namespace.as_str(),
         };
         self.require_in_namespace(namespace, permission).await

@@ -12,6 +12,7 @@ use super::documents::{self, WritePlan};
 use super::{Principal, budget, permissions};
 use crate::consensus::{Consensus, accepted};
 use crate::fleet::ClientsBackend;
+use crate::identity::KeySealer;
 use crate::model::command::{MoveRollout, RolloutStep, StageObjects, WriteObjects};
 use crate::model::rollout::bucket;
 use crate::model::{ApplyResult, Command, Name, State};
@@ -21,6 +22,7 @@ use crate::model::{ApplyResult, Command, Name, State};
 pub(super) struct RolloutHandler {
     consensus: Arc<dyn Consensus>,
     clients: Arc<dyn ClientsBackend>,
+    sealer: KeySealer,
 }
 
 /// The sorted rollout buckets of the clients that a change affects.
@@ -59,8 +61,30 @@ impl AffectedClients {
 }
 
 impl RolloutHandler {
-    pub(super) fn new(consensus: Arc<dyn Consensus>, clients: Arc<dyn ClientsBackend>) -> Self {
-        Self { consensus, clients }
+    pub(super) fn new(
+        consensus: Arc<dyn Consensus>,
+        clients: Arc<dyn ClientsBackend>,
+        sealer: KeySealer,
+    ) -> Self {
+        Self {
+            consensus,
+            clients,
+            sealer,
+        }
+    }
+
+    /// Plans an apply that the principal may perform.
+    async fn plan(
+        &self,
+        principal: &Principal,
+        documents: Vec<api::Document>,
+        namespace: String,
+    ) -> Result<WritePlan, Status> {
+        let mut plan = budget::plan_puts(documents, namespace).await?;
+        plan.seal_keys(principal, &*self.consensus, Some(&self.sealer))
+            .await?;
+        plan.authorize(principal).await?;
+        Ok(plan)
     }
 
     /// Reports what an apply would do and which clients it would affect. Writes nothing.
@@ -69,8 +93,8 @@ impl RolloutHandler {
         principal: &Principal,
         request: &api::PreviewRequest,
     ) -> Result<api::PreviewResponse, Status> {
-        let plan = budget::plan_puts(request.documents.clone(), request.namespace.clone()).await?;
-        plan.authorize(principal).await?;
+        let (files, namespace) = (request.documents.clone(), request.namespace.clone());
+        let plan = self.plan(principal, files, namespace).await?;
         let viewer = principal.scoped_to(permissions::VIEW_PROXIES).await?;
         let state = self.consensus.read().await?;
         let applied = plan.accepted(plan.dry_run(&state, principal.as_str()))?;
@@ -95,8 +119,8 @@ impl RolloutHandler {
         request: api::StageRequest,
     ) -> Result<api::StageResponse, Status> {
         check_share(request.share)?;
-        let plan = budget::plan_puts(request.documents, request.namespace).await?;
-        plan.authorize(principal).await?;
+        let (files, namespace) = (request.documents, request.namespace);
+        let plan = self.plan(principal, files, namespace).await?;
         let write = plan.write.clone();
         let salt = salt(&request.client, request.sequence);
         let stage = |write: WriteObjects, through: u32, share: u32| {

@@ -39,7 +39,7 @@ use super::unhealthy::UnhealthyServices;
 use super::{Authenticator, Principal, documents, strict_ports, validate, view};
 use crate::consensus::Consensus;
 use crate::fleet::{ClientsBackend, TrafficBackend};
-use crate::identity::Authority;
+use crate::identity::{Authority, KeySealer};
 use crate::model::kinds::metadata::DEFAULT_NAMESPACE;
 use crate::model::{Kind, Name, ObjectKey};
 use crate::peer_ca::Role;
@@ -85,6 +85,7 @@ pub struct AdminService {
     authority: AuthorityHandler,
     authenticator: Authenticator,
     consensus: Arc<dyn Consensus>,
+    sealer: KeySealer,
     read_batcher: Arc<ReadBatcher>,
 }
 
@@ -107,6 +108,7 @@ impl AdminService {
         let consensus = backends.authority.consensus();
         Self {
             consensus: Arc::clone(consensus),
+            sealer: backends.authority.key_sealer(),
             read_batcher: Arc::default(),
             health: HealthHandler {
                 cluster: Arc::clone(&backends.cluster),
@@ -118,7 +120,11 @@ impl AdminService {
             cluster: backends.cluster,
             tokens: TokenHandler::new(Arc::clone(consensus)),
             revocations: RevocationHandler::new(&backends.authority),
-            rollouts: RolloutHandler::new(Arc::clone(consensus), Arc::clone(&backends.clients)),
+            rollouts: RolloutHandler::new(
+                Arc::clone(consensus),
+                Arc::clone(&backends.clients),
+                backends.authority.key_sealer(),
+            ),
             rotation: RotationHandler::new(
                 backends.authority.clone(),
                 Arc::clone(&backends.clients),
@@ -182,14 +188,26 @@ impl Admin for AdminService {
             (false, "") => DEFAULT_NAMESPACE,
             (false, namespace) => namespace,
         };
+        let mut hidden = Vec::new();
         for kind in documents::parse_kinds(&query.kind)? {
             let key = ObjectKey::new(kind, Name::new(namespace, ""));
-            principal
-                .require_on_object(&key, permissions::view(kind))
-                .await?;
+            let allowed = principal.require_on_object(&key, permissions::view(kind));
+            match allowed.await {
+                // `all` also works with a role that does not know the gateway kinds.
+                Err(denied)
+                    if denied.code() == tonic::Code::PermissionDenied
+                        && query.kind == "all"
+                        && kind.is_gateway_kind() =>
+                {
+                    hidden.push(kind.name());
+                }
+                result => result?,
+            }
         }
-        let response = self.objects.get(request.into_inner());
-        response.await.map(Response::new)
+        let mut response = self.objects.get(request.into_inner()).await?;
+        let objects = &mut response.objects;
+        objects.retain(|object| hidden.iter().all(|kind| *kind != object.kind));
+        Ok(Response::new(response))
     }
 
     async fn delete(&self, request: Request<DeleteRequest>) -> RpcResult<DeleteResponse> {
@@ -203,7 +221,9 @@ impl Admin for AdminService {
         request: Request<api::ValidateRequest>,
     ) -> RpcResult<api::ValidateResponse> {
         let principal = self.authenticator.authenticate(&request)?;
-        let response = validate::validate(&principal, &*self.consensus, request.into_inner()).await;
+        let request = request.into_inner();
+        let response =
+            validate::validate(&principal, &*self.consensus, &self.sealer, request).await;
         response.map(Response::new)
     }
 

@@ -145,7 +145,7 @@ fn affected_services(old: &Mesh, new: &Mesh) -> BTreeSet<Name> {
             }
             MeshChange::Object(key) if key.kind().is_route() => {
                 let parents = old.parents_of(&key).iter().chain(new.parents_of(&key));
-                services.extend(parents.map(|parent| parent.service(&key.name)));
+                services.extend(parents.filter_map(|parent| parent.service(&key.name)));
             }
             MeshChange::Object(key) if key.kind() != Kind::Workload => {}
             MeshChange::Object(ObjectKey { name, .. }) | MeshChange::Instance(name) => {

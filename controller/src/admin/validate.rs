@@ -5,18 +5,21 @@ use xds_api::maille::v1::{self as api, object_result::Outcome};
 
 use super::{Principal, budget, permissions};
 use crate::consensus::Consensus;
+use crate::identity::KeySealer;
 use crate::model::command::PutObject;
 
 /// Parses the documents. The caller needs permission to read their objects, not to write them.
 pub(super) async fn validate(
     principal: &Principal,
     consensus: &dyn Consensus,
+    sealer: &KeySealer,
     request: api::ValidateRequest,
 ) -> Result<api::ValidateResponse, Status> {
     if request.documents.is_empty() {
         return Ok(api::ValidateResponse::default());
     }
-    let plan = budget::plan_puts(request.documents, request.namespace).await?;
+    let mut plan = budget::plan_puts(request.documents, request.namespace).await?;
+    plan.seal_keys(principal, consensus, Some(sealer)).await?;
     for PutObject { key, .. } in &plan.write.puts {
         principal
             .require_on_object(key, permissions::view(key.kind()))

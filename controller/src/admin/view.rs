@@ -3,10 +3,12 @@
 mod egress;
 mod explain;
 mod fault_policy;
+mod gateway;
 mod implicit;
 mod jwt_policy;
 mod rate_limit_policy;
 mod routes;
+mod secret;
 mod settings;
 
 use serde_json::{Value, json};
@@ -17,12 +19,13 @@ use super::documents::{parse_kinds, qualify};
 use crate::capabilities::Audience;
 use crate::model::{
     AnyObject, Health, Kind, Mesh, MeshMode, Name, ObjectKey, ServiceEndpoint,
+    gateway::Resolver,
     kinds::{
         AuthorizationPolicySpec, PortRef, ServiceSpec, TrafficPolicySpec,
-        authorization_policy::TargetRef,
+        authorization_policy::TargetRef, policy_target::TargetKind,
     },
     mesh::{ObjectEntry, StoredObject},
-    references,
+    references::{self, conditions::RouteCondition},
 };
 use crate::xds;
 
@@ -34,6 +37,7 @@ pub(super) use explain::explain;
 pub(super) fn list(mesh: &Mesh, request: &api::GetRequest) -> Result<Vec<api::Object>, Status> {
     let kinds = parse_kinds(&request.kind)?;
     let audience = &Audience::new(mesh);
+    let gateways = &mut Resolver::new(mesh);
     let mut listed = Vec::new();
     for &kind in &kinds {
         let namespace = qualify(kind, &request.namespace, "").namespace;
@@ -44,13 +48,13 @@ pub(super) fn list(mesh: &Mesh, request: &api::GetRequest) -> Result<Vec<api::Ob
         let stored = mesh.list_stored(kind).into_iter();
         let mut objects: Vec<api::Object> = stored
             .filter(|(name, _)| is_selected(name))
-            .map(|(name, stored)| to_proto(mesh, audience, kind, name, stored))
+            .map(|(name, stored)| to_proto(gateways, audience, kind, name, stored))
             .collect();
         if kinds.len() == 1 {
             let implicit = implicit::list(mesh, kind, is_selected);
             objects.extend(implicit.iter().map(|item| api::Object {
                 implicit: true,
-                ..to_proto(mesh, audience, kind, &item.name, item.as_stored())
+                ..to_proto(gateways, audience, kind, &item.name, item.as_stored())
             }));
             objects.sort_by(|a, b| (&a.namespace, &a.name).cmp(&(&b.namespace, &b.name)));
         }
@@ -68,21 +72,21 @@ struct ObjectView {
     wide: Vec<(&'static str, String)>,
 }
 
-fn to_proto(
-    mesh: &Mesh,
-    audience: &Audience<'_>,
+fn object_view(
+    gateways: &mut Resolver<'_>,
     kind: Kind,
     name: &Name,
     stored: StoredObject<'_>,
-) -> api::Object {
-    let view = match kind {
+) -> Option<ObjectView> {
+    let mesh = gateways.mesh();
+    match kind {
         Kind::Service => mesh
             .services()
             .get(name)
             .map(|entry| service_view(mesh, name, entry)),
         kind if kind.is_route() => {
             let key = ObjectKey::new(kind, name.clone());
-            Some(routes::route_view(mesh, &key, stored.changed_at))
+            Some(routes::route_view(gateways, &key, stored.changed_at))
         }
         Kind::Workload => Some(workload_view(mesh, name)),
         Kind::AuthorizationPolicy => mesh
@@ -98,9 +102,26 @@ fn to_proto(
         Kind::RateLimitPolicy => rate_limit_policy::rate_limit_policy_view(mesh, name),
         Kind::ExternalService => egress::external_service_view(mesh, name),
         Kind::BackendTlsPolicy => egress::tls_policy_view(mesh, name),
+        Kind::Gateway => gateway::gateway_view(gateways, name),
+        Kind::ListenerSet => gateway::listener_set_view(gateways, name),
+        Kind::GatewayClass => gateway::class_view(mesh, name),
+        Kind::GatewayParameters => gateway::parameters_view(mesh, name),
+        Kind::ReferenceGrant => gateway::grant_view(mesh, name),
+        Kind::Secret => secret::secret_view(mesh, name),
+        Kind::ConfigMap => secret::config_map_view(mesh, name),
+        Kind::Namespace => gateway::namespace_view(mesh, name),
         _ => Some(settings::settings_view(mesh)),
-    };
-    let mut view = view.unwrap_or_default();
+    }
+}
+
+fn to_proto(
+    gateways: &mut Resolver<'_>,
+    audience: &Audience<'_>,
+    kind: Kind,
+    name: &Name,
+    stored: StoredObject<'_>,
+) -> api::Object {
+    let mut view = object_view(gateways, kind, name, stored).unwrap_or_default();
     // Stored objects were validated before they were written.
     let parsed = AnyObject::from_json(kind, stored.json).ok();
     let condition = parsed.as_ref().and_then(|any| audience.condition(any));
@@ -108,7 +129,10 @@ fn to_proto(
         let condition = routes::condition_json(&condition, stored.changed_at);
         add_condition(&mut view.status, &condition);
     }
-    let mut text = stored.json.to_string();
+    let mut text = match kind {
+        Kind::Secret | Kind::ConfigMap => secret::public_json(parsed.as_ref()),
+        _ => stored.json.to_string(),
+    };
     if !view.status.is_null() {
         // Canonical JSON is one object, so its last byte is the closing brace.
         text.truncate(text.len() - 1);
@@ -274,12 +298,17 @@ fn authorization_policy_view(
             let text = pairs.collect::<Vec<_>>().join(",");
             (text, mesh.select(&name.namespace, labels))
         }
+        (None, Some(target)) if target.kind != TargetKind::Service => {
+            (target.to_string(), Vec::new())
+        }
         (None, Some(target)) => {
             let service = Name::new(name.namespace.as_str(), target.name.as_str());
             let service = mesh.services().get(&service);
             let found =
                 service.map(|entry| mesh.select(&name.namespace, &entry.object.spec.selector));
-            (target_text(target), found.unwrap_or_default())
+            let port = target.port.map(|port| format!(":{port}"));
+            let text = format!("{}{}", target.name, port.unwrap_or_default());
+            (text, found.unwrap_or_default())
         }
         (None, None) => (
             "entire namespace".to_owned(),
@@ -287,6 +316,16 @@ fn authorization_policy_view(
         ),
     };
     let workloads: Vec<String> = workloads.into_iter().map(|item| item.name).collect();
+    let mut status = json!({ "workloads": workloads });
+    let target_ref = spec.target_ref.as_ref();
+    if target_ref.is_some_and(|target| target.kind != TargetKind::Service) {
+        let key = ObjectKey::new(Kind::AuthorizationPolicy, name.clone());
+        let accepted = match references::check(mesh, mesh, &[key]).into_iter().next() {
+            None => RouteCondition::ok("Accepted"),
+            Some(problem) => RouteCondition::failed("Accepted", "Unfitting", problem.message),
+        };
+        status = json!({ "conditions": [routes::condition_json(&accepted, entry.changed_at)] });
+    }
     let audit = if spec.audit { " (audit)" } else { "" };
     ObjectView {
         cells: vec![
@@ -296,7 +335,7 @@ fn authorization_policy_view(
             ("workloads", workloads.len().to_string()),
         ],
         wide: Vec::new(),
-        status: json!({ "workloads": workloads }),
+        status,
     }
 }
 

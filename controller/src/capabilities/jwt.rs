@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::model::kinds::JwtPolicySpec;
-use crate::model::{AnyObject, Mesh, Name, in_namespace};
+use crate::model::{AnyObject, Kind, Mesh, Name, in_namespace};
 
 /// Finds an issuer whose keys the leader fetches.
 pub(super) fn fetched_keys(object: &AnyObject) -> Option<String> {
@@ -27,6 +27,32 @@ pub(super) fn claims(object: &AnyObject) -> Option<String> {
     })
 }
 
+/// Returns the field path and a warning if the policy of a Service's route shares a backend port
+/// with a policy that verifies tokens differently. A sidecar has one verification for each port.
+pub(super) fn shared_verification(mesh: &Mesh, object: &AnyObject) -> Option<(String, String)> {
+    let AnyObject::JwtPolicy(policy) = object else {
+        return None;
+    };
+    let name = Name::new(&*policy.metadata.namespace, &*policy.metadata.name);
+    let (spec, is_route) = (
+        &policy.spec,
+        policy.spec.target_ref.object_kind().is_route(),
+    );
+    let ports = mesh.enforcing_services(&name, &spec.target_ref);
+    let mut policies = in_namespace(mesh.jwt_policies(), &name.namespace);
+    let (other, _) = policies.find(|(other, entry)| {
+        let theirs = &entry.object.spec;
+        **other != name
+            && (is_route || theirs.target_ref.object_kind().is_route())
+            && (theirs.issuers != spec.issuers || theirs.claim_headers != spec.claim_headers)
+            && !ports.is_disjoint(&mesh.enforcing_services(other, &theirs.target_ref))
+    })?;
+    let text = format!(
+        "JWTPolicy {other} applies to the same backend port with other `issuers` or `claimHeaders`, so a sidecar may deny all requests of the route; use the same values in both"
+    );
+    Some(("spec.issuers".to_owned(), text))
+}
+
 /// Returns the field path and a warning if a policy protects no workload, or if it shares one with
 /// the policy of another Service.
 pub(super) fn ineffective_target(mesh: &Mesh, object: &AnyObject) -> Option<(String, String)> {
@@ -35,6 +61,7 @@ pub(super) fn ineffective_target(mesh: &Mesh, object: &AnyObject) -> Option<(Str
     };
     let namespace = &*policy.metadata.namespace;
     let workloads = |spec: &JwtPolicySpec| {
+        (spec.target_ref.object_kind() == Kind::Service).then_some(())?;
         let service = mesh.service(&Name::new(namespace, &*spec.target_ref.name))?;
         Some(BTreeSet::from_iter(
             mesh.select(namespace, &service.selector),

@@ -21,7 +21,7 @@ pub(super) fn mesh_wide(object: &AnyObject) -> Option<String> {
 pub(super) fn foreign_backend(mesh: &Mesh, object: &AnyObject) -> Option<(String, String)> {
     let (spec, metadata) = (spec(object)?, object.metadata());
     let policy = Name::new(&*metadata.namespace, &*metadata.name);
-    let mut backends = mesh.rate_limit_backends(&policy, spec).into_iter();
+    let mut backends = mesh.target_backends(&policy, &spec.target_ref).into_iter();
     let (service, _) = backends.find(|(service, _)| service.namespace != policy.namespace)?;
     let text = format!(
         "the backend {service} is in another namespace, so this policy does not limit it; add a policy there"

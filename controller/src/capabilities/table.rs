@@ -369,7 +369,7 @@ features! {
         detect: |object| detect::kind(object, Kind::ExternalService),
     }
     TlsOrigination {
-        label: "`BackendTLSPolicy`",
+        label: "`BackendTLSPolicy` for an `ExternalService`",
         envoy: Partial(
             "requests to wildcard hosts fail with status 503; `System` requires the file `/etc/ssl/certs/ca-certificates.crt`",
         ),

@@ -14,7 +14,8 @@ const PAGE_HEADER: &str = "\
 
 Maille configures three kinds of xDS client: its own `maille-proxy`, [Envoy](../guides/envoy.md) and
 [proxyless gRPC](../guides/proxyless-grpc.md) applications. The table shows how each of them handles
-each feature.
+each feature. A Gateway is always served by `maille-proxy`, so the routes and policies that only
+Gateways use have no such differences.
 
 - **supported**: the feature works as documented.
 - **ignored**: the setting is not sent to the client.

@@ -1,7 +1,7 @@
 //! Detection of policies whose target Service selects no workloads. Such a policy has no effect, so
 //! the workloads that it was meant for stay open to all clients unless another policy applies.
 
-use crate::model::{AnyObject, Mesh, Name};
+use crate::model::{AnyObject, Kind, Mesh, Name};
 
 /// Returns the field path and a warning if the policy targets such a Service.
 pub(super) fn empty_target(mesh: &Mesh, object: &AnyObject) -> Option<(String, String)> {
@@ -9,7 +9,9 @@ pub(super) fn empty_target(mesh: &Mesh, object: &AnyObject) -> Option<(String, S
         return None;
     };
     let namespace = &*policy.metadata.namespace;
-    let service = Name::new(namespace, &*policy.spec.target_ref.as_ref()?.name);
+    let target = policy.spec.target_ref.as_ref();
+    let target = target.filter(|target| target.object_kind() == Kind::Service)?;
+    let service = Name::new(namespace, &*target.name);
     let selector = &mesh.services().get(&service)?.object.spec.selector;
     mesh.select(namespace, selector).is_empty().then(|| {
         let text = format!(

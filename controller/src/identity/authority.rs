@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use super::issuance_writer::IssuanceWriter;
 use super::issue::IssuingCa;
 use super::seal::Keyring;
+use super::secret_keys::KeySealer;
 use super::server_tls::ServerTls;
 use super::service_account::TokenReviewer;
 use crate::config::RootFiles;
@@ -68,7 +69,7 @@ pub struct Authority {
 #[derive(Debug)]
 struct Inner {
     settings: AuthoritySettings,
-    keyring: Keyring,
+    keyring: Arc<Keyring>,
     consensus: Arc<dyn Consensus>,
     issuance_writer: IssuanceWriter,
     rate_limiter: RateLimiter,
@@ -91,7 +92,7 @@ impl Authority {
             IssuanceWriter::start(stage, Arc::clone(&consensus), &settings.controller);
         let inner = Arc::new(Inner {
             settings,
-            keyring,
+            keyring: Arc::new(keyring),
             consensus,
             issuance_writer,
             rate_limiter: RateLimiter::new("certificates", certify::BURST),
@@ -129,6 +130,13 @@ impl Authority {
     /// Returns the grace period in which an expired workload certificate can still be renewed.
     pub fn renew_expired_for(&self) -> Duration {
         self.inner.settings.renew_expired_for
+    }
+
+    /// Returns the sealer for the keys of Secrets.
+    pub fn key_sealer(&self) -> KeySealer {
+        KeySealer {
+            keyring: Arc::clone(&self.inner.keyring),
+        }
     }
 
     /// Returns the consensus handle, for services that read the replicated state.

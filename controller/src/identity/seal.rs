@@ -7,10 +7,10 @@
 
 use aws_lc_rs::aead::{AES_256_GCM_SIV, Aad, LessSafeKey, Nonce, UnboundKey};
 use aws_lc_rs::hkdf::{HKDF_SHA256, KeyType, Salt};
-use bytes::{BufMut, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 use zeroize::Zeroizing;
 
-use crate::model::{SealedSecret, State};
+use crate::model::{SealedSecret, State, codec::sha256};
 use crate::peer_ca::Kek;
 
 /// The name of the wrapped data key among the sealed secrets.
@@ -125,6 +125,29 @@ impl DataKey {
         encrypt(&self.bytes, cluster_id, name, &self.id, plaintext)
     }
 
+    /// Encrypts a secret that is stored within an object. The nonce derives from the name, and the
+    /// scope is empty, so that the object is unchanged if it is applied again.
+    pub(super) fn seal_inline(&self, name: &str, plaintext: &[u8]) -> Result<Bytes, SealError> {
+        let mut nonce = [0; NONCE_LEN];
+        nonce.copy_from_slice(&sha256(name.as_bytes())[..NONCE_LEN]);
+        let scope = [0; SCOPE_LEN];
+        Ok(encrypt_with(&self.bytes, scope, nonce, name, &self.id, plaintext)?.blob)
+    }
+
+    /// Decrypts the output of `seal_inline`.
+    pub(super) fn unseal_inline(
+        &self,
+        name: String,
+        blob: Bytes,
+    ) -> Result<Zeroizing<Vec<u8>>, SealError> {
+        let sealed = SealedSecret {
+            name,
+            sealed_by: self.id.clone(),
+            blob,
+        };
+        decrypt(&self.bytes, &sealed)
+    }
+
     /// Decrypts the named secret of the state.
     pub(super) fn unseal(
         &self,
@@ -188,11 +211,21 @@ fn encrypt(
     sealed_by: &str,
     plaintext: &[u8],
 ) -> Result<SealedSecret, SealError> {
-    let failed = || SealError::Encrypt(name.to_owned());
     let scope = *uuid::Uuid::parse_str(cluster_id)
-        .map_err(|_| failed())?
+        .map_err(|_| SealError::Encrypt(name.to_owned()))?
         .as_bytes();
-    let nonce: [u8; NONCE_LEN] = rand::random();
+    encrypt_with(key, scope, rand::random(), name, sealed_by, plaintext)
+}
+
+fn encrypt_with(
+    key: &[u8; KEY_LEN],
+    scope: [u8; SCOPE_LEN],
+    nonce: [u8; NONCE_LEN],
+    name: &str,
+    sealed_by: &str,
+    plaintext: &[u8],
+) -> Result<SealedSecret, SealError> {
+    let failed = || SealError::Encrypt(name.to_owned());
     // Reserve space for the tag: reallocating would leave a copy of the secret in memory.
     let mut sealed = Zeroizing::new(Vec::with_capacity(
         plaintext.len() + AES_256_GCM_SIV.tag_len(),
@@ -238,8 +271,6 @@ fn decrypt(key: &[u8; KEY_LEN], sealed: &SealedSecret) -> Result<Zeroizing<Vec<u
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use bytes::Bytes;
-
     use super::*;
 
     const CLUSTER: &str = "0c6a3a3e-6b0c-4b8f-9a54-000000000001";

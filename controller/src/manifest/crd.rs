@@ -7,7 +7,7 @@ use crate::model::Kind;
 use crate::model::kinds::{StringFormat, mesh_settings::SETTINGS_NAME};
 
 /// The kinds that Maille defines, as opposed to Kubernetes or Gateway API.
-pub const CUSTOM_KINDS: [Kind; 8] = [
+pub const CUSTOM_KINDS: [Kind; 9] = [
     Kind::Workload,
     Kind::AuthorizationPolicy,
     Kind::TrafficPolicy,
@@ -15,6 +15,7 @@ pub const CUSTOM_KINDS: [Kind; 8] = [
     Kind::JwtPolicy,
     Kind::RateLimitPolicy,
     Kind::ExternalService,
+    Kind::GatewayParameters,
     Kind::MeshSettings,
 ];
 
@@ -97,7 +98,7 @@ fn columns(kind: Kind) -> &'static [Column] {
         Kind::AuthorizationPolicy => &[
             ("Action", "string", ".spec.action"),
             ("Audit", "boolean", ".spec.audit"),
-            ("Service", "string", ".spec.targetRef.name"),
+            ("Target", "string", ".spec.targetRef.name"),
         ],
         Kind::TrafficPolicy => &[("Service", "string", ".spec.targetRef.name")],
         Kind::FaultPolicy => &[
@@ -105,7 +106,7 @@ fn columns(kind: Kind) -> &'static [Column] {
             ("Expires", "string", ".spec.expiresAt"),
         ],
         Kind::JwtPolicy => &[
-            ("Service", "string", ".spec.targetRef.name"),
+            ("Target", "string", ".spec.targetRef.name"),
             (
                 "Keys",
                 "string",
@@ -117,6 +118,7 @@ fn columns(kind: Kind) -> &'static [Column] {
             ("Scope", "string", ".spec.scope"),
         ],
         Kind::ExternalService => &[("Hosts", "string", ".spec.hosts")],
+        Kind::GatewayParameters => &[("Replicas", "integer", ".spec.replicas")],
         Kind::Workload => &[("Addresses", "string", ".spec.addresses")],
         Kind::MeshSettings => &[("mTLS", "string", ".spec.mtls.mode")],
         _ => &[],

@@ -6,9 +6,9 @@ use crate::model::Kind;
 const GROUPS: [(&str, &str); 9] = [
     (
         "",
-        "Binding ComponentStatus ConfigMap Endpoints Event LimitRange Namespace Node \
+        "Binding ComponentStatus Endpoints Event LimitRange Node \
          PersistentVolume PersistentVolumeClaim Pod PodTemplate ReplicationController \
-         ResourceQuota Secret ServiceAccount",
+         ResourceQuota ServiceAccount",
     ),
     (
         "apps",
@@ -29,22 +29,23 @@ const GROUPS: [(&str, &str); 9] = [
         "rbac.authorization.k8s.io",
         "ClusterRole ClusterRoleBinding Role RoleBinding",
     ),
-    (
-        "gateway.networking.k8s.io",
-        "BackendLBPolicy Gateway GatewayClass ListenerSet ReferenceGrant UDPRoute",
-    ),
+    ("gateway.networking.k8s.io", "BackendLBPolicy UDPRoute"),
 ];
 
 /// Returns whether an object belongs to Kubernetes or to another project.
 ///
-/// An object with the name of one of our kinds is never foreign, except for Knative's Service.
-/// Skipping another mesh's AuthorizationPolicy would leave its workloads unprotected.
+/// An object with the name of one of our kinds is never foreign, except for Knative's Service,
+/// and for the gateway kinds, whose names many projects use. Skipping another mesh's
+/// AuthorizationPolicy would leave its workloads unprotected.
 pub(super) fn is_foreign(api_version: &str, kind: &str) -> bool {
     let group = group(api_version);
     if group == "serving.knative.dev" {
         return true;
     }
-    if Kind::ALL.iter().any(|ours| ours.name() == kind) {
+    let is_ours = |ours: &Kind| {
+        ours.name() == kind && (!ours.is_gateway_kind() || group == self::group(ours.api_version()))
+    };
+    if Kind::ALL.iter().any(is_ours) {
         return false;
     }
     if GROUPS.iter().any(|(known, _)| *known == group) {

@@ -67,9 +67,10 @@ impl Collector {
         }
         let mut findings = Findings::bounded();
         match parse_object(&mut node, &mut findings) {
-            Ok(Some(object)) => self.add_object(ParsedObject {
+            Ok(Some((object, private_key))) => self.add_object(ParsedObject {
                 key: object_key(&object),
                 object,
+                private_key,
                 file: file.to_owned(),
                 node,
             }),

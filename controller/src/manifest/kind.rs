@@ -7,9 +7,9 @@ use super::{
     problem::Findings,
     schema::suggest,
 };
-use crate::model::Kind;
+use crate::model::{Kind, kinds::gateway::GATEWAY_GROUP};
 
-/// The versions of Gateway API whose routes have the fields of `v1`.
+/// The versions of Gateway API whose kinds have the fields of `v1`.
 const OLDER_ROUTE_VERSIONS: [&str; 3] = ["v1beta1", "v1alpha3", "v1alpha2"];
 
 /// Determines an object's kind from `apiVersion` and `kind`. Returns `None` after an error.
@@ -59,7 +59,7 @@ fn has_version(kind: Kind, api_version: &str) -> bool {
         group == foreign::group(kind.api_version()) && OLDER_ROUTE_VERSIONS.contains(&version)
     });
     api_version == kind.api_version()
-        || ((kind.is_route() || kind == Kind::BackendTlsPolicy) && is_older)
+        || (foreign::group(kind.api_version()) == GATEWAY_GROUP && is_older)
 }
 
 fn unknown_kind(api_version: &str, name: &str) -> String {
@@ -116,6 +116,14 @@ pub const fn aliases(kind: Kind) -> &'static [&'static str] {
         ],
         Kind::ExternalService => &["externalservice", "externalservices", "external"],
         Kind::BackendTlsPolicy => &["backendtlspolicy", "backendtlspolicies", "btlspolicy"],
+        Kind::Gateway => &["gateway", "gateways", "gtw", "gw"],
+        Kind::ListenerSet => &["listenerset", "listenersets", "lset"],
+        Kind::GatewayClass => &["gatewayclass", "gatewayclasses", "gc"],
+        Kind::GatewayParameters => &["gatewayparameters", "gatewayparameter"],
+        Kind::ReferenceGrant => &["referencegrant", "referencegrants", "refgrant"],
+        Kind::Secret => &["secret", "secrets"],
+        Kind::ConfigMap => &["configmap", "configmaps", "cm"],
+        Kind::Namespace => &["namespace", "namespaces", "ns"],
         Kind::MeshSettings => &["meshsettings", "meshsetting", "settings"],
     }
 }

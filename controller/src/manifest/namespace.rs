@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::{ManifestProblem, ParsedManifests, ParsedObject, problem::Findings, validate};
-use crate::model::{AnyObject, Kind, kinds::StringFormat};
+use crate::model::{AnyObject, kinds::StringFormat};
 
 const PATH: &str = "metadata.namespace";
 
@@ -15,7 +15,7 @@ impl ParsedManifests {
             return;
         }
         for parsed in &mut self.objects {
-            if parsed.key.kind() != Kind::MeshSettings {
+            if !parsed.key.kind().is_cluster_scoped() {
                 self.problems.extend(assign(parsed, namespace).err());
             }
         }

@@ -3,11 +3,13 @@
 //! The result is the object that the mesh would observe if Kubernetes had stored the manifest.
 //! Unknown fields are left in place, so that validation reports them.
 
+mod body;
 mod metadata;
 mod route;
 mod service;
 mod values;
 
+pub(super) use body::take_body;
 pub(super) use values::scalars;
 
 use super::{
@@ -26,7 +28,7 @@ pub(super) fn object(node: &mut Node, kind: Kind, findings: &mut Findings) -> Re
     if let Some(metadata) = node.get_mut("metadata") {
         metadata::normalize(metadata, kind, findings);
     }
-    let Some(spec) = node.get_mut("spec") else {
+    let Some(spec) = node.get_mut("spec").filter(|_| !kind.is_general_purpose()) else {
         return Ok(());
     };
     let shape = schema::spec(kind);
@@ -43,7 +45,6 @@ pub(super) fn object(node: &mut Node, kind: Kind, findings: &mut Findings) -> Re
     });
     let result = match kind {
         Kind::Service => service::normalize(spec, findings),
-        Kind::BackendTlsPolicy => skip_foreign_tls_policy(spec),
         kind if kind.is_route() => route::normalize(spec, kind, findings),
         _ => Ok(()),
     };
@@ -51,18 +52,6 @@ pub(super) fn object(node: &mut Node, kind: Kind, findings: &mut Findings) -> Re
     let is_known = |name: &str| shape.field(name).is_some();
     let mut names = spec.entries().iter().map(|(key, _)| key.name.as_str());
     if names.all(is_known) { result } else { Ok(()) }
-}
-
-/// Skips a `BackendTLSPolicy` that concerns only Gateways, because its targets are Services.
-fn skip_foreign_tls_policy(spec: &mut Node) -> Result<(), Skip> {
-    let is_foreign = values::items(spec, "targetRefs").is_some_and(|targets| {
-        let mut kinds = targets.iter().map(|it| it.get("kind").and_then(Node::text));
-        kinds.all(|kind| kind == Some("Service"))
-    });
-    if is_foreign {
-        return Err(Skip("none of its targetRefs has `kind: ExternalService`"));
-    }
-    Ok(())
 }
 
 /// Removes a field, with a warning if it has a value.

@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use super::schema::{self, Field, Presence, Shape};
-use crate::model::Kind::{self, GrpcRoute, HttpRoute, TcpRoute, TrafficPolicy};
+use crate::model::Kind::{self, Gateway, GrpcRoute, HttpRoute, TcpRoute, TrafficPolicy};
 
 /// The types that have a section of their own, as a heading and one field that has the type. Any
 /// other type is described wherever it occurs.
@@ -24,6 +24,9 @@ const SHARED: &[(&str, Kind, &str)] = &[
     ("RequestMirror", HttpRoute, "rules.filters.requestMirror"),
     ("Fraction", HttpRoute, "rules.filters.requestMirror.fraction"),
     ("CORS", HttpRoute, "rules.filters.cors"),
+    ("Listener", Gateway, "listeners"),
+    ("CertificateRef", Gateway, "listeners.tls.certificateRefs"),
+    ("AllowedNamespaces", Gateway, "allowedListeners.namespaces"),
     ("TargetRef", TrafficPolicy, "targetRef"),
     ("Balancer", TrafficPolicy, "balancer"),
     ("Retries", TrafficPolicy, "retries"),
@@ -52,7 +55,10 @@ pub fn markdown() -> String {
             &mut text,
             format_args!("\n## {name}\n\n`apiVersion: {version}`, `kind: {name}`\n\n{about}\n"),
         );
-        table(&mut text, "spec.", schema::spec(kind).fields());
+        let fields = schema::spec(kind).fields();
+        if !fields.is_empty() {
+            table(&mut text, &format!("{}.", kind.body_field()), fields);
+        }
     }
     text.push_str(SHARED_TYPES);
     for (name, shape) in shared() {

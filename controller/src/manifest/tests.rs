@@ -3,6 +3,7 @@
 
 mod kubernetes;
 mod round_trip;
+mod secrets;
 
 use serde_json::json;
 
@@ -117,7 +118,7 @@ fn routes_are_checked() {
         .join("\n---\n");
     insta::assert_snapshot!(output);
     let output = report(
-        "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {name: r, namespace: shop}\nspec: {parentRefs: [{kind: Gateway, name: g}, {kind: Service, name: a, namespace: other}], hostnames: [a], rules: [{backendRefs: [{name: a, port: 1}]}]}",
+        "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {name: r, namespace: shop}\nspec: {parentRefs: [{kind: Unknown, name: g}, {kind: Service, name: a, namespace: other}], hostnames: [a], rules: [{backendRefs: [{name: a, port: 1}]}]}",
     );
     insta::assert_snapshot!("parents", output);
 }

@@ -5,6 +5,7 @@
 mod authorization_policy;
 mod egress;
 mod fault_policy;
+mod gateway;
 mod grpc_route;
 mod http_route;
 mod jwt_policy;
@@ -55,6 +56,14 @@ pub(super) fn object(object: &AnyObject, node: &Node, findings: &mut Findings) {
         AnyObject::FaultPolicy(policy) => fault_policy::check(object, &policy.spec, validator),
         AnyObject::RateLimitPolicy(object) => rate_limit_policy::check(&object.spec, validator),
         AnyObject::MeshSettings(object) => mesh_settings::check(&object.spec, validator),
+        AnyObject::Gateway(object) => gateway::check(&object.spec, validator),
+        AnyObject::ListenerSet(object) => gateway::check_listener_set(&object.spec, validator),
+        AnyObject::GatewayParameters(object) => gateway::check_parameters(&object.spec, validator),
+        AnyObject::GatewayClass(_)
+        | AnyObject::ReferenceGrant(_)
+        | AnyObject::Secret(_)
+        | AnyObject::ConfigMap(_)
+        | AnyObject::Namespace(_) => {}
         AnyObject::ExternalService(object) => egress::check(&object.spec, validator),
         AnyObject::BackendTlsPolicy(object) => egress::check_tls_policy(&object.spec, validator),
     }

@@ -12,6 +12,8 @@ use super::{
 use crate::model::{Kind, kinds::Metadata};
 
 /// Validates a `spec` as strictly as a manifest's. Problems have field paths but no positions.
+///
+/// Never pass the data of a Secret. `SecretSpec::read` separates its key.
 pub fn read(kind: Kind, metadata: &Metadata, spec: &serde_json::Value) -> ParsedManifests {
     let document = json!({
         "apiVersion": kind.api_version(),
@@ -38,6 +40,7 @@ pub fn read(kind: Kind, metadata: &Metadata, spec: &serde_json::Value) -> Parsed
     let parsed = object.map(|object| ParsedObject {
         key: object_key(&object),
         object,
+        private_key: None,
         file: String::new(),
         node,
     });

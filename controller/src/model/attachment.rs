@@ -53,6 +53,24 @@ impl Mesh {
         found.unwrap_or_default()
     }
 
+    /// Returns a route's `hostnames`.
+    pub fn hostnames_of(&self, route: &ObjectKey) -> &[String] {
+        let name = &route.name;
+        let found = match route.kind() {
+            Kind::HttpRoute => (self.http_routes.get(name)).map(|it| &it.object.spec.hostnames),
+            Kind::GrpcRoute => (self.grpc_routes.get(name)).map(|it| &it.object.spec.hostnames),
+            Kind::TlsRoute => (self.tls_routes.get(name)).map(|it| &it.object.spec.hostnames),
+            _ => None,
+        };
+        found.map(Vec::as_slice).unwrap_or_default()
+    }
+
+    /// Returns whether a route has a Service or an `ExternalService` as a parent.
+    pub fn has_service_parent(&self, route: &ObjectKey) -> bool {
+        let mut parents = self.parents_of(route).iter();
+        parents.any(|parent| !parent.kind.has_listeners())
+    }
+
     /// Returns a route's rules, or nothing if the route does not exist.
     pub fn rules_of(&self, route: &ObjectKey) -> Vec<AnyRule<'_>> {
         let found = self.route(route).map(|(_, spec)| spec.rules());
@@ -129,13 +147,14 @@ impl Mesh {
     pub fn is_attached_to(&self, route: &ObjectKey, service: &Name, port: &ServicePort) -> bool {
         let mut parents = self.parents_of(route).iter();
         supports_route_kind(port, route.kind())
-            && parents
-                .any(|parent| parent.matches_port(port) && parent.service(&route.name) == *service)
+            && parents.any(|parent| {
+                parent.matches_port(port) && parent.service(&route.name).as_ref() == Some(service)
+            })
     }
 
     /// Returns a route's Kubernetes creation time. Routes from `maille apply` have none and sort
     /// first.
-    fn created_at(&self, route: &ObjectKey) -> Option<&str> {
+    pub fn created_at(&self, route: &ObjectKey) -> Option<&str> {
         self.route(route)?.0.creation_timestamp.as_deref()
     }
 
@@ -161,22 +180,25 @@ impl Mesh {
         routes.any(|route| route.kind().routes_connections())
     }
 
-    /// Adds a route to the index. Does nothing for other kinds.
+    /// Adds a route or a ListenerSet to the indexes. Does nothing for other kinds.
     pub(super) fn attach(&mut self, route: &ObjectKey) {
         let services = self.services_routed_by(route);
         multimap::insert(&mut self.attachments, services, route);
+        self.index_for_gateways(route);
     }
 
-    /// Removes a route from the index. Call it before the route is changed or deleted.
+    /// Removes an object from the indexes. Call it before the object is changed or deleted.
     pub(super) fn detach(&mut self, route: &ObjectKey) {
         let services = self.services_routed_by(route);
         multimap::remove(&mut self.attachments, services, route);
+        self.unindex_for_gateways(route);
     }
 
     /// Returns the Services that a route names as parents.
     pub fn services_routed_by(&self, route: &ObjectKey) -> Vec<Name> {
         let parents = self.parents_of(route).iter();
-        parents.map(|parent| parent.service(&route.name)).collect()
+        let services = parents.filter_map(|parent| parent.service(&route.name));
+        services.collect()
     }
 }
 

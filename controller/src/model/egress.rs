@@ -6,7 +6,8 @@
 use super::{
     Mesh, Name, in_namespace,
     kinds::{
-        BackendTlsPolicySpec, ExternalServiceSpec,
+        BackendTlsPolicy, ExternalServiceSpec,
+        backend_tls_policy::BackendTlsTarget,
         external_service::{EXTERNAL_SUFFIX, EgressMode, ExternalPort},
         mesh_settings::SETTINGS_NAMESPACE,
     },
@@ -70,27 +71,15 @@ impl Mesh {
         Some(ExternalTarget { name, spec, port })
     }
 
-    /// Returns the TLS policy of an HTTP port. One that names the port beats one that does not.
-    /// Then the oldest wins, and then the first by name.
-    pub fn tls_policy(&self, target: ExternalTarget<'_>) -> Option<&BackendTlsPolicySpec> {
+    /// Returns the TLS policy of an HTTP port.
+    pub fn tls_policy(&self, target: ExternalTarget<'_>) -> Option<&BackendTlsPolicy> {
         if !target.port.app_protocol.is_http() {
             return None;
         }
-        let mut candidates = Vec::new();
-        for (_, entry) in in_namespace(&self.backend_tls_policies, &target.name.namespace) {
-            let policy = &entry.object;
-            for reference in &policy.spec.target_refs {
-                let section = reference.section_name.as_ref();
-                if reference.is_external()
-                    && reference.name == target.name.name
-                    && section.is_none_or(|section| *section == target.port.name)
-                {
-                    let created = policy.metadata.creation_timestamp.as_deref();
-                    candidates.push(((section.is_none(), created), &policy.spec));
-                }
-            }
-        }
-        let best = candidates.into_iter().min_by_key(|(rank, _)| *rank);
-        best.map(|(_, spec)| spec)
+        self.effective_tls_policy(
+            target.name,
+            &target.port.name,
+            BackendTlsTarget::is_external,
+        )
     }
 }

@@ -102,8 +102,22 @@ impl State {
         })
     }
 
+    /// Returns the manager of one object. Namespaces and GatewayClasses are all stored in one
+    /// namespace, so each has its own manager.
+    pub fn manager_of(&self, key: &ObjectKey) -> Option<ManagedBy> {
+        if !matches!(key.kind(), Kind::Namespace | Kind::GatewayClass) {
+            return self.managed_by(key.kind(), &key.name.namespace);
+        }
+        let is_k8s_namespace =
+            key.kind() == Kind::Namespace && self.mesh.is_k8s_namespace(&key.name.name);
+        if is_k8s_namespace || self.observed.contains_key(key) {
+            return Some(ManagedBy::Kubernetes);
+        }
+        self.mesh.stored(key).map(|_| ManagedBy::Cli)
+    }
+
     /// Whether Kubernetes may write this object.
     pub fn may_sync(&self, key: &ObjectKey) -> bool {
-        self.managed_by(key.kind(), &key.name.namespace) != Some(ManagedBy::Cli)
+        self.manager_of(key) != Some(ManagedBy::Cli)
     }
 }

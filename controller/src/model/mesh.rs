@@ -12,9 +12,9 @@ use super::{
     egress::service_name,
     endpoint::LabelIndex,
     exposure::ExposureIndex,
+    gateway::GatewayIndex,
     in_namespace,
     key_sets::{KeySet, KeySource},
-    kinds::JwtPolicySpec,
     kinds::{
         AuthorizationPolicySpec, FaultPolicySpec, GrpcRouteSpec, HttpRouteSpec, MeshSettingsSpec,
         Object, RateLimitPolicySpec, ServicePort, ServiceSpec, Spec, TcpRouteSpec, TlsRouteSpec,
@@ -22,6 +22,10 @@ use super::{
         backend_tls_policy::BackendTlsPolicySpec,
         external_service::ExternalServiceSpec,
         mesh_settings::{SETTINGS_NAME, SETTINGS_NAMESPACE},
+    },
+    kinds::{
+        ConfigMapSpec, GatewayClassSpec, GatewayParametersSpec, GatewaySpec, JwtPolicySpec,
+        ListenerSetSpec, NamespaceSpec, ReferenceGrantSpec, SecretSpec,
     },
     multimap::{self, MultiMap},
     rollout::Rollout,
@@ -97,6 +101,16 @@ pub struct Mesh {
     /// Derived from `external_services`: the Services that routes and policies attach to.
     pub(super) external_specs: OrdMap<Name, Arc<ServiceSpec>>,
     pub(super) backend_tls_policies: ObjectTable<BackendTlsPolicySpec>,
+    pub(super) gateways: ObjectTable<GatewaySpec>,
+    pub(super) listener_sets: ObjectTable<ListenerSetSpec>,
+    pub(super) gateway_classes: ObjectTable<GatewayClassSpec>,
+    pub(super) gateway_parameters: ObjectTable<GatewayParametersSpec>,
+    pub(super) reference_grants: ObjectTable<ReferenceGrantSpec>,
+    pub(super) secrets: ObjectTable<SecretSpec>,
+    pub(super) config_maps: ObjectTable<ConfigMapSpec>,
+    pub(super) namespaces: ObjectTable<NamespaceSpec>,
+    /// Derived from the routes and `listener_sets`.
+    pub(super) gateway_index: GatewayIndex,
     pub(super) instances: OrdMap<Name, Arc<InstanceEntry>>,
     pub(super) vips: OrdMap<Name, Vip>,
     /// Derived from `vips`.
@@ -346,6 +360,14 @@ impl Mesh {
             Kind::MeshSettings => &self.settings,
             Kind::ExternalService => &self.external_services,
             Kind::BackendTlsPolicy => &self.backend_tls_policies,
+            Kind::Gateway => &self.gateways,
+            Kind::ListenerSet => &self.listener_sets,
+            Kind::GatewayClass => &self.gateway_classes,
+            Kind::GatewayParameters => &self.gateway_parameters,
+            Kind::ReferenceGrant => &self.reference_grants,
+            Kind::Secret => &self.secrets,
+            Kind::ConfigMap => &self.config_maps,
+            Kind::Namespace => &self.namespaces,
         }
     }
 
@@ -400,6 +422,14 @@ impl Mesh {
                 meta.put(&mut self.external_services, object)
             }
             AnyObject::BackendTlsPolicy(object) => meta.put(&mut self.backend_tls_policies, object),
+            AnyObject::Gateway(object) => meta.put(&mut self.gateways, object),
+            AnyObject::ListenerSet(object) => meta.put(&mut self.listener_sets, object),
+            AnyObject::GatewayClass(object) => meta.put(&mut self.gateway_classes, object),
+            AnyObject::GatewayParameters(object) => meta.put(&mut self.gateway_parameters, object),
+            AnyObject::ReferenceGrant(object) => meta.put(&mut self.reference_grants, object),
+            AnyObject::Secret(object) => meta.put(&mut self.secrets, object),
+            AnyObject::ConfigMap(object) => meta.put(&mut self.config_maps, object),
+            AnyObject::Namespace(object) => meta.put(&mut self.namespaces, object),
         };
         self.attach(&key);
         existed
@@ -434,6 +464,14 @@ impl Mesh {
                 self.external_services.remove(&key.name).is_some()
             }
             Kind::BackendTlsPolicy => self.backend_tls_policies.remove(&key.name).is_some(),
+            Kind::Gateway => self.gateways.remove(&key.name).is_some(),
+            Kind::ListenerSet => self.listener_sets.remove(&key.name).is_some(),
+            Kind::GatewayClass => self.gateway_classes.remove(&key.name).is_some(),
+            Kind::GatewayParameters => self.gateway_parameters.remove(&key.name).is_some(),
+            Kind::ReferenceGrant => self.reference_grants.remove(&key.name).is_some(),
+            Kind::Secret => self.secrets.remove(&key.name).is_some(),
+            Kind::ConfigMap => self.config_maps.remove(&key.name).is_some(),
+            Kind::Namespace => self.namespaces.remove(&key.name).is_some(),
         }
     }
 
@@ -538,5 +576,10 @@ impl EntryMeta<'_> {
 
 /// Returns the name of the single `MeshSettings`.
 pub fn settings_name() -> Name {
-    Name::new(SETTINGS_NAMESPACE, SETTINGS_NAME)
+    cluster_name(SETTINGS_NAME)
+}
+
+/// Returns the name under which a cluster-scoped object is stored.
+pub fn cluster_name(name: &str) -> Name {
+    Name::new(SETTINGS_NAMESPACE, name)
 }

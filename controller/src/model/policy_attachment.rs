@@ -78,6 +78,16 @@ impl Mesh {
             .chain(targets_in(&self.rate_limit_policies))
     }
 
+    /// Returns the target of a policy of any kind that can attach to a route, which includes
+    /// `AuthorizationPolicy`.
+    pub fn any_policy_target(&self, policy: &ObjectKey) -> Option<&PolicyTarget> {
+        if policy.kind() != Kind::AuthorizationPolicy {
+            return self.policy_target(policy);
+        }
+        let entry = self.authorization_policies.get(&policy.name)?;
+        entry.object.spec.target_ref.as_ref()
+    }
+
     /// Returns the Services whose requests a policy may affect.
     pub fn services_targeted_by(&self, policy: &ObjectKey) -> Vec<Name> {
         let Some(target) = self.policy_target(policy) else {

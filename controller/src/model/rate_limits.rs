@@ -1,11 +1,11 @@
-//! The workloads and ports on which a `RateLimitPolicy` is enforced.
+//! The workloads and ports on which a `RateLimitPolicy` or a `JWTPolicy` is enforced.
 //!
 //! These are the endpoints of the targeted Service, or of the backends of the targeted route. A
-//! policy never restricts a workload in another namespace.
+//! policy never restricts a workload in another namespace. For gateways, see `gateway`.
 
 use std::collections::BTreeSet;
 
-use super::kinds::{RateLimitPolicySpec, metadata::selects};
+use super::kinds::{RateLimitPolicySpec, metadata::selects, policy_target::PolicyTarget};
 use super::policy_attachment::target_key;
 use super::{Kind, Mesh, Name, ObjectTable};
 
@@ -21,18 +21,23 @@ impl Mesh {
         policy: &Name,
         spec: &RateLimitPolicySpec,
     ) -> BTreeSet<(Name, u16)> {
-        let mut services = self.rate_limit_backends(policy, spec);
+        self.enforcing_services(policy, &spec.target_ref)
+    }
+
+    /// Returns the Service ports whose endpoints enforce a policy with this target.
+    pub fn enforcing_services(
+        &self,
+        policy: &Name,
+        target: &PolicyTarget,
+    ) -> BTreeSet<(Name, u16)> {
+        let mut services = self.target_backends(policy, target);
         services.retain(|(service, _)| service.namespace == policy.namespace);
         services
     }
 
     /// Returns the Service ports, in any namespace, that serve the requests of a policy's target.
-    pub fn rate_limit_backends(
-        &self,
-        policy: &Name,
-        spec: &RateLimitPolicySpec,
-    ) -> BTreeSet<(Name, u16)> {
-        let target = &spec.target_ref;
+    /// A Gateway has none, and neither has a route without a Service parent.
+    pub fn target_backends(&self, policy: &Name, target: &PolicyTarget) -> BTreeSet<(Name, u16)> {
         let key = target_key(policy, target);
         if key.kind() == Kind::Service {
             let ports = self.service(&key.name).into_iter();
@@ -41,6 +46,9 @@ impl Mesh {
                 .filter(|port| target.port.is_none_or(|number| number == port.port))
                 .map(|port| (key.name.clone(), port.port))
                 .collect();
+        }
+        if !self.has_service_parent(&key) {
+            return BTreeSet::new();
         }
         let section = target.section_name.as_deref();
         self.rules_of(&key)
@@ -59,12 +67,22 @@ impl Mesh {
         spec: &RateLimitPolicySpec,
         workload: &Name,
     ) -> BTreeSet<u16> {
+        self.enforcing_ports(policy, &spec.target_ref, workload)
+    }
+
+    /// Returns the ports of a workload on which a policy with this target is enforced.
+    pub fn enforcing_ports(
+        &self,
+        policy: &Name,
+        target: &PolicyTarget,
+        workload: &Name,
+    ) -> BTreeSet<u16> {
         let mut ports = BTreeSet::new();
         if workload.namespace != policy.namespace {
             return ports;
         }
         let (labels, listed) = (self.merged_labels(workload), self.slice_ports(workload));
-        for (name, number) in self.rate_limited_services(policy, spec) {
+        for (name, number) in self.enforcing_services(policy, target) {
             if let Some(service) = self.service(&name)
                 && let Some(port) = service.port(number)
                 && selects(&service.selector, &labels)

@@ -1,14 +1,19 @@
 //! Referential integrity: every reference must resolve, and a referenced object cannot be deleted.
+//!
+//! Deleting a Gateway, or an object that a Gateway uses, is allowed and only changes a status.
 
 pub mod conditions;
 pub mod egress;
+mod gateways;
 mod policies;
 pub mod routes;
 
 use std::collections::BTreeMap;
 
 use super::{
-    Kind, Mesh, Name, ObjectKey, ObjectProblem, in_namespace,
+    Kind, Mesh, Name, ObjectKey, ObjectProblem,
+    gateway::Resolver,
+    in_namespace,
     kinds::{ServicePort, ServiceSpec, authorization_policy::TargetRef, workload::Upstream},
 };
 
@@ -16,15 +21,23 @@ use super::{
 pub fn check(before: &Mesh, after: &Mesh, changed: &[ObjectKey]) -> Vec<ObjectProblem> {
     let mut checker = ReferenceChecker {
         mesh: after,
+        gateways: Resolver::new(after),
         problems: Vec::new(),
     };
     checker.check_services(changed, before);
+    checker.check_displaced_listeners(changed, before);
     for key in changed {
         match key.kind() {
             kind if kind.is_route() => {
                 checker.check_route(key);
-                checker.check_policies_of_route(key, before);
+                checker.check_policies_of(key, before);
             }
+            Kind::Gateway => {
+                checker.check_gateway(key);
+                checker.check_policies_of(key, before);
+            }
+            Kind::ListenerSet => checker.check_listener_set(key),
+            Kind::GatewayClass => checker.check_gateway_class(key),
             Kind::Workload => checker.check_workload(key),
             Kind::AuthorizationPolicy => checker.check_authorization_policy(key),
             Kind::TrafficPolicy => checker.check_traffic_policy(key),
@@ -56,6 +69,7 @@ impl ServiceReference {
 
 struct ReferenceChecker<'a> {
     mesh: &'a Mesh,
+    gateways: Resolver<'a>,
     problems: Vec<ObjectProblem>,
 }
 
@@ -69,7 +83,7 @@ impl ReferenceChecker<'_> {
     }
 
     fn check_route(&mut self, key: &ObjectKey) {
-        for error in routes::route_errors(self.mesh, key) {
+        for error in routes::route_errors_with(&mut self.gateways, key) {
             self.add(key, error.path, error.message);
         }
     }
@@ -92,12 +106,6 @@ impl ReferenceChecker<'_> {
                 key.name
             );
             self.add(key, "spec.serviceAccount", message);
-        }
-    }
-
-    fn check_authorization_policy(&mut self, key: &ObjectKey) {
-        if let Some(reference) = policy_target(self.mesh, &key.name) {
-            self.check_reference(key, &reference);
         }
     }
 
@@ -244,7 +252,7 @@ fn upstreams(mesh: &Mesh, name: &Name) -> Vec<ServiceReference> {
 
 fn policy_target(mesh: &Mesh, name: &Name) -> Option<ServiceReference> {
     let spec = &mesh.authorization_policies.get(name)?.object.spec;
-    Some(target_reference(name, spec.target_ref.as_ref()?))
+    policies::service_reference(name, spec.target_ref.as_ref()?)
 }
 
 fn target_reference(policy: &Name, target: &TargetRef) -> ServiceReference {

@@ -4,6 +4,7 @@
 
 mod apply;
 mod faults;
+mod gateway;
 mod golden;
 mod key_sets;
 pub(crate) mod observe;
@@ -13,10 +14,13 @@ mod revocation;
 mod rollout;
 mod trust;
 
-use xds_api::node::LEVEL;
+use std::sync::Arc;
+
+use xds_api::{node::LEVEL, runtime::pem};
 
 use super::{
-    ApplyResult, Command, Instance, InstancePort, Kind, Name, ObjectKey, Proposal, State,
+    AnyObject, ApplyResult, Command, Instance, InstancePort, Kind, Name, ObjectKey, Proposal,
+    State,
     command::{DeleteObject, HealthChange, Initialize, PutObject, ReportHealth, WriteObjects},
 };
 
@@ -109,10 +113,16 @@ impl TestLog {
 pub(crate) fn puts(yaml: &str) -> Command {
     let parsed = crate::manifest::read([("test.yaml", yaml)]);
     assert!(parsed.problems.is_empty(), "{:?}", parsed.problems);
-    let put = |item: &crate::manifest::ParsedObject| PutObject {
-        key: item.key.clone(),
-        json: item.object.to_json(),
-        expected: None,
+    let put = |item: &crate::manifest::ParsedObject| {
+        let mut object = item.object.clone();
+        if let (AnyObject::Secret(secret), Some(_)) = (&mut object, &item.private_key) {
+            Arc::make_mut(secret).spec.sealed_key = "placeholder".to_owned();
+        }
+        PutObject {
+            key: item.key.clone(),
+            json: object.to_json(),
+            expected: None,
+        }
     };
     Command::WriteObjects(WriteObjects {
         puts: parsed.objects.iter().map(put).collect(),
@@ -123,6 +133,26 @@ pub(crate) fn puts(yaml: &str) -> Command {
 pub(crate) fn service(name: &str) -> String {
     format!(
         "apiVersion: v1\nkind: Service\nmetadata: {{name: {name}}}\nspec: {{selector: {{app: {name}}}, ports: [{{port: 80, targetPort: 8080, appProtocol: http}}]}}\n---\n"
+    )
+}
+
+/// Returns a new self-signed certificate and its key, in PEM.
+pub(crate) fn key_pair() -> (String, String) {
+    let key = rcgen::KeyPair::generate().unwrap();
+    let parameters = rcgen::CertificateParams::new(["a.example".to_owned()]).unwrap();
+    let certificate = parameters.self_signed(&key).unwrap();
+    (
+        pem::certificate(certificate.der()),
+        pem::private_key(&key.serialize_der()),
+    )
+}
+
+/// Returns a Secret with a new certificate, which is also its `ca.crt`.
+pub(crate) fn tls_secret(namespace: &str, name: &str) -> String {
+    let (certificate, key) = key_pair();
+    let data = serde_json::json!({"tls.crt": certificate, "tls.key": key, "ca.crt": certificate});
+    format!(
+        "apiVersion: v1\nkind: Secret\nmetadata: {{name: {name}, namespace: {namespace}}}\nstringData: {data}\n---\n"
     )
 }
 

@@ -429,3 +429,27 @@ spec: {parentRefs: [{kind: Service, name: web, sectionName: htp}]}
     let expected = "sectionName: Service default/web has no such port; it has `http` (80)";
     assert!(status.message().ends_with(expected), "{status}");
 }
+
+#[tokio::test]
+async fn an_exported_secret_has_no_key_and_keeps_the_stored_one() {
+    use crate::model::command::SetLevel;
+    use crate::model::tests::{puts, tls_secret};
+
+    let fixture = Fixture::new();
+    let level = xds_api::node::LEVEL;
+    let secret = puts(&tls_secret("default", "tls"));
+    for command in [Command::SetLevel(SetLevel { level }), secret] {
+        let proposal = fixture.principal.proposal((String::new(), 0), command);
+        let applied = fixture.consensus.propose(proposal).await.unwrap();
+        applied.into_result().unwrap();
+    }
+    let listed = fixture.get("secret", "tls").await.unwrap();
+    assert!(!format!("{listed:?}").contains("placeholder"));
+    let (exported, before) = (&listed.objects[0].json, fixture.consensus.current());
+    fixture.apply(exported).await.unwrap();
+    let after = fixture.consensus.current();
+    assert_eq!(after.mesh().secrets(), before.mesh().secrets());
+    let renamed = exported.replace(r#""name":"tls""#, r#""name":"copy""#);
+    let rejected = fixture.apply(&renamed).await.unwrap_err();
+    assert!(rejected.message().contains("`tls.key` is missing"));
+}

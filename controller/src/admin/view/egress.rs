@@ -35,9 +35,10 @@ pub(super) fn external_service_view(mesh: &Mesh, name: &Name) -> Option<ObjectVi
 pub(super) fn tls_policy_view(mesh: &Mesh, name: &Name) -> Option<ObjectView> {
     let entry = mesh.backend_tls_policies().get(name)?;
     let spec = &entry.object.spec;
-    let targets = spec.target_refs.iter().filter(|it| it.is_external());
+    let targets = spec.target_refs.iter();
+    let targets = targets.filter(|it| it.is_external() || it.is_service());
     let targets: Vec<&str> = targets.map(|target| target.name.as_str()).collect();
-    let roots = match spec.trusted_roots() {
+    let roots = match mesh.trusted_roots(&entry.object) {
         Ok(TrustedRoots::System) => "system".to_owned(),
         Ok(TrustedRoots::Pinned(roots)) => format!("{} pinned", roots.len()),
         Err(_) => "none".to_owned(),

@@ -19,7 +19,11 @@ pub(in crate::admin) fn explain(kind: Kind) -> ExplainResponse {
     let identity = "The object's name, namespace, labels and annotations.";
     let parts = vec![
         object("metadata", identity, fields(&schema::METADATA)),
-        object("spec", "The desired state.", fields(schema::spec(kind))),
+        object(
+            kind.body_field(),
+            "The desired state.",
+            fields(schema::spec(kind)),
+        ),
     ];
     ExplainResponse {
         api_version: kind.api_version().to_owned(),

@@ -4,11 +4,12 @@ use serde_json::{Value, json};
 
 use super::ObjectView;
 use crate::model::{
-    Kind, Mesh, Name, ObjectKey,
+    Kind, Name, ObjectKey,
+    gateway::{self, Resolver},
     kinds::route::{BackendRef, ParentRef},
     references::{
-        conditions::{RouteCondition, route_conditions},
-        routes::route_errors,
+        conditions::{RouteCondition, route_conditions_with},
+        routes::route_errors_with,
     },
 };
 
@@ -26,10 +27,20 @@ pub(super) fn condition_json(condition: &RouteCondition, changed_at: u64) -> Val
 }
 
 /// Builds the view of a route of any kind.
-pub(super) fn route_view(mesh: &Mesh, key: &ObjectKey, changed_at: u64) -> ObjectView {
-    let faults = route_errors(mesh, key);
+pub(super) fn route_view(
+    gateways: &mut Resolver<'_>,
+    key: &ObjectKey,
+    changed_at: u64,
+) -> ObjectView {
+    let mesh = gateways.mesh();
+    let faults = route_errors_with(gateways, key);
     let parents = mesh.parents_of(key);
-    let conditions = route_conditions(mesh, key);
+    let mut conditions = route_conditions_with(gateways, key);
+    for unserved in conditions.iter_mut().filter(|it| it.is_empty()) {
+        let message = "the parent does not exist, or its class is not Maille's".to_owned();
+        let condition = RouteCondition::failed("Accepted", "NoMatchingParent", message);
+        unserved.push(condition);
+    }
     let names = parents.iter().map(|parent| parent_text(parent, &key.name));
     let names: Vec<String> = names.collect();
     let reasons = names.iter().zip(&conditions).map(|(name, conditions)| {
@@ -41,9 +52,14 @@ pub(super) fn route_view(mesh: &Mesh, key: &ObjectKey, changed_at: u64) -> Objec
         let conditions = conditions
             .iter()
             .map(|item| condition_json(item, changed_at));
+        let controller = if parent.kind.has_listeners() {
+            gateway::CONTROLLER_NAME
+        } else {
+            CONTROLLER_NAME
+        };
         json!({
             "parentRef": parent,
-            "controllerName": CONTROLLER_NAME,
+            "controllerName": controller,
             "conditions": conditions.collect::<Vec<_>>(),
         })
     });
@@ -75,12 +91,17 @@ fn rule_text(backends: &[BackendRef], kind: Kind) -> String {
 
 /// Formats a parent, with its namespace only if it differs and its port only if specified.
 fn parent_text(parent: &ParentRef, route: &Name) -> String {
-    let service = parent.service(route);
+    let key = parent.key(&route.namespace);
+    let service = parent.service(route).unwrap_or_else(|| key.name.clone());
     let mut text = if service.namespace == route.namespace {
         service.name
     } else {
         service.to_string()
     };
+    if parent.kind.has_listeners() {
+        let section = parent.section_name.as_ref().map(|name| format!("#{name}"));
+        text = format!("{}/{text}{}", key.kind(), section.unwrap_or_default());
+    }
     if let Some(port) = parent.port {
         text = format!("{text}:{port}");
     }

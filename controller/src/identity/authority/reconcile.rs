@@ -299,7 +299,7 @@ mod tests {
         };
         Inner {
             settings,
-            keyring: Keyring::new(Kek::new([7; 32])),
+            keyring: Arc::new(Keyring::new(Kek::new([7; 32]))),
             issuance_writer: IssuanceWriter::start(
                 &supervisor.stage("identity"),
                 Arc::clone(&consensus),

@@ -167,3 +167,28 @@ async fn imported_root_is_used_only_with_its_matching_key() {
     );
     ca.supervisor.stop().await;
 }
+
+#[tokio::test]
+async fn the_key_of_a_secret_is_sealed_repeatably_and_only_for_that_secret() {
+    use crate::model::{Name, kinds::SecretSpec, tests::key_pair};
+
+    let ca = TestCa::ready().await;
+    let (state, sealer) = (
+        ca.cluster.current(),
+        KeySealer::new(Keyring::new(Kek::new(KEK))),
+    );
+    let (certificate, key) = key_pair();
+    let (plain, key) = SecretSpec::read(Some(certificate.as_bytes()), Some(key.as_bytes()), None);
+    let (name, key) = (Name::new("shop", "tls"), key.unwrap());
+    let [spec, again] = [plain.clone(), plain].map(|mut spec| {
+        sealer.seal(&state, &name, &mut spec, &key).unwrap();
+        spec
+    });
+    assert_eq!(spec, again);
+    let stored = serde_json::to_vec(&spec).unwrap();
+    assert!(!contains_secret(&stored, &scalar(key.der())));
+    let unsealed = sealer.unseal(&state, &name, &spec).unwrap();
+    assert_eq!(unsealed.as_slice(), key.der());
+    let other = Name::new("bank", "tls");
+    assert!(sealer.unseal(&state, &other, &spec).is_err());
+}

@@ -42,8 +42,8 @@ pub(super) fn normalize(metadata: &mut Node, kind: Kind, findings: &mut Findings
         );
     }
     let namespace = metadata.get("namespace").and_then(Node::text);
-    if kind == Kind::MeshSettings && namespace.is_some_and(|name| name != SETTINGS_NAMESPACE) {
-        let reason = "MeshSettings applies to the whole mesh";
-        ignore(metadata, "metadata", "namespace", reason, findings);
+    if kind.is_cluster_scoped() && namespace.is_some_and(|name| name != SETTINGS_NAMESPACE) {
+        let reason = format!("{kind} applies to the whole mesh");
+        ignore(metadata, "metadata", "namespace", &reason, findings);
     }
 }

@@ -10,11 +10,13 @@ use crate::{
         problem::Findings,
         schema::{join, suggest},
     },
-    model::Kind,
+    model::{Kind, kinds::gateway::GATEWAY_GROUP},
 };
 
 pub(super) fn normalize(spec: &mut Node, kind: Kind, findings: &mut Findings) -> Result<(), Skip> {
-    if kind != Kind::TlsRoute {
+    let parents = values::items(spec, "parentRefs");
+    let has_gateway = parents.is_some_and(|parents| parents.iter().any(is_gateway));
+    if kind == Kind::TcpRoute || (kind != Kind::TlsRoute && !has_gateway) {
         // GEP-1294.
         let reason = "a route of a Service matches requests to any host name";
         ignore(spec, "spec", "hostnames", reason, findings);
@@ -23,7 +25,7 @@ pub(super) fn normalize(spec: &mut Node, kind: Kind, findings: &mut Findings) ->
         spec,
         "spec",
         "useDefaultGateways",
-        "it concerns Gateways",
+        "a route must name its Gateways",
         findings,
     );
     if let Some(rules) = spec.get_mut("rules") {
@@ -46,24 +48,37 @@ pub(super) fn normalize(spec: &mut Node, kind: Kind, findings: &mut Findings) ->
     }
     let is_map = matches!(spec.value, Value::Map(_));
     if is_map && spec.get("parentRefs").is_none_or(values::is_empty) {
-        return Err(Skip("none of its parentRefs has `kind: Service`"));
+        return Err(Skip("none of its parentRefs is a Service or a Gateway"));
     }
     Ok(())
 }
 
-/// Returns whether to keep the parent: a Service, or something that validation will reject.
+/// Returns whether a parent is Gateway API's Gateway, which is the default, or its ListenerSet.
+fn is_gateway(parent: &Node) -> bool {
+    let field = |name: &str| parent.get(name).and_then(Node::text);
+    field("group").is_none_or(|group| group == GATEWAY_GROUP)
+        && matches!(field("kind"), None | Some("Gateway" | "ListenerSet"))
+}
+
+/// Returns whether to keep the parent: a supported kind, or something that validation will reject.
 fn normalize_parent(parent: &mut Node, kind: Kind, path: &str, findings: &mut Findings) -> bool {
+    if is_gateway(parent) {
+        return true;
+    }
     // The API server defaults the group to Gateway API's, which has no Service, so assume the core
     // group.
     let default_group = foreign::group(kind.api_version());
     parent.retain(|key, value| key.name != "group" || value.text() != Some(default_group));
     let parent_kind = parent.get("kind").map_or(Some("Gateway"), Node::text);
+    let ours = ["Service", "ExternalService", "Gateway", "ListenerSet"];
+    // A Gateway that gets here has another project's group.
     let is_other =
-        parent_kind.is_some_and(|name| suggest(name, &["Service", "ExternalService"]).is_none());
+        parent_kind.is_some_and(|name| ours[2..].contains(&name) || suggest(name, &ours).is_none());
     let known = ["group", "kind", "name", "namespace", "port", "sectionName"];
     let mut names = parent.entries().iter().map(|(key, _)| key.name.as_str());
     if is_other && parent.get("name").is_some() && names.all(|name| known.contains(&name)) {
-        let message = "has no effect: the mesh uses only parents with `kind: Service`";
+        let message =
+            "has no effect: a parent must be a Service, or a Gateway or ListenerSet of Gateway API";
         findings.warning(parent.position, path, message);
         return false;
     }

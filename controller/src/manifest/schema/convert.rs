@@ -48,7 +48,10 @@ impl<'a> Converter<'a> {
             return self.shape(&schema["anyOf"][0]);
         }
         match schema["type"].as_str().or(schema["type"][0].as_str()) {
-            Some("object") if schema["properties"].is_object() => self.object(schema),
+            // A struct without fields has no `properties`.
+            Some("object") if schema["properties"].is_object() || schema["order"].is_array() => {
+                self.object(schema)
+            }
             Some("object") => Shape::Map(self.format("keyFormat"), self.format("format")),
             Some("array") => {
                 let min = usize::deserialize(&schema["minItems"]).unwrap_or(0);

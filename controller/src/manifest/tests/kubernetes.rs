@@ -65,7 +65,7 @@ fn a_field_without_effect_gets_a_warning() {
     check(&service(spec), &web(), &ignored);
     let text = web().replace("name: web", "name: web, finalizers: [a]");
     check(&text, &web(), &["metadata.finalizers"]);
-    let parents = "[{name: edge}, {group: gateway.networking.k8s.io, kind: Service";
+    let parents = "[{group: networking.istio.io, name: edge}, {group: gateway.networking.k8s.io, kind: Service";
     let text = route(BACKEND).replace("[{kind: Service", parents);
     check(&text, &route(BACKEND), &["spec.parentRefs[0]"]);
     let text = route(&format!("{BACKEND}    refused: why\n"));
@@ -113,6 +113,11 @@ fn objects_that_do_not_concern_the_mesh_are_skipped_with_one_line() {
             object("v1", "Namespace"),
             "Namespace a: not a mesh resource",
         ),
+        (object("v1", "Secret"), "Secret a: not a mesh resource"),
+        (
+            object("networking.istio.io/v1", "Gateway"),
+            "Gateway a: not a mesh resource",
+        ),
         (
             object("cert-manager.io/v1", "Issuer"),
             "Issuer a: not a mesh resource",
@@ -127,7 +132,7 @@ fn objects_that_do_not_concern_the_mesh_are_skipped_with_one_line() {
             "Service web: it has no TCP port",
         ),
         (
-            route(BACKEND).replace("kind: Service", "kind: Gateway"),
+            route(BACKEND).replace("kind: Service", "kind: Mesh"),
             "HTTPRoute r: none of its",
         ),
     ] {

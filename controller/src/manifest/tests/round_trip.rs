@@ -135,12 +135,14 @@ fn every_type_rejects_unknown_fields() {
     }
 }
 
-/// Fields that occur only in objects observed in Kubernetes. Users do not write them.
-const OBSERVED: [&str; 5] = [
+/// Fields that occur only in stored objects. Users do not write them.
+const OBSERVED: [&str; 7] = [
     "clusterIPs",
     "creationTimestamp",
     "exposure",
     "internalTrafficPolicy",
+    "keyId",
+    "problem",
     "refused",
 ];
 

@@ -2,7 +2,8 @@
 
 use super::{ObjectValidator, items};
 use crate::model::kinds::authorization_policy::HeaderCondition;
-use crate::model::kinds::{Action, AuthorizationPolicySpec, is_default};
+use crate::model::kinds::policy_target::TargetKind;
+use crate::model::kinds::{Action, AuthorizationPolicySpec, StringFormat, is_default};
 
 /// Headers that proxies remove or rewrite, so that a rule would not see what the application does.
 const REWRITTEN_HEADERS: [&str; 9] = [
@@ -25,6 +26,14 @@ pub(super) fn check(spec: &AuthorizationPolicySpec, validator: &mut ObjectValida
     if spec.selector.is_some() && spec.target_ref.is_some() {
         let message = "`selector` and `targetRef` are mutually exclusive; remove one";
         validator.error("spec.targetRef", message);
+    }
+    if let Some(target) = &spec.target_ref {
+        target.validate_fields(validator);
+        if target.kind == TargetKind::Service
+            && let Err(message) = StringFormat::Label.check(&target.name)
+        {
+            validator.error("spec.targetRef.name", message);
+        }
     }
     if let Some(selector) = &spec.selector
         && selector.match_labels.is_empty()

@@ -5,7 +5,7 @@ use crate::model::AnyObject;
 use crate::model::kinds::external_service::EXTERNAL_GROUP;
 use crate::model::kinds::http_route::mirror::all_backends;
 use crate::model::kinds::mesh_settings::SETTINGS_NAMESPACE;
-use crate::model::kinds::route::ServiceKind;
+use crate::model::kinds::route::{ParentKind, ServiceKind};
 use crate::model::kinds::{AppProtocol, BackendTlsPolicySpec, ExternalServiceSpec};
 
 /// The limit on hosts and on networks. An Envoy has one cluster for each host and port.
@@ -48,34 +48,36 @@ pub(super) fn check(spec: &ExternalServiceSpec, validator: &mut ObjectValidator<
 /// Reports a policy without effect. Its other problems are reference errors, with which a
 /// Kubernetes policy is still committed, and fails its requests.
 pub(super) fn check_tls_policy(spec: &BackendTlsPolicySpec, validator: &mut ObjectValidator<'_>) {
-    if !spec.target_refs.iter().any(|target| target.is_external()) {
-        let message =
-            format!("no target has `group: {EXTERNAL_GROUP}` and `kind: ExternalService`");
+    let mut targets = spec.target_refs.iter();
+    if !targets.any(|target| target.is_external() || target.is_service()) {
+        let message = format!(
+            "no target is a Service, or has `group: {EXTERNAL_GROUP}` and `kind: ExternalService`"
+        );
         validator.error("spec.targetRefs", message);
     }
 }
 
 /// Checks the references of any object that may name an `ExternalService`.
 pub(super) fn check_references(object: &AnyObject, validator: &mut ObjectValidator<'_>) {
-    match object {
-        AnyObject::TrafficPolicy(policy) => {
-            let target = &policy.spec.target_ref;
-            check_group("spec.targetRef", &target.group, target.kind, validator);
-        }
-        AnyObject::AuthorizationPolicy(policy) => {
-            let target = policy.spec.target_ref.as_ref();
-            if target.is_some_and(|it| it.kind != ServiceKind::Service || !it.group.is_empty()) {
-                let message = "the server's sidecar authorizes, so the target must be a Service in the core group";
-                validator.error("spec.targetRef", message);
-            }
-        }
-        _ => {}
+    if let AnyObject::TrafficPolicy(policy) = object {
+        let target = &policy.spec.target_ref;
+        check_group("spec.targetRef", &target.group, target.kind, validator);
     }
     let Some(route) = object.route() else {
         return;
     };
     for (at, parent) in items("spec", "parentRefs", route.parents()) {
-        check_group(&at, &parent.group, parent.kind, validator);
+        if parent.kind == ParentKind::ExternalService || parent.group == EXTERNAL_GROUP {
+            if parent.group != parent.kind.group() {
+                validator.error(&at, group_mismatch());
+            }
+        } else if parent.group != parent.kind.group() {
+            let kind = parent.kind.object_kind();
+            validator.error(
+                &at,
+                format!("a {kind} is not in this group; remove `group`"),
+            );
+        }
     }
     let allowed = [object.metadata().namespace.as_str(), SETTINGS_NAMESPACE];
     for (index, rule) in route.rules().into_iter().enumerate() {
@@ -98,10 +100,12 @@ pub(super) fn check_references(object: &AnyObject, validator: &mut ObjectValidat
 
 fn check_group(at: &str, group: &str, kind: ServiceKind, validator: &mut ObjectValidator<'_>) {
     if (group == EXTERNAL_GROUP) != (kind == ServiceKind::ExternalService) {
-        let message =
-            format!("`group: {EXTERNAL_GROUP}` and `kind: ExternalService` must be set together");
-        validator.error(at, message);
+        validator.error(at, group_mismatch());
     }
+}
+
+fn group_mismatch() -> String {
+    format!("`group: {EXTERNAL_GROUP}` and `kind: ExternalService` must be set together")
 }
 
 #[cfg(test)]
@@ -141,7 +145,7 @@ mod tests {
         check(Kind::HttpRoute, &route("maille-system"), "");
         check(Kind::HttpRoute, &route("bank"), "its own namespace");
         let target = format!("targetRef: {{{external}}}");
-        check(Kind::AuthorizationPolicy, &target, "must be a Service");
+        check(Kind::AuthorizationPolicy, &target, "unsupported value");
         let without_group = "targetRef: {kind: ExternalService, name: api}, timeout: 1s";
         check(Kind::TrafficPolicy, without_group, "set together");
     }

@@ -1,7 +1,7 @@
 //! Cross-field validation of `FaultPolicy`.
 
 use super::{ObjectValidator, items, regexes};
-use crate::model::{AnyObject, kinds::FaultPolicySpec};
+use crate::model::{AnyObject, Kind, kinds::FaultPolicySpec};
 
 /// Gateway API's limit on the header matches of a route, to which these are added.
 const MAX_HEADERS: usize = 16;
@@ -12,6 +12,10 @@ pub(super) fn check(
     validator: &mut ObjectValidator<'_>,
 ) {
     spec.target_ref.validate(validator);
+    if spec.target_ref.object_kind() == Kind::Gateway {
+        let message = "a FaultPolicy cannot target a Gateway; target one of its routes";
+        validator.error("spec.targetRef.kind", message);
+    }
     if spec.headers.len() > MAX_HEADERS {
         let message = format!("a policy can match at most {MAX_HEADERS} headers; remove some");
         validator.error("spec.headers", message);

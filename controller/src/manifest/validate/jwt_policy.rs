@@ -5,7 +5,6 @@ use rustls_pki_types::{CertificateDer, pem::PemObject};
 use xds_api::jwt::JwkSet;
 
 use super::{ObjectValidator, authorization_policy::unmatchable_reason, items};
-use crate::model::Kind;
 use crate::model::kinds::jwt_policy::{
     ClaimCondition, ClaimHeader, JwtExemption, JwtIssuer, JwtSettings,
 };
@@ -31,12 +30,7 @@ const RESERVED_PREFIXES: [&str; 8] = [
 ];
 
 pub(super) fn check(spec: &JwtPolicySpec, validator: &mut ObjectValidator<'_>) {
-    if spec.target_ref.object_kind() == Kind::Service {
-        spec.target_ref.validate(validator);
-    } else {
-        let message = "a client can bypass a route, so a JWTPolicy must target a Service; to protect only some paths, list them in `notPaths` of `exempt`";
-        validator.error("spec.targetRef.kind", message);
-    }
+    spec.target_ref.validate(validator);
     let lengths = [
         ("spec.issuers", spec.issuers.len()),
         ("spec.exempt", spec.exempt.len()),
@@ -205,7 +199,8 @@ mod tests {
         let url = ", jwksUrl: 'https://a.example/keys'";
         let header = |name: &str| format!(", claimHeaders: [{{claim: sub, header: {name}}}]");
         policy(", port: 80", url, &header("X-User"), "");
-        policy(", kind: HTTPRoute", url, "", "must target a Service");
+        policy(", kind: HTTPRoute", url, "", "");
+        policy(", kind: TCPRoute", url, "", "applies to requests");
         policy("", "", "", "exactly one");
         policy("", ", jwksUrl: 'file:///keys'", "", "expected a URL");
         let secret = r#", jwks: '{"keys": [{"kty": "oct", "k": "AA"}]}'"#;

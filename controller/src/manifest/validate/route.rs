@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{ObjectValidator, items};
+use crate::model::kinds::StringFormat;
 use crate::model::kinds::http_route::{Filter, Rule, ValueMatch};
 use crate::model::kinds::route::ParentRef;
 
@@ -17,11 +18,13 @@ pub(super) fn check_parents(
     namespace: &str,
     validator: &mut ObjectValidator<'_>,
 ) {
-    let service = |parent: &ParentRef| {
-        let namespace = parent.namespace.as_deref().unwrap_or(namespace);
-        parent.kind.service(namespace, &parent.name)
-    };
+    let service = |parent: &ParentRef| parent.key(namespace);
     let numbered = || parents.iter().enumerate();
+    for (index, parent) in numbered().filter(|(_, parent)| !parent.kind.has_listeners()) {
+        if let Err(message) = StringFormat::Label.check(&parent.name) {
+            validator.error(format!("spec.parentRefs[{index}].name"), message);
+        }
+    }
     validator.reject_duplicates(
         numbered().map(|(index, parent)| {
             let key = (service(parent), parent.port, parent.section_name.clone());
@@ -38,7 +41,8 @@ pub(super) fn check_parents(
     for (index, parent) in numbered().filter(|(_, parent)| !covers_all_ports(parent)) {
         if let Some(other) = all_ports.get(&service(parent)) {
             let message = format!(
-                "spec.parentRefs[{other}] already covers all ports of Service {}; remove one of the two",
+                "spec.parentRefs[{other}] already covers all ports of {} {}; remove one of the two",
+                parent.kind.object_kind(),
                 parent.name
             );
             validator.error(format!("spec.parentRefs[{index}]"), message);

@@ -75,17 +75,14 @@ impl State {
     pub(super) fn check_not_k8s_managed(&self, write: &WriteObjects) -> Result<(), Rejection> {
         let puts = write.puts.iter().map(|PutObject { key, .. }| key);
         let mut keys = puts.chain(write.deletes.iter().map(|delete| &delete.key));
-        let is_k8s_managed = |key: &&ObjectKey| {
-            let writer = self.managed_by(key.kind(), &key.name.namespace);
-            writer == Some(ManagedBy::Kubernetes)
-        };
+        let is_k8s_managed = |key: &&ObjectKey| self.manager_of(key) == Some(ManagedBy::Kubernetes);
         keys.find(is_k8s_managed).map_or(Ok(()), |key| {
             let (kind, Name { namespace, name }) = (key.kind(), &key.name);
             let message = match kind {
                 Kind::Service => format!(
                     "the namespace `{namespace}` is managed by Kubernetes; change {kind} `{name}` with kubectl"
                 ),
-                Kind::MeshSettings => format!("{kind} `{name}` is managed by Kubernetes; change it with kubectl"),
+                _ if kind.is_cluster_scoped() => format!("{kind} `{name}` is managed by Kubernetes; change it with kubectl"),
                 _ => format!(
                     "every {kind} in the namespace `{namespace}` is managed by Kubernetes; apply `{name}` with kubectl"
                 ),
@@ -162,7 +159,7 @@ impl BatchApplier<'_> {
         self.changed = true;
         let observed = self.state.observed.keys();
         let objects = observed
-            .filter(|key| key.name.namespace == namespace && key.kind() != Kind::MeshSettings);
+            .filter(|key| key.name.namespace == namespace && !key.kind().is_cluster_scoped());
         for key in objects.cloned().collect::<Vec<_>>() {
             self.remove(&key);
         }

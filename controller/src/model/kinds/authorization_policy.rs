@@ -6,7 +6,10 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Object, StringFormat, is_default, labels, ordered, route::ServiceKind};
+use super::{
+    Object, StringFormat, is_default, labels, ordered, policy_target::PolicyTarget,
+    route::ServiceKind,
+};
 
 /// An authorization policy.
 pub type AuthorizationPolicy = Object<AuthorizationPolicySpec>;
@@ -22,10 +25,11 @@ pub struct AuthorizationPolicySpec {
     /// the namespace.
     #[serde(default, skip_serializing_if = "is_default")]
     pub selector: Option<LabelSelector>,
-    /// Selects the workloads behind a Service, on the Service's target ports. Default: all
-    /// workloads in the namespace.
+    /// Selects the workloads behind a Service, on the Service's target ports. It can also
+    /// select a Gateway, a listener, or a route or rule that has only Gateways as parents.
+    /// Default: all workloads in the namespace.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub target_ref: Option<TargetRef>,
+    pub target_ref: Option<PolicyTarget>,
     /// The action to take when a rule matches. Default: `Allow`.
     #[serde(default)]
     pub action: Action,
@@ -58,8 +62,7 @@ pub struct TargetRef {
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(extend("enum" = ["", "maille.dev"]))]
     pub group: String,
-    /// The kind of the target. Only a TrafficPolicy may target an ExternalService.
-    /// Default: `Service`.
+    /// The kind of the target. Default: `Service`.
     #[serde(default)]
     pub kind: ServiceKind,
     /// The name of a Service in the policy's namespace.

@@ -1,4 +1,4 @@
-//! Gateway API's `BackendTLSPolicy`: TLS origination to an `ExternalService`.
+//! Gateway API's `BackendTLSPolicy`: TLS origination to an `ExternalService` or a Service.
 //!
 //! The types accept every field of the API, supported or not. A Kubernetes policy that failed to
 //! parse would be absent, and its requests would leave in plaintext. An unusable one fails them.
@@ -6,23 +6,25 @@
 use std::collections::BTreeMap;
 
 use rustls_pki_types::CertificateDer;
-use rustls_pki_types::pem::PemObject;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::external_service::EXTERNAL_GROUP;
-use super::{Kind, StringFormat, is_default, ordered};
+use super::{Kind, Object, StringFormat, is_default, ordered};
 
 /// The option that holds the trusted certificates, in PEM.
 pub const CA_OPTION: &str = "maille.dev/ca-certificates";
 
-/// Makes sidecars send the HTTP requests for an ExternalService over TLS. The server's certificate
-/// is always verified. A policy that targets no ExternalService is left to other controllers.
+/// A `BackendTLSPolicy` object.
+pub type BackendTlsPolicy = Object<BackendTlsPolicySpec>;
+
+/// Makes proxies send the HTTP requests for an ExternalService over TLS, and gateways those for a
+/// Service. The server's certificate is always verified.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schemars(transform = ordered::<Self>)]
 pub struct BackendTlsPolicySpec {
-    /// The ExternalServices in the policy's namespace. Targets of other kinds are ignored.
+    /// The ExternalServices and Services in the policy's namespace. Other kinds are ignored.
     #[schemars(length(min = 1))]
     pub target_refs: Vec<BackendTlsTarget>,
     /// How the server's certificate is verified.
@@ -56,6 +58,11 @@ impl BackendTlsTarget {
     pub fn is_external(&self) -> bool {
         self.group == EXTERNAL_GROUP && self.kind == Kind::ExternalService.name()
     }
+
+    /// Returns whether the target is a Service.
+    pub fn is_service(&self) -> bool {
+        self.group.is_empty() && self.kind == Kind::Service.name()
+    }
 }
 
 /// The verification of a server's certificate.
@@ -71,12 +78,28 @@ pub struct BackendTlsValidation {
     #[serde(rename = "wellKnownCACertificates")]
     #[serde(default, skip_serializing_if = "is_default")]
     pub well_known_ca_certificates: String,
-    /// Not supported: requests fail if it is set. Use `options` for a private CA.
+    /// The ConfigMaps in the policy's namespace whose `ca.crt` holds the trusted certificates.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ca_certificate_refs: Vec<CaCertificateRef>,
-    /// Not supported: requests fail if it is set.
+    /// Names of which the certificate must have one. `hostname` is then only the SNI.
     #[serde(default, skip_serializing_if = "is_default")]
     pub subject_alt_names: Vec<SubjectAltName>,
+}
+
+impl BackendTlsValidation {
+    /// Returns the DNS names among the `subjectAltNames`.
+    pub fn dns_names(&self) -> Vec<String> {
+        let names = self.subject_alt_names.iter();
+        let names = names.filter(|name| name.name_type == "Hostname" && !name.hostname.is_empty());
+        names.map(|name| name.hostname.clone()).collect()
+    }
+
+    /// Returns the URIs among the `subjectAltNames`.
+    pub fn uris(&self) -> Vec<String> {
+        let names = self.subject_alt_names.iter();
+        let names = names.filter(|name| name.name_type == "URI" && !name.uri.is_empty());
+        names.map(|name| name.uri.clone()).collect()
+    }
 }
 
 /// A reference to an object with CA certificates.
@@ -91,6 +114,13 @@ pub struct CaCertificateRef {
     pub kind: String,
     /// The name of the object.
     pub name: String,
+}
+
+impl CaCertificateRef {
+    /// Returns whether the object is a ConfigMap, which is the only supported kind.
+    pub fn is_config_map(&self) -> bool {
+        self.group.is_empty() && self.kind == Kind::ConfigMap.name()
+    }
 }
 
 /// A name that a certificate must have.
@@ -127,44 +157,4 @@ pub struct TlsPolicyError {
     pub path: String,
     /// The problem and how to fix it.
     pub message: String,
-}
-
-impl BackendTlsPolicySpec {
-    /// Returns the certificates to trust, or the reason why no server can be verified.
-    pub fn trusted_roots(&self) -> Result<TrustedRoots, TlsPolicyError> {
-        let error = |reason: &'static str, field: &str, message: &str| TlsPolicyError {
-            reason,
-            path: format!("spec.{field}"),
-            message: message.to_owned(),
-        };
-        let (validation, no_roots) = (&self.validation, "NoValidCACertificate");
-        if !validation.subject_alt_names.is_empty() {
-            let message = "is not supported; set `hostname` to a name in the certificate";
-            return Err(error("Invalid", "validation.subjectAltNames", message));
-        }
-        if !validation.ca_certificate_refs.is_empty() {
-            let message = format!("is not supported; put the PEM in the option `{CA_OPTION}`");
-            return Err(error(no_roots, "validation.caCertificateRefs", &message));
-        }
-        if let Some(pem) = self.options.get(CA_OPTION) {
-            let message = format!("`{CA_OPTION}` must hold one or more valid PEM certificates");
-            let pinned = parse_roots(pem).map(TrustedRoots::Pinned);
-            return pinned.ok_or_else(|| error(no_roots, "options", &message));
-        }
-        if validation.well_known_ca_certificates == "System" {
-            return Ok(TrustedRoots::System);
-        }
-        let message = format!("set it to `System`, or set the option `{CA_OPTION}`");
-        let field = "validation.wellKnownCACertificates";
-        Err(error("Invalid", field, &message))
-    }
-}
-
-fn parse_roots(pem: &str) -> Option<Vec<CertificateDer<'static>>> {
-    let roots = CertificateDer::pem_slice_iter(pem.as_bytes());
-    let roots: Vec<CertificateDer<'static>> = roots.collect::<Result<_, _>>().ok()?;
-    let are_valid = roots
-        .iter()
-        .all(|root| webpki::anchor_from_trusted_cert(root).is_ok());
-    (are_valid && !roots.is_empty()).then_some(roots)
 }

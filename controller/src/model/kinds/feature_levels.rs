@@ -7,6 +7,7 @@
 use serde_json::Value;
 
 use super::external_service::EGRESS_LEVEL;
+use super::gateway::GATEWAY_LEVEL;
 use super::jwt_policy::JWT_POLICY_LEVEL;
 use super::{AnyObject, Kind, fault_policy::FAULT_POLICY_LEVEL};
 
@@ -84,7 +85,8 @@ const FIELDS: &[GatedField] = &[
     egress_field(Kind::ExternalService, "spec"),
     egress_field(Kind::BackendTlsPolicy, "spec"),
     egress_field(Kind::MeshSettings, "spec.egress"),
-    // Only a reference to an `ExternalService` is stored with a group.
+    // Only a reference to an `ExternalService`, a Gateway or a route is stored with a group.
+    authorization_field("spec.targetRef.group", GATEWAY_LEVEL),
     egress_field(Kind::TrafficPolicy, "spec.targetRef.group"),
     egress_field(Kind::HttpRoute, PARENT_GROUP),
     egress_field(Kind::HttpRoute, BACKEND_GROUP),
@@ -96,6 +98,16 @@ const FIELDS: &[GatedField] = &[
     egress_field(Kind::TlsRoute, BACKEND_GROUP),
     egress_field(Kind::TcpRoute, PARENT_GROUP),
     egress_field(Kind::TcpRoute, BACKEND_GROUP),
+    gateway_field(Kind::HttpRoute, "spec.hostnames"),
+    gateway_field(Kind::GrpcRoute, "spec.hostnames"),
+    gateway_field(Kind::Gateway, "spec"),
+    gateway_field(Kind::ListenerSet, "spec"),
+    gateway_field(Kind::GatewayClass, "spec"),
+    gateway_field(Kind::GatewayParameters, "spec"),
+    gateway_field(Kind::ReferenceGrant, "spec"),
+    gateway_field(Kind::Secret, "spec"),
+    gateway_field(Kind::ConfigMap, "spec"),
+    gateway_field(Kind::Namespace, "spec"),
 ];
 
 const PARENT_GROUP: &str = "spec.parentRefs.group";
@@ -107,6 +119,14 @@ const fn egress_field(kind: Kind, path: &'static str) -> GatedField {
         kind,
         path,
         level: EGRESS_LEVEL,
+    }
+}
+
+const fn gateway_field(kind: Kind, path: &'static str) -> GatedField {
+    GatedField {
+        kind,
+        path,
+        level: GATEWAY_LEVEL,
     }
 }
 

@@ -1,4 +1,4 @@
-//! Gateway API v1 `GRPCRoute` with Services as parents: matches, modifies and splits gRPC calls.
+//! Gateway API v1 `GRPCRoute`: matches, modifies and splits gRPC calls.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -20,16 +20,22 @@ const FILTER_TYPES: &[&str] = &[
     "RequestMirror",
 ];
 
-/// Matches, modifies and splits gRPC calls to a Service. This is Gateway API's GRPCRoute with
-/// Services as parents. Parents and precedence work as in HTTPRoute. Calls that match no rule fail
-/// with `UNIMPLEMENTED`. A namespace can attach HTTPRoutes or GRPCRoutes to a port, but not both.
+/// Matches, modifies and splits gRPC calls to a Service or a Gateway. This is Gateway API's
+/// GRPCRoute. Parents and precedence work as in HTTPRoute. Calls that match no rule fail
+/// with `UNIMPLEMENTED`. A namespace can attach HTTPRoutes or GRPCRoutes to a Service port, but
+/// not both.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schemars(transform = ordered::<Self>)]
 pub struct GrpcRouteSpec {
-    /// The Services whose calls are routed. List each Service or port only once.
+    /// The Services or Gateways whose calls are routed. List each parent or port only once.
     #[schemars(length(min = 1))]
     pub parent_refs: Vec<ParentRef>,
+    /// The hosts that the route serves on Gateways, such as `shop.example` or `*.example`. They
+    /// have no effect for a Service parent. Default: the hosts of the listener.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("format" = StringFormat::HostPattern))]
+    pub hostnames: Vec<String>,
     /// The routing rules.
     #[schemars(length(min = 1), extend("variants" = FILTER_TYPES))]
     pub rules: Vec<GrpcRule>,

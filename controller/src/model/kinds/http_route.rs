@@ -1,4 +1,4 @@
-//! Gateway API v1 `HTTPRoute` with Services as parents: matches, modifies and splits HTTP requests.
+//! Gateway API v1 `HTTPRoute`: matches, modifies and splits HTTP requests.
 
 pub mod cors;
 mod headers;
@@ -26,8 +26,8 @@ use session::SessionPersistence;
 /// An `HTTPRoute` object.
 pub type HttpRoute = Object<HttpRouteSpec>;
 
-/// Matches, modifies and splits HTTP requests to a Service. This is Gateway API's HTTPRoute with
-/// Services as parents. Among the routes of a Service, the most specific match wins, as Gateway API
+/// Matches, modifies and splits HTTP requests to a Service or a Gateway. This is Gateway API's
+/// HTTPRoute. Among the routes of a Service, the most specific match wins, as Gateway API
 /// specifies; ties go to the route whose name sorts first. Requests that match no rule get a 404
 /// response. If a namespace has its own routes for a Service in another namespace (consumer
 /// routes), its clients use only those routes.
@@ -35,9 +35,14 @@ pub type HttpRoute = Object<HttpRouteSpec>;
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schemars(transform = ordered::<Self>)]
 pub struct HttpRouteSpec {
-    /// The Services whose requests are routed. List each Service or port only once.
+    /// The Services or Gateways whose requests are routed. List each parent or port only once.
     #[schemars(length(min = 1))]
     pub parent_refs: Vec<ParentRef>,
+    /// The hosts that the route serves on Gateways, such as `shop.example` or `*.example`. They
+    /// have no effect for a Service parent. Default: the hosts of the listener.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("format" = StringFormat::HostPattern))]
+    pub hostnames: Vec<String>,
     /// The routing rules.
     #[schemars(length(min = 1))]
     pub rules: Vec<Rule>,

@@ -17,14 +17,14 @@ pub const DEFAULT_REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 pub type JwtPolicy = Object<JwtPolicySpec>;
 
 /// Requires a valid JSON Web Token, as `Authorization: Bearer`, in the requests to the workloads
-/// behind a Service. The server's proxy verifies the token before it applies authorization
+/// behind a Service, or to a Gateway. The proxy verifies the token before it applies authorization
 /// policies. Opaque connections to the targeted ports are denied.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schemars(transform = ordered::<Self>)]
 pub struct JwtPolicySpec {
-    /// The Service, or the port of a Service, to which the policy applies. Routes are not
-    /// supported; use `exempt` instead.
+    /// The Service, port, Gateway, listener, route or rule to which the policy applies. The
+    /// backends' sidecars enforce the policy of a route that has a Service as its parent.
     pub target_ref: PolicyTarget,
     /// The issuers whose tokens are accepted.
     #[schemars(length(min = 1))]

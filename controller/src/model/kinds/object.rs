@@ -93,6 +93,14 @@ kinds! {
     RateLimitPolicy = 10, "RateLimitPolicy", "ratelimitpolicies", RateLimitPolicySpec;
     ExternalService = 12, "ExternalService", "externalservices", ExternalServiceSpec;
     BackendTlsPolicy = 13, "BackendTLSPolicy", "backendtlspolicies", BackendTlsPolicySpec;
+    Gateway = 14, "Gateway", "gateways", GatewaySpec;
+    ListenerSet = 15, "ListenerSet", "listenersets", ListenerSetSpec;
+    GatewayClass = 16, "GatewayClass", "gatewayclasses", GatewayClassSpec;
+    GatewayParameters = 21, "GatewayParameters", "gatewayparameters", GatewayParametersSpec;
+    ReferenceGrant = 17, "ReferenceGrant", "referencegrants", ReferenceGrantSpec;
+    Secret = 18, "Secret", "secrets", SecretSpec;
+    ConfigMap = 19, "ConfigMap", "configmaps", ConfigMapSpec;
+    Namespace = 20, "Namespace", "namespaces", NamespaceSpec;
     MeshSettings = 5, "MeshSettings", "meshsettings", MeshSettingsSpec;
 }
 
@@ -100,10 +108,50 @@ impl Kind {
     /// Returns the `apiVersion` as written in manifests.
     pub const fn api_version(self) -> &'static str {
         match self {
-            Kind::Service => "v1",
-            Kind::BackendTlsPolicy => "gateway.networking.k8s.io/v1",
+            Kind::Service | Kind::Secret | Kind::ConfigMap | Kind::Namespace => "v1",
+            Kind::BackendTlsPolicy
+            | Kind::Gateway
+            | Kind::ListenerSet
+            | Kind::GatewayClass
+            | Kind::ReferenceGrant => "gateway.networking.k8s.io/v1",
             kind if kind.is_route() => "gateway.networking.k8s.io/v1",
             _ => "maille.dev/v1alpha1",
+        }
+    }
+
+    /// Returns whether objects of the kind have no namespace in Kubernetes. The mesh stores them
+    /// under [`crate::model::mesh::cluster_name`].
+    pub const fn is_cluster_scoped(self) -> bool {
+        matches!(
+            self,
+            Kind::MeshSettings | Kind::GatewayClass | Kind::Namespace
+        )
+    }
+
+    /// Returns whether the kind is one of those that the mesh stores for gateways.
+    pub const fn is_gateway_kind(self) -> bool {
+        self.is_general_purpose()
+            || matches!(
+                self,
+                Kind::Gateway
+                    | Kind::ListenerSet
+                    | Kind::GatewayClass
+                    | Kind::GatewayParameters
+                    | Kind::ReferenceGrant
+            )
+    }
+
+    /// Returns whether most objects of the kind do not concern the mesh. Their manifests have no
+    /// `spec` that the mesh uses.
+    pub const fn is_general_purpose(self) -> bool {
+        matches!(self, Kind::Secret | Kind::ConfigMap | Kind::Namespace)
+    }
+
+    /// Returns the field of a manifest that holds the values of the kind's `spec` type.
+    pub const fn body_field(self) -> &'static str {
+        match self {
+            Kind::Secret | Kind::ConfigMap => "data",
+            _ => "spec",
         }
     }
 

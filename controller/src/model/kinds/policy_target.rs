@@ -1,4 +1,4 @@
-//! The target of a policy that attaches to a Service, a port, a route or a rule.
+//! The target of a policy that attaches to a Service, a Gateway, a route, or a part of one.
 
 use std::fmt;
 
@@ -13,7 +13,7 @@ pub trait AttachedPolicy: Spec {
     fn target(&self) -> &PolicyTarget;
 }
 
-/// A reference to a Service or a route in the policy's namespace, or to a part of one.
+/// A reference to a Service, a Gateway or a route in the policy's namespace, or to a part of one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schemars(transform = ordered::<Self>)]
@@ -31,7 +31,7 @@ pub struct PolicyTarget {
     /// Restricts the policy to one port of a Service. Default: all ports.
     #[serde(default, skip_serializing_if = "is_default")]
     pub port: Option<u16>,
-    /// Restricts the policy to the rule of a route that has this name. Default: all rules.
+    /// Restricts the policy to a route's rule or a Gateway's listener with this name. Default: all.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(extend("format" = StringFormat::Subdomain))]
     pub section_name: Option<String>,
@@ -49,6 +49,14 @@ pub enum TargetKind {
     /// Gateway API's `GRPCRoute`.
     #[serde(rename = "GRPCRoute")]
     GrpcRoute,
+    /// Gateway API's `TLSRoute`, for an `AuthorizationPolicy` only.
+    #[serde(rename = "TLSRoute")]
+    TlsRoute,
+    /// Gateway API's `TCPRoute`, for an `AuthorizationPolicy` only.
+    #[serde(rename = "TCPRoute")]
+    TcpRoute,
+    /// Gateway API's `Gateway`.
+    Gateway,
 }
 
 impl PolicyTarget {
@@ -58,6 +66,9 @@ impl PolicyTarget {
             TargetKind::Service => Kind::Service,
             TargetKind::HttpRoute => Kind::HttpRoute,
             TargetKind::GrpcRoute => Kind::GrpcRoute,
+            TargetKind::TlsRoute => Kind::TlsRoute,
+            TargetKind::TcpRoute => Kind::TcpRoute,
+            TargetKind::Gateway => Kind::Gateway,
         }
     }
 
@@ -70,11 +81,24 @@ impl PolicyTarget {
             && self.section_name == other.section_name
     }
 
-    /// Reports the fields of `spec.targetRef` that do not suit its kind.
+    /// Validates the target of a policy that applies only to requests.
     pub(crate) fn validate(&self, validator: &mut ObjectValidator<'_>) {
+        if self.object_kind().routes_connections() {
+            let message = "this policy applies to requests; target an HTTPRoute or a GRPCRoute";
+            validator.error("spec.targetRef.kind", message);
+        }
+        self.validate_fields(validator);
+    }
+
+    /// Reports the fields of `spec.targetRef` that do not suit its kind.
+    pub(crate) fn validate_fields(&self, validator: &mut ObjectValidator<'_>) {
         if self.kind != TargetKind::Service {
             if self.port.is_some() {
-                let message = "a route has no ports; select one of its rules with `sectionName`";
+                let message = if self.kind == TargetKind::Gateway {
+                    "`port` selects a Service's port; select a listener with `sectionName`"
+                } else {
+                    "a route has no ports; select one of its rules with `sectionName`"
+                };
                 validator.error("spec.targetRef.port", message);
             }
             return;

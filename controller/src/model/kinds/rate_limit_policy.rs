@@ -14,14 +14,14 @@ pub const RATE_LIMIT_LEVEL: u32 = 2;
 /// A rate limit policy.
 pub type RateLimitPolicy = Object<RateLimitPolicySpec>;
 
-/// Limits the rate of HTTP and gRPC requests. The server's sidecar enforces the limits after
-/// authorization, and rejects excess requests with status 429. A request must pass every policy
-/// that applies to it.
+/// Limits the rate of HTTP and gRPC requests. The server's sidecar or the gateway enforces the
+/// limits after authorization, and rejects excess requests with status 429. A request must pass
+/// every policy that applies to it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schemars(transform = ordered::<Self>)]
 pub struct RateLimitPolicySpec {
-    /// The Service or route to which the policy applies.
+    /// The Service, Gateway or route to which the policy applies.
     pub target_ref: PolicyTarget,
     /// Whether the limits hold for each replica, or for all together. Default: `Local`.
     #[serde(default, skip_serializing_if = "is_default")]

@@ -4,47 +4,111 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    GrpcRouteSpec, HttpRouteSpec, ServicePort, StringFormat, TcpRouteSpec, TlsRouteSpec,
-    http_route::Filter, is_default, ordered,
+    GrpcRouteSpec, HttpRouteSpec, Kind, ServicePort, StringFormat, TcpRouteSpec, TlsRouteSpec,
+    external_service::EXTERNAL_GROUP, gateway::GATEWAY_GROUP, http_route::Filter, is_default,
+    ordered,
 };
-use crate::model::{Name, egress};
+use crate::model::{Name, ObjectKey, egress};
 
-/// A Service that the route attaches to.
+/// A Service, a Gateway or a ListenerSet that the route attaches to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schemars(transform = ordered::<Self>)]
 pub struct ParentRef {
-    /// The API group, which is `maille.dev` for an ExternalService. Default: core.
-    // `core` is stored as the empty string.
+    /// The API group. An ExternalService needs `maille.dev`. Default: the group of `kind`.
+    // Stored as `kind.group()`, by which the feature level gates the newer kinds.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[schemars(extend("enum" = ["", "core", "maille.dev"]))]
+    #[schemars(extend("enum" = ["", "core", "maille.dev", "gateway.networking.k8s.io"]))]
     pub group: String,
-    /// The kind of the parent.
-    pub kind: ServiceKind,
-    /// The name of the Service.
-    #[schemars(extend("format" = StringFormat::Label))]
+    /// The kind of the parent. Default: `Gateway`.
+    #[serde(default = "gateway_kind")]
+    pub kind: ParentKind,
+    /// The name of the parent.
+    #[schemars(extend("format" = StringFormat::Subdomain))]
     pub name: String,
-    /// The namespace of the Service. If it differs from the route's, this is a consumer route: it
-    /// applies only to clients in the route's namespace, and for them replaces the routes in the
-    /// Service's namespace. Default: the route's namespace.
+    /// The namespace of the parent. If a Service's differs from the route's, this is a consumer
+    /// route: it applies only to clients in the route's namespace, and for them replaces the routes
+    /// in the Service's namespace. Default: the route's namespace.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(extend("format" = StringFormat::Label))]
     pub namespace: Option<String>,
-    /// Restricts the route to one port of the Service. Default: all ports.
+    /// Restricts the route to one port of the parent. Default: all ports.
     #[serde(default, skip_serializing_if = "is_default")]
     pub port: Option<u16>,
-    /// Restricts the route to the port with this name. If `port` is also set, both must match.
-    /// Default: all ports.
+    /// Restricts the route to the Service port or the listener with this name. If `port` is also
+    /// set, both must match. Default: all ports.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(extend("format" = StringFormat::Subdomain))]
     pub section_name: Option<String>,
 }
 
+/// The kinds that a route's parent may have.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum ParentKind {
+    /// core v1 `Service`.
+    #[default]
+    Service,
+    /// Maille's `ExternalService`.
+    ExternalService,
+    /// Gateway API's `Gateway`.
+    Gateway,
+    /// Gateway API's `ListenerSet`.
+    ListenerSet,
+}
+
+const fn gateway_kind() -> ParentKind {
+    ParentKind::Gateway
+}
+
+impl ParentKind {
+    /// Returns the API group as it is stored.
+    pub const fn group(self) -> &'static str {
+        match self {
+            Self::Service => "",
+            Self::ExternalService => EXTERNAL_GROUP,
+            Self::Gateway | Self::ListenerSet => GATEWAY_GROUP,
+        }
+    }
+
+    /// Returns the kind of the parent object.
+    pub const fn object_kind(self) -> Kind {
+        match self {
+            Self::Service => Kind::Service,
+            Self::ExternalService => Kind::ExternalService,
+            Self::Gateway => Kind::Gateway,
+            Self::ListenerSet => Kind::ListenerSet,
+        }
+    }
+
+    /// Returns whether a gateway proxy serves the routes of such a parent.
+    pub const fn has_listeners(self) -> bool {
+        matches!(self, Self::Gateway | Self::ListenerSet)
+    }
+}
+
 impl ParentRef {
-    /// Returns the Service's name, defaulting the namespace to that of `route`.
-    pub fn service(&self, route: &Name) -> Name {
+    /// Returns the name of a Service parent, defaulting the namespace to that of `route`.
+    pub fn service(&self, route: &Name) -> Option<Name> {
+        let kind = match self.kind {
+            ParentKind::Service => ServiceKind::Service,
+            ParentKind::ExternalService => ServiceKind::ExternalService,
+            ParentKind::Gateway | ParentKind::ListenerSet => return None,
+        };
         let namespace = self.namespace.as_deref().unwrap_or(&route.namespace);
-        self.kind.service(namespace, &self.name)
+        Some(kind.service(namespace, &self.name))
+    }
+
+    /// Returns the key of a Gateway or ListenerSet parent.
+    pub fn gateway(&self, route: &Name) -> Option<ObjectKey> {
+        let has_listeners = self.kind.has_listeners();
+        has_listeners.then(|| self.key(&route.namespace))
+    }
+
+    /// Returns the key of the parent of a route in `namespace`.
+    pub fn key(&self, namespace: &str) -> ObjectKey {
+        let namespace = self.namespace.as_deref().unwrap_or(namespace);
+        let name = Name::new(namespace, self.name.as_str());
+        ObjectKey::new(self.kind.object_kind(), name)
     }
 
     /// Returns whether the reference selects this port of the Service.
@@ -57,7 +121,7 @@ impl ParentRef {
     }
 }
 
-/// The kinds that a reference may have.
+/// The kinds that a reference to a Service may have.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum ServiceKind {
     /// core v1 `Service`.
@@ -146,7 +210,7 @@ const fn is_one(weight: &u32) -> bool {
 
 /// The spec of a route of any kind.
 pub trait RouteSpec {
-    /// Returns the Services that the route attaches to.
+    /// Returns the objects that the route attaches to.
     fn parents(&self) -> &[ParentRef];
     /// Returns the rules, in order.
     fn rules(&self) -> Vec<AnyRule<'_>>;

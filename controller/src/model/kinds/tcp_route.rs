@@ -1,4 +1,4 @@
-//! Gateway API v1 `TCPRoute` with Services as parents: splits the connections to a Service.
+//! Gateway API v1 `TCPRoute`: splits the connections to a Service or a Gateway.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -11,15 +11,15 @@ use super::{
 /// A `TCPRoute` object.
 pub type TcpRoute = Object<TcpRouteSpec>;
 
-/// Splits TCP connections to a Service. This is Gateway API's TCPRoute with Services as parents.
+/// Splits TCP connections to a Service or a Gateway. This is Gateway API's TCPRoute.
 /// Parents work as in HTTPRoute. Each connection goes to a backend chosen by weight. A namespace
 /// can attach one TCPRoute to a port, and then no other route. On a port without `appProtocol`, a
-/// TCPRoute turns off HTTP detection.
+/// TCPRoute turns off HTTP detection. On a listener, the oldest TCPRoute gets all connections.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schemars(transform = ordered::<Self>)]
 pub struct TcpRouteSpec {
-    /// The Services whose connections are routed. List each Service or port only once.
+    /// The Services or Gateways whose connections are routed. List each parent or port only once.
     #[schemars(length(min = 1))]
     pub parent_refs: Vec<ParentRef>,
     /// The routing rules. Exactly one is allowed.

@@ -81,10 +81,26 @@ impl Mesh {
             &newer.backend_tls_policies,
             &mut changes,
         );
+        diff_gateway_kinds(self, newer, &mut changes);
         changes.extend(changed_names(&self.vips, &newer.vips).map(MeshChange::Vip));
         changes.extend(changed_names(&self.instances, &newer.instances).map(MeshChange::Instance));
         changes
     }
+}
+
+fn diff_gateway_kinds(older: &Mesh, newer: &Mesh, changes: &mut Vec<MeshChange>) {
+    diff_table(&older.gateways, &newer.gateways, changes);
+    diff_table(&older.listener_sets, &newer.listener_sets, changes);
+    diff_table(&older.gateway_classes, &newer.gateway_classes, changes);
+    diff_table(
+        &older.gateway_parameters,
+        &newer.gateway_parameters,
+        changes,
+    );
+    diff_table(&older.reference_grants, &newer.reference_grants, changes);
+    diff_table(&older.secrets, &newer.secrets, changes);
+    diff_table(&older.config_maps, &newer.config_maps, changes);
+    diff_table(&older.namespaces, &newer.namespaces, changes);
 }
 
 /// Adds the fault policies that are unchanged, but have expired in only one of the meshes.

@@ -1,7 +1,12 @@
 //! Gateway API status conditions of a route, per parent.
 
-use super::routes::{RouteError, RouteErrorKind, parent_path, rejected_rules, route_errors};
-use crate::model::{Mesh, ObjectKey, kinds::route::BackendRefusal};
+use super::routes::{
+    RouteError, RouteErrorKind, gateway_backend_errors, parent_path, rejected_rules, service_errors,
+};
+use crate::model::{
+    Mesh, ObjectKey,
+    gateway::{Failure, Resolver, condition},
+};
 
 /// A Gateway API condition.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,24 +41,45 @@ impl RouteCondition {
     }
 }
 
-/// Returns a route's conditions for each parent.
+/// Returns a route's conditions for each parent. A Gateway or a ListenerSet has none if it does not
+/// exist, or belongs to another controller.
 pub fn route_conditions(mesh: &Mesh, key: &ObjectKey) -> Vec<Vec<RouteCondition>> {
-    let errors = route_errors(mesh, key);
-    let rejected = rejected_rules(mesh, key);
-    let rules = mesh.rules_of(key).len();
-    let parents = 0..mesh.parents_of(key).len();
-    parents
-        .map(|index| {
-            let path = parent_path(index);
-            let mut at_parent = errors.iter().filter(|error| error.path.starts_with(&path));
-            let error = at_parent.find(|error| affects_parent(mesh, key, index, error));
-            let accepted = accepted(error, &rejected, rules);
-            let is_partial = accepted.is_true && !rejected.is_empty();
-            let mut conditions = vec![accepted, resolved(&errors)];
-            conditions.extend(is_partial.then(|| partially_invalid(&rejected)));
-            conditions
-        })
-        .collect()
+    route_conditions_with(&mut Resolver::new(mesh), key)
+}
+
+/// Like [`route_conditions`], for callers that ask for many routes.
+pub fn route_conditions_with(
+    gateways: &mut Resolver<'_>,
+    key: &ObjectKey,
+) -> Vec<Vec<RouteCondition>> {
+    let mesh = gateways.mesh();
+    let (errors, mut gateway_errors) = (service_errors(mesh, key), None);
+    let (rejected, rules) = (rejected_rules(mesh, key), mesh.rules_of(key).len());
+    let mut all = Vec::new();
+    for (index, parent) in mesh.parents_of(key).iter().enumerate() {
+        let (failure, resolved) = match parent.gateway(&key.name) {
+            None => (
+                service_failure(mesh, key, index, &errors),
+                resolved(&errors),
+            ),
+            Some(owner) => {
+                let Some(gateway) = gateways.gateway_of(&owner) else {
+                    all.push(Vec::new());
+                    continue;
+                };
+                let errors: &Vec<RouteError> =
+                    gateway_errors.get_or_insert_with(|| gateway_backend_errors(mesh, key));
+                let failure = gateway.attachment_failure(mesh, key, parent);
+                (failure, resolved(errors))
+            }
+        };
+        let failure = failure.or_else(|| unsupported(&rejected, rules));
+        let is_partial = failure.is_none() && !rejected.is_empty();
+        let mut conditions = vec![condition("Accepted", failure.as_ref()), resolved];
+        conditions.extend(is_partial.then(|| partially_invalid(&rejected)));
+        all.push(conditions);
+    }
+    all
 }
 
 /// A conflict affects a parent only if the route is in effect on none of its ports.
@@ -63,7 +89,9 @@ fn affects_parent(mesh: &Mesh, key: &ObjectKey, parent: usize, error: &RouteErro
 
 fn is_effective_on_any_port(mesh: &Mesh, key: &ObjectKey, parent: usize) -> bool {
     let parent = &mesh.parents_of(key)[parent];
-    let service = parent.service(&key.name);
+    let Some(service) = parent.service(&key.name) else {
+        return false;
+    };
     let spec = mesh.service(&service);
     let ports = spec.into_iter().flat_map(|spec| &spec.ports);
     let mut matching = ports.filter(|port| parent.matches_port(port));
@@ -73,30 +101,31 @@ fn is_effective_on_any_port(mesh: &Mesh, key: &ObjectKey, parent: usize) -> bool
     })
 }
 
-fn accepted(
-    error: Option<&RouteError>,
-    rejected: &[(usize, String)],
-    rules: usize,
-) -> RouteCondition {
-    let kind = "Accepted";
-    match error {
-        Some(error) => {
-            let reason = match error.kind {
-                RouteErrorKind::Protocol => "NotAllowedByListeners",
-                RouteErrorKind::Conflict => "Conflicted",
-                _ => "NoMatchingParent",
-            };
-            RouteCondition::failed(kind, reason, error.message.clone())
-        }
-        None if !rejected.is_empty() && rejected.len() == rules => {
-            let message = format!(
-                "{}; matching requests fail with an error",
-                join_reasons(rejected)
-            );
-            RouteCondition::failed(kind, "UnsupportedValue", message)
-        }
-        None => RouteCondition::ok(kind),
-    }
+/// Returns why the Service parent at `index` does not accept a route, if it does not.
+fn service_failure(
+    mesh: &Mesh,
+    key: &ObjectKey,
+    index: usize,
+    errors: &[RouteError],
+) -> Option<Failure> {
+    let path = parent_path(index);
+    let mut at_parent = errors.iter().filter(|error| error.path.starts_with(&path));
+    let error = at_parent.find(|error| affects_parent(mesh, key, index, error))?;
+    let reason = match error.kind {
+        RouteErrorKind::Protocol => "NotAllowedByListeners",
+        RouteErrorKind::Conflict => "Conflicted",
+        _ => "NoMatchingParent",
+    };
+    Some(Failure::new(reason, error.message.as_str()))
+}
+
+/// Returns a failure if all rules of a route are rejected.
+fn unsupported(rejected: &[(usize, String)], rules: usize) -> Option<Failure> {
+    (!rejected.is_empty() && rejected.len() == rules).then(|| {
+        let reasons = join_reasons(rejected);
+        let message = format!("{reasons}; matching requests fail with an error");
+        Failure::new("UnsupportedValue", message)
+    })
 }
 
 fn resolved(errors: &[RouteError]) -> RouteCondition {
@@ -108,12 +137,7 @@ fn resolved(errors: &[RouteError]) -> RouteCondition {
     let Some(first) = backends.first() else {
         return RouteCondition::ok(kind);
     };
-    let reason = match first.kind {
-        RouteErrorKind::BackendRejected(BackendRefusal::InvalidKind) => "InvalidKind",
-        RouteErrorKind::BackendRejected(BackendRefusal::RefNotPermitted) => "RefNotPermitted",
-        RouteErrorKind::Protocol => "UnsupportedProtocol",
-        _ => "BackendNotFound",
-    };
+    let reason = first.kind.backend_reason();
     let messages = backends
         .iter()
         .map(|error| format!("{}: {}", error.path, error.message));

@@ -1,12 +1,19 @@
 //! The references to an `ExternalService`, and the status of a `BackendTLSPolicy`.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use super::conditions::RouteCondition;
 use super::{ReferenceChecker, all_references, lookup};
 use crate::model::{
     Mesh, Name, ObjectKey,
     egress::service_name,
-    kinds::backend_tls_policy::{BackendTlsTarget, TlsPolicyError},
+    gateway::Resolver,
+    in_namespace,
+    kinds::backend_tls_policy::{BackendTlsPolicy, BackendTlsTarget, TlsPolicyError},
 };
+
+/// Gateway API's limit on the ancestors in a policy's status.
+const MAX_ANCESTORS: usize = 16;
 
 impl ReferenceChecker<'_> {
     /// Reports the routes and policies that a change of an `ExternalService` leaves dangling.
@@ -46,56 +53,109 @@ impl ReferenceChecker<'_> {
     }
 
     pub(super) fn check_tls_policy(&mut self, key: &ObjectKey) {
-        for error in tls_policy_errors(self.mesh, &key.name, None) {
-            self.add(key, error.path, error.message);
+        let mesh = self.mesh;
+        let Some(entry) = mesh.backend_tls_policies.get(&key.name) else {
+            return;
+        };
+        let errors = tls_policy_errors(mesh, &key.name, &entry.object, &|_| true);
+        let (_, unresolved) = mesh.referenced_roots(&entry.object);
+        for error in errors.into_iter().chain(unresolved) {
+            let message = format!("{}: {}", error.reason, error.message);
+            self.add(key, error.path, message);
         }
     }
 }
 
-/// Returns Gateway API's conditions of a `BackendTLSPolicy`, for the target with this name or else
-/// for all targets.
+/// Returns Gateway API's conditions of a `BackendTLSPolicy`, for the `ExternalService` with this
+/// name or else for all targets.
 pub fn tls_policy_conditions(
     mesh: &Mesh,
     policy: &Name,
     target: Option<&str>,
 ) -> Vec<RouteCondition> {
-    let errors = tls_policy_errors(mesh, policy, target);
-    let failed = |kind: &'static str, reason: &'static str, error: &TlsPolicyError| {
-        RouteCondition::failed(kind, reason, format!("{}: {}", error.path, error.message))
-    };
-    let accepted = match errors.first() {
-        Some(error) => failed("Accepted", error.reason, error),
-        None => RouteCondition::ok("Accepted"),
-    };
-    let mut all = errors.iter();
-    let resolved = match all.find(|error| error.path.ends_with("caCertificateRefs")) {
-        Some(error) => failed("ResolvedRefs", "InvalidKind", error),
-        None => RouteCondition::ok("ResolvedRefs"),
-    };
-    vec![accepted, resolved]
+    conditions_for(mesh, policy, &|candidate| {
+        target.is_none_or(|name| candidate.is_external() && candidate.name == name)
+    })
 }
 
-fn tls_policy_errors(mesh: &Mesh, name: &Name, only: Option<&str>) -> Vec<TlsPolicyError> {
-    let Some(entry) = mesh.backend_tls_policies.get(name) else {
+/// Returns the Gateways that send requests to a Service of a `BackendTLSPolicy`, each with the
+/// policy's conditions for those Services.
+pub fn tls_policy_ancestors(mesh: &Mesh, policy: &Name) -> Vec<(Name, Vec<RouteCondition>)> {
+    let Some(entry) = mesh.backend_tls_policies.get(policy) else {
         return Vec::new();
     };
-    let policy = &entry.object;
-    let mut errors: Vec<_> = policy.spec.trusted_roots().err().into_iter().collect();
+    let mut gateways = Resolver::new(mesh);
+    let mut services = BTreeMap::<Name, BTreeSet<&str>>::new();
+    let targets = entry.object.spec.target_refs.iter();
+    for target in targets.filter(|target| target.is_service()) {
+        let service = Name::new(policy.namespace.as_str(), target.name.as_str());
+        for route in mesh.gateway_routes_to(&service) {
+            for name in mesh.gateways_of(route) {
+                let gateway = gateways.gateway(&name);
+                if gateway.is_some_and(|gateway| !gateway.listeners_for(mesh, route).is_empty()) {
+                    services.entry(name).or_default().insert(&target.name);
+                }
+            }
+        }
+    }
+    let mut ancestors = Vec::new();
+    for (gateway, services) in services.into_iter().take(MAX_ANCESTORS) {
+        let conditions = conditions_for(mesh, policy, &|target| {
+            target.is_service() && services.contains(target.name.as_str())
+        });
+        ancestors.push((gateway, conditions));
+    }
+    ancestors
+}
+
+fn conditions_for(
+    mesh: &Mesh,
+    name: &Name,
+    is_selected: &dyn Fn(&BackendTlsTarget) -> bool,
+) -> Vec<RouteCondition> {
+    let policy = mesh.backend_tls_policies.get(name).map(|it| &it.object);
+    let errors = policy.map(|policy| tls_policy_errors(mesh, name, policy, is_selected));
+    let rejected = errors.into_iter().flatten().next();
+    let unresolved = policy.and_then(|policy| mesh.referenced_roots(policy).1);
+    let condition = |kind: &'static str, error: Option<TlsPolicyError>| match error {
+        Some(error) => {
+            let message = format!("{}: {}", error.path, error.message);
+            RouteCondition::failed(kind, error.reason, message)
+        }
+        None => RouteCondition::ok(kind),
+    };
+    vec![
+        condition("Accepted", rejected),
+        condition("ResolvedRefs", unresolved),
+    ]
+}
+
+/// Returns the reasons why a policy is not accepted for the selected targets.
+fn tls_policy_errors(
+    mesh: &Mesh,
+    name: &Name,
+    policy: &BackendTlsPolicy,
+    is_selected: &dyn Fn(&BackendTlsTarget) -> bool,
+) -> Vec<TlsPolicyError> {
+    let mut errors: Vec<_> = mesh.trusted_roots(policy).err().into_iter().collect();
+    let created = &policy.metadata.creation_timestamp;
     for (index, target) in policy.spec.target_refs.iter().enumerate() {
-        if !target.is_external() || only.is_some_and(|only| only != target.name) {
+        if !(target.is_external() || target.is_service()) || !is_selected(target) {
             continue;
         }
-        let path = format!("spec.targetRefs[{index}]");
-        let rival = mesh.backend_tls_policies.iter().find(|(other, entry)| {
+        let mut policies = in_namespace(&mesh.backend_tls_policies, &name.namespace);
+        let rival = policies.find(|(other, entry)| {
+            // `maille apply` sets no creation time, and rejects either of two rivals.
+            let theirs = &entry.object.metadata.creation_timestamp;
             *other != name
-                && other.namespace == name.namespace
                 && entry.object.spec.target_refs.contains(target)
-                && entry.object.metadata.creation_timestamp <= policy.metadata.creation_timestamp
+                && (created.is_none() || (theirs, *other) < (created, name))
         });
         let (reason, message) = if !is_attached(mesh, name, target) {
+            let port = if target.is_external() { "HTTP " } else { "" };
             let message = format!(
-                "ExternalService {}/{} does not exist, or has no such HTTP port; apply it first, and check `sectionName` and `appProtocol`",
-                name.namespace, target.name
+                "{} {}/{} does not exist, or has no such {port}port; apply it first, and check `sectionName` and `appProtocol`",
+                target.kind, name.namespace, target.name
             );
             ("TargetNotFound", message)
         } else if let Some((other, _)) = rival {
@@ -106,20 +166,26 @@ fn tls_policy_errors(mesh: &Mesh, name: &Name, only: Option<&str>) -> Vec<TlsPol
         };
         errors.push(TlsPolicyError {
             reason,
-            path,
+            path: format!("spec.targetRefs[{index}]"),
             message,
         });
     }
     errors
 }
 
-/// Returns whether a target selects at least one HTTP port.
+/// Returns whether a target selects a port of a Service, or an HTTP port of an `ExternalService`.
 fn is_attached(mesh: &Mesh, policy: &Name, target: &BackendTlsTarget) -> bool {
     let name = Name::new(policy.namespace.as_str(), target.name.as_str());
-    let section = target.section_name.as_ref();
+    let section = target.section_name.as_deref();
+    let is_selected = |port: &str| section.is_none_or(|section| section == port);
+    if target.is_service() {
+        return mesh.services.get(&name).is_some_and(|entry| {
+            let mut ports = entry.object.spec.ports.iter();
+            ports.any(|port| is_selected(&port.name))
+        });
+    }
     mesh.external_services.get(&name).is_some_and(|entry| {
-        entry.object.spec.ports.iter().any(|port| {
-            port.app_protocol.is_http() && section.is_none_or(|section| *section == port.name)
-        })
+        let mut ports = entry.object.spec.ports.iter();
+        ports.any(|port| port.app_protocol.is_http() && is_selected(&port.name))
     })
 }

@@ -1,12 +1,14 @@
-//! The references of policies that attach to a Service, a port, a route or a rule.
+//! The references of policies that attach to a Service, a Gateway, a route, or a part of one.
 
 use super::{ReferenceChecker, ServiceReference};
 use crate::model::{
-    Kind, Mesh, ObjectKey, attachment::supports_route_kind, kinds::policy_target::PolicyTarget,
-    policy_attachment::target_key,
+    Kind, Mesh, Name, ObjectKey, attachment::supports_route_kind, egress::external_name,
+    in_namespace, kinds::policy_target::PolicyTarget, policy_attachment::target_key,
 };
 
 const TARGET: &str = "spec.targetRef";
+/// The field at which a target is reported that exists, but on which a policy cannot be enforced.
+const UNENFORCEABLE: &str = "kind";
 
 impl ReferenceChecker<'_> {
     /// Reports a target that does not resolve, or that another policy of the kind has too. Does
@@ -16,10 +18,10 @@ impl ReferenceChecker<'_> {
         let Some(target) = mesh.policy_target(key) else {
             return;
         };
-        if let Some(reference) = service_reference(key, target) {
+        if let Some(reference) = service_reference(&key.name, target) {
             self.check_reference(key, &reference);
             self.check_carries_requests(key, &reference);
-        } else if let Some((field, message)) = route_problem(mesh, key, target) {
+        } else if let Some((field, message)) = target_problem(mesh, key, target) {
             self.add(key, format!("{TARGET}.{field}"), message);
         }
         let duplicate = mesh.attached_policies().find(|(other, other_target)| {
@@ -34,19 +36,43 @@ impl ReferenceChecker<'_> {
         }
     }
 
-    /// Reports the policies whose target a change of `route` removes.
-    pub(super) fn check_policies_of_route(&mut self, route: &ObjectKey, before: &Mesh) {
+    /// Reports a target that does not resolve. Several such policies may have the same target.
+    pub(super) fn check_authorization_policy(&mut self, key: &ObjectKey) {
         let mesh = self.mesh;
-        for (policy, target) in mesh.attached_policies() {
-            if target_key(&policy.name, target) == *route
-                && route_problem(before, &policy, target).is_none()
-                && route_problem(mesh, &policy, target).is_some()
+        let Some(target) = mesh.any_policy_target(key) else {
+            return;
+        };
+        if let Some(reference) = service_reference(&key.name, target) {
+            self.check_reference(key, &reference);
+        } else if let Some((field, message)) = target_problem(mesh, key, target) {
+            self.add(key, format!("{TARGET}.{field}"), message);
+        }
+    }
+
+    /// Reports the policies that a change of a route or a Gateway leaves without effect.
+    pub(super) fn check_policies_of(&mut self, object: &ObjectKey, before: &Mesh) {
+        let mesh = self.mesh;
+        let authorization = in_namespace(&mesh.authorization_policies, &object.name.namespace);
+        let authorization = authorization.filter_map(|(name, entry)| {
+            let target = entry.object.spec.target_ref.as_ref();
+            let target = target.filter(|target| target.object_kind() == object.kind())?;
+            let key = ObjectKey::new(Kind::AuthorizationPolicy, name.clone());
+            Some((key, target))
+        });
+        for (policy, target) in mesh.attached_policies().chain(authorization) {
+            if target_key(&policy.name, target) != *object
+                || target_problem(before, &policy, target).is_some()
             {
-                let message = format!(
-                    "{policy} still refers to {target} ({TARGET}); change or delete it first, or in the same apply"
-                );
-                self.add(route, "", message);
+                continue;
             }
+            let message = match target_problem(mesh, &policy, target) {
+                None => continue,
+                Some((UNENFORCEABLE, reason)) => format!("{policy} targets this route: {reason}"),
+                Some(_) => format!(
+                    "{policy} still refers to {target} ({TARGET}); change or delete it first, or in the same apply"
+                ),
+            };
+            self.add(object, "", message);
         }
     }
 
@@ -73,35 +99,71 @@ pub(super) fn service_references(
     mesh: &Mesh,
 ) -> impl Iterator<Item = (ObjectKey, ServiceReference)> {
     mesh.attached_policies().filter_map(|(key, target)| {
-        let reference = service_reference(&key, target)?;
+        let reference = service_reference(&key.name, target)?;
         Some((key, reference))
     })
 }
 
-fn service_reference(policy: &ObjectKey, target: &PolicyTarget) -> Option<ServiceReference> {
+pub(super) fn service_reference(policy: &Name, target: &PolicyTarget) -> Option<ServiceReference> {
     (target.object_kind() == Kind::Service).then(|| ServiceReference {
-        service: target_key(&policy.name, target).name,
+        service: target_key(policy, target).name,
         port: target.port,
         path: TARGET.to_owned(),
     })
 }
 
-/// Returns the invalid field and a message if the targeted route or rule does not exist.
-fn route_problem(
+/// Returns the invalid field and a message if the targeted route or Gateway, or its section, does
+/// not exist or cannot have the policy.
+fn target_problem(
     mesh: &Mesh,
     policy: &ObjectKey,
     target: &PolicyTarget,
 ) -> Option<(&'static str, String)> {
-    let route = target_key(&policy.name, target);
-    if mesh.stored(&route).is_none() {
-        let message = format!("{route} does not exist; apply it first, or in the same apply");
+    let object = target_key(&policy.name, target);
+    if mesh.stored(&object).is_none() {
+        let message = format!("{object} does not exist; apply it first, or in the same apply");
         return Some(("name", message));
     }
-    let required = target.section_name.as_deref()?;
-    let rules = mesh.rules_of(&route);
-    if rules.iter().any(|rule| rule.name == Some(required)) {
-        return None;
+    if let Some(message) = missing_section(mesh, &object, target) {
+        return Some(("sectionName", message));
     }
-    let message = format!("{route} has no rule named `{required}`; set the `name` of the rule");
-    Some(("sectionName", message))
+    let reason = unenforceable_reason(mesh, policy, &object, target)?;
+    Some((UNENFORCEABLE, reason))
+}
+
+fn missing_section(mesh: &Mesh, object: &ObjectKey, target: &PolicyTarget) -> Option<String> {
+    let required = target.section_name.as_deref()?;
+    if object.kind() == Kind::Gateway {
+        let mut listeners = mesh.written_listeners(object).iter();
+        let exists = listeners.any(|listener| listener.name == required);
+        return (!exists).then(|| format!("{object} has no listener named `{required}`"));
+    }
+    let rules = mesh.rules_of(object);
+    let exists = rules.iter().any(|rule| rule.name == Some(required));
+    (!exists)
+        .then(|| format!("{object} has no rule named `{required}`; set the `name` of the rule"))
+}
+
+/// Returns why sidecars would let the traffic of a route bypass a security policy.
+fn unenforceable_reason(
+    mesh: &Mesh,
+    policy: &ObjectKey,
+    route: &ObjectKey,
+    target: &PolicyTarget,
+) -> Option<String> {
+    match policy.kind() {
+        Kind::AuthorizationPolicy if mesh.has_service_parent(route) => Some(format!(
+            "{route} has a Service as a parent, and only gateways authorize by route; target the backend's Service, or use a separate route for the Gateway"
+        )),
+        Kind::JwtPolicy => {
+            let mut backends = mesh.target_backends(&policy.name, target).into_iter();
+            let (backend, _) = backends.find(|(backend, _)| {
+                backend.namespace != policy.name.namespace || external_name(backend).is_some()
+            })?;
+            Some(format!(
+                "the backends' sidecars verify the tokens of a Service's route, but {backend} is not a Service in this namespace; target it with a JWTPolicy in its own namespace"
+            ))
+        }
+        _ => None,
+    }
 }

@@ -4,9 +4,10 @@ use super::{ServiceReference, lookup};
 use crate::model::{
     Kind, Mesh, Name, ObjectKey,
     attachment::supports_route_kind,
+    gateway::Resolver,
     kinds::{
         ServiceSpec,
-        route::{BackendRefusal, ParentRef},
+        route::{BackendRef, BackendRefusal, ParentRef},
     },
 };
 
@@ -23,6 +24,20 @@ pub enum RouteErrorKind {
     BackendRejected(BackendRefusal),
     /// A rule uses an unsupported feature.
     Unsupported,
+    /// The route attaches to no listener of a Gateway or a ListenerSet.
+    Unattached,
+}
+
+impl RouteErrorKind {
+    /// Returns the reason of `ResolvedRefs` for this error in a backend.
+    pub(super) const fn backend_reason(self) -> &'static str {
+        match self {
+            Self::BackendRejected(BackendRefusal::InvalidKind) => "InvalidKind",
+            Self::BackendRejected(BackendRefusal::RefNotPermitted) => "RefNotPermitted",
+            Self::Protocol => "UnsupportedProtocol",
+            _ => "BackendNotFound",
+        }
+    }
 }
 
 /// An error in a route.
@@ -35,9 +50,74 @@ pub struct RouteError {
     pub message: String,
 }
 
-/// Returns all errors of a route. Only the first missing Service gets a suggestion, because a
-/// Kubernetes route may name hundreds and every status update repeats the search.
+/// Returns all errors of a route.
 pub fn route_errors(mesh: &Mesh, key: &ObjectKey) -> Vec<RouteError> {
+    route_errors_with(&mut Resolver::new(mesh), key)
+}
+
+/// Like [`route_errors`], for callers that check many routes.
+pub fn route_errors_with(gateways: &mut Resolver<'_>, key: &ObjectKey) -> Vec<RouteError> {
+    let mesh = gateways.mesh();
+    let mut found = service_errors(mesh, key);
+    for error in gateway_errors(gateways, key) {
+        if !found.iter().any(|known| known.path == error.path) {
+            found.push(error);
+        }
+    }
+    let rules = rejected_rules(mesh, key).into_iter();
+    found.extend(rules.map(|(rule, message)| RouteError {
+        kind: RouteErrorKind::Unsupported,
+        path: format!("spec.rules[{rule}]"),
+        message,
+    }));
+    found
+}
+
+/// Returns the errors of a route on its Gateways, each with Gateway API's reason in its message.
+fn gateway_errors(gateways: &mut Resolver<'_>, key: &ObjectKey) -> Vec<RouteError> {
+    let (mesh, mut found, mut is_ours) = (gateways.mesh(), Vec::new(), false);
+    for (index, parent) in mesh.parents_of(key).iter().enumerate() {
+        let Some(owner) = parent.gateway(&key.name) else {
+            continue;
+        };
+        let message = if let Some(gateway) = gateways.gateway_of(&owner) {
+            is_ours = true;
+            let failure = gateway.attachment_failure(mesh, key, parent);
+            failure.map(|failure| format!("{}: {}", failure.reason, failure.message))
+        } else {
+            // A Service's route may also name a Gateway that only another controller knows.
+            (mesh.stored(&owner).is_none() && !mesh.has_service_parent(key)).then(|| {
+                format!(
+                    "NoMatchingParent: {owner} does not exist; apply it first, or in the same apply"
+                )
+            })
+        };
+        found.extend(message.map(|message| RouteError {
+            kind: RouteErrorKind::Unattached,
+            path: parent_path(index),
+            message,
+        }));
+    }
+    if is_ours {
+        let backends = gateway_backend_errors(mesh, key).into_iter();
+        found.extend(backends.map(|error| RouteError {
+            message: format!("{}: {}", error.kind.backend_reason(), error.message),
+            ..error
+        }));
+    }
+    found
+}
+
+/// Returns the errors of a route's backends on Gateways.
+pub(super) fn gateway_backend_errors(mesh: &Mesh, key: &ObjectKey) -> Vec<RouteError> {
+    backend_errors(mesh, key, &mut true, |backend| {
+        mesh.gateway_backend_refusal(key, backend)
+    })
+}
+
+/// Returns the errors of a route on its Services. Only the first missing Service gets a suggestion,
+/// because a Kubernetes route may name hundreds and every status update repeats the search.
+pub(super) fn service_errors(mesh: &Mesh, key: &ObjectKey) -> Vec<RouteError> {
     let (mut found, mut suggest) = (Vec::new(), true);
     for reference in parents(mesh, key) {
         match lookup(mesh, &reference, &mut suggest) {
@@ -52,19 +132,20 @@ pub fn route_errors(mesh: &Mesh, key: &ObjectKey) -> Vec<RouteError> {
             }),
         }
     }
-    found.extend(backend_errors(mesh, key, &mut suggest));
-    let rules = rejected_rules(mesh, key).into_iter();
-    found.extend(rules.map(|(rule, message)| RouteError {
-        kind: RouteErrorKind::Unsupported,
-        path: format!("spec.rules[{rule}]"),
-        message,
-    }));
+    if mesh.has_service_parent(key) {
+        found.extend(backend_errors(mesh, key, &mut suggest, |it| it.refused));
+    }
     found
 }
 
-fn backend_errors(mesh: &Mesh, key: &ObjectKey, suggest: &mut bool) -> Vec<RouteError> {
+fn backend_errors(
+    mesh: &Mesh,
+    key: &ObjectKey,
+    suggest: &mut bool,
+    refusal: impl Fn(&BackendRef) -> Option<BackendRefusal>,
+) -> Vec<RouteError> {
     let positioned = mesh.backends_of(key);
-    let rejections = positioned.iter().map(|(_, _, backend)| backend.refused);
+    let rejections = positioned.iter().map(|(_, _, backend)| refusal(backend));
     let looked_up = backends(mesh, key).into_iter().zip(rejections);
     let to_error =
         |(reference, rejected): (ServiceReference, Option<BackendRefusal>)| match rejected {
@@ -192,15 +273,15 @@ pub fn parent_path(index: usize) -> String {
 
 fn parents(mesh: &Mesh, route: &ObjectKey) -> Vec<ServiceReference> {
     let reference = |(index, parent): (usize, &ParentRef)| {
-        let service = parent.service(&route.name);
-        ServiceReference {
+        let service = parent.service(&route.name)?;
+        Some(ServiceReference {
             port: named_port(mesh, &service, parent).or(parent.port),
             path: parent_path(index),
             service,
-        }
+        })
     };
     let parents = mesh.parents_of(route).iter().enumerate();
-    parents.map(reference).collect()
+    parents.filter_map(reference).collect()
 }
 
 /// Resolves a parent's `sectionName`, which must agree with its `port`. Returns 0 if no port

@@ -1,0 +1,60 @@
+//! Sealing of the private keys of Secrets, which are stored within their objects.
+
+use std::sync::Arc;
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use zeroize::Zeroizing;
+
+use super::seal::{Keyring, SealError};
+use crate::model::kinds::{SecretSpec, secret::PrivateKey};
+use crate::model::{Name, State};
+
+/// Encrypts and decrypts the keys of Secrets with the cluster's data key. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct KeySealer {
+    pub(super) keyring: Arc<Keyring>,
+}
+
+impl KeySealer {
+    /// Creates a sealer with its own keyring.
+    pub fn new(keyring: Keyring) -> Self {
+        Self {
+            keyring: Arc::new(keyring),
+        }
+    }
+
+    /// Seals a key into its Secret's spec. The same input always gives the same spec. Fails until
+    /// the CA has created the data key.
+    pub fn seal(
+        &self,
+        state: &State,
+        secret: &Name,
+        spec: &mut SecretSpec,
+        key: &PrivateKey,
+    ) -> Result<(), SealError> {
+        let data_key = self.keyring.data_key(state)?;
+        let blob = data_key.seal_inline(&label(secret, spec), key.der())?;
+        spec.sealed_key = STANDARD.encode(blob);
+        Ok(())
+    }
+
+    /// Returns the key of a Secret, in DER.
+    pub fn unseal(
+        &self,
+        state: &State,
+        secret: &Name,
+        spec: &SecretSpec,
+    ) -> Result<Zeroizing<Vec<u8>>, SealError> {
+        let label = label(secret, spec);
+        let Ok(blob) = STANDARD.decode(&spec.sealed_key) else {
+            return Err(SealError::Decrypt(label));
+        };
+        let data_key = self.keyring.data_key(state)?;
+        data_key.unseal_inline(label, blob.into())
+    }
+}
+
+/// Returns the authenticated name of a key, so that it decrypts only in its own Secret.
+fn label(secret: &Name, spec: &SecretSpec) -> String {
+    format!("secret/{secret}/{}", spec.key_id)
+}

@@ -1,0 +1,158 @@
+//! Reads Secrets, ConfigMaps and Namespaces, whose manifests have no `spec` that the mesh uses.
+//!
+//! The values are removed from the tree before it is validated, because validation errors quote
+//! values. No message here does.
+
+use std::sync::Arc;
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use serde_json::json;
+use zeroize::Zeroizing;
+
+use super::{Skip, values};
+use crate::{
+    manifest::{
+        node::{self, Node, NodeExt, Value},
+        problem::Findings,
+    },
+    model::{
+        AnyObject, Kind,
+        kinds::{ConfigMapSpec, SecretSpec, namespace::NAME_LABEL, secret::PrivateKey},
+    },
+};
+
+const CERTIFICATE: &str = "tls.crt";
+const KEY: &str = "tls.key";
+const CA: &str = "ca.crt";
+
+/// The values that were taken from a manifest.
+pub(in crate::manifest) enum ManifestBody {
+    None,
+    Secret(SecretSpec, Option<PrivateKey>),
+    ConfigMap(ConfigMapSpec),
+}
+
+impl ManifestBody {
+    /// Puts the public values into the object, and returns the private key.
+    pub(in crate::manifest) fn fill(self, object: &mut AnyObject) -> Option<PrivateKey> {
+        match (self, object) {
+            (Self::Secret(spec, key), AnyObject::Secret(object)) => {
+                Arc::make_mut(object).spec = spec;
+                key
+            }
+            (Self::ConfigMap(spec), AnyObject::ConfigMap(object)) => {
+                Arc::make_mut(object).spec = spec;
+                None
+            }
+            _ => None,
+        }
+    }
+}
+
+/// Replaces the body of such an object with an empty `spec`. Does nothing for other kinds.
+pub(in crate::manifest) fn take_body(
+    node: &mut Node,
+    kind: Kind,
+    findings: &mut Findings,
+) -> Result<ManifestBody, Skip> {
+    let body = match kind {
+        Kind::Secret => secret(node, findings)?,
+        Kind::ConfigMap => config_map(node, findings)?,
+        Kind::Namespace => namespace(node)?,
+        _ => return Ok(ManifestBody::None),
+    };
+    // Deployment tools copy the whole manifest, with its key, into annotations.
+    if let Some(metadata) = node.get_mut("metadata") {
+        metadata.remove("annotations");
+    }
+    let unused = [
+        "binaryData",
+        "data",
+        "immutable",
+        "spec",
+        "stringData",
+        "type",
+    ];
+    node.retain(|key, _| !unused.contains(&key.name.as_str()));
+    if let Value::Map(entries) = &mut node.value {
+        entries.push(node::entry("spec", &json!({})));
+    }
+    Ok(body)
+}
+
+fn secret(node: &Node, findings: &mut Findings) -> Result<ManifestBody, Skip> {
+    let [certificate, key, ca] =
+        [CERTIFICATE, KEY, CA].map(|name| value(node, "stringData", "data", name, findings));
+    if certificate.is_none() && key.is_none() && ca.is_none() && findings.errors.is_empty() {
+        return Err(Skip("not a mesh resource unless it has tls.crt or ca.crt"));
+    }
+    let [certificate, key, ca] = [&certificate, &key, &ca].map(|it| it.as_deref().map(|it| &**it));
+    let (spec, key) = SecretSpec::read(certificate, key, ca);
+    let field = if node.get("data").is_some() {
+        "data"
+    } else {
+        "stringData"
+    };
+    if let Some(problem) = spec.problem.as_ref().filter(|_| findings.errors.is_empty()) {
+        let message = format!("InvalidCertificateRef: {problem}");
+        findings.error(node.position_of(field), field, message);
+    }
+    if ca.is_some() && spec.ca_certificate.is_empty() {
+        report_invalid_ca(node, field, findings);
+    }
+    Ok(ManifestBody::Secret(spec, key))
+}
+
+fn config_map(node: &Node, findings: &mut Findings) -> Result<ManifestBody, Skip> {
+    let spec = match value(node, "data", "binaryData", CA, findings) {
+        Some(ca) => ConfigMapSpec::read(&ca),
+        None => return Err(Skip("not a mesh resource unless it has ca.crt")),
+    };
+    if spec.ca_certificate.is_empty() {
+        report_invalid_ca(node, "data", findings);
+    }
+    Ok(ManifestBody::ConfigMap(spec))
+}
+
+fn report_invalid_ca(node: &Node, field: &str, findings: &mut Findings) {
+    let message = "InvalidCACertificateRef: `ca.crt` must hold X.509 certificates in PEM";
+    findings.error(node.position_of(field), field, message);
+}
+
+fn namespace(node: &mut Node) -> Result<ManifestBody, Skip> {
+    let skip = || Skip("not a mesh resource unless it has labels");
+    let metadata = node.get_mut("metadata").ok_or_else(skip)?;
+    let labels = metadata.get_mut("labels").ok_or_else(skip)?;
+    labels.remove(NAME_LABEL);
+    if values::is_empty(labels) {
+        return Err(skip());
+    }
+    Ok(ManifestBody::None)
+}
+
+/// Returns the value of a key in the map `plain`, or else in the map `encoded`, which is in base64.
+/// An empty value counts as absent: cert-manager writes such a `ca.crt`.
+fn value(
+    node: &Node,
+    plain: &str,
+    encoded: &str,
+    name: &str,
+    findings: &mut Findings,
+) -> Option<Zeroizing<Vec<u8>>> {
+    let (field, value) = [plain, encoded].into_iter().find_map(|field| {
+        let value = node.get(field)?.get(name)?;
+        (!values::is_empty(value)).then_some((field, value))
+    })?;
+    let bytes = value.text().and_then(|text| {
+        if field == plain {
+            return Some(text.as_bytes().to_vec());
+        }
+        let compact = Zeroizing::new(text.split_whitespace().collect::<String>());
+        STANDARD.decode(compact.as_bytes()).ok()
+    });
+    if bytes.is_none() {
+        let message = format!("`{name}` must be PEM text in `{plain}`, or base64 in `{encoded}`");
+        findings.error(value.position, field, message);
+    }
+    bytes.map(Zeroizing::new)
+}

@@ -1,0 +1,68 @@
+//! Cross-field validation of `Gateway`, `ListenerSet` and `GatewayParameters`.
+//!
+//! An error here must be one that Gateway API's CRDs report too, because an invalid Kubernetes
+//! object has no status. `model::gateway` reports the other problems as conditions.
+
+use super::{ObjectValidator, items};
+use crate::model::kinds::{
+    GatewayParametersSpec, GatewaySpec, ListenerSetSpec, gateway_parameters::GatewayServiceType,
+    listener::Listener,
+};
+
+/// Gateway API's limit on the listeners of one object. It bounds the search for conflicts.
+const MAX_LISTENERS: usize = 64;
+
+pub(super) fn check(spec: &GatewaySpec, validator: &mut ObjectValidator<'_>) {
+    check_listeners(&spec.listeners, validator);
+    if let Some(frontend) = &spec.tls.frontend {
+        let entries = items("spec.tls.frontend", "perPort", &frontend.per_port);
+        validator.reject_duplicates(entries.map(|(at, it)| (at + ".port", it.port)), "port");
+    }
+    if !matches!(spec.default_scope.as_str(), "" | "None") {
+        let message = "has no effect: a route must name its Gateways";
+        validator.warning("spec.defaultScope", message);
+    }
+}
+
+pub(super) fn check_listener_set(spec: &ListenerSetSpec, validator: &mut ObjectValidator<'_>) {
+    check_listeners(&spec.listeners, validator);
+    if !spec.parent_ref.is_gateway() {
+        let message = "has no effect: the parent must be a Gateway of Gateway API";
+        validator.warning("spec.parentRef", message);
+    }
+}
+
+fn check_listeners(listeners: &[Listener], validator: &mut ObjectValidator<'_>) {
+    if listeners.len() > MAX_LISTENERS {
+        let message =
+            format!("at most {MAX_LISTENERS} listeners are allowed; move some to a ListenerSet");
+        validator.error("spec.listeners", message);
+    }
+    let names = items("spec", "listeners", listeners).map(|(at, it)| (at + ".name", &it.name));
+    validator.reject_duplicates(names, "listener name");
+    for (at, listener) in items("spec", "listeners", listeners) {
+        let tls = listener.tls.as_ref();
+        if tls.is_some_and(|tls| !tls.options.is_empty()) {
+            let message = "has no effect: Maille has no TLS options";
+            validator.warning(format!("{at}.tls.options"), message);
+        }
+    }
+}
+
+pub(super) fn check_parameters(spec: &GatewayParametersSpec, validator: &mut ObjectValidator<'_>) {
+    for (field, timeout) in [
+        ("headerTimeout", spec.header_timeout()),
+        ("bodyTimeout", spec.body_timeout()),
+        ("idleTimeout", spec.idle_timeout()),
+    ] {
+        if timeout.is_zero() {
+            let message = "outside clients always need this timeout; use at least 1ms";
+            validator.error(format!("spec.{field}"), message);
+        }
+    }
+    if spec.service_type == GatewayServiceType::ClusterIP && spec.external_traffic_policy.is_some()
+    {
+        let message = "a `ClusterIP` Service has no external traffic; remove this field";
+        validator.error("spec.externalTrafficPolicy", message);
+    }
+}

@@ -1,0 +1,153 @@
+//! The references of Gateways and ListenerSets to Secrets and ConfigMaps.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use rustls_pki_types::CertificateDer;
+
+use super::{Certificate, ClientValidation, Failure, resolution::allows_listener_set};
+use crate::model::{
+    Kind, Mesh, Name, ObjectKey,
+    kinds::{
+        GatewaySpec,
+        gateway_tls::{CertificateRef, FrontendValidation, ValidationMode},
+        secret::parse_roots,
+    },
+};
+
+/// The kinds that can hold a private key.
+const KEY_KINDS: &[Kind] = &[Kind::Secret];
+/// The kinds that can hold CA certificates, the default first.
+const CA_KINDS: &[Kind] = &[Kind::ConfigMap, Kind::Secret];
+
+/// Resolves a reference to a certificate and its key. `invalid` is the reason for any failure but
+/// a missing grant.
+pub(super) fn certificate(
+    mesh: &Mesh,
+    owner: &ObjectKey,
+    reference: &CertificateRef,
+    invalid: &'static str,
+) -> Result<Certificate, Failure> {
+    let key = permitted_target(mesh, owner, reference, KEY_KINDS, invalid)?;
+    let Some(secret) = mesh.secrets.get(&key.name) else {
+        let message = format!("{key} does not exist; create it with `tls.crt` and `tls.key`");
+        return Err(Failure::new(invalid, message));
+    };
+    if let Some(problem) = secret.object.spec.key_problem() {
+        let message = format!("{key} cannot be used: {problem}");
+        return Err(Failure::new(invalid, message));
+    }
+    Ok(Certificate {
+        name: key.name,
+        secret: Arc::clone(secret),
+    })
+}
+
+/// Returns a port's validation with the roots of its valid references, and the first invalid one.
+pub(super) fn client_validation(
+    mesh: &Mesh,
+    gateway: &ObjectKey,
+    validation: &FrontendValidation,
+) -> (ClientValidation, Option<Failure>) {
+    let (mut roots, mut failure) = (Vec::new(), None);
+    for reference in &validation.ca_certificate_refs {
+        match ca_certificates(mesh, gateway, reference) {
+            Ok(found) => roots.extend(found),
+            Err(error) => failure = failure.or(Some(error)),
+        }
+    }
+    let resolved = ClientValidation {
+        roots,
+        allow_insecure_fallback: validation.mode == ValidationMode::AllowInsecureFallback,
+    };
+    (resolved, failure)
+}
+
+fn ca_certificates(
+    mesh: &Mesh,
+    gateway: &ObjectKey,
+    reference: &CertificateRef,
+) -> Result<Vec<CertificateDer<'static>>, Failure> {
+    let wrong_kind = "InvalidCACertificateKind";
+    let key = permitted_target(mesh, gateway, reference, CA_KINDS, wrong_kind)?;
+    let pem = match key.kind() {
+        Kind::Secret => (mesh.secrets.get(&key.name)).map(|it| &it.object.spec.ca_certificate),
+        _ => (mesh.config_maps.get(&key.name)).map(|it| &it.object.spec.ca_certificate),
+    };
+    let roots = pem.and_then(|pem| parse_roots(pem.as_bytes()));
+    roots.ok_or_else(|| {
+        let message = format!("{key} does not exist, or has no valid PEM certificates in `ca.crt`");
+        Failure::new("InvalidCACertificateRef", message)
+    })
+}
+
+/// Checks the grant before the object is looked up, so that a status does not reveal what exists in
+/// another namespace.
+fn permitted_target(
+    mesh: &Mesh,
+    owner: &ObjectKey,
+    reference: &CertificateRef,
+    kinds: &[Kind],
+    wrong_kind: &'static str,
+) -> Result<ObjectKey, Failure> {
+    let Some(key) = reference.target(kinds, &owner.name.namespace) else {
+        let kinds: Vec<&str> = kinds.iter().map(|kind| kind.name()).collect();
+        let (name, kinds) = (&reference.name, kinds.join(" or a "));
+        let message = format!("`{name}` must be a {kinds} in the core group");
+        return Err(Failure::new(wrong_kind, message));
+    };
+    if !mesh.may_refer(owner, &key) {
+        let message = format!(
+            "no ReferenceGrant in the namespace `{}` allows {owner} to use {key}; create one there",
+            key.name.namespace
+        );
+        return Err(Failure::new("RefNotPermitted", message));
+    }
+    Ok(key)
+}
+
+impl Mesh {
+    /// Returns the Secrets and ConfigMaps that the mesh refers to and may use, whether or not it has
+    /// them.
+    pub fn wanted_certificates(&self) -> BTreeSet<ObjectKey> {
+        let mut wanted = BTreeSet::new();
+        for (name, entry) in &self.gateways {
+            if self.is_our_class(&entry.object.spec.gateway_class_name) {
+                add_wanted(self, name, &entry.object.spec, &mut wanted);
+            }
+        }
+        for (policy, entry) in &self.backend_tls_policies {
+            let references = entry.object.spec.validation.ca_certificate_refs.iter();
+            for reference in references.filter(|reference| reference.is_config_map()) {
+                let name = Name::new(policy.namespace.as_str(), reference.name.as_str());
+                wanted.insert(ObjectKey::new(Kind::ConfigMap, name));
+            }
+        }
+        wanted
+    }
+}
+
+fn add_wanted(mesh: &Mesh, name: &Name, spec: &GatewaySpec, wanted: &mut BTreeSet<ObjectKey>) {
+    let mut add = |owner: &ObjectKey, reference: &CertificateRef, kinds: &[Kind]| {
+        let key = reference.target(kinds, &owner.name.namespace);
+        wanted.extend(key.filter(|key| mesh.may_refer(owner, key)));
+    };
+    let gateway = ObjectKey::new(Kind::Gateway, name.clone());
+    if let Some(reference) = &spec.tls.backend.client_certificate_ref {
+        add(&gateway, reference, KEY_KINDS);
+    }
+    for validation in spec.tls.validations() {
+        for reference in &validation.ca_certificate_refs {
+            add(&gateway, reference, CA_KINDS);
+        }
+    }
+    let sets = mesh.listener_sets_of(name);
+    let sets = sets.filter(|set| allows_listener_set(mesh, name, spec, set));
+    let sets = sets.map(|set| ObjectKey::new(Kind::ListenerSet, set.clone()));
+    for owner in sets.chain([gateway]) {
+        let listeners = mesh.written_listeners(&owner).iter();
+        let settings = listeners.filter_map(|listener| listener.tls.as_ref());
+        for reference in settings.flat_map(|tls| &tls.certificate_refs) {
+            add(&owner, reference, KEY_KINDS);
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! The policies that a gateway enforces for a listener and for a route's rule.
+
+use std::collections::BTreeSet;
+
+use super::{ResolvedGateway, ResolvedListener};
+use crate::model::{
+    Kind, Mesh, Name, ObjectKey, ObjectTable, in_namespace,
+    kinds::{
+        AuthorizationPolicySpec, FaultPolicySpec, JwtPolicySpec, RateLimitPolicySpec,
+        policy_target::PolicyTarget,
+    },
+    policy_attachment::target_key,
+};
+
+/// The policies of an object and of one of its sections. Those of the section come first.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct GatewayPolicies<'a> {
+    /// All authorization policies.
+    pub authorization: Vec<(&'a Name, &'a AuthorizationPolicySpec)>,
+    /// The most specific JWT policy.
+    pub jwt: Option<(&'a Name, &'a JwtPolicySpec)>,
+    /// All rate limit policies.
+    pub rate_limits: Vec<(&'a Name, &'a RateLimitPolicySpec)>,
+    /// The most specific fault policy that has not expired.
+    pub fault: Option<(&'a Name, &'a FaultPolicySpec)>,
+}
+
+/// Returns the policies of a Gateway and of one listener. A `sectionName` selects only the
+/// Gateway's own listeners, because the owner of a ListenerSet chooses the names of the others.
+pub fn listener_policies<'a>(
+    mesh: &'a Mesh,
+    gateway: &ResolvedGateway,
+    listener: &ResolvedListener,
+) -> GatewayPolicies<'a> {
+    let is_own = listener.owner.kind() == Kind::Gateway;
+    let key = ObjectKey::new(Kind::Gateway, gateway.name.clone());
+    policies(mesh, &key, is_own.then_some(listener.name.as_str()))
+}
+
+/// Returns the policies of a route and of its rule with this name.
+pub fn rule_policies<'a>(
+    mesh: &'a Mesh,
+    route: &ObjectKey,
+    rule: Option<&str>,
+) -> GatewayPolicies<'a> {
+    policies(mesh, route, rule)
+}
+
+fn policies<'a>(mesh: &'a Mesh, object: &ObjectKey, section: Option<&str>) -> GatewayPolicies<'a> {
+    let scope = TargetScope { object, section };
+    let tokens = scope.select(&mesh.jwt_policies, |spec| Some(&spec.target_ref));
+    let mut faults = scope.select(&mesh.fault_policies, |spec| Some(&spec.target_ref));
+    faults.retain(|(_, spec)| !mesh.is_fault_expired(spec));
+    GatewayPolicies {
+        authorization: scope.select(&mesh.authorization_policies, |it| it.target_ref.as_ref()),
+        jwt: tokens.first().copied(),
+        rate_limits: scope.select(&mesh.rate_limit_policies, |spec| Some(&spec.target_ref)),
+        fault: faults.first().copied(),
+    }
+}
+
+struct TargetScope<'a> {
+    object: &'a ObjectKey,
+    section: Option<&'a str>,
+}
+
+impl TargetScope<'_> {
+    /// Returns the policies of the section and then those of the whole object, each by name.
+    fn select<'t, S>(
+        &self,
+        table: &'t ObjectTable<S>,
+        target_of: fn(&S) -> Option<&PolicyTarget>,
+    ) -> Vec<(&'t Name, &'t S)> {
+        let (mut of_section, mut of_object) = (Vec::new(), Vec::new());
+        for (name, entry) in in_namespace(table, &self.object.name.namespace) {
+            let spec = &entry.object.spec;
+            let target = target_of(spec).filter(|target| {
+                target.object_kind() == self.object.kind() && target.name == self.object.name.name
+            });
+            match target.map(|target| target.section_name.as_deref()) {
+                Some(None) => of_object.push((name, spec)),
+                Some(section) if section == self.section => of_section.push((name, spec)),
+                _ => {}
+            }
+        }
+        of_section.append(&mut of_object);
+        of_section
+    }
+}
+
+impl Mesh {
+    /// Returns the Gateways whose traffic a policy may affect.
+    pub fn gateways_targeted_by(&self, policy: &ObjectKey) -> BTreeSet<Name> {
+        let Some(target) = self.any_policy_target(policy) else {
+            return BTreeSet::new();
+        };
+        let key = target_key(&policy.name, target);
+        match key.kind() {
+            Kind::Gateway => BTreeSet::from([key.name]),
+            _ => self.gateways_of(&key),
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! Core v1 `Secret` and `ConfigMap`, of which the mesh stores only certificates and a sealed key.
+//!
+//! A manifest has these values in `data`. The stored JSON has them in `spec`, like every kind. No
+//! type here that can be serialized holds a plaintext key.
+
+use std::fmt;
+
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use xds_api::runtime::pem;
+use zeroize::Zeroizing;
+
+use super::{is_default, ordered};
+use crate::model::codec::sha256;
+
+/// A certificate and its private key for a Gateway, or CA certificates. The values are in `data`,
+/// in base64, or in `stringData`. Other keys are not stored, and a Secret with none of these keys
+/// is skipped.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
+pub struct SecretSpec {
+    /// The certificate chain in PEM, leaf first.
+    #[serde(rename = "tls.crt", default, skip_serializing_if = "is_default")]
+    pub certificate: String,
+    /// The private key in PEM: RSA, ECDSA or Ed25519. It is stored encrypted, and never shown.
+    /// Default: the stored key, if it matches `tls.crt`.
+    // This field holds only the output of `identity::KeySealer`.
+    #[serde(rename = "tls.key", default, skip_serializing_if = "is_default")]
+    pub sealed_key: String,
+    /// CA certificates in PEM, for the validation of clients.
+    #[serde(rename = "ca.crt", default, skip_serializing_if = "is_default")]
+    pub ca_certificate: String,
+    /// The SHA-256 of the leaf's SubjectPublicKeyInfo, in hex.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(skip)]
+    pub key_id: String,
+    /// Why the certificate or the key cannot be used. Set only on Kubernetes Secrets, because
+    /// `maille apply` rejects the object.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(skip)]
+    pub problem: Option<String>,
+}
+
+/// CA certificates for a Gateway or a BackendTLSPolicy. The value is in `data`. Other keys are not
+/// stored, and a ConfigMap without this key is skipped.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
+pub struct ConfigMapSpec {
+    /// CA certificates in PEM.
+    #[serde(rename = "ca.crt", default, skip_serializing_if = "is_default")]
+    pub ca_certificate: String,
+}
+
+impl ConfigMapSpec {
+    /// Builds the spec from the value of `ca.crt`. Keeps only certificates, and none if one of them
+    /// is invalid.
+    pub fn read(ca: &[u8]) -> Self {
+        Self {
+            ca_certificate: to_pem(&parse_roots(ca).unwrap_or_default()),
+        }
+    }
+}
+
+/// A plaintext private key in DER, on its way to being sealed. It is zeroized on drop.
+#[derive(Clone)]
+pub struct PrivateKey(Zeroizing<Vec<u8>>);
+
+impl PrivateKey {
+    /// Returns the key in PKCS #8, PKCS #1 or SEC1.
+    pub fn der(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl fmt::Debug for PrivateKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("PrivateKey")
+    }
+}
+
+impl SecretSpec {
+    /// Builds the spec from the values of `tls.crt`, `tls.key` and `ca.crt`. Also returns the key,
+    /// if it matches the certificate. The caller must seal it into the spec.
+    pub fn read(
+        certificate: Option<&[u8]>,
+        key: Option<&[u8]>,
+        ca: Option<&[u8]>,
+    ) -> (Self, Option<PrivateKey>) {
+        let mut spec = Self {
+            ca_certificate: ConfigMapSpec::read(ca.unwrap_or_default()).ca_certificate,
+            ..Self::default()
+        };
+        if certificate.is_none() && key.is_none() {
+            return (spec, None);
+        }
+        let read = spec.read_pair(certificate.unwrap_or_default(), key);
+        spec.problem = read.as_ref().err().map(|problem| (*problem).to_owned());
+        (spec, read.unwrap_or_default())
+    }
+
+    /// The errors are constants, so that they cannot quote a key.
+    fn read_pair(
+        &mut self,
+        certificate: &[u8],
+        key: Option<&[u8]>,
+    ) -> Result<Option<PrivateKey>, &'static str> {
+        let invalid = "`tls.crt` must hold X.509 v3 certificates in PEM, leaf first";
+        let chain = parse_pem(certificate).ok_or(invalid)?;
+        let leaf = webpki::EndEntityCert::try_from(&chain[0]).map_err(|_| invalid)?;
+        let public_key = leaf.subject_public_key_info();
+        // Encoded again, because `tls.crt` sometimes holds the key too.
+        self.certificate = to_pem(&chain);
+        self.key_id = hex::encode(sha256(public_key.as_ref()));
+        let Some(key) = key else {
+            return Ok(None);
+        };
+        let key = PrivateKeyDer::from_pem_slice(key)
+            .map_err(|_| "`tls.key` must hold an unencrypted private key in PEM")?;
+        let signer = rustls::crypto::aws_lc_rs::sign::any_supported_type(&key).map_err(
+            |_| "`tls.key` is not supported; use RSA with at least 2048 bits, ECDSA or Ed25519",
+        )?;
+        if signer.public_key().as_deref() != Some(public_key.as_ref()) {
+            return Err("`tls.key` does not belong to the first certificate in `tls.crt`");
+        }
+        Ok(Some(PrivateKey(Zeroizing::new(key.secret_der().to_vec()))))
+    }
+
+    /// Returns the certificate chain, leaf first.
+    pub fn chain(&self) -> Vec<CertificateDer<'static>> {
+        parse_pem(self.certificate.as_bytes()).unwrap_or_default()
+    }
+
+    /// Returns why the Secret cannot identify a Gateway, if it cannot.
+    pub fn key_problem(&self) -> Option<&str> {
+        let is_incomplete = self.certificate.is_empty() || self.sealed_key.is_empty();
+        let incomplete = is_incomplete.then_some("it needs both `tls.crt` and `tls.key`");
+        self.problem.as_deref().or(incomplete)
+    }
+}
+
+/// Parses one or more trust anchors. Returns `None` if there is none, or if one is invalid.
+pub(crate) fn parse_roots(text: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
+    parse_pem(text).filter(|roots| {
+        let mut roots = roots.iter();
+        roots.all(|root| webpki::anchor_from_trusted_cert(root).is_ok())
+    })
+}
+
+/// Parses the certificates of a PEM text. The result is never empty.
+fn parse_pem(text: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
+    let parsed = CertificateDer::pem_slice_iter(text);
+    let parsed: Vec<CertificateDer<'static>> = parsed.collect::<Result<_, _>>().ok()?;
+    (!parsed.is_empty()).then_some(parsed)
+}
+
+fn to_pem(certificates: &[CertificateDer<'_>]) -> String {
+    let blocks = certificates.iter().map(|der| pem::certificate(der));
+    blocks.collect()
+}
