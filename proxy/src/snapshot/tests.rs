@@ -9,6 +9,8 @@ use std::time::Duration;
 fn a_cluster_shows_its_hash_key_and_outlier_detection() {
     let cluster = json!(Cluster {
         external: None,
+        gateway_tls: None,
+        is_http2: false,
         name: "shop/api:80".into(),
         namespace: "shop".into(),
         service: "api".into(),

@@ -366,6 +366,7 @@ fn too_new_object_is_rejected_until_the_feature_level_rises() {
         types,
         metadata,
         data,
+        has_gateways: false,
         outcome: ParseOutcome::Accepted(json.into()),
     };
     let actual = |fixture: &Fixture| {

@@ -162,7 +162,7 @@ fn non_service_parents_are_ignored() {
     let mut both = route(rules);
     both["parentRefs"].as_array_mut().unwrap().push(gateway);
     check(&both, "as written");
-    assert_eq!(parents(&both).len(), 1);
+    assert_eq!(service_parents(&both).count(), 1);
 }
 
 #[test]
