@@ -1,9 +1,10 @@
 //! End-to-end tests on a real Kubernetes cluster, with a real kubelet and pods.
 //!
 //! Tests start in name order. Those in `calls` need the machine to themselves, and sort first so
-//! that they wait for no other test.
+//! that they wait for no other test. `catalog_of_workloads` is the longest, and comes next.
 
 mod calls;
+mod catalog_of_workloads;
 mod check;
 mod cli;
 mod cni;
@@ -21,4 +22,3 @@ mod routes;
 mod sidecars;
 mod sync;
 mod traffic;
-mod workloads;

@@ -1,10 +1,13 @@
 //! End-to-end tests of the mesh with real processes, one file for each property.
+//!
+//! Tests start in name order. `abusive_xds_clients` has the longest, so it sorts first.
 
 #![allow(clippy::unwrap_used)]
 
 #[macro_use]
 mod kinds;
 
+mod abusive_xds_clients;
 mod access_log;
 mod admin_roles;
 mod agents;
@@ -39,7 +42,6 @@ mod h2c_upgrade;
 mod server_first;
 mod opaque_ports;
 mod parent_refs;
-mod xds_abuse;
 mod recovery;
 mod redirected;
 mod retry_conditions;
