@@ -123,6 +123,7 @@ impl<'a> Audience<'a> {
         found.extend(jwt::ineffective_target(self.mesh, object));
         found.extend(jwt::shared_verification(self.mesh, object));
         found.extend(gateways::unserved(self.mesh, object));
+        found.extend(gateways::http1_grpc_backend(self.mesh, object));
         found.extend(trace_collector::unusable(self.mesh, object));
         found.extend(faults::headless_target(self.mesh, object));
         found.extend(rate_limits::foreign_backend(self.mesh, object));

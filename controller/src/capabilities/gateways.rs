@@ -1,5 +1,6 @@
 //! Detection of the objects that only gateways use, and of those that no gateway serves.
 
+use crate::model::kinds::service::AppProtocol;
 use crate::model::policy_attachment::target_key;
 use crate::model::{AnyObject, Kind, Mesh, Name};
 
@@ -50,6 +51,36 @@ pub(super) fn unserved(mesh: &Mesh, object: &AnyObject) -> Option<(String, Strin
             (format!("spec.parentRefs[{index}]"), text)
         })
     })
+}
+
+/// Returns the field path and a warning for a GRPCRoute's backend that a gateway would call over
+/// HTTP/1.1.
+pub(super) fn http1_grpc_backend(mesh: &Mesh, object: &AnyObject) -> Option<(String, String)> {
+    let route = object
+        .route()
+        .filter(|_| object.kind() == Kind::GrpcRoute)?;
+    if !route.parents().iter().any(|it| it.kind.has_listeners()) {
+        return None;
+    }
+    let name = name_of(object);
+    for (index, rule) in route.rules().into_iter().enumerate() {
+        for backend in rule.backend_refs {
+            let (service, port) = (backend.service(&name), backend.port);
+            let is_http1 = mesh.service_port(&service, port).is_some_and(|it| {
+                !matches!(
+                    it.app_protocol,
+                    Some(AppProtocol::Grpc | AppProtocol::Http2 | AppProtocol::H2c)
+                )
+            });
+            if is_http1 {
+                let text = format!(
+                    "a gateway calls port {port} of Service {service} over HTTP/1.1; set its appProtocol to grpc"
+                );
+                return Some((format!("spec.rules[{index}].backendRefs"), text));
+            }
+        }
+    }
+    None
 }
 
 fn name_of(object: &AnyObject) -> Name {

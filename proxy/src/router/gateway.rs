@@ -3,7 +3,7 @@
 
 use super::backend_tls::BackendTls;
 use super::endpoint::EndpointClient;
-use crate::http::{Body, ConnectionAuth, Upgrade, is_grpc};
+use crate::http::{Body, ConnectionAuth, Upgrade};
 use crate::metrics::LocalityLoad;
 use crate::shared::WorkerContext;
 use crate::snapshot::{Cluster, Endpoint};
@@ -50,7 +50,8 @@ impl GatewayBackend {
         let needs_http1 = upgrade.is_some_and(|upgrade| !upgrade.is_optional())
             || request.extensions().get::<ConnectionAuth>().is_some();
         let was_http2 = request.version() == Version::HTTP_2;
-        if !needs_http1 && (self.is_http2 || (was_http2 && is_grpc(request.headers()))) {
+        // The client has no say: it could make requests fail, and so get endpoints ejected.
+        if !needs_http1 && self.is_http2 {
             *request.version_mut() = Version::HTTP_2;
             if self.is_https
                 && let Some(uri) = https_uri(&request)

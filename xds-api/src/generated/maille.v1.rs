@@ -1599,7 +1599,7 @@ pub struct Destination {
     #[prost(message, optional, tag = "7")]
     pub gateway_tls: ::core::option::Option<TlsOrigination>,
     /// The port's declared protocol if it is HTTP/2 or gRPC. A gateway uses HTTP/2 for these backends
-    /// and for gRPC requests, and HTTP/1.1 otherwise. From feature level 2.
+    /// and HTTP/1.1 for the others. From feature level 2.
     #[prost(bool, tag = "8")]
     pub is_http2: bool,
 }
