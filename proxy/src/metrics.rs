@@ -186,7 +186,7 @@ impl Metrics {
                 "authorizations",
                 "Authorization decisions for connections and requests",
             ),
-            handshakes: builder.family("tls_handshakes", "TLS handshakes between proxies"),
+            handshakes: builder.family("tls_handshakes", "TLS handshakes, by this proxy's role"),
             detected: builder.family("detected", "Results of protocol detection"),
             others: Mutex::new(Registry::with_prefix(PREFIX)),
             traffic: Mutex::new(registry),
