@@ -106,7 +106,8 @@ impl GatewayReadiness {
 
 /// Returns `None` as soon as the Gateway is served, or else the reason after a short wait.
 async fn find_problem(xds: &XdsHandle) -> Option<String> {
-    let Some(published) = xds.current().gateway.clone() else {
+    let published = xds.current().gateway.clone();
+    let Some(published) = published.filter(|it| !it.gateway.is_partial) else {
         sleep(REASON_INTERVAL).await;
         let missing = xds.status().borrow().gateway_waits_for.clone();
         return Some(match missing {

@@ -21,7 +21,8 @@ use xds_api::gateway::{ANY_HOST, shard_of};
 /// The longest DNS name (RFC 1035 §2.3.4). A longer host matches only routes without hostnames.
 const MAX_HOST_BYTES: usize = 253;
 
-/// A Gateway with all its routes. It is published only once its clusters and keys are present.
+/// A Gateway with all its routes. It is published once its clusters and keys are present, or
+/// without its keys at a start from the disk cache.
 #[derive(Debug, Clone, Serialize)]
 pub struct GatewaySnapshot {
     /// The LDS resource. The pointer does not change when only HTTP routes do.
@@ -89,9 +90,30 @@ pub struct Gateway {
     pub is_backend_certificate_invalid: bool,
     /// The addresses to listen on. Empty means those of the proxy's configuration.
     pub addresses: Vec<IpAddr>,
+    /// Whether this is the result of [`Gateway::without_keys`].
+    #[serde(skip)]
+    pub is_partial: bool,
 }
 
 impl Gateway {
+    /// Returns the part that needs no private key. A port is left out as a whole, because its
+    /// other listeners would otherwise get the hosts of the missing ones.
+    pub fn without_keys(&self) -> Gateway {
+        let mut ports = self.ports.clone();
+        ports.retain(|port| port.listeners.iter().all(|it| it.certificates.is_empty()));
+        Gateway {
+            namespace: Arc::clone(&self.namespace),
+            name: Arc::clone(&self.name),
+            ports,
+            edge: self.edge,
+            backend_certificate: None,
+            is_backend_certificate_invalid: self.is_backend_certificate_invalid
+                || self.backend_certificate.is_some(),
+            addresses: self.addresses.clone(),
+            is_partial: true,
+        }
+    }
+
     /// Returns the port with this number, which excludes `portOffset`.
     pub fn port(&self, number: u16) -> Option<&Arc<GatewayPort>> {
         self.ports.iter().find(|port| port.port == number)

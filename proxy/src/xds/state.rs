@@ -157,8 +157,7 @@ impl XdsState {
             names.map(move |name| (kind, Arc::clone(name)))
         });
         self.publish(&all.collect::<Vec<_>>());
-        // Nothing else is in transit.
-        self.update_gateway(GatewayState::end_grace);
+        self.update_gateway(GatewayState::start_from_cache);
     }
 
     /// Returns the current snapshot.

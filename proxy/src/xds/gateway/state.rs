@@ -45,6 +45,8 @@ pub(in crate::xds) struct GatewayState {
     key_error: Option<String>,
     /// The reason why `candidate` is not published.
     delay_reason: Option<String>,
+    /// Whether the next update may publish the part of `candidate` that needs no keys.
+    may_omit_keys: bool,
 }
 
 impl GatewayState {
@@ -58,6 +60,7 @@ impl GatewayState {
             keys: KeyStore::default(),
             key_error: None,
             delay_reason: None,
+            may_omit_keys: false,
         }
     }
 
@@ -124,6 +127,12 @@ impl GatewayState {
         for candidate in self.shard_candidates.values_mut() {
             candidate.is_grace_over = true;
         }
+    }
+
+    /// Serves what the disk cache allows. Nothing else is in transit, and keys need a controller.
+    pub(in crate::xds) fn start_from_cache(&mut self) {
+        self.end_grace();
+        self.may_omit_keys = true;
     }
 
     /// Updates `next.gateway` after these resources changed. Visits only unpublished versions.
@@ -199,12 +208,18 @@ impl GatewayState {
 
     /// Publishes the Gateway if a new version is complete. Returns whether it did.
     fn publish_gateway(&mut self, source: &SnapshotBuilder<'_>, next: &Snapshot) -> bool {
+        let may_omit_keys = std::mem::take(&mut self.may_omit_keys);
         let Some(candidate) = &self.candidate else {
             return false;
         };
-        self.delay_reason = self.find_missing(candidate, source, next);
+        let missing = self.find_missing(candidate, source, next);
+        let may_publish_part = may_omit_keys && missing.is_none();
+        self.delay_reason = self.find_missing_key(&candidate.value).or(missing);
         if self.delay_reason.is_some() {
-            return false;
+            if may_publish_part {
+                self.published = Some(Arc::new(candidate.value.without_keys()));
+            }
+            return may_publish_part;
         }
         let gateway = Arc::clone(&candidate.value);
         self.key_error = self.keys.attach(&gateway, self.published.as_deref());
@@ -212,7 +227,13 @@ impl GatewayState {
         true
     }
 
-    /// Describes the first dependency of a Gateway that has not arrived.
+    fn find_missing_key(&self, gateway: &Gateway) -> Option<String> {
+        let certificate = gateway.certificates().find(|it| !self.keys.contains(it))?;
+        let secret = &certificate.secret;
+        Some(format!("the private key of the Secret {secret}"))
+    }
+
+    /// Describes the first dependency of a Gateway, other than a key, that has not arrived.
     fn find_missing(
         &self,
         candidate: &Candidate<Gateway>,
@@ -220,10 +241,6 @@ impl GatewayState {
         next: &Snapshot,
     ) -> Option<String> {
         let gateway = &candidate.value;
-        if let Some(certificate) = gateway.certificates().find(|it| !self.keys.contains(it)) {
-            let secret = &certificate.secret;
-            return Some(format!("the private key of the Secret {secret}"));
-        }
         let routes = gateway.listeners().flat_map(|it| &it.routes);
         let backends = routes.flat_map(|route| &route.backends);
         let mut clusters = backends.flat_map(|it| &it.backends).map(|it| &it.cluster);

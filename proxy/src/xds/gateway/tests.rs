@@ -153,6 +153,22 @@ fn the_old_certificate_is_presented_until_the_new_key_is_usable() {
     assert_eq!(presented_leaf(&state), Some(first.to_vec()));
 }
 
+#[test]
+fn a_start_from_the_cache_omits_the_ports_that_need_keys_until_they_arrive() {
+    let (mut state, authority) = (serving(), TestCa::new());
+    let (leaf, key) = authority.issue(&spiffe("shop", "site"));
+    push(&mut state, GATEWAY, &with_certificate("1", &leaf));
+    let published = |state: &XdsState| {
+        let gateway = state.snapshot().gateway.clone().unwrap().gateway.clone();
+        (gateway.is_partial, gateway.ports.len())
+    };
+    state.update_gateway(GatewayState::start_from_cache);
+    assert_eq!(published(&state), (true, 0));
+    state.update_gateway(|it| it.add_keys(vec![load_key("1", key.secret_der())]));
+    assert_eq!(published(&state), (false, 1));
+    assert_eq!(presented_leaf(&state), Some(leaf.to_vec()));
+}
+
 #[tokio::test]
 async fn acks_wait_for_open_ports_and_for_endpoints() {
     let (mut state, ports) = (serving(), GatewayPorts::default());

@@ -61,6 +61,7 @@ fn gateway(name: &str, body: Bytes, trust_domain: &str) -> Result<Gateway, Valid
         edge: edge(&required("edge", proto.edge)?).within("edge")?,
         backend_certificate: backend_certificate.within("backend_certificate")?,
         is_backend_certificate_invalid: proto.is_backend_certificate_invalid,
+        is_partial: false,
         addresses: each("addresses", &proto.addresses, |text| address(text))?,
     })
 }
