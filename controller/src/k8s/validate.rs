@@ -74,7 +74,7 @@ pub fn validate(object: &Value, state: &State) -> ValidationResult {
                 .extend(support_warnings(state, &item.object));
         }
     }
-    if state.managed_by(kind, &key.name.namespace) == Some(ManagedBy::Cli) {
+    if state.manager_of(&key) == Some(ManagedBy::Cli) {
         result
             .warnings
             .push(resource_index::managed_elsewhere(kind));
