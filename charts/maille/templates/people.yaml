@@ -72,7 +72,15 @@ metadata:
     {{- include "maille.labels" . | nindent 4 }}
 rules:
   - apiGroups: [maille.dev]
-    resources: [gateways, listenersets, referencegrants, secrets, configmaps]
+    resources:
+      - gateways
+      - listenersets
+      - referencegrants
+      - secrets
+      - configmaps
+      # These two are cluster-scoped, so only a ClusterRoleBinding grants them.
+      - gatewayclasses
+      - namespaces
     verbs: [create, update, patch, delete, deletecollection]
 {{- end }}
 ---
