@@ -65,9 +65,11 @@ impl Layout {
                 .map(|port| PortRole::Application(port.number))
                 .chain([PortRole::Application(demo::BANNER_DIRECT)]);
             let targets = demo::targets(sets).into_iter();
-            let upstreams = targets.filter(|_| !workload.is_gateway()).flat_map(|target| {
-                [Family::V4, Family::V6].map(|family| PortRole::Upstream(family, target))
-            });
+            let upstreams = targets
+                .filter(|_| !workload.is_gateway())
+                .flat_map(|target| {
+                    [Family::V4, Family::V6].map(|family| PortRole::Upstream(family, target))
+                });
             let roles = [
                 PortRole::Mesh,
                 PortRole::Admin,

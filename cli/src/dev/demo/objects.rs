@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use super::{
-    DataPlane, FRESH, FRESH_PROXYLESS, GATEWAY, GREETER, GUEST, HTTP, HTTP2, IDLE, NAMESPACE, ProxylessApps,
-    SECURE, SETS, SPLIT, WEB, Workload, WorkloadSet, proxyless_apps,
+    DataPlane, FRESH, FRESH_PROXYLESS, GATEWAY, GREETER, GUEST, HTTP, HTTP2, IDLE, NAMESPACE,
+    ProxylessApps, SECURE, SETS, SPLIT, WEB, Workload, WorkloadSet, proxyless_apps,
 };
 
 const MAILLE_API: &str = "maille.dev/v1alpha1";

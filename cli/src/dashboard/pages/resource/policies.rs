@@ -39,7 +39,8 @@ fn applies(
 ) -> bool {
     let target = &spec["targetRef"];
     if target.is_object() {
-        let is_target = |route: &&Object| target["kind"] == route.kind && target["name"] == route.name;
+        let is_target =
+            |route: &&Object| target["kind"] == route.kind && target["name"] == route.name;
         let Some(route) = routes.iter().find(is_target) else {
             return refers_to(target, resource, workloads);
         };
