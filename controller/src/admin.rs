@@ -17,6 +17,8 @@ mod local;
 mod node_matcher;
 mod objects;
 mod revocations;
+mod mixed_files;
+mod ownership;
 mod permissions;
 mod rollouts;
 mod rotation;

@@ -8,6 +8,7 @@
 pub mod crd;
 pub(crate) mod duration;
 mod foreign;
+mod gateway_link;
 mod input;
 pub mod kind;
 mod list;
@@ -34,6 +35,7 @@ use crate::model::{
     },
     limits::MAX_OBJECT_BYTES,
 };
+pub use gateway_link::{GatewayLink, InvalidGatewayObject};
 pub use input::{read, read_bytes};
 use node::{Node, NodeExt, Value};
 use normalize::Skip;
@@ -48,6 +50,9 @@ pub struct ParsedManifests {
     pub objects: Vec<ParsedObject>,
     /// The validation errors.
     pub problems: Vec<ManifestProblem>,
+    /// The invalid objects that may be meant for another controller. Empty if not all of the
+    /// input was read.
+    pub invalid: Vec<InvalidGatewayObject>,
     /// Warnings about input that is valid but probably unintended.
     pub warnings: Vec<ManifestProblem>,
     /// The number of objects that do not concern the mesh. Each has a warning.

@@ -15,7 +15,7 @@ use super::{Principal, permissions};
 use crate::{
     capabilities,
     consensus::rejection_status,
-    manifest::{self, ManifestProblem, ParsedManifests, ParsedObject, kind},
+    manifest::{self, InvalidGatewayObject, ManifestProblem, ParsedManifests, ParsedObject, kind},
     model::{
         ApplyResult, Command, Kind, Mesh, Name, ObjectKey, Rejection, RejectionCode, State,
         command::{DeleteObject, PutObject, WriteObjects},
@@ -37,6 +37,12 @@ pub(super) struct WritePlan {
     pub(super) objects: Vec<ParsedObject>,
     /// The objects of mesh kinds that the documents define but the mesh skips.
     pub(super) skipped: Vec<ObjectKey>,
+    /// Whether the documents may have objects that are not meant for the mesh.
+    pub(super) is_mixed: bool,
+    /// The objects that are skipped or rejected once the mesh's Gateways are known.
+    pub(super) invalid: Vec<InvalidGatewayObject>,
+    /// The errors of `invalid`.
+    pub(super) problems: Vec<ManifestProblem>,
     /// The memory of the parsed documents, in bytes.
     pub(super) memory: usize,
     /// That memory's share of the budget of all requests.
@@ -65,6 +71,9 @@ pub(super) fn plan_puts(documents: &[api::Document], namespace: &str) -> Result<
     }
     Ok(WritePlan {
         write,
+        is_mixed: is_mixed(&manifests),
+        invalid: manifests.invalid,
+        problems: manifests.problems,
         warnings: manifests.warnings.iter().map(ToString::to_string).collect(),
         objects: manifests.objects,
         skipped: manifests.skipped_keys,
@@ -98,6 +107,9 @@ pub(super) fn plan_deletes(request: &api::DeleteRequest) -> Result<WritePlan, St
     let keys = manifests.objects.iter().map(|parsed| parsed.key.clone());
     let keys = keys.chain(manifests.skipped_keys.iter().cloned()).collect();
     Ok(WritePlan {
+        is_mixed: is_mixed(&manifests),
+        invalid: manifests.invalid,
+        problems: manifests.problems,
         memory: manifests.memory,
         skipped: manifests.skipped_keys,
         objects: manifests.objects,
@@ -131,13 +143,23 @@ fn parse_documents(
         .map(|document| (document.file.as_str(), document.text.as_str()));
     let mut manifests = manifest::read(files);
     manifests.require_namespace(namespace);
-    if !manifests.problems.is_empty() {
+    let undecided: usize = manifests.invalid.iter().map(|it| it.problems.len()).sum();
+    if manifests.problems.len() > undecided || (undecided > 0 && !is_mixed(&manifests)) {
         return Err(validation_status(manifests.problems));
     }
-    if manifests.objects.is_empty() && manifests.skipped == 0 {
+    if manifests.objects.is_empty() && manifests.skipped == 0 && undecided == 0 {
         return Err(Status::invalid_argument(
             "the input contains no objects; check the file",
         ));
+    }
+    for InvalidGatewayObject { key, .. } in &mut manifests.invalid {
+        let written = key.name.namespace.as_str();
+        let namespace = if written.is_empty() {
+            namespace
+        } else {
+            written
+        };
+        key.name = qualify(key.kind(), namespace, &key.name.name);
     }
     let keys = manifests.objects.iter().map(|object| object.key.clone());
     let mut seen: BTreeSet<_> = keys.collect();
@@ -148,6 +170,14 @@ fn parse_documents(
         (namespace.is_empty() || key.name.namespace == namespace) && seen.insert(key.clone())
     });
     Ok(manifests)
+}
+
+/// Returns whether there are several objects, and not only Secrets, ConfigMaps and Namespaces.
+fn is_mixed(manifests: &ParsedManifests) -> bool {
+    let valid = manifests.objects.iter().map(|it| it.key.kind());
+    let mut kinds = valid.chain(manifests.invalid.iter().map(|it| it.key.kind()));
+    let count = manifests.objects.len() + manifests.invalid.len() + manifests.skipped;
+    count > 1 && (manifests.skipped > 0 || !kinds.all(Kind::is_general_purpose))
 }
 
 impl WritePlan {

@@ -114,7 +114,7 @@ impl ObjectBackend for MeshObjects {
         request: api::ApplyRequest,
     ) -> Result<api::ApplyResponse, Status> {
         let mut plan = budget::plan_puts(request.documents, request.namespace).await?;
-        plan.seal_keys(principal, &*self.consensus, self.sealer.as_ref())
+        plan.complete(principal, &*self.consensus, self.sealer.as_ref())
             .await?;
         let (key, dry_run) = ((request.client, request.sequence), request.dry_run);
         let applied = self.write(&plan, principal, key, dry_run).await?;
@@ -167,7 +167,7 @@ impl ObjectBackend for MeshObjects {
             .plan(move || documents::plan_deletes(&request))
             .await?;
         if is_from_file {
-            plan.skip_undeletable(principal, &*self.consensus).await?;
+            plan.complete_deletes(principal, &*self.consensus).await?;
         }
         if ignore_not_found || !plan.skipped.is_empty() {
             // Authorize first, so that the response does not reveal which objects exist.

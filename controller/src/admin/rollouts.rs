@@ -81,7 +81,7 @@ impl RolloutHandler {
         namespace: String,
     ) -> Result<WritePlan, Status> {
         let mut plan = budget::plan_puts(documents, namespace).await?;
-        plan.seal_keys(principal, &*self.consensus, Some(&self.sealer))
+        plan.complete(principal, &*self.consensus, Some(&self.sealer))
             .await?;
         plan.authorize(principal).await?;
         Ok(plan)

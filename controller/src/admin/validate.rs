@@ -19,7 +19,7 @@ pub(super) async fn validate(
         return Ok(api::ValidateResponse::default());
     }
     let mut plan = budget::plan_puts(request.documents, request.namespace).await?;
-    plan.seal_keys(principal, consensus, Some(sealer)).await?;
+    plan.complete(principal, consensus, Some(sealer)).await?;
     for PutObject { key, .. } in &plan.write.puts {
         principal
             .require_on_object(key, permissions::view(key.kind()))

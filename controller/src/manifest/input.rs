@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use xds_api::yaml::{self, Budget, ErrorKind};
 
 use super::{
-    ManifestProblem, ParsedManifests, ParsedObject,
+    InvalidGatewayObject, ManifestProblem, ParsedManifests, ParsedObject,
     foreign::is_foreign,
-    list,
+    gateway_link, list,
     node::Node,
     normalize::Skip,
     object_key, parse_object,
@@ -28,6 +28,7 @@ pub fn read<'a>(files: impl IntoIterator<Item = (&'a str, &'a str)>) -> ParsedMa
                 Err(error) => collector.add_parse_error(&file, &error),
             }
             if collector.has_stopped {
+                collector.parsed.invalid.clear();
                 break 'files;
             }
         }
@@ -74,7 +75,7 @@ impl Collector {
                 file: file.to_owned(),
                 node,
             }),
-            Ok(None) => {}
+            Ok(None) => self.add_invalid(&node, findings.errors.len()),
             Err(Skip(reason)) => {
                 let message = format!("skipped {}: {reason}", title(&node));
                 findings.warnings.clear();
@@ -88,6 +89,21 @@ impl Collector {
         }
         for warning in findings.warnings {
             self.add_warning(warning.in_file(file));
+        }
+    }
+
+    /// Records an object that only gateways use. Call this before its errors are added.
+    fn add_invalid(&mut self, node: &Node, errors: usize) {
+        let first = self.parsed.problems.len();
+        if errors > 0
+            && let Some(key) = skipped_key(node)
+            && let Some(link) = gateway_link::find(key.kind(), node)
+        {
+            self.parsed.invalid.push(InvalidGatewayObject {
+                key,
+                link,
+                problems: first..first + errors,
+            });
         }
     }
 
@@ -137,7 +153,7 @@ impl Collector {
     }
 }
 
-/// Returns the key of a skipped object of a mesh kind.
+/// Returns the key of a skipped or invalid object of a mesh kind.
 fn skipped_key(object: &Node) -> Option<ObjectKey> {
     let (version, name) = (
         object.get("apiVersion")?.text()?,

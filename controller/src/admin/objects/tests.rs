@@ -1,6 +1,8 @@
 //! Tests of the apply, get and delete RPCs.
 #![allow(clippy::unwrap_used)]
 
+mod mixed_files;
+
 use std::time::Duration;
 
 use prost::Message;

@@ -80,18 +80,13 @@ fn gateway_errors(gateways: &mut Resolver<'_>, key: &ObjectKey) -> Vec<RouteErro
         let Some(owner) = parent.gateway(&key.name) else {
             continue;
         };
-        let message = if let Some(gateway) = gateways.gateway_of(&owner) {
-            is_ours = true;
-            let failure = gateway.attachment_failure(mesh, key, parent);
-            failure.map(|failure| format!("{}: {}", failure.reason, failure.message))
-        } else {
-            // A Service's route may also name a Gateway that only another controller knows.
-            (mesh.stored(&owner).is_none() && !mesh.has_service_parent(key)).then(|| {
-                format!(
-                    "NoMatchingParent: {owner} does not exist; apply it first, or in the same apply"
-                )
-            })
+        // The parent may be one that only another controller knows.
+        let Some(gateway) = gateways.gateway_of(&owner) else {
+            continue;
         };
+        is_ours = true;
+        let failure = gateway.attachment_failure(mesh, key, parent);
+        let message = failure.map(|failure| format!("{}: {}", failure.reason, failure.message));
         found.extend(message.map(|message| RouteError {
             kind: RouteErrorKind::Unattached,
             path: parent_path(index),

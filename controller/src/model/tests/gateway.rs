@@ -146,7 +146,7 @@ fn routes_attach_only_where_listeners_allow() {
     ] {
         check(&(own.clone() + &yaml), expected);
     }
-    check(&route("r", "", ""), "does not exist");
+    check(&route("r", "", ""), "");
     check(&route("r", "}, {kind: Service, name: web", ""), "");
     check(&(selective.clone() + &granted), "NotAllowedByListeners");
     check(&(selective.clone() + labels), "RefNotPermitted");
