@@ -230,7 +230,7 @@ impl Diagnostic {
         let line = documents
             .iter()
             .find(|document| document.file == problem.file)
-            .filter(|_| problem.line > 0)
+            .filter(|document| problem.line > 0 && !may_have_private_key(&document.text))
             .and_then(|document| document.text.lines().nth(problem.line as usize - 1))
             // Do not print a join token: a sidecar's config may have been applied by mistake.
             .filter(|text| text.len() <= MAX_QUOTED_BYTES && !text.contains("joinToken"))
@@ -246,6 +246,12 @@ impl Diagnostic {
             message: problem.message,
         }
     }
+}
+
+/// Returns whether a file may hold a private key, in PEM or in a Secret. A key can span many lines,
+/// so no line of such a file is quoted.
+fn may_have_private_key(text: &str) -> bool {
+    text.contains("PRIVATE KEY") || text.contains("tls.key")
 }
 
 fn position(problem: &api::Problem) -> String {
@@ -334,6 +340,27 @@ mod tests {
             failure.to_string(),
             "apply: 1 problem\na.yaml:3:3: spec.portz: unknown field; did you mean `ports`?\n  |   portz: []\n  |   ^"
         );
+    }
+
+    #[test]
+    fn a_file_with_a_private_key_is_not_quoted() {
+        for text in [
+            "data:\n  tls.key: c2VjcmV0",
+            "-----BEGIN PRIVATE KEY-----\nc2VjcmV0",
+        ] {
+            let documents = [api::Document {
+                file: "a.yaml".into(),
+                text: text.into(),
+            }];
+            let problem = api::Problem {
+                file: "a.yaml".into(),
+                line: 2,
+                message: "invalid".into(),
+                ..api::Problem::default()
+            };
+            let diagnostic = Diagnostic::from_problem(problem, &documents);
+            assert_eq!(diagnostic.to_string(), "a.yaml:2: invalid");
+        }
     }
 
     #[test]
