@@ -1,6 +1,7 @@
 //! Path templates, which group requests without any configuration and without their identifiers.
 
 use super::RecordKind;
+use arrayvec::ArrayString;
 use http::Method;
 use std::sync::Arc;
 use xds_api::traffic::{ID_PLACEHOLDER, REST_PLACEHOLDER};
@@ -9,6 +10,8 @@ use xds_api::traffic::{ID_PLACEHOLDER, REST_PLACEHOLDER};
 const MAX_SEGMENTS: usize = 8;
 /// Fits the method of any usual gRPC service.
 const MAX_BYTES: usize = 160;
+/// A full template may still get a slash and the placeholder for the rest.
+const CAPACITY: usize = MAX_BYTES + 1 + REST_PLACEHOLDER.len();
 /// The longest registered method, `UPDATEREDIRECTREF`, has 17 bytes.
 const MAX_METHOD_BYTES: usize = 20;
 /// From this length, a segment with a digit is a hash or a token, not a name such as `v1beta1`.
@@ -18,10 +21,11 @@ const TOKEN_BYTES: usize = 16;
 /// HTTP method and the path with placeholders for identifiers, such as `GET /users/{id}`.
 pub fn operation(kind: RecordKind, method: &Method, path: &str) -> Arc<str> {
     let is_grpc = kind == RecordKind::Grpc;
-    let mut text = String::with_capacity(MAX_BYTES);
+    let mut text = ArrayString::<CAPACITY>::new();
     if !is_grpc {
         let method = Some(method.as_str()).filter(|name| name.len() <= MAX_METHOD_BYTES);
-        text.extend([method.unwrap_or("OTHER"), " "]);
+        text.push_str(method.unwrap_or("OTHER"));
+        text.push(' ');
     }
     for (index, segment) in path.split('/').enumerate() {
         if index > 0 {
@@ -35,16 +39,19 @@ pub fn operation(kind: RecordKind, method: &Method, path: &str) -> Arc<str> {
         }
         text.push_str(segment);
     }
-    text.into()
+    text.as_str().into()
 }
 
 /// Returns whether a segment looks like a number, a date, a UUID, a hash, a token or an email
 /// address.
 fn is_identifier(segment: &str) -> bool {
     let digits = segment.bytes().filter(u8::is_ascii_digit).count();
+    if digits == 0 {
+        return segment.contains('@');
+    }
     let letters = segment.bytes().filter(u8::is_ascii_alphabetic).count();
     let is_email = segment.contains('@') || segment.contains("%40");
-    digits > letters || digits >= 4 || (digits > 0 && segment.len() >= TOKEN_BYTES) || is_email
+    digits > letters || digits >= 4 || segment.len() >= TOKEN_BYTES || is_email
 }
 
 #[cfg(test)]
@@ -72,6 +79,8 @@ mod tests {
     fn long_paths_are_truncated() {
         check("/a/b/c/d/e/f/g/h/i/j", "/a/b/c/d/e/f/g/h/{...}");
         check(&format!("/a/{}/b", "x".repeat(60_000)), "/a/{...}");
+        let full = format!("/{}", "x".repeat(MAX_BYTES - "GET /".len()));
+        check(&format!("{full}/b"), &format!("{full}/{{...}}"));
     }
 
     #[test]

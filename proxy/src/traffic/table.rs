@@ -23,8 +23,10 @@ pub struct ConnectionBytes {
     pub server: Counter,
 }
 
+/// Every request hashes its key, so the hash function is a fast one. The limits above bound the
+/// cost of collisions.
 #[derive(Debug, Default)]
-pub(super) struct FlowTable(HashMap<FlowKey, FlowCounts>);
+pub(super) struct FlowTable(HashMap<FlowKey, FlowCounts, foldhash::fast::RandomState>);
 
 #[derive(Debug, Default)]
 struct FlowCounts {
