@@ -1,4 +1,4 @@
-//! A plain echo server: HTTP/1, HTTP/2 and gRPC on one port.
+//! Plain echo servers: HTTP/1, HTTP/2 and gRPC on one port, and TCP.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -10,7 +10,13 @@ use hyper::body::{Bytes, Frame, Incoming};
 use hyper::{HeaderMap, Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
-use tokio::net::TcpListener;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+
+/// The path whose response is [`LARGE_BODY`].
+pub const LARGE_PATH: &str = "/large";
+/// The payload of a large response, and of one write of a bulk transfer.
+pub static LARGE_BODY: [u8; 64 * 1024] = [0; 64 * 1024];
 
 type Body = http_body_util::combinators::BoxBody<Bytes, Infallible>;
 
@@ -76,6 +82,19 @@ async fn accept(listener: TcpListener, name: Arc<str>, requests: Arc<AtomicU64>)
     }
 }
 
+/// Echoes the bytes of each read that follow its last zero. A client can thus send zeros in bulk,
+/// and then one other byte to learn that they have arrived.
+pub async fn echo_nonzero(mut socket: TcpStream) -> std::io::Result<()> {
+    socket.set_nodelay(true)?;
+    let mut buffer = Vec::with_capacity(LARGE_BODY.len());
+    while socket.read_buf(&mut buffer).await? > 0 {
+        let echo = buffer.rsplit(|byte| *byte == 0).next();
+        socket.write_all(echo.unwrap_or_default()).await?;
+        buffer.clear();
+    }
+    Ok(())
+}
+
 /// Echoes a gRPC message with a status trailer, and describes any other request in JSON.
 async fn handle(
     request: Request<Incoming>,
@@ -83,6 +102,10 @@ async fn handle(
 ) -> Result<Response<Body>, hyper::Error> {
     let (head, body) = request.into_parts();
     let body = body.collect().await?.to_bytes();
+    if head.uri == LARGE_PATH {
+        let body = Full::new(Bytes::from_static(&LARGE_BODY));
+        return Ok(Response::new(body.boxed()));
+    }
     let grpc = head
         .headers
         .get("content-type")

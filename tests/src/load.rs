@@ -6,19 +6,34 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Bytes;
+use hyper::client::conn::{http1, http2};
 use hyper::http::request::Builder;
 use hyper::{Method, Request};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
+
+use crate::backend::{LARGE_BODY, LARGE_PATH};
+
+/// How long the last requests may take after the end of a load.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The protocol of a load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LoadProtocol {
     /// One connection per worker, with one request at a time.
     Http1,
+    /// Like `Http1`, with responses of 64 KiB.
+    Http1LargeResponse,
+    /// A new connection for each request.
+    Http1NewConnection,
     /// Unary calls with trailers. Each worker is a stream of one shared HTTP/2 connection.
     Grpc,
+    /// One connection per worker. A request is a small message and its echo.
+    TcpEcho,
+    /// One connection per worker. A request is a write of 64 KiB, without a response.
+    TcpBulk,
 }
 
 /// A closed-loop load: for `duration`, each of `workers` sends a request as soon as its last
@@ -28,6 +43,8 @@ pub struct Load {
     pub kind: LoadProtocol,
     /// Connections (HTTP/1) or streams (gRPC).
     pub workers: usize,
+    /// A limit on the requests a second, which are then evenly spaced.
+    pub rate: Option<u32>,
     pub duration: Duration,
     pub address: SocketAddr,
     /// The `Host` or `:authority`.
@@ -65,29 +82,39 @@ impl LoadReport {
     }
 }
 
+type Http1Sender = http1::SendRequest<Full<Bytes>>;
+type Http2Sender = http2::SendRequest<Full<Bytes>>;
+
+/// The connection of one worker.
+enum LoadConnection {
+    Http1(Http1Sender),
+    PerRequest,
+    Grpc(Http2Sender),
+    Tcp(TcpStream),
+}
+
 impl Load {
-    /// Sends the load. Fails if the initial connections do. Later failures are counted.
+    /// Sends the load. Fails if the initial connections do. A later failure is counted, and stops
+    /// its worker.
     pub async fn run(&self) -> anyhow::Result<LoadReport> {
         let started = Instant::now();
-        let deadline = started + self.duration;
+        let mut connections = Vec::new();
+        for _ in 0..self.workers {
+            connections.push(match connections.first() {
+                Some(LoadConnection::Grpc(shared)) => LoadConnection::Grpc(shared.clone()),
+                _ => self.open().await?,
+            });
+        }
         let mut workers = JoinSet::new();
-        match self.kind {
-            LoadProtocol::Http1 => {
-                for _ in 0..self.workers {
-                    let sender = self.http1().await?;
-                    workers.spawn(http1_worker(sender, self.clone(), deadline));
-                }
-            }
-            LoadProtocol::Grpc => {
-                let sender = self.http2().await?;
-                for _ in 0..self.workers {
-                    workers.spawn(grpc_worker(sender.clone(), self.clone(), deadline));
-                }
-            }
+        for (index, connection) in (0..).zip(connections) {
+            let working = self.clone().work(connection, index, started);
+            let limit = self.duration + FINISH_TIMEOUT;
+            workers.spawn(tokio::time::timeout(limit, working));
         }
         let mut report = LoadReport::default();
         while let Some(worker) = workers.join_next().await {
             let worker = worker.context("a load worker panicked")?;
+            let worker = worker.context("a request did not finish")?;
             report.succeeded += worker.succeeded;
             report.failed += worker.failed;
             report.latencies.extend(worker.latencies);
@@ -95,6 +122,92 @@ impl Load {
         report.elapsed = started.elapsed();
         report.latencies.sort_unstable();
         Ok(report)
+    }
+
+    /// Sends requests until the load ends or one fails.
+    async fn work(self, mut connection: LoadConnection, index: u32, start: Instant) -> LoadReport {
+        let mut report = LoadReport::default();
+        for slot in (index..).step_by(self.workers) {
+            if let Some(rate) = self.rate {
+                let due = start + Duration::from_secs(1) * slot / rate;
+                tokio::time::sleep_until(due.into()).await;
+            }
+            let (started, is_last) = (Instant::now(), start.elapsed() >= self.duration);
+            if self.send(&mut connection, is_last).await.is_err() {
+                report.failed += 1;
+                break;
+            }
+            report.succeeded += 1;
+            let micros = started.elapsed().as_micros().try_into().unwrap_or(u32::MAX);
+            report.latencies.push(micros);
+            if is_last {
+                break;
+            }
+        }
+        report
+    }
+
+    async fn send(&self, connection: &mut LoadConnection, is_last: bool) -> anyhow::Result<()> {
+        match connection {
+            LoadConnection::Http1(sender) => self.get(sender).await,
+            LoadConnection::PerRequest => self.get(&mut self.http1().await?).await,
+            LoadConnection::Grpc(sender) => self.call(sender).await,
+            LoadConnection::Tcp(socket) => {
+                if self.kind == LoadProtocol::TcpBulk {
+                    socket.write_all(&LARGE_BODY).await?;
+                }
+                // The echo also confirms that a bulk transfer has arrived.
+                if self.kind == LoadProtocol::TcpEcho || is_last {
+                    let mut message = [1; 64];
+                    socket.write_all(&message).await?;
+                    socket.read_exact(&mut message).await?;
+                }
+                Ok(())
+            }
+        }
+    }
+
+    async fn get(&self, sender: &mut Http1Sender) -> anyhow::Result<()> {
+        let is_large = self.kind == LoadProtocol::Http1LargeResponse;
+        let request = self
+            .request(Method::GET, if is_large { LARGE_PATH } else { "/bench" })
+            .header("host", &self.authority)
+            .body(Full::default())?;
+        sender.ready().await?;
+        let response = sender.send_request(request).await?;
+        if !response.status().is_success() {
+            bail!("status {}", response.status());
+        }
+        response.into_body().collect().await?;
+        Ok(())
+    }
+
+    async fn call(&self, sender: &mut Http2Sender) -> anyhow::Result<()> {
+        // An uncompressed gRPC frame with a five-byte message.
+        const MESSAGE: &[u8] = b"\0\0\0\0\x05hello";
+        let uri = format!("http://{}/bench.Echo/Unary", self.authority);
+        let request = self
+            .request(Method::POST, &uri)
+            .header("content-type", "application/grpc")
+            .header("te", "trailers")
+            .body(Full::new(Bytes::from_static(MESSAGE)))?;
+        sender.ready().await?;
+        let response = sender.send_request(request).await?;
+        let body = response.into_body().collect().await?;
+        match body.trailers().and_then(|it| it.get("grpc-status")) {
+            Some(status) if status == "0" => Ok(()),
+            other => bail!("grpc-status {other:?}"),
+        }
+    }
+
+    async fn open(&self) -> anyhow::Result<LoadConnection> {
+        use LoadProtocol::*;
+        Ok(match self.kind {
+            Http1 | Http1LargeResponse => LoadConnection::Http1(self.http1().await?),
+            Http1NewConnection => LoadConnection::PerRequest,
+            Grpc => LoadConnection::Grpc(self.http2().await?),
+            TcpEcho | TcpBulk => LoadConnection::Tcp(self.connect().await?),
+        })
     }
 
     fn request(&self, method: Method, uri: &str) -> Builder {
@@ -113,98 +226,17 @@ impl Load {
         Ok(socket)
     }
 
-    async fn http1(&self) -> anyhow::Result<hyper::client::conn::http1::SendRequest<Full<Bytes>>> {
+    async fn http1(&self) -> anyhow::Result<Http1Sender> {
         let io = TokioIo::new(self.connect().await?);
-        let (sender, connection) = hyper::client::conn::http1::handshake(io).await?;
+        let (sender, connection) = http1::handshake(io).await?;
         tokio::spawn(connection);
         Ok(sender)
     }
 
-    async fn http2(&self) -> anyhow::Result<hyper::client::conn::http2::SendRequest<Full<Bytes>>> {
+    async fn http2(&self) -> anyhow::Result<Http2Sender> {
         let io = TokioIo::new(self.connect().await?);
-        let (sender, connection) =
-            hyper::client::conn::http2::handshake(TokioExecutor::new(), io).await?;
+        let (sender, connection) = http2::handshake(TokioExecutor::new(), io).await?;
         tokio::spawn(connection);
         Ok(sender)
     }
-}
-
-#[derive(Default)]
-struct WorkerCounts {
-    succeeded: u64,
-    failed: u64,
-    latencies: Vec<u32>,
-}
-
-impl WorkerCounts {
-    /// Counts the result of one request.
-    fn add(&mut self, started: Instant, result: anyhow::Result<()>) {
-        match result {
-            Ok(()) => {
-                self.succeeded += 1;
-                let micros = started.elapsed().as_micros().try_into().unwrap_or(u32::MAX);
-                self.latencies.push(micros);
-            }
-            Err(_) => self.failed += 1,
-        }
-    }
-}
-
-async fn http1_worker(
-    mut sender: hyper::client::conn::http1::SendRequest<Full<Bytes>>,
-    load: Load,
-    deadline: Instant,
-) -> WorkerCounts {
-    let mut counts = WorkerCounts::default();
-    while Instant::now() < deadline && sender.ready().await.is_ok() {
-        let started = Instant::now();
-        let result = async {
-            let request = load
-                .request(Method::GET, "/bench")
-                .header("host", &load.authority)
-                .body(Full::default())?;
-            let response = sender.send_request(request).await?;
-            if !response.status().is_success() {
-                bail!("status {}", response.status());
-            }
-            response.into_body().collect().await?;
-            Ok(())
-        };
-        let result = result.await;
-        counts.add(started, result);
-    }
-    counts
-}
-
-async fn grpc_worker(
-    mut sender: hyper::client::conn::http2::SendRequest<Full<Bytes>>,
-    load: Load,
-    deadline: Instant,
-) -> WorkerCounts {
-    // An uncompressed gRPC frame with a five-byte message.
-    const MESSAGE: &[u8] = b"\0\0\0\0\x05hello";
-    let mut counts = WorkerCounts::default();
-    while Instant::now() < deadline && sender.ready().await.is_ok() {
-        let started = Instant::now();
-        let result = async {
-            let uri = format!("http://{}/bench.Echo/Unary", load.authority);
-            let request = load
-                .request(Method::POST, &uri)
-                .header("content-type", "application/grpc")
-                .header("te", "trailers")
-                .body(Full::new(Bytes::from_static(MESSAGE)))?;
-            let response = sender.send_request(request).await?;
-            let trailers = response.into_body().collect().await?.trailers().cloned();
-            match trailers
-                .as_ref()
-                .and_then(|trailers| trailers.get("grpc-status"))
-            {
-                Some(status) if status == "0" => Ok(()),
-                other => bail!("grpc-status {other:?}"),
-            }
-        };
-        let result = result.await;
-        counts.add(started, result);
-    }
-    counts
 }

@@ -1,4 +1,4 @@
-//! A statically configured Envoy pair: one worker each, mTLS, and separate HTTP/1 and gRPC
+//! A statically configured Envoy pair: one worker each, mTLS, and separate HTTP/1, gRPC and TCP
 //! listeners.
 
 use std::net::SocketAddr;
@@ -6,36 +6,18 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use maille_tests::ports;
-
-use crate::pair::ProxyPair;
+use crate::pair::{Addresses, ProxyPair};
 
 /// Starts the pair in front of `backend`.
 pub(crate) fn start(
     envoy: &Path,
     directory: &Path,
-    backend: SocketAddr,
+    backend: Addresses,
 ) -> anyhow::Result<ProxyPair> {
-    let (http1, grpc) = (ports::free(), ports::free());
-    let (mesh_http1, mesh_grpc) = (ports::free(), ports::free());
-    let client = bootstrap(
-        vec![listener("http1", http1, None), listener("grpc", grpc, None)],
-        vec![
-            cluster("http1", mesh_http1, Some(directory), false),
-            cluster("grpc", mesh_grpc, Some(directory), true),
-        ],
-    );
-    let server = bootstrap(
-        vec![
-            listener("http1", mesh_http1, Some(directory)),
-            listener("grpc", mesh_grpc, Some(directory)),
-        ],
-        vec![
-            cluster("http1", backend, None, false),
-            cluster("grpc", backend, None, true),
-        ],
-    );
-    let mut pair = ProxyPair::new("envoy", http1, grpc);
+    let (entry, mesh) = (Addresses::free(), Addresses::free());
+    let client = bootstrap((entry, None), (mesh, Some(directory)));
+    let server = bootstrap((mesh, Some(directory)), (backend, None));
+    let mut pair = ProxyPair::new("envoy", entry);
     for (id, (name, bootstrap)) in [("server", server), ("client", client)].iter().enumerate() {
         let file: PathBuf = directory.join(format!("envoy-{name}.json"));
         std::fs::write(&file, serde_json::to_vec_pretty(bootstrap)?)?;
@@ -58,7 +40,16 @@ pub(crate) fn start(
     Ok(pair)
 }
 
-fn bootstrap(listeners: Vec<Value>, clusters: Vec<Value>) -> Value {
+/// The addresses on one side of a proxy, and the certificate directory if that side uses mTLS.
+type Side<'a> = (Addresses, Option<&'a Path>);
+
+fn bootstrap((listen, listen_tls): Side<'_>, (upstream, upstream_tls): Side<'_>) -> Value {
+    let listeners = listen
+        .named()
+        .map(|(name, it)| listener(name, it, listen_tls));
+    let clusters = upstream
+        .named()
+        .map(|(name, it)| cluster(name, it, upstream_tls));
     json!({ "static_resources": { "listeners": listeners, "clusters": clusters } })
 }
 
@@ -87,7 +78,12 @@ fn listener(name: &str, listen: SocketAddr, tls: Option<&Path>) -> Value {
         "http_filters": [{ "name": "router", "typed_config": {
             "@type": "type.googleapis.com/envoy.extensions.filters.http.router.v3.Router" } }],
     });
-    let mut chain = json!({ "filters": [{ "name": "hcm", "typed_config": manager }] });
+    let tcp_proxy = json!({
+        "@type": "type.googleapis.com/envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy",
+        "stat_prefix": name, "cluster": name,
+    });
+    let filter = if name == "tcp" { tcp_proxy } else { manager };
+    let mut chain = json!({ "filters": [{ "name": name, "typed_config": filter }] });
     if let Some(directory) = tls {
         chain["transport_socket"] = json!({ "name": "tls", "typed_config": {
             "@type": "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.DownstreamTlsContext",
@@ -98,7 +94,8 @@ fn listener(name: &str, listen: SocketAddr, tls: Option<&Path>) -> Value {
     json!({ "name": name, "address": address(listen), "filter_chains": [chain] })
 }
 
-fn cluster(name: &str, upstream: SocketAddr, tls: Option<&Path>, http2: bool) -> Value {
+fn cluster(name: &str, upstream: SocketAddr, tls: Option<&Path>) -> Value {
+    let http2 = name == "grpc";
     let protocol = if http2 {
         json!({ "http2_protocol_options": {} })
     } else {

@@ -3,25 +3,37 @@
 //! The differences are smaller than the noise between rounds, so each result is the median of many
 //! ratios between two short, adjacent measurements.
 
-use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use maille_tests::issuer::TokenIssuer;
-use maille_tests::load::LoadProtocol;
 use maille_tests::mesh::object_in;
 use serde_json::{Value, json};
 
+use crate::cases::{self, Case, is_selected};
 use crate::maille::{self, Maille};
-use crate::pair::ProxyPair;
-use crate::{measure, wait_until_ready};
+use crate::median;
+use crate::pair::{Addresses, ProxyPair};
 
 const ROUNDS: usize = 41;
 const LOAD_DURATION: Duration = Duration::from_millis(200);
-const CONCURRENCY: usize = 16;
 
-/// Prints each feature's CPU time relative to a pair without it.
-pub(crate) async fn run(directory: &Path, backend: SocketAddr) -> anyhow::Result<()> {
+/// Prints this build's CPU time relative to older ones, and each feature's relative to none.
+pub(crate) async fn run(directory: &Path, backend: Addresses) -> anyhow::Result<()> {
+    let baselines = std::env::var_os("BASELINE_PROXY").filter(|_| is_selected("CASES", "baseline"));
+    for binary in baselines.iter().flat_map(std::env::split_paths) {
+        println!("\nCPU relative to {}, HTTP/1 | gRPC", binary.display());
+        let current = maille::start(backend, "", None).await?;
+        let baseline = maille::start(backend, "", Some(&binary)).await?;
+        compare("this build", &current, &baseline).await?;
+    }
+    if is_selected("CASES", "features") {
+        compare_features(directory, backend).await?;
+    }
+    Ok(())
+}
+
+async fn compare_features(directory: &Path, backend: Addresses) -> anyhow::Result<()> {
     println!("\nCPU relative to a pair without the feature, HTTP/1 | gRPC");
     let mut plain = maille::start(backend, "", None).await?;
 
@@ -29,11 +41,6 @@ pub(crate) async fn run(directory: &Path, backend: SocketAddr) -> anyhow::Result
     let control = maille::start(backend, "", None).await?;
     compare("nothing", &control, &plain).await?;
     drop(control);
-
-    if let Some(binary) = std::env::var_os("BASELINE_PROXY").map(PathBuf::from) {
-        let baseline = maille::start(backend, "", Some(&binary)).await?;
-        compare("this build", &plain, &baseline).await?;
-    }
 
     // The limits are never reached.
     let per_identity = json!({"key": "Identity", "requests": 1_000_000});
@@ -63,26 +70,25 @@ fn policy(kind: &str, mut spec: Value) -> String {
 async fn compare(name: &str, with: &Maille, without: &Maille) -> anyhow::Result<()> {
     let pairs = [&with.pair, &without.pair];
     for pair in pairs {
-        wait_until_ready(pair).await?;
+        pair.wait_until_ready().await?;
     }
-    let http1 = median_ratio(pairs, LoadProtocol::Http1).await?;
-    let grpc = median_ratio(pairs, LoadProtocol::Grpc).await?;
+    let http1 = median_ratio(pairs, cases::HTTP1).await?;
+    let grpc = median_ratio(pairs, cases::GRPC).await?;
     println!("{name:<12} {http1:.3} | {grpc:.3}");
     Ok(())
 }
 
 /// Returns the first pair's CPU time per request relative to the second's.
-async fn median_ratio(pairs: [&ProxyPair; 2], kind: LoadProtocol) -> anyhow::Result<f64> {
+async fn median_ratio(pairs: [&ProxyPair; 2], case: Case) -> anyhow::Result<f64> {
     let mut ratios = Vec::new();
     for round in 0..ROUNDS {
         let mut cpu = [0.0; 2];
         // The order alternates, which cancels a drift of the machine's speed.
         for index in [round % 2, 1 - round % 2] {
-            let sample = measure(pairs[index], kind, CONCURRENCY, LOAD_DURATION).await?;
+            let sample = pairs[index].measure(case, LOAD_DURATION).await?;
             cpu[index] = sample.cpu_millis;
         }
         ratios.push(cpu[0] / cpu[1]);
     }
-    ratios.sort_by(f64::total_cmp);
-    Ok(ratios[ROUNDS / 2])
+    Ok(median(ratios))
 }

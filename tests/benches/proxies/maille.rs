@@ -1,18 +1,16 @@
 //! Maille's sidecar pair, as in `maille dev`: three controllers, explicit listeners, and identity,
 //! authorization and metrics enabled.
 
-use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Instant;
 
 use anyhow::Context;
 use maille_tests::binaries::Binaries;
 use maille_tests::cluster::Cluster;
-use maille_tests::ports;
 use maille_tests::process::Process;
 use maille_tests::sidecar::{Sidecar, SidecarSpec};
 
-use crate::pair::ProxyPair;
+use crate::pair::{Addresses, ProxyPair};
 
 /// Number of restarts for measuring a sidecar's startup time.
 pub(crate) const STARTS: usize = 5;
@@ -26,22 +24,21 @@ pub(crate) struct Maille {
     _sidecars: [Sidecar; 2],
 }
 
-/// Starts the mesh in front of `backend`, which serves both protocols. It has the additional
+/// Starts the mesh in front of `backend`. It has the additional
 /// `policies`, and its sidecars run `binary` if that is given.
 pub(crate) async fn start(
-    backend: SocketAddr,
+    backend: Addresses,
     policies: &str,
     binary: Option<&Path>,
 ) -> anyhow::Result<Maille> {
     let binary = binary.map_or_else(|| Binaries::get().proxy(), Path::to_owned);
     let cluster = Cluster::bootstrap(3).await?;
     let mut plan = SidecarSpec::client("bench", "server");
-    for (name, port, protocol) in [("http1", 80, "http1"), ("grpc", 90, "grpc")] {
-        plan.ports
-            .push((name.into(), port, protocol.into(), backend));
+    for ((name, address), port) in backend.named().into_iter().zip([80, 90, 100]) {
+        plan.ports.push((name.into(), port, name.into(), address));
     }
-    let (http1, grpc) = (ports::free(), ports::free());
-    cluster.apply(&objects(http1, grpc)).await?;
+    let entry = Addresses::free();
+    cluster.apply(&objects(entry)).await?;
     if !policies.is_empty() {
         cluster.apply(policies).await?;
     }
@@ -65,7 +62,7 @@ pub(crate) async fn start(
     }
     times.sort_by(f64::total_cmp);
 
-    let mut pair = ProxyPair::new("maille", http1, grpc);
+    let mut pair = ProxyPair::new("maille", entry);
     for sidecar in [&client, &server] {
         let pid = sidecar.process.as_ref().and_then(Process::pid);
         pair.track(pid.context("a sidecar has exited")?);
@@ -78,7 +75,7 @@ pub(crate) async fn start(
     })
 }
 
-fn objects(http1: SocketAddr, grpc: SocketAddr) -> String {
+fn objects(Addresses { http1, grpc, tcp }: Addresses) -> String {
     format!(
         "
 apiVersion: v1
@@ -89,6 +86,7 @@ spec:
   ports:
     - {{name: http1, port: 80, appProtocol: http}}
     - {{name: grpc, port: 90, appProtocol: grpc}}
+    - {{name: tcp, port: 100, appProtocol: tcp}}
 ---
 apiVersion: maille.dev/v1alpha1
 kind: Workload
@@ -97,6 +95,7 @@ spec:
   upstreams:
     - {{listen: \"{http1}\", service: {{namespace: bench, name: server, port: 80}}}}
     - {{listen: \"{grpc}\", service: {{namespace: bench, name: server, port: 90}}}}
+    - {{listen: \"{tcp}\", service: {{namespace: bench, name: server, port: 100}}}}
 ---
 apiVersion: maille.dev/v1alpha1
 kind: AuthorizationPolicy

@@ -1,159 +1,106 @@
 //! Proxy benchmark: CPU per 1,000 requests through a pair of sidecars over mTLS, alternating with
-//! an Envoy pair and a bare relay pair in one run. Run it with `make bench`, with `ENVOY` set to
-//! Envoy's binary. It then measures the optional features. If `BASELINE_PROXY` names an older
-//! `maille-proxy`, it also compares this build with that one.
+//! pairs of a bare relay, Envoy and HAProxy in one run. It then measures the optional features.
+//! Run it with `make bench ARGS=proxies`.
+//!
+//! - `BASELINE_PROXY` names older `maille-proxy` binaries, separated by `:`, to compare with.
+//! - `CASES` limits the run to some rows of the table, `baseline` or `features`.
+//! - `PEERS` limits the peers to `envoy` or `haproxy`. The bare relay always runs.
 #![allow(clippy::print_stdout, reason = "a benchmark prints its results")]
 
-use std::path::PathBuf;
+use std::path::Path;
 use std::time::Duration;
 
-use anyhow::Context;
-use maille_tests::backend::Backend;
-use maille_tests::load::{Load, LoadProtocol, LoadReport};
+use maille_tests::backend::{self, Backend};
+use maille_tests::binaries::Binaries;
+use maille_tests::opaque;
 
-use crate::pair::ProxyPair;
+use crate::cases::{Case, is_selected};
+use crate::pair::{Addresses, ProxyPair};
 
+mod cases;
 mod certificates;
 mod envoy;
 mod features;
+mod haproxy;
 mod maille;
 mod pair;
 mod relay;
 
-/// Rounds in which the pairs alternate. Results are medians over the rounds.
-const ROUNDS: usize = 5;
-const LOAD_DURATION: Duration = Duration::from_secs(3);
-const READY_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// One measurement of one pair under one load.
-#[derive(Clone, Copy)]
-struct Sample {
-    cpu_millis: f64,
-    rate: f64,
-    p50: f64,
-}
+/// Rounds in which the pairs alternate. They are short, because the machine's speed drifts.
+const ROUNDS: usize = 9;
+const LOAD_DURATION: Duration = Duration::from_millis(500);
+/// Reopens the upstream connections that a pair has closed while the others ran.
+const WARM_UP: Duration = Duration::from_millis(50);
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() -> anyhow::Result<()> {
-    let envoy = PathBuf::from(std::env::var_os("ENVOY").context("ENVOY must name Envoy's binary")?);
     let directory = tempfile::tempdir()?;
-    certificates::write(directory.path())?;
-    let backend = Backend::start("bench", "127.0.0.1:0".parse()?).await?;
-    let maille = maille::start(backend.address(), "", None).await?;
+    let http = Backend::start("bench", "127.0.0.1:0".parse()?).await?;
+    let backend = Addresses {
+        http1: http.address(),
+        grpc: http.address(),
+        tcp: opaque::serve(backend::echo_nonzero).await?,
+    };
+    let mut cases = cases::ALL.to_vec();
+    cases.retain(|case| is_selected("CASES", case.name));
+    if !cases.is_empty() {
+        print_table(&cases, directory.path(), backend).await?;
+    }
+    features::run(directory.path(), backend).await
+}
+
+async fn print_table(cases: &[Case], directory: &Path, backend: Addresses) -> anyhow::Result<()> {
+    certificates::write(directory)?;
+    let maille = maille::start(backend, "", None).await?;
     println!(
         "maille: ready {:.0} ms after startup, median of {} starts",
         maille.ready_millis,
         maille::STARTS
     );
-    let pairs = vec![
-        envoy::start(&envoy, directory.path(), backend.address())?,
-        maille.pair,
-        relay::start(directory.path(), backend.address())?,
-    ];
+    let mut pairs = vec![maille.pair, relay::start(directory, backend)?];
+    if is_selected("PEERS", "envoy") {
+        pairs.push(envoy::start(&Binaries::get().envoy(), directory, backend)?);
+    }
+    if is_selected("PEERS", "haproxy") {
+        pairs.push(haproxy::start(directory, backend)?);
+    }
     for pair in &pairs {
-        wait_until_ready(pair).await?;
-        println!("{:<12} idle RSS {} KiB", pair.name, pair.memory()?);
+        pair.wait_until_ready().await?;
+        println!("{:<14} idle RSS {} KiB", pair.name, pair.memory()?);
     }
-    for kind in [LoadProtocol::Http1, LoadProtocol::Grpc] {
-        for workers in [16, 128] {
-            compare(&pairs, kind, workers).await?;
-        }
-    }
-    drop(pairs);
-    features::run(directory.path(), backend.address()).await
-}
-
-/// Runs one load on the pairs in turn, and prints their medians and CPU ratio to Envoy.
-async fn compare(pairs: &[ProxyPair], kind: LoadProtocol, workers: usize) -> anyhow::Result<()> {
-    let mut samples: Vec<Vec<Sample>> = vec![Vec::new(); pairs.len()];
-    for _ in 0..ROUNDS {
-        for (pair, samples) in pairs.iter().zip(&mut samples) {
-            samples.push(measure(pair, kind, workers, LOAD_DURATION).await?);
-        }
-    }
-    println!(
-        "\n{kind:?}, concurrency {workers}: CPU ms per 1,000 requests | requests/s | p50 µs | CPU relative to Envoy"
-    );
-    let base = median(&samples[0], |sample| sample.cpu_millis);
-    for (pair, samples) in pairs.iter().zip(&samples) {
-        let cpu = median(samples, |sample| sample.cpu_millis);
-        println!(
-            "{:<12} {cpu:>8.1} | {:>9.0} | {:>7.0} | {:.2}",
-            pair.name,
-            median(samples, |sample| sample.rate),
-            median(samples, |sample| sample.p50),
-            cpu / base,
-        );
+    println!("\nCPU ms per 1,000 requests (requests a second), medians of {ROUNDS} rounds");
+    let names = pairs.iter().map(|pair| format!("{:>18}", pair.name));
+    println!("{:14}{}  maille / bare", "", String::from_iter(names));
+    for case in cases {
+        print_row(&pairs, *case).await?;
     }
     Ok(())
 }
 
-async fn measure(
-    pair: &ProxyPair,
-    kind: LoadProtocol,
-    workers: usize,
-    time: Duration,
-) -> anyhow::Result<Sample> {
-    let before = pair.cpu()?;
-    let report = send(pair, kind, workers, time).await?;
-    let spent = pair.cpu()?.saturating_sub(before);
-    anyhow::ensure!(
-        report.failed == 0,
-        "{}: {} of {} requests failed",
-        pair.name,
-        report.failed,
-        report.failed + report.succeeded
-    );
-    Ok(Sample {
-        cpu_millis: spent.as_secs_f64() * 1e6 / report.succeeded as f64,
-        rate: report.rate(),
-        p50: report.quantile(0.5).into(),
-    })
-}
-
-async fn send(
-    pair: &ProxyPair,
-    kind: LoadProtocol,
-    workers: usize,
-    time: Duration,
-) -> anyhow::Result<LoadReport> {
-    let address = match kind {
-        LoadProtocol::Http1 => pair.http1,
-        LoadProtocol::Grpc => pair.grpc,
-    };
-    let authority = pair.authority.clone();
-    Load {
-        kind,
-        workers,
-        duration: time,
-        address,
-        authority,
-        token: pair.token.clone(),
-    }
-    .run()
-    .await
-}
-
-/// Waits until the pair serves both protocols.
-async fn wait_until_ready(pair: &ProxyPair) -> anyhow::Result<()> {
-    let ready = async {
-        for kind in [LoadProtocol::Http1, LoadProtocol::Grpc] {
-            loop {
-                let report = send(pair, kind, 1, Duration::from_millis(50)).await;
-                if report.is_ok_and(|report| report.succeeded > 0 && report.failed == 0) {
-                    break;
-                }
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
+/// Runs one load on the pairs in turn. The ratio is the median of the rounds' ratios.
+async fn print_row(pairs: &[ProxyPair], case: Case) -> anyhow::Result<()> {
+    let mut rounds = Vec::new();
+    for _ in 0..ROUNDS {
+        let mut samples = Vec::new();
+        for pair in pairs {
+            pair.measure(case, WARM_UP).await?;
+            samples.push(pair.measure(case, LOAD_DURATION).await?);
         }
-    };
-    tokio::time::timeout(READY_TIMEOUT, ready)
-        .await
-        .with_context(|| format!("{} does not respond", pair.name))
+        rounds.push(samples);
+    }
+    let cells = (0..pairs.len()).map(|pair| {
+        let cpu = median(rounds.iter().map(|round| round[pair].cpu_millis));
+        let rate = median(rounds.iter().map(|round| round[pair].rate));
+        format!("{:>18}", format!("{cpu:.1} ({rate:.0})"))
+    });
+    let ratios = rounds.iter().map(|it| it[0].cpu_millis / it[1].cpu_millis);
+    let (cells, ratio) = (String::from_iter(cells), median(ratios));
+    println!("{:14}{cells}{ratio:>15.2}", case.name);
+    Ok(())
 }
 
-fn median(samples: &[Sample], field: impl Fn(&Sample) -> f64) -> f64 {
-    let mut values: Vec<f64> = samples.iter().map(field).collect();
+fn median(values: impl IntoIterator<Item = f64>) -> f64 {
+    let mut values = Vec::from_iter(values);
     values.sort_by(f64::total_cmp);
     values[values.len() / 2]
 }

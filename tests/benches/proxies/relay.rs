@@ -1,21 +1,19 @@
-//! The bare relay baseline: one pair for HTTP/1 and one for HTTP/2, since it detects no protocols.
+//! The bare relay baseline: one pair for each protocol, since it detects none.
 
-use std::net::SocketAddr;
 use std::path::Path;
 
 use maille_tests::ports;
 
-use crate::pair::ProxyPair;
+use crate::pair::{Addresses, ProxyPair};
 
-/// Starts both pairs in front of `backend`.
-pub(crate) fn start(directory: &Path, backend: SocketAddr) -> anyhow::Result<ProxyPair> {
+/// Starts the pairs in front of `backend`.
+pub(crate) fn start(directory: &Path, backend: Addresses) -> anyhow::Result<ProxyPair> {
     let program = Path::new(env!("CARGO_BIN_EXE_bare-relay"));
     let certificates = directory.to_string_lossy();
-    let (http1, grpc) = (ports::free(), ports::free());
-    let mut pair = ProxyPair::new("bare relay", http1, grpc);
-    for (protocol, entry) in [("http1", http1), ("http2", grpc)] {
-        let mesh = ports::free().to_string();
-        let (backend, entry) = (backend.to_string(), entry.to_string());
+    let entry = Addresses::free();
+    let mut pair = ProxyPair::new("bare relay", entry);
+    for ((protocol, entry), (_, backend)) in entry.named().into_iter().zip(backend.named()) {
+        let [entry, mesh, backend] = [entry, ports::free(), backend].map(|it| it.to_string());
         pair.spawn(
             program,
             &["server", protocol, &mesh, &backend, &certificates],

@@ -1,7 +1,7 @@
 //! The performance baseline for a Rust HTTP proxy: hyper and rustls without routing, policy, load
 //! balancing or metrics. Only the benchmarks run it.
 //!
-//! Usage: `bare-relay client|server http1|http2 LISTEN UPSTREAM CERTIFICATES`. The client half
+//! Usage: `bare-relay client|server http1|grpc|tcp LISTEN UPSTREAM CERTIFICATES`. The client half
 //! accepts plaintext and uses mTLS to `UPSTREAM`, and the server half does the reverse.
 //! `CERTIFICATES` is a directory with `ca.pem`, `cert.pem` and `key.pem`.
 
@@ -18,7 +18,10 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::OnceCell;
+use tokio::sync::{Mutex, OnceCell};
+
+/// The buffer for each direction of a TCP connection.
+const TCP_BUFFER: usize = 64 * 1024;
 
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
@@ -26,28 +29,30 @@ type Io = TokioIo<Box<dyn Stream>>;
 
 struct Relay {
     client_half: bool,
-    http2: bool,
+    protocol: String,
     upstream: SocketAddr,
     acceptor: tokio_rustls::TlsAcceptor,
     connector: tokio_rustls::TlsConnector,
     shared: OnceCell<http2::SendRequest<Incoming>>,
+    /// The upstream connections of HTTP/1 clients that have left.
+    idle: Mutex<Vec<http1::SendRequest<Incoming>>>,
 }
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [half, protocol, listen, upstream, certificates] = arguments.as_slice() else {
-        bail!("usage: bare-relay client|server http1|http2 LISTEN UPSTREAM CERTIFICATES");
+        bail!("usage: bare-relay client|server http1|grpc|tcp LISTEN UPSTREAM CERTIFICATES");
     };
-    let http2 = protocol == "http2";
-    let (acceptor, connector) = tls(Path::new(certificates), http2)?;
+    let (acceptor, connector) = tls(Path::new(certificates), protocol == "grpc")?;
     let relay = Arc::new(Relay {
         client_half: half == "client",
-        http2,
+        protocol: protocol.clone(),
         upstream: upstream.parse()?,
         acceptor,
         connector,
         shared: OnceCell::new(),
+        idle: Mutex::default(),
     });
     let listener = TcpListener::bind(listen.parse::<SocketAddr>()?).await?;
     loop {
@@ -93,11 +98,20 @@ async fn serve(relay: Arc<Relay>, socket: TcpStream) -> anyhow::Result<()> {
     } else {
         TokioIo::new(Box::new(relay.acceptor.accept(socket).await?))
     };
-    if relay.http2 {
-        serve_http2(relay, io).await
-    } else {
-        serve_http1(relay, io).await
+    match relay.protocol.as_str() {
+        "http1" => serve_http1(relay, io).await,
+        "grpc" => serve_http2(relay, io).await,
+        _ => serve_tcp(relay, io).await,
     }
+}
+
+async fn serve_tcp(relay: Arc<Relay>, io: Io) -> anyhow::Result<()> {
+    let (client, server) = (
+        &mut io.into_inner(),
+        &mut connect(&relay).await?.into_inner(),
+    );
+    tokio::io::copy_bidirectional_with_sizes(client, server, TCP_BUFFER, TCP_BUFFER).await?;
+    Ok(())
 }
 
 async fn connect(relay: &Relay) -> anyhow::Result<Io> {
@@ -115,16 +129,25 @@ async fn connect(relay: &Relay) -> anyhow::Result<Io> {
 }
 
 async fn serve_http1(relay: Arc<Relay>, io: Io) -> anyhow::Result<()> {
-    let (sender, connection) = http1::handshake::<_, Incoming>(connect(&relay).await?).await?;
-    tokio::spawn(connection);
-    let sender = Arc::new(tokio::sync::Mutex::new(sender));
-    let service = hyper::service::service_fn(move |request: Request<Incoming>| {
-        let sender = Arc::clone(&sender);
-        async move { sender.lock().await.send_request(request).await }
+    let idle = relay.idle.lock().await.pop();
+    let sender = match idle.filter(|sender| !sender.is_closed()) {
+        Some(sender) => sender,
+        None => {
+            let (sender, connection) = http1::handshake(connect(&relay).await?).await?;
+            tokio::spawn(connection);
+            sender
+        }
+    };
+    let sender = Mutex::new(sender);
+    let service = hyper::service::service_fn(|request: Request<Incoming>| async {
+        let mut sender = sender.lock().await;
+        sender.ready().await?;
+        sender.send_request(request).await
     });
     hyper::server::conn::http1::Builder::new()
         .serve_connection(io, service)
         .await?;
+    relay.idle.lock().await.push(sender.into_inner());
     Ok(())
 }
 
