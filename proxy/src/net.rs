@@ -1,5 +1,6 @@
 //! Socket helpers: listen, accept, original destination, connect and reset.
 
+mod chunk;
 mod dialer;
 mod fd_store;
 mod listening;
@@ -8,6 +9,7 @@ mod prefixed;
 mod redirected;
 mod transparent;
 
+pub use chunk::{MAX_CHUNK, poll_chunk};
 pub use dialer::Dialer;
 pub use fd_store::{FdStore, notify_ready};
 pub use listening::other_user_listens;
@@ -19,6 +21,7 @@ pub(crate) use transparent::acquire_capability;
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::os::fd::AsFd;
 use std::time::Duration;
 use tokio::io::Interest;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
@@ -96,6 +99,7 @@ pub fn listen(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> 
         // IPv4 has its own listener. A dual-stack socket would show IPv4 peers as mapped addresses.
         socket.set_only_v6(true)?;
     }
+    set_socket_options(&socket)?;
     socket.bind(&address.into())?;
     socket.listen(BACKLOG)?;
     TcpListener::from_std(socket.into())
@@ -105,6 +109,8 @@ pub fn listen(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> 
 pub async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     loop {
         let error = match listener.accept().await {
+            // Linux copies the listener's options. Only a listener from elsewhere may lack them.
+            Ok((stream, peer)) if stream.nodelay().unwrap_or(false) => return (stream, peer),
             Ok((stream, peer)) => match set_socket_options(&stream) {
                 Ok(()) => return (stream, peer),
                 Err(error) => error,
@@ -187,13 +193,14 @@ async fn connect_with(
 }
 
 /// Enables `TCP_NODELAY` and TCP keepalive.
-fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
-    stream.set_nodelay(true)?;
+fn set_socket_options(socket: &impl AsFd) -> io::Result<()> {
+    let socket = SockRef::from(socket);
+    socket.set_tcp_nodelay(true)?;
     let keepalive = TcpKeepalive::new()
         .with_time(KEEPALIVE_IDLE)
         .with_interval(KEEPALIVE_INTERVAL)
         .with_retries(KEEPALIVE_PROBES);
-    SockRef::from(stream).set_tcp_keepalive(&keepalive)
+    socket.set_tcp_keepalive(&keepalive)
 }
 
 /// Closes the connection with a reset, so that the peer does not mistake it for complete.
@@ -265,6 +272,14 @@ mod tests {
         reset(server);
         let error = client.read(&mut [0; 1]).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::ConnectionReset);
+    }
+
+    #[tokio::test]
+    async fn accept_sets_the_options_that_its_listener_lacks() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let _client = TcpStream::connect(listener.local_addr().unwrap()).await;
+        let (server, _) = accept(&listener).await;
+        assert!(server.nodelay().unwrap() && SockRef::from(&server).keepalive().unwrap());
     }
 
     #[tokio::test]

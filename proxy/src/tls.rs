@@ -93,8 +93,8 @@ const SNI_SUFFIX: &str = ".maille";
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Sessions cached per endpoint. Tickets are single-use, and an endpoint gets few connections.
 const SESSION_CACHE_SIZE: usize = 4;
-/// Allows full-size TLS records, because a connection carries many streams.
-const TLS_BUFFER: usize = 64 * 1024;
+/// Fits the largest HTTP/2 frame and the small ones before it, so that they take one system call.
+const TLS_BUFFER: usize = crate::net::MAX_CHUNK + 32 * 1024;
 
 /// An error in establishing mutual TLS.
 #[derive(Debug, Clone, thiserror::Error)]

@@ -13,6 +13,7 @@
 //! - A head may exceed 80 KiB and 512 fields.
 //! - A PING stands for a keepalive ping of the client application.
 
+mod batch;
 mod connection;
 mod driver;
 mod keepalive;
@@ -67,11 +68,18 @@ pub const HTTP_10: HeaderValue = HeaderValue::from_static("http/1.0");
 /// connection. Peers that do not know the code treat it as a generic error (RFC 9113 §7).
 pub const UNPROCESSED: u32 = u32::from_be_bytes(*b"mail");
 
+/// Returns whether there is a `maille-` header. This costs less than looking up several names.
+pub fn has_mesh_headers(headers: &HeaderMap) -> bool {
+    headers.keys().any(is_mesh_header)
+}
+
+fn is_mesh_header(name: &HeaderName) -> bool {
+    name.as_str().starts_with(HEADER_PREFIX)
+}
+
 /// Strips all `maille-` headers, even those of later versions, so that a client cannot spoof them.
 pub fn strip_mesh_headers(headers: &mut HeaderMap) {
-    let names = headers
-        .keys()
-        .filter(|name| name.as_str().starts_with(HEADER_PREFIX));
+    let names = headers.keys().filter(|name| is_mesh_header(name));
     let names: Vec<HeaderName> = names.cloned().collect();
     for name in names {
         headers.remove(name);
@@ -93,8 +101,11 @@ const REDUCED_WINDOW: u32 = 128 * 1024;
 const CONNECTION_WINDOW: u32 = 4 * 1024 * 1024;
 /// The process-wide limit on connection window growth: enough for about 120 stalled readers.
 const WINDOW_BUDGET: u32 = 16 * 1024 * 1024;
-/// The DATA frame size: four TLS records. Bulk data needs few frames, and streams still interleave.
-const MAX_FRAME_SIZE: u32 = 64 * 1024;
+/// The frame size between sidecars. One read from an application becomes one frame and one write.
+const MAX_FRAME_SIZE: u32 = crate::net::MAX_CHUNK as u32;
+/// The frame size for other servers. `h2` allows fewer CONTINUATION frames as this size grows, and
+/// many servers split a large head into frames of 16 KiB regardless.
+const MAX_APPLICATION_FRAME_SIZE: u32 = 64 * 1024;
 /// The limit on streams reset before they are accepted. After a stall, all the requests that
 /// clients have cancelled arrive at once.
 const MAX_PENDING_RESETS: usize = 4 * MAX_STREAMS as usize;

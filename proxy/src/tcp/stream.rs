@@ -2,7 +2,7 @@
 
 use super::transport::Transport;
 use crate::net::{self, Prefixed};
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, Bytes};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use socket2::SockRef;
@@ -14,10 +14,8 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// The size of an ordinary read, which is copied from the stack: one TLS record.
-const SMALL_READ: usize = 16 * 1024;
-/// The size of a read while a socket carries bulk data, which goes straight to the heap.
-const BULK_READ: usize = 64 * 1024;
+/// The size of a read from a TLS connection: one record.
+const TLS_READ: usize = 16 * 1024;
 /// How long to keep delivering a broken connection's last bytes to a peer that does not read.
 pub const LINGER: Duration = Duration::from_secs(2);
 
@@ -26,7 +24,6 @@ pub const LINGER: Duration = Duration::from_secs(2);
 pub struct Stream {
     transport: Transport,
     unread: Bytes,
-    is_bulk: bool,
     is_shut_down: bool,
     /// The kernel reports a reset only once, to a read or a write. Later reads would see a normal
     /// end, and a truncated stream would look complete.
@@ -41,7 +38,6 @@ impl Stream {
         Self {
             transport: transport.into(),
             unread: Bytes::new(),
-            is_bulk: false,
             is_shut_down: false,
             failure: None,
             sent_ahead: 0,
@@ -76,19 +72,13 @@ impl Stream {
     }
 
     fn poll_transport(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Bytes>> {
-        let bytes = match &mut self.transport {
-            Transport::Tunnel(tunnel) => ready!(tunnel.poll_bytes(context))?.unwrap_or_default(),
-            Transport::Tcp(socket) if self.is_bulk => {
-                ready!(socket.poll_read_ready(context))?;
-                let mut buffer = BytesMut::with_capacity(BULK_READ);
-                let socket = Pin::new(socket);
-                ready!(tokio_util::io::poll_read_buf(socket, context, &mut buffer))?;
-                buffer.freeze()
+        match &mut self.transport {
+            Transport::Tcp(socket) => net::poll_chunk(socket, context),
+            Transport::Tunnel(tunnel) => {
+                tunnel.poll_bytes(context).map_ok(Option::unwrap_or_default)
             }
-            transport => ready!(poll_small_read(transport, context))?,
-        };
-        self.is_bulk = bytes.len() >= SMALL_READ;
-        Poll::Ready(Ok(bytes))
+            Transport::Tls(tls) => poll_tls_read(tls, context),
+        }
     }
 
     /// The `async` form of [`Self::poll_read`].
@@ -245,12 +235,12 @@ impl Stream {
 
 /// Not inlined, so that only the calls that need it have a large stack frame.
 #[inline(never)]
-fn poll_small_read(
-    transport: &mut Transport,
+fn poll_tls_read(
+    tls: &mut (impl AsyncRead + Unpin),
     context: &mut Context<'_>,
 ) -> Poll<io::Result<Bytes>> {
-    let mut buffer = [MaybeUninit::uninit(); SMALL_READ];
+    let mut buffer = [MaybeUninit::uninit(); TLS_READ];
     let mut buffer = ReadBuf::uninit(&mut buffer);
-    ready!(Pin::new(transport).poll_read(context, &mut buffer))?;
+    ready!(Pin::new(tls).poll_read(context, &mut buffer))?;
     Poll::Ready(Ok(Bytes::copy_from_slice(buffer.filled())))
 }

@@ -1,21 +1,22 @@
 //! The TCP connection under TLS. Another task can abort it, whatever protocol it carries.
 
+use crate::net;
+use bytes::{Buf, Bytes};
 use futures_util::task::AtomicWaker;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll};
-use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
+use std::task::{Context, Poll, ready};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-
-/// The read buffer size. rustls reads only 4 KiB at a time, a quarter of a record.
-const READ_AHEAD: usize = 32 * 1024;
 
 /// A TCP connection whose reads and writes fail once it is aborted.
 #[derive(Debug)]
 pub struct AbortableSocket {
-    stream: BufReader<TcpStream>,
+    stream: TcpStream,
+    /// The bytes that were read ahead. rustls reads only 4 KiB at a time, a quarter of a record.
+    unread: Bytes,
     signal: Arc<AbortSignal>,
 }
 
@@ -45,7 +46,8 @@ impl AbortSignal {
 impl AbortableSocket {
     pub(super) fn new(stream: TcpStream) -> Self {
         Self {
-            stream: BufReader::with_capacity(READ_AHEAD, stream),
+            stream,
+            unread: Bytes::new(),
             signal: Arc::default(),
         }
     }
@@ -56,7 +58,7 @@ impl AbortableSocket {
 
     /// Returns the TCP connection.
     pub fn get_ref(&self) -> &TcpStream {
-        self.stream.get_ref()
+        &self.stream
     }
 }
 
@@ -67,13 +69,23 @@ impl AsyncRead for AbortableSocket {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         self.signal.check()?;
-        let read = Pin::new(&mut self.stream).poll_read(context, buffer);
-        if read.is_pending() {
-            self.signal.reader.register(context.waker());
-            // The abort may have come before the waker was registered.
-            self.signal.check()?;
+        if self.unread.is_empty() {
+            let read = net::poll_chunk(&mut self.stream, context);
+            if read.is_pending() {
+                self.signal.reader.register(context.waker());
+                // The abort may have come before the waker was registered.
+                self.signal.check()?;
+            }
+            self.unread = ready!(read)?;
         }
-        read
+        let count = self.unread.len().min(buffer.remaining());
+        buffer.put_slice(&self.unread[..count]);
+        self.unread.advance(count);
+        if self.unread.is_empty() {
+            // An empty `Bytes` would still hold its buffer.
+            self.unread = Bytes::new();
+        }
+        Poll::Ready(Ok(()))
     }
 }
 

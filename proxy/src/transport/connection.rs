@@ -1,13 +1,14 @@
 //! The client side of one HTTP/2 connection.
 
+use super::batch::batch_writes;
 use super::driver::Driver;
 use super::flow_control::{UnreadBytes, WindowTuner};
 use super::keepalive::{ClientPings, PingWatch};
 use super::liveness::Activity;
 use super::receive::RecvBody;
 use super::{
-    CONNECTION_WINDOW, IDLE_TIMEOUT, MAX_FRAME_SIZE, MAX_STREAMS, SEND_BUFFER, SMALL_FRAME_BUDGET,
-    STREAM_WINDOW, max_header_list_size,
+    CONNECTION_WINDOW, IDLE_TIMEOUT, MAX_APPLICATION_FRAME_SIZE, MAX_FRAME_SIZE, MAX_STREAMS,
+    SEND_BUFFER, SMALL_FRAME_BUDGET, STREAM_WINDOW, max_header_list_size,
 };
 use crate::config::HttpLimits;
 use crate::supervise::Tasks;
@@ -89,14 +90,17 @@ impl Connection {
                 reads.awaits_server.store(false, Ordering::Relaxed);
             }
         });
+        let (io, flusher) = batch_writes(io);
         let mut builder = h2::client::Builder::new();
-        if server == ServerKind::Other {
-            builder.initial_max_send_streams(INITIAL_MAX_STREAMS);
-        }
+        match server {
+            ServerKind::Proxy(_) => builder.max_frame_size(MAX_FRAME_SIZE),
+            ServerKind::Other => builder
+                .initial_max_send_streams(INITIAL_MAX_STREAMS)
+                .max_frame_size(MAX_APPLICATION_FRAME_SIZE),
+        };
         let (send, http2) = builder
             .initial_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
-            .max_frame_size(MAX_FRAME_SIZE)
             .max_header_list_size(max_header_list_size(limits, server != ServerKind::Other))
             .max_send_buffer_size(SEND_BUFFER)
             .data_frame_budget(SMALL_FRAME_BUDGET)
@@ -120,7 +124,8 @@ impl Connection {
             reads,
             silence: Notify::new(),
         });
-        tasks.spawn(Driver::new(http2, Arc::downgrade(&connection), server, windows).run());
+        let driver = Driver::new(http2, Arc::downgrade(&connection), server, windows);
+        tasks.spawn(driver.run(flusher));
         Ok(connection)
     }
 

@@ -1,5 +1,6 @@
 //! The task that drives the client side of an HTTP/2 connection and checks its liveness.
 
+use super::batch::{BatchFlusher, BatchedIo};
 use super::connection::{Connection, ServerKind};
 use super::flow_control::WindowTuner;
 use super::liveness::{Liveness, LivenessAction, TICK};
@@ -14,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, MissedTickBehavior};
 
 pub(super) struct Driver<I> {
-    http2: h2::client::Connection<I, Bytes>,
+    http2: h2::client::Connection<BatchedIo<I>, Bytes>,
     connection: CloseOnDrop,
     windows: WindowTuner,
     liveness: Liveness,
@@ -37,7 +38,7 @@ impl Drop for CloseOnDrop {
 
 impl<I: AsyncRead + AsyncWrite + Unpin> Driver<I> {
     pub(super) fn new(
-        mut http2: h2::client::Connection<I, Bytes>,
+        mut http2: h2::client::Connection<BatchedIo<I>, Bytes>,
         connection: Weak<Connection>,
         server: ServerKind,
         windows: WindowTuner,
@@ -53,7 +54,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin> Driver<I> {
         }
     }
 
-    pub(super) async fn run(mut self) {
+    pub(super) async fn run(mut self, flusher: BatchFlusher<I>) {
         let mut ticks = tokio::time::interval_at(Instant::now() + TICK, TICK);
         // A pause of this process must not count as the server being unresponsive.
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -66,6 +67,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin> Driver<I> {
             }
             let result = Pin::new(&mut self.http2).poll(context);
             self.windows.adjust(&mut self.http2, context);
+            flusher.flush(context);
             result
         });
         if let Err(error) = result.await {

@@ -1,6 +1,7 @@
 //! The server side of one HTTP/2 connection. Streams run inside the connection's task, so their
 //! writes share one flush and they stop when the connection closes.
 
+use super::batch::batch_writes;
 use super::flow_control::{UnreadBytes, WindowTuner};
 use super::keepalive::ClientPings;
 use super::receive::RecvBody;
@@ -52,6 +53,29 @@ pub enum ClientKind {
 /// Serves a connection until the peer closes it. A drain or `closing` starts a graceful shutdown,
 /// which accepts no new streams and finishes those in flight.
 pub async fn serve<I, H, F>(
+    io: I,
+    client: ClientKind,
+    limits: HttpLimits,
+    work: DrainGuard,
+    closing: impl Future<Output = ()>,
+    handler: H,
+) -> Result<(), h2::Error>
+where
+    I: AsyncRead + AsyncWrite + Unpin,
+    H: Fn(ServerStream) -> F,
+    F: Future<Output = ()>,
+{
+    let (io, flusher) = batch_writes(io);
+    let mut serving = pin!(serve_streams(io, client, limits, work, closing, handler));
+    poll_fn(|context| {
+        let result = serving.as_mut().poll(context);
+        flusher.flush(context);
+        result
+    })
+    .await
+}
+
+async fn serve_streams<I, H, F>(
     io: I,
     client: ClientKind,
     limits: HttpLimits,

@@ -9,6 +9,10 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker, ready};
 
+/// A head that arrives with more bytes than this is copied. Its values share its buffer, and an
+/// HPACK table may retain them for the lifetime of a connection.
+const MAX_RETAINED_BODY: usize = 4 * 1024;
+
 /// The reason why a message could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
@@ -123,7 +127,10 @@ impl ConnectionState {
             return Poll::Ready(Ok(None));
         }
         while let Some(mut input) = ready!(self.poll_input(context))? {
-            let head = reader.read(&mut input, &self.limits)?;
+            let mut head = reader.read(&mut input, &self.limits)?;
+            if input.len() > MAX_RETAINED_BODY {
+                head = head.as_deref().map(Bytes::copy_from_slice);
+            }
             self.stream.unread(input);
             if head.is_some() {
                 return Poll::Ready(Ok(head));
