@@ -16,6 +16,10 @@ const TRAILERS: HeaderValue = HeaderValue::from_static("trailers");
 /// Removes hop-by-hop headers (RFC 9110 §7.6.1). Keeps `te: trailers`, which signals that the
 /// client accepts trailers.
 pub fn strip_hop_by_hop(headers: &mut HeaderMap) {
+    // Most messages have none, and one scan costs less than a lookup for each.
+    if !headers.iter().any(is_hop_by_hop) {
+        return;
+    }
     if headers.contains_key(CONNECTION) {
         strip_connection_options(headers);
     }
@@ -37,6 +41,14 @@ pub fn strip_hop_by_hop(headers: &mut HeaderMap) {
         if trailers {
             headers.insert(TE, TRAILERS);
         }
+    }
+}
+
+fn is_hop_by_hop((name, value): (&HeaderName, &HeaderValue)) -> bool {
+    match name.as_str() {
+        "connection" | "transfer-encoding" | "upgrade" | "keep-alive" | "proxy-connection" => true,
+        "te" => value != "trailers",
+        _ => false,
     }
 }
 
@@ -64,10 +76,8 @@ fn is_xfcc(name: &HeaderName) -> bool {
         }
     };
     let expected = FORWARDED_CLIENT_CERT;
-    name.as_str()
-        .bytes()
-        .map(normalize)
-        .eq(expected.as_str().bytes())
+    let (name, expected) = (name.as_str(), expected.as_str());
+    name.len() == expected.len() && name.bytes().map(normalize).eq(expected.bytes())
 }
 
 /// Removes hop-by-hop headers from a response. A 101 keeps its `Upgrade` header.

@@ -220,9 +220,11 @@ impl Recipient {
     pub(super) fn prepare(self, response: &mut response::Parts) -> Result<(), Failure> {
         let (headers, is_current) = (&mut response.headers, self.understands_verbatim());
         // An application must not forge its sidecar's headers.
-        headers.remove(transport::UPGRADE);
-        headers.remove(transport::LENGTH);
-        Verbatim::take_from(headers);
+        if transport::has_mesh_headers(headers) {
+            headers.remove(transport::UPGRADE);
+            headers.remove(transport::LENGTH);
+            Verbatim::take_from(headers);
+        }
         if response.status == StatusCode::SWITCHING_PROTOCOLS {
             response.status = StatusCode::OK;
             let accepted = headers.remove(UPGRADE);

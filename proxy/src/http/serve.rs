@@ -13,7 +13,6 @@ use crate::config::HttpLimits;
 use crate::drain::DrainGuard;
 use crate::transport;
 use bytes::Bytes;
-use futures_util::TryFutureExt;
 use futures_util::future::maybe_done;
 use h2::Reason;
 use h2::server::SendResponse;
@@ -114,18 +113,17 @@ impl<H: Handler> Http2Server<H> {
         }
         let is_extended = matches!(parts.extensions.get(), Some(Upgrade(Some(_))));
         let request = Request::from_parts(parts, Body::http2(body));
-        let handle = |request| {
-            self.handler.handle(request).map_ok(move |mut response| {
-                drop(permits);
-                // HTTP/2 forbids this header (RFC 9113 §8.2.2).
-                if response.headers_mut().remove(CONNECTION).is_some() {
-                    self.closing.notify_one();
-                }
-                if is_extended {
-                    adapt_extended_connect(&mut response);
-                }
-                response
-            })
+        let handle = |request| async move {
+            let mut response = self.handler.handle(request).await?;
+            drop(permits);
+            // HTTP/2 forbids this header (RFC 9113 §8.2.2).
+            if response.headers_mut().remove(CONNECTION).is_some() {
+                self.closing.notify_one();
+            }
+            if is_extended {
+                adapt_extended_connect(&mut response);
+            }
+            Ok(response)
         };
         serve_request(stream.respond, Recipient::APPLICATION, request, handle).await;
     }
@@ -155,7 +153,9 @@ pub async fn serve_request<F>(
     let interim = Interim::default();
     request.extensions_mut().insert(interim.clone());
     let result = {
-        let mut handling = pin!(maybe_done(handle(request)));
+        // Pinned first, because `MaybeDone` would copy the large future.
+        let handling = pin!(handle(request));
+        let mut handling = pin!(maybe_done(handling));
         poll_fn(|context| {
             // Check this first: a cancelled request also fails, which would be blamed on the
             // server.

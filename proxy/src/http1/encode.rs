@@ -153,10 +153,19 @@ pub(super) fn put_fields(out: &mut Vec<u8>, mut fields: HeaderMap, names: Option
             out.put_slice(part);
         }
     };
+    let names = names.as_ref().map_or(&[][..], HeaderValue::as_bytes);
+    let spellings = names.split(|byte| *byte == NAME_SEPARATOR);
+    let mut spellings = spellings.filter(|spelling| !spelling.is_empty());
+    // Usually the fields are still in their original order, and need no lookups.
+    if begins_with(&fields, spellings.clone()) {
+        for (name, value) in &fields {
+            put(spellings.next().unwrap_or(name.as_ref()), value);
+        }
+        return out.put_slice(b"\r\n");
+    }
     // The further values of names whose first value has been written.
     let mut repeated = HashMap::<HeaderName, VecDeque<HeaderValue>>::new();
-    let names = names.as_ref().map_or(&[][..], HeaderValue::as_bytes);
-    for spelling in names.split(|byte| *byte == NAME_SEPARATOR) {
+    for spelling in spellings {
         let Ok(name) = HeaderName::from_bytes(spelling) else {
             continue;
         };
@@ -180,4 +189,14 @@ pub(super) fn put_fields(out: &mut Vec<u8>, mut fields: HeaderMap, names: Option
         put(name.as_ref(), value);
     }
     out.put_slice(b"\r\n");
+}
+
+/// Returns whether the first fields have these names, in this order.
+fn begins_with<'a>(fields: &HeaderMap, mut spellings: impl Iterator<Item = &'a [u8]>) -> bool {
+    let mut names = fields.iter().map(|(name, _)| name.as_str().as_bytes());
+    spellings.all(|spelling| {
+        names
+            .next()
+            .is_some_and(|name| name.eq_ignore_ascii_case(spelling))
+    })
 }

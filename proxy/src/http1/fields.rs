@@ -34,16 +34,19 @@ pub(super) fn parse<'a>(
     let mut lines = lines.peekable();
     let repair = malformed == Malformed::Repair;
     while let Some(line) = lines.next() {
-        let mut line = section.slice_ref(line);
-        if repair && lines.peek().is_some_and(is_continuation) {
-            let mut unfolded = trim(&line).to_vec();
+        let joined: Bytes;
+        let (buffer, line) = if repair && lines.peek().is_some_and(is_continuation) {
+            let mut unfolded = trim(line).to_vec();
             while let Some(next) = lines.next_if(is_continuation) {
                 unfolded.put_u8(b' ');
                 unfolded.put_slice(trim(next));
             }
-            line = unfolded.into();
-        }
-        let Some((spelling, name, value)) = parse_line(&line, repair) else {
+            joined = unfolded.into();
+            (&joined, &joined[..])
+        } else {
+            (section, line)
+        };
+        let Some((spelling, name, value)) = parse_line(buffer, line, repair) else {
             if repair {
                 continue;
             }
@@ -59,14 +62,19 @@ pub(super) fn parse<'a>(
     Ok((fields, names.map_err(|_| SyntaxError::Field)?))
 }
 
-fn parse_line(line: &Bytes, repair: bool) -> Option<(&[u8], HeaderName, HeaderValue)> {
+/// Parses `line`, which is a part of `buffer`.
+fn parse_line<'a>(
+    buffer: &Bytes,
+    line: &'a [u8],
+    repair: bool,
+) -> Option<(&'a [u8], HeaderName, HeaderValue)> {
     let colon = memchr::memchr(b':', line)?;
     let mut spelling = &line[..colon];
     if repair {
         spelling = spelling.trim_ascii_end();
     }
     let name = HeaderName::from_bytes(spelling).ok()?;
-    let value = line.slice_ref(trim(&line[colon + 1..]));
+    let value = buffer.slice_ref(trim(&line[colon + 1..]));
     Some((spelling, name, HeaderValue::from_maybe_shared(value).ok()?))
 }
 

@@ -12,7 +12,6 @@ use crate::tcp;
 use crate::tls::{self, AcceptedTls, Alpn, PendingHandshake, Revision, TlsContext, TlsError};
 use crate::transport::{self, RecvBody, ServerStream, Tunnel};
 use bytes::Bytes;
-use futures_util::FutureExt;
 use h2::server::SendResponse;
 use http::{Request, Response};
 use std::sync::Arc;
@@ -100,7 +99,8 @@ async fn serve_accepted(
         shared.limits,
         work,
         caller.cert_expired(),
-        |stream| serve_stream(&caller, revision, stream),
+        // Boxed, because the set of streams would copy the large future several times.
+        |stream| Box::pin(serve_stream(&caller, revision, stream)),
     );
     if let Err(error) = serving.await {
         tracing::debug!(%error, "peer connection closed");
@@ -131,9 +131,9 @@ async fn serve_stream(caller: &Arc<InboundCaller>, revision: Revision, stream: S
     let request = Request::from_parts(parts, Body::http2(body));
     match HeadReservation::for_http2(request.uri(), request.headers(), &shared.limits) {
         Ok(reservation) => {
-            let handle = |request| {
-                let responding = caller.respond_to_peer(port, request);
-                responding.inspect(move |_| drop(reservation))
+            let handle = |request| async move {
+                let _reservation = reservation;
+                caller.respond_to_peer(port, request).await
             };
             serve_request(respond, recipient, request, handle).await;
         }

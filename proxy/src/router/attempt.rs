@@ -9,6 +9,7 @@ use crate::metrics::{InFlightGuard, is_grpc_server_error};
 use http::request::Parts;
 use http::{Request, Response};
 use http_body::Body as _;
+use std::pin::pin;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -93,20 +94,23 @@ pub(super) async fn send_attempt(
             && cluster.has_other(std::slice::from_ref(&lease.state))
     };
     let (target, connect_timeout) = (&lease.state.data, cluster.connect_timeout());
-    let sending = target.exchange(request, auth, connect_timeout, queue, may_fail_over);
-    let result = match limits.timeout {
-        None => sending.await,
-        Some(timeout) => match tokio::time::timeout(timeout, sending).await {
-            Ok(result) => result,
-            Err(_) => Err(Failure::Timeout.into()),
-        },
+    let result = {
+        // Pinned, so that the large future is not copied.
+        let sending = pin!(target.exchange(request, auth, connect_timeout, queue, may_fail_over));
+        match limits.timeout {
+            None => sending.await,
+            Some(timeout) => match tokio::time::timeout(timeout, sending).await {
+                Ok(result) => result,
+                Err(_) => Err(Failure::Timeout.into()),
+            },
+        }
     };
+    let now = Instant::now();
     let timed_out = matches!(&result, Err(ExchangeError::Failed(Failure::Timeout)));
     if timed_out && !original.is_none_or(ReplayableRequest::is_fully_received) {
         // The client was slow to send, which is not the endpoint's fault.
         lease.skip_recording();
     } else if let Some(outcome) = classify_outcome(&result) {
-        let now = Instant::now();
         match &result {
             Ok(_) => lease.record_response(now),
             Err(_) => lease.record_failure(now),
@@ -114,7 +118,7 @@ pub(super) async fn send_attempt(
         cluster.report(&lease.state, outcome, now);
     }
     if let Ok(response) = &result {
-        load.on_response(Instant::now(), is_success(response));
+        load.on_response(now, is_success(response));
     }
     (result, Attempt { lease, load })
 }

@@ -105,10 +105,8 @@ impl RequestSender<'_> {
             }
             // The previous retry has ended, so return its permit to the retry budget.
             drop(permit.take());
-            let timed_out = self
-                .deadline
-                .is_some_and(|deadline| deadline <= Instant::now());
-            if retries >= max_retries || timed_out || !retriable {
+            let has_passed = |deadline| deadline <= Instant::now();
+            if retries >= max_retries || !retriable || self.deadline.is_some_and(has_passed) {
                 return final_result(result, attempt);
             }
             if !original.is_replayable() {

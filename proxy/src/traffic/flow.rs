@@ -2,54 +2,62 @@
 
 use crate::metrics::Direction;
 use crate::record::{Outcome, Record, RecordKind};
+use hashbrown::Equivalent;
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::ops::Deref;
 use xds_api::maille::v1 as api;
 
 /// The name of the route of a Service without routes.
 const DEFAULT_ROUTE: &str = "default";
 
 /// The key of a flow. It names only the peer, because the controller knows this workload.
+///
+/// `S` is the type of its strings. A lookup borrows them from the record, and only a new entry of
+/// the table copies them.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(super) struct FlowKey {
+pub(super) struct FlowKey<S = Box<str>> {
     direction: Direction,
     kind: RecordKind,
     outcome: Outcome,
     is_mtls: bool,
     is_reported_by_server: bool,
-    identity: Option<Arc<str>>,
+    identity: Option<S>,
     address: Option<IpAddr>,
-    workload: Option<(Arc<str>, Arc<str>)>,
-    host: Option<Arc<str>>,
+    workload: Option<(S, S)>,
+    host: Option<S>,
     port: u16,
-    service: Option<Arc<str>>,
-    backend: Option<Arc<str>>,
-    route: Option<Arc<str>>,
-    operation: Option<Arc<str>>,
-    policy: Option<Box<str>>,
-    audit: Option<Box<str>>,
+    service: Option<S>,
+    backend: Option<S>,
+    route: Option<S>,
+    operation: Option<S>,
+    policy: Option<S>,
+    audit: Option<S>,
 }
 
-impl FlowKey {
-    pub(super) fn new(record: &Record) -> Self {
+impl<'a> FlowKey<&'a str> {
+    pub(super) fn new(record: &'a Record) -> Self {
         let (peer, is_outbound) = (record.peer(), record.direction == Direction::Outbound);
+        let workload = record.server_workload.as_ref();
         Self {
             direction: record.direction,
             kind: record.kind,
             outcome: record.outcome(),
             is_mtls: peer.identity.is_some(),
             is_reported_by_server: record.is_reported_by_server,
-            identity: peer.identity.clone(),
+            identity: peer.identity.as_deref(),
             address: peer.address.map(|address| address.ip().to_canonical()),
-            workload: record.server_workload.clone(),
-            host: record.host.clone(),
+            workload: workload.map(|(namespace, name)| (&**namespace, &**name)),
+            host: record.host.as_deref(),
             port: record.server.address.map_or(0, |address| address.port()),
-            service: is_outbound.then(|| record.service.clone()),
-            backend: record.backend.clone(),
-            route: record.route.clone().filter(|name| **name != *DEFAULT_ROUTE),
-            operation: record.operation.clone(),
-            policy: record.policy.clone(),
-            audit: record.audit.clone(),
+            service: is_outbound.then_some(&record.service),
+            backend: record.backend.as_deref(),
+            route: record
+                .route
+                .as_deref()
+                .filter(|name| *name != DEFAULT_ROUTE),
+            operation: record.operation.as_deref(),
+            policy: record.policy.as_deref(),
+            audit: record.audit.as_deref(),
         }
     }
 
@@ -79,16 +87,16 @@ impl FlowKey {
     }
 
     pub(super) fn to_flow(&self) -> api::Flow {
-        let (namespace, name) = self.workload.clone().unzip();
+        let (namespace, name) = self.workload.unzip();
         let mut peer = api::Party {
             namespace: text(namespace),
             name: text(name),
-            identity: text(self.identity.as_ref()),
+            identity: text(self.identity),
             address: text(self.address),
             ..api::Party::default()
         };
         // A route may have sent the request for an external host to a workload.
-        if let Some(host) = self.host.as_deref().filter(|_| peer.name.is_empty()) {
+        if let Some(host) = self.host.filter(|_| peer.name.is_empty()) {
             peer.set_kind(api::party::Kind::Host);
             host.clone_into(&mut peer.name);
         }
@@ -107,18 +115,57 @@ impl FlowKey {
             port: self.port.into(),
             mtls: self.is_mtls,
             protocol: protocol.into(),
-            service: text(self.service.as_ref()),
-            backend: text(self.backend.as_ref()),
-            route: text(self.route.as_ref()),
-            operation: text(self.operation.as_ref()),
-            policy: text(self.policy.as_ref()),
-            audit: text(self.audit.as_ref()),
+            service: text(self.service),
+            backend: text(self.backend),
+            route: text(self.route),
+            operation: text(self.operation),
+            policy: text(self.policy),
+            audit: text(self.audit),
             error: text(self.outcome.reason()),
         }
     }
 }
 
+impl<S: Deref<Target = str>> FlowKey<S> {
+    /// Borrows or copies the strings.
+    pub(super) fn convert<'a, T: From<&'a str>>(&'a self) -> FlowKey<T> {
+        let convert = |text: &'a S| T::from(text);
+        let workload = self.workload.as_ref();
+        FlowKey {
+            direction: self.direction,
+            kind: self.kind,
+            outcome: self.outcome,
+            is_mtls: self.is_mtls,
+            is_reported_by_server: self.is_reported_by_server,
+            identity: self.identity.as_ref().map(convert),
+            address: self.address,
+            workload: workload.map(|(namespace, name)| (convert(namespace), convert(name))),
+            host: self.host.as_ref().map(convert),
+            port: self.port,
+            service: self.service.as_ref().map(convert),
+            backend: self.backend.as_ref().map(convert),
+            route: self.route.as_ref().map(convert),
+            operation: self.operation.as_ref().map(convert),
+            policy: self.policy.as_ref().map(convert),
+            audit: self.audit.as_ref().map(convert),
+        }
+    }
+}
+
+impl Equivalent<FlowKey> for FlowKey<&str> {
+    fn equivalent(&self, stored: &FlowKey) -> bool {
+        *self == stored.convert()
+    }
+}
+
+impl From<&FlowKey<&str>> for FlowKey {
+    fn from(key: &FlowKey<&str>) -> Self {
+        key.convert()
+    }
+}
+
 pub(super) fn to_proto((key, stats): (FlowKey, api::TrafficStats)) -> api::ObservedFlow {
+    let key = key.convert::<&str>();
     api::ObservedFlow {
         direction: key.direction().into(),
         flow: Some(key.to_flow()),

@@ -2,8 +2,8 @@
 
 use super::flow::FlowKey;
 use crate::record::{Outcome, Record, RecordKind};
+use hashbrown::HashMap;
 use prometheus_client::metrics::counter::Counter;
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use xds_api::maille::v1::TrafficStats;
@@ -83,13 +83,13 @@ impl FlowTable {
         taken
     }
 
-    fn entry(&mut self, mut key: FlowKey) -> &mut FlowCounts {
+    fn entry(&mut self, mut key: FlowKey<&str>) -> &mut FlowCounts {
         if self.0.len() >= MAX_DETAILED_FLOWS && !self.0.contains_key(&key) {
             key.drop_details();
             if self.0.len() >= MAX_NAMED_FLOWS && !self.0.contains_key(&key) {
                 key.drop_names();
             }
         }
-        self.0.entry(key).or_default()
+        self.0.entry_ref(&key).or_default()
     }
 }

@@ -3,6 +3,7 @@
 
 use super::{CONNECTION_WINDOW, REDUCED_WINDOW, STREAM_WINDOW, WINDOW_BUDGET};
 use bytes::Buf;
+use foldhash::fast::RandomState;
 use h2::{FlowControl, StreamId};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
@@ -25,7 +26,7 @@ static BUDGET: WindowBudget = WindowBudget(AtomicU32::new(WINDOW_BUDGET));
 /// The streams of one connection that may hold unconsumed bytes.
 #[derive(Debug, Default)]
 pub struct UnreadBytes {
-    streams: Mutex<HashMap<StreamId, FlowControl>>,
+    streams: Mutex<HashMap<StreamId, FlowControl, RandomState>>,
     /// The bytes read from the connection since the last check.
     received: AtomicUsize,
 }
@@ -75,7 +76,7 @@ impl UnreadBytes {
         }
     }
 
-    fn streams(&self) -> std::sync::MutexGuard<'_, HashMap<StreamId, FlowControl>> {
+    fn streams(&self) -> std::sync::MutexGuard<'_, HashMap<StreamId, FlowControl, RandomState>> {
         self.streams.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

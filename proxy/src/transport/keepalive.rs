@@ -6,6 +6,7 @@
 
 use super::server::ClientKind;
 use crate::tls::Revision;
+use foldhash::fast::RandomState;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -104,7 +105,7 @@ impl ClientPings {
 
 /// The clients that have used one connection to a server, each with its last known ping count.
 #[derive(Debug, Default)]
-pub(super) struct PingWatch(HashMap<usize, (Weak<AtomicU32>, u32)>);
+pub(super) struct PingWatch(HashMap<usize, (Weak<AtomicU32>, u32), RandomState>);
 
 impl PingWatch {
     pub(super) fn insert(&mut self, client: &ClientPings) {

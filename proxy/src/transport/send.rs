@@ -33,6 +33,8 @@ pub struct SendBody<B> {
     body: B,
     /// The reason of the reset if the body fails for a reason other than a reset.
     default_reason: Reason,
+    /// A small first frame, until the body has been polled once more.
+    eager: Option<Bytes>,
     /// Data that waits for flow control.
     rest: Bytes,
     last: bool,
@@ -66,6 +68,7 @@ where
             sender: Sender::new(stream),
             body,
             default_reason,
+            eager: None,
             rest: Bytes::new(),
             last: false,
             is_first: true,
@@ -103,11 +106,25 @@ where
         };
         let last = self.body.is_end_stream();
         let fits = std::mem::take(&mut self.is_first) && data.len() <= MAX_EAGER_FRAME;
-        if fits || (data.is_empty() && last) {
-            return self.send_data(data, last);
+        if last && (fits || data.is_empty()) {
+            return self.send_data(data, true);
         }
-        (self.rest, self.last) = (data, last);
+        if fits {
+            self.eager = Some(data);
+        } else {
+            (self.rest, self.last) = (data, last);
+        }
         Ok(())
+    }
+
+    /// Queues the small first frame. If trailers follow at once, as in a unary RPC, no reset can
+    /// follow, and the frame needs no guard.
+    fn send_eager(&mut self, has_trailers: bool) -> Result<(), h2::Error> {
+        match self.eager.take() {
+            Some(data) if has_trailers => self.sender.stream.send_data(data, false),
+            Some(data) => self.sender.send_data(data, false),
+            None => Ok(()),
+        }
     }
 
     fn fail(&mut self, error: &B::Error) {
@@ -140,7 +157,9 @@ where
             if this.done {
                 return Poll::Ready(Ok(()));
             }
-            match Pin::new(&mut this.body).poll_frame(context) {
+            let next = Pin::new(&mut this.body).poll_frame(context);
+            this.send_eager(matches!(&next, Poll::Ready(Some(Ok(frame))) if frame.is_trailers()))?;
+            match next {
                 Poll::Ready(Some(Ok(frame))) => this.send_frame(frame)?,
                 Poll::Ready(Some(Err(error))) => this.fail(&error),
                 Poll::Ready(None) => this.send_data(Bytes::new(), true)?,

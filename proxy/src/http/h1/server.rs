@@ -197,7 +197,9 @@ impl<H: Handler> Http1Server<H> {
         exchange: &mut RequestContext,
         mut disconnected: Pin<&mut impl Future<Output = ()>>,
     ) -> Option<Response<Body>> {
-        let mut handling = pin!(maybe_done(self.handler.handle(request)));
+        // Pinned first, because `MaybeDone` would copy the large future.
+        let handling = pin!(self.handler.handle(request));
+        let mut handling = pin!(maybe_done(handling));
         loop {
             let next = tokio::select! {
                 biased;
