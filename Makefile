@@ -6,6 +6,7 @@ MANDIR ?= $(PREFIX)/share/man
 TARGET := $(shell rustc -vV 2>/dev/null | sed -n 's/^host: //p')
 BIN := target/$(TARGET)/debug
 BINARIES := maille maille-controller maille-proxy maille-init
+OTHER_BINARIES := $(filter-out maille-proxy,$(BINARIES))
 # With the whole workspace and its examples selected, features unify as they do for the tests, and
 # nothing is compiled twice.
 BUILD := cargo build --workspace --bins --examples
@@ -13,7 +14,7 @@ SCRIPTS := .ci/run tests/fuzz tests/run tests/setup tests/peers/fetch tests/fixt
 	cli/packaging/man
 
 .PHONY: dev test test-system test-kubernetes test-all build-tests lint lint-scripts conformance \
-	demo-kubernetes bench fuzz release install uninstall deb images setup setup-system
+	demo-kubernetes bench fuzz release install uninstall deb images setup setup-system setup-bench
 # Ctrl-C must reach `maille dev`, which cleans up.
 .NOTPARALLEL:
 
@@ -70,7 +71,7 @@ demo-kubernetes: setup-system
 	@$(BUILD) --quiet
 	@$(BIN)/examples/demo-kubernetes
 
-bench: setup-system release
+bench: setup-bench release
 	tests/bench $(ARGS)
 
 # Needs a C++ compiler. ARGS: seconds, then the targets to run instead of all.
@@ -79,9 +80,11 @@ fuzz: setup
 
 # Statically linked binaries in target/release-bin.
 release:
-	cargo build --workspace --release --locked $(BINARIES:%=--bin %)
+	cargo build --workspace --release --locked $(OTHER_BINARIES:%=--bin %)
+	cargo build --workspace --profile release-proxy --locked --bin maille-proxy
 	@mkdir -p target/release-bin
-	@cp $(BINARIES:%=target/$(TARGET)/release/%) target/release-bin/
+	@cp $(OTHER_BINARIES:%=target/$(TARGET)/release/%) target/release-bin/
+	@cp target/$(TARGET)/release-proxy/maille-proxy target/release-bin/
 	@ls -l target/release-bin
 
 # Builds only where cargo is on the path, so that `make release && sudo make install` works.
@@ -107,3 +110,6 @@ setup:
 
 setup-system:
 	@tests/setup system
+
+setup-bench:
+	@tests/setup bench
