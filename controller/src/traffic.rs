@@ -76,6 +76,17 @@ impl Traffic {
         visibility: Visibility,
         timeline_end: i64,
     ) -> Result<TrafficResponse, Status> {
+        let totals = self.totals(request, visibility, timeline_end).await?;
+        totals.finish()
+    }
+
+    /// Like [`Self::query`], but the results of other controllers can still be added.
+    pub async fn totals(
+        &self,
+        request: TrafficRequest,
+        visibility: Visibility,
+        timeline_end: i64,
+    ) -> Result<TrafficTotals, Status> {
         let (request, state, table) =
             (validate_request(request)?, self.state(), self.table.clone());
         let controller = self.controller.to_string();
@@ -93,11 +104,11 @@ impl Traffic {
             if query.starts_before_the_table() {
                 totals.add_restarted(controller);
             }
-            totals.finish()
+            totals
         });
         running
             .await
-            .map_err(|error| Status::internal(format!("the query failed: {error}")))?
+            .map_err(|error| Status::internal(format!("the query failed: {error}")))
     }
 
     /// Taps the proxies that report to this controller, until the stream is dropped.

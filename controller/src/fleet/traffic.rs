@@ -15,7 +15,7 @@ use xds_api::maille::v1::{
 use super::{ClusterClients, fan_out};
 use crate::identity::now;
 use crate::raft::PeerLink;
-use crate::traffic::{TrafficTotals, Visibility, validate_request};
+use crate::traffic::{Visibility, validate_request};
 
 /// Timeout for a peer's part of a query. The longest window of a large mesh takes under a second.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -58,12 +58,11 @@ impl TrafficBackend for ClusterClients {
             async move { Ok(link.client.traffic_here(request).await?.into_inner()) }
         };
         let (own, others) = join(
-            local.query(request.clone(), visibility.clone(), timeline_end),
+            local.totals(request.clone(), visibility.clone(), timeline_end),
             fan_out::unary(&self.raft, QUERY_TIMEOUT, call),
         )
         .await;
-        let mut totals = TrafficTotals::new(&request, local.interval());
-        totals.add_response(own?);
+        let mut totals = own?;
         for (controller, response) in others {
             match response {
                 Ok(response) => totals.add_response(response),

@@ -5,7 +5,7 @@ use std::collections::{HashMap, VecDeque};
 use xds_api::maille::v1::{Party, TrafficStats};
 use xds_api::traffic::WINDOW_SECONDS;
 
-use super::series::{Fold, Series};
+use super::series::{EncodedSeries, Fold, Series};
 use super::slot::{Millis, Samples, Slot};
 
 /// How long reports are retained.
@@ -29,7 +29,7 @@ pub(super) struct History {
     pub(super) streams: u32,
     /// The start of the first report and the end of the last.
     reported: Option<(Millis, Millis)>,
-    series: HashMap<Series, SeriesEntry>,
+    series: HashMap<EncodedSeries, SeriesEntry>,
     last_id: u32,
     /// Oldest first. Periods without traffic have no slot.
     slots: VecDeque<Slot>,
@@ -65,7 +65,7 @@ impl History {
         let (mut samples, mut folded) = (Samples::new(), 0);
         for (mut series, stats) in flows {
             folded += u64::from(self.fold(&mut series, has_capacity));
-            let entry = self.series.entry(series).or_insert_with(|| {
+            let entry = self.series.entry(series.encode()).or_insert_with(|| {
                 self.last_id = self.last_id.wrapping_add(1);
                 SeriesEntry {
                     id: self.last_id,
@@ -89,7 +89,8 @@ impl History {
     fn fold(&self, series: &mut Series, has_capacity: bool) -> bool {
         let mut is_folded = false;
         for (limit, step) in FOLDS {
-            if (has_capacity && self.series.len() < limit) || self.series.contains_key(series) {
+            let fits = has_capacity && self.series.len() < limit;
+            if fits || self.series.contains_key(&series.encode()) {
                 break;
             }
             series.fold(step);
@@ -124,7 +125,7 @@ impl History {
     /// Estimates the memory in use.
     pub(super) fn bytes(&self) -> usize {
         let slots: usize = self.slots.iter().map(Slot::bytes).sum();
-        slots + self.series.keys().map(Series::bytes).sum::<usize>()
+        slots + self.series.keys().map(EncodedSeries::bytes).sum::<usize>()
     }
 
     /// Returns whether there is neither a stream nor data.
@@ -132,8 +133,10 @@ impl History {
         self.streams == 0 && self.slots.is_empty()
     }
 
-    pub(super) fn series(&self) -> impl Iterator<Item = (&Series, u32)> {
-        self.series.iter().map(|(series, entry)| (series, entry.id))
+    pub(super) fn series(&self) -> impl Iterator<Item = (Series, u32)> {
+        self.series
+            .iter()
+            .map(|(series, entry)| (series.decode(), entry.id))
     }
 
     pub(super) fn slots(&self) -> impl Iterator<Item = &Slot> {

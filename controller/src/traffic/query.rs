@@ -95,7 +95,7 @@ impl<'a> Query<'a> {
 
     /// Adds one workload's matching traffic to `totals`.
     pub(super) fn add(&self, history: &History, totals: &mut TrafficTotals) {
-        let select = |(series, id)| Some((id, self.select(history, series)?));
+        let select = |(series, id)| Some((id, self.select(history, &series)?));
         let mut selected: HashMap<u32, Selected> = history.series().filter_map(select).collect();
         let window = history.window(self.length(), self.clock.interval, self.clock.now);
         let Some(window) = window.filter(|_| !selected.is_empty()) else {

@@ -13,6 +13,14 @@ pub(crate) struct Series {
     pub(crate) flow: Flow,
 }
 
+/// A series as it is stored. A decoded flow takes several times the memory of an encoded one.
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub(super) struct EncodedSeries {
+    direction: Direction,
+    coverage: Coverage,
+    flow: Box<[u8]>,
+}
+
 /// Whether the other end of a flow reports it too. A query then uses only one of the reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Coverage {
@@ -92,8 +100,27 @@ impl Series {
         }
     }
 
-    /// Estimates the memory of a series in a hash table, which is between half full and full.
+    /// Encodes the series. Equal series have equal encodings, because a flow has no map fields.
+    pub(super) fn encode(&self) -> EncodedSeries {
+        EncodedSeries {
+            direction: self.direction,
+            coverage: self.coverage,
+            flow: self.flow.encode_to_vec().into(),
+        }
+    }
+}
+
+impl EncodedSeries {
+    pub(super) fn decode(&self) -> Series {
+        Series {
+            direction: self.direction,
+            coverage: self.coverage,
+            flow: Flow::decode(&*self.flow).expect("the series encoded these bytes"),
+        }
+    }
+
+    /// Estimates the memory of a series and its entry in a hash table that is half full.
     pub(super) fn bytes(&self) -> usize {
-        size_of::<Self>() * 3 / 2 + self.flow.encoded_len() * 2
+        size_of::<Self>() * 4 + self.flow.len()
     }
 }

@@ -20,7 +20,7 @@ use crate::telemetry::Metrics;
 
 /// Beyond this size, each history is limited to an equal share of it. Those below their share may
 /// still grow, so the table stays under twice the budget.
-const BUDGET_BYTES: usize = 40 << 20;
+const BUDGET_BYTES: usize = 28 << 20;
 /// Includes workloads that have gone within the retention period. The load table has the same
 /// limit.
 const MAX_WORKLOADS: usize = 16_384;

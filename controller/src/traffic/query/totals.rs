@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
+use prost::Message;
 use tonic::Status;
 use xds_api::maille::v1::{
     Flow, TrafficPoint, TrafficRequest, TrafficResponse, TrafficRow, TrafficStats,
@@ -16,8 +17,9 @@ const MAX_ROWS: usize = 20_000;
 /// The result of a query so far.
 #[derive(Debug)]
 pub struct TrafficTotals {
-    /// The rows lack their flow, which is the key.
-    rows: HashMap<Flow, TrafficRow>,
+    /// The position of each row in the response, by its encoded flow. A table of whole rows
+    /// would take a kilobyte for each bucket.
+    positions: HashMap<Vec<u8>, usize>,
     timeline: BTreeMap<i64, TrafficPoint>,
     response: TrafficResponse,
 }
@@ -26,7 +28,7 @@ impl TrafficTotals {
     /// Starts the result of a validated request.
     pub fn new(request: &TrafficRequest, interval: Duration) -> Self {
         Self {
-            rows: HashMap::new(),
+            positions: HashMap::new(),
             timeline: BTreeMap::new(),
             response: TrafficResponse {
                 window_seconds: request.window_seconds,
@@ -85,9 +87,19 @@ impl TrafficTotals {
 
     fn add_row(&mut self, flow: Flow, row: &TrafficRow) {
         // One row beyond the limit is enough to fail.
-        if self.rows.len() <= MAX_ROWS {
-            self.rows.entry(flow).or_default().merge(row);
+        let rows = &mut self.response.rows;
+        if rows.len() > MAX_ROWS {
+            return;
         }
+        let position = self.positions.entry(flow.encode_to_vec());
+        let position = *position.or_insert_with(|| {
+            rows.push(TrafficRow {
+                flow: Some(flow),
+                ..TrafficRow::default()
+            });
+            rows.len() - 1
+        });
+        rows[position].merge(row);
     }
 
     fn add_point(&mut self, point: &TrafficPoint) {
@@ -105,19 +117,14 @@ impl TrafficTotals {
 
     /// Builds the response. Fails if it has too many rows.
     pub fn finish(mut self) -> Result<TrafficResponse, Status> {
-        if self.rows.len() > MAX_ROWS {
+        if self.response.rows.len() > MAX_ROWS {
             return Err(Status::resource_exhausted(format!(
                 "the result has more than {MAX_ROWS} rows; select a namespace or a workload"
             )));
         }
-        let row = |(flow, row)| TrafficRow {
-            flow: Some(flow),
-            ..row
-        };
         self.response.silent_controllers.sort();
         self.response.restarted_controllers.sort();
         Ok(TrafficResponse {
-            rows: self.rows.into_iter().map(row).collect(),
             timeline: self.timeline.into_values().collect(),
             ..self.response
         })
