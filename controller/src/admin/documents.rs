@@ -13,7 +13,7 @@ use xds_api::yaml::MAX_INPUT_BYTES;
 
 use super::{Principal, permissions};
 use crate::{
-    capabilities,
+    capabilities::Audience,
     consensus::rejection_status,
     manifest::{self, ManifestProblem, ParsedManifests, ParsedObject, kind},
     model::{
@@ -196,8 +196,9 @@ impl WritePlan {
 
     /// Returns warnings about settings that some clients of this mesh do not honour as written.
     pub(super) fn capability_warnings(&self, mesh: &Mesh) -> Vec<String> {
+        let audience = Audience::new(mesh);
         let warnings_for = |parsed: &ParsedObject| {
-            let found = capabilities::warnings(mesh, &parsed.object).into_iter();
+            let found = audience.warnings(&parsed.object).into_iter();
             let problems = found.map(|(path, text)| parsed.problem(&path, text).to_string());
             problems.collect::<Vec<_>>()
         };

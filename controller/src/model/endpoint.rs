@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, net::IpAddr};
 use imbl::OrdSet;
 
 use super::{
-    Health, Instance, Mesh, MeshMode, Name, in_namespace,
-    kinds::{PortRef, ServicePort, WorkloadSpec, metadata::selects},
+    Health, Instance, Mesh, MeshMode, Name,
+    kinds::{PortRef, ServicePort, ServiceSpec, WorkloadSpec, metadata::selects},
     multimap::{self, MultiMap},
 };
 
@@ -37,8 +37,14 @@ pub struct ServiceEndpoint {
     pub changed_at: u64,
 }
 
-/// Maps (namespace, key, value) to the workloads with that label. Derived, never stored.
+/// Maps (namespace, key, value) to the names with that label. Derived, never stored.
 pub(super) type LabelIndex = MultiMap<(String, String, String), String>;
+
+/// Returns the label under which a Service is indexed. Every workload that it selects has it.
+pub(super) fn selector_key(name: &Name, spec: &ServiceSpec) -> Option<(String, String, String)> {
+    let (key, value) = spec.selector.first_key_value()?;
+    Some((name.namespace.clone(), key.clone(), value.clone()))
+}
 
 impl Mesh {
     /// Returns the endpoints of a Service port, ready or not: first those that the selector
@@ -115,16 +121,24 @@ impl Mesh {
             .collect()
     }
 
-    /// Returns the Services of a namespace whose selector matches these labels.
+    /// Returns the sorted Services of a namespace whose selector matches these labels.
     pub fn services_selecting(
         &self,
         namespace: &str,
         labels: &BTreeMap<String, String>,
     ) -> Vec<&Name> {
-        in_namespace(&self.services, namespace)
+        let candidates = labels.iter().filter_map(|(key, value)| {
+            self.selectors
+                .get(&(namespace.to_owned(), key.clone(), value.clone()))
+        });
+        let mut services: Vec<&Name> = candidates
+            .flatten()
+            .filter_map(|name| self.services.get_key_value(&Name::new(namespace, name)))
             .filter(|(_, entry)| selects(&entry.object.spec.selector, labels))
             .map(|(name, _)| name)
-            .collect()
+            .collect();
+        services.sort_unstable();
+        services
     }
 
     /// Merges the labels of the instance and the workload with this name. The workload's win,

@@ -10,7 +10,7 @@ use super::{
     AnyObject, Instance, Kind, Name, ObjectKey, Revocations, Root, RootPhase,
     attachment::AttachmentIndex,
     egress::service_name,
-    endpoint::LabelIndex,
+    endpoint::{LabelIndex, selector_key},
     exposure::ExposureIndex,
     in_namespace,
     key_sets::{KeySet, KeySource},
@@ -115,6 +115,8 @@ pub struct Mesh {
     pub(super) attachments: AttachmentIndex,
     /// Derived from `instances` and `workloads`.
     pub(super) labels: LabelIndex,
+    /// Derived from `services`: each Service under the first label of its selector.
+    pub(super) selectors: LabelIndex,
     /// The staged change that a share of the clients sees.
     pub(super) rollout: Option<Arc<Rollout>>,
 }
@@ -369,10 +371,12 @@ impl Mesh {
         self.detach(&key);
         let existed = match object {
             AnyObject::Service(object) => {
-                self.unindex_addresses(&meta.name);
+                self.unindex_service(&meta.name);
                 let (addresses, owner) = (object.spec.cluster_ips.clone(), meta.name.clone());
                 multimap::insert(&mut self.cluster_ips, addresses, &(changed_at, owner));
                 self.exposure.add_service(&meta.name, &object.spec);
+                let selector = selector_key(&meta.name, &object.spec);
+                multimap::insert(&mut self.selectors, selector, &meta.name.name);
                 meta.put(&mut self.services, object)
             }
             AnyObject::HttpRoute(object) => meta.put(&mut self.http_routes, object),
@@ -410,7 +414,7 @@ impl Mesh {
         self.detach(key);
         match key.kind() {
             Kind::Service => {
-                self.unindex_addresses(&key.name);
+                self.unindex_service(&key.name);
                 self.services.remove(&key.name).is_some()
             }
             Kind::HttpRoute => self.http_routes.remove(&key.name).is_some(),
@@ -437,12 +441,14 @@ impl Mesh {
         }
     }
 
-    /// Removes a Service's Kubernetes addresses from the indexes.
-    fn unindex_addresses(&mut self, service: &Name) {
+    /// Removes a Service's selector and Kubernetes addresses from the indexes.
+    fn unindex_service(&mut self, service: &Name) {
         let Some(entry) = self.services.get(service) else {
             return;
         };
         self.exposure.remove_service(service, &entry.object.spec);
+        let selector = selector_key(service, &entry.object.spec);
+        multimap::remove(&mut self.selectors, selector, &service.name);
         let index_key = (entry.changed_at, service.clone());
         let addresses = entry.object.spec.cluster_ips.iter().copied();
         multimap::remove(&mut self.cluster_ips, addresses, &index_key);

@@ -4,6 +4,7 @@ pub mod conditions;
 pub mod egress;
 mod policies;
 pub mod routes;
+mod targets;
 
 use std::collections::BTreeMap;
 
@@ -11,11 +12,13 @@ use super::{
     Kind, Mesh, Name, ObjectKey, ObjectProblem, in_namespace,
     kinds::{ServicePort, ServiceSpec, authorization_policy::TargetRef, workload::Upstream},
 };
+use targets::TargetIndex;
 
 /// Returns the errors that the `changed` objects cause in `after`.
 pub fn check(before: &Mesh, after: &Mesh, changed: &[ObjectKey]) -> Vec<ObjectProblem> {
     let mut checker = ReferenceChecker {
         mesh: after,
+        targets: TargetIndex::new(after, changed),
         problems: Vec::new(),
     };
     checker.check_services(changed, before);
@@ -56,6 +59,7 @@ impl ServiceReference {
 
 struct ReferenceChecker<'a> {
     mesh: &'a Mesh,
+    targets: TargetIndex<'a>,
     problems: Vec<ObjectProblem>,
 }
 
@@ -107,13 +111,11 @@ impl ReferenceChecker<'_> {
         };
         let target = &entry.object.spec.target_ref;
         self.check_reference(key, &target_reference(&key.name, target));
-        let mut policies = in_namespace(&self.mesh.traffic_policies, &key.name.namespace);
-        let duplicate = policies.find(|(name, other)| {
-            let other = &other.object.spec.target_ref;
-            **name != key.name
-                && other.kind == target.kind
-                && other.name == target.name
-                && other.port == target.port
+        let policies = self
+            .targets
+            .traffic_policies(&key.name.namespace, &target.name);
+        let duplicate = policies.into_iter().find(|(name, other)| {
+            **name != key.name && other.kind == target.kind && other.port == target.port
         });
         if let Some((other, _)) = duplicate {
             let message =

@@ -247,6 +247,8 @@ fn diff_keys(older: &Mesh, newer: &Mesh) -> Invalidation {
     let mut keys = BTreeSet::new();
     // Collect the services first, because each search for references scans the whole mesh.
     let (mut changed, mut routed) = (BTreeSet::new(), BTreeSet::new());
+    // Likewise, many policies may affect the workloads of one namespace.
+    let mut namespaces = BTreeSet::new();
     let meshes = [older, newer];
     for change in older.diff(newer) {
         match change {
@@ -274,10 +276,18 @@ fn diff_keys(older: &Mesh, newer: &Mesh) -> Invalidation {
             MeshChange::Object(key) if key.kind().is_route() => {
                 routed.extend(meshes.iter().flat_map(|mesh| mesh.services_routed_by(&key)));
             }
+            MeshChange::Object(key)
+                if matches!(key.kind(), Kind::AuthorizationPolicy | Kind::JwtPolicy) =>
+            {
+                namespaces.insert(key.name.namespace);
+            }
             MeshChange::Object(key) => add_object(&meshes, &key, &mut keys),
             MeshChange::Instance(name) => add_workload(&meshes, &name, &mut keys),
             MeshChange::Vip(service) => add_service_addresses(&meshes, &service, &mut keys),
         }
+    }
+    for namespace in &namespaces {
+        add_namespace_workloads(&meshes, namespace, &mut keys);
     }
     add_services(&meshes, changed, routed, &mut keys);
     rate_limits::add_workloads(&meshes, &mut keys);
@@ -320,8 +330,6 @@ fn add_object(meshes: &[&Mesh; 2], key: &ObjectKey, keys: &mut Keys) {
             add_listeners(meshes, &services, keys);
             keys.extend(services.into_iter().map(InvalidationKey::Routes));
         }
-        Kind::AuthorizationPolicy => add_namespace_workloads(meshes, &name.namespace, keys),
-        Kind::JwtPolicy => add_namespace_workloads(meshes, &name.namespace, keys),
         Kind::Workload => add_workload(meshes, name, keys),
         // `diff_keys` handles the other kinds.
         _ => {}

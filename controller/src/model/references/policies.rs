@@ -22,11 +22,11 @@ impl ReferenceChecker<'_> {
         } else if let Some((field, message)) = route_problem(mesh, key, target) {
             self.add(key, format!("{TARGET}.{field}"), message);
         }
-        let duplicate = mesh.attached_policies().find(|(other, other_target)| {
-            other != key
-                && other.kind == key.kind
-                && other.name.namespace == key.name.namespace
-                && other_target.is_same(target)
+        let policies = self
+            .targets
+            .attached_policies(&target_key(&key.name, target));
+        let duplicate = policies.into_iter().find(|(other, other_target)| {
+            other != key && other.kind == key.kind && other_target.is_same(target)
         });
         if let Some((other, _)) = duplicate {
             let message = format!("{other} has the same target; merge the two, or delete one");
@@ -37,9 +37,8 @@ impl ReferenceChecker<'_> {
     /// Reports the policies whose target a change of `route` removes.
     pub(super) fn check_policies_of_route(&mut self, route: &ObjectKey, before: &Mesh) {
         let mesh = self.mesh;
-        for (policy, target) in mesh.attached_policies() {
-            if target_key(&policy.name, target) == *route
-                && route_problem(before, &policy, target).is_none()
+        for (policy, target) in self.targets.attached_policies(route) {
+            if route_problem(before, &policy, target).is_none()
                 && route_problem(mesh, &policy, target).is_some()
             {
                 let message = format!(

@@ -6,8 +6,9 @@ use xds_api::node::LEVEL;
 
 use super::{TestLog, instance, puts, route, service};
 use crate::model::{
-    ApplyResult, Command, Health, IssuanceRecord, Kind, Member, MeshChange, MeshMode, Name,
-    ObjectKey, RejectionCode, Root, SealedSecret, State, TokenPurpose, TokenRecord, WriteOutcome,
+    AnyObject, ApplyResult, Command, Health, IssuanceRecord, Kind, Member, Mesh, MeshChange,
+    MeshMode, Name, ObjectKey, RejectionCode, Root, SealedSecret, State, TokenPurpose, TokenRecord,
+    WriteOutcome,
     command::{
         DeleteObject, HealthChange, InstanceRemoval, Issue, IssueCertificate, RemoveInstances,
         ReportHealth, RevokeToken, SetTrust, StageObjects, UseToken, WriteObjects,
@@ -383,6 +384,36 @@ fn endpoints_are_the_selected_instances_and_workloads() {
         log.state.mesh().services_selecting("default", &labels),
         [&Name::new("default", "web")]
     );
+}
+
+#[test]
+fn services_are_found_by_their_current_selector_in_order_of_name() {
+    let mut mesh = Mesh::default();
+    let put = |mesh: &mut Mesh, name: &str, selector: &str| {
+        let json = format!(
+            r#"{{"apiVersion":"v1","kind":"Service","metadata":{{"name":"{name}","namespace":"default"}},"spec":{{"selector":{selector},"ports":[{{"port":80}}]}}}}"#
+        );
+        let object = AnyObject::from_json(Kind::Service, &json).unwrap();
+        mesh.put(object, &json, 1, &"test".into());
+    };
+    let selecting = |mesh: &Mesh| {
+        let labels = [("app", "web"), ("tier", "front")];
+        let labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned()));
+        let services = mesh.services_selecting("default", &labels.into());
+        let names: Vec<_> = services.iter().map(|it| it.name.as_str()).collect();
+        names.join(" ")
+    };
+    put(&mut mesh, "a", r#"{"tier":"front"}"#);
+    put(&mut mesh, "b", r#"{"app":"web","tier":"front"}"#);
+    put(&mut mesh, "c", r#"{"app":"web","tier":"back"}"#);
+    assert_eq!(selecting(&mesh), "a b");
+    put(&mut mesh, "a", r#"{"app":"web"}"#);
+    put(&mut mesh, "b", r#"{"app":"api"}"#);
+    assert_eq!(selecting(&mesh), "a");
+    for name in ["a", "b", "c"] {
+        mesh.remove(&ObjectKey::new(Kind::Service, Name::new("default", name)));
+    }
+    assert!(mesh.selectors.is_empty());
 }
 
 #[test]
