@@ -40,6 +40,23 @@ pub trait Consensus: fmt::Debug + Send + Sync + 'static {
     /// Reads linearizably: the state includes every write acknowledged before the call.
     fn read(&self) -> BoxFuture<'static, Result<Arc<State>, ConsensusError>>;
 
+    /// Returns the term in which this controller is the leader, once it has applied all entries of
+    /// earlier terms. [`Self::state`] then includes every acknowledged write, unless a later term
+    /// has begun. In that case [`Self::propose_in_term`] cannot commit.
+    fn leader_term(&self) -> Option<u64> {
+        None
+    }
+
+    /// Proposes a write only if this controller is still the leader of `term`. Returns `None` if
+    /// the caller must use [`Self::propose`] instead.
+    fn propose_in_term(
+        &self,
+        _term: u64,
+        _proposal: Proposal,
+    ) -> BoxFuture<'static, Result<Option<ApplyResult>, ConsensusError>> {
+        Box::pin(async { Ok(None) })
+    }
+
     /// Reports to the leader which leases were renewed here. Writes nothing to the log.
     fn renew_leases(&self, leases: Vec<LeaseId>) -> BoxFuture<'static, Result<(), ConsensusError>>;
 
@@ -240,6 +257,22 @@ pub(crate) mod alone {
                 tokio::task::yield_now().await;
                 result
             })
+        }
+
+        fn leader_term(&self) -> Option<u64> {
+            *self.term.borrow()
+        }
+
+        fn propose_in_term(
+            &self,
+            term: u64,
+            proposal: Proposal,
+        ) -> BoxFuture<'static, Result<Option<ApplyResult>, ConsensusError>> {
+            if self.leader_term() != Some(term) {
+                return Box::pin(async { Ok(None) });
+            }
+            let proposing = self.propose(proposal);
+            Box::pin(async move { proposing.await.map(Some) })
         }
 
         fn read(&self) -> BoxFuture<'static, Result<Arc<State>, ConsensusError>> {

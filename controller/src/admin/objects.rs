@@ -88,10 +88,29 @@ impl MeshObjects {
                 ..plan.dry_run(&state, principal.as_str())
             }
         } else {
-            let proposal = principal.proposal(idempotency_key, plan.command());
-            self.consensus.propose(proposal).await?
+            self.commit(plan, principal, idempotency_key).await?
         };
         plan.accepted(applied)
+    }
+
+    /// Commits an authorized plan. If the term of a provisional authentication has ended, checks
+    /// the caller again, because a later leader may have committed a revocation.
+    async fn commit(
+        &self,
+        plan: &WritePlan,
+        principal: &Principal,
+        idempotency_key: (String, u64),
+    ) -> Result<ApplyResult, Status> {
+        let proposal = || principal.proposal(idempotency_key.clone(), plan.command());
+        if let Some(provisional) = principal.provisional() {
+            let proposing = self.consensus.propose_in_term(provisional.term, proposal());
+            if let Some(applied) = proposing.await? {
+                return Ok(applied);
+            }
+            self.consensus.read().await?;
+            plan.authorize(&provisional.repeat()?).await?;
+        }
+        Ok(self.consensus.propose(proposal()).await?)
     }
 }
 

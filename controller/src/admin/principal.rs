@@ -52,6 +52,23 @@ impl Authenticator {
         self.authenticate_caller(request.extensions().get())
     }
 
+    /// Authenticates a request with the local state of the leader of `term`.
+    pub(super) fn authenticate_in_term<T>(
+        &self,
+        request: &Request<T>,
+        term: u64,
+    ) -> Result<Principal, Status> {
+        let provisional = ProvisionalAuthentication {
+            term,
+            authenticator: self.clone(),
+            caller: request.extensions().get().cloned(),
+        };
+        Ok(Principal {
+            provisional: Some(Box::new(provisional)),
+            ..self.authenticate(request)?
+        })
+    }
+
     /// Authenticates a connection's caller, for example again on an open stream.
     pub(super) fn authenticate_caller(&self, caller: Option<&Caller>) -> Result<Principal, Status> {
         let caller = caller
@@ -60,6 +77,7 @@ impl Authenticator {
             return Ok(Principal {
                 name: format!("local user {user}"),
                 authorizer: Authorizer::Grant(AdminGrant::full_access()),
+                provisional: None,
             });
         }
         let expires_at = caller.leaf.as_deref().map(|leaf| leaf.validity.not_after);
@@ -95,6 +113,7 @@ impl Authenticator {
         Ok(Principal {
             name: id.to_string(),
             authorizer: Authorizer::Grant(grant),
+            provisional: None,
         })
     }
 
@@ -129,6 +148,7 @@ impl Authenticator {
         Ok(Principal {
             name,
             authorizer: Authorizer::Rbac(rbac),
+            provisional: None,
         })
     }
 }
@@ -139,6 +159,23 @@ impl Authenticator {
 pub struct Principal {
     name: String,
     authorizer: Authorizer,
+    provisional: Option<Box<ProvisionalAuthentication>>,
+}
+
+/// An authentication that no linearizable read preceded. It is valid only for a write that commits
+/// in `term`, which proves that no later leader had acknowledged a revocation.
+#[derive(Debug, Clone)]
+pub(super) struct ProvisionalAuthentication {
+    pub(super) term: u64,
+    authenticator: Authenticator,
+    caller: Option<Caller>,
+}
+
+impl ProvisionalAuthentication {
+    /// Authenticates the caller again, with the current local state.
+    pub(super) fn repeat(&self) -> Result<Principal, Status> {
+        self.authenticator.authenticate_caller(self.caller.as_ref())
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -157,6 +194,11 @@ struct RbacAuthorizer {
 }
 
 impl Principal {
+    /// Returns the principal's authentication, if it is provisional.
+    pub(super) fn provisional(&self) -> Option<&ProvisionalAuthentication> {
+        self.provisional.as_deref()
+    }
+
     /// Requires a minimum role if the principal has a fixed grant.
     pub(super) fn require_role(&self, role: Role) -> Result<(), Status> {
         match &self.authorizer {
@@ -220,6 +262,7 @@ impl Principal {
         Ok(Self {
             name: self.name.clone(),
             authorizer: Authorizer::Grant(grant),
+            provisional: self.provisional.clone(),
         })
     }
 
@@ -294,6 +337,7 @@ impl Principal {
     pub(super) fn named(name: &str) -> Self {
         Self {
             name: name.to_owned(),
+            provisional: None,
             authorizer: Authorizer::Grant(AdminGrant::full_access()),
         }
     }
@@ -307,6 +351,7 @@ impl Principal {
         };
         Self {
             name: format!("editor of {namespace}"),
+            provisional: None,
             authorizer: Authorizer::Grant(grant),
         }
     }

@@ -169,7 +169,14 @@ impl AdminService {
 #[async_trait]
 impl Admin for AdminService {
     async fn apply(&self, request: Request<ApplyRequest>) -> RpcResult<ApplyResponse> {
-        let principal = self.require_editor(&request).await?;
+        // On the leader, the commit replaces the linearizable read. A dry run commits nothing.
+        let principal = match self.consensus.leader_term() {
+            Some(term) if !request.get_ref().dry_run => {
+                self.authenticator.authenticate_in_term(&request, term)?
+            }
+            _ => self.authenticate_writer(&request).await?,
+        };
+        principal.require_role(Role::Editor)?;
         let response = self.objects.apply(&principal, request.into_inner());
         response.await.map(Response::new)
     }

@@ -55,6 +55,19 @@ impl Consensus for Raft {
         Box::pin(async move { Ok(Self::read(&raft, Consistency::Consistent).await?.state) })
     }
 
+    fn leader_term(&self) -> Option<u64> {
+        self.core()?.leader_term()
+    }
+
+    fn propose_in_term(
+        &self,
+        term: u64,
+        proposal: Proposal,
+    ) -> BoxFuture<'static, Result<Option<ApplyResult>, ConsensusError>> {
+        let raft = self.clone();
+        Box::pin(async move { Self::propose_in_term(&raft, term, proposal).await })
+    }
+
     fn renew_leases(
         &self,
         leases: Vec<proto::LeaseId>,

@@ -197,6 +197,15 @@ impl RaftNode {
         self.engine.metrics().borrow_watched().clone()
     }
 
+    /// Returns the term of the last applied entry, if this node appended it and still leads.
+    pub(super) fn leader_term(&self) -> Option<u64> {
+        let metrics = self.engine.metrics();
+        let current = metrics.borrow_watched();
+        let author = &current.last_applied.as_ref()?.leader_id;
+        let is_current = (author.term, author.node_id) == (current.current_term, self.node);
+        (is_current && leadership(&current).is_leader).then_some(author.term)
+    }
+
     /// Returns the latest membership in the log.
     pub(super) fn membership(&self) -> Membership {
         self.metrics().membership_config.membership().clone()

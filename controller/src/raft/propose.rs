@@ -10,6 +10,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
+use openraft::vote::RaftLeaderIdExt;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -19,7 +20,7 @@ use super::core::RaftNode;
 use super::leadership::clock::LeaderClock;
 use super::storage::payload;
 use super::transport::network::with_timeout;
-use super::types::NodeId;
+use super::types::{LeaderId, NodeId};
 use super::{RETRY_DELAY, Raft};
 use crate::consensus::ConsensusError;
 use crate::model::limits::MAX_WRITE_BYTES;
@@ -70,6 +71,8 @@ impl From<LeaderError> for ConsensusError {
 #[derive(Debug)]
 pub(super) struct QueuedProposal {
     pub(super) proposal: Proposal,
+    /// The only term in which the proposal may be appended, if there is one.
+    pub(super) term: Option<u64>,
     pub(super) reply: oneshot::Sender<Result<ApplyResult, LeaderError>>,
 }
 
@@ -105,6 +108,26 @@ impl Raft {
         }
     }
 
+    /// Commits a proposal if this controller is still the leader of `term`. Returns `None` if the
+    /// caller must retry with [`Self::propose`].
+    pub(super) async fn propose_in_term(
+        &self,
+        term: u64,
+        proposal: Proposal,
+    ) -> Result<Option<ApplyResult>, ConsensusError> {
+        if let Some(failure) = self.reject_unsupported(&proposal.command) {
+            return Ok(Some(failure));
+        }
+        let deadline = Instant::now() + WRITE_TIMEOUT;
+        let is_idempotent = !proposal.client.is_empty();
+        match self.enqueue(proposal, Some(term), deadline).await {
+            Ok(applied) => Ok(Some(applied)),
+            Err(LeaderError::NotLeader) => Ok(None),
+            Err(LeaderError::Unknown(_)) if is_idempotent && Instant::now() < deadline => Ok(None),
+            Err(failure) => Err(failure.into()),
+        }
+    }
+
     /// Commits a command of this controller's own.
     pub(super) async fn commit(&self, command: Command) -> Result<ApplyResult, ConsensusError> {
         self.propose(self.internal_proposal(command)).await
@@ -134,8 +157,22 @@ impl Raft {
         proposal: Proposal,
         deadline: Instant,
     ) -> Result<ApplyResult, LeaderError> {
+        self.enqueue(proposal, None, deadline).await
+    }
+
+    /// Queues a proposal for the batcher, and waits for its result.
+    async fn enqueue(
+        &self,
+        proposal: Proposal,
+        term: Option<u64>,
+        deadline: Instant,
+    ) -> Result<ApplyResult, LeaderError> {
         let (reply, receiver) = oneshot::channel();
-        let queued = QueuedProposal { proposal, reply };
+        let queued = QueuedProposal {
+            proposal,
+            term,
+            reply,
+        };
         let sent = tokio::time::timeout_at(deadline, self.0.proposals.send(queued)).await;
         match sent {
             Ok(Ok(())) => {}
@@ -228,7 +265,7 @@ pub(super) async fn run(
                     fail_all(vec![first.reply], &LeaderError::Unavailable(text.into()));
                     continue;
                 };
-                let batch = collect_batch(first, now, &mut queue);
+                let batch = collect_batch(first, now, core.leader_term(), &mut queue);
                 if let Some(completion) = batcher.submit(batch).await {
                     in_flight.push(completion);
                 }
@@ -254,18 +291,26 @@ struct PendingBatch {
     proposals: Vec<Bytes>,
     replies: Vec<oneshot::Sender<Result<ApplyResult, LeaderError>>>,
     bytes: usize,
+    /// The term that one of the proposals requires.
+    term: Option<u64>,
 }
 
-/// Drains the queue into a batch, stamping each proposal with `now`.
+/// Drains the queue into a batch, stamping each proposal with `now`. Rejects the proposals that
+/// require another term than `term`.
 fn collect_batch(
     first: QueuedProposal,
     now: u64,
+    term: Option<u64>,
     queue: &mut mpsc::Receiver<QueuedProposal>,
 ) -> PendingBatch {
     let mut batch = PendingBatch::default();
     let mut next = Some(first);
     while let Some(queued) = next.take() {
-        batch.add(queued, now);
+        if queued.term.is_none() || queued.term == term {
+            batch.add(queued, now);
+        } else {
+            drop(queued.reply.send(Err(LeaderError::NotLeader)));
+        }
         if batch.proposals.len() < MAX_BATCH_PROPOSALS && batch.bytes < MAX_BATCH_BYTES {
             next = queue.try_recv().ok();
         }
@@ -277,6 +322,7 @@ impl PendingBatch {
     fn add(&mut self, queued: QueuedProposal, now: u64) {
         let QueuedProposal {
             mut proposal,
+            term,
             reply,
         } = queued;
         proposal.time_millis = now;
@@ -289,6 +335,7 @@ impl PendingBatch {
             drop(reply.send(Err(LeaderError::Unavailable(text))));
             return;
         }
+        self.term = self.term.or(term);
         self.bytes += encoded.len();
         self.proposals.push(encoded);
         self.replies.push(reply);
@@ -307,12 +354,12 @@ impl Batcher {
         }
         let (responder, completion) = ProgressResponder::complete_only();
         let entry = payload::encode_batch(&batch.proposals);
-        if let Err(fatal) = self
-            .core
-            .engine
-            .client_write_ff(entry, Some(responder))
-            .await
-        {
+        let mut write = self.core.engine.write(entry).responder(responder);
+        if let Some(term) = batch.term {
+            // Only the engine can check the term atomically with the append.
+            write = write.with_leader(LeaderId::new_committed(term, self.core.node));
+        }
+        if let Err(fatal) = write.await {
             fail_all(batch.replies, &LeaderError::Unavailable(fatal.to_string()));
             return None;
         }

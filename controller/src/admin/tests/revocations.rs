@@ -1,6 +1,11 @@
 //! Revocation by SHA-256, serial number and identity, and its warnings.
 
+use futures_util::future::BoxFuture;
+
 use super::*;
+use crate::admin::objects::{MeshObjects, StateReader};
+use crate::consensus::ConsensusError;
+use crate::raft::StateRead;
 
 async fn certify(
     fixture: &Fixture,
@@ -175,6 +180,44 @@ async fn revoked_admin_is_denied_until_a_new_certificate_is_issued() {
     assert_eq!(call(new).await, Ok(()));
     unrevoke(&fixture, &ada).await;
     assert_eq!(call(old).await, Ok(()));
+    fixture.supervisor.stop().await;
+}
+
+#[derive(Debug)]
+struct NoReads;
+
+impl StateReader for NoReads {
+    fn read(&self, _: Consistency) -> BoxFuture<'static, Result<StateRead, ConsensusError>> {
+        unreachable!("an apply reads through `Consensus`")
+    }
+}
+
+#[tokio::test]
+async fn write_that_outlives_its_term_is_authenticated_again() {
+    let fixture = fixture().await;
+    let objects = MeshObjects::new(fixture.consensus.clone(), Arc::new(NoReads), "c1");
+    let authenticator = Authenticator::new("mesh.local", fixture.consensus.state(), None);
+    let ended_term = fixture.consensus.leader_term().unwrap() - 1;
+    let [ada, bob] = ["ada", "bob"].map(|name| {
+        let caller = admin_caller(&format!("spiffe://mesh.local/admin/{name}"));
+        let principal = authenticator.authenticate_in_term(&from((), caller), ended_term);
+        principal.unwrap()
+    });
+    revoke(&fixture, ada.as_str()).await.unwrap();
+    let request = ApplyRequest {
+        documents: vec![Document {
+            file: "a.yaml".to_owned(),
+            text:
+                "{apiVersion: maille.dev/v1alpha1, kind: Workload, metadata: {name: a}, spec: {}}"
+                    .to_owned(),
+        }],
+        ..ApplyRequest::default()
+    };
+    let workloads = || fixture.consensus.current().mesh().workloads().len();
+    let error = objects.apply(&ada, request.clone()).await.unwrap_err();
+    assert_eq!((error.code(), workloads()), (Code::PermissionDenied, 0));
+    objects.apply(&bob, request).await.unwrap();
+    assert_eq!(workloads(), 1);
     fixture.supervisor.stop().await;
 }
 

@@ -3,9 +3,11 @@
 
 use std::time::Duration;
 
-use super::cluster::{NAMES, TEST_TIMEOUT, TestCluster, has_service, wait_until, write_service};
-use crate::raft::Consistency;
+use super::cluster::{
+    NAMES, TEST_TIMEOUT, TestCluster, has_service, service_proposal, wait_until, write_service,
+};
 use crate::raft::leadership::check_quorum::current_vote;
+use crate::raft::{Consistency, Raft};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_controller_reads_writes_made_through_another() {
@@ -51,12 +53,7 @@ async fn without_quorum_only_stale_reads_succeed_and_report_their_age() {
     assert!(stale.age > Duration::from_secs(1), "{:?}", stale.age);
     assert!(survivor.read(Consistency::Default).await.is_err());
     assert!(survivor.read(Consistency::Consistent).await.is_err());
-    assert!(
-        survivor
-            .propose(super::cluster::service_proposal("refused"))
-            .await
-            .is_err()
-    );
+    assert!(survivor.propose(service_proposal("refused")).await.is_err());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -88,6 +85,31 @@ async fn former_leader_fails_the_quorum_check() {
     old.transfer_leadership(None).await.unwrap();
     assert!(old.confirm_leadership(&core, vote).await.is_err());
     assert!(old.read(Consistency::Consistent).await.is_ok());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn proposal_for_a_term_commits_only_in_that_term() {
+    let cluster = TestCluster::three_nodes(|_| ()).await;
+    let old = cluster.raft(&cluster.leader().await);
+    let term = wait_until("the leader's term", || old.core()?.leader_term()).await;
+    let current = old.propose_in_term(term, service_proposal("current")).await;
+    assert!(current.unwrap().is_some());
+
+    old.transfer_leadership(None).await.unwrap();
+    let new = wait_until("a leader of a later term", || {
+        let is_later = |raft: &Raft| raft.core().unwrap().leader_term() > Some(term);
+        NAMES
+            .map(|name| cluster.raft(name))
+            .into_iter()
+            .find(is_later)
+    })
+    .await;
+    for raft in [&old, &new] {
+        let late = raft.propose_in_term(term, service_proposal("late")).await;
+        assert_eq!(late, Ok(None));
+    }
+    let state = new.read(Consistency::Consistent).await.unwrap().state;
+    assert!(has_service(&state, "current") && !has_service(&state, "late"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
