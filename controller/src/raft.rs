@@ -53,8 +53,9 @@ pub use status::{MemberStatus, RaftStatus};
 pub use transport::link::{PeerLink, PeerQueryHandler, PeerTapStream};
 pub use types::NodeId;
 
-/// Worker threads for Raft, its RPCs and its TLS.
-const THREADS: usize = 2;
+/// Worker threads for Raft, its RPCs and its TLS. An entry passes through a dozen tasks in turn, so
+/// a second thread adds wake-ups rather than throughput. Slow work must use a blocking thread.
+const THREADS: usize = 1;
 /// How long a request waits for a leader: two failed elections and a successful one.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Delay before a retry after a transient failure.

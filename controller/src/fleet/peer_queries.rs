@@ -98,8 +98,9 @@ impl PeerQueryHandler for LocalClients {
         if request.count_only {
             return count_response(self.xds.streams(), self.ready.is_serving());
         }
+        let xds = self.xds.clone();
         Ok(RosterResponse {
-            proxies: self.xds.proxies().iter().map(encode).collect(),
+            proxies: run_blocking(move || xds.proxies().iter().map(encode).collect()).await?,
             streams: self.xds.streams() as u64,
         })
     }
@@ -112,7 +113,8 @@ impl PeerQueryHandler for LocalClients {
 
     async fn loads(&self, request: LoadsHereRequest) -> Result<LoadsHereResponse, Status> {
         let query = LoadsRequest::decode(request.request).map_err(invalid_argument)?;
-        let loads = encode(&self.loads.query(&query)?);
+        let table = self.loads.clone();
+        let loads = run_blocking(move || table.query(&query).map(|loads| encode(&loads))).await??;
         Ok(LoadsHereResponse { loads })
     }
 
@@ -133,6 +135,14 @@ impl PeerQueryHandler for LocalClients {
         );
         Ok(self.traffic.tap(tap, visibility)?.map(Ok).boxed())
     }
+}
+
+/// Runs a query over all clients on a blocking thread, because peers' queries arrive on Raft's.
+async fn run_blocking<T: Send + 'static>(
+    query: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Status> {
+    let result = tokio::task::spawn_blocking(query).await;
+    result.map_err(|error| Status::internal(format!("the query failed: {error}")))
 }
 
 /// Reports the stream count, but only once clients can connect. Otherwise rebalancing would move

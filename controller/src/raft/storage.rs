@@ -1,5 +1,6 @@
 //! Raft's persistent state: the log, the state machine and the issuance archive.
 
+mod cooperative;
 pub(super) mod log_store;
 pub(super) mod state_machine;
 pub(super) mod payload;

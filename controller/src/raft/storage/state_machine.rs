@@ -12,6 +12,7 @@ use openraft::{OptionalSend, RaftSnapshotBuilder};
 use prost::Message;
 use tokio::sync::watch;
 
+use super::cooperative::TimeSlice;
 use super::payload;
 use crate::model::{ApplyResult, IssuanceRecord, State};
 use crate::raft::recovery::divergence::{DivergenceCheck, is_due};
@@ -85,10 +86,14 @@ impl StateMachine {
         }
     }
 
-    fn apply_entry(&mut self, entry: Entry) -> io::Result<BatchResults> {
+    async fn apply_entry(
+        &mut self,
+        entry: Entry,
+        slice: &mut TimeSlice,
+    ) -> io::Result<BatchResults> {
         let recorded = self.state.issuance().count();
         let time = self.state.time_millis();
-        let responses = replay(&mut self.state, &entry)?;
+        let responses = slice.apply(&mut self.state, &entry).await?;
         self.archive(recorded);
         self.applied = Some(entry.log_id);
         if let Payload::Membership(membership) = entry.payload {
@@ -124,7 +129,8 @@ fn voters(committed: &StoredMembership) -> BTreeSet<NodeId> {
     sets.first().cloned().unwrap_or_default()
 }
 
-/// Applies an entry to the state and returns one result per proposal.
+/// Applies an entry to the state and returns one result per proposal. Blocks, so it is only for
+/// tools that run without Raft.
 pub(in crate::raft) fn replay(state: &mut State, entry: &Entry) -> io::Result<Vec<ApplyResult>> {
     let index = entry.log_id.index;
     let Payload::Normal(batch) = &entry.payload else {
@@ -158,9 +164,10 @@ impl RaftStateMachine<Types> for StateMachine {
     where
         S: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
     {
+        let mut slice = TimeSlice::start();
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
-            let responses = self.apply_entry(entry)?;
+            let responses = self.apply_entry(entry, &mut slice).await?;
             if let Some(responder) = responder {
                 responder.send(responses);
             }
@@ -313,7 +320,7 @@ pub(in crate::raft) fn snapshot_meta(header: &SnapshotHeader) -> io::Result<Snap
     })
 }
 
-/// Runs file IO on a blocking thread.
+/// Runs file IO or slow work on a blocking thread.
 pub(in crate::raft) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {

@@ -71,9 +71,15 @@ pub(super) async fn preview(
 ) -> Result<api::Preview, Status> {
     let permit = shared.broadcaster.acquire().await;
     let (state, current) = wait_for_index(shared, index).await?;
-    let (next, applied) = state.dry_run("", command);
-    accepted(applied)?;
-    let Some(next) = current.successor(next.mesh()) else {
+    // A peer's request arrives on Raft's thread, which a large command must not block.
+    let base = current.clone();
+    let dry_run = tokio::task::spawn_blocking(move || {
+        let (next, applied) = state.dry_run("", command);
+        accepted(applied).map(|_| base.successor(next.mesh()))
+    });
+    let joined = dry_run.await;
+    let next = joined.map_err(|error| Status::internal(format!("the preview failed: {error}")))?;
+    let Some(next) = next? else {
         return Ok(api::Preview::default());
     };
     let next = Arc::new(next);

@@ -18,7 +18,9 @@ pub(super) async fn receive(
         admitted.map_err(to_status)?;
         receiver = write_chunk(receiver, part.data).await?;
     }
-    verify_received(receiver.finish().map_err(to_status)?).await
+    let finished = tokio::task::spawn_blocking(move || receiver.finish()).await;
+    let finished = finished.map_err(|error| Status::internal(error.to_string()))?;
+    verify_received(finished.map_err(to_status)?).await
 }
 
 /// Verifies the file first, because a failed installation is fatal in openraft.
