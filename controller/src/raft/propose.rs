@@ -37,6 +37,9 @@ const MAX_BATCH_BYTES: usize = 1 << 20;
 const MAX_PROPOSAL_BYTES: usize = MAX_WRITE_BYTES + (64 << 10);
 /// Entries in flight at once. More would only make the batches smaller.
 pub(super) const MAX_IN_FLIGHT: usize = 4;
+/// How long a batch waits for an entry in flight. An entry costs as much as several proposals, so
+/// entries overlap only if commits are slow.
+const MAX_BATCH_DELAY: Duration = Duration::from_millis(25);
 /// How long shutdown waits for in-flight entries. With a quorum they commit in milliseconds.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a free-space reading is cached.
@@ -260,6 +263,9 @@ pub(super) async fn run(
             Some(()) = in_flight.next() => {}
             first = queue.recv(), if in_flight.len() < MAX_IN_FLIGHT => {
                 let Some(first) = first else { break };
+                if !in_flight.is_empty() {
+                    tokio::time::timeout(MAX_BATCH_DELAY, in_flight.next()).await.ok();
+                }
                 let Some(now) = clock.now(&raft, &core).await else {
                     let text = "the cluster is new, and too few controllers have reported their clocks; nothing was written";
                     fail_all(vec![first.reply], &LeaderError::Unavailable(text.into()));

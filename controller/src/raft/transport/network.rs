@@ -24,6 +24,7 @@ use xds_api::maille::v1 as proto;
 use xds_api::maille::v1::peer_client::PeerClient;
 
 use super::addresses::AddressBook;
+use super::piggyback::piggyback_commits;
 use super::wire::{self, WireError};
 use crate::backoff::ExponentialBackoff;
 use crate::peer_ca::SERVER_NAME;
@@ -312,7 +313,7 @@ impl RaftNetworkV2<Types> for PeerNetwork {
     {
         let mut first = Some(self.envelope());
         // Only the first message of a stream carries the envelope.
-        let messages = input.map(move |request| proto::RaftMessage {
+        let messages = piggyback_commits(input).map(move |request| proto::RaftMessage {
             envelope: first.take(),
             payload: wire::encode_append(request),
         });
