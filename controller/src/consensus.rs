@@ -4,6 +4,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
@@ -11,6 +12,9 @@ use tonic::Status;
 use xds_api::maille::v1::LeaseId;
 
 use crate::model::{ApplyResult, IssuanceRecord, Proposal, Rejection, RejectionCode, State};
+
+/// How long [`wait_throttled`] ignores a channel after a change that it was not waiting for.
+const THROTTLE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A failed write or read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -85,6 +89,25 @@ pub trait LeaderConsensus: Consensus {
 pub trait LeaseSink: fmt::Debug + Send + Sync + 'static {
     /// Renews the known leases and returns the unknown ones.
     fn renew(&self, leases: &[LeaseId]) -> Vec<LeaseId>;
+}
+
+/// Waits for a condition like [`watch::Receiver::wait_for`], but a busy channel wakes the task only
+/// once per interval. The state changes with every write, and most tasks wait for rare changes.
+///
+/// # Errors
+/// The channel has closed.
+pub async fn wait_throttled<T>(
+    values: &mut watch::Receiver<T>,
+    mut condition: impl FnMut(&T) -> bool,
+) -> Result<(), watch::error::RecvError> {
+    while !condition(&values.borrow_and_update()) {
+        values.changed().await?;
+        if condition(&values.borrow_and_update()) {
+            break;
+        }
+        tokio::time::sleep(THROTTLE_INTERVAL).await;
+    }
+    Ok(())
 }
 
 impl From<ConsensusError> for Status {
@@ -300,5 +323,30 @@ pub(crate) mod alone {
             let next = issued.iter().find(|record| record.number >= from).cloned();
             Box::pin(async move { Ok(next.into_iter().collect()) })
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn throttled_wait_is_delayed_only_after_an_irrelevant_change() {
+        let (sender, mut values) = watch::channel(0);
+        let mut waiting = wait_throttled(&mut values, |value| *value == 1).boxed();
+        assert!((&mut waiting).now_or_never().is_none());
+        sender.send_replace(1);
+        assert!(waiting.now_or_never().is_some());
+
+        let mut waiting = wait_throttled(&mut values, |value| *value == 3).boxed();
+        assert!((&mut waiting).now_or_never().is_none());
+        sender.send_replace(2);
+        assert!((&mut waiting).now_or_never().is_none());
+        sender.send_replace(3);
+        assert!((&mut waiting).now_or_never().is_none());
+        let result = tokio::time::timeout(Duration::from_secs(20), waiting).await;
+        assert!(matches!(result, Ok(Ok(()))));
     }
 }

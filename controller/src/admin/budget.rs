@@ -14,6 +14,9 @@ const QUEUED_BYTES: usize = 4 * MAX_INPUT_BYTES;
 /// The memory of all parsed requests: the largest one, and room for small ones beside it.
 const PARSED_BYTES: usize = MAX_MEMORY_BYTES + MAX_MEMORY_BYTES / 4;
 
+/// An apply of this much text usually parses faster than a blocking thread wakes up.
+const MAX_INLINE_BYTES: usize = 2 << 10;
+
 /// The pool is static because it protects the memory of the process.
 static POOL: MemoryPool = MemoryPool::new();
 
@@ -32,8 +35,11 @@ pub(super) struct Reservation {
 
 /// Waits until there is memory for the most that these documents may expand to.
 pub(super) async fn reserve(documents: &[api::Document]) -> Result<Reservation, Status> {
-    let bytes = documents.iter().map(|document| document.text.len()).sum();
-    POOL.reserve(bytes).await
+    POOL.reserve(text_bytes(documents)).await
+}
+
+fn text_bytes(documents: &[api::Document]) -> usize {
+    documents.iter().map(|document| document.text.len()).sum()
 }
 
 /// Parses the documents of an apply, within the budget.
@@ -42,8 +48,13 @@ pub(super) async fn plan_puts(
     namespace: String,
 ) -> Result<WritePlan, Status> {
     let memory = reserve(&documents).await?;
-    let plan = memory.plan(move || documents::plan_puts(&documents, &namespace));
-    plan.await
+    let is_small = text_bytes(&documents) <= MAX_INLINE_BYTES;
+    let build = move || documents::plan_puts(&documents, &namespace);
+    if is_small {
+        memory.plan_inline(build)
+    } else {
+        memory.plan(build).await
+    }
 }
 
 impl MemoryPool {
@@ -73,18 +84,21 @@ impl Reservation {
     /// Builds a plan on a blocking thread, so that a large input cannot delay Raft's heartbeats.
     /// The plan holds the memory that it uses until it is dropped.
     pub(super) async fn plan(
-        mut self,
+        self,
         build: impl FnOnce() -> Result<WritePlan, Status> + Send + 'static,
     ) -> Result<WritePlan, Status> {
         // The thread owns the reservation, because it continues if the request is cancelled.
-        let task = tokio::task::spawn_blocking(move || {
-            let mut plan = build()?;
-            plan.permit = self.parsed.split(plan.memory);
-            drop(self);
-            Ok(plan)
-        });
-        let joined = task.await;
+        let joined = tokio::task::spawn_blocking(move || self.plan_inline(build)).await;
         joined.map_err(|error| Status::internal(format!("cannot read the documents: {error}")))?
+    }
+
+    fn plan_inline(
+        mut self,
+        build: impl FnOnce() -> Result<WritePlan, Status>,
+    ) -> Result<WritePlan, Status> {
+        let mut plan = build()?;
+        plan.permit = self.parsed.split(plan.memory);
+        Ok(plan)
     }
 }
 

@@ -3,6 +3,7 @@
 
 use tokio::sync::watch;
 
+use crate::consensus::wait_throttled;
 use crate::health::Readiness;
 use crate::identity::{Authority, CaState};
 use crate::raft::Raft;
@@ -51,23 +52,24 @@ struct ReadinessChecks<'a> {
 
 impl ReadinessChecks<'_> {
     /// Starts a task that keeps the controller unready for as long as `blocker` returns a reason.
-    fn start<T: Clone + Send + Sync + 'static>(
+    fn start<T: Send + Sync + 'static>(
         &self,
         task: &str,
         mut values: watch::Receiver<T>,
-        blocker: impl Fn(&T) -> Option<String> + Send + 'static,
+        blocker: impl Fn(&T) -> Option<String> + Send + Sync + 'static,
     ) {
         let (ready, stopping) = (self.ready.clone(), self.stage.stopping());
         self.stage.spawn_critical(task, async move {
             let mut guard = None;
             loop {
-                let value = values.borrow_and_update().clone();
+                let reason = blocker(&values.borrow_and_update());
                 // Add the new reason before dropping the old one, or it would briefly look ready.
-                let reason = blocker(&value).map(|reason| ready.wait_for(reason));
-                drop(std::mem::replace(&mut guard, reason));
+                let next = reason.clone().map(|reason| ready.wait_for(reason));
+                drop(std::mem::replace(&mut guard, next));
+                let change = wait_throttled(&mut values, |value| blocker(value) != reason);
                 tokio::select! {
                     () = stopping.cancelled() => return,
-                    changed = values.changed() => if changed.is_err() { return },
+                    changed = change => if changed.is_err() { return },
                 }
             }
         });

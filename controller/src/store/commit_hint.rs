@@ -1,4 +1,4 @@
-//! The last committed log position, in a file that is written at once and never synced.
+//! The last committed log position, in a file that is written promptly and never synced.
 //!
 //! A controller that restarts without a quorum replays its log up to this position. The tables hold
 //! the position too, and keep it through a power cut, but they are flushed seconds later. This file
@@ -10,6 +10,7 @@ use std::path::Path;
 use std::sync::mpsc::{self, SyncSender};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use bytes::BufMut;
 
@@ -21,6 +22,8 @@ const FILE_NAME: &str = "committed";
 const FORMAT: u32 = 1;
 /// The format, the position, and a checksum of both.
 const FILE_BYTES: usize = 4 + 24 + 4;
+/// The pause after a write, so that a busy log does not wake the writer for every entry.
+const MIN_WRITE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The open file. A thread writes it, because even an unsynced write can wait for the file system.
 #[derive(Debug)]
@@ -51,6 +54,7 @@ impl CommitHint {
                 if let Err(error) = file.write_all_at(&encode(position), 0) {
                     tracing::debug!(%error, "cannot write the commit hint");
                 }
+                std::thread::sleep(MIN_WRITE_INTERVAL);
             }
         };
         let thread = std::thread::Builder::new().name("commit-hint".into());

@@ -12,8 +12,8 @@ use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::mpsc::{self, SyncSender};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ use super::StoreError;
 use super::file_system::{self, FileSystem};
 use super::high_water_mark::MarkFile;
 use super::log::{Completion, OnFailure};
-use writer::{TableJob, TableWriter};
+use writer::{PendingRows, TableJob, TableWriter};
 
 /// sled's page cache. The default is 1 GiB, but the tables are small and rarely read.
 const CACHE_BYTES: u64 = 16 << 20;
@@ -83,6 +83,7 @@ pub struct Row {
 pub struct Tables {
     path: PathBuf,
     trees: Vec<sled::Tree>,
+    hints: Arc<Mutex<PendingRows>>,
     jobs: Option<SyncSender<TableJob>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -110,6 +111,7 @@ impl Tables {
             make_durable(&db, &file, path, fs.as_ref())?;
         }
         let (jobs, queue) = mpsc::sync_channel(QUEUE_CAPACITY);
+        let hints = Arc::<Mutex<PendingRows>>::default();
         let writer = TableWriter {
             path: path.to_path_buf(),
             db,
@@ -121,6 +123,7 @@ impl Tables {
             mark,
             commits,
             pending: BTreeMap::new(),
+            hints: hints.clone(),
             completions: Vec::new(),
             is_full: false,
             failed: None,
@@ -132,6 +135,7 @@ impl Tables {
         Ok(Self {
             path: path.to_path_buf(),
             trees,
+            hints,
             jobs: Some(jobs),
             thread: Some(thread),
         })
@@ -176,6 +180,13 @@ impl Tables {
     /// Writes rows without waiting for durability. They are synced within seconds.
     pub fn write_deferred(&self, rows: Vec<Row>) {
         self.send(TableJob { rows, done: None });
+    }
+
+    /// Replaces a small row of [`Table::Hints`] without waking the writer, which stores and syncs
+    /// the latest value within seconds. Until then, reads return an earlier value.
+    pub fn set_hint(&self, key: Bytes, value: Option<Bytes>) {
+        let mut hints = self.hints.lock().unwrap_or_else(PoisonError::into_inner);
+        hints.insert((Table::Hints, key), value);
     }
 
     /// Returns the directory of the tables.

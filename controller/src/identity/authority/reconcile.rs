@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::{CaState, ISSUER_LIFETIME, ISSUER_RENEWAL, Inner};
-use crate::consensus::ConsensusError;
+use crate::consensus::{ConsensusError, wait_throttled};
 use crate::identity::issue::{self, IssueError, IssuingCa, LeafGrant};
 use crate::identity::root::{self, RootError};
 use crate::identity::{controller_identity, now};
@@ -90,13 +90,14 @@ pub(super) async fn run(inner: Arc<Inner>, stopping: CancellationToken) {
         };
         let revision = state.trust_revision();
         let cluster_id = state.cluster_id().to_owned();
+        let is_changed = |state: &Arc<State>| {
+            state.trust_revision() != revision || state.cluster_id() != cluster_id
+        };
         tokio::select! {
             () = stopping.cancelled() => return,
             () = tokio::time::sleep(delay) => {}
             changed = leader_rx.changed() => if changed.is_err() { return },
-            changed = states.wait_for(|state| state.trust_revision() != revision || state.cluster_id() != cluster_id) => {
-                if changed.is_err() { return }
-            }
+            changed = wait_throttled(&mut states, is_changed) => if changed.is_err() { return },
         }
     }
 }

@@ -116,7 +116,7 @@ impl State {
 
     /// Rebuilds the rollout's mesh if this entry changed the base mesh.
     pub(super) fn rebase_rollout(&mut self) {
-        if self.mesh.index != self.log_index {
+        if self.mesh.index != self.log_index || self.mesh.rollout.is_none() {
             return;
         }
         let base = self.mesh.clone();

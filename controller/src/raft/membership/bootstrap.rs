@@ -33,6 +33,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 /// A join makes the leader write three entries.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often the status is published without a change of role, in case the full metrics lagged.
+const STATUS_INTERVAL: Duration = Duration::from_millis(200);
 /// Rounds between repeated log messages.
 const ROUNDS_PER_LOG: u32 = 25;
 
@@ -193,12 +195,12 @@ impl Raft {
     async fn publish_status(&self, core: Arc<RaftNode>) {
         let stopping = self.0.stage.stopping();
         let may_vote_at = tokio::time::Instant::from_std(core.may_vote_at);
-        let mut metrics = core.engine.metrics();
-        let mut elections_enabled = false;
+        // The full metrics change several times per entry, so only changes of role wake this task.
+        let (metrics, mut roles) = (core.engine.metrics(), core.engine.server_metrics());
+        let (mut elections_enabled, mut has_exited) = (false, false);
         loop {
-            // Avoid cloning the metrics, which change several times per entry.
             let (latest, catching_up, stopped) = {
-                let snapshot = metrics.borrow_and_update();
+                let snapshot = metrics.borrow_watched();
                 (
                     leadership(&snapshot),
                     maintenance::awaits_promotion(&snapshot),
@@ -213,6 +215,9 @@ impl Raft {
                 stopping.cancelled().await;
                 return;
             }
+            if has_exited {
+                return;
+            }
             publish(&self.0.is_leader, latest.is_leader);
             publish(&self.0.is_catching_up, catching_up);
             publish(&self.0.term, latest.is_leader.then_some(latest.term));
@@ -223,7 +228,8 @@ impl Raft {
                     core.engine.runtime_config().elect(true);
                     elections_enabled = true;
                 }
-                changed = metrics.changed() => if changed.is_err() { return },
+                () = tokio::time::sleep(STATUS_INTERVAL) => {}
+                changed = roles.changed() => has_exited = changed.is_err(),
             }
         }
     }

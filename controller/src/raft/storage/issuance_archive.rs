@@ -14,6 +14,7 @@ use tonic::Status;
 use xds_api::maille::v1 as proto;
 
 use super::state_machine::{issuance_row, run_blocking};
+use crate::consensus::wait_throttled;
 use crate::model::IssuanceRecord;
 use crate::raft::Raft;
 use crate::raft::core::RaftNode;
@@ -63,7 +64,7 @@ pub(in crate::raft) async fn run(raft: Raft, core: Arc<RaftNode>) {
         };
         let wait = async {
             if is_idle {
-                let more = state.wait_for(|state| state.issuance().count() >= next);
+                let more = wait_throttled(&mut state, |state| state.issuance().count() >= next);
                 drop(tokio::time::timeout(IDLE_INTERVAL, more).await);
             }
             // New records reach the table slightly later than the state.

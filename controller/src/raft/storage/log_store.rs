@@ -17,7 +17,7 @@ use crate::store::StoreError;
 use crate::store::commit_hint::CommitHint;
 use crate::store::log::{Completion, LogEngine, Position};
 use crate::store::snapshot::SnapshotStore;
-use crate::store::table::{Row, Table, Tables};
+use crate::store::table::{Table, Tables};
 
 /// Limit on entry bytes awaiting fsync, so that a slow disk applies backpressure to the network.
 const MAX_UNSYNCED_BYTES: usize = 64 << 20;
@@ -121,11 +121,7 @@ impl RaftLogStorage<Types> for LogStore {
             self.commit_hint.set(position(committed));
         }
         let value = committed.map(|id| encode(position(&id)).into());
-        self.tables.write_deferred(vec![Row {
-            table: Table::Hints,
-            key: COMMITTED_KEY.into(),
-            value,
-        }]);
+        self.tables.set_hint(COMMITTED_KEY.into(), value);
         Ok(())
     }
 

@@ -24,7 +24,9 @@ const FORMAT: u32 = 1;
 pub(super) const HEADER_BYTES: u64 = 4096;
 const HEADER_USED: usize = 8 + 4 + 8 + 16 + 8 + 25 + 25 + 18 + 4;
 const SPARE: &str = "spare";
-const ZERO_CHUNK_BYTES: usize = 1 << 20;
+/// Linux sizes the page cache's folios by the write that creates them, and ext4 walks a whole folio
+/// for each later write and sync. Small chunks keep appends cheap.
+const ZERO_CHUNK_BYTES: usize = 16 << 10;
 
 /// The log's state at the start of a segment, which allows all earlier segments to be deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

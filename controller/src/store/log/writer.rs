@@ -3,6 +3,7 @@
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
@@ -60,6 +61,7 @@ pub(super) struct LogWriter {
     /// Set while the log closes, so that the writer stops waiting for disk space.
     closing: Arc<AtomicBool>,
     file: File,
+    path: PathBuf,
     number: u64,
     offset: u64,
     size: u64,
@@ -94,6 +96,7 @@ impl LogWriter {
             .expect("nothing else has the index yet")
             .state();
         Self {
+            path: segment::file_path(&options.path, tail.number),
             options,
             index,
             queue,
@@ -228,11 +231,10 @@ impl LogWriter {
 
     /// Writes and syncs the buffer, which makes all records so far durable.
     fn write(&mut self) -> Result<(), StoreError> {
-        let path = segment::file_path(&self.options.path, self.number);
         self.file
             .write_all_at(&self.buffer, self.offset)
-            .map_err(|e| StoreError::io("write", &path, e))?;
-        sync_file(self.options.fs.as_ref(), &self.file, &path)?;
+            .map_err(|e| StoreError::io("write", &self.path, e))?;
+        sync_file(self.options.fs.as_ref(), &self.file, &self.path)?;
         self.offset += self.buffer.len() as u64;
         self.buffer.clear();
         self.synced = self.next_sequence - 1;
@@ -302,6 +304,7 @@ impl LogWriter {
         };
         self.file = segment::activate_spare(&self.options.path, &header, self.options.fs.as_ref())?;
         self.number += 1;
+        self.path = segment::file_path(&self.options.path, self.number);
         self.offset = HEADER_BYTES;
         self.size = self.options.segment_bytes;
         self.prepare_spare();

@@ -59,6 +59,26 @@ fn rows_survive_reopening() {
 }
 
 #[test]
+fn latest_hint_is_stored_while_idle_and_on_close() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("tables");
+    let tables = open(&path).unwrap();
+    let hint = |tables: &Tables| tables.get(Table::Hints, b"key").unwrap();
+    for value in ["first", "second"] {
+        tables.set_hint("key".into(), Some(value.into()));
+    }
+    let started = Instant::now();
+    while hint(&tables) != Some("second".into()) {
+        let elapsed = started.elapsed();
+        assert!(elapsed < Duration::from_secs(20), "{:?}", hint(&tables));
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    tables.set_hint("key".into(), Some("third".into()));
+    drop(tables);
+    assert_eq!(hint(&open(&path).unwrap()), Some("third".into()));
+}
+
+#[test]
 fn oversized_value_is_rejected_without_affecting_others() {
     let dir = tempfile::tempdir().unwrap();
     let tables = open(&dir.path().join("tables")).unwrap();

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -26,6 +26,9 @@ const MIN_FREE_BYTES: u64 = 4 << 20;
 const MAX_GROUP_BATCHES: usize = 256;
 /// Under load, the high-water mark advances after this many commits.
 const GROUPS_PER_MARK: u64 = 64;
+
+/// The latest value of each row, where `None` removes the row.
+pub(super) type PendingRows = BTreeMap<(Table, Bytes), Option<Bytes>>;
 
 /// Rows to write, and an optional callback for when they are durable.
 pub(super) struct TableJob {
@@ -51,8 +54,10 @@ pub(super) struct TableWriter {
     pub(super) queue: Receiver<TableJob>,
     pub(super) mark: MarkFile,
     pub(super) commits: u64,
-    /// The latest value of each row not yet passed to sled.
-    pub(super) pending: BTreeMap<(Table, Bytes), Option<Bytes>>,
+    /// The rows not yet passed to sled.
+    pub(super) pending: PendingRows,
+    /// The rows that the next checkpoint writes.
+    pub(super) hints: Arc<Mutex<PendingRows>>,
     /// Callbacks waiting for the next sync.
     pub(super) completions: Vec<Completion>,
     pub(super) is_full: bool,
@@ -105,6 +110,9 @@ impl TableWriter {
         if self.failed.is_some() {
             return false;
         }
+        let hints = std::mem::take(&mut *self.hints.lock().unwrap_or_else(PoisonError::into_inner));
+        let is_dirty = is_dirty || !hints.is_empty();
+        self.pending.extend(hints);
         let result = if is_dirty { self.commit() } else { Ok(true) };
         let result = result.and_then(|is_durable| self.write_mark().map(|()| is_durable));
         self.remains_dirty(result)
