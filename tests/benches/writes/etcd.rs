@@ -150,6 +150,11 @@ impl Etcd {
             .collect()
     }
 
+    /// Returns the processes of the running members.
+    pub(crate) fn processes(&self) -> Vec<&Process> {
+        self.members.iter().flat_map(|it| &it.process).collect()
+    }
+
     /// Kills one member.
     pub(crate) async fn kill(&mut self, index: usize) -> anyhow::Result<()> {
         match self.members[index].process.take() {

@@ -16,6 +16,8 @@ use crate::subject::{BenchWriter, Subject};
 mod subject;
 mod etcd;
 
+/// The numbers of clients, each with the goal for Maille's write rate relative to etcd's.
+const LOADS: [(usize, f64); 3] = [(1, 1.1), (16, 1.5), (128, 1.5)];
 /// Rounds in which both systems alternate. Results are medians over the rounds.
 const ROUNDS: usize = 3;
 const LOAD_DURATION: Duration = Duration::from_secs(6);
@@ -24,7 +26,7 @@ const KILLS: usize = 10;
 /// The same size as in etcd's own benchmark.
 const VALUE_BYTES: usize = 256;
 /// Number of distinct keys per client.
-const KEYS: u64 = 1000;
+const KEYS: u64 = 100;
 /// A failover takes less than two seconds.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -36,8 +38,10 @@ async fn main() -> anyhow::Result<()> {
         Subject::Maille(Box::new(Cluster::bootstrap(3).await?)),
         Subject::Etcd(etcd::Etcd::start(&program, directory.path()).await?),
     ];
-    for clients in [1, 16, 128] {
-        compare(&mut subjects, clients).await?;
+    println!("        | durable writes a second  | CPU per write, µs   | p50, ms");
+    println!("clients | maille   etcd ratio goal | maille   etcd ratio | maille   etcd");
+    for (clients, goal) in LOADS {
+        compare(&mut subjects, clients, goal).await?;
     }
     println!("\nfailover, ms from kill -9 of the leader to the next acknowledged write");
     for subject in &mut subjects {
@@ -56,40 +60,46 @@ async fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs both systems in turn, and prints their medians and the ratio to etcd.
-async fn compare(subjects: &mut [Subject; 2], clients: usize) -> anyhow::Result<()> {
-    let mut rates = [Vec::new(), Vec::new()];
-    let mut latencies = [Vec::new(), Vec::new()];
+/// The result of one round of one system.
+struct LoadResult {
+    /// Acknowledged writes a second.
+    rate: f64,
+    p50_millis: f64,
+    /// The CPU time of all three members for each write.
+    cpu_micros: f64,
+}
+
+/// Runs both systems in turn, and prints their medians and the ratios to etcd.
+async fn compare(subjects: &mut [Subject; 2], clients: usize, goal: f64) -> anyhow::Result<()> {
+    let mut rounds = [Vec::new(), Vec::new()];
     for _ in 0..ROUNDS {
-        for (index, subject) in subjects.iter_mut().enumerate() {
-            let (rate, p50) = load(subject, clients).await?;
-            rates[index].push(rate);
-            latencies[index].push(p50);
+        for (subject, results) in subjects.iter_mut().zip(&mut rounds) {
+            results.push(load(subject, clients).await?);
         }
     }
-    println!("\n{clients} clients: durable writes/s | p50 ms | relative to etcd");
-    let base = median(&mut rates[1]);
-    for (index, subject) in subjects.iter().enumerate() {
-        let rate = median(&mut rates[index]);
-        let p50 = median(&mut latencies[index]);
-        println!(
-            "{:<10} {rate:>7.0} | {p50:>6.2} | {:.2}",
-            subject.name(),
-            rate / base
-        );
-    }
+    let medians = |figure: fn(&LoadResult) -> f64| {
+        let values = |results: &Vec<_>| results.iter().map(figure).collect::<Vec<_>>();
+        rounds
+            .each_ref()
+            .map(|results| median(&mut values(results)))
+    };
+    let with_ratio =
+        |[maille, etcd]: [f64; 2]| format!("{maille:>6.0} {etcd:>6.0} {:>5.2}", maille / etcd);
+    let rates = with_ratio(medians(|result| result.rate));
+    let cpu = with_ratio(medians(|result| result.cpu_micros));
+    let [maille, etcd] = medians(|result| result.p50_millis);
+    println!("{clients:>7} | {rates} {goal:>4} | {cpu} | {maille:>6.2} {etcd:>6.2}");
     Ok(())
 }
 
-/// Returns acknowledged writes a second, and the median latency in milliseconds.
-async fn load(subject: &mut Subject, clients: usize) -> anyhow::Result<(f64, f64)> {
+async fn load(subject: &mut Subject, clients: usize) -> anyhow::Result<LoadResult> {
     let leader = subject.leader().await?;
     let mut writers = JoinSet::new();
     let mut ready = Vec::new();
     for _ in 0..clients {
         ready.push(subject.writer(leader).await?);
     }
-    let started = Instant::now();
+    let (cpu_before, started) = (subject.cpu()?, Instant::now());
     for (id, writer) in ready.into_iter().enumerate() {
         writers.spawn(write_until(writer, id, started + LOAD_DURATION));
     }
@@ -97,8 +107,13 @@ async fn load(subject: &mut Subject, clients: usize) -> anyhow::Result<(f64, f64
     while let Some(result) = writers.join_next().await {
         times.extend(result??);
     }
-    let rate = times.len() as f64 / started.elapsed().as_secs_f64();
-    Ok((rate, median(&mut times)))
+    let (writes, elapsed) = (times.len() as f64, started.elapsed());
+    let cpu = subject.cpu()?.saturating_sub(cpu_before);
+    Ok(LoadResult {
+        rate: writes / elapsed.as_secs_f64(),
+        p50_millis: median(&mut times),
+        cpu_micros: cpu.as_secs_f64() * 1e6 / writes,
+    })
 }
 
 async fn write_until(
@@ -107,15 +122,15 @@ async fn write_until(
     deadline: Instant,
 ) -> anyhow::Result<Vec<f64>> {
     let mut times = Vec::new();
+    // Values must differ from those of earlier rounds, or Maille would find the objects unchanged.
+    let first_value = u64::from(rand::random::<u32>());
     for count in 0_u64.. {
         let started = Instant::now();
         if started >= deadline {
             break;
         }
-        let (key, value) = (
-            format!("w{id}-{}", count % KEYS),
-            format!("{count:0>VALUE_BYTES$}"),
-        );
+        let key = format!("w{id}-{}", count % KEYS);
+        let value = format!("{:0>VALUE_BYTES$}", first_value + count);
         writer.write(&key, &value).await?;
         times.push(started.elapsed().as_secs_f64() * 1e3);
     }

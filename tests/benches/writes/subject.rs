@@ -1,7 +1,12 @@
 //! The systems under test: a three-member cluster, its writers, and killing its leader.
 
+use std::time::Duration;
+
+use anyhow::Context;
 use bytes::Bytes;
 use maille_tests::cluster::Cluster;
+use maille_tests::proc_stats;
+use maille_tests::process::Process;
 use xds_api::generated::maille::v1 as api;
 
 use crate::etcd::{self, Etcd};
@@ -44,6 +49,19 @@ impl Subject {
             Self::Maille(cluster) => cluster.running(),
             Self::Etcd(cluster) => cluster.running(),
         }
+    }
+
+    /// Returns the CPU time of all running members so far.
+    pub(crate) fn cpu(&self) -> anyhow::Result<Duration> {
+        let processes = match self {
+            Self::Maille(cluster) => {
+                let controllers = cluster.controllers.iter();
+                controllers.flat_map(|it| &it.process).collect()
+            }
+            Self::Etcd(cluster) => cluster.processes(),
+        };
+        let cpu = |process: &Process| proc_stats::cpu(process.pid().context("a member exited")?);
+        processes.into_iter().map(cpu).sum()
     }
 
     pub(crate) async fn kill(&mut self, index: usize) -> anyhow::Result<()> {
