@@ -24,11 +24,11 @@ impl ReferenceChecker<'_> {
         } else if let Some((field, message)) = target_problem(mesh, key, target) {
             self.add(key, format!("{TARGET}.{field}"), message);
         }
-        let duplicate = mesh.attached_policies().find(|(other, other_target)| {
-            other != key
-                && other.kind == key.kind
-                && other.name.namespace == key.name.namespace
-                && other_target.is_same(target)
+        let policies = self
+            .targets
+            .attached_policies(&target_key(&key.name, target));
+        let duplicate = policies.into_iter().find(|(other, other_target)| {
+            other != key && other.kind == key.kind && other_target.is_same(target)
         });
         if let Some((other, _)) = duplicate {
             let message = format!("{other} has the same target; merge the two, or delete one");
@@ -59,7 +59,8 @@ impl ReferenceChecker<'_> {
             let key = ObjectKey::new(Kind::AuthorizationPolicy, name.clone());
             Some((key, target))
         });
-        for (policy, target) in mesh.attached_policies().chain(authorization) {
+        let attached = self.targets.attached_policies(object);
+        for (policy, target) in attached.into_iter().chain(authorization) {
             if target_key(&policy.name, target) != *object
                 || target_problem(before, &policy, target).is_some()
             {
