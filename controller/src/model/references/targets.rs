@@ -11,7 +11,7 @@ use crate::model::{
 type TrafficPolicies<'a> = Vec<(&'a Name, &'a TargetRef)>;
 type AttachedPolicies<'a> = Vec<(ObjectKey, &'a PolicyTarget)>;
 
-/// The policies on the changed routes, and on the targets of the changed policies.
+/// The policies on the changed routes and Gateways, and on the targets of the changed policies.
 #[derive(Debug, Default)]
 pub(super) struct TargetIndex<'a> {
     /// By namespace, and then by the name of the target.
@@ -44,7 +44,7 @@ impl<'a> TargetIndex<'a> {
     }
 
     fn add_target(&mut self, mesh: &'a Mesh, key: &ObjectKey) {
-        if key.kind().is_route() {
+        if key.kind().is_route() || key.kind() == Kind::Gateway {
             self.attached.insert(key.clone(), Vec::new());
         } else if let Some(target) = mesh.policy_target(key) {
             let target = target_key(&key.name, target);
