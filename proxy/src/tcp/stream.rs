@@ -78,6 +78,7 @@ impl Stream {
                 tunnel.poll_bytes(context).map_ok(Option::unwrap_or_default)
             }
             Transport::Tls(tls) => poll_tls_read(tls, context),
+            Transport::Layered(tls) => poll_tls_read(tls, context),
         }
     }
 
