@@ -54,6 +54,9 @@ fn gateway_listener(mesh: &Mesh, name: Arc<str>, gateway: &ResolvedGateway) -> T
             client_validation: gateway.client_validation.get(&port).map(client_validation),
         });
     let backend = &gateway.backend_certificate;
+    // On Kubernetes, the addresses belong to the Gateway's Service, and its pods cannot bind them.
+    let is_on_hosts = !mesh.is_k8s_namespace(&gateway.name.namespace);
+    let addresses = gateway.addresses.iter().filter(|_| is_on_hosts);
     let message = v1::Gateway {
         namespace: gateway.name.namespace.clone(),
         name: gateway.name.name.clone(),
@@ -64,7 +67,7 @@ fn gateway_listener(mesh: &Mesh, name: Arc<str>, gateway: &ResolvedGateway) -> T
             BackendCertificate::None | BackendCertificate::Invalid => None,
         },
         is_backend_certificate_invalid: matches!(backend, BackendCertificate::Invalid),
-        addresses: gateway.addresses.iter().map(ToString::to_string).collect(),
+        addresses: addresses.map(ToString::to_string).collect(),
     };
     let listener = Listener {
         name: name.to_string(),
