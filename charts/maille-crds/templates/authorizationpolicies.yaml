@@ -27,7 +27,7 @@ spec:
       name: Audit
       type: boolean
     - jsonPath: .spec.targetRef.name
-      name: Service
+      name: Target
       type: string
     - jsonPath: .status.conditions[?(@.type=="Accepted")].status
       name: Accepted
@@ -226,30 +226,39 @@ spec:
                 - matchLabels
                 type: object
               targetRef:
-                description: "Selects the workloads behind a Service, on the Service's target ports. Default: all workloads in the namespace."
+                description: "Selects the workloads behind a Service, on the Service's target ports. It can also select a Gateway, a listener, or a route or rule that has only Gateways as parents. Default: all workloads in the namespace."
                 properties:
                   group:
-                    description: "The API group, which is `maille.dev` for an ExternalService. Default: core."
+                    description: "The API group. Default: the group of `kind`."
                     enum:
                     - ""
-                    - maille.dev
+                    - gateway.networking.k8s.io
                     type: string
                   kind:
-                    description: "The kind of the target. Only a TrafficPolicy may target an ExternalService. Default: `Service`."
+                    description: "The kind of the target. Default: `Service`."
                     enum:
                     - Service
-                    - ExternalService
+                    - HTTPRoute
+                    - GRPCRoute
+                    - TLSRoute
+                    - TCPRoute
+                    - Gateway
                     type: string
                   name:
-                    description: The name of a Service in the policy's namespace.
-                    maxLength: 63
-                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                    description: The name of the target, in the policy's namespace.
+                    maxLength: 253
+                    pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
                     type: string
                   port:
-                    description: "Restricts the policy to one port of the Service. Default: all ports."
+                    description: "Restricts the policy to one port of a Service. Default: all ports."
                     maximum: 65535
                     minimum: 1
                     type: integer
+                  sectionName:
+                    description: "Restricts the policy to a route's rule or a Gateway's listener with this name. Default: all."
+                    maxLength: 253
+                    pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                    type: string
                 required:
                 - name
                 type: object

@@ -152,6 +152,9 @@ spec:
                     - Service
                     - HTTPRoute
                     - GRPCRoute
+                    - TLSRoute
+                    - TCPRoute
+                    - Gateway
                     type: string
                   name:
                     description: The name of the target, in the policy's namespace.
@@ -164,7 +167,7 @@ spec:
                     minimum: 1
                     type: integer
                   sectionName:
-                    description: "Restricts the policy to the rule of a route that has this name. Default: all rules."
+                    description: "Restricts the policy to a route's rule or a Gateway's listener with this name. Default: all."
                     maxLength: 253
                     pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
                     type: string

@@ -21,7 +21,7 @@ spec:
   versions:
   - additionalPrinterColumns:
     - jsonPath: .spec.targetRef.name
-      name: Service
+      name: Target
       type: string
     - jsonPath: .status.conditions[?(@.type=="KeysReady")].reason
       name: Keys
@@ -38,7 +38,7 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: "Requires a valid JSON Web Token, as `Authorization: Bearer`, in the requests to the workloads behind a Service. The server's proxy verifies the token before it applies authorization policies. Opaque connections to the targeted ports are denied."
+        description: "Requires a valid JSON Web Token, as `Authorization: Bearer`, in the requests to the workloads behind a Service, or to a Gateway. The proxy verifies the token before it applies authorization policies. Opaque connections to the targeted ports are denied."
         properties:
           apiVersion:
             type: string
@@ -128,8 +128,9 @@ spec:
                 type: array
               targetRef:
                 description: >-
-                  The Service, or the port of a Service, to which the policy applies. Routes are
-                  not supported; use `exempt` instead.
+                  The Service, port, Gateway, listener, route or rule to which the policy
+                  applies. The backends' sidecars enforce the policy of a route that has a Service as its
+                  parent.
                 properties:
                   group:
                     description: "The API group. Default: the group of `kind`."
@@ -143,6 +144,9 @@ spec:
                     - Service
                     - HTTPRoute
                     - GRPCRoute
+                    - TLSRoute
+                    - TCPRoute
+                    - Gateway
                     type: string
                   name:
                     description: The name of the target, in the policy's namespace.
@@ -155,7 +159,7 @@ spec:
                     minimum: 1
                     type: integer
                   sectionName:
-                    description: "Restricts the policy to the rule of a route that has this name. Default: all rules."
+                    description: "Restricts the policy to a route's rule or a Gateway's listener with this name. Default: all."
                     maxLength: 253
                     pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
                     type: string

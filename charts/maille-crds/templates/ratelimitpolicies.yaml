@@ -39,9 +39,9 @@ spec:
     schema:
       openAPIV3Schema:
         description: >-
-          Limits the rate of HTTP and gRPC requests. The server's sidecar enforces the
-          limits after authorization, and rejects excess requests with status 429. A request
-          must pass every policy that applies to it.
+          Limits the rate of HTTP and gRPC requests. The server's sidecar or the gateway
+          enforces the limits after authorization, and rejects excess requests with status
+          429. A request must pass every policy that applies to it.
         properties:
           apiVersion:
             type: string
@@ -103,7 +103,7 @@ spec:
                 - Mesh
                 type: string
               targetRef:
-                description: The Service or route to which the policy applies.
+                description: The Service, Gateway or route to which the policy applies.
                 properties:
                   group:
                     description: "The API group. Default: the group of `kind`."
@@ -117,6 +117,9 @@ spec:
                     - Service
                     - HTTPRoute
                     - GRPCRoute
+                    - TLSRoute
+                    - TCPRoute
+                    - Gateway
                     type: string
                   name:
                     description: The name of the target, in the policy's namespace.
@@ -129,7 +132,7 @@ spec:
                     minimum: 1
                     type: integer
                   sectionName:
-                    description: "Restricts the policy to the rule of a route that has this name. Default: all rules."
+                    description: "Restricts the policy to a route's rule or a Gateway's listener with this name. Default: all."
                     maxLength: 253
                     pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
                     type: string

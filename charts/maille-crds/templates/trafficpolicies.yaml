@@ -183,7 +183,7 @@ spec:
                     - maille.dev
                     type: string
                   kind:
-                    description: "The kind of the target. Only a TrafficPolicy may target an ExternalService. Default: `Service`."
+                    description: "The kind of the target. Default: `Service`."
                     enum:
                     - Service
                     - ExternalService

@@ -1,0 +1,159 @@
+# Generated from controller/src/model/kinds. Do not edit; run `UPDATE_DOCS=1 cargo test -p maille-controller definitions`.
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  annotations:
+    helm.sh/resource-policy: keep
+  labels:
+    app.kubernetes.io/name: maille-crds
+    app.kubernetes.io/part-of: maille
+  name: gatewayparameters.maille.dev
+spec:
+  group: maille.dev
+  names:
+    categories:
+    - maille
+    kind: GatewayParameters
+    listKind: GatewayParametersList
+    plural: gatewayparameters
+    singular: gatewayparameters
+  scope: Namespaced
+  versions:
+  - additionalPrinterColumns:
+    - jsonPath: .spec.replicas
+      name: Replicas
+      type: integer
+    - jsonPath: .status.conditions[?(@.type=="Accepted")].status
+      name: Accepted
+      type: string
+    - jsonPath: .status.conditions[?(@.type=="Live")].status
+      name: Live
+      type: string
+    - jsonPath: .metadata.creationTimestamp
+      name: Age
+      type: date
+    name: v1alpha1
+    schema:
+      openAPIV3Schema:
+        description: >-
+          Configures the proxies of the Gateways that name this object in
+          `spec.infrastructure.parametersRef`, or whose class does.
+        properties:
+          apiVersion:
+            type: string
+          kind:
+            type: string
+          metadata:
+            type: object
+          spec:
+            properties:
+              bodyTimeout:
+                description: "The timeout for a client that neither sends the rest of a request body nor reads the response. Default: `60s`."
+                pattern: ^\+?(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+$
+                type: string
+              externalTrafficPolicy:
+                description: "The policy of that Service. `Local` preserves the client's address. Default: `Cluster`."
+                enum:
+                - Cluster
+                - Local
+                type: string
+              headerTimeout:
+                description: "The timeout for the PROXY header, the TLS handshake and the head of a request. Default: `10s`."
+                pattern: ^\+?(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+$
+                type: string
+              idleTimeout:
+                description: "The time after which an HTTP connection without requests is closed. Default: `75s`."
+                pattern: ^\+?(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+$
+                type: string
+              maxConnections:
+                description: "The limit on open client connections, for each proxy. Default: 20000."
+                maximum: 10000000
+                minimum: 1
+                type: integer
+              maxConnectionsPerClient:
+                description: "The limit on open connections from one client address, for each proxy. Default: `maxConnections`."
+                maximum: 10000000
+                minimum: 1
+                type: integer
+              proxyProtocol:
+                description: "Whether every connection must start with a PROXY protocol header, of version 1 or 2. Default: `false`."
+                type: boolean
+              replicas:
+                description: "The number of pods, on Kubernetes. Default: 1."
+                maximum: 1000
+                minimum: 0
+                type: integer
+              resources:
+                description: "The resources of the proxy's container, on Kubernetes. Default: none."
+                properties:
+                  limits:
+                    additionalProperties:
+                      type: string
+                    description: "The limits as strings, such as `memory: 256Mi`. Default: none."
+                    type: object
+                  requests:
+                    additionalProperties:
+                      type: string
+                    description: "The requested quantities as strings, such as `cpu: 100m`. Default: none."
+                    type: object
+                type: object
+              serviceType:
+                description: "The type of the Gateway's Kubernetes Service. Default: `LoadBalancer`."
+                enum:
+                - LoadBalancer
+                - NodePort
+                - ClusterIP
+                type: string
+              trustedHops:
+                description: "The number of proxies in front of the gateway whose `X-Forwarded-*` headers are trusted. Default: 0."
+                maximum: 16
+                minimum: 0
+                type: integer
+            type: object
+          status:
+            description: The observed state of the resource, written by the controller.
+            properties:
+              conditions:
+                items:
+                  properties:
+                    lastTransitionTime:
+                      format: date-time
+                      type: string
+                    message:
+                      description: A description of the problem and how to fix it.
+                      type: string
+                    observedGeneration:
+                      description: The generation of the resource that this condition describes.
+                      format: int64
+                      type: integer
+                    reason:
+                      description: A machine-readable reason for the status.
+                      type: string
+                    status:
+                      enum:
+                      - "True"
+                      - "False"
+                      - Unknown
+                      type: string
+                    type:
+                      description: "The condition type. `Accepted`: the mesh has accepted the resource as written. `Live`: every proxy has acknowledged it."
+                      type: string
+                  required:
+                  - type
+                  - status
+                  - reason
+                  - message
+                  - lastTransitionTime
+                  type: object
+                type: array
+                x-kubernetes-list-map-keys:
+                - type
+                x-kubernetes-list-type: map
+            type: object
+        required:
+        - spec
+        type: object
+    served: true
+    storage: true
+    subresources:
+      status: {}
