@@ -1,7 +1,10 @@
 //! A route's faults for Envoy's fault filter, which gRPC implements too.
 //!
 //! The filter runs once for each request. Envoy cannot run it for each attempt: it is not available
-//! as an upstream filter, and Envoy does not retry the local reply of an upstream filter.
+//! as an upstream filter, and Envoy does not retry the local reply of an upstream filter. A
+//! failing endpoint gets ejected, and `refresh_cluster_on_retry` does not pick weighted clusters
+//! independently. An internal listener works, but needs a bootstrap extension and hides the
+//! endpoints from the router that retries.
 //!
 //! The filter has no expiry either. In Envoy, a filter before it puts the time into a header, the
 //! faults require a value below `expiresAt`, and a filter after it removes the header.
