@@ -343,7 +343,7 @@ features! {
     }
     RateLimitAudit {
         label: "`RateLimitPolicy.audit`",
-        envoy: Partial("needs Envoy 1.40; excess requests are counted only in Envoy's own statistics"),
+        envoy: Partial("needs Envoy 1.40; the metrics do not name the policy, and `maille authz` omits excess requests"),
         grpc: Ignored("excess calls are allowed and not reported"),
         detect: rate_limits::audited,
     }

@@ -39,6 +39,10 @@ enum StatKind {
     Audited,
     /// Connections that a policy in audit mode would deny, at an unknown port.
     AuditedUnknownPort,
+    /// Requests that a rate limit rejected.
+    RateLimited,
+    /// Requests that a rate limit in audit mode would reject.
+    RateLimitAudited,
     /// Failures that Envoy generated, with their reason.
     Errors(&'static str),
     Connections,
@@ -59,13 +63,13 @@ enum StatKind {
 
 use StatKind::{
     Allowed, Audited, AuditedUnknownPort, Connections, ConnectionsOpen, Denied, DeniedUnknownPort,
-    Ejections, Errors, Failed, Faults, Handshakes, Latency, Read, Requests, Resumed, Retries,
-    SanRejected, Written,
+    Ejections, Errors, Failed, Faults, Handshakes, Latency, RateLimitAudited, RateLimited, Read,
+    Requests, Resumed, Retries, SanRejected, Written,
 };
 
 /// The prefix, suffix and kind of each translated stat. The scope lies between prefix and suffix.
 #[rustfmt::skip]
-const STATS: [(&str, &str, StatKind); 36] = [
+const STATS: [(&str, &str, StatKind); 38] = [
     ("http.", ".downstream_rq_1xx", Requests("1xx")),
     ("http.", ".downstream_rq_2xx", Requests("2xx")),
     ("http.", ".downstream_rq_3xx", Requests("3xx")),
@@ -79,6 +83,8 @@ const STATS: [(&str, &str, StatKind); 36] = [
     ("http.", ".no_cluster", Errors("no_backend")),
     ("http.", ".fault.delays_injected", Faults("delay")),
     ("http.", ".fault.aborts_injected", Faults("abort")),
+    ("limit/", "/enforce.http_local_rate_limit.enforced", RateLimited),
+    ("limit/", "/audit.http_local_rate_limit.rate_limited", RateLimitAudited),
     ("tcp.", ".downstream_cx_total", Connections),
     ("tcp.", ".downstream_cx_rx_bytes_total", Read),
     ("tcp.", ".downstream_cx_tx_bytes_total", Written),
@@ -161,6 +167,10 @@ impl StatsTranslator {
             AuditedUnknownPort => {
                 self.authorizations("audit", 0).inc_by(value);
             }
+            RateLimited => self.add_rate_limited(scope_name, value),
+            RateLimitAudited => {
+                self.metrics.rate_limited(OTHER, "audit").inc_by(value);
+            }
             // A connection that carries requests is pooled, and belongs to no particular client.
             ConnectionsOpen if !stat_name::is_opaque(scope_name) => {}
             _ => {
@@ -240,6 +250,17 @@ impl StatsTranslator {
         let labels = HandshakeLabels { role, outcome };
         let handshakes = &self.metrics.families.handshakes;
         handshakes.get(&labels, None).inc_by(value);
+    }
+
+    /// Counts the requests that the rate limits of `<namespace>/<workload>:<port>` rejected.
+    fn add_rate_limited(&self, workload_port: &str, value: u64) {
+        self.metrics.rate_limited(OTHER, "enforce").inc_by(value);
+        let scope = StatScope::parse(&format!("app/{workload_port}"));
+        if let Some(scope @ StatScope::Inbound { port, .. }) = &scope {
+            self.errors(scope, "rate_limited").inc_by(value);
+            // These requests passed authorization, but the router did not count them.
+            self.authorizations("allow", *port).inc_by(value);
+        }
     }
 
     /// Returns the counter of a decision. Port 0 means that Envoy does not report the port.

@@ -89,11 +89,7 @@ async fn local_limits_hold_for_each_key_and_in_total(
     ensure!(status == "8", "gRPC status {status}");
     let received = mesh.application("one").attempts("ann");
     ensure!(received == 3, "the application received {received}");
-    if kinds[1] == SidecarKind::Native {
-        let metrics = mesh.servers["one"].sidecar.metrics().await?;
-        let series = r#"maille_rate_limited_total{policy="shop/login",mode="enforce"} 3"#;
-        ensure!(metrics.contains(series), "no {series} in {metrics}");
-    }
+    check_metrics(&mesh, kinds[1]).await?;
 
     let _load = start_load(listen, 400);
     wait::until("the total holds within 2 %", TIMEOUT, async || {
@@ -144,6 +140,28 @@ async fn a_mesh_wide_limit_follows_the_load_and_outlives_the_leader() -> anyhow:
         mesh.apply(&skewed_route(busiest)).await?;
         sleep(SETTLING_TIME).await;
         check_rate(&mesh, expected, 0.1).await
+    })
+    .await
+}
+
+/// Checks that the server counted three rejections, and the requests over the audited limit.
+async fn check_metrics(mesh: &Mesh, kind: SidecarKind) -> anyhow::Result<()> {
+    // Envoy does not report the policy.
+    let [enforced, audited] = match kind {
+        SidecarKind::Envoy => ["other", "other"],
+        _ => ["shop/login", "shop/audit"],
+    };
+    let expected = [
+        format!(r#"maille_rate_limited_total{{policy="{enforced}",mode="enforce"}} 3"#),
+        format!(r#"maille_rate_limited_total{{policy="{audited}",mode="audit"}}"#),
+        r#"reason="rate_limited"} 3"#.to_owned(),
+    ];
+    wait::until("the server counts the rejections", TIMEOUT, async || {
+        let metrics = mesh.servers["one"].sidecar.metrics().await?;
+        for series in &expected {
+            ensure!(metrics.contains(series), "no {series} in {metrics}");
+        }
+        Ok::<_, anyhow::Error>(())
     })
     .await
 }

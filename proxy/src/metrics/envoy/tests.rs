@@ -56,6 +56,21 @@ fn injected_aborts_count_as_faults_and_as_errors() {
     assert_eq!(nonzero_series(text), expected.join("\n"));
 }
 
+/// The sample has eight requests, an enforced limit of five and an audited limit of one.
+#[test]
+fn rate_limited_requests_count_by_mode_and_rejections_as_errors() {
+    let series = nonzero_series(include_str!("recorded/rate_limited.txt"));
+    let is_relevant = |line: &&str| !line.starts_with("maille_request");
+    let found: Vec<&str> = series.lines().filter(is_relevant).collect();
+    let expected = [
+        r#"maille_authorizations_total{decision="allow",port="80",policy="other",peer="other"} 8"#,
+        r#"maille_errors_total{direction="inbound",service="shop/one:80",reason="rate_limited"} 3"#,
+        r#"maille_rate_limited_total{policy="other",mode="audit"} 4"#,
+        r#"maille_rate_limited_total{policy="other",mode="enforce"} 3"#,
+    ];
+    assert_eq!(found, expected);
+}
+
 #[test]
 fn malformed_stats_are_ignored() {
     for text in [
