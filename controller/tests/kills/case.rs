@@ -20,6 +20,10 @@ const FULL_RUN: (u64, u64) = (30, 50_000);
 /// snapshot. Whether others must too depends on the machine's speed.
 const REPLACEMENTS: u64 = 3;
 const WRITERS: usize = 64;
+/// Log entries between two snapshots in the main case.
+const SNAPSHOT_EVERY: u64 = 50;
+/// The writes after which the log has been compacted, even if each entry has one from every writer.
+const WRITES_UNTIL_COMPACTED: u64 = 2 * SNAPSHOT_EVERY * WRITERS as u64;
 /// How long a killed controller stays down.
 const DOWNTIME_MILLIS: std::ops::RangeInclusive<u64> = 50..=900;
 /// Extra write latency of one controller's disk.
@@ -118,7 +122,7 @@ async fn many_kills(mut rng: StdRng) -> anyhow::Result<String> {
     let plan = ClusterOptions {
         variant: variant()?,
         delay: SLOW_DISK,
-        snapshot_every: 200,
+        snapshot_every: SNAPSHOT_EVERY,
         keep_log: 10,
     };
     let mut cluster = Cluster::bootstrap(plan).await?;
@@ -136,6 +140,7 @@ async fn many_kills(mut rng: StdRng) -> anyhow::Result<String> {
         );
         kills += kill_and_restart(&mut cluster, &mut rng).await?;
         if should_replace(round, rounds) {
+            writers.wait_for(WRITES_UNTIL_COMPACTED).await?;
             let replaced = rng.random_range(0..cluster.controllers.len());
             cluster.leader().await?;
             cluster.replace(replaced).await?;
