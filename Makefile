@@ -10,8 +10,8 @@ OTHER_BINARIES := $(filter-out maille-proxy,$(BINARIES))
 # With the whole workspace and its examples selected, features unify as they do for the tests, and
 # nothing is compiled twice.
 BUILD := cargo build --workspace --bins --examples
-SCRIPTS := .ci/run tests/fuzz tests/run tests/setup tests/peers/fetch tests/fixtures/record \
-	cli/packaging/man
+SCRIPTS := .ci/run tests/bench tests/fuzz tests/run tests/setup tests/peers/fetch \
+	tests/fixtures/record cli/packaging/man
 
 .PHONY: dev test test-system test-kubernetes test-all build-tests lint lint-scripts conformance \
 	demo-kubernetes bench fuzz release install uninstall deb images setup setup-system setup-bench
