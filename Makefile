@@ -12,6 +12,8 @@ OTHER_BINARIES := $(filter-out maille-proxy,$(BINARIES))
 BUILD := cargo build --workspace --bins --examples
 SCRIPTS := .ci/run tests/bench tests/fuzz tests/run tests/setup tests/peers/fetch \
 	tests/fixtures/record cli/packaging/man
+# The flags are those of tests/peers/fetch, which then reuses the packages that vet has compiled.
+GO_VET := CGO_ENABLED=0 go vet -trimpath -gcflags=all=-dwarf=false .
 
 .PHONY: dev test test-system test-kubernetes test-all build-tests lint lint-scripts conformance \
 	demo-kubernetes bench fuzz release install uninstall deb images setup setup-system setup-bench
@@ -56,9 +58,9 @@ lint-scripts: setup-system
 	tests/peers/fetch browser
 	tests/browser/node_modules/.bin/eslint --config tests/browser/eslint.config.js cli/src tests/browser
 	tests/browser/node_modules/.bin/tsc --project tests/browser
-	cd tests/peers/jose && go vet . && test -z "$$(gofmt -l .)"
-	cd tests/peers/porcupine && go vet . && test -z "$$(gofmt -l .)"
-	cd tests/peers/otel-collector && go vet . && test -z "$$(gofmt -l .)"
+	cd tests/peers/jose && $(GO_VET) && test -z "$$(gofmt -l .)"
+	cd tests/peers/porcupine && $(GO_VET) && test -z "$$(gofmt -l .)"
+	cd tests/peers/otel-collector && $(GO_VET) && test -z "$$(gofmt -l .)"
 
 # Gateway API's conformance suite. ARGS: its options, such as `--run-test=MeshBasic`, or
 # `--unmeshed-backends` for only the gateway tests, with backends that have no sidecar.
