@@ -177,7 +177,7 @@ impl XdsState {
     pub(super) fn connect(&mut self, mut claim: NodeInfo) -> Vec<DeltaDiscoveryRequest> {
         self.min_version = self.version;
         claim.view = self.version;
-        if let Some(gateway) = &self.gateway {
+        if let Some(gateway) = self.gateway().filter(|it| !it.is_acknowledged()) {
             // An empty version makes the server resend the Gateway. Otherwise it would count as
             // ACKed, although its keys may be missing or its ports closed.
             let name = Arc::clone(gateway.name());

@@ -47,6 +47,8 @@ pub(in crate::xds) struct GatewayState {
     delay_reason: Option<String>,
     /// Whether the next update may publish the part of `candidate` that needs no keys.
     may_omit_keys: bool,
+    /// Whether this process has ACKed the newest version of the Gateway.
+    is_acknowledged: bool,
 }
 
 impl GatewayState {
@@ -61,6 +63,7 @@ impl GatewayState {
             key_error: None,
             delay_reason: None,
             may_omit_keys: false,
+            is_acknowledged: false,
         }
     }
 
@@ -90,6 +93,15 @@ impl GatewayState {
     /// Returns why the newest version of the Gateway is not published, if it is not.
     pub(in crate::xds) fn delay_reason(&self) -> Option<&str> {
         self.delay_reason.as_deref()
+    }
+
+    /// Returns whether the newest version of the Gateway is ACKed, and therefore served.
+    pub(in crate::xds) fn is_acknowledged(&self) -> bool {
+        self.is_acknowledged
+    }
+
+    pub(super) fn acknowledge(&mut self) {
+        self.is_acknowledged = true;
     }
 
     /// Returns the problems with the keys of the published Gateway.
@@ -162,6 +174,9 @@ impl GatewayState {
     fn receive(&mut self, (kind, name): &Key, value: Option<&ResourceValue>) {
         if !self.owns(*kind, name) {
             return;
+        }
+        if *kind == TypeUrl::Listener {
+            self.is_acknowledged = false;
         }
         match (value, self.shard_index(name)) {
             (Some(ResourceValue::Gateway(gateway)), _) => {

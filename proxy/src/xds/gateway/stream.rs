@@ -161,7 +161,10 @@ impl GatewayStream {
         let name = Arc::clone(state.gateway()?.name());
         let previous = std::mem::replace(&mut self.listener_ack, ListenerAck::Sent);
         match (previous, problem) {
-            (ListenerAck::Deferred(ack), None) => Some(*ack),
+            (ListenerAck::Deferred(ack), None) => {
+                state.update_gateway(GatewayState::acknowledge);
+                Some(*ack)
+            }
             (ListenerAck::Deferred(ack), Some(reason)) => {
                 self.listener_ack = ListenerAck::Rejected;
                 Some(state.reject_listener(&name, *ack, reason))

@@ -24,10 +24,12 @@ use xds_api::envoy::service::discovery::v3::{DeltaDiscoveryResponse, Resource};
 use xds_api::gateway::{SHARDS, shard_name};
 use xds_api::maille::v1;
 use xds_api::maille::v1::gateway_keys_server::{GatewayKeys, GatewayKeysServer};
+use xds_api::node::NodeInfo;
 use xds_api::type_url::Served;
 
 const OLD: &str = "shop/old:80";
 const NEW: &str = "shop/new:80";
+const VERSION: &str = "7";
 
 fn response<M: Served>(name: &str, message: &M) -> DeltaDiscoveryResponse {
     DeltaDiscoveryResponse {
@@ -36,6 +38,7 @@ fn response<M: Served>(name: &str, message: &M) -> DeltaDiscoveryResponse {
         nonce: "1".into(),
         resources: vec![Resource {
             name: name.into(),
+            version: VERSION.into(),
             resource: Some(any(message)),
             ..Default::default()
         }],
@@ -196,6 +199,32 @@ async fn acks_wait_for_open_ports_and_for_endpoints() {
     push(&mut state, NEW, &endpoints(NEW, &["10.0.0.2:80"]));
     let routes = RouteConfiguration::TYPE.to_string();
     assert_eq!(next_ack(&mut state), Some(routes));
+}
+
+#[tokio::test]
+async fn a_new_stream_requests_the_gateway_again_only_if_it_is_not_acked() {
+    let (mut state, ports) = (serving(), GatewayPorts::default());
+    let worker = ports.register_worker();
+    let channel = Endpoint::from_static("http://127.0.0.1:1").connect_lazy();
+    let initial_version = |state: &mut XdsState| {
+        let requests = state.connect(NodeInfo::default());
+        requests[0].initial_resource_versions[GATEWAY].clone()
+    };
+    for hostname in ["*.test", "a.test"] {
+        let gateway = gateway_resource(vec![gateway_listener("http", hostname)]);
+        push(&mut state, GATEWAY, &gateway);
+        assert_eq!(initial_version(&mut state), "");
+
+        let mut stream = GatewayStream::new(channel.clone(), Default::default(), "edge".into());
+        let update = response(GATEWAY, &gateway);
+        stream.observe(&update, &state);
+        let ack = state.receive(update).unwrap().request;
+        assert_eq!(stream.defer(ack), None);
+        worker.report(state.gateway().unwrap().latest(), &[]);
+        let event = stream.next(state.gateway().unwrap(), &ports).await;
+        assert!(stream.handle(event, &mut state).unwrap().is_some());
+        assert_eq!(initial_version(&mut state), VERSION);
+    }
 }
 
 /// A controller whose first request fails.
