@@ -70,7 +70,8 @@ fn policy(kind: &str, mut spec: Value) -> String {
 async fn compare(name: &str, with: &Maille, without: &Maille) -> anyhow::Result<()> {
     let pairs = [&with.pair, &without.pair];
     for pair in pairs {
-        pair.wait_until_ready().await?;
+        // A JWTPolicy denies opaque connections, which carry no token.
+        pair.wait_until_ready(&[cases::HTTP1, cases::GRPC]).await?;
     }
     let http1 = median_ratio(pairs, cases::HTTP1).await?;
     let grpc = median_ratio(pairs, cases::GRPC).await?;

@@ -65,7 +65,8 @@ async fn print_table(cases: &[Case], directory: &Path, backend: Addresses) -> an
         pairs.push(haproxy::start(directory, backend)?);
     }
     for pair in &pairs {
-        pair.wait_until_ready().await?;
+        let protocols = [cases::HTTP1, cases::GRPC, cases::TCP];
+        pair.wait_until_ready(&protocols).await?;
         println!("{:<14} idle RSS {} KiB", pair.name, pair.memory()?);
     }
     println!("\nCPU ms per 1,000 requests (requests a second), medians of {ROUNDS} rounds");

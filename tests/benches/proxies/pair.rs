@@ -10,7 +10,7 @@ use maille_tests::load::Load;
 use maille_tests::load::LoadProtocol::{Grpc, TcpBulk, TcpEcho};
 use maille_tests::{ports, proc_stats};
 
-use crate::cases::{self, Case};
+use crate::cases::Case;
 
 const READY_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -118,10 +118,10 @@ impl ProxyPair {
         })
     }
 
-    /// Waits until the pair serves all protocols.
-    pub(crate) async fn wait_until_ready(&self) -> anyhow::Result<()> {
+    /// Waits until the pair serves the protocols of `cases`.
+    pub(crate) async fn wait_until_ready(&self, cases: &[Case]) -> anyhow::Result<()> {
         let ready = async {
-            for case in [cases::HTTP1, cases::GRPC, cases::TCP] {
+            for &case in cases {
                 let (case, interval) = (Case { workers: 1, ..case }, Duration::from_millis(20));
                 while self.measure(case, interval).await.is_err() {
                     tokio::time::sleep(interval).await;
