@@ -18,9 +18,9 @@ use crate::resource_limits::{MANY_SOCKETS, report_memory};
 const SLOW_HEAD: &str = "GET / HTTP/1.1\r\nhost: service.test\r\nx-slow: ";
 const SLOW_BODY: &str = "POST / HTTP/1.1\r\nhost: service.test\r\ncontent-length: 1000000\r\n\r\nx";
 /// The budget of a connection that has sent nothing: its task, and the state of a handshake.
-const SILENT_KIB: u64 = 12;
+const SILENT_KIB: u64 = 6;
 /// The budget of a TLS connection: its session, its buffers, and a request in flight.
-const TLS_KIB: u64 = 80;
+const TLS_KIB: u64 = 40;
 /// Growth that does not depend on the number of connections: pools and allocator overhead.
 const OVERHEAD_KIB: u64 = 8 * 1024;
 /// Far above a response time on a busy machine, and far below the timeouts of the flood.
