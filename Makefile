@@ -6,17 +6,22 @@ MANDIR ?= $(PREFIX)/share/man
 TARGET := $(shell rustc -vV 2>/dev/null | sed -n 's/^host: //p')
 BIN := target/$(TARGET)/debug
 BINARIES := maille maille-controller maille-proxy maille-init
-OTHER_BINARIES := $(filter-out maille-proxy,$(BINARIES))
 # With the whole workspace and its examples selected, features unify as they do for the tests, and
 # nothing is compiled twice.
 BUILD := cargo build --workspace --bins --examples
 SCRIPTS := .ci/run tests/bench tests/fuzz tests/run tests/setup tests/peers/fetch \
-	tests/fixtures/record cli/packaging/man
+	tests/fixtures/record \
+	$(addprefix cli/packaging/,build common deb dist images index man oci publish sbom sysroot)
+# tests/setup installs tools there.
+TOOLS := PATH="$(CURDIR)/target/tools/bin:$$PATH"
+ARCHITECTURES ?= amd64 arm64
+DIST ?= target/dist
 # The flags are those of tests/peers/fetch, which then reuses the packages that vet has compiled.
 GO_VET := CGO_ENABLED=0 go vet -trimpath -gcflags=all=-dwarf=false .
 
-.PHONY: dev test test-system test-kubernetes test-all build-tests lint lint-scripts conformance \
-	demo-kubernetes bench fuzz release install uninstall deb images setup setup-system setup-bench
+.PHONY: dev test test-system test-kubernetes test-all build-tests lint lint-release lint-scripts \
+	conformance demo-kubernetes bench fuzz release install uninstall deb images dist publish \
+	version setup setup-system setup-bench
 # Ctrl-C must reach `maille dev`, which cleans up.
 .NOTPARALLEL:
 
@@ -40,6 +45,7 @@ test-kubernetes: setup-system build-tests
 # Everything, with long runs at full length, and with Kubernetes built from source.
 test-all: export MAILLE_TEST_FULL = 1
 test-all: setup-system lint build-tests
+	@tests/setup release
 	@tests/run core interop kubernetes release
 	@$(MAKE) conformance
 
@@ -49,9 +55,15 @@ build-tests: setup
 	cargo test --workspace --lib --no-run
 	cargo test --workspace --profile dev --test '*' --no-run
 
-lint: lint-scripts
+lint: lint-scripts lint-release
 	cargo fmt --all --check
 	cargo clippy --workspace --all-targets -- -D warnings
+
+# The workflow, and the licences and sources of the dependencies.
+lint-release:
+	@tests/setup lint
+	$(TOOLS) actionlint
+	$(TOOLS) cargo-deny --locked check licenses bans sources
 
 lint-scripts: setup-system
 	shellcheck $(SCRIPTS)
@@ -83,12 +95,7 @@ fuzz: setup
 
 # Statically linked binaries in target/release-bin.
 release:
-	cargo build --workspace --release --locked $(OTHER_BINARIES:%=--bin %)
-	cargo build --workspace --profile release-proxy --locked --bin maille-proxy
-	@mkdir -p target/release-bin
-	@cp $(OTHER_BINARIES:%=target/$(TARGET)/release/%) target/release-bin/
-	@cp target/$(TARGET)/release-proxy/maille-proxy target/release-bin/
-	@ls -l target/release-bin
+	@cli/packaging/build target/release-bin
 
 # Builds only where cargo is on the path, so that `make release && sudo make install` works.
 install: $(if $(TARGET),release)
@@ -107,6 +114,25 @@ deb: release
 # ARGS: the registry and the tag of the images.
 images: release
 	@cli/packaging/images target/release-bin target/images $(ARGS)
+
+# A whole release in DIST; see docs/guides/release.md. BIN_amd64 and BIN_arm64 name directories
+# of binaries to package instead of building them.
+dist: TO_BUILD = $(foreach each,$(ARCHITECTURES),$(if $(BIN_$(each)),,$(each)))
+dist:
+	@tests/setup dist $(TO_BUILD)
+	@for each in $(TO_BUILD); do cli/packaging/build target/dist-bin/$$each $$each || exit; done
+	@$(if $(filter target/dist,$(DIST)),rm -rf target/dist)
+	@cli/packaging/dist "$(DIST)" \
+		$(foreach each,$(ARCHITECTURES),"$(or $(BIN_$(each)),target/dist-bin/$(each))")
+
+# Pushes the images and charts in DIST to REGISTRY. With KEY, a cosign key, signs them.
+publish:
+	@test -n "$(REGISTRY)" || { echo "publish: name a registry: make publish REGISTRY=registry.example.com/mesh" >&2; exit 1; }
+	@tests/setup publish
+	@cli/packaging/publish "$(DIST)" "$(REGISTRY)" "$(KEY)"
+
+version:
+	@sh -c '. "$$0" && echo "$$version"' cli/packaging/common
 
 setup:
 	@tests/setup
