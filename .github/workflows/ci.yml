@@ -1,0 +1,88 @@
+# Runs CI on every change, and releases a tag such as v1.2.3. See docs/guides/release.md.
+name: CI
+
+on:
+  push:
+    branches: [main]
+    tags: ["v*"]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  test:
+    # The tests create network namespaces and Kubernetes nodes, so they need a virtual machine.
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          # The compatibility tests build earlier releases from the history.
+          fetch-depth: 0
+          persist-credentials: false
+      - name: Check that the tag is the version
+        if: github.ref_type == 'tag'
+        run: |
+          version=$(make --silent version)
+          if [ "$GITHUB_REF_NAME" != "v$version" ]; then
+            echo "::error::the tag is $GITHUB_REF_NAME, but Cargo.toml has version $version"
+            exit 1
+          fi
+      - uses: actions/setup-go@v6
+        with:
+          go-version-file: tests/peers/kubernetes/go.mod
+          cache-dependency-path: tests/peers/*/go.sum
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: rustup toolchain install
+      - run: make lint-release
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run
+
+  release:
+    if: github.ref_type == 'tag'
+    needs: test
+    runs-on: ubuntu-24.04
+    # Unlike Ubuntu's, Debian's package sources have both architectures.
+    container: rust:bookworm
+    timeout-minutes: 180
+    permissions:
+      contents: write
+      packages: write
+    defaults:
+      run:
+        shell: bash
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - name: Set up
+        run: |
+          git config --global --add safe.directory "$PWD"
+          rustup toolchain install
+          rustup target add aarch64-unknown-linux-gnu
+          apt-get update -qq && apt-get install -y -qq gh
+      - run: make dist
+      - name: Publish the images and charts
+        env:
+          TOKEN: ${{ github.token }}
+          COSIGN_PRIVATE_KEY: ${{ secrets.COSIGN_PRIVATE_KEY }}
+          COSIGN_PASSWORD: ${{ secrets.COSIGN_PASSWORD }}
+        run: |
+          skopeo login --authfile "$HOME/.docker/config.json" --username "$GITHUB_ACTOR" \
+            --password-stdin ghcr.io <<<"$TOKEN"
+          make publish REGISTRY="ghcr.io/${GITHUB_REPOSITORY,,}" \
+            KEY="${COSIGN_PRIVATE_KEY:+env://COSIGN_PRIVATE_KEY}"
+      - name: Publish the files
+        env:
+          GH_TOKEN: ${{ github.token }}
+          GH_REPO: ${{ github.repository }}
+        run: gh release create "$GITHUB_REF_NAME" --notes-file CHANGELOG.md target/dist/*
