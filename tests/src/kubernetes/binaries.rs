@@ -42,11 +42,14 @@ impl KubeBinaries {
 fn find_fetched(name: &str) -> anyhow::Result<PathBuf> {
     let peers = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/peers");
     let assets = std::env::var_os("KUBEBUILDER_ASSETS").map(PathBuf::from);
-    let dirs = assets.into_iter().chain([
-        peers.join("kubernetes"),
-        peers.join("kubernetes-prebuilt/bin"),
-        peers,
-    ]);
+    // The Kubernetes built from source runs with the CoreDNS built from source.
+    let built = peers.join("kubernetes");
+    let kubernetes = if built.is_dir() {
+        built
+    } else {
+        peers.join("kubernetes-prebuilt/bin")
+    };
+    let dirs = assets.into_iter().chain([kubernetes, peers]);
     let mut found = dirs.map(|dir| dir.join(name));
     let found = found.find(|path| path.is_file());
     let found = found.with_context(|| {

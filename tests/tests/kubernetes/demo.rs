@@ -141,19 +141,24 @@ fn shows_mutual_tls(printed: &str) -> bool {
 }
 
 #[test]
-fn the_demo_shows_mtls_requests_until_ctrl_c() -> anyhow::Result<()> {
-    let should_interrupt = |_: &Path, printed: &str| shows_mutual_tls(printed);
-    let (exit, printed) = run_and_interrupt("a picture shows mutual TLS", should_interrupt)?;
-    ensure!(exit.success(), "{exit}: {printed}");
-    ensure!(
-        printed.ends_with("The cluster has been removed.\n"),
-        "{printed}"
-    );
-    Ok(())
-}
-
-#[test]
 fn ctrl_c_during_startup_cleans_up() -> anyhow::Result<()> {
     let should_interrupt = |directory: &Path, _: &str| directory.join("log/kubelet.log").exists();
     run_and_interrupt("the node is started", should_interrupt).map(drop)
+}
+
+/// In CI, `calls::getting_started` covers the demo's steps.
+mod full_tier {
+    use super::*;
+
+    #[test]
+    fn the_demo_shows_mtls_requests_until_ctrl_c() -> anyhow::Result<()> {
+        let should_interrupt = |_: &Path, printed: &str| shows_mutual_tls(printed);
+        let (exit, printed) = run_and_interrupt("a picture shows mutual TLS", should_interrupt)?;
+        ensure!(exit.success(), "{exit}: {printed}");
+        ensure!(
+            printed.ends_with("The cluster has been removed.\n"),
+            "{printed}"
+        );
+        Ok(())
+    }
 }

@@ -15,13 +15,11 @@ use kube::{Api, Client};
 use maille_tests::binaries::Binaries;
 use maille_tests::cluster::{Cluster, TRUST_DOMAIN};
 use maille_tests::kubernetes::{Kubernetes, NODE_ADDRESS};
-use maille_tests::{process, wait};
+use maille_tests::{process, tier, wait};
 use serde_json::{Value, json};
 
 use crate::sync::SETTLE_TIMEOUT;
 
-/// The number of random pods.
-const PODS: usize = 1_000;
 /// The test proves little unless this percentage of the pods is valid before injection.
 const MIN_VALID_PERCENT: usize = 70;
 const CONCURRENCY: usize = 16;
@@ -126,7 +124,8 @@ fn injection_keeps_pods_valid_and_is_idempotent_and_reversible() -> anyhow::Resu
         let client = cluster.client().await?;
         create_namespace(&client, SHOP, json!({})).await?;
         let mut random = pods::PodGenerator::new(seed);
-        let pods: Vec<Value> = (0..PODS).map(|_| random.next()).collect();
+        let count = tier::short_or_full(250, 1_000);
+        let pods: Vec<Value> = (0..count).map(|_| random.next()).collect();
         let injected = run_filter(cluster.directory(), "inject", &pods).await?;
         let again = run_filter(cluster.directory(), "inject", &injected).await?;
         let restored = run_filter(cluster.directory(), "uninject", &injected).await?;
@@ -161,9 +160,9 @@ fn injection_keeps_pods_valid_and_is_idempotent_and_reversible() -> anyhow::Resu
             plain.len(),
             meshed.iter().filter(|pod| is_injected(pod)).count(),
         );
-        eprintln!("{valid} of {PODS} pods are valid, and {sidecars} of those have a sidecar");
+        eprintln!("{valid} of {count} pods are valid, and {sidecars} of those have a sidecar");
         ensure!(
-            valid * 100 >= PODS * MIN_VALID_PERCENT,
+            valid * 100 >= count * MIN_VALID_PERCENT,
             "too few pods are valid"
         );
         ensure!(sidecars * 10 >= valid * 9, "too few have a sidecar");

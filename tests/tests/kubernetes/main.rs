@@ -1,7 +1,7 @@
 //! End-to-end tests on a real Kubernetes cluster, with a real kubelet and pods.
 //!
-//! Tests start in name order. Those in `calls` need the machine to themselves, and sort first so
-//! that they wait for no other test. `catalog_of_workloads` is the longest, and comes next.
+//! The tests in `calls` need the machine to themselves, so `tests/run` runs them first, one at a
+//! time. Those in a module named `full_tier` run only in `make test-all`.
 
 mod calls;
 mod catalog_of_workloads;

@@ -93,49 +93,55 @@ fn scaling_down_loses_no_data() -> anyhow::Result<()> {
     })
 }
 
-/// Follows `docs/guides/backup-and-restore.md`.
-#[test]
-fn the_mesh_recovers_from_one_remaining_volume() -> anyhow::Result<()> {
-    Kubernetes::shared(async |cluster| {
-        prepare_namespace(cluster).await?;
-        cluster.load_product().await?;
-        install(cluster, json!({})).await?;
-        wait_for_voters(cluster, 3).await?;
-        write_service(cluster, "before").await?;
+/// In CI, `recovery` in the `mesh` suite covers `maille-controller recover`.
+mod full_tier {
+    use super::*;
 
-        let system = async |command: &str| {
-            let args = ["-n", SYSTEM].into_iter().chain(command.split(' '));
-            cluster.kubectl(&args.collect::<Vec<_>>()).await
-        };
-        let container = "/spec/template/spec/containers/0";
-        let idle = json!([
-            {"op": "replace", "path": format!("{container}/args"), "value": ["idle"]},
-            {"op": "remove", "path": format!("{container}/livenessProbe")},
-        ]);
-        system(&format!(
-            "patch statefulset maille-controller --type=json -p {idle}"
-        ))
-        .await?;
-        let restart = "delete pod -l app.kubernetes.io/name=maille-controller";
-        system(restart).await?;
-        let recover = "exec maille-controller-0 -c controller -- maille-controller recover --config=/etc/maille/controller.yaml";
-        let plan = wait::until_slow("the first controller is idle", SETTLE_TIMEOUT, async || {
-            system(recover).await
-        });
-        let plan = plan.await?;
-        ensure!(plan.contains("maille-controller-2 ("), "{plan}");
-        system(&format!("{recover} --yes")).await?;
-        for lost in [1, 2] {
-            let volume = format!("volumes/data-maille-controller-{lost}/controller");
-            std::fs::remove_dir_all(cluster.directory().join(volume))?;
-        }
-        system("rollout undo statefulset/maille-controller").await?;
-        system(restart).await?;
-        wait_for_rollout(cluster).await?;
-        wait_for_voters(cluster, 3).await?;
-        write_service(cluster, "later").await?;
-        let names = service_names(cluster).await?;
-        ensure!(names == ["before", "later"], "only {names:?} remain");
-        Ok(())
-    })
+    /// Follows `docs/guides/backup-and-restore.md`.
+    #[test]
+    fn the_mesh_recovers_from_one_remaining_volume() -> anyhow::Result<()> {
+        Kubernetes::shared(async |cluster| {
+            prepare_namespace(cluster).await?;
+            cluster.load_product().await?;
+            install(cluster, json!({})).await?;
+            wait_for_voters(cluster, 3).await?;
+            write_service(cluster, "before").await?;
+
+            let system = async |command: &str| {
+                let args = ["-n", SYSTEM].into_iter().chain(command.split(' '));
+                cluster.kubectl(&args.collect::<Vec<_>>()).await
+            };
+            let container = "/spec/template/spec/containers/0";
+            let idle = json!([
+                {"op": "replace", "path": format!("{container}/args"), "value": ["idle"]},
+                {"op": "remove", "path": format!("{container}/livenessProbe")},
+            ]);
+            system(&format!(
+                "patch statefulset maille-controller --type=json -p {idle}"
+            ))
+            .await?;
+            let restart = "delete pod -l app.kubernetes.io/name=maille-controller";
+            system(restart).await?;
+            let recover = "exec maille-controller-0 -c controller -- maille-controller recover --config=/etc/maille/controller.yaml";
+            let plan =
+                wait::until_slow("the first controller is idle", SETTLE_TIMEOUT, async || {
+                    system(recover).await
+                });
+            let plan = plan.await?;
+            ensure!(plan.contains("maille-controller-2 ("), "{plan}");
+            system(&format!("{recover} --yes")).await?;
+            for lost in [1, 2] {
+                let volume = format!("volumes/data-maille-controller-{lost}/controller");
+                std::fs::remove_dir_all(cluster.directory().join(volume))?;
+            }
+            system("rollout undo statefulset/maille-controller").await?;
+            system(restart).await?;
+            wait_for_rollout(cluster).await?;
+            wait_for_voters(cluster, 3).await?;
+            write_service(cluster, "later").await?;
+            let names = service_names(cluster).await?;
+            ensure!(names == ["before", "later"], "only {names:?} remain");
+            Ok(())
+        })
+    }
 }

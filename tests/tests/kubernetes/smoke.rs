@@ -33,11 +33,6 @@ metadata: {name: web}
 spec: {selector: {app: web}, ports: [{port: 80, targetPort: 8080}]}
 "#;
 
-#[test]
-fn pods_run_and_are_reachable_by_service_name() -> anyhow::Result<()> {
-    Kubernetes::shared(async |cluster| serve(cluster).await)
-}
-
 async fn serve(cluster: &Kubernetes) -> anyhow::Result<()> {
     cluster.apply(WEB).await?;
     cluster
@@ -61,4 +56,14 @@ async fn serve(cluster: &Kubernetes) -> anyhow::Result<()> {
         "unexpected response: {response:?}"
     );
     Ok(())
+}
+
+/// In CI, every test with pods covers this.
+mod full_tier {
+    use super::*;
+
+    #[test]
+    fn pods_run_and_are_reachable_by_service_name() -> anyhow::Result<()> {
+        Kubernetes::shared(async |cluster| serve(cluster).await)
+    }
 }

@@ -240,41 +240,46 @@ fn check_replaced(pods: &PodWatcher, expected: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-#[test]
-fn envoy_and_native_sidecars_lose_no_request_when_pods_are_replaced() -> anyhow::Result<()> {
-    Kubernetes::exclusive(async |cluster| {
-        install(cluster).await?;
-        let mut pods = cluster.watch_pods(ENVOY).await?;
-        deploy_workloads(cluster).await?;
-        let before = wait_for_responses(cluster, 20).await?;
-        check_pod_stats(cluster).await?;
-        check_headless_services(cluster).await?;
+/// In CI, `endpoints` and `faults` cover Envoy in pods, and the `demo` suite Envoy as a server.
+mod full_tier {
+    use super::*;
 
-        for (namespace, workload) in [
-            (ENVOY, "deployment/api"),
-            (ENVOY, "statefulset/db"),
-            (NATIVE, "statefulset/db"),
-        ] {
-            let restart = ["-n", namespace, "rollout", "restart", workload];
-            cluster.kubectl(&restart).await?;
-        }
-        let replaced = |pods: &PodWatcher| check_replaced(pods, 2);
-        pods.until("all pods are replaced", TIMEOUT, replaced)
-            .await?;
-        let after = wait_for_responses(cluster, 20).await?;
-        ensure!(after == before, "{} requests failed", after - before);
-        for namespace in [NATIVE, ENVOY] {
-            cluster.await_rollout(namespace, "statefulset/db").await?;
-        }
-        check_headless_services(cluster).await?;
+    #[test]
+    fn envoy_and_native_sidecars_lose_no_request_when_pods_are_replaced() -> anyhow::Result<()> {
+        Kubernetes::exclusive(async |cluster| {
+            install(cluster).await?;
+            let mut pods = cluster.watch_pods(ENVOY).await?;
+            deploy_workloads(cluster).await?;
+            let before = wait_for_responses(cluster, 20).await?;
+            check_pod_stats(cluster).await?;
+            check_headless_services(cluster).await?;
 
-        kill_envoy(cluster, &mut pods, "api").await?;
-        let after = wait_for_responses(cluster, 20).await?;
-        ensure!(after == before, "{} requests failed", after - before);
+            for (namespace, workload) in [
+                (ENVOY, "deployment/api"),
+                (ENVOY, "statefulset/db"),
+                (NATIVE, "statefulset/db"),
+            ] {
+                let restart = ["-n", namespace, "rollout", "restart", workload];
+                cluster.kubectl(&restart).await?;
+            }
+            let replaced = |pods: &PodWatcher| check_replaced(pods, 2);
+            pods.until("all pods are replaced", TIMEOUT, replaced)
+                .await?;
+            let after = wait_for_responses(cluster, 20).await?;
+            ensure!(after == before, "{} requests failed", after - before);
+            for namespace in [NATIVE, ENVOY] {
+                cluster.await_rollout(namespace, "statefulset/db").await?;
+            }
+            check_headless_services(cluster).await?;
 
-        run_job(cluster, &mut pods).await?;
-        let delete = ["delete", "namespace", ENVOY, "--wait=false"];
-        cluster.kubectl(&delete).await?;
-        pods.await_clean_exit(TIMEOUT).await
-    })
+            kill_envoy(cluster, &mut pods, "api").await?;
+            let after = wait_for_responses(cluster, 20).await?;
+            ensure!(after == before, "{} requests failed", after - before);
+
+            run_job(cluster, &mut pods).await?;
+            let delete = ["delete", "namespace", ENVOY, "--wait=false"];
+            cluster.kubectl(&delete).await?;
+            pods.await_clean_exit(TIMEOUT).await
+        })
+    }
 }

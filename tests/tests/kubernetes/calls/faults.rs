@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
 use kube::api::{EvictParams, PostParams};
 use maille_tests::kubernetes::{Kubernetes, caller, find_process, server, server_pod};
-use maille_tests::{tier, wait};
+use maille_tests::wait;
 use rustix::process::{Signal, kill_process};
 use serde_json::{Value, json};
 
@@ -45,14 +45,12 @@ const POD_CREATE_INTERVAL: Duration = Duration::from_millis(100);
 /// Time for a restarted sidecar to serve again.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
-
-/// Returns how long the controllers are down or unreachable.
-fn outage() -> Duration {
-    Duration::from_secs(tier::short_or_full(15, 30))
-}
+/// How long the controllers are down or unreachable.
+const OUTAGE: Duration = Duration::from_secs(30);
+const API_SERVER_OUTAGE: Duration = Duration::from_secs(120);
 
 /// A fault to inject into the cluster.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fault {
     ApplicationReplaced,
     ControllersReplaced,
@@ -98,15 +96,14 @@ impl Fault {
                 let before = response_count(cluster, VICTIM.1).await?;
                 cluster.kill_component("kube-apiserver").await?;
                 kill_process(find_process(VICTIM.1, "maille-proxy")?, Signal::KILL)?;
-                let seconds = tier::short_or_full(50, 120);
-                tokio::time::sleep(Duration::from_secs(seconds)).await;
+                tokio::time::sleep(API_SERVER_OUTAGE).await;
                 cluster.start_api_server()?;
                 let poll = async || response_count(cluster, VICTIM.1).await;
                 let now = wait::until_slow("the API server responds", SETTLE_TIMEOUT, poll).await?;
                 // Half of the requests sent during the outage: more than can have succeeded since
                 // it ended.
                 ensure!(
-                    now > before + 5 * seconds,
+                    now > before + 5 * API_SERVER_OUTAGE.as_secs(),
                     "{now} responses, {before} before"
                 );
             }
@@ -174,7 +171,7 @@ async fn without_controllers(cluster: &Kubernetes) -> anyhow::Result<()> {
     .await?;
     // Requests may fail only until the sidecar is back.
     let lost = failure_count(&cluster.client_tally(SHOP, VICTIM.1).await?)?;
-    tokio::time::sleep(outage()).await;
+    tokio::time::sleep(OUTAGE).await;
     let later = failure_count(&cluster.client_tally(SHOP, VICTIM.1).await?)?;
     ensure!(
         later == lost,
@@ -277,7 +274,7 @@ async fn partition_controller(cluster: &Kubernetes) -> anyhow::Result<()> {
         rule("-I", chain).await?;
     }
     let replaced = replace_app_pods(cluster).await;
-    tokio::time::sleep(outage()).await;
+    tokio::time::sleep(OUTAGE).await;
     for chain in ["INPUT", "OUTPUT"] {
         rule("-D", chain).await?;
     }
@@ -392,22 +389,14 @@ async fn stop_explorers(cluster: &Kubernetes) -> anyhow::Result<()> {
     Ok(())
 }
 
-#[test]
-fn no_fault_fails_a_request() -> anyhow::Result<()> {
+/// Injects the faults in turn, and checks that no request fails.
+fn check_faults(faults: &[Fault]) -> anyhow::Result<()> {
     Kubernetes::exclusive(async |cluster| {
         set_up(cluster).await?;
         let mut lost = Vec::new();
         let mut before = counts(cluster).await?;
-        for fault in [
-            ApplicationReplaced,
-            ControllersReplaced,
-            LeaderDeleted,
-            ControllersEvicted,
-            ControllerPartitioned,
-            NoApiServer,
-            NoController,
-        ] {
-            if matches!(fault, NoController) {
+        for &fault in faults {
+            if fault == NoController {
                 stop_explorers(cluster).await?;
             }
             fault
@@ -429,6 +418,32 @@ fn no_fault_fails_a_request() -> anyhow::Result<()> {
             before = after;
         }
         ensure!(lost.is_empty(), "{}", lost.join("\n"));
+        if !faults.contains(&NoController) {
+            stop_explorers(cluster).await?;
+        }
         Ok(())
     })
+}
+
+#[test]
+fn no_request_fails_while_pods_and_controllers_are_replaced() -> anyhow::Result<()> {
+    check_faults(&[ApplicationReplaced, ControllersReplaced])
+}
+
+/// In CI, `sidecars` and `sync` cover the outages, and the `mesh` suite a partitioned controller.
+mod full_tier {
+    use super::*;
+
+    #[test]
+    fn no_fault_fails_a_request() -> anyhow::Result<()> {
+        check_faults(&[
+            ApplicationReplaced,
+            ControllersReplaced,
+            LeaderDeleted,
+            ControllersEvicted,
+            ControllerPartitioned,
+            NoApiServer,
+            NoController,
+        ])
+    }
 }

@@ -170,33 +170,40 @@ fn five_commands_enable_mtls() -> anyhow::Result<()> {
     })
 }
 
-#[test]
-fn helm_install_on_an_existing_claim_survives_restarting_all_controllers() -> anyhow::Result<()> {
-    Kubernetes::exclusive(async |cluster| {
-        cluster.load_product().await?;
-        deploy_shop(cluster).await?;
-        cluster.kubectl(&["create", "namespace", SYSTEM]).await?;
-        cluster.create_volumes(SYSTEM, &[CLAIM]).await?;
-        let claim = json!({
-            "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": CLAIM},
-            "spec": {
-                "storageClassName": "", "accessModes": ["ReadWriteMany"],
-                "resources": {"requests": {"storage": "1Gi"}},
-            },
-        });
-        cluster.apply_in(SYSTEM, vec![claim]).await?;
-        let values = json!({"trustDomain": "cluster.local", "storage": {"existingClaim": CLAIM}});
-        install(cluster, values).await?;
-        cluster.maille(&["check"]).await?;
-        mesh_shop(cluster, "annotate").await?;
+/// In CI, `install` covers Helm and controllers that restart on their volumes.
+mod full_tier {
+    use super::*;
 
-        let before = members(cluster).await?;
-        let name = "app.kubernetes.io/name=maille-controller";
-        let delete_all = ["-n", SYSTEM, "delete", "pod", "-l", name];
-        cluster.kubectl(&delete_all).await?;
-        wait_for_rollout(cluster).await?;
-        let now = members(cluster).await?;
-        ensure!(now == before, "{before:?} became {now:?}");
-        check_no_failures(cluster).await
-    })
+    #[test]
+    fn helm_install_on_an_existing_claim_survives_restarting_all_controllers() -> anyhow::Result<()>
+    {
+        Kubernetes::exclusive(async |cluster| {
+            cluster.load_product().await?;
+            deploy_shop(cluster).await?;
+            cluster.kubectl(&["create", "namespace", SYSTEM]).await?;
+            cluster.create_volumes(SYSTEM, &[CLAIM]).await?;
+            let claim = json!({
+                "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": CLAIM},
+                "spec": {
+                    "storageClassName": "", "accessModes": ["ReadWriteMany"],
+                    "resources": {"requests": {"storage": "1Gi"}},
+                },
+            });
+            cluster.apply_in(SYSTEM, vec![claim]).await?;
+            let values =
+                json!({"trustDomain": "cluster.local", "storage": {"existingClaim": CLAIM}});
+            install(cluster, values).await?;
+            cluster.maille(&["check"]).await?;
+            mesh_shop(cluster, "annotate").await?;
+
+            let before = members(cluster).await?;
+            let name = "app.kubernetes.io/name=maille-controller";
+            let delete_all = ["-n", SYSTEM, "delete", "pod", "-l", name];
+            cluster.kubectl(&delete_all).await?;
+            wait_for_rollout(cluster).await?;
+            let now = members(cluster).await?;
+            ensure!(now == before, "{before:?} became {now:?}");
+            check_no_failures(cluster).await
+        })
+    }
 }
