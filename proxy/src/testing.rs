@@ -20,13 +20,15 @@ use tempfile::NamedTempFile;
 use tracing::subscriber::{DefaultGuard, NoSubscriber};
 use tracing::{Dispatch, Level};
 
-/// Returns the data directory written by a sidecar of the last release. Tests only read it.
-pub(crate) fn released_data_directory() -> &'static std::path::Path {
-    concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../tests/fixtures/release/sidecar"
-    )
-    .as_ref()
+/// Returns the data directories that a role, `sidecar` or `gateway`, wrote in each release that has
+/// it. Tests only read them.
+pub(crate) fn released_data_directories(role: &str) -> Vec<std::path::PathBuf> {
+    let releases = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/fixtures/releases");
+    let releases = std::fs::read_dir(releases).unwrap();
+    let directories = releases.map(|release| release.unwrap().path().join(role));
+    let directories: Vec<_> = directories.filter(|path| path.is_dir()).collect();
+    assert!(!directories.is_empty(), "no release has a {role}");
+    directories
 }
 
 /// Captures the current thread's log output until dropped.

@@ -6,6 +6,43 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
+/// A released version, which the tests guard and upgrade from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Release {
+    /// The name in the changelog. The binaries of 0.2.0 report the version 0.1.0.
+    pub version: &'static str,
+    /// The highest feature level that the release supports.
+    pub level: u32,
+}
+
+impl Release {
+    pub const V0_1_0: Release = Release {
+        version: "0.1.0",
+        level: 1,
+    };
+    pub const V0_2_0: Release = Release {
+        version: "0.2.0",
+        level: 2,
+    };
+    /// Every release, oldest first.
+    pub const ALL: [Release; 2] = [Release::V0_1_0, Release::V0_2_0];
+    /// The newest release.
+    pub const LAST: Release = Release::ALL[Release::ALL.len() - 1];
+
+    /// Resolves a path in the recording of the release's stored state and public surface.
+    pub fn recording(self, path: &str) -> PathBuf {
+        repository(&format!("tests/fixtures/releases/{}/{path}", self.version))
+    }
+
+    /// Resolves a path in the release's source tree, such as that of a chart.
+    ///
+    /// # Panics
+    /// If `tests/peers/fetch released` has not unpacked it.
+    pub fn source(self, path: &str) -> PathBuf {
+        peer("released", &format!("released/{}/source", self.version)).join(path)
+    }
+}
+
 /// The four binaries of one build.
 #[derive(Debug)]
 pub struct Binaries {
@@ -25,13 +62,13 @@ impl Binaries {
         })
     }
 
-    /// Returns the binaries of the last release.
+    /// Returns the binaries of a release.
     ///
     /// # Panics
     /// If `tests/peers/fetch released` has not built them.
-    pub fn released() -> Binaries {
+    pub fn released(release: Release) -> Binaries {
         Binaries {
-            directory: peer("released", "released"),
+            directory: peer("released", &format!("released/{}", release.version)),
         }
     }
 

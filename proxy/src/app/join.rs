@@ -181,8 +181,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn controllers_saved_by_the_last_release_are_readable() {
-        let directory = crate::testing::released_data_directory();
+    async fn controllers_saved_by_each_release_are_readable() {
         let check = |found: Vec<HostPort>| {
             let mut found: Vec<String> = found.iter().map(HostPort::to_string).collect();
             found.sort();
@@ -191,9 +190,12 @@ mod tests {
                 [1, 2, 3].map(|host| format!("127.61.16.{host}:4700"))
             );
         };
-        check(token_controllers(None, &directory.join("controllers")).unwrap());
-        let members = Controllers::new(Vec::new()).persisted_in(directory.join("members"));
-        check(members.shuffled().await);
+        let directories = ["sidecar", "gateway"].map(crate::testing::released_data_directories);
+        for directory in directories.concat() {
+            check(token_controllers(None, &directory.join("controllers")).unwrap());
+            let members = Controllers::new(Vec::new()).persisted_in(directory.join("members"));
+            check(members.shuffled().await);
+        }
     }
 
     #[test]

@@ -166,28 +166,55 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::identity::IdentityStore;
-    use crate::testing::released_data_directory;
+    use crate::snapshot::Snapshot;
+    use crate::testing::released_data_directories;
     use crate::xds::state::XdsState;
 
-    #[test]
-    fn loads_the_identity_and_config_stored_by_the_last_release() {
-        let directory = released_data_directory();
+    /// Loads the identity and every resource of a data directory, as at a time when they were valid.
+    fn restore(
+        directory: &Path,
+        [account, workload]: [&str; 2],
+        gateway: Option<&str>,
+    ) -> Arc<Snapshot> {
         let credentials = IdentityStore::new(directory).load().unwrap().unwrap();
         let identity = credentials.identity.clone();
-        assert_eq!(&*identity, "spiffe://mesh.test/ns/shop/sa/web");
+        assert_eq!(
+            *identity,
+            format!("spiffe://mesh.test/ns/shop/sa/{account}")
+        );
 
         let while_valid = credentials.not_before;
         let saved = ConfigCache::new(directory).load(&identity, while_valid);
         let saved = saved.unwrap().unwrap();
         let stored = saved.resources.len();
-        let mut state = XdsState::new(identity, "in/shop/web".into(), "roots/mesh.test".into());
+        let inbound = format!("in/shop/{workload}").into();
+        let mut state = XdsState::new(identity, inbound, "roots/mesh.test".into());
+        if let Some(name) = gateway {
+            state.serve_gateway("shop", name);
+        }
         state.restore(saved.version, saved.resources);
         // `restore` skips a resource that it cannot read.
         let restored = TypeUrl::ALL.map(|kind| state.store().by_type(kind).len());
-        assert_eq!(restored.iter().sum::<usize>(), stored);
-        let snapshot = state.snapshot();
-        assert!(snapshot.inbound.is_some());
-        assert!(snapshot.routes.contains_key("shop/api:80"));
-        assert!(snapshot.endpoints.contains_key("shop/api:80"));
+        assert_eq!(restored.iter().sum::<usize>(), stored, "{directory:?}");
+        state.snapshot()
+    }
+
+    #[test]
+    fn loads_the_identity_and_config_stored_by_each_released_sidecar() {
+        for directory in released_data_directories("sidecar") {
+            let snapshot = restore(&directory, ["web", "web"], None);
+            assert!(snapshot.inbound.is_some());
+            assert!(snapshot.routes.contains_key("shop/api:80"));
+            assert!(snapshot.endpoints.contains_key("shop/api:80"));
+        }
+    }
+
+    #[test]
+    fn loads_the_identity_and_config_stored_by_each_released_gateway() {
+        for directory in released_data_directories("gateway") {
+            let snapshot = restore(&directory, ["edge-maille", "edge-1"], Some("edge"));
+            assert!(snapshot.gateway.is_some());
+            assert!(snapshot.endpoints.contains_key("shop/api:80"));
+        }
     }
 }

@@ -1,6 +1,9 @@
-//! Names every public item of the released `xds-api`, so that removing one is a compile error.
+//! Names every public item of the released versions of `xds-api`, so that removing one is a
+//! compile error. This file has those of 0.1.0, and a module has the additions of each later release.
 //! `surface::protocols` covers the generated messages and services.
 #![allow(unused, deprecated, reason = "the items only have to exist")]
+
+mod v0_2_0;
 
 use xds_api::envoy::config::cluster::v3::Cluster;
 use xds_api::type_url::TypeUrl;

@@ -1,14 +1,26 @@
-//! Compatibility with the last release: what it stored still opens, and nothing of its public
-//! surface is gone. The recordings are in `tests/fixtures/release`.
+//! Compatibility with every release: what it stored still opens, and nothing of its public surface
+//! is gone. The recordings are in `tests/fixtures/releases`.
 
 mod library;
 mod stored_state;
 mod surface;
 
-use std::path::PathBuf;
+use std::collections::BTreeSet;
+use std::ffi::OsString;
 
-use maille_tests::binaries::repository;
+use anyhow::ensure;
+use maille_tests::binaries::{Release, repository};
 
-fn fixture(name: &str) -> PathBuf {
-    repository("tests/fixtures/release").join(name)
+#[test]
+fn every_recording_is_guarded() -> anyhow::Result<()> {
+    let mut recorded = BTreeSet::new();
+    for entry in std::fs::read_dir(repository("tests/fixtures/releases"))? {
+        recorded.insert(entry?.file_name());
+    }
+    let listed = Release::ALL.map(|release| OsString::from(release.version));
+    ensure!(
+        recorded == listed.into(),
+        "`Release::ALL` must list exactly {recorded:?}"
+    );
+    Ok(())
 }

@@ -1,32 +1,45 @@
-//! Today's controller opens the data directories and the backup that the release wrote.
+//! Today's controller opens the data directories and the backup that each release wrote.
 //!
-//! The proxy's unit tests open the sidecar's data directory: its certificate has long expired, and
-//! only they can choose the time.
+//! The proxy's unit tests open the proxies' data directories: their certificates have long expired,
+//! and only they can choose the time.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use maille_tests::binaries::Binaries;
-use maille_tests::mesh::service;
+use maille_tests::binaries::{Binaries, Release};
+use maille_tests::gateway::EdgeClient;
+use maille_tests::mesh::{self, service};
 use maille_tests::process::{self, Process};
 use maille_tests::wait;
+use rustls::{ClientConfig, RootCertStore};
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::fixture;
-
 const CONTROLLERS: [&str; 3] = ["c1", "c2", "c3"];
+/// The first feature level with gateways, Secrets and JWT policies.
+const GATEWAY_LEVEL: u32 = 2;
+/// The listener `https` of the recorded Gateway.
+const GATEWAY_ADDRESS: &str = "127.61.16.7:8443";
 /// For a start, an election, or a command.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An unpacked copy of the recorded cluster. Its configuration files have relative paths.
-struct Recording(TempDir);
+struct Recording {
+    release: Release,
+    directory: TempDir,
+}
 
 impl Recording {
-    async fn unpack() -> anyhow::Result<Recording> {
-        let recording = Recording(tempfile::tempdir()?);
-        let archive = fixture("state.tar.gz");
+    async fn unpack(release: Release) -> anyhow::Result<Recording> {
+        let recording = Recording {
+            release,
+            directory: tempfile::tempdir()?,
+        };
+        let archive = release.recording("state.tar.gz");
         let arguments = ["--no-same-owner", "-xzf", &archive.to_string_lossy()];
         recording.run(Path::new("tar"), &arguments).await?;
         Ok(recording)
@@ -34,7 +47,10 @@ impl Recording {
 
     /// The arguments with which `env` runs a program in the recording's directory.
     fn in_directory(&self, program: &Path, arguments: &[&str]) -> Vec<String> {
-        let (directory, program) = (self.0.path().to_string_lossy(), program.to_string_lossy());
+        let (directory, program) = (
+            self.directory.path().to_string_lossy(),
+            program.to_string_lossy(),
+        );
         let words = [&["-C", &directory, &program], arguments].concat();
         words.into_iter().map(str::to_owned).collect()
     }
@@ -67,12 +83,12 @@ impl Recording {
     fn start(&self, name: &str) -> anyhow::Result<Process> {
         let arguments = ["run", "--config", &format!("{name}.yaml")];
         let arguments = self.in_directory(&Binaries::get().controller(), &arguments);
-        Process::start(name, self.0.path(), Path::new("env"), &arguments)
+        Process::start(name, self.directory.path(), Path::new("env"), &arguments)
     }
 
     /// Returns what the release printed when the state was recorded.
     fn expected(&self, name: &str) -> anyhow::Result<String> {
-        let path = self.0.path().join("expected").join(name);
+        let path = self.directory.path().join("expected").join(name);
         Ok(std::fs::read_to_string(path)?)
     }
 
@@ -104,9 +120,50 @@ impl Recording {
         ensure!(recorded.is_some() && end(&log) >= recorded, "{log}");
 
         let new = service("new", "new", "http").to_string();
-        std::fs::write(self.0.path().join("new.json"), new)?;
+        std::fs::write(self.directory.path().join("new.json"), new)?;
         self.cli(controller, "apply -f new.json").await?;
         self.cli(controller, "delete -f new.json").await.map(drop)
+    }
+
+    /// Checks that a new gateway serves the recorded Secret, whose key the controllers must unseal,
+    /// and accepts a token that only the keys fetched before the recording can verify.
+    async fn verify_keys(&self, controller: &str) -> anyhow::Result<()> {
+        if self.release.level < GATEWAY_LEVEL {
+            return Ok(());
+        }
+        let token = self
+            .json(controller, "token create -n shop -s edge-maille")
+            .await?;
+        let config = json!({
+            "joinToken": token["token"], "dataDir": "gateway", "gateway": {"name": "edge"},
+            "workload": {"namespace": "shop", "name": "edge-2", "addresses": ["127.61.16.7"]},
+            "listen": {"mesh": [], "admin": "127.61.16.7:4790", "metrics": []},
+        });
+        let directory = self.directory.path();
+        std::fs::write(directory.join("gateway.yaml"), config.to_string())?;
+        let arguments = ["gateway", "--config", "gateway.yaml"];
+        let arguments = self.in_directory(&Binaries::get().proxy(), &arguments);
+        let gateway = Process::start("gateway", directory, Path::new("env"), &arguments)?;
+
+        let config_map = self.json(controller, "get configmap roots -n shop").await?;
+        let root = config_map["data"]["ca.crt"]
+            .as_str()
+            .context("the ConfigMap has no root")?;
+        let mut roots = RootCertStore::empty();
+        roots.add(CertificateDer::from_pem_slice(root.as_bytes())?)?;
+        let tls = ClientConfig::builder()
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        let client = EdgeClient::https(GATEWAY_ADDRESS.parse()?, Arc::new(tls));
+        let rejected = client.await_status("GET /old", 401).await;
+        rejected.with_context(|| gateway.tail())?;
+
+        let mut request = mesh::request("GET /old")?;
+        let bearer = format!("Bearer {}", self.expected("token")?).parse()?;
+        request.headers_mut().insert("authorization", bearer);
+        let response = client.connect().await?.send(request).await?;
+        ensure!(response.status == 308, "{response:?}");
+        Ok(())
     }
 }
 
@@ -115,7 +172,13 @@ fn stored_objects(list: &Value) -> anyhow::Result<Value> {
     let items = list["items"].as_array().context("a list has items")?;
     let stored = |item: &Value| {
         let addresses = &item["status"]["virtualIPs"];
-        json!([item["kind"], item["metadata"], item["spec"], addresses])
+        json!([
+            item["kind"],
+            item["metadata"],
+            item["spec"],
+            item["data"],
+            addresses
+        ])
     };
     Ok(items.iter().map(stored).collect())
 }
@@ -133,19 +196,26 @@ fn covers(found: &Value, expected: &Value) -> bool {
     }
 }
 
-/// One test, because its three parts share the addresses that the Raft membership records.
+/// One test, because all its parts share the addresses that the Raft membership records.
 #[tokio::test]
 async fn the_released_data_directories_and_backup_open_without_loss() -> anyhow::Result<()> {
-    each_controller_alone_has_the_recorded_mesh().await?;
-    the_cluster_resumes().await?;
-    the_backup_is_restored().await
+    for release in Release::ALL {
+        let opened = async {
+            each_controller_alone_has_the_recorded_mesh(release).await?;
+            the_cluster_resumes(release).await?;
+            the_backup_is_restored(release).await
+        };
+        opened.await.context(release.version)?;
+    }
+    Ok(())
 }
 
 /// Without a quorum, a controller can neither repair itself from a peer nor expire a lease.
-async fn each_controller_alone_has_the_recorded_mesh() -> anyhow::Result<()> {
-    let recording = Recording::unpack().await?;
+async fn each_controller_alone_has_the_recorded_mesh(release: Release) -> anyhow::Result<()> {
+    let recording = Recording::unpack(release).await?;
     let recorded = &recording.expected_json("status.json")?[0];
     ensure!(recorded["meshHash"].is_string(), "{recorded}");
+    ensure!(recorded["featureLevel"] == release.level, "{recorded}");
     // At one feature level, every release translates the mesh into the same bytes.
     let hashes = |status: &Value| json!([status["meshHash"], status["resourceHashes"]]);
     for name in CONTROLLERS {
@@ -161,23 +231,27 @@ async fn each_controller_alone_has_the_recorded_mesh() -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn the_cluster_resumes() -> anyhow::Result<()> {
-    let recording = Recording::unpack().await?;
+async fn the_cluster_resumes(release: Release) -> anyhow::Result<()> {
+    let recording = Recording::unpack(release).await?;
     let processes = CONTROLLERS.map(|name| recording.start(name));
     let processes = processes.into_iter().collect::<anyhow::Result<Vec<_>>>()?;
     for process in &processes {
         let verified = recording.verify(process.name()).await;
         verified.with_context(|| process.tail())?;
     }
+    recording.verify_keys(CONTROLLERS[0]).await?;
+    // Only the operator, a newer object or seven days raise the level.
+    let status = recording.json(CONTROLLERS[0], "status").await?;
+    ensure!(status[0]["featureLevel"] == release.level, "{status}");
     Ok(())
 }
 
-async fn the_backup_is_restored() -> anyhow::Result<()> {
-    let recording = Recording::unpack().await?;
+async fn the_backup_is_restored(release: Release) -> anyhow::Result<()> {
+    let recording = Recording::unpack(release).await?;
     let config = "{name: restored, dataDir: restored, secrets: new, trustDomain: mesh.test, \
         bootstrapExpect: 1, listen: {xds: '127.61.16.1:4700', peers: '127.61.16.1:4701', \
         admin: '127.61.16.1:4702', health: '127.61.16.1:4704'}}";
-    std::fs::write(recording.0.path().join("restored.yaml"), config)?;
+    std::fs::write(recording.directory.path().join("restored.yaml"), config)?;
     let init =
         "init --secrets new --admin-dir admin --trust-domain mesh.test --keep-kek-of secrets";
     recording.controller(init).await?;
@@ -185,5 +259,6 @@ async fn the_backup_is_restored() -> anyhow::Result<()> {
     recording.controller(restore).await?;
     let process = recording.start("restored")?;
     let verified = recording.verify("restored").await;
-    verified.with_context(|| process.tail())
+    verified.with_context(|| process.tail())?;
+    recording.verify_keys("restored").await
 }

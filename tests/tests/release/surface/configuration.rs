@@ -4,16 +4,19 @@
 use std::process::Command;
 
 use anyhow::ensure;
-use maille_tests::binaries::Binaries;
+use maille_tests::binaries::{Binaries, Release};
 
-use super::{Lines, add_key_paths, check};
-use crate::fixture;
+use super::{Lines, add_key_paths, check_release};
 
 #[test]
 fn no_configuration_field_is_gone() -> anyhow::Result<()> {
+    Release::ALL.into_iter().try_for_each(check_files)
+}
+
+fn check_files(release: Release) -> anyhow::Result<()> {
     let binaries = Binaries::get();
     let mut lines = Lines::new();
-    for entry in std::fs::read_dir(fixture("config"))? {
+    for entry in std::fs::read_dir(release.recording("config"))? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
         let binary = if name.starts_with("proxy") {
@@ -26,9 +29,13 @@ fn no_configuration_field_is_gone() -> anyhow::Result<()> {
             .arg(entry.path())
             .output()?;
         let errors = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "{name} is rejected: {errors}");
+        ensure!(
+            output.status.success(),
+            "{name} of {} is rejected: {errors}",
+            release.version
+        );
         let resolved = serde_saphyr::from_str(&String::from_utf8(output.stdout)?)?;
         add_key_paths(&mut lines, &format!("{name} "), &resolved);
     }
-    check("configuration", &lines)
+    check_release(release, "configuration", &lines)
 }

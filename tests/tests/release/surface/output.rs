@@ -6,34 +6,45 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use maille_tests::binaries::Release;
 use maille_tests::cluster::Cluster;
 use maille_tests::fleet::Fleet;
-use maille_tests::mesh::{self, Mesh, NAMESPACE};
+use maille_tests::mesh::{self, NAMESPACE};
 use maille_tests::sidecar::{Sidecar, SidecarKind, SidecarSpec};
 use maille_tests::{client, ports, wait};
 use serde_json::{Value, json};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpStream, UdpSocket};
 use xds_api::maille::v1::{Document, StageRequest};
 
+use super::running_mesh::RunningMesh;
 use super::{Lines, add_key_paths, check};
-use crate::fixture;
 
-/// For a load report, which comes every ten seconds.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Covers any awaited event on a busy machine.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The command lines, in the order in which they run. Words in capitals are replaced.
 const COMMANDS: &[&str] = &[
     "version",
     "check",
+    "check --list",
     "status",
+    "status --hashes",
     "members",
     "proxies",
     "proxies --config shop/caller",
     "stat -n shop",
+    "stat workload -n shop",
+    "edges -n shop",
     "routes -n shop",
+    "routes -n shop --by-path",
+    "authz -n shop",
+    "authz suggest -n shop",
     "proxy --address ADMIN status",
     "proxy --address ADMIN config",
+    "proxy --address GATEWAY status",
+    "proxy --address GATEWAY config",
+    "tap svc/guarded -n shop --denied --limit 1",
+    "tap workload/caller -n shop --path /orders --limit 1",
+    "top -n shop --duration 2s",
     "diff -f CHANGE",
     "apply -f CHANGE --dry-run",
     "apply -f CHANGE --staged 50%,100%",
@@ -54,6 +65,9 @@ const COMMANDS: &[&str] = &[
     "ca rotation",
     "snapshot save BACKUP",
     "snapshot inspect BACKUP",
+];
+/// Command lines that run next, once with the objects of each release.
+const OBJECT_COMMANDS: &[&str] = &[
     "apply -f OBJECTS",
     "get all -A",
     "get service api -n shop",
@@ -64,11 +78,15 @@ const COMMANDS: &[&str] = &[
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_json_key_or_metric_is_gone() -> anyhow::Result<()> {
-    let mesh = mesh_with_traffic().await?;
+    let running = RunningMesh::start().await?;
+    let mesh = &running.mesh;
     let mut metrics = Lines::new();
     add_metrics(&mut metrics, mesh.caller.metrics).await?;
-    add_metrics(&mut metrics, mesh.servers["app"].sidecar.metrics).await?;
-    check("json", &json_keys(&mesh).await?)?;
+    for server in mesh.servers.values() {
+        add_metrics(&mut metrics, server.sidecar.metrics).await?;
+    }
+    add_metrics(&mut metrics, running.gateway.metrics).await?;
+    check("json", &json_keys(&running).await?)?;
 
     let agent = SidecarSpec::client(NAMESPACE, "agent").with_kind(SidecarKind::Grpc);
     let agent = Sidecar::start(&mesh.cluster, agent).await?;
@@ -78,49 +96,17 @@ async fn no_json_key_or_metric_is_gone() -> anyhow::Result<()> {
     check("metrics", &metrics)
 }
 
-/// Starts a mesh and uses each feature that has metrics: an unused family is not exposed.
-async fn mesh_with_traffic() -> anyhow::Result<Mesh> {
-    let mut mesh = Mesh::start("detect", &["app"]).await?;
-    let http = mesh.add_service("app", "app").await?;
-    let empty = mesh.add_services("http", &[("empty", "none")]).await?[0];
-    let grpc = mesh.add_services("grpc", &[("rpc", "app")]).await?[0];
-    let tcp = mesh.add_services("tcp", &[("opaque", "app")]).await?[0];
-    let backend = json!({"name": "app", "port": 80});
-    let mirror = json!({"type": "RequestMirror", "requestMirror": {"backendRef": backend}});
-    let rules = json!([{"filters": [mirror], "backendRefs": [backend]}]);
-    let policy = json!({
-        "retries": {"attempts": 1, "on": ["5xx"]},
-        "ejection": {"consecutiveErrors": 1, "maxPercent": 100},
-    });
-    let objects = [mesh::route("app", &rules), mesh::policy("app", &policy)];
-    mesh.apply(&objects.join("\n---\n")).await?;
-
-    mesh::send_line(http, "GET /").await?;
-    mesh::send_line(http, "GET / x-reply-status=503").await?;
-    mesh::send_line(empty, "GET /").await?;
-    client::call_grpc(grpc, "/shop.Cart/Add").await?;
-    let mut opaque = TcpStream::connect(tcp).await?;
-    opaque.write_all(b"\0\0\0\0").await?;
-    opaque.read_to_end(&mut Vec::new()).await.ok();
-    let dns = UdpSocket::bind("127.0.0.1:0").await?;
-    let query =
-        b"\0\x01\x01\0\0\x01\0\0\0\0\0\0\x03app\x04shop\x03svc\x04mesh\x04test\0\0\x01\0\x01";
-    dns.send_to(query, mesh.caller.dns).await?;
-
-    wait::until_slow("the traffic is reported", REPORT_TIMEOUT, async || {
-        let stat = mesh.cluster.cli(&["stat", "-A", "-o", "json"]).await?;
-        ensure!(stat.stdout.contains("shop/opaque"), "{stat:?}");
-        Ok(())
-    })
-    .await?;
-    Ok(mesh)
-}
-
-async fn json_keys(mesh: &Mesh) -> anyhow::Result<Lines> {
+async fn json_keys(running: &RunningMesh) -> anyhow::Result<Lines> {
+    let mesh = &running.mesh;
     let change = mesh.cluster.path().join("change.json");
     std::fs::write(&change, mesh::policy("rpc", &json!({"timeout": "5s"})))?;
     let (mut lines, mut token) = (Lines::new(), String::new());
-    for command in COMMANDS {
+    let with =
+        |commands: &'static [&str], release| commands.iter().map(move |line| (line, release));
+    let with_objects = Release::ALL
+        .into_iter()
+        .flat_map(|release| with(OBJECT_COMMANDS, release));
+    for (command, release) in with(COMMANDS, Release::LAST).chain(with_objects) {
         if *command == "rollout" {
             start_rollout(&mesh.cluster, &change).await?;
         }
@@ -128,13 +114,18 @@ async fn json_keys(mesh: &Mesh) -> anyhow::Result<Lines> {
             "ADMIN" => mesh.caller.admin.to_string(),
             "BACKUP" => mesh.cluster.path().join("backup").display().to_string(),
             "CHANGE" => change.display().to_string(),
-            "OBJECTS" => fixture("objects.yaml").display().to_string(),
+            "GATEWAY" => running.gateway.admin.to_string(),
+            "OBJECTS" => release.recording("objects.yaml").display().to_string(),
             "TOKEN" => token.clone(),
             other => other.to_owned(),
         };
         let words: Vec<String> = command.split(' ').chain(["-ojson"]).map(replace).collect();
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        let output = mesh.cluster.cli(&words).await?;
+        let is_live = matches!(words[0], "tap" | "top");
+        let output = tokio::select! {
+            output = mesh.cluster.cli(&words) => output?,
+            error = running.repeat_requests(), if is_live => return Err(error),
+        };
         lines.insert(format!("{command}: exits {}", output.code.unwrap_or(-1)));
         for value in serde_json::Deserializer::from_str(&output.stdout).into_iter::<Value>() {
             let mut value = value.with_context(|| format!("{command}: {}", output.stdout))?;
@@ -186,7 +177,7 @@ async fn add_controller_metrics(lines: &mut Lines, cluster: &Cluster) -> anyhow:
     let _client = Fleet::start(cluster, NAMESPACE, 1, "out/app.shop:80", "rejected").await?;
     let rules = json!([{"name": "rejected", "backendRefs": [{"name": "app", "port": 80}]}]);
     cluster.apply(&mesh::route("app", &rules)).await?;
-    wait::until("the NACK is counted", REPORT_TIMEOUT, async || {
+    wait::until("the NACK is counted", TIMEOUT, async || {
         add_metrics(lines, cluster.controllers[0].address("health")).await?;
         ensure!(lines.iter().any(|line| line.contains("_nacks_")));
         Ok(())
@@ -215,9 +206,15 @@ async fn add_kubernetes_metrics(lines: &mut Lines) -> anyhow::Result<()> {
     .await?;
     cluster.start(0)?;
     let health = cluster.controllers[0].address("health");
-    wait::until("the controller watches", REPORT_TIMEOUT, async || {
+    wait::until("the controller watches", TIMEOUT, async || {
         add_metrics(lines, health).await?;
-        ensure!(lines.iter().any(|line| line.contains("_kubernetes_")));
+        // The two components start one after the other.
+        for component in ["_kubernetes_", "_injection_"] {
+            ensure!(
+                lines.iter().any(|line| line.contains(component)),
+                "no {component}"
+            );
+        }
         Ok(())
     })
     .await
