@@ -9,7 +9,9 @@ mod workload;
 mod ready;
 mod shutdown;
 mod sidecar;
+mod hot_restart;
 
+pub use hot_restart::GatewayStartup;
 pub use join::JoinError;
 pub use ready::{NotReady, Registered, wait_until_ready};
 
@@ -43,8 +45,17 @@ pub fn run_sidecar(configs: ProxyConfig, fd_store: FdStore) -> anyhow::Result<()
 }
 
 /// Runs an ingress gateway, which is a sidecar with public listeners and without an application.
-pub fn run_gateway(config: Config) -> anyhow::Result<()> {
-    run_sidecar(ProxyConfig::Single(Box::new(config)), FdStore::from_env())
+pub fn run_gateway(config: Config, startup: GatewayStartup) -> anyhow::Result<()> {
+    if config.pod.is_none() {
+        return run(&config.clone(), 1, async |log| {
+            hot_restart::serve(config, startup, log).await
+        });
+    }
+    ensure!(
+        startup.take_over.is_none(),
+        "--take-over works only on hosts; replace a gateway's pod with a rollout"
+    );
+    run_sidecar(ProxyConfig::Single(Box::new(config)), FdStore::default())
 }
 
 /// Runs the agent for an Envoy or a proxyless gRPC app until shutdown or a fatal error.

@@ -94,8 +94,8 @@ pub fn ensure_private_directory(path: &Path) -> Result<(), FileError> {
     Ok(())
 }
 
-/// Writes a file atomically: a crash leaves either the old or the new contents.
-pub fn write(path: &Path, format: FileFormat, body: &[u8]) -> Result<(), FileError> {
+/// Returns the contents of a file with this body.
+pub fn encode(format: FileFormat, body: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(HEADER_LEN + body.len() + CHECKSUM_LEN);
     bytes.extend_from_slice(&format.magic);
     bytes.extend_from_slice(&format.version.to_be_bytes());
@@ -103,11 +103,35 @@ pub fn write(path: &Path, format: FileFormat, body: &[u8]) -> Result<(), FileErr
     bytes.extend_from_slice(body);
     let checksum = crc32c::crc32c(&bytes);
     bytes.extend_from_slice(&checksum.to_be_bytes());
+    bytes
+}
 
+/// Writes a file atomically: a crash leaves either the old or the new contents.
+pub fn write(path: &Path, format: FileFormat, body: &[u8]) -> Result<(), FileError> {
     let temp = path.with_extension("new");
-    write_private(&temp, &bytes)?;
+    let mut file = lock_temporary(&temp).map_err(io_error("create", &temp))?;
+    let emptied = file.set_len(0);
+    let written = emptied.and_then(|()| file.write_all(&encode(format, body)));
+    written.map_err(io_error("write", &temp))?;
+    file.sync_all().map_err(io_error("sync", &temp))?;
     fs::rename(&temp, path).map_err(io_error("replace", path))?;
     sync_directory(path)
+}
+
+/// Creates and locks a temporary file. During a takeover, two gateways share the directory.
+fn lock_temporary(path: &Path) -> io::Result<File> {
+    let mut options = File::options();
+    options.write(true).create(true).truncate(false).mode(0o600);
+    loop {
+        let file = options.open(path)?;
+        // A file system without locks must still be usable by one process.
+        let is_locked = file.lock().is_ok();
+        // The previous holder of the lock may have renamed the file.
+        let inode = file.metadata()?.ino();
+        if !is_locked || fs::metadata(path).is_ok_and(|current| current.ino() == inode) {
+            return Ok(file);
+        }
+    }
 }
 
 /// Writes a file with mode 0600 in place, and syncs it.
@@ -153,7 +177,8 @@ pub fn read(path: &Path, format: FileFormat) -> Result<Option<Vec<u8>>, FileErro
     decode(path, format, bytes).map(Some)
 }
 
-fn decode(path: &Path, format: FileFormat, mut bytes: Vec<u8>) -> Result<Vec<u8>, FileError> {
+/// Verifies the output of [`encode`], and returns its body. `path` appears in errors.
+pub fn decode(path: &Path, format: FileFormat, mut bytes: Vec<u8>) -> Result<Vec<u8>, FileError> {
     let corrupt = |what| FileError::Corrupt {
         path: path.to_owned(),
         what,
@@ -209,6 +234,23 @@ mod tests {
         assert_eq!(fs::metadata(&inner).unwrap().mode() & 0o777, 0o700);
         remove(&path).unwrap();
         remove(&path).unwrap();
+    }
+
+    #[test]
+    fn concurrent_writers_never_corrupt_a_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("file");
+        std::thread::scope(|scope| {
+            for length in [10, 10_000] {
+                let path = &path;
+                scope.spawn(move || {
+                    for _ in 0..20 {
+                        write(path, FORMAT, &vec![1; length]).unwrap();
+                        read(path, FORMAT).unwrap().unwrap();
+                    }
+                });
+            }
+        });
     }
 
     #[test]

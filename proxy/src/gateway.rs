@@ -25,6 +25,7 @@ mod ports;
 mod tests;
 
 use crate::dns_client::HostResolver;
+use crate::handover::Handover;
 use crate::jwt::KeyRefreshQueue;
 use crate::metrics::Direction;
 use crate::router::Router;
@@ -44,8 +45,10 @@ pub struct GatewaySettings {
     pub listen: Vec<IpAddr>,
     /// The number that is added to each listener's port.
     pub port_offset: u16,
-    /// Whether each of several workers has its own socket on the same address.
-    pub reuse_port: bool,
+    /// The number of workers. Each has its own socket on the same address.
+    pub workers: usize,
+    /// The source of the listening sockets.
+    pub handover: Handover,
     /// This workload's locality.
     pub locality: Locality,
     /// The resolver of external hosts.

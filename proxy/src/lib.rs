@@ -26,6 +26,7 @@ pub mod traffic;
 pub mod recorder;
 pub mod identity;
 pub mod net;
+pub mod handover;
 pub mod http1;
 pub mod policy;
 pub mod limiter;

@@ -2,8 +2,9 @@
 //! gRPC applications.
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
-use maille_proxy::app::{self, Registered};
+use maille_proxy::app::{self, GatewayStartup, Registered};
 use maille_proxy::config::{InvalidConfig, ProxyConfig};
+use maille_proxy::handover::{self, Detached, StartupGuard, TakeOver};
 use maille_proxy::net::FdStore;
 use std::fmt::{self, Display};
 use std::io::{self, Write};
@@ -42,7 +43,20 @@ enum Command {
     /// configuration. On SIGTERM or SIGINT, it reports that it is not ready, keeps accepting
     /// connections for drainDelay, drains them and exits. A second signal makes it exit
     /// immediately.
-    Gateway(ConfigArgs),
+    Gateway {
+        #[command(flatten)]
+        settings: ConfigArgs,
+        /// Replace the gateway that runs with the same dataDir, without refusing a connection.
+        ///
+        /// This process takes over the listening sockets once it is ready, and the other one drains
+        /// and exits. If this process is not ready within 20 seconds, it exits with code 1 and the
+        /// other one keeps serving. Only a gateway of version 0.2.0 must be named by its PID.
+        #[arg(long, value_name = "PID", require_equals = true, value_parser = clap::value_parser!(i32).range(1..))]
+        take_over: Option<Option<i32>>,
+        /// Return once the gateway has taken over, and leave it running in the background.
+        #[arg(long, requires = "take_over")]
+        background: bool,
+    },
     /// Run the agent for an Envoy or a proxyless gRPC application.
     ///
     /// The agent does not proxy application traffic. It provides the workload's certificate and
@@ -125,9 +139,11 @@ fn main() -> ExitCode {
                 exit_code(app::run_sidecar(config, fd_store))
             })
         }
-        Command::Gateway(settings) => with_config(&settings, ProxyConfig::into_gateway, |config| {
-            exit_code(app::run_gateway(config))
-        }),
+        Command::Gateway {
+            settings,
+            take_over,
+            background,
+        } => run_gateway(&settings, take_over.map(|pid| TakeOver { pid }), background),
         Command::Agent {
             settings,
             envoy_admin,
@@ -162,6 +178,26 @@ fn main() -> ExitCode {
             ExitCode::SUCCESS
         }
     }
+}
+
+fn run_gateway(settings: &ConfigArgs, take_over: Option<TakeOver>, background: bool) -> ExitCode {
+    let report = match background.then(handover::detach).transpose() {
+        Ok(None) => None,
+        Ok(Some(Detached::Daemon(report))) => Some(report),
+        Ok(Some(Detached::Parent { is_success: true })) => return ExitCode::SUCCESS,
+        Ok(Some(Detached::Parent { is_success: false })) => return ExitCode::FAILURE,
+        Err(error) => {
+            return report_error(anyhow::Error::new(error).context("cannot run in the background"));
+        }
+    };
+    let startup = GatewayStartup {
+        take_over,
+        report,
+        guard: StartupGuard::from_env(),
+    };
+    with_config(settings, ProxyConfig::into_gateway, |config| {
+        exit_code(app::run_gateway(config, startup))
+    })
 }
 
 fn with_config<T>(

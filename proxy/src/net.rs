@@ -11,7 +11,7 @@ mod transparent;
 
 pub use chunk::{MAX_CHUNK, poll_chunk};
 pub use dialer::Dialer;
-pub use fd_store::{FdStore, notify_ready};
+pub use fd_store::{FdStore, ServiceManager, notify_ready};
 pub use listening::other_user_listens;
 pub use prefixed::Prefixed;
 pub use redirected::{is_redirected, source_address};
@@ -119,6 +119,16 @@ pub async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
         };
         handle_accept_error(error).await;
     }
+}
+
+/// Accepts the connections that are queued now, which closing the listener would reset.
+pub fn accept_queued(listener: &TcpListener) -> impl Iterator<Item = (TcpStream, SocketAddr)> {
+    let accept = move |_| {
+        let (socket, peer) = SockRef::from(listener).accept().ok()?;
+        socket.set_nonblocking(true).ok()?;
+        Some((TcpStream::from_std(socket.into()).ok()?, peer.as_socket()?))
+    };
+    (0..BACKLOG).map_while(accept)
 }
 
 /// Like [`accept`], for a Unix socket.

@@ -5,6 +5,8 @@ mod certificates;
 
 mod client;
 
+mod restart;
+
 mod steady_load;
 
 use std::net::SocketAddr;

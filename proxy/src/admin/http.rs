@@ -2,6 +2,7 @@
 
 use super::pages::{Admin, AdminScope, text};
 use crate::config::BindAddress;
+use crate::handover::{Handover, PortScope};
 use crate::net::{self, SockDiag, SocketOwner, is_trusted_uid};
 use crate::supervise::Tasks;
 use ::http::{Request, Response};
@@ -46,15 +47,22 @@ pub fn bind(
     binds: &[BindAddress],
     scope: AdminScope,
     admin: &Arc<Admin>,
+    handover: &Handover,
     tasks: &Tasks,
 ) -> Result<(), BindError> {
     for bind in binds {
         let address = bind.address;
-        match net::listen(address, false) {
-            Ok(listener) => {
+        match handover.listen(address, 1, PortScope::Internal) {
+            Ok(listeners) => {
                 info!(%address, "listening on {field}");
-                let serving = serve(listener, address, scope, Arc::clone(admin), tasks.clone());
-                tasks.spawn_vital_until_stopped(field, serving);
+                for listener in listeners {
+                    let serving = serve(listener, address, scope, Arc::clone(admin), tasks.clone());
+                    let handover = handover.clone();
+                    tasks.spawn_vital_until_stopped(field, async move {
+                        handover.while_active(Box::pin(serving)).await;
+                        std::future::pending().await
+                    });
+                }
             }
             Err(error) if !bind.required => {
                 warn!(%address, %error, "cannot listen on an optional address of {field}; skipping it");

@@ -5,6 +5,7 @@ use super::shutdown::Signals;
 use crate::agent::{self, AgentSocket, CertificateFiles, LoopbackListener, Relay};
 use crate::config::{AgentKind, Config, ProxyConfig};
 use crate::drain::Drain;
+use crate::handover::Handover;
 use crate::net::FdStore;
 use crate::registration::RegistrationState;
 use crate::supervise::Readiness;
@@ -28,7 +29,7 @@ pub(super) async fn serve(
     let files_written = readiness.wait_for("the certificate's files");
     let envoy = (config.agent.kind == AgentKind::Envoy).then_some(envoy_admin);
     let configs = ProxyConfig::Single(Box::new(config));
-    let common = Components::start(configs, envoy, log, readiness)?;
+    let common = Components::start(configs, envoy, Handover::default(), log, readiness)?;
 
     let settings = common.config.agent.clone();
     let workload = common.workloads.first().cloned();

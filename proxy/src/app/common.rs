@@ -7,6 +7,7 @@ use crate::config::{BindAddress, Config, ProxyConfig};
 use crate::dns;
 use crate::dns_client::DnsUpstreams;
 use crate::drain::{Drain, DrainRequest};
+use crate::handover::Handover;
 use crate::health::ContainerProbes;
 use crate::metrics::Metrics;
 use crate::net::{self, FdStore};
@@ -29,11 +30,12 @@ pub(super) struct Components {
     pub(super) workloads: Vec<RunningWorkload>,
     pub(super) metrics: Metrics,
     pub(super) tasks: Tasks,
-    readiness: Readiness,
+    pub(super) handover: Handover,
+    pub(super) readiness: Readiness,
     /// The state behind `/registered`.
     pub(super) registration: Readiness,
     drain_request: DrainRequest,
-    task_exits: TaskExits,
+    pub(super) task_exits: TaskExits,
 }
 
 impl Components {
@@ -43,6 +45,7 @@ impl Components {
     pub(super) fn start(
         configs: ProxyConfig,
         envoy: Option<SocketAddr>,
+        handover: Handover,
         log: LogLevel,
         readiness: Readiness,
     ) -> anyhow::Result<Self> {
@@ -51,7 +54,8 @@ impl Components {
         let configuration = configs.to_yaml();
         let (workloads, admin_workloads) = match configs {
             ProxyConfig::Single(config) => {
-                let workload = RunningWorkload::start(config.into(), &metrics, &tasks)?;
+                let workload =
+                    RunningWorkload::start(config.into(), handover.clone(), &metrics, &tasks)?;
                 let view = AdminWorkloads::Single(workload.admin_view());
                 (vec![workload], view)
             }
@@ -71,6 +75,7 @@ impl Components {
             workloads,
             metrics,
             tasks,
+            handover,
             readiness,
             registration: Readiness::default(),
             drain_request: DrainRequest::default(),
@@ -90,7 +95,7 @@ impl Components {
         let status_metrics = Box::new(workloads.clone());
         self.metrics
             .register(|registry| registry.register_collector(status_metrics));
-        let (config, tasks) = (&self.config, &self.tasks);
+        let (config, handover, tasks) = (&self.config, &self.handover, &self.tasks);
         let admin = Arc::new(Admin {
             readiness: self.readiness.clone(),
             registration: self.registration.clone(),
@@ -112,9 +117,16 @@ impl Components {
             Some(_) => AdminScope::Loopback,
             None => AdminScope::Host,
         };
-        admin::bind("listen.admin", &loopback, scope, &admin, tasks)?;
+        admin::bind("listen.admin", &loopback, scope, &admin, handover, tasks)?;
         let public = AdminScope::Public;
-        admin::bind("listen.metrics", &listen.metrics, public, &admin, tasks)?;
+        admin::bind(
+            "listen.metrics",
+            &listen.metrics,
+            public,
+            &admin,
+            handover,
+            tasks,
+        )?;
         Ok(())
     }
 
@@ -149,6 +161,7 @@ impl Components {
             drain,
             drain_request: self.drain_request,
             registrations,
+            handover: self.handover,
             readiness: self.readiness,
             tasks: self.tasks,
             task_exits: self.task_exits,

@@ -7,13 +7,14 @@ use crate::access_log::AccessLog;
 use crate::config::{BindAddress, Config, Egress};
 use crate::dns_client::HostResolver;
 use crate::drain::Drain;
+use crate::handover::{Handover, PortScope};
 use crate::http::SharedSlots;
 use crate::identity::{Credentials, Identity};
 use crate::inbound::{self, Inbound, InboundDemux};
 use crate::jwt::KeyRefreshQueue;
 use crate::limiter::RateLimiter;
 use crate::metrics::Metrics;
-use crate::net::{self, FdStore};
+use crate::net::FdStore;
 use crate::outbound::{self, Outbound, OutboundDemux, SourceResolver, UidMap};
 use crate::rate_limit::LogThrottle;
 use crate::shared::{ProcessContext, WorkerContext};
@@ -42,6 +43,7 @@ pub(super) struct DataPath {
     access_log: AccessLog,
     tasks: Tasks,
     fd_store: Arc<FdStore>,
+    handover: Handover,
 }
 
 /// The workloads whose connections the sidecar handles.
@@ -194,6 +196,7 @@ impl DataPath {
             access_log: AccessLog::new(&components.metrics, &components.tasks),
             tasks: components.tasks.clone(),
             fd_store,
+            handover: components.handover.clone(),
         })
     }
 
@@ -382,9 +385,9 @@ impl DataPath {
         run: impl Fn(TcpListener) -> F,
     ) {
         for listener in listeners {
-            let accepting = run(listener);
+            let (accepting, handover) = (Box::pin(run(listener)), self.handover.clone());
             self.tasks.spawn_vital_until_stopped(name, async move {
-                accepting.await;
+                handover.while_active(accepting).await;
                 std::future::pending().await
             });
         }
@@ -397,11 +400,12 @@ impl DataPath {
             // Not saved for the next process: a drain closes it early, so that refused peers retry
             // another endpoint immediately.
             mesh: bind("listen.mesh", &listen.mesh, |address| {
-                net::listen(address, multiple)
+                self.handover
+                    .listen(address, self.config.workers, PortScope::Internal)
             })?,
             // Saved for the next process, because the workload has no alternative.
             outbound: bind("listen.outbound", &listen.outbound, |address| {
-                self.fd_store.listen(address, multiple)
+                Ok(vec![self.fd_store.listen(address, multiple)?])
             })?,
         })
     }
@@ -445,15 +449,15 @@ fn source_resolver(
 fn bind(
     field: &str,
     binds: &[BindAddress],
-    listen: impl Fn(SocketAddr) -> io::Result<TcpListener>,
+    listen: impl Fn(SocketAddr) -> io::Result<Vec<TcpListener>>,
 ) -> anyhow::Result<Vec<TcpListener>> {
     let mut listeners = Vec::new();
     for bind in binds {
         let address = bind.address;
         match listen(address) {
-            Ok(listener) => {
+            Ok(opened) => {
                 info!(%address, "listening on {field}");
-                listeners.push(listener);
+                listeners.extend(opened);
             }
             Err(error) if !bind.required => {
                 warn!(%address, %error, "cannot listen on an optional address of {field}; skipping it");
@@ -472,6 +476,7 @@ fn bind(
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use crate::net;
     use std::time::Duration;
     use tokio::net::TcpStream;
 

@@ -36,7 +36,8 @@ impl GatewayWorkers {
         let settings = GatewaySettings {
             listen: gateway.listen.clone(),
             port_offset: gateway.port_offset,
-            reuse_port: config.workers > 1,
+            workers: config.workers,
+            handover: workload.handover.clone(),
             locality,
             dns: Arc::new(HostResolver::new(dns_upstreams(config))),
             key_refresh,
@@ -105,7 +106,7 @@ impl GatewayReadiness {
 }
 
 /// Returns `None` as soon as the Gateway is served, or else the reason after a short wait.
-async fn find_problem(xds: &XdsHandle) -> Option<String> {
+pub(super) async fn find_problem(xds: &XdsHandle) -> Option<String> {
     let published = xds.current().gateway.clone();
     let Some(published) = published.filter(|it| !it.gateway.is_partial) else {
         sleep(REASON_INTERVAL).await;

@@ -2,6 +2,7 @@
 
 use crate::config::Config;
 use crate::drain::{Drain, DrainRequest};
+use crate::handover::Handover;
 use crate::net;
 use crate::registration::Registration;
 use crate::supervise::{Readiness, TaskExits, Tasks};
@@ -33,7 +34,7 @@ impl Signals {
         })
     }
 
-    async fn next(&mut self) -> &'static str {
+    pub(super) async fn next(&mut self) -> &'static str {
         tokio::select! {
             _ = self.terminate.recv() => "SIGTERM",
             _ = self.interrupt.recv() => "SIGINT",
@@ -48,13 +49,14 @@ pub(super) struct RunningProxy {
     pub(super) drain_request: DrainRequest,
     /// One for each workload.
     pub(super) registrations: Vec<Registration>,
+    pub(super) handover: Handover,
     pub(super) readiness: Readiness,
     pub(super) tasks: Tasks,
     pub(super) task_exits: TaskExits,
 }
 
 impl RunningProxy {
-    /// Waits for a signal, a drain request or a vital task's exit, then shuts down.
+    /// Waits for a signal, a drain request, a successor or a vital task's exit, then shuts down.
     pub(super) async fn run(mut self, mut signals: Signals) -> anyhow::Result<()> {
         let keep_running = tokio::select! {
             signal = signals.next() => {
@@ -65,11 +67,15 @@ impl RunningProxy {
                 info!("drain requested; send a signal to exit immediately");
                 keep_running
             }
+            () = self.handover.replaced() => return self.retire(signals).await,
             exit = self.task_exits.next() => {
                 self.tasks.stop().await;
                 return Err(exit.into());
             }
         };
+        if keep_running {
+            self.handover.clear_store();
+        }
         // Fail readiness probes during the drain.
         let _draining = self.readiness.wait_for("the end of the drain");
         tokio::select! {
@@ -83,6 +89,25 @@ impl RunningProxy {
                 }
             }
             signal = signals.next() => warn!(signal, "exiting immediately"),
+        }
+        self.tasks.stop().await;
+        info!("stopped");
+        Ok(())
+    }
+
+    /// Drains a gateway whose successor has its ports and its workload's name, so that there is
+    /// nobody to notify.
+    async fn retire(&self, mut signals: Signals) -> anyhow::Result<()> {
+        info!("replaced by a successor; draining");
+        self.registrations.iter().for_each(Registration::abandon);
+        // The first signal asks for a drain, as it always does.
+        let second_signal = async {
+            signals.next().await;
+            signals.next().await
+        };
+        tokio::select! {
+            () = self.drain_connections(self.config.drain_timeout) => {}
+            signal = second_signal => warn!(signal, "exiting immediately"),
         }
         self.tasks.stop().await;
         info!("stopped");
@@ -118,6 +143,11 @@ impl RunningProxy {
             None => Duration::ZERO,
         };
         let limit = self.config.drain_timeout.saturating_sub(spent);
+        self.drain_connections(limit).await;
+    }
+
+    async fn drain_connections(&self, limit: Duration) {
+        self.handover.close_duplicates();
         let left = self.drain.drain(limit).await;
         if left > 0 {
             warn!(left, limit = ?self.config.drain_timeout, "drain timed out with connections still open");

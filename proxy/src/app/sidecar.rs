@@ -7,6 +7,7 @@ use super::shutdown::Signals;
 use super::workload::RunningWorkload;
 use crate::config::ProxyConfig;
 use crate::drain::Drain;
+use crate::handover::Handover;
 use crate::net::FdStore;
 use crate::registration::Registration;
 use crate::snapshot::DestinationResolver;
@@ -28,6 +29,25 @@ pub(super) async fn serve(
     fd_store: FdStore,
     log: LogLevel,
 ) -> anyhow::Result<()> {
+    let proxy = start(configs, fd_store, Handover::default(), log).await?;
+    proxy.run().await
+}
+
+/// A proxy that has started, but not yet registered its workloads.
+pub(super) struct StartedProxy {
+    pub(super) components: Components,
+    pub(super) drain: Drain,
+    pub(super) signals: Signals,
+    registration: ReadinessGuard,
+}
+
+/// Starts all components of a sidecar or a gateway, except the registration.
+pub(super) async fn start(
+    configs: ProxyConfig,
+    fd_store: FdStore,
+    handover: Handover,
+    log: LogLevel,
+) -> anyhow::Result<StartedProxy> {
     let signals = Signals::new().context("cannot install signal handlers")?;
     let readiness = Readiness::default();
     let conditions = ReadyConditions::for_workloads(&configs, &readiness);
@@ -37,7 +57,7 @@ pub(super) async fn serve(
         .find_map(|it| it.gateway.as_ref());
     let gateway = gateway.map(|gateway| GatewayReadiness::new(&readiness, gateway));
     let multiple = matches!(configs, ProxyConfig::Multiple(..));
-    let components = Components::start(configs, None, log, readiness)?;
+    let components = Components::start(configs, None, handover, log, readiness)?;
     // Pending before `/ready` can succeed, because `await` queries the two in that order.
     let registration = components
         .registration
@@ -62,15 +82,27 @@ pub(super) async fn serve(
     components.start_dns(&fd_store).await?;
     // Close inherited sockets that this sidecar does not use.
     drop(fd_store);
-    let running = components.register(Mesh::Native, drain);
-    if running.registrations.is_empty() {
-        // A pod does not register: Kubernetes publishes its endpoints.
-        drop(registration);
-    } else {
-        let propagated = release_when_propagated(&running.registrations, registration);
-        running.tasks.spawn(propagated);
+    Ok(StartedProxy {
+        components,
+        drain,
+        signals,
+        registration,
+    })
+}
+
+impl StartedProxy {
+    /// Registers the workloads, and runs until shutdown.
+    pub(super) async fn run(self) -> anyhow::Result<()> {
+        let running = self.components.register(Mesh::Native, self.drain);
+        if running.registrations.is_empty() {
+            // A pod does not register: Kubernetes publishes its endpoints.
+            drop(self.registration);
+        } else {
+            let propagated = release_when_propagated(&running.registrations, self.registration);
+            running.tasks.spawn(propagated);
+        }
+        running.run(self.signals).await
     }
-    running.run(signals).await
 }
 
 /// Drops `pending` once every workload is registered as healthy, and callers can have learnt it.

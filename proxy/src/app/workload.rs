@@ -4,6 +4,7 @@ use super::join::{join, join_shared};
 use crate::admin;
 use crate::config::Config;
 use crate::control_plane::Controllers;
+use crate::handover::Handover;
 use crate::identity::{self, Identity, JoinMethod};
 use crate::jwt::KeyRefreshQueue;
 use crate::limiter::RateLimiter;
@@ -34,6 +35,7 @@ pub(super) struct RunningWorkload {
     pub(super) metrics: Metrics,
     pub(super) traffic: TrafficMonitor,
     pub(super) limiter: RateLimiter,
+    pub(super) handover: Handover,
     pub(super) tasks: Tasks,
 }
 
@@ -41,12 +43,13 @@ impl RunningWorkload {
     /// Starts the only workload. Its failure stops the process.
     pub(super) fn start(
         config: Arc<Config>,
+        handover: Handover,
         metrics: &Metrics,
         tasks: &Tasks,
     ) -> anyhow::Result<Self> {
         files::ensure_private_directory(&config.data_directory).context("dataDir")?;
         let (joining, controllers) = join(&config)?;
-        Self::start_joining(config, joining, controllers, metrics, tasks)
+        Self::start_joining(config, joining, controllers, handover, metrics, tasks)
     }
 
     /// Starts one of several workloads.
@@ -60,13 +63,21 @@ impl RunningWorkload {
             .with_context(|| format!("dataDir of {node}"))?;
         let (joining, controllers) = join_shared(&config).with_context(|| node.clone())?;
         let (metrics, tasks) = (metrics.for_workload(&node), tasks.for_workload(&node));
-        Self::start_joining(config, joining, controllers, &metrics, &tasks)
+        Self::start_joining(
+            config,
+            joining,
+            controllers,
+            Handover::default(),
+            &metrics,
+            &tasks,
+        )
     }
 
     fn start_joining(
         config: Arc<Config>,
         joining: JoinMethod,
         controllers: Controllers,
+        handover: Handover,
         metrics: &Metrics,
         tasks: &Tasks,
     ) -> anyhow::Result<Self> {
@@ -88,6 +99,7 @@ impl RunningWorkload {
             workload: xds_workload(&config),
             directory: config.data_directory.clone(),
             gateway: config.gateway.as_ref().map(|it| it.name.to_string()),
+            handover: handover.clone(),
         };
         let xds = xds::start(settings, identity.clone(), publish, tasks);
         Ok(Self {
@@ -99,6 +111,7 @@ impl RunningWorkload {
             metrics: metrics.clone(),
             traffic: TrafficMonitor::default(),
             limiter: RateLimiter::default(),
+            handover,
             tasks: tasks.clone(),
         })
     }

@@ -1,6 +1,10 @@
 //! The systemd file descriptor store. It keeps listening sockets open across a restart, so that
 //! clients wait rather than fail (<https://systemd.io/FILE_DESCRIPTOR_STORE/>).
 
+mod manager;
+
+pub use manager::ServiceManager;
+
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use socket2::{Socket, Type};
 use std::env;
@@ -179,6 +183,11 @@ fn adopt_fds(passed: &[RawFd]) -> Vec<Socket> {
 /// Empties the store and waits for completion, because its addresses are in use until then.
 fn clear_store(manager: &Path) -> io::Result<()> {
     sd_notify(manager, &format!("FDSTOREREMOVE=1\nFDNAME={FD_NAME}"), None)?;
+    barrier(manager)
+}
+
+/// Waits until systemd has processed all earlier messages.
+fn barrier(manager: &Path) -> io::Result<()> {
     let (mut done, barrier) = UnixStream::pair()?;
     sd_notify(manager, "BARRIER=1", Some(barrier.as_fd()))?;
     drop(barrier);

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 use tracing::{debug, info, warn};
@@ -63,6 +64,7 @@ pub struct Registration {
     state: watch::Receiver<RegistrationState>,
     registered_healthy: watch::Receiver<bool>,
     withdraw: mpsc::Sender<oneshot::Sender<()>>,
+    abandoned: CancellationToken,
 }
 
 impl Registration {
@@ -84,6 +86,11 @@ impl Registration {
         async move {
             registered.wait_for(|registered| *registered).await.ok();
         }
+    }
+
+    /// Stops renewing without withdrawing the workload, which a newer process registers.
+    pub fn abandon(&self) {
+        self.abandoned.cancel();
     }
 
     /// Withdraws the workload within `max_wait`. Returns whether the control plane confirmed it.
@@ -121,12 +128,19 @@ pub fn start(
         connection: None,
         controller_ip: None,
     };
-    tasks.spawn_vital_until_stopped("registration", lease.run(withdrawals));
+    let abandoned = CancellationToken::new();
+    let (running, token) = (Box::pin(lease.run(withdrawals)), abandoned.clone());
+    tasks.spawn_vital_until_stopped("registration", async move {
+        if token.run_until_cancelled(running).await.is_none() {
+            std::future::pending::<()>().await;
+        }
+    });
     Registration {
         registered: receiver,
         state,
         registered_healthy: registered_healthy.subscribe(),
         withdraw,
+        abandoned,
     }
 }
 

@@ -39,7 +39,6 @@ impl Readiness {
     }
 
     /// Waits until all conditions are met.
-    #[cfg(test)]
     pub async fn ready(&self) {
         let mut pending = self.pending.subscribe();
         // Cannot fail, because `self` holds the sender.

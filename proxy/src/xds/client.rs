@@ -11,6 +11,7 @@ use super::workload::WorkloadInfo;
 use crate::backoff::Backoff;
 use crate::config::HostPort;
 use crate::control_plane::{Controllers, connect};
+use crate::handover::Handover;
 use crate::identity::{Credentials, Identity, now};
 use crate::rate_limit::LogThrottle;
 use crate::snapshot::{DestinationResolver, Snapshot};
@@ -58,6 +59,8 @@ pub struct XdsSettings {
     pub directory: PathBuf,
     /// The name of the Gateway to serve, in the workload's namespace.
     pub gateway: Option<String>,
+    /// The source of the previous process's private keys, and the receiver of fetched ones.
+    pub handover: Handover,
 }
 
 /// Starts the client, which waits for the first certificate and sends snapshots to `publish`. If a
@@ -72,6 +75,7 @@ pub fn start(
     let restored = identity.current().map(|credentials| {
         let mut state = new_state(&settings, &credentials);
         restore(&mut state, &disk, &credentials);
+        state.update_gateway(|gateway| gateway.inherit_keys(&settings.handover));
         state
     });
     if let Some(state) = &restored {
@@ -235,9 +239,10 @@ impl ClientTask {
         self.state.unsubscribe(&changes.removed);
         self.state.subscribe(&changes.added);
         let claim = self.settings.workload.claim(credentials);
-        let gateway = self.settings.gateway.clone();
-        let gateway = gateway
-            .map(|name| Box::new(GatewayStream::new(channel.clone(), claim.to_node(), name)));
+        let gateway = self.settings.gateway.clone().map(|name| {
+            let (node, handover) = (claim.to_node(), self.settings.handover.clone());
+            Box::new(GatewayStream::new(channel.clone(), node, name, handover))
+        });
         for request in self.state.connect(claim) {
             if requests.try_send(request).is_err() {
                 return XdsStreamError::Closed;
@@ -466,6 +471,10 @@ impl ClientTask {
     }
 
     fn begin_save(&mut self) {
+        // The next process needs the keys of the Gateway that is on disk.
+        if let Some(gateway) = self.state.gateway() {
+            gateway.retain_used_keys(&self.settings.handover);
+        }
         let credentials = self.credentials.borrow().clone();
         self.persister.begin(&self.state, credentials.as_deref());
     }

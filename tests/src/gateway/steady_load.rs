@@ -42,6 +42,20 @@ pub struct SteadyLoad {
 impl SteadyLoad {
     /// Starts sending a request in the syntax of `mesh::request`, `rate` times a second.
     pub fn start(client: &EdgeClient, line: &'static str, rate: u32) -> SteadyLoad {
+        SteadyLoad::start_with(client, line, rate, 1)
+    }
+
+    /// Like [`SteadyLoad::start`], but half of the clients open a connection for each request.
+    pub fn start_reconnecting(client: &EdgeClient, line: &'static str, rate: u32) -> SteadyLoad {
+        SteadyLoad::start_with(client, line, rate, CLIENTS / 2)
+    }
+
+    fn start_with(
+        client: &EdgeClient,
+        line: &'static str,
+        rate: u32,
+        reconnecting: u32,
+    ) -> SteadyLoad {
         let counts = Arc::new(watch::Sender::new(LoadCounts::default()));
         let (started, period) = (Instant::now(), Duration::from_secs(1) * CLIENTS / rate);
         let mut clients = JoinSet::new();
@@ -50,7 +64,7 @@ impl SteadyLoad {
             let worker = LoadWorker {
                 client: client.with_version(version),
                 line,
-                keeps_connection: index > 0,
+                keeps_connection: index >= reconnecting,
                 connection: None,
                 counts: Arc::clone(&counts),
             };

@@ -9,6 +9,7 @@ mod headers;
 mod keys;
 mod policies;
 mod references;
+mod restarts;
 mod tls;
 mod traffic;
 
@@ -22,6 +23,14 @@ async fn no_request_fails_during_changes_or_without_controllers() -> anyhow::Res
     let cluster = Cluster::bootstrap(3).await?;
     let mut fixture = Fixture::start(cluster, &["one", "two"]).await?;
     changes::check_no_request_fails(&mut fixture).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_request_fails_while_the_gateway_restarts() -> anyhow::Result<()> {
+    // A request must outlast two takeovers on a busy machine.
+    let patient = |config: &mut Value| config["drainTimeout"] = json!("30s");
+    let mut fixture = Fixture::start_with(Cluster::bootstrap(1).await?, &["one"], patient).await?;
+    restarts::check_no_request_fails(&mut fixture).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

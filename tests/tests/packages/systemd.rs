@@ -1,6 +1,8 @@
 //! The packages on a machine with its own systemd, set up as in `docs/guides/install-hosts.md`.
 //! Connections wait while the sidecar restarts, and the redirection survives a firewall reload.
 
+mod gateway;
+
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _};
 use std::net::TcpStream;

@@ -4,6 +4,7 @@
 use super::keys::{LoadedKey, load_key};
 use crate::backoff::Backoff;
 use crate::control_plane::call_with_timeout;
+use crate::handover::Handover;
 use futures_util::future::BoxFuture;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -34,6 +35,7 @@ pub(super) struct KeyFetcher {
     channel: Channel,
     node: Node,
     gateway: String,
+    handover: Handover,
     backoff: Backoff,
     /// The delay before the next request.
     delay: Duration,
@@ -42,11 +44,12 @@ pub(super) struct KeyFetcher {
 }
 
 impl KeyFetcher {
-    pub(super) fn new(channel: Channel, node: Node, gateway: String) -> Self {
+    pub(super) fn new(channel: Channel, node: Node, gateway: String, handover: Handover) -> Self {
         Self {
             channel,
             node,
             gateway,
+            handover,
             backoff: BACKOFF,
             delay: Duration::ZERO,
             failing_since: None,
@@ -69,7 +72,12 @@ impl KeyFetcher {
             gateway: self.gateway.clone(),
             key_ids: key_ids.map(|id| (*id).to_owned()).collect(),
         };
-        let fetching = fetch(self.channel.clone(), request, self.delay);
+        let fetching = fetch(
+            self.channel.clone(),
+            request,
+            self.delay,
+            self.handover.clone(),
+        );
         self.in_flight = Some(Box::pin(fetching));
     }
 
@@ -107,7 +115,12 @@ impl KeyFetcher {
     }
 }
 
-async fn fetch(channel: Channel, request: FetchKeysRequest, delay: Duration) -> FetchResult {
+async fn fetch(
+    channel: Channel,
+    request: FetchKeysRequest,
+    delay: Duration,
+    handover: Handover,
+) -> FetchResult {
     if !delay.is_zero() {
         sleep(delay).await;
     }
@@ -116,8 +129,10 @@ async fn fetch(channel: Channel, request: FetchKeysRequest, delay: Duration) -> 
     let response = call_with_timeout(FETCH_TIMEOUT, client.fetch_keys(request)).await?;
     // This thread also serves traffic.
     let loading = tokio::task::spawn_blocking(move || {
-        let load = |id: &String| response.keys.get(id).map(|der| load_key(id, der));
-        requested.iter().filter_map(load).collect::<Vec<_>>()
+        let keys = requested.iter();
+        let keys = keys.filter_map(|id| Some((id.as_str(), &response.keys.get(id)?[..])));
+        handover.add_keys(keys.clone());
+        keys.map(|(id, der)| load_key(id, der)).collect::<Vec<_>>()
     });
     let loaded = loading.await;
     loaded.map_err(|_| Status::internal("cannot parse the private keys"))

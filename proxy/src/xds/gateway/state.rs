@@ -5,7 +5,8 @@
 //! arrive just before a cluster or the routes of a new listener. Those may not exist at all, so the
 //! version waits for them only during a grace period.
 
-use super::keys::{KeyStore, LoadedKey};
+use super::keys::{KeyStore, LoadedKey, load_key};
+use crate::handover::Handover;
 use crate::snapshot::{Gateway, GatewaySnapshot, ListenerProtocol, Shard, Snapshot};
 use crate::xds::publish::{Key, SnapshotBuilder};
 use crate::xds::translate::ResourceValue;
@@ -123,6 +124,18 @@ impl GatewayState {
 
     pub(super) fn add_keys(&mut self, keys: Vec<LoadedKey>) {
         self.keys.extend(keys);
+    }
+
+    /// Adds the keys that the previous process has left.
+    pub(in crate::xds) fn inherit_keys(&mut self, handover: &Handover) {
+        self.add_keys(handover.map_keys(load_key));
+    }
+
+    /// Removes the keys that the newest version of the Gateway does not use from `handover`.
+    pub(in crate::xds) fn retain_used_keys(&self, handover: &Handover) {
+        let certificates = self.latest().into_iter().flat_map(|it| it.certificates());
+        let used: HashSet<&str> = certificates.map(|it| &*it.key_id).collect();
+        handover.retain_keys(|id| used.contains(id));
     }
 
     /// Returns whether the end of the grace period may let a version be published.

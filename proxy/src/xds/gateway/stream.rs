@@ -7,6 +7,7 @@
 use super::GatewayState;
 use super::fetch::KeyFetcher;
 use super::keys::LoadedKey;
+use crate::handover::Handover;
 use crate::snapshot::{Gateway, GatewayPorts};
 use crate::xds::state::XdsState;
 use crate::xds::stream::{XdsStreamError, sleep_until};
@@ -59,9 +60,14 @@ pub(in crate::xds) struct GatewayStream {
 }
 
 impl GatewayStream {
-    pub(in crate::xds) fn new(channel: Channel, node: Node, gateway: String) -> Self {
+    pub(in crate::xds) fn new(
+        channel: Channel,
+        node: Node,
+        gateway: String,
+        handover: Handover,
+    ) -> Self {
         Self {
-            fetcher: KeyFetcher::new(channel, node, gateway),
+            fetcher: KeyFetcher::new(channel, node, gateway, handover),
             latest: (None, Instant::now()),
             grace_deadline: None,
             listener_ack: ListenerAck::Sent,

@@ -178,7 +178,12 @@ async fn acks_wait_for_open_ports_and_for_endpoints() {
     let worker = ports.register_worker();
     // There are no keys to fetch, so this never connects.
     let channel = Endpoint::from_static("http://127.0.0.1:1").connect_lazy();
-    let mut stream = GatewayStream::new(channel, Default::default(), "edge".into());
+    let mut stream = GatewayStream::new(
+        channel,
+        Default::default(),
+        "edge".into(),
+        Default::default(),
+    );
     let gateway = gateway_resource(vec![gateway_listener("http", "*.test")]);
     let shard = gateway_shard("http", "a.test", NEW);
     push(&mut state, NEW, &cluster(NEW));
@@ -215,7 +220,12 @@ async fn a_new_stream_requests_the_gateway_again_only_if_it_is_not_acked() {
         push(&mut state, GATEWAY, &gateway);
         assert_eq!(initial_version(&mut state), "");
 
-        let mut stream = GatewayStream::new(channel.clone(), Default::default(), "edge".into());
+        let mut stream = GatewayStream::new(
+            channel.clone(),
+            Default::default(),
+            "edge".into(),
+            Default::default(),
+        );
         let update = response(GATEWAY, &gateway);
         stream.observe(&update, &state);
         let ack = state.receive(update).unwrap().request;
@@ -257,7 +267,12 @@ async fn a_failed_key_request_is_retried() {
     let controller = serve(authority.controller(), Routes::new(service)).await;
     let tls = authority.credentials(&id).controller_tls();
     let channel = connect(&controller.host_port(), tls).await.unwrap();
-    let mut fetcher = KeyFetcher::new(channel, Default::default(), "edge".into());
+    let mut fetcher = KeyFetcher::new(
+        channel,
+        Default::default(),
+        "edge".into(),
+        Default::default(),
+    );
     for expected in [0, 1] {
         fetcher.request(&BTreeSet::from(["1"]));
         let keys = fetcher.response().await.unwrap();
