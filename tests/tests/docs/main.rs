@@ -2,6 +2,7 @@
 //! matches the binaries.
 
 mod cli_reference;
+mod chart_versions;
 mod commands;
 mod examples;
 mod links;
