@@ -11,6 +11,7 @@ mod diff;
 mod edges;
 mod envoy;
 mod explain;
+mod finalize;
 mod get;
 mod grpc;
 mod inject;
@@ -29,6 +30,7 @@ mod token;
 mod top;
 mod version;
 
+use crate::args::install::UpgradeAction;
 use crate::args::{Arguments, Command};
 use crate::cluster::{Cluster, is_in_kubernetes};
 use crate::failure::Outcome;
@@ -69,7 +71,10 @@ pub async fn run(mut arguments: Arguments) -> Outcome {
 
         Command::Install(args) => install::install(args, kubernetes, printer),
         Command::InstallCni(args) => install::install_cni(args, printer),
-        Command::Upgrade(args) => install::upgrade(args, kubernetes, printer).await,
+        Command::Upgrade(args) => match args.action {
+            Some(UpgradeAction::Finalize) => finalize::run(&open().await?, printer).await,
+            None => install::upgrade(args, kubernetes, printer).await,
+        },
         Command::Uninstall(args) => install::uninstall(args, kubernetes, printer).await,
 
         Command::Inject(args) => inject::inject(args, kubernetes).await,

@@ -11,6 +11,7 @@ mod client_status;
 mod cluster;
 mod documents;
 mod backends;
+mod enforcement;
 mod health;
 mod listen;
 mod local;

@@ -29,7 +29,7 @@ mod update;
 
 pub use files::{InjectFileError, InjectionReport, inject_file, uninject_file};
 pub use inject::{InjectOutcome, InjectionContext, Injector};
-pub use server::{AdmissionMetrics, AdmissionServer};
+pub use server::{AdmissionMetrics, AdmissionServer, MeshView};
 pub use settings::{SettingError, settings_help};
 pub use skip::SkipReason;
 pub use uninject::uninject;

@@ -3,10 +3,11 @@
 //! of client (`xds/translate/tests/capabilities.rs`). Warnings, conditions and
 //! `docs/reference/client-support.md` are generated from it.
 //!
-//! A restriction that a client cannot enforce fails closed. Everything else is *tuning*: applied as
-//! far as the client can, with a warning on the object. There is one exception: proxyless gRPC apps
-//! still accept a revoked certificate. Denying its whole identity would block more than the
-//! operator intended, so they get a warning and the choice.
+//! A security policy that a client cannot enforce fails closed, and `gaps` names the affected
+//! proxies. Everything else, including rate limits, is applied as far as the client can, with a
+//! warning on the object. There is one exception: proxyless gRPC apps still accept a revoked
+//! certificate. Denying its whole identity would block more than the operator intended, so they get
+//! a warning and the choice.
 
 mod dialect;
 mod re2_limits;
@@ -18,6 +19,9 @@ mod gateways;
 mod jwt;
 mod rate_limits;
 mod table;
+mod limited;
+mod gaps;
+mod enforcement;
 mod trace_collector;
 mod untargeted;
 
@@ -26,6 +30,9 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 pub(crate) use dialect::Dialect;
+pub(crate) use enforcement::LimitedProxies;
+pub(crate) use gaps::{can_have_gaps, may_have_gaps};
+pub(crate) use limited::{LimitedClient, is_recent_envoy};
 pub(crate) use table::{Feature, TABLE};
 
 use crate::model::references::conditions::RouteCondition;
@@ -69,6 +76,8 @@ pub(crate) struct Audience<'a> {
     /// The modes of the registered instances. Computed lazily and once, because instances may be
     /// many and few objects need it.
     modes: OnceCell<BTreeSet<MeshMode>>,
+    /// `None` if the connected proxies were not queried.
+    proxies: Option<&'a LimitedProxies>,
 }
 
 impl<'a> Audience<'a> {
@@ -76,7 +85,14 @@ impl<'a> Audience<'a> {
         Self {
             mesh,
             modes: OnceCell::new(),
+            proxies: None,
         }
+    }
+
+    /// Also reports the connected proxies that cannot enforce an object.
+    pub(crate) const fn with_proxies(mut self, proxies: &'a LimitedProxies) -> Self {
+        self.proxies = Some(proxies);
+        self
     }
 
     /// Returns whether an object affects any client of a dialect.
@@ -128,21 +144,28 @@ impl<'a> Audience<'a> {
         found.extend(faults::headless_target(self.mesh, object));
         found.extend(rate_limits::foreign_backend(self.mesh, object));
         found.extend(self.differences(object));
+        found.extend(
+            self.proxies
+                .iter()
+                .flat_map(|it| it.warnings(self.mesh, object)),
+        );
         found
     }
 
-    /// Returns the `PartiallyKept` condition if some of the clients do not fully support the
-    /// object.
-    pub(crate) fn condition(&self, object: &AnyObject) -> Option<RouteCondition> {
+    /// Returns the condition `PartiallyKept` if some of the clients do not fully support the
+    /// object, and `Enforced` if connected proxies cannot enforce it.
+    pub(crate) fn conditions(&self, object: &AnyObject) -> Vec<RouteCondition> {
         let differences = self.differences(object).into_iter();
         let texts = differences.map(|(path, text)| format!("{path}: {text}"));
         let message = texts.collect::<Vec<_>>().join("; ");
-        (!message.is_empty()).then_some(RouteCondition {
+        let partial = (!message.is_empty()).then_some(RouteCondition {
             kind: "PartiallyKept",
             is_true: true,
             reason: "ClientsDiffer",
             message,
-        })
+        });
+        let enforced = self.proxies.and_then(|it| it.condition(self.mesh, object));
+        partial.into_iter().chain(enforced).collect()
     }
 }
 

@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use tonic::Status;
 use xds_api::maille::v1::LeaseId;
 
+use crate::model::upgrade::UpgradeBlocker;
 use crate::model::{ApplyResult, IssuanceRecord, Proposal, Rejection, RejectionCode, State};
 
 /// How long [`wait_throttled`] ignores a channel after a change that it was not waiting for.
@@ -25,6 +26,20 @@ pub enum ConsensusError {
     /// The operation did not happen: there is no leader, no quorum or no space.
     #[error("{0}")]
     Unavailable(String),
+}
+
+/// A failure to finalize an upgrade.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum FinalizeError {
+    #[error(transparent)]
+    Blocked(#[from] UpgradeBlocker),
+    /// The name of a controller.
+    #[error(
+        "controller {0} does not respond, so its version is unknown; start it, or remove it with `maille members remove`"
+    )]
+    Unreachable(String),
+    #[error(transparent)]
+    Consensus(#[from] ConsensusError),
 }
 
 /// The cluster, as seen from one controller.
@@ -83,6 +98,9 @@ pub trait LeaderConsensus: Consensus {
         &self,
         proposal: Proposal,
     ) -> BoxFuture<'static, Result<ApplyResult, ConsensusError>>;
+
+    /// Raises the feature level to that of this version. Returns the previous level.
+    fn finalize_upgrade(&self, author: String) -> BoxFuture<'static, Result<u32, FinalizeError>>;
 }
 
 /// The leader's receiver of lease renewals forwarded by other controllers.
@@ -146,7 +164,7 @@ pub(crate) mod alone {
 
     use super::*;
     use crate::model::Command;
-    use crate::model::command::Initialize;
+    use crate::model::command::{Initialize, SetLevel};
 
     /// A fake that applies each proposal under a lock.
     #[derive(Debug)]
@@ -251,6 +269,13 @@ pub(crate) mod alone {
             proposal: Proposal,
         ) -> BoxFuture<'static, Result<ApplyResult, ConsensusError>> {
             self.propose(proposal)
+        }
+
+        fn finalize_upgrade(&self, _: String) -> BoxFuture<'static, Result<u32, FinalizeError>> {
+            let previous = self.current().mesh().level();
+            let level = xds_api::node::LEVEL;
+            self.write(Command::SetLevel(SetLevel { level }));
+            Box::pin(async move { Ok(previous) })
         }
     }
 

@@ -8,7 +8,7 @@
 //! - `gateways` provisions the Deployments and Services of ingress gateways.
 //! - `auth` does token review (TokenReview) and access review (SubjectAccessReview).
 //! - `reconcile` maintains the objects that the controllers own.
-//! - `validate` (pure) and `injection_events` serve the admission webhook.
+//! - `validate` and `injection_events` serve the admission webhook.
 //!
 //! Only a complete list or a delete event removes an object, and a mass deletion needs a second
 //! list to confirm it. An unreachable or failing API server only pauses updates. Certificates

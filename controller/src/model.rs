@@ -39,6 +39,7 @@ pub mod snapshot;
 pub mod state;
 pub mod token;
 pub mod trust;
+pub mod upgrade;
 pub mod vip;
 
 use xds_api::node::LEVEL;

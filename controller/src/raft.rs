@@ -25,14 +25,15 @@ use tokio::net::TcpListener;
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
+use xds_api::node::LEVEL;
 
 use crate::consensus::{ConsensusError, LeaseSink};
 use crate::model::State;
 use crate::peer_ca::PeerTls;
 use crate::shares::ShareTable;
-use crate::store::StoreError;
 use crate::store::directory::DataDirectory;
 use crate::store::disk_space::DiskMonitor;
+use crate::store::{StoreError, upgrade_marker};
 use crate::supervise::Stage;
 use crate::tls::{AcceptLimits, accept};
 
@@ -117,6 +118,8 @@ struct Inner {
     /// Whether this controller believes that it is a learner waiting for promotion.
     is_catching_up: watch::Sender<bool>,
     match_indexes: MatchIndexes,
+    /// Since when all controllers have supported a higher feature level, in Unix seconds.
+    upgraded_at: watch::Sender<Option<i64>>,
     /// Serializes member removals, because each one counts the remaining members.
     removal_lock: tokio::sync::Mutex<()>,
 }
@@ -149,6 +152,7 @@ impl Raft {
             .map_err(|e| RaftError::Io("start the Raft threads", e))?;
         let (proposals, queue) = mpsc::channel(QUEUE_CAPACITY);
         let raft = Self(Arc::new(Inner {
+            upgraded_at: watch::Sender::new(upgrade_marker::read(&directory, LEVEL)),
             settings,
             directory,
             connections: PeerConnections::new(tls.client.clone(), runtime.handle().clone()),

@@ -6,6 +6,7 @@
 //! ```text
 //! <dataDir>/lock             held while a process uses the directory
 //! <dataDir>/identity         cluster, node and directory IDs
+//! <dataDir>/upgrade          when an upgrade that is not finalized reached all controllers
 //! <dataDir>/log/             segment files and the high-water mark
 //! <dataDir>/tables/          sled, and the commit hint
 //! <dataDir>/snapshots/       one file per snapshot
@@ -21,5 +22,6 @@ pub mod file_system;
 pub mod snapshot;
 pub mod disk_space;
 pub mod table;
+pub mod upgrade_marker;
 
 pub use error::StoreError;

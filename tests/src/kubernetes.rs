@@ -259,6 +259,10 @@ impl Kubernetes {
 
     /// Runs kubectl as the administrator and returns its stdout. Fails with its stderr.
     pub async fn kubectl(&self, arguments: &[&str]) -> anyhow::Result<String> {
+        Ok(self.kubectl_output(arguments).await?.stdout)
+    }
+
+    async fn kubectl_output(&self, arguments: &[&str]) -> anyhow::Result<ProcessOutput> {
         let kubeconfig = format!("--kubeconfig={}", self.kubeconfig().display());
         // kubectl caches API discovery by address, and all test clusters have the same address.
         let cache = self.directory().join("kubectl");
@@ -272,7 +276,7 @@ impl Kubernetes {
             arguments.join(" "),
             output.stderr
         );
-        Ok(output.stdout)
+        Ok(output)
     }
 
     /// Returns an API client for the administrator. Fails if the kubeconfig is unusable.
@@ -284,10 +288,15 @@ impl Kubernetes {
 
     /// Applies manifests. Fails if they are rejected.
     pub async fn apply(&self, manifests: &str) -> anyhow::Result<()> {
+        self.apply_with_warnings(manifests).await.map(drop)
+    }
+
+    /// Applies manifests, and returns kubectl's warnings. Fails if they are rejected.
+    pub async fn apply_with_warnings(&self, manifests: &str) -> anyhow::Result<String> {
         let file = tempfile::NamedTempFile::new_in(self.directory())?;
         std::fs::write(file.path(), manifests)?;
         let path = file.path().to_string_lossy().into_owned();
-        self.kubectl(&["apply", "-f", &path]).await.map(drop)
+        Ok(self.kubectl_output(&["apply", "-f", &path]).await?.stderr)
     }
 
     /// Imports an image archive into the node. Fails if the container runtime rejects it.

@@ -20,7 +20,15 @@ pub const GRPC_AGENTS: &str = "gRPC";
 
 /// The highest feature level that this version supports. A native client reports it, and receives
 /// no configuration that needs a higher one.
-pub const LEVEL: u32 = 2;
+pub const LEVEL: u32 = 3;
+
+/// The label of `MeshSettings` that keeps the feature level from rising. It is a label because the
+/// older version must be able to store it, before an upgrade and after a rollback.
+pub const HOLD_LABEL: &str = "maille.dev/hold-feature-level";
+
+/// The response header with which a controller says that the warnings about a change name the
+/// proxies that cannot enforce it. Controllers before 0.3.0 do not look for them.
+pub const ENFORCEMENT_HEADER: &str = "maille-enforcement-checked";
 
 /// The size limit of each field. Names have at most 253 bytes, and versions far fewer.
 const MAX_FIELD_BYTES: usize = 256;

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::Args;
+use clap::{Args, Subcommand};
 
 /// Values of a chart.
 #[derive(Args, Clone, Debug)]
@@ -70,7 +70,10 @@ pub struct InstallCni {
 
 /// `maille upgrade`
 #[derive(Args, Debug)]
+#[command(args_conflicts_with_subcommands = true)]
 pub struct Upgrade {
+    #[command(subcommand)]
+    pub action: Option<UpgradeAction>,
     #[command(flatten)]
     pub values: ControlPlaneValues,
     #[command(flatten)]
@@ -79,6 +82,17 @@ pub struct Upgrade {
     /// Add --no-crds to keep the newer CRDs, so that objects do not lose fields.
     #[arg(long)]
     pub force: bool,
+}
+
+/// The subcommands of `maille upgrade`.
+#[derive(Subcommand, Debug)]
+pub enum UpgradeAction {
+    /// Raise the feature level to that of the upgraded controllers, on Kubernetes or on hosts.
+    ///
+    /// This enables the new version's features. The controllers then cannot be rolled back. Without
+    /// this command, the upgrade is finalized after seven days, or when an object needs the new
+    /// level.
+    Finalize,
 }
 
 /// `maille uninstall`

@@ -121,7 +121,6 @@ fn prints_json(command: &Command) -> bool {
     match command {
         Command::Install(_)
         | Command::InstallCni(_)
-        | Command::Upgrade(_)
         | Command::Uninstall(_)
         | Command::Inject(_)
         | Command::Uninject(_)
@@ -129,6 +128,7 @@ fn prints_json(command: &Command) -> bool {
         | Command::Grpc(_)
         | Command::Dashboard(_)
         | Command::Completions(_) => false,
+        Command::Upgrade(upgrade) => upgrade.action.is_some(),
         Command::Snapshot(snapshot) => matches!(snapshot.action, SnapshotAction::Save { .. }),
         _ => true,
     }

@@ -38,8 +38,9 @@ pub struct Check {
 /// `maille status`
 #[derive(Args, Debug)]
 pub struct Status {
-    /// Compute the hashes that `-o wide`, `json` and `yaml` show, even for a mesh of more than
-    /// 1,000 objects. Each controller then translates the whole mesh, which takes time and memory.
+    /// Compute the hash that `-o wide` shows even for a mesh of more than 1,000 objects, as
+    /// `-o json` and `-o yaml` always do. Each controller then translates the whole mesh, which
+    /// takes time and memory.
     #[arg(long)]
     pub hashes: bool,
 }

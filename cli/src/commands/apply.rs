@@ -31,7 +31,7 @@ pub(super) async fn run(args: &Apply, cluster: &Cluster, printer: Printer) -> Ou
     let call = async |mut client: Client| client.apply(request.clone()).await;
     let (context, has_namespace) = ("cannot apply", !request.namespace.is_empty());
     let response =
-        manifests::send(cluster, context, &request.documents, has_namespace, call).await?;
+        manifests::send_change(cluster, context, &request.documents, has_namespace, call).await?;
     results::print(
         printer,
         response.index,

@@ -11,7 +11,7 @@ use crate::args::objects::Diff;
 use crate::cluster::{Client, Cluster};
 use crate::convergence::warn_unreachable;
 use crate::failure::Outcome;
-use crate::objects::manifests;
+use crate::objects::{manifests, results};
 use crate::printer::{Printer, eprint, pluralize};
 use crate::proto_yaml;
 
@@ -80,11 +80,9 @@ pub(super) async fn run(args: &Diff, cluster: &Cluster, printer: Printer) -> Out
     let call = async |mut client: Client| client.preview(request.clone()).await;
     let (context, has_namespace) = ("cannot preview the change", !request.namespace.is_empty());
     let response =
-        manifests::send(cluster, context, &request.documents, has_namespace, call).await?;
+        manifests::send_change(cluster, context, &request.documents, has_namespace, call).await?;
     let report = report(response);
-    for warning in &report.warnings {
-        eprint(&format!("warning: {warning}"));
-    }
+    results::warn(&report.warnings);
     warn_unreachable(&report.silent_controllers);
     if report.silent_streams > 0 {
         eprint(&format!(

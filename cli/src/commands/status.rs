@@ -44,12 +44,8 @@ struct StatusView {
 /// Queries every controller. At least one must respond.
 pub(super) async fn run(args: &StatusArgs, cluster: &Cluster, printer: Printer) -> Outcome {
     let query = async |mut client: Client| {
-        if !args.hashes {
-            let status = fetch_brief(client.clone()).await?;
-            // The controller omits the mesh hash if the mesh is too large to hash cheaply.
-            if !printer.is_structured() || status.mesh_hash.is_empty() {
-                return Ok(status);
-            }
+        if !args.hashes && !printer.is_structured() {
+            return fetch_brief(client).await;
         }
         Ok(client.status(api::StatusRequest {}).await?.into_inner())
     };
@@ -70,7 +66,7 @@ pub(super) async fn run(args: &StatusArgs, cluster: &Cluster, printer: Printer) 
             "run `maille check` to find the cause, or pass --socket on a controller's host to bypass the network",
         ));
     }
-    if printer.format() != Format::Table && views.iter().any(|view| view.mesh_hash.is_empty()) {
+    if printer.format() == Format::Wide && views.iter().any(|view| view.mesh_hash.is_empty()) {
         eprint("hashes are omitted for a mesh of this size; pass --hashes to compute them");
     }
     printer.result(&views, || table(&views))

@@ -1,12 +1,15 @@
-//! `maille version`: prints the versions of the CLI and the controllers.
+//! `maille version`: prints the versions of the CLI and the controllers, and the state of an
+//! upgrade.
 
 use serde::Serialize;
+use xds_api::generated::maille::v1 as api;
 
 use crate::args::operate::Version;
 use crate::cluster::Cluster;
 use crate::failure::Outcome;
 use crate::printer::{Printer, Rows, eprint};
 
+use super::finalize::UpgradeView;
 use super::status;
 
 #[derive(Serialize)]
@@ -14,6 +17,8 @@ use super::status;
 struct Versions {
     client: &'static str,
     controllers: Vec<ControllerVersion>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    upgrade: Option<UpgradeView>,
 }
 
 #[derive(Serialize)]
@@ -29,17 +34,19 @@ pub(super) async fn run(
     open: impl AsyncFn() -> Outcome<Cluster>,
     printer: Printer,
 ) -> Outcome {
-    let mut versions = Versions {
-        client: env!("CARGO_PKG_VERSION"),
-        controllers: Vec::new(),
-    };
+    let mut statuses = Vec::new();
     if !args.client {
         // The CLI's version is still useful without a cluster.
         match open().await {
-            Ok(cluster) => versions.controllers = controllers(&cluster).await,
+            Ok(cluster) => statuses = fetch_statuses(&cluster).await,
             Err(failure) => eprint(&format!("cannot query the controllers: {failure}")),
         }
     }
+    let versions = Versions {
+        client: env!("CARGO_PKG_VERSION"),
+        upgrade: UpgradeView::new(statuses.iter()),
+        controllers: statuses.into_iter().map(to_view).collect(),
+    };
     printer.result(&versions, || {
         let mut rows = Rows::new(["component", "version", "feature level"]);
         rows.push(["maille", versions.client, "-"]);
@@ -51,23 +58,28 @@ pub(super) async fn run(
             ]);
         }
         rows
-    })
+    })?;
+    if let Some(upgrade) = versions.upgrade.filter(|_| !printer.is_structured()) {
+        eprint(&upgrade.describe());
+    }
+    Ok(())
 }
 
-async fn controllers(cluster: &Cluster) -> Vec<ControllerVersion> {
+async fn fetch_statuses(cluster: &Cluster) -> Vec<api::StatusResponse> {
     let mut found = Vec::new();
     for result in cluster.call_each(status::fetch_brief).await {
         match result {
-            Ok(status) => {
-                let name = status.state.unwrap_or_default().controller;
-                found.push(ControllerVersion {
-                    name,
-                    version: status.version,
-                    feature_level: status.feature_level,
-                });
-            }
+            Ok(status) => found.push(status),
             Err(status) => eprint(&format!("warning: {}", status.message())),
         }
     }
     found
+}
+
+fn to_view(status: api::StatusResponse) -> ControllerVersion {
+    ControllerVersion {
+        name: status.state.unwrap_or_default().controller,
+        version: status.version,
+        feature_level: status.feature_level,
+    }
 }

@@ -4,10 +4,12 @@ use std::path::{Path, PathBuf};
 
 use tonic::{Code, Response, Status};
 use xds_api::generated::maille::v1 as api;
+use xds_api::node::ENFORCEMENT_HEADER;
 
 use super::documents;
 use crate::cluster::{Client, Cluster};
 use crate::failure::{Exit, Failure, Outcome};
+use crate::printer::eprint;
 
 /// Reads the inputs of `-f`. If `recursive`, directories include their subdirectories.
 pub(crate) fn read(inputs: &[PathBuf], recursive: bool) -> Outcome<Vec<api::Document>> {
@@ -81,6 +83,27 @@ pub(crate) async fn send<T>(
     });
     let failed = |status| Failure::from_input_status(context, &status, documents);
     Ok(response.await.map_err(failed)?.into_inner())
+}
+
+/// As [`send`], for a change to the mesh. Warns if the controller cannot name the proxies that
+/// would not enforce the change, because its silence would suggest that there are none.
+pub(crate) async fn send_change<T>(
+    cluster: &Cluster,
+    context: &str,
+    documents: &[api::Document],
+    has_new_fields: bool,
+    call: impl AsyncFn(Client) -> Result<Response<T>, Status>,
+) -> Outcome<T> {
+    let call = async |client| {
+        let response = call(client).await?;
+        if !response.metadata().contains_key(ENFORCEMENT_HEADER) {
+            eprint(
+                "warning: this controller is too old to tell whether every proxy can enforce the change; upgrade it, and run `maille check`",
+            );
+        }
+        Ok(response)
+    };
+    send(cluster, context, documents, has_new_fields, call).await
 }
 
 fn too_old(status: Status) -> Status {

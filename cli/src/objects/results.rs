@@ -32,9 +32,25 @@ pub(crate) fn print(
     warnings: Vec<String>,
     dry_run: bool,
 ) -> Outcome {
-    for warning in &warnings {
+    warn(&warnings);
+    print_results(printer, index, results, warnings, dry_run)
+}
+
+/// Prints warnings on stderr.
+pub(crate) fn warn(warnings: &[String]) {
+    for warning in warnings {
         eprint(&format!("warning: {warning}"));
     }
+}
+
+/// As [`print`], once the warnings have been printed. Structured output still includes them.
+pub(crate) fn print_results(
+    printer: Printer,
+    index: u64,
+    results: Vec<api::ObjectResult>,
+    warnings: Vec<String>,
+    dry_run: bool,
+) -> Outcome {
     let results = results.into_iter().map(to_row).collect();
     let output = ApplyOutput {
         index,

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use futures_util::Stream;
 use tonic::{Status, async_trait};
 use xds_api::maille::v1::{
-    ApplyRequest, ApplyResponse, DeleteRequest, DeleteResponse, DiskSpace, GetRequest, GetResponse,
-    MembersResponse, RemoveMemberRequest, RemoveMemberResponse, SnapshotChunk, StateDigest,
-    StatusResponse, TransferLeadershipRequest, TransferLeadershipResponse,
+    ApplyRequest, ApplyResponse, DeleteRequest, DeleteResponse, DiskSpace, FinalizeUpgradeResponse,
+    GetRequest, GetResponse, MembersResponse, RemoveMemberRequest, RemoveMemberResponse,
+    SnapshotChunk, StateDigest, StatusResponse, TransferLeadershipRequest,
+    TransferLeadershipResponse,
 };
 
 use super::Principal;
@@ -60,6 +61,11 @@ pub trait ClusterBackend: Debug + Send + Sync + 'static {
         principal: &Principal,
         request: TransferLeadershipRequest,
     ) -> Result<TransferLeadershipResponse, Status>;
+    /// Raises the feature level to that of this version.
+    async fn finalize_upgrade(
+        &self,
+        principal: &Principal,
+    ) -> Result<FinalizeUpgradeResponse, Status>;
     /// Streams a consistent snapshot.
     async fn save_snapshot(&self) -> Result<tonic::Response<ChunkStream>, Status>;
 }

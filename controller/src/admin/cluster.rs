@@ -1,4 +1,4 @@
-//! Admin RPCs of the Raft cluster: status, members, leadership transfer and snapshots.
+//! Admin RPCs of the Raft cluster: status, members, leadership transfer, upgrades and snapshots.
 
 use std::sync::Arc;
 
@@ -6,14 +6,16 @@ use futures_util::{StreamExt, TryStreamExt};
 use tonic::metadata::MetadataValue;
 use tonic::{Status, async_trait};
 use xds_api::maille::v1::{
-    DiskSpace, Member, MembersResponse, ReadState, RemoveMemberRequest, RemoveMemberResponse,
-    SnapshotChunk, StateDigest, StatusResponse, TransferLeadershipRequest,
-    TransferLeadershipResponse,
+    DiskSpace, FinalizeUpgradeResponse, Member, MembersResponse, ReadState, RemoveMemberRequest,
+    RemoveMemberResponse, SnapshotChunk, StateDigest, StatusResponse, TransferLeadershipRequest,
+    TransferLeadershipResponse, UpgradeStatus,
 };
 use xds_api::mesh_version::STALE_HEADER;
+use xds_api::node::LEVEL;
 
 use super::Principal;
 use super::backends::{ChunkStream, ClusterBackend};
+use crate::consensus::FinalizeError;
 use crate::model::State;
 use crate::raft::{Consistency, MemberStatus, MembershipError, Raft, read_snapshot_chunks};
 
@@ -61,6 +63,12 @@ impl ClusterBackend for RaftClusterBackend {
             snapshot: raft.snapshot,
             purged: raft.purged,
             disk_bytes: raft.disk_bytes,
+            upgrade: Some(UpgradeStatus {
+                target_level: LEVEL,
+                older_controllers: state.older_controllers(),
+                held: state.is_level_held(),
+                finalizes_at: self.raft.rollback_deadline(&state).unwrap_or(0),
+            }),
             ..StatusResponse::default()
         };
         Ok((status, state))
@@ -110,6 +118,20 @@ impl ClusterBackend for RaftClusterBackend {
         let leader = transferred.map_err(to_status)?;
         tracing::info!(leader, %author, "transferred leadership");
         Ok(TransferLeadershipResponse { leader })
+    }
+
+    async fn finalize_upgrade(
+        &self,
+        author: &Principal,
+    ) -> Result<FinalizeUpgradeResponse, Status> {
+        match self.raft.finalize_upgrade(author.as_str()).await {
+            Ok(previous_level) => Ok(FinalizeUpgradeResponse {
+                previous_level,
+                level: LEVEL,
+            }),
+            Err(FinalizeError::Consensus(error)) => Err(error.into()),
+            Err(error) => Err(Status::failed_precondition(error.to_string())),
+        }
     }
 
     async fn save_snapshot(&self) -> Result<tonic::Response<ChunkStream>, Status> {

@@ -22,6 +22,7 @@ use crate::{
         kinds::{http_route::mirror::all_backends, metadata::DEFAULT_NAMESPACE, route::ParentRef},
         limits::MAX_WRITE_BYTES,
         mesh::cluster_name,
+        upgrade::FINALIZATION_WARNING,
     },
 };
 
@@ -229,15 +230,23 @@ impl WritePlan {
         Command::WriteObjects(self.write.clone())
     }
 
-    /// Returns warnings about settings that some clients of this mesh do not honour as written.
-    pub(super) fn capability_warnings(&self, mesh: &Mesh) -> Vec<String> {
-        let audience = Audience::new(mesh);
-        let warnings_for = |parsed: &ParsedObject| {
-            let found = audience.warnings(&parsed.object).into_iter();
-            let problems = found.map(|(path, text)| parsed.problem(&path, text).to_string());
-            problems.collect::<Vec<_>>()
-        };
-        self.objects.iter().flat_map(warnings_for).collect()
+    /// Returns the warnings about the documents, about the finalization of an upgrade, and about
+    /// settings that some kinds of client do not honour as written.
+    pub(super) fn all_warnings(&self, before: &State, after: &Mesh) -> Vec<String> {
+        let mut warnings = self.warnings.clone();
+        let mut puts = self.objects.iter().zip(&self.write.puts);
+        let newer = puts.find(|(_, put)| before.is_finalized_by_object(put.key.kind(), &put.json));
+        if let Some((parsed, _)) = newer {
+            let text = format!("{} {FINALIZATION_WARNING}", parsed.key);
+            warnings.push(parsed.problem("", text).to_string());
+        }
+        let audience = Audience::new(after);
+        for parsed in &self.objects {
+            let hold = before.hold_warnings(parsed.key.kind(), parsed.object.metadata());
+            let found = audience.warnings(&parsed.object).into_iter().chain(hold);
+            warnings.extend(found.map(|(path, text)| parsed.problem(&path, text).to_string()));
+        }
+        warnings
     }
 
     /// Applies the plan to a discarded copy of the state, and returns the response.

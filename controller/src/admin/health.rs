@@ -13,7 +13,6 @@ use crate::identity::{Authority, CaState};
 use crate::model::{Kind, State};
 
 /// `Health` hashes a mesh of at most this many objects and instances, which takes a millisecond.
-/// The CLI asks for resource hashes only if it gets that hash; they then cost up to 15 MiB.
 const MAX_HASHED_OBJECTS: u64 = 1_000;
 
 /// Serves the `Status` and `Health` RPCs.

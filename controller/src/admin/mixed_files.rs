@@ -5,6 +5,7 @@
 //! object that is applied alone is meant for the mesh, so it is never skipped.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use serde_json::Value;
 use tonic::Status;
@@ -16,7 +17,7 @@ use crate::consensus::Consensus;
 use crate::identity::KeySealer;
 use crate::manifest::ParsedObject;
 use crate::model::kinds::gateway::GATEWAY_LEVEL;
-use crate::model::{AnyObject, Kind, ManagedBy, ObjectKey, State};
+use crate::model::{AnyObject, Kind, ManagedBy, Mesh, ObjectKey, State};
 
 const FOREIGN: &str = "no Gateway of Maille's uses it";
 
@@ -32,7 +33,13 @@ impl WritePlan {
         if !self.concerns_gateways() {
             return Ok(());
         }
-        let state = consensus.read().await?;
+        let mut state = consensus.read().await?;
+        if state.mesh().level() < GATEWAY_LEVEL {
+            let finalized = state.finalized();
+            if self.has_own_gateway(finalized.mesh()) {
+                state = Arc::new(finalized);
+            }
+        }
         if state.mesh().level() < GATEWAY_LEVEL {
             self.remove_gateway_parents();
         }
@@ -81,6 +88,14 @@ impl WritePlan {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether the plan has a Gateway of Maille's. Only that justifies finalizing an
+    /// upgrade, or failing if it cannot be finalized: 0.1.0 skipped the other objects too.
+    fn has_own_gateway(&self, mesh: &Mesh) -> bool {
+        let foreign = foreign_objects(self, mesh);
+        let mut keys = self.objects.iter().map(|parsed| &parsed.key);
+        keys.any(|key| key.kind() == Kind::Gateway && !foreign.contains(key))
     }
 
     fn concerns_gateways(&self) -> bool {
@@ -157,7 +172,7 @@ impl WritePlan {
 
 fn below_level() -> String {
     format!(
-        "gateways need feature level {GATEWAY_LEVEL}; upgrade all controllers, and apply it again"
+        "gateways need feature level {GATEWAY_LEVEL}; upgrade all controllers, run `maille upgrade finalize`, and apply it again"
     )
 }
 

@@ -12,7 +12,9 @@ use super::{
     permissions, view,
 };
 use crate::{
+    capabilities::{LimitedProxies, may_have_gaps},
     consensus::{Consensus, ConsensusError},
+    fleet::ClientsBackend,
     identity::KeySealer,
     model::ApplyResult,
     raft::{Consistency, Raft, StateRead},
@@ -54,6 +56,7 @@ pub struct MeshObjects {
     reader: Arc<dyn StateReader>,
     controller: String,
     sealer: Option<KeySealer>,
+    clients: Option<Arc<dyn ClientsBackend>>,
 }
 
 impl MeshObjects {
@@ -68,6 +71,7 @@ impl MeshObjects {
             reader,
             controller: controller.into(),
             sealer: None,
+            clients: None,
         }
     }
 
@@ -75,6 +79,14 @@ impl MeshObjects {
     pub fn with_sealer(self, sealer: KeySealer) -> Self {
         Self {
             sealer: Some(sealer),
+            ..self
+        }
+    }
+
+    /// Lets the backend report the connected proxies that cannot enforce an object.
+    pub fn with_clients(self, clients: Arc<dyn ClientsBackend>) -> Self {
+        Self {
+            clients: Some(clients),
             ..self
         }
     }
@@ -136,14 +148,18 @@ impl ObjectBackend for MeshObjects {
         plan.complete(principal, &*self.consensus, self.sealer.as_ref())
             .await?;
         let (key, dry_run) = ((request.client, request.sequence), request.dry_run);
+        let before = self.consensus.state().borrow().clone();
         let applied = self.write(&plan, principal, key, dry_run).await?;
         let mut state = self.consensus.state().borrow().clone();
         // The local state lacks a dry run's changes, and may lag behind a forwarded write.
         if dry_run || state.mesh().index() < applied.index {
             state = Arc::new(state.dry_run(principal.as_str(), plan.command()).0);
         }
-        let mut warnings = plan.warnings.clone();
-        warnings.extend(plan.capability_warnings(state.mesh()));
+        let mut warnings = plan.all_warnings(&before, state.mesh());
+        if let Some(clients) = &self.clients {
+            let meshes = [before.mesh(), state.mesh()];
+            warnings.extend(plan.enforcement_warnings(meshes, &**clients).await);
+        }
         for key in &plan.skipped {
             // Only a caller who may delete the object learns that it exists.
             let permission = permissions::delete(key.kind());
@@ -166,7 +182,14 @@ impl ObjectBackend for MeshObjects {
     async fn get(&self, request: api::GetRequest) -> Result<api::GetResponse, Status> {
         let read = self.reader.read(request.consistency()).await?;
         let mesh = read.state.mesh();
-        let objects = view::list(mesh, &request)?;
+        let mut kinds = documents::parse_kinds(&request.kind)?.into_iter();
+        let proxies = match &self.clients {
+            Some(clients) if kinds.any(|kind| may_have_gaps(mesh, kind)) => {
+                LimitedProxies::new(&clients.limited_proxies().await.proxies)
+            }
+            _ => LimitedProxies::default(),
+        };
+        let objects = view::list(mesh, &proxies, &request)?;
         Ok(api::GetResponse {
             state: Some(read.to_proto(&self.controller)),
             objects,

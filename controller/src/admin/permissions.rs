@@ -25,6 +25,7 @@ const fn permission(role: Role, verb: &'static str, resource: &'static str) -> P
 pub(super) const VIEW_CONTROLLERS: Permission = permission(Role::Viewer, "get", "controllers");
 pub(super) const ADD_CONTROLLER: Permission = permission(Role::Admin, "create", "controllers");
 pub(super) const TRANSFER_LEADERSHIP: Permission = permission(Role::Admin, "update", "controllers");
+pub(super) const FINALIZE_UPGRADE: Permission = permission(Role::Admin, "update", "controllers");
 pub(super) const REMOVE_CONTROLLER: Permission = permission(Role::Admin, "delete", "controllers");
 pub(super) const SAVE_SNAPSHOT: Permission = permission(Role::Admin, "create", "snapshots");
 

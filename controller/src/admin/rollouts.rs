@@ -107,9 +107,17 @@ impl RolloutHandler {
                 ..Default::default()
             }),
             results: documents::results(&applied),
-            warnings: warnings(&plan, &state),
+            warnings: self.warnings(&plan, &state).await,
             preview: Some(redact(&viewer, preview)),
         })
+    }
+
+    /// Returns the warnings of a plan that is not yet part of `state`.
+    async fn warnings(&self, plan: &WritePlan, state: &State) -> Vec<String> {
+        let (after, mut warnings) = evaluate(plan, state);
+        let meshes = [state.mesh(), after.mesh()];
+        warnings.extend(plan.enforcement_warnings(meshes, &*self.clients).await);
+        warnings
     }
 
     /// Starts a rollout.
@@ -135,7 +143,7 @@ impl RolloutHandler {
         if let Some(applied) = principal.cached_response(&state, &request.client, request.sequence)
         {
             let applied = plan.accepted(applied.clone())?;
-            return Ok(stage_response(&plan, &state, &applied));
+            return Ok(stage_response(&applied, self.warnings(&plan, &state).await));
         }
         let full_rollout = stage(write.clone(), u32::MAX, request.share);
         let (_, dry_run) = state.dry_run(principal.as_str(), full_rollout.clone());
@@ -149,7 +157,7 @@ impl RolloutHandler {
         let applied = plan.accepted(self.consensus.propose(proposal).await?)?;
         Ok(api::StageResponse {
             stage: Some(affected.stage(through)),
-            ..stage_response(&plan, &state, &applied)
+            ..stage_response(&applied, self.warnings(&plan, &state).await)
         })
     }
 
@@ -277,23 +285,23 @@ pub(super) fn describe(state: &State) -> Option<api::Rollout> {
 }
 
 /// Builds the response for a started rollout, without the client counts.
-fn stage_response(plan: &WritePlan, state: &State, applied: &ApplyResult) -> api::StageResponse {
+fn stage_response(applied: &ApplyResult, warnings: Vec<String>) -> api::StageResponse {
     let is_new = applied.objects.iter().any(|object| object.outcome != 0);
     api::StageResponse {
         index: applied.index,
         id: if is_new { applied.index } else { 0 },
         results: documents::results(applied),
-        warnings: warnings(plan, state),
+        warnings,
         stage: None,
     }
 }
 
-fn warnings(plan: &WritePlan, state: &State) -> Vec<String> {
-    // Evaluate on the resulting state, because the objects may refer to each other.
-    let (applied_state, _) = state.dry_run("", plan.command());
-    let mut warnings = plan.warnings.clone();
-    warnings.extend(plan.capability_warnings(applied_state.mesh()));
-    warnings
+/// Returns the state after a plan, and the warnings that do not depend on the connected proxies.
+/// They are evaluated on that state, because the objects may refer to each other.
+fn evaluate(plan: &WritePlan, state: &State) -> (State, Vec<String>) {
+    let (after, _) = state.dry_run("", plan.command());
+    let warnings = plan.all_warnings(state, after.mesh());
+    (after, warnings)
 }
 
 fn check_share(share: u32) -> Result<(), Status> {
@@ -344,7 +352,7 @@ mod tests {
             text: service("web") + policy,
         };
         let plan = documents::plan_puts(&[document], "").expect("the documents are valid");
-        let text = warnings(&plan, &TestLog::new().state).join("\n");
+        let text = evaluate(&plan, &TestLog::new().state).1.join("\n");
         assert!(text.contains("selects no workloads"), "{text}");
     }
 

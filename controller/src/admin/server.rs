@@ -23,11 +23,12 @@ use xds_api::maille::v1::{
 
 use super::authority::{AuthorityHandler, RecordStream};
 use super::backends::{ChunkStream, ClusterBackend, ObjectBackend};
+use super::enforcement::checked_response;
 use super::health::HealthHandler;
 use super::permissions::{
-    self, ADD_CONTROLLER, CREATE_TOKEN, Permission, REMOVE_CONTROLLER, REVOKE, REVOKE_TOKEN,
-    ROTATE, SAVE_SNAPSHOT, TRANSFER_LEADERSHIP, UNREVOKE, VIEW_AUTHORITY, VIEW_CERTIFICATES,
-    VIEW_CONTROLLERS, VIEW_LOADS, VIEW_PROXIES, VIEW_REVOCATIONS, VIEW_TOKENS,
+    self, ADD_CONTROLLER, CREATE_TOKEN, FINALIZE_UPGRADE, Permission, REMOVE_CONTROLLER, REVOKE,
+    REVOKE_TOKEN, ROTATE, SAVE_SNAPSHOT, TRANSFER_LEADERSHIP, UNREVOKE, VIEW_AUTHORITY,
+    VIEW_CERTIFICATES, VIEW_CONTROLLERS, VIEW_LOADS, VIEW_PROXIES, VIEW_REVOCATIONS, VIEW_TOKENS,
 };
 use super::read_batcher::ReadBatcher;
 use super::revocations::RevocationHandler;
@@ -36,7 +37,7 @@ use super::rotation::RotationHandler;
 use super::tap::{TapHandler, TapResponses};
 use super::tokens::TokenHandler;
 use super::unhealthy::UnhealthyServices;
-use super::{Authenticator, Principal, documents, strict_ports, validate, view};
+use super::{Authenticator, Principal, documents, enforcement, strict_ports, validate, view};
 use crate::consensus::Consensus;
 use crate::fleet::{ClientsBackend, TrafficBackend};
 use crate::identity::{Authority, KeySealer};
@@ -184,7 +185,7 @@ impl Admin for AdminService {
         };
         principal.require_role(Role::Editor)?;
         let response = self.objects.apply(&principal, request.into_inner());
-        response.await.map(Response::new)
+        response.await.map(checked_response)
     }
 
     async fn get(&self, request: Request<GetRequest>) -> RpcResult<GetResponse> {
@@ -263,13 +264,13 @@ impl Admin for AdminService {
     async fn preview(&self, request: Request<PreviewRequest>) -> RpcResult<PreviewResponse> {
         let principal = self.require_editor(&request).await?;
         let response = self.rollouts.preview(&principal, request.get_ref()).await;
-        response.map(Response::new)
+        response.map(checked_response)
     }
 
     async fn stage(&self, request: Request<StageRequest>) -> RpcResult<StageResponse> {
         let principal = self.require_editor(&request).await?;
         let response = self.rollouts.stage(&principal, request.into_inner()).await;
-        response.map(Response::new)
+        response.map(checked_response)
     }
 
     async fn move_rollout(
@@ -352,6 +353,15 @@ impl Admin for AdminService {
         let request = request.into_inner();
         let response = self.cluster.transfer_leadership(&principal, request);
         response.await.map(Response::new)
+    }
+
+    async fn finalize_upgrade(
+        &self,
+        request: Request<api::FinalizeUpgradeRequest>,
+    ) -> RpcResult<api::FinalizeUpgradeResponse> {
+        let principal = self.authorize(&request, FINALIZE_UPGRADE).await?;
+        let response = self.cluster.finalize_upgrade(&principal).await;
+        response.map(Response::new)
     }
 
     async fn create_token(
@@ -446,6 +456,18 @@ impl Admin for AdminService {
         response
             .proxies
             .retain(|proxy| principal.can_view_node(&proxy.node));
+        Ok(Response::new(response))
+    }
+
+    async fn enforcement_gaps(
+        &self,
+        request: Request<api::EnforcementGapsRequest>,
+    ) -> RpcResult<api::EnforcementGapsResponse> {
+        let principal = self.authenticator.authenticate(&request)?;
+        let principal = principal.scoped_to(VIEW_PROXIES).await?;
+        let streams = self.clients.limited_proxies().await;
+        let state = self.consensus.state().borrow().clone();
+        let response = enforcement::list(state.mesh(), streams, &principal);
         Ok(Response::new(response))
     }
 

@@ -95,6 +95,9 @@ impl ClusterBackend for StubBackend {
     ) -> Result<TransferLeadershipResponse, Status> {
         not_implemented()
     }
+    async fn finalize_upgrade(&self, _: &Principal) -> Result<FinalizeUpgradeResponse, Status> {
+        not_implemented()
+    }
     async fn save_snapshot(&self) -> Result<tonic::Response<ChunkStream>, Status> {
         not_implemented()
     }
@@ -104,6 +107,9 @@ impl ClusterBackend for StubBackend {
 impl ClientsBackend for StubBackend {
     async fn proxies(&self) -> Result<ProxiesResponse, Status> {
         not_implemented()
+    }
+    async fn limited_proxies(&self) -> ProxiesResponse {
+        ProxiesResponse::default()
     }
     async fn await_live(
         &self,

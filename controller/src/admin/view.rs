@@ -16,7 +16,7 @@ use tonic::Status;
 use xds_api::generated::maille::v1 as api;
 
 use super::documents::{parse_kinds, qualify};
-use crate::capabilities::Audience;
+use crate::capabilities::{Audience, LimitedProxies};
 use crate::model::{
     AnyObject, Health, Kind, Mesh, MeshMode, Name, ObjectKey, ServiceEndpoint,
     gateway::Resolver,
@@ -34,9 +34,13 @@ pub(super) use explain::explain;
 /// Lists the objects that a request asks for, ordered by kind and name.
 ///
 /// `listed` lists only stored objects, so that it exports exactly what was applied.
-pub(super) fn list(mesh: &Mesh, request: &api::GetRequest) -> Result<Vec<api::Object>, Status> {
+pub(super) fn list(
+    mesh: &Mesh,
+    proxies: &LimitedProxies,
+    request: &api::GetRequest,
+) -> Result<Vec<api::Object>, Status> {
     let kinds = parse_kinds(&request.kind)?;
-    let audience = &Audience::new(mesh);
+    let audience = &Audience::new(mesh).with_proxies(proxies);
     let gateways = &mut Resolver::new(mesh);
     let mut listed = Vec::new();
     for &kind in &kinds {
@@ -124,8 +128,7 @@ fn to_proto(
     let mut view = object_view(gateways, kind, name, stored).unwrap_or_default();
     // Stored objects were validated before they were written.
     let parsed = AnyObject::from_json(kind, stored.json).ok();
-    let condition = parsed.as_ref().and_then(|any| audience.condition(any));
-    if let Some(condition) = condition {
+    for condition in parsed.iter().flat_map(|any| audience.conditions(any)) {
         let condition = routes::condition_json(&condition, stored.changed_at);
         add_condition(&mut view.status, &condition);
     }

@@ -35,7 +35,7 @@ use super::update::keep_injected;
 use crate::connection_limit::ConnectionLimiter;
 use crate::health::{response, text_response};
 use crate::k8s::{
-    self, Client, EventPublisher, InjectionEventKind, NamespaceCache, ResourcePolicies,
+    self, AckSource, Client, EventPublisher, InjectionEventKind, NamespaceCache, ResourcePolicies,
     ResourcePolicy, ValidationResult,
 };
 use crate::model::State;
@@ -95,6 +95,13 @@ impl AdmissionMetrics {
     }
 }
 
+/// The mesh that objects are validated against.
+#[derive(Debug)]
+pub struct MeshView {
+    pub state: watch::Receiver<Arc<State>>,
+    pub proxies: Arc<dyn AckSource>,
+}
+
 /// The admission webhook.
 #[derive(Debug)]
 pub struct AdmissionServer {
@@ -102,21 +109,20 @@ pub struct AdmissionServer {
     namespaces: NamespaceCache,
     resource_policies: ResourcePolicies,
     events: EventPublisher,
-    state: watch::Receiver<Arc<State>>,
+    mesh: MeshView,
     metrics: AdmissionMetrics,
     limiter: RequestLimiter,
 }
 
 impl AdmissionServer {
-    /// Creates the webhook without serving yet. `client` publishes events, and objects are
-    /// validated against `state`.
+    /// Creates the webhook without serving yet. `client` publishes events.
     pub fn new(
         stage: &Stage,
         client: Client,
         injector: Injector,
         namespaces: NamespaceCache,
         resource_policies: ResourcePolicies,
-        state: watch::Receiver<Arc<State>>,
+        mesh: MeshView,
         metrics: AdmissionMetrics,
     ) -> Self {
         Self {
@@ -124,7 +130,7 @@ impl AdmissionServer {
             namespaces,
             resource_policies,
             events: EventPublisher::start(stage, client, metrics.dropped.clone()),
-            state,
+            mesh,
             metrics,
             limiter: RequestLimiter::new(),
         }
@@ -182,13 +188,13 @@ impl AdmissionServer {
                 let patch = keep_injected(&review.old_object, &review.object);
                 Ok(review.allow().with_patch(&patch))
             }
-            "/validate" => Ok(self.validate(&review)),
+            "/validate" => Ok(self.validate(&review).await),
             _ => Err((StatusCode::NOT_FOUND, format!("unknown path {path}"))),
         }
     }
 
     /// Validates an object. One that is deleted or terminating is always allowed.
-    fn validate(&self, review: &AdmissionRequest) -> AdmissionResponse {
+    async fn validate(&self, review: &AdmissionRequest) -> AdmissionResponse {
         let object = &review.object;
         if object.is_null() || !object["metadata"]["deletionTimestamp"].is_null() {
             return review.allow();
@@ -196,11 +202,16 @@ impl AdmissionServer {
         let validation = match object["kind"].as_str() {
             Some("Namespace") => validate_namespace(&self.injector, &review.old_object, object),
             _ => {
-                let state = self.state.borrow().clone();
-                k8s::validate(object, &state)
+                let state = self.mesh.state.borrow().clone();
+                let mut result = k8s::validate(object, &state);
+                let proxies = &*self.mesh.proxies;
+                result.add_enforcement_warnings(&state, proxies).await;
+                result
             }
         };
-        let ValidationResult { errors, warnings } = validation;
+        let ValidationResult {
+            errors, warnings, ..
+        } = validation;
         if errors.is_empty() {
             review.allow().warn(warnings)
         } else {
@@ -211,7 +222,7 @@ impl AdmissionServer {
     async fn inject(&self, review: &AdmissionRequest) -> Result<AdmissionResponse, HttpError> {
         let cached = self.namespaces.metadata(&review.namespace).await;
         let fresh = self.namespaces.fetch_metadata(&review.namespace);
-        let state = self.state.borrow().clone();
+        let state = self.mesh.state.borrow().clone();
         let settings = state.mesh().settings();
         let vip_range = settings.map(|entry| &entry.object.spec.vip_range);
         let policy = self.resource_policies.for_namespace(&review.namespace);
@@ -314,6 +325,7 @@ pub(super) fn validate_namespace(
     ValidationResult {
         errors: texts(new),
         warnings: texts(old),
+        ..ValidationResult::default()
     }
 }
 

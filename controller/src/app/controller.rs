@@ -189,7 +189,14 @@ async fn start(
         let observer = context.observer(client, Arc::clone(&clients));
         observer.with_gateways(gateways).start(&stage);
         if let (Some(listener), Some(injector)) = (ports.webhook, injector) {
-            context.webhook(&stage, client, listener, injector, &tls);
+            context.webhook(
+                &stage,
+                client,
+                listener,
+                injector,
+                &tls,
+                Arc::clone(&clients) as _,
+            );
         }
     }
 

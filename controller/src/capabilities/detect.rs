@@ -2,8 +2,10 @@
 //! which not all clients support.
 
 use super::Feature;
+use crate::model::kinds::authorization_policy::AuthorizationRule;
 use crate::model::kinds::http_route::Filter;
 use crate::model::kinds::mesh_settings::{DefaultAuthorization, Defaults};
+use crate::model::kinds::route::ServiceKind;
 use crate::model::kinds::traffic_policy::{Balancer, RetryOn};
 use crate::model::kinds::{
     Action, MtlsMode, RouteSpec, SessionAffinity, TrafficPolicySpec, is_default,
@@ -154,6 +156,52 @@ pub(super) fn source_networks(object: &AnyObject) -> Option<String> {
             sources.position(|from| !from.networks.is_empty() || !from.not_networks.is_empty())?;
         Some(format!("spec.rules[{rule_index}].from[{index}]"))
     })
+}
+
+/// Finds a condition of feature level 2 in a policy that is in audit mode, or in one that is not.
+/// The controller evaluates `notPorts` itself.
+pub(super) fn newer_conditions(object: &AnyObject, is_audit: bool) -> Option<String> {
+    let AnyObject::AuthorizationPolicy(policy) = object else {
+        return None;
+    };
+    let has_conditions = |rule: &AuthorizationRule| {
+        let (mut from, mut to) = (rule.from.iter(), rule.to.iter());
+        from.any(|it| {
+            let lists = [
+                &it.not_identities,
+                &it.not_namespaces,
+                &it.networks,
+                &it.not_networks,
+            ];
+            lists.iter().any(|list| !list.is_empty()) || !it.claims.is_empty()
+        }) || to.any(|it| {
+            let lists = [&it.not_methods, &it.not_paths, &it.hosts, &it.not_hosts];
+            lists.iter().any(|list| !list.is_empty()) || !it.headers.is_empty()
+        })
+    };
+    let index = policy.spec.rules.iter().position(has_conditions)?;
+    (policy.spec.audit == is_audit).then(|| format!("spec.rules[{index}]"))
+}
+
+/// Finds the egress modes of `MeshSettings`, or an `ExternalService`.
+pub(super) fn egress(object: &AnyObject) -> Option<String> {
+    egress_modes(object).or_else(|| kind(object, Kind::ExternalService))
+}
+
+pub(super) fn egress_modes(object: &AnyObject) -> Option<String> {
+    let AnyObject::MeshSettings(settings) = object else {
+        return None;
+    };
+    (!is_default(&settings.spec.egress)).then(|| "spec.egress".to_owned())
+}
+
+/// Finds a route's backend that is an `ExternalService`.
+pub(super) fn external_backend(object: &AnyObject) -> Option<String> {
+    let index = object.route()?.rules().iter().position(|rule| {
+        let mut backends = rule.backend_refs.iter();
+        backends.any(|it| it.kind == ServiceKind::ExternalService && it.weight > 0)
+    })?;
+    Some(format!("spec.rules[{index}].backendRefs"))
 }
 
 pub(super) fn audit_mode(object: &AnyObject) -> Option<String> {

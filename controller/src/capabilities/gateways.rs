@@ -83,7 +83,7 @@ pub(super) fn http1_grpc_backend(mesh: &Mesh, object: &AnyObject) -> Option<(Str
     None
 }
 
-fn name_of(object: &AnyObject) -> Name {
+pub(super) fn name_of(object: &AnyObject) -> Name {
     let metadata = object.metadata();
     Name::new(&*metadata.namespace, &*metadata.name)
 }

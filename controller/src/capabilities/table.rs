@@ -3,10 +3,9 @@
 use super::SupportLevel::{self, Full, Ignored, Partial, Rejected};
 use super::feature::{FeatureRow, features};
 use super::{detect, faults, jwt, rate_limits, re2_limits};
+use crate::model::Kind;
 use crate::model::kinds::http_route::Filter;
-use crate::model::kinds::is_default;
 use crate::model::kinds::traffic_policy::{Algorithm, RetryOn};
-use crate::model::{AnyObject, Kind};
 
 impl Feature {
     /// Returns the feature that a filter belongs to.
@@ -328,9 +327,9 @@ features! {
     RateLimits {
         label: "`RateLimitPolicy`",
         envoy: Partial(
-            "an Envoy before 1.40 denies all requests to the port; each port has its own buckets, and a change to its policies refills them; a rule's query conditions are ignored; a port's first policy reaches open connections only after Envoy's drain time",
+            "needs Envoy 1.40; each port has its own buckets, and a change to its policies refills them; a rule's query conditions are ignored; a port's first policy reaches open connections only after Envoy's drain time",
         ),
-        grpc: Rejected("a proxyless gRPC server cannot limit rates, so all calls to the port fail with `PERMISSION_DENIED`"),
+        grpc: Ignored("a proxyless gRPC server cannot limit rates"),
         detect: rate_limits::enforced,
     }
     MeshRateLimits {
@@ -338,7 +337,7 @@ features! {
         envoy: Partial(
             "each Envoy gets the limit divided by the number of ready replicas, whatever its demand; a change of that number refills its buckets",
         ),
-        grpc: Rejected("as for any `RateLimitPolicy`"),
+        grpc: Ignored("as for any `RateLimitPolicy`"),
         detect: rate_limits::mesh_wide,
     }
     RateLimitAudit {
@@ -353,12 +352,7 @@ features! {
             "`Audit` acts as `Allow`; `Deny` also blocks pods that are dialled by address, unless they are behind a headless Service; blocked hosts are not reported",
         ),
         grpc: Ignored("no proxy sees the application's other connections; restrict them with a firewall"),
-        detect: |object| match object {
-            AnyObject::MeshSettings(settings) if !is_default(&settings.spec.egress) => {
-                Some("spec.egress".to_owned())
-            }
-            _ => None,
-        },
+        detect: detect::egress_modes,
     }
     ExternalServices {
         label: "`ExternalService`",

@@ -30,12 +30,38 @@ prints a warning. The warning also appears in `maille get -o wide` and in the re
 |---|---|---|---|
 ";
 
+const GAPS_HEADER: &str = "
+## Policies that a proxy cannot enforce
+
+A proxy that cannot enforce a security policy denies the traffic. A proxy that cannot enforce
+another policy serves the traffic without it. While such a proxy is connected, `maille diff`,
+`maille apply`, `kubectl apply` and the resource's `Enforced` condition name it, and so does the
+check `proxies-enforce`.
+
+| Feature | Clients | Consequence | `maille check` |
+|---|---|---|---|
+";
+
 /// Generates `docs/reference/client-support.md`.
 fn page() -> String {
     let mut page = String::from(PAGE_HEADER);
     for row in &TABLE {
         let [native, envoy, grpc] = Dialect::ALL.map(|dialect| row.support(dialect));
         writeln!(page, "| {} | {native} | {envoy} | {grpc} |", row.label).unwrap();
+    }
+    page.push_str(GAPS_HEADER);
+    for rule in &gaps::GAP_RULES {
+        let clients = rule.clients.iter().filter(|client| {
+            **client != LimitedClient::OldEnvoy || !rule.clients.contains(&LimitedClient::Envoy)
+        });
+        let clients = clients.map(|client| client.name()).collect::<Vec<_>>();
+        let (label, clients, consequence) = (rule.label, clients.join(", "), rule.consequence);
+        let result = if rule.denies { "fails" } else { "warns" };
+        writeln!(
+            page,
+            "| {label} | {clients} | They {consequence}. | {result} |"
+        )
+        .unwrap();
     }
     page
 }

@@ -22,6 +22,8 @@ pub type NamespaceFilter = Box<dyn Fn(&str) -> bool + Send + Sync>;
 pub trait ClientsBackend: Debug + Send + Sync + 'static {
     /// Lists all known clients.
     async fn proxies(&self) -> Result<ProxiesResponse, Status>;
+    /// Lists at least the connected clients that cannot enforce every policy.
+    async fn limited_proxies(&self) -> ProxiesResponse;
     /// Waits until every live client has ACKed a mesh index, one has NACKed it, or the timeout
     /// expires. Lagging clients that the caller may not view are only counted.
     async fn await_live(

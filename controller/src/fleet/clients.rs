@@ -47,11 +47,15 @@ struct ClusterStreams {
 
 impl ClusterClients {
     async fn all(&self) -> ClusterStreams {
+        self.query(false).await
+    }
+
+    async fn query(&self, limited_only: bool) -> ClusterStreams {
         let mut streams = ClusterStreams {
-            proxies: self.local.xds.proxies(),
+            proxies: self.local.proxies(limited_only),
             unreachable: Vec::new(),
         };
-        for (controller, response) in peer_queries::proxies(&self.raft).await {
+        for (controller, response) in peer_queries::proxies(&self.raft, limited_only).await {
             match response {
                 Ok(proxies) => streams.proxies.extend(proxies),
                 Err(_) => streams.unreachable.push(controller),
@@ -89,6 +93,10 @@ impl AckSource for ClusterClients {
             proxies
         })
     }
+
+    fn limited_proxies(&self) -> BoxFuture<'_, Vec<Proxy>> {
+        Box::pin(async { self.query(true).await.proxies })
+    }
 }
 
 impl TrustProgress for ClusterClients {
@@ -117,6 +125,15 @@ impl ClientsBackend for ClusterClients {
             proxies,
             silent_controllers: streams.unreachable,
         })
+    }
+
+    async fn limited_proxies(&self) -> ProxiesResponse {
+        let streams = self.query(true).await;
+        ProxiesResponse {
+            state: None,
+            proxies: streams.proxies,
+            silent_controllers: streams.unreachable,
+        }
     }
 
     async fn await_live(

@@ -27,10 +27,14 @@ const LOADS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a preview. The peer waits up to two seconds each for its state and its streams.
 const PREVIEW_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Returns each peer's xDS clients.
-pub(super) async fn proxies(raft: &Raft) -> Vec<PeerResult<Vec<Proxy>>> {
-    let call = |link| async {
-        let response = fetch_roster(link, false).await?;
+/// Returns each peer's xDS clients, or at least those that cannot enforce every policy.
+pub(super) async fn proxies(raft: &Raft, limited_only: bool) -> Vec<PeerResult<Vec<Proxy>>> {
+    let call = |link| async move {
+        let request = RosterRequest {
+            limited_only,
+            ..RosterRequest::default()
+        };
+        let response = fetch_roster(link, request).await?;
         response.proxies.into_iter().map(decode).collect()
     };
     fan_out::unary(raft, CLIENTS_TIMEOUT, call).await
@@ -38,15 +42,22 @@ pub(super) async fn proxies(raft: &Raft) -> Vec<PeerResult<Vec<Proxy>>> {
 
 /// Returns the xDS stream count of each peer that responds and accepts clients.
 pub(super) async fn stream_counts(raft: &Raft) -> Vec<u64> {
-    let results = fan_out::unary(raft, CLIENTS_TIMEOUT, |link| fetch_roster(link, true)).await;
+    let request = || RosterRequest {
+        count_only: true,
+        ..RosterRequest::default()
+    };
+    let results = fan_out::unary(raft, CLIENTS_TIMEOUT, |link| fetch_roster(link, request())).await;
     let responses = results.into_iter().filter_map(|(_, result)| result.ok());
     responses.map(|response| response.streams).collect()
 }
 
-async fn fetch_roster(mut link: PeerLink, count_only: bool) -> Result<RosterResponse, Status> {
+async fn fetch_roster(
+    mut link: PeerLink,
+    request: RosterRequest,
+) -> Result<RosterResponse, Status> {
     let request = RosterRequest {
         envelope: Some(link.envelope),
-        count_only,
+        ..request
     };
     Ok(link.client.roster(request).await?.into_inner())
 }
@@ -92,15 +103,27 @@ pub struct LocalClients {
     pub ready: Readiness,
 }
 
+impl LocalClients {
+    /// Lists all clients, or only those that cannot enforce every policy.
+    pub(super) fn proxies(&self, limited_only: bool) -> Vec<Proxy> {
+        if limited_only {
+            self.xds.limited_proxies()
+        } else {
+            self.xds.proxies()
+        }
+    }
+}
+
 #[async_trait]
 impl PeerQueryHandler for LocalClients {
     async fn roster(&self, request: RosterRequest) -> Result<RosterResponse, Status> {
         if request.count_only {
             return count_response(self.xds.streams(), self.ready.is_serving());
         }
-        let xds = self.xds.clone();
+        let (local, limited_only) = (self.clone(), request.limited_only);
+        let list = move || local.proxies(limited_only).iter().map(encode).collect();
         Ok(RosterResponse {
-            proxies: run_blocking(move || xds.proxies().iter().map(encode).collect()).await?,
+            proxies: run_blocking(list).await?,
             streams: self.xds.streams() as u64,
         })
     }

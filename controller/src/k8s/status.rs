@@ -7,6 +7,7 @@ mod backend_tls;
 mod gateway;
 mod gateway_class;
 pub(super) mod writer;
+pub(super) mod limited_proxies;
 
 use std::collections::BTreeMap;
 
@@ -21,18 +22,19 @@ use crate::k8s::translate::routes::{self, CONTROLLER_NAME};
 use crate::model::gateway::CONTROLLER_NAME as GATEWAY_CONTROLLER;
 use crate::model::references::conditions::RouteCondition as Condition;
 use crate::model::references::{self, conditions};
-use crate::model::{AnyObject, Kind, ObjectKey, State};
+use crate::model::{Kind, ObjectKey, State};
 use gateway::GatewayContext;
 
 /// The API's limit.
 const MAX_MESSAGE_CHARS: usize = 32_768;
 
 /// The condition types that the mesh sets on a route.
-const ROUTE_CONDITIONS: [&str; 4] = [
+const ROUTE_CONDITIONS: [&str; 5] = [
     "Accepted",
     "ResolvedRefs",
     "PartiallyInvalid",
     "PartiallyKept",
+    "Enforced",
 ];
 
 /// The inputs for computing statuses.
@@ -202,12 +204,10 @@ fn accepted_condition(key: &ObjectKey, state: &State) -> Condition {
     Condition::failed("Accepted", "Unfitting", message)
 }
 
-/// Returns the `PartiallyKept` condition if some clients in the mesh do not fully support the
-/// object.
-fn partial_support(key: &ObjectKey, context: &StatusContext<'_>) -> Option<Condition> {
-    let stored = context.state.mesh().stored(key)?;
-    let object = AnyObject::from_json(key.kind(), stored.json).ok()?;
-    context.audience.condition(&object)
+/// Returns the conditions that report the clients which do not fully support the object.
+fn partial_support(key: &ObjectKey, context: &StatusContext<'_>) -> Vec<Condition> {
+    let object = context.state.mesh().parsed(key);
+    object.map_or_else(Vec::new, |object| context.audience.conditions(&object))
 }
 
 fn live(is_live: bool) -> Condition {

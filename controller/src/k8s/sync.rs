@@ -6,6 +6,7 @@
 
 mod certificates;
 mod etcd_restore;
+mod finalize;
 mod gateway_sources;
 mod metrics;
 pub(super) mod pending;
@@ -24,6 +25,7 @@ use tracing::{debug, info};
 use super::gateways::GatewaySupport;
 use super::gateways::deployed::DeployedGateways;
 use super::gateways::provisioner::Provisioner;
+use super::status::limited_proxies;
 use super::status::writer::{AckSource, StatusWriter};
 use crate::consensus::LeaderConsensus;
 use crate::model::{ApplyResult, Command, Observe, Proposal, State};
@@ -126,18 +128,22 @@ impl K8sSyncer {
             let mut session = SyncSession::new(self, term, trust_domain.clone());
             session.pending = pending;
             let deployed = watch::Sender::default();
+            let (limited, entries) = (watch::Sender::default(), session.entries.subscribe());
             let status_writer = StatusWriter {
                 client: self.client.clone(),
                 acks: Arc::clone(&self.acks),
                 entries: session.entries.subscribe(),
                 states: self.log.state(),
                 deployed: deployed.subscribe(),
+                limited: limited.subscribe(),
             };
             let restored = etcd_restore::wait_for_restore(&self.client, version);
             let restored = tokio::select! {
                 restored = session.run(&mut states, restored) => restored,
                 () = status_writer.run() => None,
+                () = limited_proxies::poll(&*self.acks, self.log.state(), limited) => None,
                 () = self.provision(deployed) => None,
+                () = finalize::run(&*self.log, entries) => None,
             };
             let Some(restored) = restored else { return };
             version = restored;

@@ -1,4 +1,4 @@
-//! Admission validation of custom resources. Pure.
+//! Admission validation of custom resources.
 //!
 //! Maille's own kinds are rejected if they are invalid. A route may also belong to other
 //! controllers, and Gateway API expects unsupported features to be reported in `status`. So a route
@@ -9,22 +9,27 @@ use kube::api::DynamicObject;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::capabilities;
+use crate::capabilities::{self, LimitedProxies};
 use crate::k8s::client::versions;
+use crate::k8s::status::writer::AckSource;
 use crate::k8s::sync::resource_index::{self, messages};
 use crate::k8s::translate::reference_grant::ReferenceGrants;
 use crate::k8s::translate::routes::{self, RouteOutcome};
 use crate::manifest::value;
+use crate::model::kinds::metadata::Metadata;
 use crate::model::limits::MAX_OBJECT_BYTES;
+use crate::model::upgrade::FINALIZATION_WARNING;
 use crate::model::{AnyObject, Kind, ManagedBy, State};
 
 /// The errors and warnings for an object. Each message starts with the field path.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct ValidationResult {
     /// Any error rejects the object.
     pub errors: Vec<String>,
     /// Warnings shown to the user.
     pub warnings: Vec<String>,
+    /// The accepted object, if some proxies may be unable to enforce it.
+    pub(crate) to_enforce: Option<AnyObject>,
 }
 
 /// Validates the object of an `AdmissionReview`. Kinds that do not belong to the mesh always pass.
@@ -57,7 +62,7 @@ pub fn validate(object: &Value, state: &State) -> ValidationResult {
             RouteOutcome::AwaitingGrants => {}
             RouteOutcome::Accepted(object) => {
                 result.warnings = routes::rejections(&object);
-                result.warnings.extend(support_warnings(state, &object));
+                result.add_support_warnings(state, &object);
             }
             RouteOutcome::Rejected(problems) if has_only_service_parents(spec) => {
                 result.errors = messages(&problems);
@@ -69,11 +74,14 @@ pub fn validate(object: &Value, state: &State) -> ValidationResult {
         result.errors = messages(&parsed.problems);
         result.warnings = messages(&parsed.warnings);
         for item in &parsed.objects {
-            result
-                .warnings
-                .extend(support_warnings(state, &item.object));
+            result.add_support_warnings(state, &item.object);
         }
     }
+    let metadata = Metadata {
+        annotations: object.metadata.annotations.unwrap_or_default(),
+        ..metadata
+    };
+    result.add_warnings(state.hold_warnings(kind, &metadata));
     if state.manager_of(&key) == Some(ManagedBy::Cli) {
         result
             .warnings
@@ -82,14 +90,37 @@ pub fn validate(object: &Value, state: &State) -> ValidationResult {
     result
 }
 
-/// Returns warnings for features that some clients do not support or that need a higher feature
-/// level.
-fn support_warnings(state: &State, object: &AnyObject) -> Vec<String> {
-    let found = capabilities::warnings(state.mesh(), object).into_iter();
-    found
-        .chain(state.too_new(object.kind(), &object.to_json()))
-        .map(|(path, text)| format!("{path}: {text}"))
-        .collect()
+impl ValidationResult {
+    /// Adds warnings for features that some clients do not support or that need a higher feature
+    /// level.
+    fn add_support_warnings(&mut self, state: &State, object: &AnyObject) {
+        let (kind, json) = (object.kind(), object.to_json());
+        let mut found = capabilities::warnings(state.mesh(), object);
+        if !kind.is_gateway_kind() && state.is_finalized_by_object(kind, &json) {
+            found.push(("spec".to_owned(), FINALIZATION_WARNING.to_owned()));
+        } else {
+            found.extend(state.too_new(kind, &json));
+        }
+        self.add_warnings(found);
+        self.to_enforce = capabilities::can_have_gaps(object).then(|| object.clone());
+    }
+
+    /// Adds a warning for each kind of connected proxy that cannot enforce the object.
+    pub async fn add_enforcement_warnings(&mut self, state: &State, source: &dyn AckSource) {
+        let Some(object) = self.to_enforce.take() else {
+            return;
+        };
+        let proxies = LimitedProxies::new(&source.limited_proxies().await);
+        let is_finalizing = state.is_finalized_by_object(object.kind(), &object.to_json());
+        let finalized = is_finalizing.then(|| state.finalized());
+        let mesh = finalized.as_ref().unwrap_or(state).mesh();
+        self.add_warnings(proxies.warnings(&mesh.with_object(object.clone()), &object));
+    }
+
+    fn add_warnings(&mut self, found: Vec<(String, String)>) {
+        let texts = found.iter().map(|(path, text)| format!("{path}: {text}"));
+        self.warnings.extend(texts);
+    }
 }
 
 fn has_only_service_parents(spec: &Value) -> bool {

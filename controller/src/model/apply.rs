@@ -45,7 +45,8 @@ impl State {
         applied
     }
 
-    /// Returns the state and the result that a command would produce, without proposing it.
+    /// Returns the state and the result that a command would produce, without proposing it. That
+    /// includes the finalization of an upgrade, if the command needs it.
     pub fn dry_run(&self, author: &str, command: Command) -> (Self, ApplyResult) {
         let proposal = Proposal {
             author: author.to_owned(),
@@ -54,8 +55,12 @@ impl State {
             time_millis: self.time_millis,
             command,
         };
-        let mut next = self.clone();
-        let applied = next.apply(self.log_index + 1, &proposal);
+        let mut next = if self.is_finalized_by(&proposal.command) {
+            self.finalized()
+        } else {
+            self.clone()
+        };
+        let applied = next.apply(next.log_index + 1, &proposal);
         (next, applied)
     }
 

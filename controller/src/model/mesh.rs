@@ -75,6 +75,8 @@ pub struct Mesh {
     pub(super) index: u64,
     pub(super) incarnation: u64,
     pub(super) level: u32,
+    /// The level before [`Mesh::at_level`] replaced it.
+    pub(super) replaced_level: Option<u32>,
     pub(super) trust_domain: Arc<str>,
     pub(super) roots: Arc<Vec<Root>>,
     pub(super) roots_changed_at: u64,
@@ -152,10 +154,16 @@ impl Mesh {
         self.level
     }
 
+    /// Returns the feature level of the controllers, also in the view of an older client.
+    pub fn cluster_level(&self) -> u32 {
+        self.replaced_level.unwrap_or(self.level)
+    }
+
     /// Returns this mesh with another feature level, for a client that supports only that level.
     pub fn at_level(&self, level: u32) -> Self {
         Self {
             level,
+            replaced_level: Some(self.cluster_level()),
             ..self.clone()
         }
     }
@@ -331,6 +339,12 @@ impl Mesh {
         self.table(key.kind()).stored(&key.name)
     }
 
+    /// Returns a copy of a stored object of any kind.
+    pub fn parsed(&self, key: &ObjectKey) -> Option<AnyObject> {
+        // Stored objects were validated before they were written.
+        AnyObject::from_json(key.kind(), self.stored(key)?.json).ok()
+    }
+
     /// Returns all objects of a kind, sorted by name.
     pub fn list_stored(&self, kind: Kind) -> Vec<(&Name, StoredObject<'_>)> {
         self.table(kind).list()
@@ -371,6 +385,13 @@ impl Mesh {
             Kind::ConfigMap => &self.config_maps,
             Kind::Namespace => &self.namespaces,
         }
+    }
+
+    /// Returns this mesh with an object that is not committed yet, without checking its references.
+    pub fn with_object(&self, object: AnyObject) -> Self {
+        let (mut mesh, json) = (self.clone(), object.to_json());
+        mesh.put(object, &json, self.index, &Arc::default());
+        mesh
     }
 
     /// Stores a parsed object. Returns whether it already existed.

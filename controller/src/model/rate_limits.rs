@@ -9,7 +9,16 @@ use super::kinds::{RateLimitPolicySpec, metadata::selects, policy_target::Policy
 use super::policy_attachment::target_key;
 use super::{Kind, Mesh, Name, ObjectTable};
 
+/// The feature level from which a server that cannot limit rates serves its traffic without a
+/// limit. Below it, the server denies the traffic: replicas of 0.2.0 must translate the same bytes.
+const FAIL_OPEN_LEVEL: u32 = 3;
+
 impl Mesh {
+    /// Returns whether a server that cannot enforce a rate limit denies all requests to the port.
+    pub fn rate_limits_fail_closed(&self) -> bool {
+        self.cluster_level() < FAIL_OPEN_LEVEL
+    }
+
     /// Returns all rate limit policies.
     pub const fn rate_limit_policies(&self) -> &ObjectTable<RateLimitPolicySpec> {
         &self.rate_limit_policies

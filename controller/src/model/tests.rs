@@ -13,6 +13,7 @@ mod properties;
 mod revocation;
 mod rollout;
 mod trust;
+pub(crate) mod upgrade;
 
 use std::sync::Arc;
 

@@ -10,7 +10,7 @@ use xds_api::maille::v1 as proto;
 use super::propose::{LeaderError, WRITE_TIMEOUT};
 use super::storage::issuance_archive;
 use super::{Consistency, Raft};
-use crate::consensus::{Consensus, ConsensusError, LeaderConsensus};
+use crate::consensus::{Consensus, ConsensusError, FinalizeError, LeaderConsensus};
 use crate::model::{ApplyResult, IssuanceRecord, Proposal, State};
 
 impl LeaderConsensus for Raft {
@@ -30,6 +30,11 @@ impl LeaderConsensus for Raft {
             let deadline = Instant::now() + WRITE_TIMEOUT;
             Ok(raft.propose_as_leader(proposal, deadline).await?)
         })
+    }
+
+    fn finalize_upgrade(&self, author: String) -> BoxFuture<'static, Result<u32, FinalizeError>> {
+        let raft = self.clone();
+        Box::pin(async move { Self::finalize_upgrade(&raft, &author).await })
     }
 }
 

@@ -84,9 +84,18 @@ impl Raft {
     /// result or times out, and is applied at most once.
     pub async fn propose(&self, proposal: Proposal) -> Result<ApplyResult, ConsensusError> {
         let core = self.require_core()?;
-        if let Some(failure) = self.reject_unsupported(&proposal.command) {
-            return Ok(failure);
+        match self.admit(&proposal).await? {
+            Some(rejected) => Ok(rejected),
+            None => self.propose_admitted(&core, proposal).await,
         }
+    }
+
+    /// Commits a proposal that the feature level allows.
+    pub(super) async fn propose_admitted(
+        &self,
+        core: &RaftNode,
+        proposal: Proposal,
+    ) -> Result<ApplyResult, ConsensusError> {
         let deadline = Instant::now() + WRITE_TIMEOUT;
         let is_idempotent = !proposal.client.is_empty();
         loop {
@@ -94,7 +103,7 @@ impl Raft {
             let result = if leader == core.node {
                 self.propose_as_leader(proposal.clone(), deadline).await
             } else {
-                self.forward(&core, leader, &proposal, deadline).await
+                self.forward(core, leader, &proposal, deadline).await
             };
             let failure = match result {
                 Ok(applied) => return Ok(applied),
@@ -118,9 +127,11 @@ impl Raft {
         term: u64,
         proposal: Proposal,
     ) -> Result<Option<ApplyResult>, ConsensusError> {
-        if let Some(failure) = self.reject_unsupported(&proposal.command) {
-            return Ok(Some(failure));
+        let state = self.0.state.borrow().clone();
+        if state.check_level(&proposal.command).is_err() {
+            return Ok(None);
         }
+        drop(state);
         let deadline = Instant::now() + WRITE_TIMEOUT;
         let is_idempotent = !proposal.client.is_empty();
         match self.enqueue(proposal, Some(term), deadline).await {
@@ -145,14 +156,6 @@ impl Raft {
             time_millis: 0,
             command,
         }
-    }
-
-    /// Rejects a command above the cluster's feature level. This is checked locally, because an
-    /// older leader would append the command to the log.
-    fn reject_unsupported(&self, command: &Command) -> Option<ApplyResult> {
-        let state = self.0.state.borrow().clone();
-        let rejection = state.check_level(command).err()?;
-        Some(ApplyResult::rejected(state.mesh().index(), rejection))
     }
 
     pub(super) async fn propose_as_leader(

@@ -214,7 +214,7 @@ fn clear(path: &Path, fs: &dyn FileSystem) -> Result<(), StoreError> {
 }
 
 /// Converts the result of a removal, treating a missing file as success.
-fn ignore_not_found(path: &Path, outcome: io::Result<()>) -> Result<(), StoreError> {
+pub(super) fn ignore_not_found(path: &Path, outcome: io::Result<()>) -> Result<(), StoreError> {
     match outcome {
         Err(e) if e.kind() != ErrorKind::NotFound => Err(StoreError::io("remove", path, e)),
         _ => Ok(()),

@@ -10,6 +10,7 @@ use futures_util::task::AtomicWaker;
 use xds_api::maille::v1::Proxy;
 
 use super::session::Session;
+use crate::capabilities::LimitedClient;
 use crate::pki;
 use crate::tls::DrainHandle;
 
@@ -34,6 +35,8 @@ pub(crate) struct ClientInfo {
     pub(crate) node: String,
     pub(crate) agent: String,
     pub(crate) version: String,
+    /// The highest feature level of a native client, and otherwise 0.
+    pub(crate) max_level: u32,
     pub(crate) spiffe_id: String,
     /// Unix seconds.
     pub(crate) certificate_not_after: i64,
@@ -195,7 +198,20 @@ impl ClientRegistry {
 
     /// Returns the clients of all streams, sorted by node.
     pub(crate) fn proxies(&self) -> Vec<Proxy> {
-        let records = self.snapshot();
+        self.describe(&self.snapshot())
+    }
+
+    /// Returns the clients that cannot enforce every policy, sorted by node.
+    pub(crate) fn limited_proxies(&self) -> Vec<Proxy> {
+        let mut records = self.snapshot();
+        records.retain(|record| {
+            let client = &record.client;
+            LimitedClient::classify(&client.agent, &client.version, client.max_level).is_some()
+        });
+        self.describe(&records)
+    }
+
+    fn describe(&self, records: &[Arc<StreamRecord>]) -> Vec<Proxy> {
         let mut proxies: Vec<Proxy> = records.iter().map(|record| self.proxy(record)).collect();
         proxies.sort_by(|a, b| a.node.cmp(&b.node));
         proxies
@@ -222,6 +238,7 @@ impl ClientRegistry {
             answered_through: progress.answered_through,
             refused_through: progress.refused_through,
             older_level: progress.older_level.unwrap_or(0),
+            max_level: client.max_level,
         }
     }
 
@@ -316,6 +333,7 @@ mod tests {
             node: "shop/web-1".to_owned(),
             agent: String::new(),
             version: String::new(),
+            max_level: 0,
             spiffe_id: String::new(),
             certificate_not_after: 0,
         };

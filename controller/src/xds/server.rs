@@ -147,6 +147,11 @@ impl XdsServer {
         self.shared.clients.proxies()
     }
 
+    /// Returns the clients of this controller that cannot enforce every policy.
+    pub fn limited_proxies(&self) -> Vec<Proxy> {
+        self.shared.clients.limited_proxies()
+    }
+
     /// Dry-runs `command` on the served state, once that has reached `index`, and returns the
     /// updates that this controller's clients would receive.
     pub async fn preview(&self, command: Command, index: u64) -> Result<Preview, Status> {

@@ -5,8 +5,21 @@ use xds_api::generated::maille::v1 as api;
 
 use super::Cluster;
 use crate::admin::Client;
+use crate::process::ProcessOutput;
 
 impl Cluster {
+    /// Runs a CLI command with `-f` and a file that holds `yaml`. Fails as [`Cluster::cli`].
+    pub async fn cli_with_file(
+        &self,
+        command: &[&str],
+        yaml: &str,
+    ) -> anyhow::Result<ProcessOutput> {
+        let file = tempfile::NamedTempFile::new_in(self.path())?;
+        std::fs::write(&file, yaml)?;
+        let path = file.path().to_string_lossy();
+        self.cli(&[command, &["-f", &path]].concat()).await
+    }
+
     /// Applies objects through one controller and returns the mesh index. Fails if they are
     /// rejected.
     pub async fn apply_at(&self, index: usize, yaml: &str) -> anyhow::Result<u64> {

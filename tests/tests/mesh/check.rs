@@ -4,5 +4,6 @@ mod clock;
 mod controllers;
 mod coverage;
 mod credentials;
+mod enforcement;
 mod scale;
 mod workloads;

@@ -250,10 +250,14 @@ async fn a_nack_rolls_back_the_rollout_at_its_first_stage() -> anyhow::Result<()
     let (good, sent) = count_received(&fleet, "good");
     ensure!((good, sent) == (10, 10), "{good} clients, {sent} resources");
 
-    let failed = maille(&cluster, &staged, &tagged_route("bad")).await?;
+    // Warnings are printed first, so a rollout that fails has them too.
+    let skipped = "{apiVersion: apps/v1, kind: Deployment, metadata: {name: web}}";
+    let bad = format!("{}\n---\n{skipped}", tagged_route("bad"));
+    let failed = maille(&cluster, &staged, &bad).await?;
     let message = String::from_utf8_lossy(&failed.stderr).into_owned();
     ensure!(
         failed.status.code() == Some(1)
+            && message.starts_with("warning: ")
             && message.contains("rejected the change: ")
             && message.contains("rejected by the test client")
             && message.contains("was rolled back"),

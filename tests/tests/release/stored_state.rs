@@ -18,6 +18,7 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use serde_json::{Value, json};
 use tempfile::TempDir;
+use xds_api::node::LEVEL;
 
 const CONTROLLERS: [&str; 3] = ["c1", "c2", "c3"];
 /// The first feature level with gateways, Secrets and JWT policies.
@@ -243,7 +244,10 @@ async fn the_cluster_resumes(release: Release) -> anyhow::Result<()> {
     // Only the operator, a newer object or seven days raise the level.
     let status = recording.json(CONTROLLERS[0], "status").await?;
     ensure!(status[0]["featureLevel"] == release.level, "{status}");
-    Ok(())
+    recording.cli(CONTROLLERS[1], "upgrade finalize").await?;
+    let status = recording.json(CONTROLLERS[1], "status").await?;
+    ensure!(status[0]["featureLevel"] == LEVEL, "{status}");
+    recording.verify(CONTROLLERS[1]).await
 }
 
 async fn the_backup_is_restored(release: Release) -> anyhow::Result<()> {

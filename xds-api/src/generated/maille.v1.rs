@@ -3981,6 +3981,9 @@ pub struct StatusResponse {
     /// The rollout in progress, if any.
     #[prost(message, optional, tag = "19")]
     pub rollout: ::core::option::Option<Rollout>,
+    /// Absent from a controller before 0.3.0.
+    #[prost(message, optional, tag = "20")]
+    pub upgrade: ::core::option::Option<UpgradeStatus>,
 }
 impl ::prost::Name for StatusResponse {
     const NAME: &'static str = "StatusResponse";
@@ -3990,6 +3993,63 @@ impl ::prost::Name for StatusResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "type.googleapis.com/maille.v1.StatusResponse".into()
+    }
+}
+/// The progress of an upgrade. It is finalized once the mesh is at `target_level`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpgradeStatus {
+    /// The feature level of the responding controller's version.
+    #[prost(uint32, tag = "1")]
+    pub target_level: u32,
+    /// The controllers that do not support that level.
+    #[prost(string, repeated, tag = "2")]
+    pub older_controllers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether the operator holds the feature level.
+    #[prost(bool, tag = "3")]
+    pub held: bool,
+    /// When this controller, as the leader, would finalize the upgrade, in Unix seconds. 0 if the
+    /// upgrade is finalized or held, or if a controller is older.
+    #[prost(int64, tag = "4")]
+    pub finalizes_at: i64,
+}
+impl ::prost::Name for UpgradeStatus {
+    const NAME: &'static str = "UpgradeStatus";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.UpgradeStatus".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.UpgradeStatus".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FinalizeUpgradeRequest {}
+impl ::prost::Name for FinalizeUpgradeRequest {
+    const NAME: &'static str = "FinalizeUpgradeRequest";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.FinalizeUpgradeRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.FinalizeUpgradeRequest".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FinalizeUpgradeResponse {
+    /// The feature level before and after the call.
+    #[prost(uint32, tag = "1")]
+    pub previous_level: u32,
+    #[prost(uint32, tag = "2")]
+    pub level: u32,
+}
+impl ::prost::Name for FinalizeUpgradeResponse {
+    const NAME: &'static str = "FinalizeUpgradeResponse";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.FinalizeUpgradeResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.FinalizeUpgradeResponse".into()
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4939,6 +4999,9 @@ pub struct Proxy {
     /// mesh's; otherwise 0.
     #[prost(uint32, tag = "15")]
     pub older_level: u32,
+    /// The highest feature level that a native proxy supports; 0 for other clients.
+    #[prost(uint32, tag = "16")]
+    pub max_level: u32,
 }
 impl ::prost::Name for Proxy {
     const NAME: &'static str = "Proxy";
@@ -4948,6 +5011,60 @@ impl ::prost::Name for Proxy {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "type.googleapis.com/maille.v1.Proxy".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EnforcementGapsRequest {}
+impl ::prost::Name for EnforcementGapsRequest {
+    const NAME: &'static str = "EnforcementGapsRequest";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.EnforcementGapsRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.EnforcementGapsRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct EnforcementGapsResponse {
+    /// At most 100, those that deny traffic first. Omits the proxies that the caller may not view.
+    #[prost(message, repeated, tag = "1")]
+    pub gaps: ::prost::alloc::vec::Vec<EnforcementGap>,
+    /// Controllers that did not respond. Their clients are not covered.
+    #[prost(string, repeated, tag = "2")]
+    pub silent_controllers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for EnforcementGapsResponse {
+    const NAME: &'static str = "EnforcementGapsResponse";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.EnforcementGapsResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.EnforcementGapsResponse".into()
+    }
+}
+/// An object that some connected proxies cannot enforce.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EnforcementGap {
+    /// `Kind namespace/name`.
+    #[prost(string, tag = "1")]
+    pub object: ::prost::alloc::string::String,
+    /// Whether the proxies deny traffic that the object allows. Otherwise they ignore the object.
+    #[prost(bool, tag = "2")]
+    pub denies: bool,
+    /// The consequence, the names of the first proxies, and the remedy.
+    #[prost(string, tag = "3")]
+    pub message: ::prost::alloc::string::String,
+}
+impl ::prost::Name for EnforcementGap {
+    const NAME: &'static str = "EnforcementGap";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.EnforcementGap".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.EnforcementGap".into()
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5676,6 +5793,32 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("maille.v1.Admin", "TransferLeadership"));
             self.inner.unary(req, path, codec).await
         }
+        /// Raises the feature level to that of this controller's version, which ends the rollback window.
+        /// Fails if the level is held, or if a controller is older or unreachable. Idempotent.
+        pub async fn finalize_upgrade(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FinalizeUpgradeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FinalizeUpgradeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/maille.v1.Admin/FinalizeUpgrade",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("maille.v1.Admin", "FinalizeUpgrade"));
+            self.inner.unary(req, path, codec).await
+        }
         pub async fn create_token(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateTokenRequest>,
@@ -5921,6 +6064,31 @@ pub mod admin_client {
             let path = http::uri::PathAndQuery::from_static("/maille.v1.Admin/Proxies");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("maille.v1.Admin", "Proxies"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the objects that connected proxies cannot enforce.
+        pub async fn enforcement_gaps(
+            &mut self,
+            request: impl tonic::IntoRequest<super::EnforcementGapsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::EnforcementGapsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/maille.v1.Admin/EnforcementGaps",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("maille.v1.Admin", "EnforcementGaps"));
             self.inner.unary(req, path, codec).await
         }
         /// Waits until every live client has ACKed a mesh index. Returns early on a NACK or a timeout.
@@ -6177,6 +6345,15 @@ pub mod admin_server {
             tonic::Response<super::TransferLeadershipResponse>,
             tonic::Status,
         >;
+        /// Raises the feature level to that of this controller's version, which ends the rollback window.
+        /// Fails if the level is held, or if a controller is older or unreachable. Idempotent.
+        async fn finalize_upgrade(
+            &self,
+            request: tonic::Request<super::FinalizeUpgradeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FinalizeUpgradeResponse>,
+            tonic::Status,
+        >;
         async fn create_token(
             &self,
             request: tonic::Request<super::CreateTokenRequest>,
@@ -6256,6 +6433,14 @@ pub mod admin_server {
             &self,
             request: tonic::Request<super::ProxiesRequest>,
         ) -> std::result::Result<tonic::Response<super::ProxiesResponse>, tonic::Status>;
+        /// Lists the objects that connected proxies cannot enforce.
+        async fn enforcement_gaps(
+            &self,
+            request: tonic::Request<super::EnforcementGapsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::EnforcementGapsResponse>,
+            tonic::Status,
+        >;
         /// Waits until every live client has ACKed a mesh index. Returns early on a NACK or a timeout.
         async fn await_live(
             &self,
@@ -7079,6 +7264,51 @@ pub mod admin_server {
                     };
                     Box::pin(fut)
                 }
+                "/maille.v1.Admin/FinalizeUpgrade" => {
+                    #[allow(non_camel_case_types)]
+                    struct FinalizeUpgradeSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::FinalizeUpgradeRequest>
+                    for FinalizeUpgradeSvc<T> {
+                        type Response = super::FinalizeUpgradeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::FinalizeUpgradeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::finalize_upgrade(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FinalizeUpgradeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 "/maille.v1.Admin/CreateToken" => {
                     #[allow(non_camel_case_types)]
                     struct CreateTokenSvc<T: Admin>(pub Arc<T>);
@@ -7540,6 +7770,51 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ProxiesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/maille.v1.Admin/EnforcementGaps" => {
+                    #[allow(non_camel_case_types)]
+                    struct EnforcementGapsSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::EnforcementGapsRequest>
+                    for EnforcementGapsSvc<T> {
+                        type Response = super::EnforcementGapsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::EnforcementGapsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::enforcement_gaps(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = EnforcementGapsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -9364,6 +9639,9 @@ pub struct HelloResponse {
     /// The callee's latest state digest; absent until its first one.
     #[prost(message, optional, tag = "14")]
     pub digest: ::core::option::Option<Digest>,
+    /// The highest feature level of the running binary; 0 before version 0.3.0.
+    #[prost(uint32, tag = "15")]
+    pub max_level: u32,
 }
 impl ::prost::Name for HelloResponse {
     const NAME: &'static str = "HelloResponse";
@@ -9550,6 +9828,9 @@ pub struct RosterRequest {
     /// Requests only the number of streams.
     #[prost(bool, tag = "2")]
     pub count_only: bool,
+    /// Requests only the clients that cannot enforce some policies. An older controller lists all.
+    #[prost(bool, tag = "3")]
+    pub limited_only: bool,
 }
 impl ::prost::Name for RosterRequest {
     const NAME: &'static str = "RosterRequest";

@@ -33,7 +33,7 @@ pub(super) async fn run(
     let call = async |mut client: Client| client.stage(request.clone()).await;
     let (context, has_namespace) = ("cannot start the rollout", !request.namespace.is_empty());
     let started =
-        manifests::send(cluster, context, &request.documents, has_namespace, call).await?;
+        manifests::send_change(cluster, context, &request.documents, has_namespace, call).await?;
     if started.id == 0 {
         return results::print(
             printer,
@@ -43,6 +43,8 @@ pub(super) async fn run(
             false,
         );
     }
+    // The user can still abort the rollout.
+    results::warn(&started.warnings);
     print_stage(*first, started.stage);
     await_or_abort(cluster, started.id, started.index, limit).await?;
     for share in rest {
@@ -53,7 +55,7 @@ pub(super) async fn run(
     }
     let finished = rollout::advance(cluster, started.id, Step::Finish, 0).await;
     let finished = finished.map_err(stalled_hint)?;
-    results::print(
+    results::print_results(
         printer,
         finished.index,
         finished.results,

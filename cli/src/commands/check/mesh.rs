@@ -1,6 +1,7 @@
 //! The checks that every mesh has. They query only the controllers.
 
 mod controllers;
+mod enforcement;
 mod members;
 mod proxies;
 mod survey;
@@ -14,6 +15,7 @@ use xds_api::generated::maille::v1 as api;
 use super::finding::{add_unknown, list_first};
 use super::{CheckId, Finding, POLL_INTERVAL, Scope};
 use crate::cluster::{Cluster, Credentials, RENEWAL};
+use crate::commands::finalize::{UpgradePhase, UpgradeView};
 use crate::printer::pluralize;
 use crate::retry::try_poll_until;
 use survey::Survey;
@@ -51,7 +53,13 @@ pub(super) async fn findings(cluster: &Cluster, namespace: Option<&str>) -> Vec<
         Err(status) => Finding::from_status(CheckId::RootsValid, status),
     };
     let services = services(cluster, namespace).await;
-    let replicated = [rollout(&first.status), roots, services];
+    let replicated = [
+        rollout(&first.status),
+        upgrade(&survey),
+        roots,
+        services,
+        enforcement::finding(cluster).await,
+    ];
     checks.extend(replicated.map(|finding| finding.unknown_if(survey.staleness())));
     let lifetime = authority.ok().map(|item| item.leaf_lifetime_seconds.into());
     checks.extend(proxies::findings(cluster, lifetime, now).await);
@@ -98,6 +106,16 @@ fn rollout(status: &api::StatusResponse) -> Finding {
         "use `maille rollout` to show, finish or abort it",
     )
     .or_warning()
+}
+
+/// The rollback window closes by itself, so it is a warning unless the operator holds the level.
+fn upgrade(survey: &Survey) -> Finding {
+    const ID: CheckId = CheckId::UpgradeFinalized;
+    let Some(view) = UpgradeView::new(survey.controllers.iter().map(|one| &one.status)) else {
+        return Finding::unknown(ID, "the controller is too old; upgrade it");
+    };
+    let is_settled = matches!(view.phase, UpgradePhase::Finalized | UpgradePhase::Held);
+    Finding::new(ID, is_settled, view.describe(), view.describe()).or_warning()
 }
 
 /// A Service may be scaled to zero on purpose, so this is only a warning.

@@ -21,7 +21,8 @@ fn settings_that_some_clients_do_not_support_are_reported() {
             name: "web".to_owned(),
             ..Default::default()
         };
-        let [listed] = &list(log.state.mesh(), &request).unwrap()[..] else {
+        let [listed] = &list(log.state.mesh(), &LimitedProxies::default(), &request).unwrap()[..]
+        else {
             panic!("expected exactly one {kind}");
         };
         let warnings = listed.columns.iter().position(|item| item == "warnings");
@@ -56,7 +57,7 @@ fn service_status_shows_which_endpoints_accept_plaintext() {
             kind: "Service".to_owned(),
             ..Default::default()
         };
-        let listed = list(log.state.mesh(), &request).unwrap();
+        let listed = list(log.state.mesh(), &LimitedProxies::default(), &request).unwrap();
         let text: Value = serde_json::from_str(&listed[0].json).unwrap();
         assert_eq!(text["status"]["endpoints"][0]["mtls"], expected, "{mtls}");
     };

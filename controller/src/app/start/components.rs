@@ -157,6 +157,7 @@ impl AppContext {
             Arc::new(raft.clone()),
             config.name.clone(),
         );
+        let objects = objects.with_clients(clients.clone());
         let backends = AdminBackends {
             objects: Arc::new(objects.with_sealer(authority.key_sealer())),
             cluster: Arc::new(RaftClusterBackend::new(raft.clone(), &config.name)),

@@ -1,15 +1,16 @@
 //! Starts the admission webhook and the reconcilers that register it with the API server.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use tokio::net::TcpListener;
 
 use super::components::AppContext;
-use crate::admission::{AdmissionMetrics, AdmissionServer, Injector};
+use crate::admission::{AdmissionMetrics, AdmissionServer, Injector, MeshView};
 use crate::app::AppError;
 use crate::config::Config;
 use crate::identity::ServerTls;
-use crate::k8s::{self, Client, NamespaceCache, ResourcePolicies};
+use crate::k8s::{self, AckSource, Client, NamespaceCache, ResourcePolicies};
 use crate::supervise::Stage;
 
 /// A pod's resolver configuration.
@@ -48,6 +49,7 @@ impl AppContext {
         listener: TcpListener,
         injector: Injector,
         tls: &ServerTls,
+        proxies: Arc<dyn AckSource>,
     ) {
         let namespaces = NamespaceCache::start(stage, client.clone());
         k8s::start_reconcilers(
@@ -64,7 +66,10 @@ impl AppContext {
             injector,
             namespaces,
             ResourcePolicies::start(stage, client),
-            self.consensus.state(),
+            MeshView {
+                state: self.consensus.state(),
+                proxies,
+            },
             AdmissionMetrics::new(&self.metrics),
         );
         admission.serve(stage, listener, tls.webhook_config());

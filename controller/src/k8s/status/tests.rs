@@ -3,6 +3,7 @@
 use kube::api::DynamicObject;
 
 use super::*;
+use crate::capabilities::LimitedProxies;
 use crate::k8s::gateways::deployed::DeployedGateway;
 use crate::k8s::sync::pending::{ItemKey, ObservedItem, PendingChanges};
 use crate::k8s::sync::resource_index::ResourceIndex;
@@ -414,6 +415,42 @@ fn partial_support_is_reported_while_such_clients_exist() {
         panic!("expected one condition");
     };
     assert!(text.starts_with("spec.rules[0].filters[0]: "), "{text}");
+}
+
+#[test]
+fn a_proxy_that_cannot_enforce_a_policy_is_named_in_its_status() {
+    let mut fixture = Fixture::new();
+    fixture.log.set_level(xds_api::node::LEVEL);
+    let spec = json!({"action": "Deny", "rules": [{"to": [{"hosts": ["a.test"]}]}]});
+    fixture.put(Kind::AuthorizationPolicy, &spec, &Value::Null);
+    let proxies = LimitedProxies::new(&[Proxy {
+        node: "shop/old".to_owned(),
+        kind: xds_api::node::NATIVE_AGENT.to_owned(),
+        controller: "c1".to_owned(),
+        max_level: 1,
+        ..Proxy::default()
+    }]);
+    let mesh = fixture.log.state.mesh();
+    let context = StatusContext {
+        state: &fixture.log.state,
+        now: NOW,
+        clients: None,
+        audience: Audience::new(mesh).with_proxies(&proxies),
+        gateways: GatewayContext::new(mesh, None),
+    };
+    let (key, entry) = fixture.index.entries().iter().next().unwrap();
+    let conditions = &desired_status(key, entry, &context).unwrap()["conditions"];
+    let expected = [
+        "Accepted True Accepted",
+        "Enforced False ProxiesDenyTraffic",
+    ];
+    assert_eq!(summarize(conditions), expected);
+    assert!(
+        conditions[1]["message"]
+            .as_str()
+            .unwrap()
+            .contains("(shop/old)")
+    );
 }
 
 #[test]

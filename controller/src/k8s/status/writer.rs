@@ -18,7 +18,7 @@ use tracing::{debug, warn};
 use xds_api::maille::v1::Proxy;
 
 use super::{GatewayContext, StatusContext, awaits_acks, desired_status};
-use crate::capabilities::Audience;
+use crate::capabilities::{Audience, LimitedProxies};
 use crate::k8s::client::timeout::with_request_timeout;
 use crate::k8s::client::watch::{WatchedKind, api_resource};
 use crate::k8s::gateways::deployed::DeployedGateways;
@@ -35,10 +35,14 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Limit on concurrent status writes.
 const MAX_CONCURRENT: usize = 8;
 
-/// Source of the clients' ACK state.
-pub trait AckSource: Send + Sync {
+/// Source of the clients' ACK state and versions.
+pub trait AckSource: std::fmt::Debug + Send + Sync {
     /// Returns all connected and expected proxies.
     fn proxies(&self) -> BoxFuture<'_, Vec<Proxy>>;
+    /// Returns at least the connected proxies that cannot enforce every policy.
+    fn limited_proxies(&self) -> BoxFuture<'_, Vec<Proxy>> {
+        self.proxies()
+    }
 }
 
 /// A resource and its desired status.
@@ -66,6 +70,7 @@ pub(crate) struct StatusWriter {
     pub(crate) states: watch::Receiver<Arc<State>>,
     /// The result of the provisioner's latest round.
     pub(crate) deployed: watch::Receiver<Option<DeployedGateways>>,
+    pub(crate) limited: watch::Receiver<Arc<LimitedProxies>>,
 }
 
 impl StatusWriter {
@@ -77,6 +82,7 @@ impl StatusWriter {
             let entries = self.entries.borrow_and_update().clone();
             let state = self.states.borrow_and_update().clone();
             self.deployed.mark_unchanged();
+            self.limited.mark_unchanged();
             let needs_acks = entries
                 .iter()
                 .any(|(key, entry)| awaits_acks(key, entry, &state));
@@ -108,6 +114,7 @@ impl StatusWriter {
             tokio::select! {
                 changed = self.entries.changed() => return changed,
                 Ok(()) = self.deployed.changed() => return Ok(()),
+                Ok(()) = self.limited.changed() => return Ok(()),
                 changed = self.states.changed() => {
                     changed?;
                     let state = self.states.borrow().clone();
@@ -136,9 +143,10 @@ impl StatusWriter {
             entry.is_some_and(|entry| entry.metadata.resource_version == *version)
         });
         let deployed = self.deployed.borrow().clone();
+        let limited = self.limited.borrow().clone();
         // The cost depends on user-written routes, and this task also runs the Kubernetes watches.
         let task = tokio::task::spawn_blocking(move || {
-            status_updates(&entries, &state, clients.as_deref(), deployed)
+            status_updates(&entries, &state, clients.as_deref(), &limited, deployed)
         });
         let Ok(mut updates) = task.await else {
             return false;
@@ -227,6 +235,7 @@ fn status_updates(
     entries: &ResourceEntries,
     state: &State,
     clients: Option<&[Proxy]>,
+    limited: &LimitedProxies,
     deployed: Option<DeployedGateways>,
 ) -> Vec<StatusUpdate> {
     let now = Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
@@ -234,7 +243,7 @@ fn status_updates(
         state,
         now: &now,
         clients,
-        audience: Audience::new(state.mesh()),
+        audience: Audience::new(state.mesh()).with_proxies(limited),
         gateways: GatewayContext::new(state.mesh(), deployed),
     };
     let updates = entries.iter().filter_map(|(key, entry)| {
@@ -275,6 +284,7 @@ mod tests {
     use crate::model::tests::observe::{pod, shop, source};
     use crate::model::{Command, Observe};
 
+    #[derive(Debug)]
     struct NoClients;
 
     impl AckSource for NoClients {
@@ -317,6 +327,7 @@ mod tests {
             entries: watch::channel(ResourceEntries::new()).1,
             states: watch::channel(Arc::clone(&state)).1,
             deployed: watch::channel(None).1,
+            limited: watch::channel(Arc::default()).1,
         };
         let mut no_ops = NoOpWrites::new();
         for version in versions {
@@ -350,6 +361,7 @@ mod tests {
             entries: entries.subscribe(),
             states: states.subscribe(),
             deployed: watch::channel(None).1,
+            limited: watch::channel(Arc::default()).1,
         }
     }
 

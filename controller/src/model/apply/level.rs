@@ -11,23 +11,16 @@ impl State {
     /// the remedy.
     pub fn too_new(&self, kind: Kind, json: &str) -> Option<(String, String)> {
         let (path, level) = feature_levels::unsupported_field(kind, json, self.mesh.level)?;
-        let members = self.members.values();
-        let older = members.filter(|member| member.max_level < level);
-        let older: Vec<&str> = older.map(|member| member.name.as_str()).collect();
-        let message = if older.is_empty() {
-            "all controllers now support this; it is accepted one minute after the last one was upgraded"
-                .to_owned()
-        } else {
-            let feature = if path == "spec" { "kind" } else { "field" };
-            format!(
-                "not all controllers support this {feature}; upgrade {} first",
-                older.join(", ")
-            )
-        };
+        let feature = if path == "spec" { "kind" } else { "field" };
+        let remedy = self.upgrade_blocker().map_or_else(
+            || "run `maille upgrade finalize`".to_owned(),
+            |blocker| blocker.to_string(),
+        );
+        let message = format!("this {feature} needs feature level {level}: {remedy}");
         Some((path.to_owned(), message))
     }
 
-    /// Fails unless every controller supports the objects that a command writes.
+    /// Fails unless the mesh's feature level allows the objects that a command writes.
     pub fn check_level(&self, command: &Command) -> Result<(), Rejection> {
         let (Command::WriteObjects(write) | Command::StageObjects(StageObjects { write, .. })) =
             command
@@ -50,8 +43,7 @@ impl State {
         if problems.is_empty() {
             return Ok(());
         }
-        let message =
-            "the objects use features that not all controllers support; nothing was written";
+        let message = "the objects need a higher feature level; nothing was written";
         Err(Rejection {
             problems,
             ..Rejection::new(RejectionCode::BrokenReferences, message)

@@ -75,7 +75,7 @@ fn newer_field_is_rejected_until_every_controller_supports_it() {
     let older = Member {
         id: 2,
         name: "c2".to_owned(),
-        max_level: LEVEL,
+        max_level: LEVEL - 1,
         ..Member::default()
     };
     log.run(Command::PutMember(older)).into_result().unwrap();
@@ -91,9 +91,11 @@ fn newer_field_is_rejected_until_every_controller_supports_it() {
     for command in [Command::StageObjects(staged), written.clone()] {
         let (code, text) = rejected(log.run(command));
         assert_eq!(code, RejectionCode::BrokenReferences);
-        let expected_text =
-            "metadata.labels.next-level: not all controllers support this field; upgrade c2 first";
-        assert!(text.ends_with(expected_text), "{text}");
+        let expected_text = format!(
+            "metadata.labels.next-level: this field needs feature level {}: not all controllers support feature level {LEVEL}; upgrade c2 first",
+            LEVEL + 1
+        );
+        assert!(text.ends_with(&expected_text), "{text}");
     }
     log.raise_level();
     assert_eq!(outcomes(&log.run(written)), [WriteOutcome::Created]);

@@ -1,6 +1,6 @@
 //! Periodic cluster maintenance. Every member updates its own record and compacts its log. The
-//! leader also initializes the cluster, promotes learners, raises the feature level and advances
-//! the clock.
+//! leader also initializes the cluster, promotes learners, finalizes upgrades and advances the
+//! clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,7 +12,6 @@ use tokio::time::{Instant, MissedTickBehavior};
 use crate::model::command::{Initialize, RemoveMember, SetLevel};
 use crate::model::{Command, LEVELS, Member, State};
 use crate::raft::core::{EngineMetrics, RaftNode};
-use crate::raft::membership::feature_level::LevelUpgrade;
 use crate::raft::membership::members::{MembershipError, change_membership};
 use crate::raft::recovery::fencing::PeerProbeTimers;
 use crate::raft::recovery::restore::new_incarnation;
@@ -39,7 +38,6 @@ struct LeaderTimers {
     caught_up: BTreeMap<NodeId, Instant>,
     orphans: BTreeMap<NodeId, Instant>,
     unlisted: BTreeMap<NodeId, Instant>,
-    level_upgrade: LevelUpgrade,
     last_tick: Option<Instant>,
     /// When the disk became too full for writes.
     disk_full_since: Option<Instant>,
@@ -60,6 +58,7 @@ pub(in crate::raft) async fn run(raft: Raft, core: Arc<RaftNode>) {
         let round = async {
             raft.compact_log(&core, &mut compaction).await;
             core.divergence.compute_digest().await;
+            raft.track_rollback_window().await;
             raft.probe_lost_peers(&core, &mut probe_timers).await;
             if core.engine.is_leader() {
                 raft.maintain_as_leader(&core, &mut timers).await
@@ -139,7 +138,7 @@ impl Raft {
         self.promote_learner(core, timers).await?;
         self.record_addresses(core, &state).await?;
         self.remove_orphan_records(core, &state, timers).await?;
-        self.raise_feature_level(core, &state, timers).await?;
+        self.finalize_if_due(&state).await;
         let last_tick = timers.last_tick;
         let now = ((self.0.settings.clock)() / 1000).cast_signed();
         if last_tick.is_none_or(|last_tick| last_tick.elapsed() >= TICK_INTERVAL)
@@ -155,14 +154,15 @@ impl Raft {
     /// Initializes a new cluster. It has no older release to roll back to, so it starts at the
     /// highest feature level.
     async fn initialize_cluster(&self) -> Result<(), MembershipError> {
+        // First, so that a leader that dies in between does not leave the cluster at a lower level.
+        let level = *LEVELS.end();
+        self.commit(Command::SetLevel(SetLevel { level })).await?;
         let command = Command::Initialize(Initialize {
             cluster_id: self.0.settings.cluster.clone(),
             trust_domain: self.0.settings.trust_domain.clone(),
             incarnation: new_incarnation(),
         });
         self.commit(command).await?;
-        let level = *LEVELS.end();
-        self.commit(Command::SetLevel(SetLevel { level })).await?;
         Ok(())
     }
 
@@ -229,35 +229,6 @@ impl Raft {
                 self.commit(Command::RemoveMember(RemoveMember { id }))
                     .await?;
             }
-        }
-        Ok(())
-    }
-
-    /// Raises the feature level once all members are reachable and have supported it for a while.
-    async fn raise_feature_level(
-        &self,
-        core: &RaftNode,
-        state: &State,
-        timers: &mut LeaderTimers,
-    ) -> Result<(), MembershipError> {
-        let members: Option<Vec<_>> = core
-            .peers()
-            .keys()
-            .map(|id| state.members().get(id))
-            .collect();
-        let supported =
-            members.and_then(|members| members.iter().map(|member| member.max_level).min());
-        let Some(level) = supported.filter(|level| *level > state.mesh().level()) else {
-            timers.level_upgrade = LevelUpgrade::default();
-            return Ok(());
-        };
-        let all_reachable = self.members().iter().all(|status| status.is_reachable);
-        if timers
-            .level_upgrade
-            .is_due(level, all_reachable, Instant::now())
-        {
-            self.commit(Command::SetLevel(SetLevel { level })).await?;
-            tracing::info!(level, "raised the feature level");
         }
         Ok(())
     }

@@ -1,59 +1,133 @@
-//! Feature level upgrades. The level rises once no member is likely to return with an older binary.
+//! Finalizes upgrades: on request, for a write that needs the new feature level, or when the
+//! rollback window has ended.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::Instant;
+use futures_util::future::join_all;
+use xds_api::node::LEVEL;
 
-/// How long all members must have supported a level, in case a rolling upgrade is rolled back.
-const SUPPORTED_FOR: Duration = Duration::from_secs(60);
-/// How long all members must have been reachable. A member that returns with its old binary needs a
-/// moment to report that.
-const REACHABLE_FOR: Duration = Duration::from_secs(5);
+use super::bootstrap::send_hello;
+use crate::consensus::{ConsensusError, FinalizeError};
+use crate::model::command::SetLevel;
+use crate::model::upgrade::UpgradeBlocker;
+use crate::model::{ApplyResult, Command, Proposal, Rejection, RejectionCode, State};
+use crate::raft::core::RaftNode;
+use crate::raft::{Consistency, Raft};
+use crate::store::upgrade_marker;
 
-/// The leader's progress towards the next feature level.
-#[derive(Debug, Default)]
-pub(in crate::raft) struct LevelUpgrade {
-    /// The level that all members support, and since when.
-    supported: Option<(u32, Instant)>,
-    /// When a member was last unreachable.
-    last_unreachable: Option<Instant>,
-}
+/// How long an upgrade can be rolled back once all controllers run the new version: seven days, so
+/// that weekly jobs have run.
+const ROLLBACK_WINDOW_SECONDS: i64 = 7 * 24 * 3600;
+/// How long a controller may take to report its feature level.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl LevelUpgrade {
-    /// Returns whether to raise the feature level to `level`, which all members support.
-    pub(in crate::raft) fn is_due(
-        &mut self,
-        level: u32,
-        all_reachable: bool,
-        now: Instant,
-    ) -> bool {
-        if !all_reachable {
-            self.last_unreachable = Some(now);
+impl Raft {
+    /// Raises the feature level to that of this version. Returns the previous level.
+    pub async fn finalize_upgrade(&self, author: &str) -> Result<u32, FinalizeError> {
+        let core = self.require_core()?;
+        let state = self.read(Consistency::Consistent).await?.state;
+        let previous = state.mesh().level();
+        if state.is_finalized() {
+            return Ok(previous);
         }
-        let previous = self.supported.filter(|(previous, _)| *previous == level);
-        let (_, since) = *self.supported.insert(previous.unwrap_or((level, now)));
-        let is_stable = |last_unreachable| now.duration_since(last_unreachable) >= REACHABLE_FOR;
-        now.duration_since(since) >= SUPPORTED_FOR && self.last_unreachable.is_none_or(is_stable)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn returning_member_has_time_to_report_an_older_version() {
-        let start = Instant::now();
-        let mut upgrade = LevelUpgrade::default();
-        let mut check = |seconds, all_reachable, expected| {
-            let now = start + Duration::from_secs(seconds);
-            let due = upgrade.is_due(2, all_reachable, now);
-            assert_eq!(due, expected, "after {seconds} s");
+        if let Some(blocker) = state.upgrade_blocker() {
+            return Err(blocker.into());
+        }
+        self.probe_levels(&core).await?;
+        let proposal = Proposal {
+            author: author.to_owned(),
+            ..self.internal_proposal(Command::SetLevel(SetLevel { level: LEVEL }))
         };
-        check(0, true, false);
-        check(59, true, false);
-        check(60, false, false);
-        check(61, true, false);
-        check(65, true, true);
+        // A rejection means that the level is higher already.
+        self.propose_admitted(&core, proposal).await?;
+        tracing::info!(level = LEVEL, author, "finalized the upgrade");
+        Ok(previous)
+    }
+
+    /// Fails unless every other member responds and supports the new level. Member records are not
+    /// enough: a controller that is down may return with its old binary, and could not start.
+    async fn probe_levels(&self, core: &RaftNode) -> Result<(), FinalizeError> {
+        let (inner, peers) = (&self.0, core.peers());
+        let others = peers.iter().filter(|(id, _)| **id != core.node);
+        let probes = others.map(|(id, peer)| async move {
+            let (settings, address) = (&inner.settings, &peer.address);
+            let (directory, connections) = (&inner.directory, &inner.connections);
+            let hello = send_hello(settings, directory, connections, address, PROBE_TIMEOUT).await;
+            match hello.filter(|hello| hello.directory == peer.directory) {
+                Some(hello) if hello.max_level >= LEVEL => Ok(()),
+                Some(hello) => Err(UpgradeBlocker::OlderControllers(vec![hello.name]).into()),
+                None => Err(FinalizeError::Unreachable(self.name_of(*id))),
+            }
+        });
+        join_all(probes).await.into_iter().collect()
+    }
+
+    /// Checks a proposal against the feature level, and finalizes the upgrade if the proposal needs
+    /// that. Returns the result of a proposal that must not be appended to the log.
+    ///
+    /// This is checked locally, because an older leader would append the command.
+    pub(in crate::raft) async fn admit(
+        &self,
+        proposal: &Proposal,
+    ) -> Result<Option<ApplyResult>, ConsensusError> {
+        let state = self.0.state.borrow().clone();
+        let rejected = |rejection| Some(ApplyResult::rejected(state.mesh().index(), rejection));
+        if !state.is_finalized_by(&proposal.command) {
+            let rejection = state.check_level(&proposal.command).err();
+            return Ok(rejection.and_then(rejected));
+        }
+        // A write that fails must not end the rollback window.
+        let (_, result) = state.dry_run(&proposal.author, proposal.command.clone());
+        if result.rejection.is_some() {
+            return Ok(Some(result));
+        }
+        match self.finalize_upgrade(&proposal.author).await {
+            Ok(_) => Ok(None),
+            Err(FinalizeError::Consensus(error)) => Err(error),
+            Err(error) => {
+                let message = format!("the objects need a higher feature level, but {error}");
+                Ok(rejected(Rejection::new(RejectionCode::Conflict, message)))
+            }
+        }
+    }
+
+    /// Returns when the rollback window ends, in Unix seconds, if the upgrade can be finalized.
+    pub fn rollback_deadline(&self, state: &State) -> Option<i64> {
+        let since = self.0.upgraded_at.borrow().filter(|_| state.can_finalize());
+        since.map(|since| since.saturating_add(ROLLBACK_WINDOW_SECONDS))
+    }
+
+    /// Starts the rollback window when the upgrade can be finalized, and resets it on a rollback or
+    /// a hold, so that removing the hold by mistake can be undone. Every member does so, because
+    /// any of them may be the leader when the window ends.
+    pub(in crate::raft) async fn track_rollback_window(&self) {
+        let state = self.0.state.borrow().clone();
+        let is_open = state.can_finalize();
+        if is_open == self.0.upgraded_at.borrow().is_some() {
+            return;
+        }
+        let since = is_open.then(|| state.time_seconds());
+        let directory = Arc::clone(&self.0.directory);
+        let write = move || upgrade_marker::write(&directory, LEVEL, since);
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
+            tracing::warn!(%error, "cannot record the start of the rollback window");
+        }
+        self.0.upgraded_at.send_replace(since);
+    }
+
+    /// Finalizes the upgrade if its rollback window has ended.
+    pub(in crate::raft) async fn finalize_if_due(&self, state: &State) {
+        let deadline = self.rollback_deadline(state);
+        let is_due = deadline.is_some_and(|deadline| deadline <= state.time_seconds());
+        // A probe of an unreachable member would delay every maintenance round.
+        if is_due
+            && self.members().iter().all(|status| status.is_reachable)
+            && let Err(error) = self
+                .finalize_upgrade("the end of the rollback window")
+                .await
+        {
+            tracing::debug!(%error, "cannot finalize the upgrade; retrying in the next round");
+        }
     }
 }

@@ -314,6 +314,7 @@ impl Peer for PeerService {
             term,
             held: self.raft.0.match_indexes.to_proto(),
             digest,
+            max_level: xds_api::node::LEVEL,
         }))
     }
 

@@ -6,14 +6,12 @@ use xds_api::envoy::config::core::v3::Node;
 use xds_api::node::{ENVOY_AGENT, GRPC_AGENTS, NATIVE_AGENT, NodeInfo};
 use xds_api::spiffe::SpiffeId;
 
+use crate::capabilities::is_recent_envoy;
 use crate::model::{FIRST_LEVEL, LEVELS, Mesh, Name};
 use crate::pki::CertificateInfo;
 use crate::tls::Caller;
 use crate::xds::scope::{ClientIdentity, Dialect};
 use crate::xds::translate::identity;
-
-/// The first Envoy version with the string functions that the access log uses.
-const ACCESS_LOG_MIN_VERSION: &[u32] = &[1, 40];
 
 /// Returns the request's client certificate, which must have a SPIFFE ID. Call this before reading
 /// the body, because the first request may be megabytes long.
@@ -73,7 +71,7 @@ pub(in crate::xds) fn authorize(
     let client = ClientIdentity {
         dialect,
         max_level: (dialect == Dialect::Native).then(|| client_level(&claim)),
-        supports_access_log: dialect != Dialect::Envoy || supports_access_log(&claim.agent_version),
+        supports_access_log: dialect != Dialect::Envoy || is_recent_envoy(&claim.agent_version),
         workload,
         identity: spiffe_id.to_owned(),
         certificate: leaf.sha256,
@@ -86,13 +84,6 @@ pub(in crate::xds) fn authorize(
 /// is served that level, and rejects what it does not know.
 fn client_level(claim: &NodeInfo) -> u32 {
     claim.level.unwrap_or(FIRST_LEVEL).max(*LEVELS.start())
-}
-
-/// Returns whether this Envoy version accepts the access log configuration.
-fn supports_access_log(version: &str) -> bool {
-    let numbers = version.split('.').map_while(|part| part.parse().ok());
-    let version: Vec<u32> = numbers.collect();
-    version.as_slice() >= ACCESS_LOG_MIN_VERSION
 }
 
 /// Fails if the client's certificate or identity has been revoked.

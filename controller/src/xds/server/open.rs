@@ -78,6 +78,7 @@ pub(super) async fn open(
         node: claim.id(),
         agent: claim.agent,
         version: claim.agent_version,
+        max_level: client_identity.max_level.unwrap_or(0),
         spiffe_id: client_identity.identity,
         certificate_not_after: not_after,
     };

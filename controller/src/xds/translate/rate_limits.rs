@@ -14,7 +14,11 @@ use crate::model::{Health, Mesh, MeshMode, Name, in_namespace};
 
 /// The rate limit policies of one workload.
 #[derive(Debug)]
-pub(super) struct WorkloadLimits(Vec<v1::RateLimitPolicy>);
+pub(super) struct WorkloadLimits {
+    policies: Vec<v1::RateLimitPolicy>,
+    /// See [`Mesh::rate_limits_fail_closed`].
+    fail_closed: bool,
+}
 
 impl WorkloadLimits {
     /// Collects the policies that apply to a workload. Those of routes come first, so that their
@@ -25,34 +29,38 @@ impl WorkloadLimits {
             .filter_map(|(name, entry)| policy(mesh, name, &entry.object.spec, workload))
             .collect();
         policies.sort_by_key(|policy| (policy.audit, policy.matches.is_empty()));
-        Self(policies)
+        Self {
+            policies,
+            fail_closed: mesh.rate_limits_fail_closed(),
+        }
     }
 
     /// Returns every port that has a policy.
     pub(super) fn ports(&self) -> impl Iterator<Item = u16> + '_ {
-        let ports = self.0.iter().flat_map(|policy| &policy.ports);
+        let ports = self.policies.iter().flat_map(|policy| &policy.ports);
         ports.filter_map(|port| u16::try_from(*port).ok())
     }
 
     /// Returns the policies of a port.
     pub(super) fn for_port(&self, port: u16) -> impl Iterator<Item = &v1::RateLimitPolicy> {
-        let policies = self.0.iter();
+        let policies = self.policies.iter();
         policies.filter(move |policy| policy.ports.contains(&u32::from(port)))
     }
 
     /// Returns whether a server that cannot limit rates must deny all requests to a port.
-    pub(super) fn is_enforced(&self, port: u16) -> bool {
-        self.for_port(port).any(|policy| !policy.audit)
+    pub(super) fn must_deny(&self, port: u16) -> bool {
+        self.fail_closed && self.for_port(port).any(|policy| !policy.audit)
     }
 
     /// Adds the policies to a native sidecar's config, which must list all of [`Self::ports`]. A
-    /// sidecar that is too old for them gets a deny rule for each enforced policy.
+    /// sidecar that is too old for them gets nothing, or deny rules while they fail closed.
     pub(super) fn add_to(self, inbound: &mut v1::Inbound, level: u32) {
         if level >= RATE_LIMIT_LEVEL {
-            inbound.rate_limits = self.0;
+            inbound.rate_limits = self.policies;
             return;
         }
-        for policy in self.0.iter().filter(|policy| !policy.audit) {
+        let policies = self.policies.iter();
+        for policy in policies.filter(|policy| self.fail_closed && !policy.audit) {
             let ports = inbound.ports.iter_mut();
             for port in ports.filter(|port| policy.ports.contains(&port.port)) {
                 port.rules.push(v1::AuthorizationRule {

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use maille_tests::kubernetes::{Kubernetes, PodWatcher, caller, server};
-use maille_tests::wait;
+use maille_tests::mesh::object_in;
+use maille_tests::{subset, wait};
 use serde_json::{Value, json};
 
 const NATIVE: &str = "native";
@@ -135,6 +136,39 @@ async fn check_headless_services(cluster: &Kubernetes) -> anyhow::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Checks that a policy which Envoy cannot enforce names the pod in the webhook's warning, in its
+/// status and in `maille check`.
+async fn check_enforcement_gap(cluster: &Kubernetes) -> anyhow::Result<()> {
+    let ports = json!([{"port": 9000, "appProtocol": "tcp"}]);
+    let spec = json!({"selector": {"app": "db"}, "ports": ports});
+    let service = object_in(ENVOY, "Service", "opaque", &spec);
+    cluster.apply(&service).await?;
+    let rules = json!([{"from": [{"networks": ["10.0.0.0/8"]}]}]);
+    let spec = json!({"selector": {"matchLabels": {"app": "db"}}, "rules": rules});
+    let policy = object_in(ENVOY, "AuthorizationPolicy", "networks", &spec);
+    let pod = format!("({ENVOY}/db-0)");
+    cluster.apply(&policy).await?;
+    let gap = json!({"type": "Enforced", "status": "False", "reason": "ProxiesDenyTraffic"});
+    wait::until_slow("the status names the pod", TIMEOUT, async || {
+        let get = ["-n", ENVOY, "get", "authorizationpolicy/networks", "-ojson"];
+        let object: Value = serde_json::from_str(&cluster.kubectl(&get).await?)?;
+        let found = subset::find(&object["status"]["conditions"], &gap);
+        let message = found.and_then(|condition| condition["message"].as_str());
+        ensure!(message.is_some_and(|it| it.contains(&pod)), "{object}");
+        Ok(())
+    })
+    .await?;
+    let failure = cluster.maille(&["check", "--wait=0"]).await.err();
+    let failure = failure.context("`maille check` has passed")?;
+    ensure!(failure.to_string().contains(&pod), "{failure}");
+
+    let delete = ["-n", ENVOY, "delete", "authorizationpolicy/networks"];
+    cluster.kubectl(&delete).await?;
+    let warnings = cluster.apply_with_warnings(&policy).await?;
+    ensure!(warnings.contains(&pod), "{warnings}");
+    cluster.kubectl(&delete).await.map(drop)
 }
 
 /// Runs a Job behind Envoy that calls the native server, and waits until it completes.
@@ -276,6 +310,7 @@ mod full_tier {
             let after = wait_for_responses(cluster, 20).await?;
             ensure!(after == before, "{} requests failed", after - before);
 
+            check_enforcement_gap(cluster).await?;
             run_job(cluster, &mut pods).await?;
             let delete = ["delete", "namespace", ENVOY, "--wait=false"];
             cluster.kubectl(&delete).await?;

@@ -1,4 +1,4 @@
-//! The cost of `status` and `check` does not depend on the size of the mesh.
+//! The cost of the table of `status`, and of `check`, does not depend on the size of the mesh.
 
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ async fn cost(cluster: &Cluster, label: &str) -> anyhow::Result<(Duration, u64)>
         let change = service(&format!("{label}-{round}"), "app", "http");
         cluster.apply(&change.to_string()).await?;
         let before = proc_stats::cpu(pid)?;
-        for command in [&["check"][..], &["status"], &["status", "-ojson"]] {
+        for command in [&["check"][..], &["status"], &["status", "-owide"]] {
             let output = cluster.cli(&[command, &[TIMEOUT]].concat()).await?;
             ensure!(output.code == Some(0), "{output:?}");
         }
@@ -62,16 +62,22 @@ async fn status_and_check_cost_the_same_in_a_large_mesh() -> anyhow::Result<()> 
     ensure!(large <= small * 2 + CPU_SLACK, "{measured}");
     ensure!(growth <= MAX_GROWTH_KIB, "{measured}");
 
-    let brief = cluster.cli(&["status", "-ojson"]).await?;
+    let brief = cluster.cli(&["status", "-owide"]).await?;
     ensure!(brief.stderr.contains("pass --hashes"), "{brief:?}");
-    let full = cluster
-        .cli(&["status", "-ojson", "--hashes", TIMEOUT])
-        .await?;
+    // Programs get the hashes at any size.
+    let full = cluster.cli(&["status", "-ojson", TIMEOUT]).await?;
     let status: Value = serde_json::from_str(&full.stdout)?;
     ensure!(
         status[0]["meshHash"].as_str().map(str::len) == Some(64),
         "{full:?}"
     );
     ensure!(status[0]["resourceHashes"]["CDS"].is_string(), "{full:?}");
+    let wide = ["status", "-owide", "--hashes", TIMEOUT];
+    let (wide, hash) = (cluster.cli(&wide).await?, &status[0]["meshHash"]);
+    let prefix = hash.as_str().and_then(|hash| hash.get(..16));
+    ensure!(
+        prefix.is_some_and(|it| wide.stdout.contains(it)),
+        "{wide:?}"
+    );
     Ok(())
 }

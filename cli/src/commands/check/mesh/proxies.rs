@@ -94,7 +94,7 @@ fn evaluate(response: &api::ProxiesResponse, lifetime: i64, now: i64) -> Vec<Fin
                 format!("{} at feature level {}", name(proxy), proxy.older_level)
             }),
             "all proxies support the current feature level",
-            "the proxy is older than the controllers and receives configuration for its own feature level, so newer features have no effect on it; restart the workload with the current sidecar version",
+            "the proxy is older than the controllers and receives configuration for its own feature level, so it lacks newer features (`proxies-enforce` lists the affected policies); restart the workload with the current sidecar version",
         )
         .or_warning(),
         Finding::from_offenders(

@@ -5,6 +5,7 @@ use xds_api::maille::v1 as api;
 use super::{Fixture, error_text};
 use crate::admin::ObjectBackend;
 use crate::consensus::Consensus;
+use crate::model::tests::upgrade::member;
 use crate::model::{Command, command::SetLevel, tests::service};
 
 const BAD_SECRET: &str =
@@ -68,7 +69,8 @@ async fn only_the_objects_of_our_own_gateways_can_fail_a_mixed_file() {
     let set = format!("parentRef: {{name: edge}}, listeners: [{HTTP}]");
     let set = object("ListenerSet", &set);
 
-    check(1, &[&ours, &dangling], Ok((1, "feature level 2"))).await;
+    check(1, &[&ours], Err("needs feature level 2")).await;
+    check(1, &[&theirs, &dangling], Ok((1, "feature level 2"))).await;
     check(1, &[&both], Ok((2, "feature level 2"))).await;
     check(1, &[&ours_bad, BAD_SECRET], Ok((1, "skipped Gateway"))).await;
     check(2, &[&dangling], Ok((2, "has no effect"))).await;
@@ -82,4 +84,25 @@ async fn only_the_objects_of_our_own_gateways_can_fail_a_mixed_file() {
     check(2, &[&ours, &unsupported], Err("spec.rules[0].filters")).await;
     check(2, &[&ours_bad], Err("spec.listeners[0]")).await;
     check(2, &[&ours_tls, BAD_SECRET], Err("stringData")).await;
+}
+
+#[tokio::test]
+async fn only_our_own_gateway_makes_a_mixed_file_finalize_an_upgrade() {
+    let namespace = "{apiVersion: v1, kind: Namespace, metadata: {name: shop}}".to_owned();
+    let (ours, theirs) = (gateway("maille", HTTP), gateway("other", HTTP));
+    for (object, is_finalizing) in [(namespace, false), (theirs, false), (ours, true)] {
+        let fixture = Fixture::new();
+        fixture.consensus.write(member(1, xds_api::node::LEVEL));
+        let (file, text) = ("mesh.yaml".to_owned(), service("web") + &object);
+        let request = api::ApplyRequest {
+            documents: vec![api::Document { file, text }],
+            dry_run: true,
+            ..api::ApplyRequest::default()
+        };
+        let applied = fixture.objects.apply(&fixture.principal, request).await;
+        let applied = applied.unwrap();
+        let is_warned = applied.warnings.join("").contains("finalizes the upgrade");
+        let expected = (1 + usize::from(is_finalizing), is_finalizing);
+        assert_eq!((applied.results.len(), is_warned), expected, "{applied:?}");
+    }
 }

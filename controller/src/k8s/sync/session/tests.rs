@@ -19,6 +19,7 @@ use crate::k8s::sync::metrics::KindLabels;
 use crate::model::tests::observe::{k8s_service, pod, source};
 use crate::model::{Command, Instance, ObjectKey, Observe, ObservedObject};
 
+#[derive(Debug)]
 struct NoClients;
 
 impl AckSource for NoClients {

@@ -47,14 +47,14 @@ const HEADERS: [(&str, &str); 3] = [
 const MAX_KEYS: u32 = 10_000;
 
 /// Builds the HTTP filters that follow authorization. An Envoy that is not `modern` may ignore or
-/// reject parts of the config, so it denies all requests instead.
+/// reject parts of the config, so it gets no limits.
 pub(super) fn filters(
     limits: &WorkloadLimits,
     workload: &Name,
     port: u16,
     modern: bool,
 ) -> Vec<HttpFilter> {
-    if !modern && limits.is_enforced(port) {
+    if !modern && limits.must_deny(port) {
         return vec![http_filter("rate-limit", authorization::deny_all(true))];
     }
     let names = names(limits, workload, port);

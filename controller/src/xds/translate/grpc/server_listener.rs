@@ -41,8 +41,8 @@ pub(super) fn translate(
     let route = catch_all_route(Action::NonForwardingAction(NonForwardingAction {}));
     let routes = RouteSpecifier::RouteConfig(route_configuration(&name, vec![route]));
     let mut filters = rbac_filters(mesh, workload, addr.port());
-    // gRPC has no rate limit filter, so the port fails closed.
-    if WorkloadLimits::new(mesh, workload).is_enforced(addr.port()) {
+    // gRPC has no rate limit filter.
+    if WorkloadLimits::new(mesh, workload).must_deny(addr.port()) {
         let deny_all = HttpRbac {
             rules: Some(rbac::deny_all()),
             ..HttpRbac::default()

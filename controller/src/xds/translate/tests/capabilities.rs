@@ -326,9 +326,6 @@ fn capability_table_matches_the_resources_sent() {
         };
         let [without, with] = example.map(|command| {
             let mut log = mesh();
-            if row.feature == Feature::Tracing {
-                log.set_level(2);
-            }
             log.run(command).into_result().unwrap();
             log
         });

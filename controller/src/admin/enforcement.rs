@@ -1,0 +1,147 @@
+//! Reports the objects that connected proxies cannot enforce, for writes and for `maille check`.
+
+use std::collections::BTreeSet;
+
+use tonic::Response;
+use tonic::metadata::MetadataValue;
+use xds_api::maille::v1 as api;
+use xds_api::node::ENFORCEMENT_HEADER;
+
+use super::Principal;
+use super::documents::WritePlan;
+use crate::capabilities::{LimitedProxies, can_have_gaps, may_have_gaps};
+use crate::fleet::ClientsBackend;
+use crate::model::{AnyObject, Kind, Mesh, Name, ObjectKey};
+
+/// The limit on the gaps in one response.
+const MAX_LISTED: usize = 100;
+
+/// Wraps a response whose warnings cover the enforcement gaps of a change.
+pub(super) fn checked_response<T>(message: T) -> Response<T> {
+    let mut response = Response::new(message);
+    let value = MetadataValue::from_static("true");
+    response.metadata_mut().insert(ENFORCEMENT_HEADER, value);
+    response
+}
+
+/// Lists the gaps of all objects, in the proxies that the principal may view.
+pub(super) fn list(
+    mesh: &Mesh,
+    streams: api::ProxiesResponse,
+    principal: &Principal,
+) -> api::EnforcementGapsResponse {
+    let proxies = LimitedProxies::new(&streams.proxies);
+    let visible = proxies.filter(|workload| principal.can_view(&workload.namespace));
+    let is_staged = |workload: &Name| mesh.rollout().is_some_and(|it| it.includes(workload));
+    let mut gaps = find_gaps(
+        mesh,
+        &visible.filter(|workload| !is_staged(workload)),
+        principal,
+    );
+    if let Some(rollout) = mesh.rollout() {
+        gaps.extend(find_gaps(
+            rollout.mesh(),
+            &visible.filter(is_staged),
+            principal,
+        ));
+    }
+    gaps.sort_by_key(|gap| !gap.denies);
+    gaps.truncate(MAX_LISTED);
+    api::EnforcementGapsResponse {
+        gaps,
+        silent_controllers: streams.silent_controllers,
+    }
+}
+
+fn find_gaps(
+    mesh: &Mesh,
+    proxies: &LimitedProxies,
+    principal: &Principal,
+) -> Vec<api::EnforcementGap> {
+    if proxies.is_empty() {
+        return Vec::new();
+    }
+    let mut found = Vec::new();
+    for (key, object) in candidates(mesh, |_| true) {
+        let name = if key.kind().is_cluster_scoped() || principal.can_view(&key.name.namespace) {
+            key.to_string()
+        } else {
+            format!("{} in another namespace", key.kind().name())
+        };
+        found.extend(
+            proxies
+                .gaps(mesh, &object)
+                .iter()
+                .map(|gap| api::EnforcementGap {
+                    object: name.clone(),
+                    denies: gap.denies(),
+                    message: gap.message(),
+                }),
+        );
+    }
+    found
+}
+
+/// Returns the selected objects that some kind of client cannot enforce.
+fn candidates(
+    mesh: &Mesh,
+    is_selected: impl Fn(&ObjectKey) -> bool,
+) -> Vec<(ObjectKey, AnyObject)> {
+    let kinds = Kind::ALL
+        .into_iter()
+        .filter(|kind| may_have_gaps(mesh, *kind));
+    let keys = kinds.flat_map(|kind| {
+        let names = mesh.list_stored(kind).into_iter();
+        names.map(move |(name, _)| ObjectKey::new(kind, name.clone()))
+    });
+    let objects = keys.filter(is_selected).filter_map(|key| {
+        let object = mesh.parsed(&key).filter(can_have_gaps)?;
+        Some((key, object))
+    });
+    objects.collect()
+}
+
+impl WritePlan {
+    /// Returns a warning for each gap of the written objects, and for each gap of a stored policy
+    /// that the write extends to more proxies, for example by changing a Service's selector.
+    pub(super) async fn enforcement_warnings(
+        &self,
+        [before, after]: [&Mesh; 2],
+        clients: &dyn ClientsBackend,
+    ) -> Vec<String> {
+        let written: BTreeSet<&ObjectKey> = self.objects.iter().map(|it| &it.key).collect();
+        let targets = written.iter().filter(|key| {
+            key.kind().is_route() || matches!(key.kind(), Kind::Service | Kind::Workload)
+        });
+        let namespaces: BTreeSet<&str> = targets.map(|key| &*key.name.namespace).collect();
+        let neighbours = candidates(after, |key| {
+            namespaces.contains(&*key.name.namespace) && !written.contains(key)
+        });
+        if neighbours.is_empty() && !self.objects.iter().any(|it| can_have_gaps(&it.object)) {
+            return Vec::new();
+        }
+        let streams = clients.limited_proxies().await;
+        let proxies = LimitedProxies::new(&streams.proxies);
+        let mut warnings = Vec::new();
+        for parsed in &self.objects {
+            let found = proxies.warnings(after, &parsed.object).into_iter();
+            warnings.extend(found.map(|(path, text)| parsed.problem(&path, text).to_string()));
+        }
+        for (key, object) in &neighbours {
+            let known = proxies.gaps(before, object);
+            let known: BTreeSet<&Name> = known.into_iter().flat_map(|gap| gap.workloads).collect();
+            let gaps = proxies.gaps(after, object).into_iter();
+            let grown = gaps.filter(|gap| gap.workloads.iter().any(|it| !known.contains(it)));
+            warnings.extend(grown.map(|gap| {
+                format!(
+                    "the change extends {key} to more proxies: {}",
+                    gap.message_for(object)
+                )
+            }));
+        }
+        warnings.extend(streams.silent_controllers.iter().map(|controller| {
+            format!("controller {controller} did not respond, so it is unknown whether its proxies can enforce the policies; run `maille check` when it is back")
+        }));
+        warnings
+    }
+}

@@ -1,0 +1,277 @@
+//! The table of *enforcement gaps*: the policies that a kind of client denies traffic for, or
+//! ignores, because it cannot enforce them. Each row also selects the workloads that are affected,
+//! so that warnings can name them.
+
+use super::gateways::{is_only_for_gateways, name_of};
+use super::limited::LimitedClient::{self, Envoy, Grpc, OldEnvoy, OldSidecar};
+use super::{detect, rate_limits};
+use crate::model::egress::ExternalTarget;
+use crate::model::kinds::authorization_policy::{AuthorizationPolicySpec, AuthorizationRule};
+use crate::model::kinds::external_service::EgressMode;
+use crate::model::kinds::metadata::selects;
+use crate::model::kinds::policy_target::{PolicyTarget, TargetKind};
+use crate::model::{AnyObject, Kind, Mesh, Name};
+
+/// A row of the table.
+#[derive(Debug)]
+pub(super) struct GapRule {
+    /// The kinds and fields, as users know them.
+    #[cfg_attr(
+        not(test),
+        expect(dead_code, reason = "only the reference page shows it")
+    )]
+    pub(super) label: &'static str,
+    pub(super) clients: &'static [LimitedClient],
+    /// Whether the clients deny traffic that the object allows. Otherwise they ignore the object.
+    pub(super) denies: bool,
+    /// The predicate of a sentence whose subject is the clients.
+    pub(super) consequence: &'static str,
+    /// Returns the field path at which an object uses the feature.
+    pub(super) detect: fn(&AnyObject) -> Option<String>,
+    /// Returns whether the object affects a workload.
+    pub(super) affects: fn(&Mesh, &AnyObject, &Name) -> bool,
+}
+
+pub(super) static GAP_RULES: [GapRule; 14] = [
+    GapRule {
+        label: "`JWTPolicy`",
+        clients: &[OldSidecar],
+        denies: true,
+        consequence: "cannot verify tokens, so they deny all requests to the target",
+        detect: |object| detect::kind(object, Kind::JwtPolicy),
+        affects: is_server,
+    },
+    GapRule {
+        label: "`JWTPolicy`",
+        clients: &[Grpc],
+        denies: true,
+        consequence: "cannot verify tokens, so they deny every call that is not exempt",
+        detect: |object| detect::kind(object, Kind::JwtPolicy),
+        affects: is_server,
+    },
+    GapRule {
+        label: "`AuthorizationPolicy`: networks, claims, hosts, headers, and negation other than `notPorts`",
+        clients: &[OldSidecar],
+        denies: true,
+        consequence: "cannot check this condition, so they deny requests that the policy allows",
+        detect: |object| detect::newer_conditions(object, false),
+        affects: is_server,
+    },
+    GapRule {
+        label: "the same conditions, with `audit`",
+        clients: &[OldSidecar],
+        denies: false,
+        consequence: "cannot check this condition, so the audit of their traffic is wrong",
+        detect: |object| detect::newer_conditions(object, true),
+        affects: is_server,
+    },
+    GapRule {
+        label: "`AuthorizationPolicy`: networks, on a port that is declared as opaque",
+        clients: &[OldEnvoy, Envoy],
+        denies: true,
+        consequence: "cannot check networks on an opaque port, so they deny connections that the policy allows",
+        detect: detect::source_networks,
+        affects: checks_networks_on_opaque_port,
+    },
+    GapRule {
+        label: "`RateLimitPolicy`",
+        clients: &[OldSidecar, OldEnvoy, Grpc],
+        denies: false,
+        consequence: "cannot limit rates, so they serve requests without the limit",
+        detect: rate_limits::enforced,
+        affects: |mesh, object, workload| {
+            !mesh.rate_limits_fail_closed() && is_server(mesh, object, workload)
+        },
+    },
+    GapRule {
+        label: "`RateLimitPolicy`, while the mesh is at feature level 2",
+        clients: &[OldSidecar, OldEnvoy, Grpc],
+        denies: true,
+        consequence: "cannot limit rates, so they deny all requests to the port until you run `maille upgrade finalize`",
+        detect: rate_limits::enforced,
+        affects: |mesh, object, workload| {
+            mesh.rate_limits_fail_closed() && is_server(mesh, object, workload)
+        },
+    },
+    GapRule {
+        label: "`RateLimitPolicy` with `audit`",
+        clients: &[OldSidecar, OldEnvoy, Grpc],
+        denies: false,
+        consequence: "cannot count requests, so the audit misses their traffic",
+        detect: rate_limits::audited,
+        affects: is_server,
+    },
+    GapRule {
+        label: "`FaultPolicy`",
+        clients: &[OldSidecar],
+        denies: false,
+        consequence: "inject no faults into their requests",
+        detect: |object| detect::kind(object, Kind::FaultPolicy),
+        affects: |mesh, object, _| !is_only_for_gateways(mesh, object),
+    },
+    GapRule {
+        label: "`ExternalService`, under the egress mode `Deny`",
+        clients: &[OldSidecar],
+        denies: true,
+        consequence: "know no ExternalService, so they deny egress to the listed destinations too",
+        detect: detect::egress,
+        affects: |mesh, object, workload| denied_targets(mesh, object, workload).next().is_some(),
+    },
+    GapRule {
+        label: "`ExternalService`: wildcard hosts and the hosts of `tcp` ports, under the egress mode `Deny`",
+        clients: &[OldEnvoy, Envoy],
+        denies: true,
+        consequence: "cannot match wildcard hosts or the hosts of `tcp` ports, so they deny egress to them",
+        detect: detect::egress,
+        affects: |mesh, object, workload| {
+            denied_targets(mesh, object, workload).any(|target| {
+                let protocol = target.port.app_protocol;
+                let is_tcp = !protocol.is_http() && !protocol.is_tls();
+                has_wildcard(target) || (is_tcp && !target.spec.hosts.is_empty())
+            })
+        },
+    },
+    GapRule {
+        label: "a Service's route with an `ExternalService` backend",
+        clients: &[OldSidecar],
+        denies: true,
+        consequence: "know no ExternalService, so their requests to this backend fail",
+        detect: detect::external_backend,
+        affects: |_, object, workload| {
+            let route = name_of(object);
+            let parents = object.route().into_iter().flat_map(|it| it.parents());
+            let parents = parents.filter(|it| it.kind.object_kind() == Kind::Service);
+            // A route for a Service of another namespace applies only to the route's namespace.
+            parents.filter_map(|it| it.service(&route)).any(|service| {
+                service.namespace == route.namespace || workload.namespace == route.namespace
+            })
+        },
+    },
+    GapRule {
+        label: "`BackendTLSPolicy` for an `ExternalService`",
+        clients: &[OldSidecar],
+        denies: false,
+        consequence: "originate no TLS, so they send the application's requests in plaintext",
+        detect: |object| detect::kind(object, Kind::BackendTlsPolicy),
+        affects: |mesh, object, workload| {
+            mesh.egress_mode(&workload.namespace) != EgressMode::Deny
+                && tls_targets(mesh, object, workload).next().is_some()
+        },
+    },
+    GapRule {
+        label: "`BackendTLSPolicy` for an `ExternalService` with wildcard hosts",
+        clients: &[OldEnvoy, Envoy],
+        denies: true,
+        consequence: "cannot originate TLS to wildcard hosts, so their requests to them fail",
+        detect: |object| detect::kind(object, Kind::BackendTlsPolicy),
+        affects: |mesh, object, workload| tls_targets(mesh, object, workload).any(has_wildcard),
+    },
+];
+
+/// Returns whether some kind of client cannot enforce an object.
+pub(crate) fn can_have_gaps(object: &AnyObject) -> bool {
+    GAP_RULES.iter().any(|rule| (rule.detect)(object).is_some())
+}
+
+/// Returns whether a stored object of a kind may have a gap, without looking at the objects.
+pub(crate) fn may_have_gaps(mesh: &Mesh, kind: Kind) -> bool {
+    let is_policy = matches!(
+        kind,
+        Kind::AuthorizationPolicy | Kind::JwtPolicy | Kind::RateLimitPolicy | Kind::FaultPolicy
+    );
+    let is_for_egress = kind.is_route()
+        || matches!(
+            kind,
+            Kind::ExternalService | Kind::BackendTlsPolicy | Kind::MeshSettings
+        );
+    mesh.count(kind) > 0 && (is_policy || (is_for_egress && !mesh.external_services().is_empty()))
+}
+
+/// Returns whether a workload enforces a policy on its inbound traffic.
+fn is_server(mesh: &Mesh, object: &AnyObject, workload: &Name) -> bool {
+    if object.metadata().namespace != workload.namespace {
+        return false;
+    }
+    let is_targeted = |target: &PolicyTarget| {
+        !mesh
+            .enforcing_ports(&name_of(object), target, workload)
+            .is_empty()
+    };
+    match object {
+        AnyObject::JwtPolicy(policy) => is_targeted(&policy.spec.target_ref),
+        AnyObject::RateLimitPolicy(policy) => is_targeted(&policy.spec.target_ref),
+        AnyObject::AuthorizationPolicy(policy) => {
+            let AuthorizationPolicySpec {
+                selector,
+                target_ref,
+                ..
+            } = &policy.spec;
+            let (selector, target) = (selector.as_ref(), target_ref.as_ref());
+            selector.is_none_or(|it| selects(&it.match_labels, &mesh.merged_labels(workload)))
+                && target.is_none_or(|it| it.kind == TargetKind::Service && is_targeted(it))
+        }
+        _ => false,
+    }
+}
+
+/// Returns whether a rule with networks covers a port of the workload that a Service declares as
+/// something other than HTTP.
+fn checks_networks_on_opaque_port(mesh: &Mesh, object: &AnyObject, workload: &Name) -> bool {
+    let AnyObject::AuthorizationPolicy(policy) = object else {
+        return false;
+    };
+    if policy.spec.audit || !is_server(mesh, object, workload) {
+        return false;
+    }
+    let covers = |rule: &AuthorizationRule, port: u16| {
+        let (mut from, mut to) = (rule.from.iter(), rule.to.iter());
+        from.any(|it| !it.networks.is_empty() || !it.not_networks.is_empty())
+            && (rule.to.is_empty()
+                || to.any(|it| {
+                    (it.ports.is_empty() || it.ports.contains(&port))
+                        && !it.not_ports.contains(&port)
+                }))
+    };
+    let target = policy.spec.target_ref.as_ref();
+    let targeted = target.map(|it| mesh.enforcing_ports(&name_of(object), it, workload));
+    let services = mesh.services_selecting(&workload.namespace, &mesh.merged_labels(workload));
+    let services = services.into_iter().filter_map(|name| mesh.service(name));
+    services
+        .flat_map(|service| &service.ports)
+        .filter(|port| port.app_protocol.is_some_and(|it| !it.is_http()))
+        .filter_map(|port| mesh.target_port(workload, port))
+        .filter(|port| targeted.as_ref().is_none_or(|ports| ports.contains(port)))
+        .any(|port| policy.spec.rules.iter().any(|rule| covers(rule, port)))
+}
+
+/// Returns the listed destinations of a workload whose other egress is denied: those of an
+/// `ExternalService`, or all for `MeshSettings`.
+fn denied_targets<'a>(
+    mesh: &'a Mesh,
+    object: &AnyObject,
+    workload: &Name,
+) -> impl Iterator<Item = ExternalTarget<'a>> {
+    let is_denied = mesh.egress_mode(&workload.namespace) == EgressMode::Deny;
+    let (name, is_settings) = (name_of(object), object.kind() == Kind::MeshSettings);
+    let targets = mesh.external_targets(&workload.namespace).into_iter();
+    targets.filter(move |target| is_denied && (is_settings || *target.name == name))
+}
+
+/// Returns the destinations of a workload to which a `BackendTLSPolicy` applies.
+fn tls_targets<'a>(
+    mesh: &'a Mesh,
+    object: &'a AnyObject,
+    workload: &Name,
+) -> impl Iterator<Item = ExternalTarget<'a>> {
+    let targets = mesh.external_targets(&workload.namespace).into_iter();
+    targets.filter(move |target| {
+        let (policy, ours) = (mesh.tls_policy(*target), object.metadata());
+        policy.is_some_and(|it| {
+            it.metadata.namespace == ours.namespace && it.metadata.name == ours.name
+        })
+    })
+}
+
+fn has_wildcard(target: ExternalTarget<'_>) -> bool {
+    target.spec.exact_hosts().count() < target.spec.hosts.len()
+}

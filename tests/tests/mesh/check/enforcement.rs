@@ -1,0 +1,104 @@
+//! Policies that connected proxies cannot enforce are reported with those proxies' names.
+
+use anyhow::ensure;
+use maille_tests::binaries::GrpcLibrary;
+use maille_tests::check::Checker;
+use maille_tests::cluster::Cluster;
+use maille_tests::fleet::Fleet;
+use maille_tests::grpc_apps::{self, GrpcCall, GrpcServer, call_until, target};
+use maille_tests::issuer::UNUSED_JWKS;
+use maille_tests::mesh::{NAMESPACE, object, service};
+use maille_tests::sidecar::{Sidecar, SidecarKind, SidecarSpec};
+use serde_json::json;
+
+/// Runs a command on a manifest, and returns its warnings.
+async fn warnings(cluster: &Cluster, command: &[&str], manifest: &str) -> anyhow::Result<String> {
+    let output = cluster.cli_with_file(command, manifest).await?;
+    ensure!(output.code == Some(0), "{output:?}");
+    Ok(output.stderr)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_old_sidecar_that_would_deny_traffic_is_named_at_every_step() -> anyhow::Result<()> {
+    let cluster = Cluster::bootstrap(3).await?;
+    cluster
+        .apply(&service("app", "app", "http").to_string())
+        .await?;
+    // One client at each controller, so that two are known only from peers.
+    let listener = "out/app.shop:80";
+    let fleet = Fleet::start_with_level(1, &cluster, NAMESPACE, 0..3, listener, "").await?;
+    let _other = Fleet::start_with_level(1, &cluster, "bank", [0], listener, "").await?;
+    let check = Checker::for_hosts(&cluster);
+    check.passes("proxies-enforce").await?;
+
+    let rules = json!({"action": "Deny", "rules": [{"to": [{"hosts": ["admin.test"]}]}]});
+    let policy = object("AuthorizationPolicy", "hosts", &rules);
+    let names = "(shop/fleet-0, shop/fleet-1, shop/fleet-2) cannot check this condition";
+    for command in [&["diff"][..], &["apply", "--dry-run"], &["apply"]] {
+        let text = warnings(&cluster, command, &policy).await?;
+        ensure!(text.contains(names), "{command:?}: {text}");
+    }
+    let get = [
+        "get",
+        "authorizationpolicy",
+        "hosts",
+        "-n",
+        NAMESPACE,
+        "-oyaml",
+    ];
+    let status = cluster.cli(&get).await?.stdout;
+    ensure!(
+        status.contains("ProxiesDenyTraffic") && status.contains("shop/fleet-2"),
+        "{status}"
+    );
+    let words = ["AuthorizationPolicy shop/hosts", names];
+    let report = check.fails("proxies-enforce", &words).await?;
+    ensure!(!report.passed, "{report:#?}");
+
+    drop(fleet);
+    check.passes("proxies-enforce").await?;
+    let status = cluster.cli(&get).await?.stdout;
+    ensure!(!status.contains("Enforced"), "{status}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_proxyless_server_ignores_a_rate_limit_and_denies_for_a_jwt_policy() -> anyhow::Result<()>
+{
+    let cluster = Cluster::bootstrap(1).await?;
+    let plan = SidecarSpec::client(NAMESPACE, "caller").with_kind(SidecarKind::Grpc);
+    let client = Sidecar::start(&cluster, plan).await?;
+    let plan = grpc_apps::plan("program", SidecarKind::Grpc);
+    let _server = GrpcServer::start(&cluster, plan, GrpcLibrary::Go).await?;
+    let call = GrpcCall::xds(GrpcLibrary::Go, &client, &target("program"));
+    call_until(&call, "succeeds", |counts| counts.ok == 1).await?;
+    let check = Checker::for_hosts(&cluster);
+
+    let limit = json!({"targetRef": {"name": "program"}, "total": {"requests": 100_000}});
+    let limit = object("RateLimitPolicy", "limit", &limit);
+    let text = warnings(&cluster, &["apply", "--wait=30s"], &limit).await?;
+    let unlimited = "(shop/program) cannot limit rates, so they serve";
+    ensure!(text.contains(unlimited), "{text}");
+    let counts = call.execute().await?;
+    ensure!(counts.ok == 1, "{counts:?}");
+    check.warns("proxies-enforce", &[unlimited]).await?;
+
+    // The policy is harmless until its Service selects the server.
+    let issuer = json!({"issuer": "shop", "audiences": ["app"], "jwks": UNUSED_JWKS});
+    let jwt = json!({"targetRef": {"name": "later"}, "issuers": [issuer]});
+    let later = |app| grpc_apps::service("later", ("app", app));
+    let manifests = [later("other"), object("JWTPolicy", "jwt", &jwt)].join("\n---\n");
+    let denied = "(shop/program) cannot verify tokens";
+    let text = warnings(&cluster, &["apply"], &manifests).await?;
+    ensure!(!text.contains(denied), "{text}");
+    let text = warnings(&cluster, &["apply"], &later("program")).await?;
+    ensure!(
+        text.contains("JWTPolicy shop/jwt") && text.contains(denied),
+        "{text}"
+    );
+    call_until(&call, "is denied", |counts| {
+        counts.failed_with("PERMISSION_DENIED")
+    })
+    .await?;
+    check.fails("proxies-enforce", &[denied]).await.map(drop)
+}
