@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use maille_tests::binaries::{Binaries, GrpcLibrary};
+use maille_tests::binaries::{Binaries, GrpcLibrary, Release};
 use maille_tests::cluster::Cluster;
 use maille_tests::fleet::Fleet;
 use maille_tests::grpc_apps::{XdsWatcher, target};
@@ -13,27 +13,33 @@ use maille_tests::mesh::{NAMESPACE, route, service};
 use maille_tests::sidecar::{Sidecar, SidecarKind, SidecarSpec};
 use maille_tests::wait;
 use serde_json::{Value, json};
-use xds_api::node::LEVEL;
 use xds_api::type_url::TypeUrl;
 
-use crate::{RELEASED_LEVEL, released_cluster, replace, replace_all, wait_for_level};
+use crate::{check_rollback_is_refused, finalize, released_cluster, replace, replace_all};
 
 /// For a push and its acknowledgement.
 const PUSH_TIMEOUT: Duration = Duration::from_secs(30);
-/// For a controller to find that it cannot read its log.
-const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 const LISTENER: &str = "out/app.shop:80";
 /// Precedes the version number in the route.
 const VERSION_PREFIX: &str = "version-";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn upgrading_the_controllers_sends_no_configuration() -> anyhow::Result<()> {
-    let mut cluster = released_cluster().await?;
+async fn upgrading_the_controllers_from_0_1_0_sends_no_configuration() -> anyhow::Result<()> {
+    upgrade_controllers(Release::V0_1_0).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn upgrading_the_controllers_from_0_2_0_sends_no_configuration() -> anyhow::Result<()> {
+    upgrade_controllers(Release::V0_2_0).await
+}
+
+async fn upgrade_controllers(release: Release) -> anyhow::Result<()> {
+    let mut cluster = released_cluster(release).await?;
     let app = service("app", "app", "http").to_string();
     cluster.apply(&[app, versioned(1)].join("\n---\n")).await?;
     let controllers = (0..3).cycle().take(47);
     let fleet = Fleet::start_with_level(
-        RELEASED_LEVEL,
+        release.level,
         &cluster,
         NAMESPACE,
         controllers,
@@ -73,7 +79,7 @@ async fn upgrading_the_controllers_sends_no_configuration() -> anyhow::Result<()
     cluster.kill(leader).await?;
     cluster.start(leader)?;
     cluster.ready().await?;
-    replace(&mut cluster, leader, &Binaries::released()).await?;
+    replace(&mut cluster, leader, &Binaries::released(release)).await?;
     replace_all(&mut cluster, Binaries::get()).await?;
     let clients = fleet.count() + sidecars.len() + apps.len();
     let proxies = wait_for_clients(&cluster, clients).await?;
@@ -92,7 +98,7 @@ async fn upgrading_the_controllers_sends_no_configuration() -> anyhow::Result<()
     }
 
     // Clients of the released level get nothing when the level rises, and later changes once.
-    wait_for_level(&mut cluster, LEVEL).await?;
+    finalize(&mut cluster).await?;
     for client in 0..fleet.count() {
         let received = fleet.take_updates(client);
         ensure!(received.is_empty(), "the upgrade sent {received:?}");
@@ -100,11 +106,9 @@ async fn upgrading_the_controllers_sends_no_configuration() -> anyhow::Result<()
     cluster.apply(&versioned(2)).await?;
     each_receives_only_the_new_route(&fleet).await?;
     // `maille proxies` names the clients that read only an earlier level than the mesh has.
-    let outdated = (LEVEL != RELEASED_LEVEL).then_some(u64::from(RELEASED_LEVEL));
     for stream in wait_for_clients(&cluster, clients).await? {
         if stream["node"] == fleet.node(0) {
-            let level = stream["olderLevel"].as_u64().filter(|level| *level > 0);
-            ensure!(level == outdated, "{stream}");
+            ensure!(stream["olderLevel"] == release.level, "{stream}");
         }
     }
     for app in &mut apps {
@@ -119,7 +123,7 @@ async fn upgrading_the_controllers_sends_no_configuration() -> anyhow::Result<()
         )
         .await?;
     }
-    rollback_depends_on_the_level(&mut cluster).await
+    check_rollback_is_refused(&mut cluster, release).await
 }
 
 /// A route that carries a version number.
@@ -155,23 +159,4 @@ async fn each_receives_only_the_new_route(fleet: &Fleet) -> anyhow::Result<()> {
         ensure!(received.len() == 1 && is_route, "{received:?}");
     }
     Ok(())
-}
-
-/// A released controller rejoins as long as the feature level has not risen. After that it exits.
-async fn rollback_depends_on_the_level(cluster: &mut Cluster) -> anyhow::Result<()> {
-    if cluster.status(1).await?.feature_level == RELEASED_LEVEL {
-        return replace(cluster, 1, &Binaries::released()).await;
-    }
-    cluster.stop(1).await?;
-    cluster.start_binary(1, &Binaries::released().controller())?;
-    let process = cluster.controllers[1].process.as_mut().context("started")?;
-    let status = process.wait_exit(EXIT_TIMEOUT).await?;
-    let log = process.log();
-    let reason = format!("feature level {LEVEL} is unknown to this version");
-    ensure!(
-        !status.success() && log.contains(&reason),
-        "{status}: {log}"
-    );
-    cluster.start(1)?;
-    cluster.ready().await.map(drop)
 }

@@ -1,35 +1,41 @@
-//! An upgraded mesh accepts new kinds and fields, but only after its feature level has risen.
+//! An upgraded mesh accepts new kinds and fields, but only once every controller supports them.
 
 use anyhow::{Context, ensure};
-use maille_tests::binaries::Binaries;
+use maille_tests::binaries::{Binaries, Release};
 use maille_tests::gateway::{
     GATEWAY, TestAuthority, gateway_spec, http_route, listener, parent, prefix_rule, secret_grant,
 };
 use maille_tests::issuer::UNUSED_JWKS;
 use maille_tests::mesh::{HOST, NAMESPACE, object, object_in, route, service};
 use serde_json::json;
-use xds_api::node::LEVEL;
 
-use crate::{released_cluster, replace_all, wait_for_level};
+use crate::{finalize, released_cluster, replace};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn new_kinds_wait_for_the_feature_level() -> anyhow::Result<()> {
-    let mut cluster = released_cluster().await?;
+async fn the_kinds_of_level_2_wait_for_the_last_controller() -> anyhow::Result<()> {
+    let mut cluster = released_cluster(Release::V0_1_0).await?;
     let app = service("app", "app", "http").to_string();
     cluster.apply(&app).await?;
-    replace_all(&mut cluster, Binaries::get()).await?;
+    for index in [0, 1] {
+        replace(&mut cluster, index, Binaries::get()).await?;
+    }
+    // Only an upgraded leader knows the new kinds, and can name the controller that does not.
+    if cluster.ready().await? == 2 {
+        let output = cluster.cli(&["members", "transfer", "c1"]).await?;
+        ensure!(output.code == Some(0), "{output:?}");
+        cluster.ready().await?;
+    }
     let (policies, gateways) = (policy_manifests(), gateway_manifests()?);
     for (_, manifest) in policies.iter().chain(&gateways) {
         let error = cluster.apply(manifest).await.err();
         let error = error.with_context(|| format!("accepted too early: {manifest}"))?;
         let message = format!("{error:#}");
-        let has_reason = ["one minute after the last one was upgraded", "upgrade "]
-            .iter()
-            .any(|reason| message.contains(reason));
+        let has_reason = message.contains("upgrade c3");
         ensure!(has_reason, "{manifest}: {message}");
     }
 
-    wait_for_level(&mut cluster, LEVEL).await?;
+    replace(&mut cluster, 2, Binaries::get()).await?;
+    finalize(&mut cluster).await?;
     for (kind, manifest) in policies.into_iter().chain(gateways) {
         cluster.apply(&manifest).await.context(kind)?;
         let listed = cluster.cli(&["get", kind, "-A", "-o", "json"]).await?;

@@ -4,14 +4,16 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::ensure;
-use maille_tests::binaries::Binaries;
+use maille_tests::binaries::{Binaries, Release};
 use maille_tests::cluster::Cluster;
 use maille_tests::mesh::{self, NAMESPACE, object, service};
-use maille_tests::sidecar::{Sidecar, SidecarSpec};
+use maille_tests::sidecar::SidecarSpec;
 use maille_tests::{opaque, ports};
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+
+use crate::start_sidecar;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -44,20 +46,18 @@ async fn send(listener: SocketAddr, method: &str, fields: &str) -> anyhow::Resul
     Ok(response.to_lowercase())
 }
 
-async fn start(
-    cluster: &Cluster,
-    plan: SidecarSpec,
-    binaries: &Binaries,
-) -> anyhow::Result<Sidecar> {
-    let mut sidecar = Sidecar::prepare(cluster, plan, |_| ()).await?;
-    sidecar.restart_as(&binaries.proxy()).await?;
-    sidecar.ready().await?;
-    Ok(sidecar)
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sidecar_of_0_1_0_is_sent_nothing_that_it_does_not_understand() -> anyhow::Result<()> {
+    call_each_other(Release::V0_1_0).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_released_sidecar_is_sent_nothing_that_it_does_not_understand() -> anyhow::Result<()> {
-    let (old, new) = (&Binaries::released(), Binaries::get());
+async fn a_sidecar_of_0_2_0_is_sent_nothing_that_it_does_not_understand() -> anyhow::Result<()> {
+    call_each_other(Release::V0_2_0).await
+}
+
+async fn call_each_other(release: Release) -> anyhow::Result<()> {
+    let (old, new) = (&Binaries::released(release), Binaries::get());
     let cluster = Cluster::bootstrap(1).await?;
     for (name, client, server) in [("to-old", new, old), ("to-new", old, new)] {
         let (listener, caller) = (ports::free(), format!("caller-{name}"));
@@ -68,8 +68,9 @@ async fn a_released_sidecar_is_sent_nothing_that_it_does_not_understand() -> any
             .await?;
         cluster.apply(&object("Workload", &caller, &spec)).await?;
         let plan = SidecarSpec::server(NAMESPACE, name, "http", opaque::serve(reflect).await?);
-        let _server = start(&cluster, plan.label("app", name), server).await?;
-        let _client = start(&cluster, SidecarSpec::client(NAMESPACE, &caller), client).await?;
+        let _server = start_sidecar(&cluster, plan.label("app", name), server).await?;
+        let _client =
+            start_sidecar(&cluster, SidecarSpec::client(NAMESPACE, &caller), client).await?;
         mesh::await_ok(listener).await?;
 
         let response = send(listener, "GET", "TE: trailers\r\nSOAPAction: a\r\n").await?;
@@ -90,10 +91,12 @@ async fn a_released_sidecar_is_sent_nothing_that_it_does_not_understand() -> any
         if name == "to-old" {
             let large = format!("X-Large: {}\r\n", "a".repeat(500_000));
             let response = send(listener, "GET", &large).await?;
-            ensure!(
-                response.contains("maille-error: headers_too_large"),
-                "{response}"
-            );
+            let expected = if release == Release::V0_1_0 {
+                "maille-error: headers_too_large"
+            } else {
+                "http/1.1 200 "
+            };
+            ensure!(response.contains(expected), "{response:.1000}");
         }
     }
     Ok(())

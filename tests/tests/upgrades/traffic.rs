@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use maille_tests::application::Application;
-use maille_tests::binaries::Binaries;
+use maille_tests::binaries::{Binaries, Release};
 use maille_tests::cluster::Cluster;
 use maille_tests::mesh::{self, NAMESPACE, object, service};
 use maille_tests::sidecar::{Sidecar, SidecarSpec};
@@ -13,9 +13,8 @@ use maille_tests::{ports, wait};
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
-use xds_api::node::LEVEL;
 
-use crate::{RELEASED_LEVEL, released_cluster, replace, wait_for_level};
+use crate::{finalize, released_cluster, replace, start_sidecar, stored_objects};
 
 /// 200 requests a second.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(5);
@@ -42,21 +41,32 @@ struct RunningMesh {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_upgrade_and_a_rollback_lose_no_request_and_no_object() -> anyhow::Result<()> {
-    let (old, new) = (&Binaries::released(), Binaries::get());
-    let mut mesh = RunningMesh::start(old, new).await?;
+async fn an_upgrade_from_0_1_0_and_a_rollback_lose_no_request_and_no_object() -> anyhow::Result<()>
+{
+    upgrade_and_roll_back(Release::V0_1_0).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_upgrade_from_0_2_0_and_a_rollback_lose_no_request_and_no_object() -> anyhow::Result<()>
+{
+    upgrade_and_roll_back(Release::V0_2_0).await
+}
+
+async fn upgrade_and_roll_back(release: Release) -> anyhow::Result<()> {
+    let (old, new) = (&Binaries::released(release), Binaries::get());
+    let mut mesh = RunningMesh::start(release).await?;
     let (objects, handled) = (mesh.objects().await?, mesh.handled());
     let (stop, stopped) = oneshot::channel();
     let load = tokio::spawn(send_requests(mesh.listeners.clone(), stopped));
 
     mesh.replace_controllers(new).await?;
     mesh.replace_sidecars(new).await?;
-    ensure!(mesh.cluster.status(0).await?.feature_level == RELEASED_LEVEL);
+    ensure!(mesh.cluster.status(0).await?.feature_level == release.level);
     mesh.replace_controllers(old).await?;
     mesh.replace_sidecars(old).await?;
     mesh.replace_controllers(new).await?;
     mesh.replace_sidecars(new).await?;
-    wait_for_level(&mut mesh.cluster, LEVEL).await?;
+    finalize(&mut mesh.cluster).await?;
     mesh.exercise().await?;
 
     stop.send(()).ok();
@@ -81,9 +91,10 @@ async fn an_upgrade_and_a_rollback_lose_no_request_and_no_object() -> anyhow::Re
 }
 
 impl RunningMesh {
-    async fn start(old: &Binaries, new: &Binaries) -> anyhow::Result<RunningMesh> {
+    async fn start(release: Release) -> anyhow::Result<RunningMesh> {
+        let (old, new) = (&Binaries::released(release), Binaries::get());
         let mut mesh = RunningMesh {
-            cluster: released_cluster().await?,
+            cluster: released_cluster(release).await?,
             servers: Vec::new(),
             clients: Vec::new(),
             listeners: Vec::new(),
@@ -102,7 +113,7 @@ impl RunningMesh {
             let name = format!("{app}-{}", mesh.servers.len());
             let application = Application::start(&name).await?;
             let plan = SidecarSpec::server(NAMESPACE, &name, "http", application.address());
-            let sidecar = mesh.start_sidecar(plan.label("app", app), binaries).await?;
+            let sidecar = start_sidecar(&mesh.cluster, plan.label("app", app), binaries).await?;
             mesh.servers.push(Server {
                 application,
                 sidecar,
@@ -118,24 +129,13 @@ impl RunningMesh {
             let spec = json!({"serviceAccount": name, "upstreams": upstreams});
             mesh.cluster.apply(&object("Workload", name, &spec)).await?;
             let plan = SidecarSpec::client(NAMESPACE, name);
-            mesh.clients.push(mesh.start_sidecar(plan, binaries).await?);
+            mesh.clients
+                .push(start_sidecar(&mesh.cluster, plan, binaries).await?);
         }
         for listener in &mesh.listeners {
             mesh::await_ok(*listener).await?;
         }
         Ok(mesh)
-    }
-
-    async fn start_sidecar(
-        &self,
-        plan: SidecarSpec,
-        binaries: &Binaries,
-    ) -> anyhow::Result<Sidecar> {
-        let default_delay = |config: &mut Value| config["drainDelay"] = json!("1s");
-        let mut sidecar = Sidecar::prepare(&self.cluster, plan, default_delay).await?;
-        sidecar.restart_as(&binaries.proxy()).await?;
-        sidecar.ready().await?;
-        Ok(sidecar)
     }
 
     async fn replace_controllers(&mut self, to: &Binaries) -> anyhow::Result<()> {
@@ -188,10 +188,8 @@ impl RunningMesh {
 
     async fn objects(&self) -> anyhow::Result<Vec<Value>> {
         let output = self.cluster.cli(&["get", "all", "-A", "-ojson"]).await?;
-        let list: Value = serde_json::from_str(&output.stdout)?;
-        let items = list["items"].as_array().context("a list has items")?;
-        let stored = |item: &Value| json!([item["kind"], item["metadata"], item["spec"]]);
-        Ok(items.iter().map(stored).collect())
+        ensure!(output.code == Some(0), "{output:?}");
+        stored_objects(&output.stdout)
     }
 }
 
