@@ -1,6 +1,6 @@
 //! End-to-end tests of the mesh with real processes, one file for each property.
 //!
-//! Tests start in name order. `abusive_xds_clients` has the longest, so it sorts first.
+//! `tests/run` lists the tests that wait for a minute or more, and runs them beside the others.
 
 #![allow(clippy::unwrap_used)]
 

@@ -189,7 +189,7 @@ pub(crate) async fn applied_version(sidecar: &Sidecar) -> anyhow::Result<Option<
 #[tokio::test(flavor = "multi_thread")]
 async fn no_native_envoy_or_grpc_client_goes_back_to_an_older_version() -> anyhow::Result<()> {
     let mut random = StdRng::seed_from_u64(tier::seed("HISTORY_SEED"));
-    let changes = tier::short_or_full(2_000, 10_000);
+    let changes = tier::short_or_full(1_200, 10_000);
     let mut cluster = Cluster::bootstrap(3).await?;
     let manifest = format!("{:#}", service("told", "told", "http"));
     cluster

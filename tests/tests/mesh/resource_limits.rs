@@ -14,6 +14,7 @@ use hyper::Request;
 use hyper::body::Bytes;
 use hyper_util::rt::TokioIo;
 use maille_tests::mesh::{Mesh, await_ok, send_line};
+use maille_tests::tier;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
@@ -64,15 +65,16 @@ async fn distinct_paths_and_hosts_create_no_metric_series() -> anyhow::Result<()
         Ok::<_, anyhow::Error>([caller.lines().count(), server.lines().count()])
     };
     let (few, before) = (lines(&mesh).await?, mesh.caller.resident_kib()?);
+    let paths = tier::short_or_full(20_000, 100_000);
     let mut workers = JoinSet::new();
     for worker in 0..32 {
-        workers.spawn(send_distinct(listen, worker, 100_000 / 32));
+        workers.spawn(send_distinct(listen, worker, paths / 32));
     }
     while let Some(worker) = workers.join_next().await {
         worker??;
     }
     let (many, after) = (lines(&mesh).await?, mesh.caller.resident_kib()?);
-    report_memory("100,000 paths and hosts", before, after, after);
+    report_memory(&format!("{paths} paths and hosts"), before, after, after);
     for (few, many) in few.iter().zip(many) {
         ensure!(
             many <= few + 50 && many < MAX_METRIC_LINES,

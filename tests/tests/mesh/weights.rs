@@ -7,11 +7,32 @@ use maille_tests::mesh::{Mesh, await_ok, object, send_line};
 use maille_tests::sidecar::SidecarKind;
 use serde_json::{Value, json};
 
-for_each_kind!(
-    backends_get_their_shares_of_requests,
-    backends_get_their_shares_of_connections,
-    a_service_without_endpoints_is_unavailable_and_one_that_comes_is_used,
-);
+for_each_kind!(a_service_without_endpoints_is_unavailable_and_one_that_comes_is_used);
+
+#[tokio::test(flavor = "multi_thread")]
+async fn native_sidecars_split_requests() -> anyhow::Result<()> {
+    backends_get_their_shares_of_requests([SidecarKind::Native; 2]).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn native_sidecars_split_connections() -> anyhow::Result<()> {
+    backends_get_their_shares_of_connections([SidecarKind::Native; 2]).await
+}
+
+/// In CI, the `demo` suite covers Envoy's route weights.
+mod full_tier {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn envoy_splits_requests() -> anyhow::Result<()> {
+        backends_get_their_shares_of_requests([SidecarKind::Envoy; 2]).await
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn envoy_splits_connections() -> anyhow::Result<()> {
+        backends_get_their_shares_of_connections([SidecarKind::Envoy; 2]).await
+    }
+}
 
 /// The sample size for cases with a random outcome.
 const REQUESTS: usize = 2_000;

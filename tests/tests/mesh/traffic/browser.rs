@@ -115,12 +115,17 @@ async fn clicks_lead_from_the_graph_to_a_failing_request() -> anyhow::Result<()>
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn two_hundred_services_stay_readable() -> anyhow::Result<()> {
-    let fixture = Fixture::start_with(1, 5).await?;
-    let cluster = &fixture.cluster;
-    let _mesh = SyntheticMesh::start(cluster, 10, 200, 400).await?;
-    let (_dashboard, url) =
-        dashboard(cluster, "dashboard", cluster.credentials.directory()).await?;
-    browse("large-mesh.js", &[&url]).await
+/// In CI, the test above covers the dashboard.
+mod full_tier {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn two_hundred_services_stay_readable() -> anyhow::Result<()> {
+        let fixture = Fixture::start_with(1, 5).await?;
+        let cluster = &fixture.cluster;
+        let _mesh = SyntheticMesh::start(cluster, 10, 200, 400).await?;
+        let (_dashboard, url) =
+            dashboard(cluster, "dashboard", cluster.credentials.directory()).await?;
+        browse("large-mesh.js", &[&url]).await
+    }
 }
