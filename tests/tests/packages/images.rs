@@ -8,7 +8,7 @@ use std::process::Command;
 use maille_tests::binaries::{Binaries, repository};
 use maille_tests::tier::skip;
 
-use super::{PROXY_UID, run};
+use super::{PROXY_UID, output_of, run};
 
 /// Unpacks an image's only layer, which is its largest blob. Returns the root directory.
 fn unpack(directory: &Path, image: &str) -> PathBuf {
@@ -73,4 +73,71 @@ fn the_images_have_the_capability_and_the_programs_that_they_need() {
     run(Command::new("unshare")
         .args(["--net", "--mount", "sh", "-c", script])
         .arg(init));
+}
+
+/// Runs on either architecture, and builds for the other one.
+#[test]
+fn images_for_another_architecture_hold_only_its_programs_and_libraries() {
+    let (architecture, processor, machine) = if cfg!(target_arch = "aarch64") {
+        ("amd64", "x86_64", "X86-64")
+    } else {
+        ("arm64", "aarch64", "AArch64")
+    };
+    if !rustix::process::geteuid().is_root() {
+        return skip("chroot needs root");
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let (sysroot, bin) = (
+        directory.path().join("sysroot"),
+        directory.path().join("bin"),
+    );
+    run(Command::new(repository("cli/packaging/sysroot"))
+        .arg(architecture)
+        .arg(&sysroot));
+    // The script only copies the binaries, so any program of that architecture can replace them.
+    fs::create_dir(&bin).unwrap();
+    for binary in Binaries::get().all() {
+        let copy = bin.join(binary.file_name().unwrap());
+        fs::copy(sysroot.join("usr/sbin/nft"), copy).unwrap();
+    }
+    let mut images = Command::new(repository("cli/packaging/images"));
+    images.arg(&bin).arg(directory.path());
+    let mixed = output_of(&mut images);
+    let error = String::from_utf8_lossy(&mixed.stderr);
+    assert!(
+        error.contains(&format!("is not for {architecture}")),
+        "{error}"
+    );
+    run(images.env("IMAGE_SYSROOT", &sysroot));
+
+    let archive = directory.path().join("maille-init.tar");
+    let found = run(Command::new("skopeo")
+        .args(["inspect", "--format={{.Architecture}}"])
+        .arg(format!("oci-archive:{}", archive.display())));
+    assert_eq!(found.trim(), architecture);
+    let init = unpack(directory.path(), "maille-init");
+    let script = "find . -type f -exec readelf --file-header {} + | grep Machine: | sort -u";
+    let mut list = Command::new("sh");
+    let machines = run(list
+        .args(["-c", script])
+        .env("LC_ALL", "C")
+        .current_dir(&init));
+    assert!(
+        machines.lines().count() == 1 && machines.contains(machine),
+        "{machines}"
+    );
+
+    // QEMU cannot change firewall rules, so this only has the loader resolve every library.
+    let script = format!(
+        "cp \"$(command -v qemu-{processor}-static)\" $0/qemu &&
+        for program in sbin/xtables-nft-multi sbin/nft bin/ip; do
+            chroot $0 /qemu -E LD_TRACE_LOADED_OBJECTS=1 /usr/$program || exit 1
+        done &&
+        chroot $0 /qemu /usr/sbin/iptables-legacy --jump REDIRECT --help"
+    );
+    let printed = run(Command::new("unshare")
+        .args(["--net", "sh", "-c", &script])
+        .arg(init));
+    assert!(!printed.contains("not found"), "{printed}");
+    assert!(printed.contains("REDIRECT target options"), "{printed}");
 }

@@ -1,8 +1,10 @@
 //! The Debian packages: contents, installation and removal, systemd units and examples. `systemd`
-//! runs them under systemd.
+//! runs them under systemd. `images`, `dist` and `registry` cover the rest of a release.
 #![allow(clippy::unwrap_used)]
 
+mod dist;
 mod images;
+mod registry;
 mod systemd;
 
 use std::collections::BTreeMap;
