@@ -54,6 +54,8 @@ enum Command {
         #[arg(long, value_name = "PID", require_equals = true, value_parser = clap::value_parser!(i32).range(1..))]
         take_over: Option<Option<i32>>,
         /// Return once the gateway has taken over, and leave it running in the background.
+        ///
+        /// It keeps logging to this command's output, so redirect that to a file.
         #[arg(long, requires = "take_over")]
         background: bool,
     },

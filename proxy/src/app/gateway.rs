@@ -110,9 +110,10 @@ pub(super) async fn find_problem(xds: &XdsHandle) -> Option<String> {
     let published = xds.current().gateway.clone();
     let Some(published) = published.filter(|it| !it.gateway.is_partial) else {
         sleep(REASON_INTERVAL).await;
-        let missing = xds.status().borrow().gateway_waits_for.clone();
-        return Some(match missing {
+        let status = xds.status().borrow().clone();
+        return Some(match status.gateway_waits_for {
             Some(missing) => format!("waiting for {missing}"),
+            None if status.controller.is_none() => "no controller is connected".to_owned(),
             None => "not received; check that it exists in the workload's namespace".to_owned(),
         });
     };

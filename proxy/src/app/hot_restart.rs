@@ -113,7 +113,9 @@ async fn wait_until_ready(
         }
         if Instant::now() >= deadline {
             let missing = missing.join(", ");
-            bail!("not ready after {TAKEOVER_TIMEOUT:?}; waiting for: {missing}");
+            bail!(
+                "not ready after {TAKEOVER_TIMEOUT:?}; waiting for: {missing}; a change of the workload's name or of a port's address needs a restart instead"
+            );
         }
         sleep(POLL_INTERVAL).await;
     }

@@ -9,7 +9,7 @@ use socket2::Socket;
 use std::fs;
 use std::io::{self, ErrorKind, IoSliceMut, Read, Write};
 use std::mem::MaybeUninit;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -39,6 +39,16 @@ pub enum TakeOverError {
         path: PathBuf,
         /// The cause.
         source: io::Error,
+    },
+    /// A process has the admin address, but does not listen in `dataDir`.
+    #[error(
+        "{admin} (listen.admin) is in use, but no gateway answers on {path}; if it is a gateway of version 0.2.0, pass --take-over=PID, or else check that dataDir has not changed"
+    )]
+    Silent {
+        /// The socket's path.
+        path: PathBuf,
+        /// The admin address of this gateway.
+        admin: SocketAddr,
     },
     /// The kernel does not let this process copy the other's descriptors.
     #[error(
@@ -95,6 +105,9 @@ impl TakeOver {
         match (UnixStream::connect(&path), self.pid) {
             (Err(error), Some(pid)) if is_absent(&error) => copy_sockets(pid, admin).map(Some),
             (Err(error), None) if is_absent(&error) => {
+                if TcpListener::bind(admin).is_err_and(|it| it.kind() == ErrorKind::AddrInUse) {
+                    return Err(TakeOverError::Silent { path, admin });
+                }
                 info!("found no gateway to take over from; starting normally");
                 Ok(None)
             }

@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use maille_tests::binaries::Binaries;
 use maille_tests::gateway::{EdgeClient, GATEWAY, SteadyLoad, listener};
 use maille_tests::mesh::{HOST, object};
-use maille_tests::{client, ports, wait};
+use maille_tests::{client, ports, process, wait};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
@@ -29,6 +29,7 @@ pub(super) async fn check_no_request_fails(fixture: &mut Fixture) -> anyhow::Res
     fixture.proxy.replace_gateway(&binary).await?;
     round().await.context("after a restart")?;
     fail_to_take_over(fixture).await?;
+    fail_to_find_the_predecessor(fixture).await?;
     take_over_twice_during_a_request(fixture).await?;
     close_an_inherited_port(fixture).await?;
     round().await.context("after several takeovers")?;
@@ -74,6 +75,20 @@ async fn fail_to_take_over(fixture: &mut Fixture) -> anyhow::Result<()> {
     ensure!(format!("{error:#}").contains("(listen.admin)"), "{error:#}");
     let ready = client::get(fixture.proxy.metrics, "/ready").await?;
     ensure!(ready.status == 200, "{ready:?}");
+    Ok(())
+}
+
+/// The error must not suggest another admin port, with which a second gateway would start.
+async fn fail_to_find_the_predecessor(fixture: &Fixture) -> anyhow::Result<()> {
+    let other = tempfile::tempdir()?;
+    let config = changed_config(fixture, |config| config["dataDir"] = json!(other.path()))?;
+    let config = format!("--config={}", config.display());
+    let arguments = ["gateway", &config, "--take-over"];
+    let output = process::run(&Binaries::get().proxy(), &arguments, TIMEOUT).await?;
+    ensure!(
+        output.code == Some(1) && output.stderr.contains("--take-over=PID"),
+        "{output:?}"
+    );
     Ok(())
 }
 
