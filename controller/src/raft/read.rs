@@ -102,7 +102,8 @@ impl Raft {
         ))
     }
 
-    /// Waits until this controller has applied the entry at `index`.
+    /// Waits until this controller has applied the entry at `index`. Also waits until a new cluster
+    /// is initialized, because it has its feature level only then.
     async fn wait_applied(
         &self,
         index: u64,
@@ -111,7 +112,7 @@ impl Raft {
         let mut states = self.state();
         let result = tokio::time::timeout_at(
             deadline,
-            states.wait_for(|state| state.log_index() >= index),
+            states.wait_for(|state| state.log_index() >= index && !state.cluster_id().is_empty()),
         )
         .await;
         match result {

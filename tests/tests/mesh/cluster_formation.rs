@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use maille_tests::cluster::{Cluster, apply, new_writer_id};
-use maille_tests::mesh::service;
+use maille_tests::mesh::{object, service};
 use maille_tests::{client, wait};
 use tonic::Code;
 use xds_api::generated::maille::v1 as api;
 
 /// The median must be below 0.8 s, but one failover may be slower, and other tests share the cores.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(10);
+/// The CLI's exit code when no controller can serve a request.
+const UNREACHABLE: i32 = 5;
 
 fn list_request(consistency: api::Consistency) -> api::GetRequest {
     api::GetRequest {
@@ -38,6 +40,24 @@ async fn names(
         .into_iter()
         .map(|object| object.name)
         .collect())
+}
+
+/// The write arrives before the first leader has set the feature level.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_cluster_accepts_every_kind_in_its_first_write() -> anyhow::Result<()> {
+    let mut cluster = Cluster::prepare(1, |_| ()).await?;
+    cluster.start(0)?;
+    let spec = serde_json::json!({"targetRef": {"name": "app"}, "total": {"requests": 5}});
+    let limit = object("RateLimitPolicy", "limit", &spec);
+    let yaml = format!("{}\n---\n{limit}", service("app", "app", "http"));
+    let output = wait::until("the controller responds", FAILOVER_TIMEOUT, async || {
+        let output = cluster.cli_with_file(&["apply"], &yaml).await?;
+        ensure!(output.code != Some(UNREACHABLE), "{output:?}");
+        anyhow::Ok(output)
+    })
+    .await?;
+    ensure!(output.code == Some(0), "{output:?}");
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]

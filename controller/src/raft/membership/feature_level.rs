@@ -71,7 +71,12 @@ impl Raft {
         &self,
         proposal: &Proposal,
     ) -> Result<Option<ApplyResult>, ConsensusError> {
-        let state = self.0.state.borrow().clone();
+        let local = self.0.state.borrow().clone();
+        if local.check_level(&proposal.command).is_ok() {
+            return Ok(None);
+        }
+        // The level may have risen a moment ago.
+        let state = self.read(Consistency::Consistent).await?.state;
         let rejected = |rejection| Some(ApplyResult::rejected(state.mesh().index(), rejection));
         if !state.is_finalized_by(&proposal.command) {
             let rejection = state.check_level(&proposal.command).err();
