@@ -1,5 +1,5 @@
-//! The upgrade guide, followed from the last release under traffic through a gateway: upgrade, wait,
-//! roll back, upgrade again and finalize. No request and no object is lost.
+//! The upgrade guide, followed from the last release under traffic through a gateway: upgrade,
+//! wait, roll back, upgrade again and finalize. No request and no object is lost.
 
 mod hosts;
 mod kubernetes;
