@@ -215,7 +215,7 @@ pub enum Command {
     /// Show success rate, request rate, latency percentiles and denials for each resource of a
     /// kind.
     ///
-    /// Proxies report to the controllers every few seconds, and the controllers keep 15 minutes in
+    /// Proxies report to the controllers every few seconds, and the controllers keep 24 hours in
     /// memory. A value that was not reported is shown as `-`, never as 0. Example:
     /// `maille stat deploy -n shop --from ns/gateway`
     Stat(traffic::Stat),

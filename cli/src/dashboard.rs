@@ -6,7 +6,10 @@
 mod access;
 mod location;
 mod source;
+mod health;
 mod widgets;
+mod calls;
+mod changes;
 mod chart;
 mod frame;
 mod graph;

@@ -12,6 +12,7 @@ pub mod response;
 pub mod apply;
 pub mod attachment;
 mod backend_tls;
+pub mod change_log;
 pub mod codec;
 pub mod command;
 pub mod egress;

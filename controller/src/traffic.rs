@@ -1,15 +1,17 @@
 //! The traffic that proxies have reported to this controller, in memory, and the taps on them.
 //!
-//! `resolve` names both ends of a reported flow. `history` stores one workload's reports, and
-//! `table` those of all workloads within a memory budget. `query` filters and groups them, as far
-//! as `view` lets the user see them. `xds::traffic` receives the reports, and `fleet` merges the
-//! results of all controllers.
+//! `resolve` names both ends of a reported flow. `history` stores reports in time slots,
+//! `workload` has the histories of one workload, and `table` those of all within a memory budget.
+//! `query` filters and groups them, as far as `view` lets the user see them. `xds::traffic` receives
+//! the reports, and `fleet` merges the results of all controllers.
 
 mod resolve;
 mod view;
 mod series;
 mod slot;
 mod history;
+mod workload;
+mod changes;
 mod query;
 mod table;
 mod inventory;
@@ -18,7 +20,6 @@ mod tap;
 mod tests;
 
 pub use inventory::inventory;
-pub(crate) use inventory::is_healthy;
 pub use query::{TrafficTotals, validate_request};
 pub(crate) use resolve::{FlowResolver, service_party, workload_party};
 pub(crate) use series::{Coverage, Series};
@@ -32,7 +33,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tonic::Status;
-use xds_api::maille::v1::{TapRequest, TrafficRequest, TrafficResponse};
+use xds_api::maille::v1::{TapRequest, TrafficHereRequest, TrafficResponse};
 
 use crate::model::{Name, State};
 use crate::telemetry::Metrics;
@@ -70,46 +71,55 @@ impl Traffic {
         self.table.interval()
     }
 
-    /// Runs a query on this controller's table. The timeline ends at the Unix time `timeline_end`.
-    pub async fn query(
-        &self,
-        request: TrafficRequest,
-        visibility: Visibility,
-        timeline_end: i64,
-    ) -> Result<TrafficResponse, Status> {
-        let totals = self.totals(request, visibility, timeline_end).await?;
-        totals.finish()
+    /// Returns the ID by which proxies know that this controller has received a period.
+    pub(crate) fn table_id(&self) -> u64 {
+        self.table.id()
     }
 
-    /// Like [`Self::query`], but the results of other controllers can still be added.
-    pub async fn totals(
-        &self,
-        request: TrafficRequest,
-        visibility: Visibility,
-        timeline_end: i64,
-    ) -> Result<TrafficTotals, Status> {
-        let (request, state, table) =
-            (validate_request(request)?, self.state(), self.table.clone());
+    /// Runs a query on this controller's table.
+    pub async fn query(&self, query: TrafficHereRequest) -> Result<TrafficResponse, Status> {
+        let request = validate_request(query.request.unwrap_or_default())?;
+        let (state, table) = (self.state(), self.table.clone());
+        let (visibility, live_tables) = (Visibility(query.namespaces), query.live_tables);
         let controller = self.controller.to_string();
         // A query over a large mesh takes tens of milliseconds.
         let running = tokio::task::spawn_blocking(move || {
+            let clock = table.clock();
             let query = Query::new(
                 state.mesh(),
                 &request,
                 &visibility,
-                table.clock(),
-                timeline_end,
+                clock,
+                query.timeline_end,
             );
             let mut totals = TrafficTotals::new(&request, table.interval());
-            table.for_each(|history| query.add(history, &mut totals));
-            if query.starts_before_the_table() {
-                totals.add_restarted(controller);
+            let mut has_resent = false;
+            table.for_each(|workload| {
+                has_resent |= workload.has_copies();
+                for history in workload.histories(query.length(), &live_tables) {
+                    query.add(history, &mut totals);
+                }
+            });
+            if live_tables.is_empty() {
+                totals.add_changes(changes::select(
+                    state.changes(),
+                    &request,
+                    &visibility,
+                    clock.unix_now,
+                ));
+                if query.starts_before_the_table() {
+                    totals.add_restarted(controller);
+                }
             }
-            totals
+            Ok(TrafficResponse {
+                table_id: table.id(),
+                has_resent,
+                ..totals.finish()?
+            })
         });
         running
             .await
-            .map_err(|error| Status::internal(format!("the query failed: {error}")))
+            .map_err(|error| Status::internal(format!("the query failed: {error}")))?
     }
 
     /// Taps the proxies that report to this controller, until the stream is dropped.

@@ -1,6 +1,7 @@
 //! Prometheus metrics. Counters are looked up once per route, connection or cluster, and then only
 //! incremented.
 
+mod activity;
 mod bounded;
 mod envoy;
 mod labels;
@@ -8,6 +9,7 @@ mod latency;
 mod loads;
 mod requests;
 
+pub use activity::ServiceActivity;
 pub use envoy::{envoy_stats_path, parse_envoy_stats};
 pub use labels::{
     AuthorizationLabels, ClusterLabels, ConnectionLabels, DetectLabels, Direction, ErrorLabels,
@@ -19,10 +21,11 @@ pub use loads::{
 };
 pub use requests::RequestMetrics;
 
+use activity::ActivityMetrics;
 use bounded::BoundedFamily;
 use labels::{
-    FaultLabels, GrpcLabels, LatencyLabels, OverflowLabels, PolicyLabels, RateLimitLabels,
-    SpanLabels, StatusLabels,
+    ErrorStatusLabels, FaultLabels, GrpcLabels, LatencyLabels, OverflowLabels, PolicyLabels,
+    RateLimitLabels, SpanLabels, StatusLabels,
 };
 use latency::LatencyHistogram;
 use prometheus_client::encoding::EncodeMetric;
@@ -58,7 +61,9 @@ struct Families {
     /// The metrics that other components register.
     others: Mutex<Registry>,
     requests: BoundedFamily<StatusLabels, Counter>,
+    error_statuses: BoundedFamily<ErrorStatusLabels, Counter>,
     grpc: BoundedFamily<GrpcLabels, Counter>,
+    activity: ActivityMetrics,
     latency: BoundedFamily<LatencyLabels, LatencyHistogram>,
     errors: BoundedFamily<ErrorLabels, Counter>,
     connections: BoundedFamily<ConnectionLabels, Counter>,
@@ -149,6 +154,11 @@ impl Metrics {
         };
         let families = Families {
             requests: builder.family("requests", "Completed HTTP requests, by status class"),
+            error_statuses: builder.family(
+                "error_responses",
+                "Completed HTTP requests with a 4xx or 5xx status, by status",
+            ),
+            activity: ActivityMetrics::new(&mut builder),
             grpc: builder.family("grpc_responses", "Completed gRPC requests, by gRPC status"),
             latency: builder.family_with_limit(
                 MAX_HISTOGRAMS,
@@ -222,6 +232,13 @@ impl Metrics {
         add(&mut lock(&self.families.others));
     }
 
+    /// Makes each scrape read this workload's open requests from `read`.
+    pub fn observe_activity(&self, read: impl Fn() -> Vec<ServiceActivity> + Send + 'static) {
+        self.families
+            .activity
+            .add_source(self.workload.clone(), read);
+    }
+
     /// Encodes all metrics in the OpenMetrics text format.
     pub fn encode(&self) -> Result<String, std::fmt::Error> {
         self.encode_with(self)
@@ -230,6 +247,7 @@ impl Metrics {
     /// Like [`Self::encode`], but takes the traffic metrics from `traffic`. The agent passes those
     /// of the process it supports.
     pub fn encode_with(&self, traffic: &Metrics) -> Result<String, std::fmt::Error> {
+        traffic.families.activity.refresh();
         let mut text = String::new();
         encode_registry(&mut text, &lock(&traffic.families.traffic))?;
         encode_registry(&mut text, &lock(&self.families.others))?;

@@ -3,6 +3,7 @@
 
 mod deadline;
 mod details;
+mod in_flight;
 mod operation;
 mod outcome;
 mod spans;
@@ -10,6 +11,7 @@ mod spans;
 pub use deadline::grpc_deadline;
 pub(crate) use details::header_text;
 pub use details::{RecordDetails, RequestHead};
+pub use in_flight::{InFlight, OpenGroup};
 pub use operation::operation;
 pub use outcome::{DENIED, Outcome, OutcomeReason, RATE_LIMITED, UNAUTHENTICATED};
 
@@ -41,10 +43,8 @@ pub struct Record {
     pub host: Option<Arc<str>>,
     /// Whether the last attempt reached a sidecar that reports its inbound traffic.
     pub is_reported_by_server: bool,
-    /// Whether the server's sidecar denied the outbound request or connection.
-    pub is_denied_by_server: bool,
-    /// Whether the server's sidecar rejected the outbound request for exceeding a rate limit.
-    pub is_rate_limited_by_server: bool,
+    /// The reason for which the server's sidecar failed or denied the outbound traffic.
+    pub server_reason: Option<&'static str>,
     /// The gRPC method, or the HTTP method and path template. See [`operation`].
     pub operation: Option<Arc<str>>,
     /// The name of the route that matched.
@@ -79,6 +79,8 @@ pub struct Record {
     pub duration: Duration,
     /// The fields that cost too much to collect unless a consumer needs them.
     pub details: Option<Box<RecordDetails>>,
+    /// Counts the request or connection as open, once it has been passed on.
+    pub in_flight: Option<InFlight>,
 }
 
 /// The subject of a [`Record`].
@@ -149,8 +151,7 @@ impl Record {
             server_workload: None,
             host: None,
             is_reported_by_server: false,
-            is_denied_by_server: false,
-            is_rate_limited_by_server: false,
+            server_reason: None,
             operation: None,
             route: None,
             backend: None,
@@ -168,6 +169,7 @@ impl Record {
             first_byte: None,
             duration: Duration::ZERO,
             details: None,
+            in_flight: None,
         }
     }
 
@@ -195,6 +197,14 @@ impl Record {
             Direction::Inbound => &self.client,
             Direction::Outbound => &self.server,
         }
+    }
+
+    /// Returns the status that the client saw, as a code of `StatusCounts`.
+    pub fn status_code(&self) -> Option<u32> {
+        let http = self.status.map(|status| u32::from(status.as_u16()));
+        // gRPC treats an undefined code as UNKNOWN (2).
+        let defined = |code| if code <= 16 { code } else { 2 };
+        self.grpc_status.map(defined).or(http)
     }
 
     /// Returns whether the proxy failed the request, or its body or gRPC status reports a failure.

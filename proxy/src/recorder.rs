@@ -10,7 +10,7 @@ use crate::record::{
     EndReason, Record, RecordDetails, RecordKind, RequestHead, grpc_deadline, operation,
 };
 use crate::snapshot::AccessLogFormat;
-use crate::traffic::{ConnectionBytes, TrafficMonitor};
+use crate::traffic::TrafficMonitor;
 use http::Request;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,8 +32,6 @@ pub struct Recorder {
     load: Option<InFlightGuard>,
     access_log: Option<(AccessLog, AccessLogFormat)>,
     traffic: TrafficMonitor,
-    /// Counts an opaque connection as open in the traffic statistics.
-    opened: Option<Arc<ConnectionBytes>>,
     /// The duration from which a cancelled gRPC call has missed its deadline.
     deadline: Option<Duration>,
 }
@@ -72,7 +70,6 @@ impl Recorder {
             load: None,
             access_log: None,
             traffic: traffic.clone(),
-            opened: None,
             deadline: None,
         })
     }
@@ -125,9 +122,9 @@ impl Recorder {
             tls: if peer.is_some() { "mesh" } else { "none" },
             peer: peer.unwrap_or_default().to_owned(),
         });
-        let bytes = self.opened.insert(self.traffic.open(&self.record));
-        open.metrics.read.add_counter(&bytes.client);
-        open.metrics.written.add_counter(&bytes.server);
+        let group = self.traffic.open(&mut self.record);
+        open.metrics.read.add_counter(&group.client_bytes);
+        open.metrics.written.add_counter(&group.server_bytes);
         if let Some(details) = &self.record.details {
             open.metrics.read.add_counter(&details.received);
             open.metrics.written.add_counter(&details.sent);
@@ -166,7 +163,7 @@ impl Drop for Recorder {
         if let Some((log, format)) = &self.access_log {
             log.write_record(record, *format);
         }
-        self.traffic.complete(record, self.opened.is_some());
+        self.traffic.complete(record);
     }
 }
 
@@ -175,7 +172,7 @@ impl Counters {
         let metrics = match self {
             Self::Request(requests) => {
                 requests.finished(record.status, record.duration);
-                if record.kind == RecordKind::Grpc {
+                if record.kind == RecordKind::Grpc || record.grpc_status.is_some() {
                     requests.grpc(record.grpc_status.unwrap_or(GRPC_CANCELLED));
                 }
                 requests.metrics()

@@ -7,7 +7,7 @@ mod external;
 mod socket;
 mod verify;
 
-pub use client_keys::ClientKeys;
+pub use client_keys::{ClientKey, ClientKeys};
 pub use deny::DenyList;
 pub use external::ExternalTlsClient;
 pub use socket::AbortableSocket;

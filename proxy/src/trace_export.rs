@@ -1,4 +1,4 @@
-//! The span exporter: sends one workload's spans to the collector in batches, by OTLP over gRPC.
+//! The span exporter: sends one workload's spans to the collector in batches, by OTLP.
 //!
 //! An export is routed like the application's requests, so it uses the collector's routes, load
 //! balancer and mTLS. A batch that still fails after its retries is counted and discarded.
@@ -8,6 +8,7 @@ mod otlp;
 mod tests;
 
 use crate::backoff::Backoff;
+use crate::dns_client::HostResolver;
 use crate::metrics::{Direction, Metrics};
 use crate::rate_limit::LogThrottle;
 use crate::router::{ClientInfo, Destination, RESOLVE_TIMEOUT, Router};
@@ -43,7 +44,7 @@ pub struct SpanExporter {
 
 impl SpanExporter {
     /// Creates the exporter without starting it.
-    pub fn new(shared: WorkerContext, locality: Locality) -> Self {
+    pub fn new(shared: WorkerContext, locality: Locality, dns: Arc<HostResolver>) -> Self {
         // Exports are not the workload's traffic, so they are counted where nothing reads them.
         let uncounted = WorkerContext {
             metrics: Metrics::new(),
@@ -51,7 +52,7 @@ impl SpanExporter {
         };
         Self {
             shared,
-            router: Router::new(uncounted, Direction::Outbound, locality),
+            router: Router::new(uncounted, Direction::Outbound, locality).with_dns(dns),
             log_throttle: LogThrottle::default(),
         }
     }
@@ -128,9 +129,10 @@ impl SpanExporter {
             {
                 break (config, error);
             }
-            stopping
-                .run_until_cancelled(sleep(backoff.next_delay()))
-                .await;
+            let delay = backoff
+                .next_delay()
+                .max(error.retry_after().min(RETRY_PERIOD));
+            stopping.run_until_cancelled(sleep(delay)).await;
         };
         let failed = error.failed_spans(count);
         if failed < count {
@@ -138,19 +140,25 @@ impl SpanExporter {
         }
         metrics.spans("failed", failed);
         if self.log_throttle.should_log((), Instant::now()) {
-            let collector = otlp::authority(&config);
+            let collector = config.authority.as_str();
             tracing::warn!(collector, spans = failed, %error, "cannot export spans; check the collector, and `tracing.collector` in MeshSettings");
         }
     }
 
     async fn send(&self, config: &TracingConfig, batch: Vec<Span>) -> Result<(), ExportError> {
         let destination = self.destination(&config.collector).await?;
-        let request = otlp::request(config, batch)?;
+        let mut request = otlp::request(config, batch)?;
+        if let Some(id) = &config.headers_id {
+            let headers = self.shared.client_keys.headers(id);
+            request
+                .headers_mut()
+                .extend(headers.ok_or(ExportError::NoHeaders)?);
+        }
         let client = ClientInfo::default();
         let routing = self
             .router
             .route(&destination, &client, request, Instant::now());
-        otlp::read_response(routing.await).await
+        otlp::read_response(config, routing.await).await
     }
 
     /// Binds the collector's current routes. The router keeps the connections between exports.

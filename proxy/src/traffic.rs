@@ -4,16 +4,17 @@
 //! A request only takes short locks here, and never waits for a reader.
 
 mod flow;
+mod open;
 mod table;
 mod event;
 mod tap;
 #[cfg(test)]
 mod tests;
 
-pub use table::ConnectionBytes;
 pub use tap::{ActiveTaps, TAP_INTERVAL};
 
-use crate::record::{Record, RecordKind};
+use crate::metrics::ServiceActivity;
+use crate::record::{OpenGroup, Record, RecordKind};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use table::FlowTable;
@@ -38,17 +39,29 @@ impl TrafficMonitor {
         self.0.is_tapped.load(Relaxed)
     }
 
-    /// Counts an opaque connection, which stays open until the result is dropped.
-    pub fn open(&self, record: &Record) -> Arc<ConnectionBytes> {
+    /// Counts an opaque connection, which stays open until its record is dropped.
+    pub fn open<'a>(&self, record: &'a mut Record) -> &'a OpenGroup {
         self.for_each_tap(|tap| tap.on_open(record));
-        lock(&self.0.flows).open(record)
+        let in_flight = lock(&self.0.flows).open(record);
+        record.in_flight.insert(in_flight).group()
     }
 
-    /// Counts a completed record. `was_opened` is whether it was passed to [`Self::open`].
-    pub fn complete(&self, record: &Record, was_opened: bool) {
+    /// Counts a request as in flight, until its record is dropped or this is called again for its
+    /// next attempt. Returns `None` for a request of the proxy itself.
+    pub fn send<'a>(&self, record: &'a mut Record) -> Option<&'a OpenGroup> {
+        if record.is_internal {
+            return None;
+        }
+        let in_flight = lock(&self.0.flows).open(record);
+        Some(record.in_flight.insert(in_flight).group())
+    }
+
+    /// Counts a completed record.
+    pub fn complete(&self, record: &Record) {
+        let is_connection = record.kind == RecordKind::Connection;
+        let was_opened = is_connection && record.in_flight.is_some();
         // Protocol detection starts a connection's record, and abandons it when it finds HTTP.
-        let is_abandoned =
-            record.kind == RecordKind::Connection && !was_opened && record.reason.is_none();
+        let is_abandoned = is_connection && !was_opened && record.reason.is_none();
         if is_abandoned || record.is_internal {
             return;
         }
@@ -56,6 +69,11 @@ impl TrafficMonitor {
         if !was_opened {
             lock(&self.0.flows).count(record);
         }
+    }
+
+    /// Returns the open requests and the bytes of each service, for a scrape.
+    pub fn activity(&self) -> Vec<ServiceActivity> {
+        lock(&self.0.flows).activity()
     }
 
     /// Returns and resets the counts.

@@ -32,7 +32,7 @@ async function clicksLeadToAFailingRequest(page) {
   const text = await card(page, "Live requests").locator("tr:has(details[open])").innerText();
   assert.match(text, /web[^]*api[^]*GET \/checkout\?card=\*[^]*authorization\s+hidden[^]*500/);
   assert.doesNotMatch(await page.content(), /s3cret/);
-  assert.match(await card(page, "Authorization").innerText(), /intruder\s+\d+\s+denied\s+shop\/no-admin/);
+  assert.match(await card(page, "Authorization").innerText(), /intruder\s+api\s+\d+\s+denied\s+shop\/no-admin/);
   assert.match(await card(page, "Policies").innerText(), /no-admin/);
   await page.locator(".chart").first().waitFor();
   await inspect(page, "small-workload");

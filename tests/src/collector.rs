@@ -15,6 +15,8 @@ use crate::process::Process;
 pub struct Collector {
     /// The OTLP/gRPC port.
     pub address: SocketAddr,
+    /// The OTLP/HTTP port.
+    pub http_address: SocketAddr,
     pub process: Process,
     output: PathBuf,
 }
@@ -30,6 +32,8 @@ pub struct CollectedSpan {
     /// `server`, `client` or `internal`.
     pub kind: &'static str,
     pub is_error: bool,
+    pub trace_state: String,
+    pub flags: u64,
     /// The attributes of the span and of its resource, as text.
     pub attributes: BTreeMap<String, String>,
 }
@@ -38,8 +42,9 @@ impl Collector {
     /// Starts a Collector with its files in `directory`, without waiting until it listens.
     pub fn start(directory: &Path) -> anyhow::Result<Collector> {
         let (address, output) = (ports::free(), directory.join("spans.json"));
+        let http_address = ports::free();
         let config = json!({
-            "receivers": {"otlp": {"protocols": {"grpc": {"endpoint": address}}}},
+            "receivers": {"otlp": {"protocols": {"grpc": {"endpoint": address}, "http": {"endpoint": http_address}}}},
             "exporters": {"file": {"path": output, "flush_interval": "100ms"}},
             "service": {
                 // The Collector's own metrics would use a fixed port.
@@ -54,6 +59,7 @@ impl Collector {
         let process = Process::start("collector", directory, &program, &arguments)?;
         Ok(Collector {
             address,
+            http_address,
             process,
             output,
         })
@@ -98,6 +104,8 @@ impl CollectedSpan {
                 _ => "internal",
             },
             is_error: span["status"]["code"] == 2,
+            trace_state: text(&span["traceState"]),
+            flags: span["flags"].as_u64().unwrap_or_default(),
             attributes: attributes.map(attribute).collect(),
         }
     }

@@ -41,6 +41,16 @@ impl LatencyHistogram {
         Some(middle_of(*bucket))
     }
 
+    /// Returns the histogram with a quarter of the buckets, and a relative error of at most 1/6.
+    #[must_use]
+    pub fn coarsened(&self) -> Self {
+        let mut coarse = Self::default();
+        for (&bucket, &count) in self.buckets.iter().zip(&self.counts) {
+            coarse.add(bucket / 4 * 4 + 2, count);
+        }
+        coarse
+    }
+
     /// Returns whether a histogram from the network is well formed, as the other methods assume.
     pub fn is_valid(&self) -> bool {
         self.buckets.len() == self.counts.len()
@@ -49,12 +59,17 @@ impl LatencyHistogram {
     }
 
     fn add(&mut self, bucket: u32, count: u64) {
-        match self.buckets.binary_search(&bucket) {
-            Ok(index) => self.counts[index] = self.counts[index].saturating_add(count),
-            Err(index) => {
-                self.buckets.insert(index, bucket);
-                self.counts.insert(index, count);
-            }
+        add_sparse(&mut self.buckets, &mut self.counts, bucket, count);
+    }
+}
+
+/// Adds to the count of `key`, in parallel lists that are sorted by key.
+pub(crate) fn add_sparse(keys: &mut Vec<u32>, counts: &mut Vec<u64>, key: u32, count: u64) {
+    match keys.binary_search(&key) {
+        Ok(index) => counts[index] = counts[index].saturating_add(count),
+        Err(index) => {
+            keys.insert(index, key);
+            counts.insert(index, count);
         }
     }
 }

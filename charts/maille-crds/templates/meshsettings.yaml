@@ -352,8 +352,14 @@ spec:
                 description: "Distributed tracing. Sidecars propagate the trace context of HTTP and gRPC requests, and send spans to an OpenTelemetry collector. Default: off."
                 properties:
                   collector:
-                    description: The Service port that receives spans by OTLP over gRPC.
+                    description: The port that receives spans by OTLP.
                     properties:
+                      kind:
+                        description: "The kind of the collector. An `ExternalService` must be in `maille-system`, and its `BackendTLSPolicy` turns on TLS. Default: `Service`."
+                        enum:
+                        - Service
+                        - ExternalService
+                        type: string
                       name:
                         description: The name of the Service.
                         maxLength: 63
@@ -374,6 +380,26 @@ spec:
                     - namespace
                     - port
                     type: object
+                  headersFrom:
+                    description: "A Secret in `maille-system` whose key `otlp-headers` has the headers of each export, such as `authorization=Bearer abc,x-tenant=shop`. Every workload can read them. Default: no headers."
+                    properties:
+                      name:
+                        description: The name of the Secret.
+                        maxLength: 253
+                        pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                        type: string
+                    required:
+                    - name
+                    type: object
+                  path:
+                    description: "The path for the protocol `http`. Default: `/v1/traces`."
+                    type: string
+                  protocol:
+                    description: "The transport of OTLP. Default: `grpc`."
+                    enum:
+                    - grpc
+                    - http
+                    type: string
                   sampling:
                     description: "The share of requests that start a trace. A request that carries a sampling decision keeps that decision. Default: 1 percent."
                     properties:

@@ -182,7 +182,7 @@ pub enum CaAction {
     /// Revoke a certificate or an identity throughout the mesh.
     ///
     /// Its open connections close within seconds, and it no longer receives certificates or
-    /// configuration. See `docs/guides/certificates.md` for the effect on each type of client.
+    /// configuration. See `docs/reference/certificates.md` for the effect on each type of client.
     Revoke(Revoke),
     /// List the revocations that are still in effect.
     Revoked,
@@ -196,7 +196,7 @@ pub enum CaAction {
     ///
     /// This command starts the rotation, and the controllers complete it automatically. They
     /// distribute the new root, start signing with it once all proxies trust it, and remove the old
-    /// root after its last certificate expires. See `docs/guides/certificates.md` for what each
+    /// root after its last certificate expires. See `docs/reference/certificates.md` for what each
     /// phase waits for.
     Rotate {
         /// Abort the rotation and remove the new root. This is possible only until the new root

@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
+use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand, ValueEnum};
 use xds_api::maille::v1::tap_filter::StatusRange;
-use xds_api::traffic::{GRPC_STATUS_NAMES, MAX_TAP_EVENTS_PER_SECOND, WINDOW_SECONDS};
+use xds_api::traffic::{
+    ERROR_REASONS, GRPC_STATUS_NAMES, HISTORY_SECONDS, MAX_TAP_EVENTS_PER_SECOND, WINDOW_SECONDS,
+};
 
 use super::duration;
 use super::objects::NamespaceArgs;
@@ -92,7 +95,7 @@ pub struct AuthzSuggest {
     #[arg(long)]
     pub audit: bool,
     /// The time window, from 10s to 15m.
-    #[arg(short = 't', long, value_name = "DURATION", default_value = "15m", value_parser = parse_window)]
+    #[arg(short = 't', long, value_name = "DURATION", default_value = "15m", value_parser = parse_detailed_window)]
     pub time_window: u32,
 }
 
@@ -128,6 +131,10 @@ pub struct TapSelection {
     /// (UNAVAILABLE), or `error` for any failure.
     #[arg(long, value_delimiter = ',', value_parser = StatusFilter::parse)]
     pub status: Vec<StatusFilter>,
+    /// Show only traffic that a proxy failed or denied for this reason. For a named resource, also
+    /// watches its callers.
+    #[arg(long, value_parser = PossibleValuesParser::new(ERROR_REASONS))]
+    pub reason: Option<String>,
     /// Show only requests that took at least this long, such as 500ms.
     #[arg(long, value_name = "DURATION", value_parser = duration::positive)]
     pub slower_than: Option<Duration>,
@@ -168,7 +175,7 @@ pub struct PeerArgs {
 /// The flag that selects a time window.
 #[derive(Args, Clone, Copy, Debug)]
 pub struct WindowArgs {
-    /// The time window, from 10s to 15m.
+    /// The time window, from 10s to 24h.
     #[arg(short = 't', long, value_name = "DURATION", default_value = "1m", value_parser = parse_window)]
     pub time_window: u32,
 }
@@ -212,6 +219,11 @@ impl StatusFilter {
 }
 
 fn parse_window(text: &str) -> Result<u32, String> {
+    let seconds = Some(duration::seconds(text)?).filter(|it| HISTORY_SECONDS.contains(it));
+    seconds.ok_or_else(|| "the window must be from 10s to 24h".to_owned())
+}
+
+fn parse_detailed_window(text: &str) -> Result<u32, String> {
     let seconds = Some(duration::seconds(text)?).filter(|it| WINDOW_SECONDS.contains(it));
     seconds.ok_or_else(|| "the window must be from 10s to 15m".to_owned())
 }

@@ -53,7 +53,7 @@ pub(super) async fn run(args: &Authz, cluster: &Cluster, printer: Printer) -> Ou
 
 fn table(decisions: &[DecisionRow]) -> Rows {
     let columns = [
-        "server", "port", "client", "decision", "policy", "count", "rate",
+        "server", "port", "client", "decision", "policy", "count", "rate", "open",
     ];
     let mut rows = Rows::new(columns).wide(["requests", "connections", "client_id"]);
     for row in decisions {
@@ -67,6 +67,10 @@ fn table(decisions: &[DecisionRow]) -> Rows {
             row.policy.clone(),
             stats.total().to_string(),
             or_dash(&rate.unwrap_or_default()),
+            stats
+                .connections_open
+                .saturating_add(row.figures.open_requests())
+                .to_string(),
             stats.requests.to_string(),
             stats.connections.to_string(),
             or_dash(&row.client_identity),

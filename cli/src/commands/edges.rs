@@ -77,7 +77,9 @@ async fn envoy_note(cluster: &Cluster, selector: &TrafficSelector) -> Outcome<Op
 fn strict_verdict(edges: &[EdgeRow], window_seconds: u32) -> String {
     let is_admitted = |edge: &&EdgeRow| {
         let stats = &edge.figures.stats;
-        stats.total() > stats.total_denied() || stats.connections_open > 0
+        stats.total() > stats.total_denied()
+            || stats.connections_open > 0
+            || edge.figures.open_requests() > 0
     };
     let plaintext = edges
         .iter()
@@ -95,9 +97,27 @@ fn strict_verdict(edges: &[EdgeRow], window_seconds: u32) -> String {
 
 fn table(edges: &[EdgeRow]) -> Rows {
     let columns = [
-        "client", "server", "security", "identity", "success", "rps", "denied", "tcp_conn",
+        "client",
+        "server",
+        "security",
+        "identity",
+        "success",
+        "rps",
+        "denied",
+        "tcp_conn",
+        "in_flight",
+        "streams",
+        "errors",
     ];
-    let mut rows = Rows::new(columns).wide(["p50", "p99", "tcp_bytes", "client_id", "server_id"]);
+    let mut rows = Rows::new(columns).wide([
+        "p50",
+        "p99",
+        "tcp_bytes",
+        "client_id",
+        "server_id",
+        "body_bytes",
+        "statuses",
+    ]);
     for edge in edges {
         let it = &edge.figures;
         let account = edge.client_identity.split_once("/ns/");
@@ -110,11 +130,16 @@ fn table(edges: &[EdgeRow]) -> Rows {
             it.rate(),
             it.denied(),
             it.connections(it.stats.connections_open),
+            it.in_flight(),
+            it.streams(),
+            it.error_summary(),
             it.latency(0.5),
             it.latency(0.99),
             it.byte_rate(it.bytes()),
             or_dash(&edge.client_identity),
             or_dash(&edge.server_identity),
+            it.body_rate(),
+            it.status_summary(),
         ]);
     }
     rows

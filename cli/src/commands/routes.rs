@@ -12,7 +12,7 @@ use crate::failure::{FailureContext, Outcome};
 use crate::json::ValueExt;
 use crate::objects::query;
 use crate::printer::{Printer, Rows, eprint, or_dash};
-use crate::traffic::{self, PartyView, RouteTraffic};
+use crate::traffic::{self, Figures, PartyView};
 use operations::OperationView;
 
 /// The route kinds.
@@ -36,7 +36,7 @@ struct RuleView {
     /// The name under which proxies report the rule's traffic.
     #[serde(skip)]
     reported_as: String,
-    traffic: RouteTraffic,
+    traffic: Figures,
 }
 
 pub(super) async fn run(args: &Routes, cluster: &Cluster, printer: Printer) -> Outcome {
@@ -49,7 +49,7 @@ pub(super) async fn run(args: &Routes, cluster: &Cluster, printer: Printer) -> O
         let operations = operations::operations(&response.rows, &namespace, false);
         if operations.iter().any(|it| it.operation.is_empty()) {
             eprint(
-                "a row without a request has the paths beyond the limit, and the traffic of clients that report no paths",
+                "a row without a request has the paths beyond the limit or older than 15 minutes, and the traffic of clients that report no paths",
             );
         }
         return printer.result(&operations, || operations::table(&operations));
@@ -198,7 +198,7 @@ fn rules_of(object: &api::Object, route: &Value) -> Vec<RuleView> {
                     .map_or(index.to_string(), str::to_owned);
                 format!("{}/{}#{rule}", object.namespace, object.name)
             },
-            traffic: RouteTraffic::default(),
+            traffic: Figures::default(),
         })
         .collect()
 }
@@ -217,7 +217,7 @@ fn table(rules: &[RuleView], unrouted: &[OperationView]) -> Rows {
         .into_iter()
         .chain(operations::COLUMNS),
     )
-    .wide(["filters", "kind"]);
+    .wide(["filters", "kind", "statuses"]);
     let joined = |texts: &[String], separator: &str, none: &str| {
         if texts.is_empty() {
             none.to_string()
@@ -235,7 +235,11 @@ fn table(rules: &[RuleView], unrouted: &[OperationView]) -> Rows {
             joined(&rule.backends, " ", "-"),
             or_dash(&rule.timeout),
         ];
-        let wide = [joined(&rule.filters, ",", "-"), rule.kind.clone()];
+        let wide = [
+            joined(&rule.filters, ",", "-"),
+            rule.kind.clone(),
+            rule.traffic.status_summary(),
+        ];
         rows.push(
             definition
                 .into_iter()
@@ -245,7 +249,7 @@ fn table(rules: &[RuleView], unrouted: &[OperationView]) -> Rows {
     }
     for it in unrouted {
         let definition = [&*it.namespace, "", "", &it.service, &it.operation, "", ""].map(or_dash);
-        let wide = ["", ""].map(or_dash);
+        let wide = ["", "", &it.traffic.status_summary()].map(or_dash);
         rows.push(
             definition
                 .into_iter()

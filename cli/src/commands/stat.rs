@@ -126,6 +126,7 @@ fn plan(args: &Stat, peers: &PeerArgs) -> Outcome<(Subject, TrafficRequest)> {
     };
     let mut request = TrafficRequest {
         window_seconds: args.window.time_window,
+        group_by: vec![Dimension::Error.into()],
         ..TrafficRequest::default()
     };
     let granularity = match kind {
@@ -200,6 +201,9 @@ fn table(resources: &[ResourceRow]) -> Rows {
         "denied",
         "tcp_conn",
         "tcp_bytes",
+        "in_flight",
+        "streams",
+        "errors",
     ];
     let wide = [
         "ok",
@@ -209,6 +213,8 @@ fn table(resources: &[ResourceRow]) -> Rows {
         "tcp_failed",
         "client_bytes",
         "server_bytes",
+        "body_bytes",
+        "statuses",
     ];
     let mut rows = Rows::new(columns).wide(wide);
     for row in resources {
@@ -225,6 +231,9 @@ fn table(resources: &[ResourceRow]) -> Rows {
             it.denied(),
             it.connections(stats.connections_open),
             it.byte_rate(it.bytes()),
+            it.in_flight(),
+            it.streams(),
+            it.error_summary(),
             it.requests(stats.succeeded()),
             it.requests(stats.failed),
             it.requests(stats.retries),
@@ -232,6 +241,8 @@ fn table(resources: &[ResourceRow]) -> Rows {
             it.connections(stats.connections_failed),
             it.byte_rate(stats.client_bytes),
             it.byte_rate(stats.server_bytes),
+            it.body_rate(),
+            it.status_summary(),
         ]);
     }
     rows

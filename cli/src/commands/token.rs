@@ -79,7 +79,7 @@ async fn create_token(args: &TokenCreate, cluster: &Cluster, printer: Printer) -
     }
     if args.at.is_empty() && !args.controller && is_cluster_internal(&response.token) {
         eprint(
-            "warning: the controller addresses in this token resolve only inside the Kubernetes cluster; for a host outside the cluster, pass --at with an address that it can reach (see docs/guides/install-hosts.md)",
+            "warning: the controller addresses in this token resolve only inside the Kubernetes cluster; for a host outside the cluster, pass --at with an address that it can reach (see docs/guides/hosts-and-kubernetes.md)",
         );
     }
     let token = with_controllers(response.token, &args.at)

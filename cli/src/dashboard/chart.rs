@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use jiff::tz::TimeZone;
 use maud::{Markup, html};
-use xds_api::maille::v1::TrafficPoint;
+use xds_api::maille::v1::{MeshEvent, TrafficPoint, TrafficRequest};
 use xds_api::traffic::WINDOW_SECONDS;
 
+use super::changes::{self, clock};
 use crate::traffic::{format_bytes, format_duration, format_rate};
 
-/// The interval between points.
-pub(super) const STEP_SECONDS: u32 = 10;
-/// The time that a chart covers: all that the controllers have.
-pub(super) const SPAN_SECONDS: u32 = *WINDOW_SECONDS.end();
+/// The most points of a chart.
+const MAX_POINTS: u32 = 120;
+/// The intervals between the labels of the time axis, in minutes.
+const LABEL_MINUTES: [i64; 7] = [1, 3, 10, 30, 60, 120, 240];
 
 /// The edges of the plot, in a drawing of 560 by 190.
 const LEFT: f64 = 56.0;
@@ -24,8 +24,28 @@ const BOTTOM: f64 = 164.0;
 /// A line's label, its CSS class, and its value at a point. `None` leaves a gap.
 type Line = (&'static str, &'static str, fn(&TrafficPoint) -> Option<f64>);
 
+/// The data of a page's charts.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Timeline<'a> {
+    pub(super) points: &'a [TrafficPoint],
+    pub(super) changes: &'a [&'a MeshEvent],
+    pub(super) window_seconds: u32,
+}
+
+/// Returns the request for the timeline and the changes of a page, without selectors. It covers the
+/// page's window, but at least 15 minutes.
+pub(super) fn timeline_request(window_seconds: u32) -> TrafficRequest {
+    let span = window_seconds.max(*WINDOW_SECONDS.end());
+    TrafficRequest {
+        window_seconds: span,
+        step_seconds: span.div_ceil(MAX_POINTS).next_multiple_of(10),
+        changes_seconds: span,
+        ..TrafficRequest::default()
+    }
+}
+
 /// Renders the charts that apply to the traffic of a timeline.
-pub(super) fn charts(timeline: &[TrafficPoint], direction: &str) -> Markup {
+pub(super) fn charts(timeline: Timeline<'_>, direction: &str) -> Markup {
     fn latency(point: &TrafficPoint, quantile: f64) -> Option<f64> {
         Some(point.latency.as_ref()?.quantile(quantile)?.as_secs_f64())
     }
@@ -53,7 +73,11 @@ pub(super) fn charts(timeline: &[TrafficPoint], direction: &str) -> Markup {
 /// Renders nothing if all values are zero or unknown.
 fn chart(
     title: &str,
-    timeline: &[TrafficPoint],
+    Timeline {
+        points: timeline,
+        changes,
+        window_seconds,
+    }: Timeline<'_>,
     lines: &[Line],
     format: fn(f64) -> String,
 ) -> Markup {
@@ -65,8 +89,10 @@ fn chart(
     };
     let now = Timestamp::now().as_second();
     // A young mesh gets a shorter axis, in whole minutes.
-    let span = ((now - first.time) / 60 + 1).clamp(2, i64::from(SPAN_SECONDS / 60)) * 60;
+    let request = timeline_request(window_seconds);
+    let span = ((now - first.time) / 60 + 1).clamp(2, i64::from(request.window_seconds / 60)) * 60;
     let plot = Plot {
+        step: request.step_seconds.into(),
         start: now - span,
         span,
         top: round_up(highest * 1.05),
@@ -79,6 +105,7 @@ fn chart(
                     (plot.axes(format))
                     @for (_, class, value) in lines { path .line.(class) d=(plot.path(timeline, *value)) {} }
                     @for point in timeline.iter().filter(|it| it.time >= plot.start) { (plot.tooltip(point, lines, format)) }
+                    (plot.markers(changes))
                 }
             }
         }
@@ -101,6 +128,8 @@ struct Plot {
     /// Unix seconds.
     start: i64,
     span: i64,
+    /// The interval between points.
+    step: i64,
     top: f64,
 }
 
@@ -114,9 +143,12 @@ impl Plot {
     }
 
     fn axes(&self, format: fn(f64) -> String) -> Markup {
-        let interval = if self.span > 360 { 180 } else { 60 };
-        let times = (self.start..self.start + self.span - self.span / 20)
-            .filter(|time| time % interval == 0);
+        let minutes = LABEL_MINUTES
+            .into_iter()
+            .find(|minutes| self.span <= minutes * 360);
+        let interval = minutes.unwrap_or(240) * 60;
+        let times = (self.start / interval + 1..).map(|index| index * interval);
+        let times = times.take_while(|time| *time < self.start + self.span - self.span / 20);
         html! {
             @for value in [0.0, self.top / 2.0, self.top] {
                 line .grid x1=(LEFT) x2=(RIGHT) y1=(self.y(value)) y2=(self.y(value)) {}
@@ -137,7 +169,7 @@ impl Plot {
         for point in timeline.iter().filter(|point| point.time >= self.start) {
             let Some(value) = value(point) else { continue };
             let position = format!("{} {}", self.x(point.time), self.y(value));
-            if previous != Some(point.time - i64::from(STEP_SECONDS)) {
+            if previous != Some(point.time - self.step) {
                 data.extend(["M", &position]);
             }
             data.extend(["L", &position]);
@@ -146,8 +178,24 @@ impl Plot {
         data
     }
 
+    /// Marks the changes. Those that would touch share a marker.
+    fn markers(&self, changes: &[&MeshEvent]) -> Markup {
+        let x = |event: &MeshEvent| self.x(event.time_millis / 1_000).min(RIGHT);
+        let visible: Vec<_> = changes.iter().filter(|it| x(it) >= LEFT).collect();
+        let column = |event: &MeshEvent| (x(event) / 10.0).floor();
+        html! {
+            @for group in visible.chunk_by(|a, b| column(a) == column(b)) {
+                g .marker.endpoints[group.iter().all(|it| it.is_endpoints)] transform=(format!("translate({} {TOP})", x(group[0]))) {
+                    title { @for event in group { (clock(event.time_millis / 1_000, "%H:%M:%S ")) (changes::describe(event)) "\n" } }
+                    line y2=(BOTTOM - TOP) {}
+                    path d="M-5 -9H5L0 0z" {}
+                }
+            }
+        }
+    }
+
     fn tooltip(&self, point: &TrafficPoint, lines: &[Line], format: fn(f64) -> String) -> Markup {
-        let width = (RIGHT - LEFT) * f64::from(STEP_SECONDS) / self.span as f64;
+        let width = (RIGHT - LEFT) * self.step as f64 / self.span as f64;
         html! {
             rect .hover x=(self.x(point.time) - width / 2.0) y=(TOP) width=(width) height=(BOTTOM - TOP) {
                 title {
@@ -157,11 +205,4 @@ impl Plot {
             }
         }
     }
-}
-
-fn clock(time: i64, format: &str) -> String {
-    let time = Timestamp::from_second(time).unwrap_or_default();
-    time.to_zoned(TimeZone::system())
-        .strftime(format)
-        .to_string()
 }

@@ -104,10 +104,27 @@ pub(super) fn error(location: &Location, failure: &Failure) -> Content {
 /// Renders the choice of the time window.
 pub(super) fn windows(location: &Location) -> Markup {
     html! {
-        nav .segments aria-label="Time window" {
+        nav .segments.windows aria-label="Time window" {
             @for (seconds, label) in WINDOWS {
                 a href=(location.clone().with("window", &seconds.to_string()).href())
                     aria-current=[(seconds == location.window_seconds()).then_some("true")] { (label) }
+            }
+        }
+    }
+}
+
+/// Renders the choice among the values of a parameter, each with its label.
+pub(super) fn choice(
+    location: &Location,
+    title: &str,
+    name: &str,
+    values: &[(&str, &str)],
+) -> Markup {
+    html! {
+        nav .segments aria-label=(title) {
+            @for &(value, label) in values {
+                a href=(location.clone().with(name, value).href())
+                    aria-current=[(value == location.get(name)).then_some("true")] { (label) }
             }
         }
     }

@@ -2,12 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use xds_api::traffic::WINDOW_SECONDS;
+use xds_api::traffic::HISTORY_SECONDS;
 
 use crate::traffic::PartyView;
 
 /// The time windows on offer, in seconds and as labels. The first is the default.
-pub(super) const WINDOWS: [(u32, &str); 3] = [(60, "1m"), (300, "5m"), (900, "15m")];
+pub(super) const WINDOWS: [(u32, &str); 6] = [
+    (60, "1m"),
+    (300, "5m"),
+    (900, "15m"),
+    (3_600, "1h"),
+    (21_600, "6h"),
+    (86_400, "24h"),
+];
 
 /// A page, by its path after the token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,13 +70,20 @@ impl Location {
     pub(super) fn window_seconds(&self) -> u32 {
         let seconds = self.get("window").parse().ok();
         seconds
-            .filter(|it| WINDOW_SECONDS.contains(it))
+            .filter(|it| HISTORY_SECONDS.contains(it))
             .unwrap_or(WINDOWS[0].0)
     }
 
     /// Returns the resource that the page is about.
     pub(super) fn resource(&self) -> PartyView {
         PartyView::new(self.get("kind"), self.namespace(), self.get("name"))
+    }
+
+    /// Returns the client to which the page is limited, if any.
+    pub(super) fn caller(&self) -> Option<PartyView> {
+        let (kind, rest) = self.get("from").split_once('/')?;
+        let (namespace, name) = rest.split_once('/')?;
+        Some(PartyView::new(kind, namespace, name))
     }
 
     /// Returns this view with one parameter changed. An empty value removes it.
@@ -98,6 +112,43 @@ impl Location {
                 .with("kind", &selector.kind)
                 .with("name", &selector.name),
         )
+    }
+
+    /// Returns the server's page, limited to one client. If it has none, returns the client's.
+    pub(super) fn page_between(&self, client: &PartyView, server: &PartyView) -> Option<Self> {
+        let from = client.selector().map(|_| client.key()).unwrap_or_default();
+        let pages = [
+            self.page_of(server).map(|page| page.with("from", &from)),
+            self.page_of(client),
+        ];
+        pages
+            .into_iter()
+            .flatten()
+            .find(|it| it.page == Page::Resource)
+    }
+
+    /// Returns the URL of this page with a running tap on the requests that have an error, or a
+    /// status such as `HTTP 200`. `operation` may be empty.
+    pub(super) fn tap_link(&self, operation: &str, error: &str) -> String {
+        let (method, template) = operation.split_once(' ').unwrap_or(("", operation));
+        let path = template.split('{').next().filter(|it| it.starts_with('/'));
+        let (status, reason) = match error.split_once(' ') {
+            // An undefined code is counted as UNKNOWN, but has another number.
+            Some((_, "UNKNOWN")) => ("error", ""),
+            Some((_, status)) => (status, ""),
+            None => ("", error),
+        };
+        let filters = [
+            ("method", method),
+            ("path", path.unwrap_or_default()),
+            ("status", status),
+            ("reason", reason),
+            ("tap", "on"),
+        ];
+        let page = filters
+            .into_iter()
+            .fold(self.clone(), |page, (name, value)| page.with(name, value));
+        format!("{}#tap", page.href())
     }
 
     /// Returns a relative URL, which keeps the token.

@@ -1,5 +1,6 @@
 //! The pages. Each fetches its data on one connection, and then renders it without IO.
 
+mod attention;
 mod control_plane;
 mod graph;
 mod list;

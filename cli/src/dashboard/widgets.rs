@@ -2,70 +2,13 @@
 
 use maud::{Markup, html};
 
+use super::health::Health;
 use super::location::Location;
 use crate::printer::one_line;
 use crate::traffic::{Figures, PartyView, Security};
 
-/// The share of failures from which traffic is degraded, and from which it is failing.
-const DEGRADED_FROM: f64 = 0.005;
-const FAILING_FROM: f64 = 0.05;
 /// The rows of a table, beyond which the rest is only counted.
 pub(super) const MAX_ROWS: usize = 200;
-
-/// The health of some traffic, from the best to the worst.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Health {
-    Idle,
-    Healthy,
-    /// Nothing fails, but a policy denies some traffic.
-    Denied,
-    Degraded,
-    Failing,
-}
-
-impl Health {
-    pub(super) fn of(figures: &Figures) -> Self {
-        let stats = &figures.stats;
-        let admitted = stats.total().saturating_sub(stats.total_denied());
-        match stats.total_failed() as f64 / admitted.max(1) as f64 {
-            FAILING_FROM.. => Self::Failing,
-            DEGRADED_FROM.. => Self::Degraded,
-            _ if stats.total_denied() > 0 => Self::Denied,
-            _ if figures.has_requests() || figures.has_connections() => Self::Healthy,
-            _ => Self::Idle,
-        }
-    }
-
-    /// Returns the name, which is also the CSS class.
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Self::Idle => "idle",
-            Self::Healthy => "healthy",
-            Self::Denied => "denied",
-            Self::Degraded => "degraded",
-            Self::Failing => "failing",
-        }
-    }
-
-    pub(super) fn mark(self) -> &'static str {
-        match self {
-            Self::Idle => "–",
-            Self::Healthy => "✓",
-            Self::Denied => "⊘",
-            Self::Degraded => "!",
-            Self::Failing => "✕",
-        }
-    }
-
-    /// Renders the mark in a circle.
-    pub(super) fn dot(self) -> Markup {
-        html! { span .dot.(self.name()) role="img" aria-label=(self.name()) title=(self.name()) { (self.mark()) } }
-    }
-
-    pub(super) fn badge(self, text: &str) -> Markup {
-        html! { span .badge.(self.name()) { (text) } }
-    }
-}
 
 /// Renders text from a request, in which control characters become visible.
 pub(super) fn untrusted(text: &str) -> Markup {
@@ -94,17 +37,49 @@ pub(super) fn security(security: Security) -> Markup {
         Security::Mtls => Health::Healthy.badge("mTLS"),
         Security::Plaintext => Health::Degraded.badge("plaintext"),
         Security::UnmeshedServer => Health::Idle.badge("no sidecar"),
-        Security::None => Health::Idle.badge("no endpoint"),
+        Security::None => html! {},
     }
 }
 
 /// The headings of [`figure_cells`].
-pub(super) const FIGURES: [&str; 6] = ["#Success", "#Req/s", "#p50", "#p99", "#Denied", "#TCP"];
+pub(super) const FIGURES: [&str; 9] = [
+    "Errors",
+    "#Success",
+    "#Req/s",
+    "#p50",
+    "#p99",
+    "#In flight",
+    "#Streams",
+    "#Denied",
+    "#TCP",
+];
+/// The errors that a cell lists.
+const MAX_ERRORS: usize = 3;
 
-pub(super) fn figure_cells(it: &Figures) -> Markup {
+/// Renders the most frequent errors. Each links to a tap on `page`, of one operation if it is named.
+pub(super) fn errors(it: &Figures, page: Option<&Location>, operation: &str) -> Markup {
+    let errors = it.ranked_errors();
+    html! {
+        @for &(error, count) in errors.iter().take(MAX_ERRORS) {
+            @let health = if it.errors.contains_key(error) { Health::of_error(error) } else { Health::Degraded };
+            @let text = format!("{} × {count}", one_line(error));
+            @if let Some(page) = page {
+                a .badge.error.(health.name()) href=(page.tap_link(operation, error)) title="Watch these requests" { (text) }
+            } @else {
+                span .badge.error.(health.name()) { (text) }
+            }
+            " "
+        }
+        @if errors.len() > MAX_ERRORS { span .muted { (errors.len() - MAX_ERRORS) " more" } }
+    }
+}
+
+/// Renders the cells of some traffic, whose errors link to a tap on `page`.
+pub(super) fn figure_cells(it: &Figures, page: Option<&Location>) -> Markup {
     let open = it.connections(it.stats.connections_open);
     html! {
-        @for cell in [it.success(), it.rate(), it.latency(0.5), it.latency(0.99), it.denied(), open] {
+        td .errors { (errors(it, page, "")) }
+        @for cell in [it.success(), it.rate(), it.latency(0.5), it.latency(0.99), it.in_flight(), it.streams(), it.denied(), open] {
             td .number { (cell) }
         }
     }
@@ -154,11 +129,12 @@ pub(super) fn tiles(it: &Figures) -> Markup {
         Health::Idle
     };
     html! {
-        (tile("Success", &it.success(), Health::of(it)))
+        (tile("Success", &it.success(), Health::of_failures(it)))
         (tile("Requests/s", &it.rate(), Health::Idle))
         (tile("p50", &it.latency(0.5), Health::Idle))
-        (tile("p95", &it.latency(0.95), Health::Idle))
         (tile("p99", &it.latency(0.99), Health::Idle))
+        (tile("In flight", &it.in_flight(), Health::of_waiting(it)))
+        (tile("Streams", &it.streams(), Health::Idle))
         (tile("Denied", &it.denied(), denied))
         (tile("TCP open", &it.connections(it.stats.connections_open), Health::Idle))
     }

@@ -52,6 +52,9 @@ pub(super) struct DemoCheck {
     /// Calls that were denied as expected.
     pub(super) refused: u64,
     pub(super) detail: Value,
+    /// The measured values that exceed their limits, each with its limit.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) exceeded: Vec<String>,
 }
 
 impl DemoCheck {
@@ -64,6 +67,41 @@ impl DemoCheck {
             failed: 0,
             refused: 0,
             detail,
+            exceeded: Vec::new(),
+        }
+    }
+
+    /// Fails the check if a measured value is above its limit.
+    fn at_most(mut self, subject: &str, measured: f64, limit: f64, unit: &str) -> DemoCheck {
+        if measured > limit {
+            self.passed = false;
+            self.exceeded.push(format!(
+                "{subject} is {measured:.1} {unit}, and the limit is {limit} {unit}"
+            ));
+        }
+        self
+    }
+
+    /// Fails the check if a measured time is above its limit.
+    fn within(self, subject: &str, measured: Duration, limit: Duration) -> DemoCheck {
+        let [measured, limit] = [measured, limit].map(|time| time.as_micros() as f64 / 1_000.0);
+        self.at_most(subject, measured, limit, "ms")
+    }
+
+    /// Formats the line that is printed when the check has run.
+    fn line(&self) -> String {
+        let Self {
+            name,
+            sent,
+            failed,
+            refused,
+            ..
+        } = self;
+        let counts = format!("{name}: {sent} sent, {failed} failed, {refused} refused");
+        match (self.passed, self.exceeded.is_empty()) {
+            (true, _) => format!("  ok {counts}"),
+            (false, true) => format!("  FAILED {counts}; {}", self.detail),
+            (false, false) => format!("  FAILED {counts}; {}", self.exceeded.join("; ")),
         }
     }
 
@@ -101,13 +139,7 @@ pub(super) async fn run(args: &Dev, mesh: &mut DemoMesh, printer: Printer) -> Ou
                 let detail = json!({"error": failure.to_string()});
                 vec![DemoCheck::new(names[0], false, detail)]
             });
-            for check in &results {
-                let verdict = if check.passed { "ok" } else { "FAILED" };
-                eprint(&format!(
-                    "  {verdict} {}: {} sent, {} failed, {} refused",
-                    check.name, check.sent, check.failed, check.refused
-                ));
-            }
+            results.iter().for_each(|check| eprint(&check.line()));
             eprint(&format!("  took {:.1} s", started.elapsed().as_secs_f64()));
             checks.extend(results);
         }
@@ -235,4 +267,29 @@ async fn poll_until<T>(
 ) -> Outcome<T> {
     const POLL_INTERVAL: Duration = Duration::from_millis(100);
     try_poll_until(limit, POLL_INTERVAL, probe, is_done).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_line_has_the_measured_value_and_the_limit() {
+        let line = |millis| {
+            let check = DemoCheck::new("failover-time", true, json!({}));
+            check
+                .within(
+                    "the median",
+                    Duration::from_millis(millis),
+                    Duration::from_millis(800),
+                )
+                .line()
+        };
+        let counts = "failover-time: 0 sent, 0 failed, 0 refused";
+        assert_eq!(line(800), format!("  ok {counts}"));
+        assert_eq!(
+            line(950),
+            format!("  FAILED {counts}; the median is 950.0 ms, and the limit is 800 ms")
+        );
+    }
 }

@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use super::namespaces::Host;
 
 pub(crate) use objects::{
-    NO_GUESTS, NO_STRANGERS, PRIVATE_PATH, gateway_objects, objects, settings, test_object,
-    to_yaml, upstreams,
+    NO_GUESTS, NO_STRANGERS, PRIVATE_PATH, check_objects, gateway_objects, objects, outage,
+    settings, test_object, to_yaml, upstreams,
 };
 pub(crate) use proxyless::{FRESH_PROXYLESS, ProxylessApps, SPLIT, proxyless_apps};
 
@@ -313,6 +313,11 @@ impl ServicePort {
             service: workload.account,
             port: port.number,
         }
+    }
+
+    /// Returns whether only the checks need this destination.
+    pub(crate) fn is_check_only(self) -> bool {
+        self == IDLE || FRESH.contains(&self)
     }
 
     const fn api_alias(service: &'static str) -> ServicePort {

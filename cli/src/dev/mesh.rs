@@ -10,7 +10,7 @@ use xds_api::generated::maille::v1 as api;
 
 use crate::args::dev::{Family, Protocol};
 use crate::cluster::Client;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{Failure, FailureContext, Outcome};
 use crate::printer::eprint;
 use crate::retry::try_poll_until;
 
@@ -85,13 +85,14 @@ impl DemoMesh {
         let mut objects = demo::objects(sets);
         objects.push(demo::settings(false, for_checks));
         objects.extend(demo::gateway_objects(mesh.context.layout.gateway().port()));
-        objects.extend(
-            workloads
-                .iter()
-                .map(|workload| (workload, mesh.context.layout.listeners(workload)))
-                .filter(|(_, listeners)| !listeners.is_empty())
-                .map(|(workload, listeners)| demo::upstreams(workload, &listeners)),
-        );
+        if for_checks {
+            objects.extend(demo::check_objects(sets));
+        }
+        for workload in &workloads {
+            let mut listeners = mesh.context.layout.listeners(workload);
+            listeners.retain(|(_, target)| for_checks || !target.is_check_only());
+            objects.extend((!listeners.is_empty()).then(|| demo::upstreams(workload, &listeners)));
+        }
         mesh.apply(&objects).await?;
         eprint(&format!(
             "starting {} workloads, each with a sidecar",
@@ -268,15 +269,28 @@ impl DemoMesh {
         format!("client-{}", self.clients)
     }
 
+    /// Deletes an object through any controller, if it exists.
+    pub(crate) async fn delete(&mut self, object: Value) -> Outcome {
+        self.sequence += 1;
+        let request = api::DeleteRequest {
+            documents: documents(&[object]),
+            client: self.writer.clone(),
+            sequence: self.sequence,
+            ignore_not_found: true,
+            ..Default::default()
+        };
+        let call = async |mut client: Client| client.delete(request.clone()).await;
+        let response = self.controllers.cluster().call(call).await;
+        response
+            .map(drop)
+            .rpc_context("cannot delete a resource of the demo")
+    }
+
     /// Applies objects through any controller.
     pub(crate) async fn apply(&mut self, objects: &[Value]) -> Outcome {
         self.sequence += 1;
-        let documents = vec![api::Document {
-            file: "demo".into(),
-            text: demo::to_yaml(objects),
-        }];
         let request = api::ApplyRequest {
-            documents,
+            documents: documents(objects),
             client: self.writer.clone(),
             sequence: self.sequence,
             ..Default::default()
@@ -288,4 +302,11 @@ impl DemoMesh {
             .map(drop)
             .map_err(|status| Failure::from_input_status(context, &status, &request.documents))
     }
+}
+
+fn documents(objects: &[Value]) -> Vec<api::Document> {
+    vec![api::Document {
+        file: "demo".into(),
+        text: demo::to_yaml(objects),
+    }]
 }

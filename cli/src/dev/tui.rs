@@ -5,19 +5,20 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use ratatui::Frame;
+use ratatui::crossterm::event::KeyCode;
 use ratatui::layout::{Constraint, Layout as Split};
 use ratatui::style::{Modifier, Style};
 use ratatui::text::Line as TextLine;
-use ratatui::widgets::{Block, Paragraph, Row, Table};
+use ratatui::widgets::{Block, Paragraph, Row, Table, Wrap};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use crate::dashboard::Dashboard;
-use crate::failure::Outcome;
+use crate::failure::{FailureContext, Outcome};
 use crate::printer::eprint;
 use crate::terminal::{Screen, is_quit};
 
 use super::app::tally::TallyReport;
-use super::demo::Workload;
+use super::demo::{self, Workload};
 use super::mesh::DemoMesh;
 use super::namespaces::{HUB, Namespaces};
 use super::process::AppProcess;
@@ -28,6 +29,7 @@ const FRAME_INTERVAL: Duration = Duration::from_millis(200);
 const POLL_FRAMES: u32 = 5;
 /// Frames between two summary lines, if stdout is not a terminal.
 const SUMMARY_FRAMES: u32 = 25;
+const COLUMN_GAP: usize = 2;
 
 /// The traffic from one client to one service.
 #[derive(Clone, Debug)]
@@ -43,6 +45,15 @@ struct ControllerRow {
     text: [String; 4],
 }
 
+/// The instructions below the tables.
+#[derive(Clone, Debug)]
+struct Help {
+    url: String,
+    commands: Vec<String>,
+    /// Whether the user has started the failure.
+    has_outage: bool,
+}
+
 /// Shows the demo until `q`, Ctrl-C or the time limit.
 pub(super) async fn show(mesh: &mut DemoMesh, limit: Option<Duration>) -> Outcome {
     let mut visitors = Vec::new();
@@ -51,40 +62,64 @@ pub(super) async fn show(mesh: &mut DemoMesh, limit: Option<Duration>) -> Outcom
     }
     let dashboard = Dashboard::bind(0, mesh.controllers.cluster()).await?;
     let url = dashboard.url();
-    hint(mesh);
+    let commands = commands(mesh)?;
+    eprint(&format!(
+        "in another terminal: export MAILLE_SOCKET={}",
+        sockets(mesh)
+    ));
+    eprint(&format!("then try: {}", commands[1..].join("; ")));
     eprint(&format!("dashboard: {url}"));
+    let help = Help {
+        url,
+        commands,
+        has_outage: false,
+    };
     let mut terminal = std::io::stdout()
         .is_terminal()
         .then(Screen::open)
         .transpose()?;
     let deadline = limit.map(|limit| Instant::now() + limit);
     tokio::select! {
-        result = event_loop(mesh, &visitors, terminal.as_mut(), deadline, &url) => result,
+        result = event_loop(mesh, &visitors, terminal.as_mut(), deadline, help) => result,
         result = dashboard.serve() => result,
     }
 }
 
-fn hint(mesh: &DemoMesh) {
-    let sockets = mesh
-        .controllers
-        .sockets()
-        .iter()
-        .map(|socket| socket.display().to_string())
-        .collect::<Vec<_>>()
-        .join(",");
-    eprint(&format!(
-        "in another terminal: export MAILLE_SOCKET={sockets}"
-    ));
-    let curl = format!("curl -i http://{}/", mesh.context.layout.gateway());
-    if mesh.context.layout.has_namespaces() {
-        let hub = Namespaces::new(mesh.context.run.id()).name(HUB);
-        eprint(&format!("call the gateway: ip netns exec {hub} {curl}"));
-    } else {
-        eprint(&format!("call the gateway: {curl}"));
-    }
-    eprint(
-        "then try: maille stat -A; maille edges -A; maille tap -A; maille routes -n demo; maille status",
+fn sockets(mesh: &DemoMesh) -> String {
+    let sockets = mesh.controllers.sockets();
+    let paths = sockets.iter().map(|socket| socket.display().to_string());
+    paths.collect::<Vec<_>>().join(",")
+}
+
+/// Returns the commands to try. The first reads a file that this writes, because the variables would
+/// not fit on a line.
+fn commands(mesh: &DemoMesh) -> Outcome<Vec<String>> {
+    let program = std::env::current_exe().context("cannot find the path of this program")?;
+    let directory = program.parent().unwrap_or(&program).display().to_string();
+    let script = format!(
+        "export MAILLE_SOCKET={} PATH={}:\"$PATH\"\n",
+        quote(&sockets(mesh)),
+        quote(&directory)
     );
+    let path = mesh.context.run.path().join("env");
+    std::fs::write(&path, script).context("cannot write the demo's environment file")?;
+    let mut curl = format!("curl -i http://{}/", mesh.context.layout.gateway());
+    if mesh.context.layout.has_namespaces() {
+        curl = format!(
+            "ip netns exec {} {curl}",
+            Namespaces::new(mesh.context.run.id()).name(HUB)
+        );
+    }
+    Ok(vec![
+        format!(". {}", quote(&path.display().to_string())),
+        "maille stat -n demo; maille edges -n demo; maille tap -n demo".to_owned(),
+        curl,
+    ])
+}
+
+/// Quotes a word for a POSIX shell.
+fn quote(word: &str) -> String {
+    format!("'{}'", word.replace('\'', r"'\''"))
 }
 
 async fn event_loop(
@@ -92,7 +127,7 @@ async fn event_loop(
     visitors: &[AppProcess],
     mut terminal: Option<&mut Screen>,
     deadline: Option<Instant>,
-    dashboard: &str,
+    mut help: Help,
 ) -> Outcome {
     let mut ticks = interval(FRAME_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
@@ -108,9 +143,18 @@ async fn event_loop(
         let edges = edges(mesh, visitors);
         match terminal.as_mut() {
             Some(screen) => {
-                screen.draw(|frame| draw(frame, &edges, &statuses, dashboard))?;
-                if screen.next_key()?.is_some_and(is_quit) {
-                    break;
+                screen.draw(|frame| draw(frame, &edges, &statuses, &help))?;
+                match screen.next_key()? {
+                    Some(key) if is_quit(key) => break,
+                    Some(key) if key.code == KeyCode::Char('f') => {
+                        if help.has_outage {
+                            mesh.delete(demo::outage()).await?;
+                        } else {
+                            mesh.apply(&[demo::outage()]).await?;
+                        }
+                        help.has_outage = !help.has_outage;
+                    }
+                    _ => {}
                 }
             }
             None if count.is_multiple_of(SUMMARY_FRAMES) => eprint(&summary(&edges, &statuses)),
@@ -227,7 +271,7 @@ fn cells(edge: &Edge) -> [String; 7] {
     ]
 }
 
-fn draw(frame: &mut Frame<'_>, edges: &[Edge], statuses: &[ControllerRow], dashboard: &str) {
+fn draw(frame: &mut Frame<'_>, edges: &[Edge], statuses: &[ControllerRow], help: &Help) {
     let heading = Style::new().add_modifier(Modifier::BOLD);
     let areas = Split::vertical([
         Constraint::Length(edges.len() as u16 + 3),
@@ -235,8 +279,7 @@ fn draw(frame: &mut Frame<'_>, edges: &[Edge], statuses: &[ControllerRow], dashb
         Constraint::Min(1),
     ])
     .split(frame.area());
-    let widths = [18, 8, 10, 10, 10, 26, 30].map(Constraint::Length);
-    let header = Row::new([
+    let header = [
         "client → server",
         "rate",
         "success",
@@ -244,9 +287,25 @@ fn draw(frame: &mut Frame<'_>, edges: &[Edge], statuses: &[ControllerRow], dashb
         "p99",
         "endpoints",
         "client identity",
-    ])
-    .style(heading);
-    let calls = Table::new(edges.iter().map(|edge| Row::new(cells(edge))), widths).header(header);
+    ];
+    let rows: Vec<_> = edges.iter().map(cells).collect();
+    let (mut widths, mut free) = (
+        Vec::new(),
+        usize::from(frame.area().width).saturating_sub(1),
+    );
+    // A column that does not fit is left out, instead of being cut.
+    for (index, title) in header.into_iter().enumerate() {
+        let cells = rows.iter().map(|row| &*row[index]).chain([title]);
+        let width = cells.map(|cell| cell.chars().count()).max().unwrap_or(0);
+        let Some(rest) = free.checked_sub(width + COLUMN_GAP) else {
+            break;
+        };
+        widths.push(Constraint::Length(width as u16));
+        free = rest;
+    }
+    let calls = Table::new(rows.into_iter().map(Row::new), widths)
+        .column_spacing(COLUMN_GAP as u16)
+        .header(Row::new(header).style(heading));
     frame.render_widget(
         calls.block(Block::bordered().title(" Maille: requests, as measured by the applications ")),
         areas[0],
@@ -264,13 +323,23 @@ fn draw(frame: &mut Frame<'_>, edges: &[Edge], statuses: &[ControllerRow], dashb
         controllers.block(Block::bordered().title(" controllers ")),
         areas[1],
     );
-    frame.render_widget(
-        Paragraph::new(vec![
-            TextLine::from(format!("Dashboard: {dashboard}")),
-            TextLine::from("Press q or Ctrl-C to stop the demo and remove everything it created"),
-        ]),
-        areas[2],
+    let keys = if help.has_outage {
+        "f  stop the failure (find its cause in the dashboard)    q  quit and clean up"
+    } else {
+        "f  start a failure to investigate    q  quit and clean up"
+    };
+    let mut lines = vec![
+        TextLine::styled(keys, heading),
+        TextLine::from("Dashboard:"),
+        TextLine::from(format!("  {}", help.url)),
+        TextLine::from("In another terminal:"),
+    ];
+    lines.extend(
+        help.commands
+            .iter()
+            .map(|command| TextLine::from(format!("  {command}"))),
     );
+    frame.render_widget(Paragraph::new(lines).wrap(Wrap { trim: false }), areas[2]);
 }
 
 /// Formats a one-line summary, for when stdout is not a terminal.

@@ -8,7 +8,7 @@ use xds_api::maille::v1::flow::Protocol;
 use xds_api::maille::v1::{Direction, TapEvent, TapFilter};
 use xds_api::traffic::grpc_status_name;
 
-use super::figures::{format_bytes, format_duration};
+use super::format::{format_bytes, format_duration};
 use super::party::PartyView;
 use crate::args::traffic::StatusFilter;
 
@@ -21,6 +21,11 @@ pub(crate) fn add_statuses(filter: &mut TapFilter, statuses: &[StatusFilter]) {
             StatusFilter::Error => filter.failed = true,
         }
     }
+}
+
+/// Returns whether an error is the server's status, rather than a proxy's reason.
+pub(super) fn is_status(error: &str) -> bool {
+    error.starts_with("HTTP ") || error.starts_with("gRPC ")
 }
 
 /// One event. A text that does not apply is empty.
@@ -135,13 +140,17 @@ impl EventView {
         format_duration(Duration::from_secs_f64(self.duration_seconds))
     }
 
+    /// Returns the reason for which a proxy failed or denied it.
+    pub(crate) fn reason(&self) -> Option<&str> {
+        Some(&*self.error).filter(|error| !error.is_empty() && !is_status(error))
+    }
+
     /// Returns the attributes that explain the result, without those that do not apply.
     pub(crate) fn explanation(&self) -> Vec<(&'static str, String)> {
-        let is_status = self.error.starts_with("HTTP ") || self.error.starts_with("gRPC ");
         let when = |applies: bool, text: String| if applies { text } else { String::new() };
         let bytes = |count: u64| when(self.event == "close", format_bytes(count as f64));
         let mut fields = vec![
-            ("reason", when(!is_status, self.error.clone())),
+            ("reason", self.reason().unwrap_or_default().to_owned()),
             ("from", self.client_address.clone()),
             ("tls", when(!self.mtls, "none".to_owned())),
             ("route", self.route.clone()),

@@ -109,7 +109,9 @@ pub(crate) async fn workloads(
 pub(crate) fn notes(response: &TrafficResponse) -> Vec<String> {
     let silent = response.silent_controllers.iter();
     let mut notes: Vec<String> = silent
-        .map(|name| format!("{name} did not respond: the traffic reported to it is missing"))
+        .map(|name| {
+            format!("{name} did not respond: traffic that was reported to it may be missing")
+        })
         .collect();
     if !response.restarted_controllers.is_empty() {
         let names = response.restarted_controllers.join(", ");

@@ -1,24 +1,41 @@
 //! The rates, percentages and percentiles of some traffic. An unknown value is `-` or `null`, never
 //! 0.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Serialize, Serializer};
 use xds_api::maille::v1::{Flow, TrafficRow, TrafficStats};
+use xds_api::traffic::{FIRST_HTTP_STATUS, grpc_status_name, is_error_status};
+
+use super::format::{format_bytes, format_duration, format_rate};
+
+/// The number of errors that a cell lists.
+const MAX_LISTED_ERRORS: usize = 2;
 
 /// Counts, and the time over which they were measured.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Figures {
     pub(crate) stats: TrafficStats,
     pub(crate) measured: Duration,
+    /// The failed and denied requests and connections, by reason. Needs rows that are grouped by it.
+    pub(crate) errors: BTreeMap<String, u64>,
+    /// The successes whose status blames the client, such as `HTTP 404`.
+    pub(crate) client_errors: BTreeMap<String, u64>,
+    /// The count of the row with the most errors, and the Unix time at which those began.
+    onset: Option<(u64, i64)>,
 }
 
 impl From<&TrafficRow> for Figures {
     fn from(row: &TrafficRow) -> Self {
+        let error = row.flow.as_ref().map_or("", |flow| &flow.error);
+        let figures = Self::new(error, row.stats.clone().unwrap_or_default());
+        let count = figures.errors.values().sum();
         Self {
-            stats: row.stats.clone().unwrap_or_default(),
             measured: Duration::from_millis(row.measured_millis),
+            onset: (row.errors_since != 0).then_some((count, row.errors_since)),
+            ..figures
         }
     }
 }
@@ -38,10 +55,122 @@ pub(crate) fn group<'a, K: Ord, I: IntoIterator<Item = K>>(
 }
 
 impl Figures {
+    /// Describes the counts of one flow, whose error is empty for successes.
+    pub(crate) fn new(error: &str, stats: TrafficStats) -> Self {
+        let mut figures = Self::default();
+        // The denials of an Envoy client come without their requests.
+        let count = stats.total().max(stats.total_denied());
+        if error.is_empty() {
+            let statuses = stats
+                .status_counts()
+                .filter(|(code, _)| is_error_status(*code));
+            figures.client_errors = statuses
+                .map(|(code, count)| (status_name(code), count))
+                .collect();
+        } else if count > 0 {
+            figures.errors.insert(error.to_owned(), count);
+        }
+        Self { stats, ..figures }
+    }
+
     /// Adds other traffic of the same window, as [`TrafficRow::merge`] does.
     pub(crate) fn add(&mut self, other: &Self) {
         self.stats.merge(&other.stats);
         self.measured = self.measured.max(other.measured);
+        self.onset = self.onset.max(other.onset);
+        for (sums, counts) in [
+            (&mut self.errors, &other.errors),
+            (&mut self.client_errors, &other.client_errors),
+        ] {
+            for (name, count) in counts {
+                let sum = sums.entry(name.clone()).or_default();
+                *sum = sum.saturating_add(*count);
+            }
+        }
+    }
+
+    /// Returns the Unix time at which the most frequent error began.
+    pub(crate) fn errors_since(&self) -> Option<i64> {
+        self.onset.map(|(_, since)| since)
+    }
+
+    /// Returns the reasons of failures and denials, and then the client errors, most frequent first.
+    pub(crate) fn ranked_errors(&self) -> Vec<(&str, u64)> {
+        let ranked = [&self.errors, &self.client_errors].map(|counts| {
+            let mut counts: Vec<_> = counts
+                .iter()
+                .map(|(name, count)| (&**name, *count))
+                .collect();
+            counts.sort_by_key(|(_, count)| Reverse(*count));
+            counts
+        });
+        ranked.concat()
+    }
+
+    /// Formats the first of [`Self::ranked_errors`].
+    pub(crate) fn error_summary(&self) -> String {
+        let errors = self.ranked_errors();
+        let listed = list_counts(errors.iter().copied().take(MAX_LISTED_ERRORS));
+        match errors.len().saturating_sub(MAX_LISTED_ERRORS) {
+            0 => listed,
+            more => format!("{listed}, {more} more"),
+        }
+    }
+
+    /// Returns the completed requests by status, such as `HTTP 200`.
+    pub(crate) fn statuses(&self) -> impl Iterator<Item = (String, u64)> {
+        self.stats
+            .status_counts()
+            .map(|(code, count)| (status_name(code), count))
+    }
+
+    /// Formats all statuses.
+    pub(crate) fn status_summary(&self) -> String {
+        list_counts(self.statuses())
+    }
+
+    /// Returns the age of the oldest request in flight.
+    pub(crate) fn oldest_in_flight(&self) -> Duration {
+        Duration::from_millis(self.stats.oldest_in_flight_millis)
+    }
+
+    /// Formats the requests in flight, with the age of the oldest if that is notable.
+    pub(crate) fn in_flight(&self) -> String {
+        let count = count_if(self.knows_open_requests(), self.stats.in_flight);
+        match self.oldest_in_flight().as_secs() {
+            0 => count,
+            _ => format!("{count} ({})", format_duration(self.oldest_in_flight())),
+        }
+    }
+
+    /// Formats the open streams.
+    pub(crate) fn streams(&self) -> String {
+        count_if(self.knows_open_requests(), self.stats.streams_open)
+    }
+
+    /// Formats the rate of the bytes of bodies.
+    pub(crate) fn body_rate(&self) -> String {
+        let bytes = self
+            .stats
+            .request_bytes
+            .saturating_add(self.stats.response_bytes);
+        let rate = self.per_second(bytes).filter(|_| bytes > 0);
+        rate.map_or_else(unknown, |rate| format!("{}/s", format_bytes(rate)))
+    }
+
+    /// Returns the number of requests that have not completed.
+    pub(crate) fn open_requests(&self) -> u64 {
+        self.stats.in_flight.saturating_add(self.stats.streams_open)
+    }
+
+    /// Returns whether open requests are reported. Older proxies report neither them nor statuses.
+    fn knows_open_requests(&self) -> bool {
+        self.open_requests() > 0 || self.stats.status_counts().next().is_some()
+    }
+
+    /// Returns whether there were requests, completed or not.
+    pub(crate) fn has_http(&self) -> bool {
+        self.has_requests() || self.open_requests() > 0
     }
 
     /// Returns the rate of one of the counts.
@@ -102,7 +231,7 @@ impl Figures {
 
     /// Formats the number of denied requests and connections.
     pub(crate) fn denied(&self) -> String {
-        let has_traffic = self.has_requests() || self.has_connections();
+        let has_traffic = self.has_http() || self.has_connections();
         count_if(
             has_traffic || self.stats.total_denied() > 0,
             self.stats.total_denied(),
@@ -128,7 +257,7 @@ impl Figures {
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct FiguresView {
+struct FiguresView<'a> {
     requests: u64,
     succeeded: u64,
     failed: u64,
@@ -146,6 +275,13 @@ struct FiguresView {
     client_bytes: u64,
     server_bytes: u64,
     measured_seconds: f64,
+    in_flight: u64,
+    oldest_in_flight_seconds: Option<f64>,
+    streams_open: u64,
+    request_bytes: u64,
+    response_bytes: u64,
+    statuses: BTreeMap<String, u64>,
+    errors: &'a BTreeMap<String, u64>,
 }
 
 impl Serialize for Figures {
@@ -173,8 +309,36 @@ impl Serialize for Figures {
             client_bytes: stats.client_bytes,
             server_bytes: stats.server_bytes,
             measured_seconds: self.measured.as_secs_f64(),
+            in_flight: stats.in_flight,
+            oldest_in_flight_seconds: Some(self.oldest_in_flight().as_secs_f64())
+                .filter(|it| *it > 0.0),
+            streams_open: stats.streams_open,
+            request_bytes: stats.request_bytes,
+            response_bytes: stats.response_bytes,
+            statuses: self.statuses().collect(),
+            errors: &self.errors,
         };
         view.serialize(out)
+    }
+}
+
+/// Names a code of `StatusCounts` as proxies name an error.
+fn status_name(code: u32) -> String {
+    if code < FIRST_HTTP_STATUS {
+        format!("gRPC {}", grpc_status_name(code))
+    } else {
+        format!("HTTP {code}")
+    }
+}
+
+fn list_counts(counts: impl Iterator<Item = (impl std::fmt::Display, u64)>) -> String {
+    let items: Vec<String> = counts
+        .map(|(name, count)| format!("{name} ({count})"))
+        .collect();
+    if items.is_empty() {
+        unknown()
+    } else {
+        items.join(", ")
     }
 }
 
@@ -196,37 +360,6 @@ fn percentage(part: u64, whole: u64) -> String {
     basis_points.map_or_else(unknown, |it| format!("{}.{:02}%", it / 100, it % 100))
 }
 
-/// Formats a rate. Rare traffic does not round to zero.
-pub(crate) fn format_rate(rate: f64) -> String {
-    match rate {
-        0.0 => "0".to_owned(),
-        ..0.05 => "<0.1".to_owned(),
-        ..100.0 => format!("{rate:.1}"),
-        _ => format!("{rate:.0}"),
-    }
-}
-
-/// Formats a duration with two or three significant digits.
-pub(crate) fn format_duration(duration: Duration) -> String {
-    match duration.as_secs_f64() * 1_000.0 {
-        millis @ ..1.0 => format!("{millis:.2}ms"),
-        millis @ ..10.0 => format!("{millis:.1}ms"),
-        millis @ ..1_000.0 => format!("{millis:.0}ms"),
-        millis @ ..100_000.0 => format!("{:.1}s", millis / 1_000.0),
-        millis => format!("{:.0}s", millis / 1_000.0),
-    }
-}
-
-/// Formats a number of bytes in decimal units.
-pub(crate) fn format_bytes(bytes: f64) -> String {
-    match bytes {
-        ..1e3 => format!("{bytes:.0}B"),
-        ..1e6 => format!("{:.1}kB", bytes / 1e3),
-        ..1e9 => format!("{:.1}MB", bytes / 1e6),
-        _ => format!("{:.1}GB", bytes / 1e9),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -242,7 +375,10 @@ mod tests {
                 ..TrafficStats::default()
             };
             let measured = Duration::from_secs(50);
-            let it = Figures { stats, measured };
+            let it = Figures {
+                measured,
+                ..Figures::new("", stats)
+            };
             assert_eq!(
                 [
                     it.success(),

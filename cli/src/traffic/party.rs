@@ -78,6 +78,11 @@ impl PartyView {
         })
     }
 
+    /// Returns `<kind>/<namespace>/<name>`, which is unique.
+    pub(crate) fn key(&self) -> String {
+        format!("{}/{}/{}", self.kind, self.namespace, self.name)
+    }
+
     /// Returns the name without the namespace.
     pub(crate) fn label(&self) -> &str {
         match self.kind.as_str() {

@@ -10,6 +10,25 @@ use xds_api::maille::v1::{Flow, Mesh, Party, TrafficRequest, TrafficRow};
 use super::figures::{Figures, group};
 use super::party::{PartyView, is_meshed};
 
+/// The reasons for which a proxy rejects a request before it knows the method and the path.
+const REJECTION_REASONS: [&str; 5] = [
+    "bad_request",
+    "headers_too_large",
+    "misdirected",
+    "not_http",
+    "uri_too_long",
+];
+/// The other reasons for which a request reaches no server.
+const UNSENT_REASONS: [&str; 7] = [
+    "fault",
+    "invalid_route",
+    "no_backend",
+    "no_destination",
+    "no_endpoint",
+    "no_route",
+    "overloaded",
+];
+
 /// The traffic from one client to one server.
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -38,11 +57,18 @@ pub(crate) enum Security {
 }
 
 impl Security {
-    fn of(flow: &Flow) -> Self {
+    pub(crate) fn of(flow: &Flow) -> Self {
         match PartyView::of(flow.server.as_ref()).kind.as_str() {
             _ if flow.mtls => Self::Mtls,
             _ if is_meshed(flow.server.as_ref()) => Self::Plaintext,
             PartyView::SERVICE => Self::None,
+            _ if UNSENT_REASONS
+                .iter()
+                .chain(&REJECTION_REASONS)
+                .any(|it| *it == flow.error) =>
+            {
+                Self::None
+            }
             _ => Self::UnmeshedServer,
         }
     }
@@ -64,7 +90,7 @@ pub(crate) fn edges_request(window_seconds: u32, granularity: Granularity) -> Tr
         perspective: Perspective::Server.into(),
         clients: granularity.into(),
         servers: granularity.into(),
-        group_by: vec![Dimension::Security.into()],
+        group_by: vec![Dimension::Security.into(), Dimension::Error.into()],
         ..TrafficRequest::default()
     }
 }
@@ -94,43 +120,17 @@ pub(crate) fn edges(rows: &[TrafficRow]) -> Vec<EdgeRow> {
     edges.collect()
 }
 
-/// The requests of one route or operation, with the reasons for their failures.
-#[derive(Debug, Clone, Default, Serialize)]
-pub(crate) struct RouteTraffic {
-    #[serde(flatten)]
-    pub(crate) figures: Figures,
-    /// The number of failed and denied requests, by reason.
-    pub(crate) errors: BTreeMap<String, u64>,
-}
-
-impl RouteTraffic {
-    /// Returns the reasons, most frequent first.
-    pub(crate) fn ranked_errors(&self) -> Vec<(&str, u64)> {
-        let mut errors: Vec<_> = self
-            .errors
-            .iter()
-            .map(|(why, count)| (&**why, *count))
-            .collect();
-        errors.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
-        errors
-    }
-}
-
 /// Sums the requests in rows that are grouped by error. Skips the rows without a key.
 pub(crate) fn route_traffic<K: Ord>(
     rows: &[TrafficRow],
     key: impl Fn(&Flow) -> Option<K>,
-) -> BTreeMap<K, RouteTraffic> {
-    let mut routes: BTreeMap<K, RouteTraffic> = BTreeMap::new();
-    for ((key, error), figures) in group(rows, |flow| Some((key(flow)?, &flow.error))) {
-        // The denials of an Envoy client come without their requests.
-        if figures.has_requests() || figures.stats.denied > 0 {
-            let route = routes.entry(key).or_default();
-            route.figures.add(&figures);
-            if !error.is_empty() {
-                let count = figures.stats.requests.max(figures.stats.denied);
-                route.errors.insert(error.clone(), count);
-            }
+) -> BTreeMap<K, Figures> {
+    let mut routes: BTreeMap<K, Figures> = BTreeMap::new();
+    for ((key, error), figures) in group(rows, |flow| Some((key(flow)?, &*flow.error))) {
+        // The denials and statuses of an Envoy client come without their requests.
+        let is_supplement = figures.stats.denied > 0 || figures.stats.statuses.is_some();
+        if figures.has_http() || is_supplement || REJECTION_REASONS.contains(&error) {
+            routes.entry(key).or_default().add(&figures);
         }
     }
     routes

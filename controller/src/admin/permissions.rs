@@ -1,5 +1,5 @@
 //! The permission that each RPC requires, as a certificate role and as a Kubernetes RBAC rule.
-//! `docs/guides/admin-access.md` documents the same table.
+//! `docs/reference/permissions.md` documents the same table.
 
 use crate::model::Kind;
 use crate::peer_ca::Role;

@@ -33,7 +33,7 @@ pub(super) struct GapRule {
     pub(super) affects: fn(&Mesh, &AnyObject, &Name) -> bool,
 }
 
-pub(super) static GAP_RULES: [GapRule; 23] = [
+pub(super) static GAP_RULES: [GapRule; 24] = [
     GapRule {
         label: "`JWTPolicy`",
         clients: &[OldSidecar],
@@ -234,6 +234,22 @@ pub(super) static GAP_RULES: [GapRule; 23] = [
         consequence: "cannot originate TLS to wildcard hosts, so their requests to them fail",
         detect: |object| detect::kind(object, Kind::BackendTlsPolicy),
         affects: |mesh, object, workload| tls_targets(mesh, object, workload).any(has_wildcard),
+    },
+    GapRule {
+        label: "`MeshSettings.tracing`: `protocol: http`, `headersFrom`, an `ExternalService`",
+        clients: &[Level2Proxy, Envoy],
+        denies: false,
+        consequence: "cannot export to this collector, so they send no spans",
+        detect: |object| match object {
+            AnyObject::MeshSettings(settings) => settings
+                .spec
+                .tracing
+                .as_ref()?
+                .extended_field()
+                .map(str::to_owned),
+            _ => None,
+        },
+        affects: |_, _, _| true,
     },
     GapRule {
         label: "`BackendTLSPolicy`: the option `maille.dev/client-certificate`",

@@ -1,28 +1,70 @@
 //! Detection of a trace collector that cannot receive spans. This is a warning rather than an
 //! error, because a missing collector must not block the other settings, such as strict mTLS.
 
-use crate::model::kinds::AppProtocol;
-use crate::model::{AnyObject, Mesh, Name};
+use crate::model::kinds::trace::{TraceCollector, TraceProtocol};
+use crate::model::kinds::{AppProtocol, TracingSettings};
+use crate::model::{AnyObject, Mesh};
 
 /// Returns the field path and a warning if the object names such a collector.
 pub(super) fn unusable(mesh: &Mesh, object: &AnyObject) -> Option<(String, String)> {
     let AnyObject::MeshSettings(settings) = object else {
         return None;
     };
-    let collector = &settings.spec.tracing.as_ref()?.collector;
-    let service = Name::new(&*collector.namespace, &*collector.name);
-    let number = collector.port;
-    let problem = match mesh.service_port(&service, number) {
-        Some(port) if port.app_protocol.is_none_or(carries_grpc) => return None,
-        Some(_) => format!(
-            "port {number} of Service {service} cannot carry gRPC; set its `appProtocol` to `grpc`"
-        ),
-        None if mesh.service(&service).is_some() => format!(
-            "Service {service} has no port {number}, so spans are lost; use its OTLP/gRPC port"
-        ),
-        None => format!("Service {service} does not exist; spans are lost until it does"),
+    let tracing = settings.spec.tracing.as_ref()?;
+    let collector = collector_problem(mesh, tracing).map(|it| ("spec.tracing.collector", it));
+    let headers = || Some(("spec.tracing.headersFrom", headers_problem(mesh, tracing)?));
+    let (path, problem) = collector.or_else(headers)?;
+    Some((path.to_owned(), problem))
+}
+
+fn collector_problem(mesh: &Mesh, tracing: &TracingSettings) -> Option<String> {
+    let TraceCollector {
+        kind,
+        name,
+        namespace,
+        port: number,
+    } = &tracing.collector;
+    let (service, label) = (
+        tracing.collector.service(),
+        format!("{kind:?} {namespace}/{name}"),
+    );
+    let (transport, value, is_suitable): (_, _, fn(_) -> _) = match tracing.protocol {
+        TraceProtocol::Grpc => ("gRPC", "grpc", carries_grpc),
+        TraceProtocol::Http => ("HTTP", "http", AppProtocol::is_http),
     };
-    Some(("spec.tracing.collector".to_owned(), problem))
+    let external = mesh.external_target(&service, *number);
+    Some(match mesh.service_port(&service, *number) {
+        _ if external.is_some_and(|it| it.spec.exact_hosts().next().is_none()) => {
+            format!(
+                "{label} has no host without a wildcard, so spans are lost; add the collector's"
+            )
+        }
+        Some(port) if port.app_protocol.is_none_or(is_suitable) => return None,
+        Some(_) => format!(
+            "port {number} of {label} cannot carry {transport}; set its `appProtocol` to `{value}`"
+        ),
+        None if mesh.service(&service).is_some() => {
+            format!(
+                "{label} has no port {number}, so spans are lost; use its OTLP/{transport} port"
+            )
+        }
+        None => format!("{label} does not exist; spans are lost until it does"),
+    })
+}
+
+fn headers_problem(mesh: &Mesh, tracing: &TracingSettings) -> Option<String> {
+    let name = tracing.headers_secret()?;
+    let problem = match mesh.secrets().get(&name).map(|entry| &entry.object.spec) {
+        Some(spec) if spec.headers_id().is_some() => return None,
+        Some(spec) => spec
+            .problem
+            .as_deref()
+            .unwrap_or("it needs the key `otlp-headers`, and no certificate"),
+        None => "it does not exist",
+    };
+    Some(format!(
+        "spans are sent without the headers of Secret {name}: {problem}"
+    ))
 }
 
 fn carries_grpc(protocol: AppProtocol) -> bool {

@@ -29,10 +29,26 @@ pub async fn unary<T, F>(
 where
     F: Future<Output = Result<T, Status>>,
 {
-    let calls = raft.unary_links().into_iter().map(|(name, link)| {
-        let call = link.map(&call);
-        async move { (name, finish_within(timeout, call).await) }
-    });
+    unary_to(raft, |_| true, timeout, call).await
+}
+
+/// Like [`unary`], but calls only the members whose names are selected.
+pub async fn unary_to<T, F>(
+    raft: &Raft,
+    is_selected: impl Fn(&str) -> bool,
+    timeout: Duration,
+    call: impl Fn(PeerLink) -> F,
+) -> Vec<PeerResult<T>>
+where
+    F: Future<Output = Result<T, Status>>,
+{
+    let links = raft.unary_links().into_iter();
+    let calls = links
+        .filter(|(name, _)| is_selected(name))
+        .map(|(name, link)| {
+            let call = link.map(&call);
+            async move { (name, finish_within(timeout, call).await) }
+        });
     join_all(calls).await
 }
 

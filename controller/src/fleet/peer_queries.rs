@@ -142,13 +142,7 @@ impl PeerQueryHandler for LocalClients {
     }
 
     async fn traffic(&self, request: TrafficHereRequest) -> Result<TrafficResponse, Status> {
-        let (query, visibility) = (
-            request.request.unwrap_or_default(),
-            Visibility(request.namespaces),
-        );
-        self.traffic
-            .query(query, visibility, request.timeline_end)
-            .await
+        self.traffic.query(request).await
     }
 
     fn tap(&self, request: TapHereRequest) -> Result<PeerTapStream, Status> {

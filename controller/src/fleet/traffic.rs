@@ -4,7 +4,7 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use futures_util::future::join;
+use futures_util::future::{OptionFuture, join};
 use futures_util::stream::{self, BoxStream};
 use tonic::{Code, Status, async_trait};
 use tracing::warn;
@@ -15,7 +15,7 @@ use xds_api::maille::v1::{
 use super::{ClusterClients, fan_out};
 use crate::identity::now;
 use crate::raft::PeerLink;
-use crate::traffic::{Visibility, validate_request};
+use crate::traffic::{TrafficTotals, Visibility, validate_request};
 
 /// Timeout for a peer's part of a query. The longest window of a large mesh takes under a second.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -46,33 +46,28 @@ impl TrafficBackend for ClusterClients {
         request: TrafficRequest,
         visibility: Visibility,
     ) -> Result<TrafficResponse, Status> {
-        let (request, local) = (validate_request(request)?, &self.local.traffic);
-        let timeline_end = timeline_end(now(), local.interval(), request.step_seconds);
-        let call = |mut link: PeerLink| {
-            let request = TrafficHereRequest {
-                envelope: Some(link.envelope),
-                request: Some(request.clone()),
-                namespaces: visibility.0.clone(),
-                timeline_end,
-            };
-            async move { Ok(link.client.traffic_here(request).await?.into_inner()) }
+        let (request, interval) = (validate_request(request)?, self.local.traffic.interval());
+        let mut totals = TrafficTotals::new(&request, interval);
+        let step = request.step_seconds;
+        let mut query = TrafficHereRequest {
+            timeline_end: timeline_end(now(), interval, step),
+            request: Some(request),
+            namespaces: visibility.0,
+            ..TrafficHereRequest::default()
         };
-        let (own, others) = join(
-            local.totals(request.clone(), visibility.clone(), timeline_end),
-            fan_out::unary(&self.raft, QUERY_TIMEOUT, call),
-        )
-        .await;
-        let mut totals = own?;
-        for (controller, response) in others {
-            match response {
-                Ok(response) => totals.add_response(response),
-                Err(status) if status.code() == Code::ResourceExhausted => return Err(status),
-                Err(status) => {
-                    warn!(controller, %status, "cannot get traffic from another controller");
-                    totals.add_unreachable(controller);
-                }
-            }
+        let responses = self.query_members(&query, |_| true, &mut totals).await?;
+        let mut with_copies = Vec::new();
+        for (controller, response) in responses {
+            query.live_tables.push(response.table_id);
+            with_copies.extend(response.has_resent.then_some(controller));
+            totals.add_response(response);
         }
+        // Only now is it known which of the periods that proxies have resent are missing.
+        let has_copies = |name: &str| with_copies.iter().any(|it| it == name);
+        for (_, response) in self.query_members(&query, has_copies, &mut totals).await? {
+            totals.add_response(response);
+        }
+        totals.fill_timeline(query.timeline_end, step);
         totals.finish()
     }
 
@@ -103,6 +98,40 @@ impl TrafficBackend for ClusterClients {
             })
         });
         Ok(stream::select(own, others).boxed())
+    }
+}
+
+impl ClusterClients {
+    /// Returns the responses of the selected controllers, and notes the others' absence in `totals`.
+    async fn query_members(
+        &self,
+        query: &TrafficHereRequest,
+        is_selected: impl Fn(&str) -> bool + Sync,
+        totals: &mut TrafficTotals,
+    ) -> Result<Vec<(String, TrafficResponse)>, Status> {
+        let call = |mut link: PeerLink| {
+            let request = TrafficHereRequest {
+                envelope: Some(link.envelope),
+                ..query.clone()
+            };
+            async move { Ok(link.client.traffic_here(request).await?.into_inner()) }
+        };
+        let own = is_selected(&self.controller).then(|| self.local.traffic.query(query.clone()));
+        let others = fan_out::unary_to(&self.raft, &is_selected, QUERY_TIMEOUT, call);
+        let (own, others) = join(OptionFuture::from(own), others).await;
+        let mut responses =
+            Vec::from_iter(own.transpose()?.map(|it| (self.controller.clone(), it)));
+        for (controller, response) in others {
+            match response {
+                Ok(response) => responses.push((controller, response)),
+                Err(status) if status.code() == Code::ResourceExhausted => return Err(status),
+                Err(status) => {
+                    warn!(controller, %status, "cannot get traffic from another controller");
+                    totals.add_unreachable(controller);
+                }
+            }
+        }
+        Ok(responses)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Sealing of the private keys of Secrets, which are stored within their objects.
+//! Sealing of the private keys and headers of Secrets, which are stored within their objects.
 
 use std::sync::Arc;
 
@@ -23,8 +23,8 @@ impl KeySealer {
         }
     }
 
-    /// Seals a key into its Secret's spec. The same input always gives the same spec. Fails until
-    /// the CA has created the data key.
+    /// Seals a key into its Secret's spec, or headers if that has no certificate. The same input
+    /// always gives the same spec. Fails until the CA has created the data key.
     pub fn seal(
         &self,
         state: &State,
@@ -34,11 +34,16 @@ impl KeySealer {
     ) -> Result<(), SealError> {
         let data_key = self.keyring.data_key(state)?;
         let blob = data_key.seal_inline(&label(secret, spec), key.der())?;
-        spec.sealed_key = STANDARD.encode(blob);
+        let field = if spec.certificate.is_empty() {
+            &mut spec.sealed_headers
+        } else {
+            &mut spec.sealed_key
+        };
+        *field = STANDARD.encode(blob);
         Ok(())
     }
 
-    /// Returns the key of a Secret, in DER.
+    /// Returns the key of a Secret in DER, or its headers.
     pub fn unseal(
         &self,
         state: &State,
@@ -46,7 +51,12 @@ impl KeySealer {
         spec: &SecretSpec,
     ) -> Result<Zeroizing<Vec<u8>>, SealError> {
         let label = label(secret, spec);
-        let Ok(blob) = STANDARD.decode(&spec.sealed_key) else {
+        let sealed = if spec.certificate.is_empty() {
+            &spec.sealed_headers
+        } else {
+            &spec.sealed_key
+        };
+        let Ok(blob) = STANDARD.decode(sealed) else {
             return Err(SealError::Decrypt(label));
         };
         let data_key = self.keyring.data_key(state)?;

@@ -107,7 +107,18 @@ pub(super) fn service(service: &core::Service) -> Option<ObservedObject> {
         key: ObjectKey::new(Kind::Service, name),
         json: object.to_json(),
         source: source(&service.metadata)?,
+        manager: manager(&service.metadata),
     })
+}
+
+/// Returns the field manager of an object's last change, other than to its status.
+pub(super) fn manager(metadata: &ObjectMeta) -> String {
+    let entries = metadata.managed_fields.iter().flatten();
+    let of_spec =
+        entries.filter(|entry| entry.subresource.as_deref().unwrap_or_default().is_empty());
+    let last = of_spec.max_by_key(|entry| &entry.time);
+    last.and_then(|entry| entry.manager.clone())
+        .unwrap_or_default()
 }
 
 /// Returns how many of a Service's ports exceed the limit.

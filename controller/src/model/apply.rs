@@ -25,6 +25,16 @@ impl State {
     ///
     /// A rejected proposal changes only the clock and the response cache.
     pub fn apply(&mut self, log_index: u64, proposal: &Proposal) -> ApplyResult {
+        let before = self.mesh.clone();
+        let result = self.advance(log_index, proposal);
+        if self.mesh.index == log_index {
+            self.changes
+                .record([&before, &self.mesh], proposal, self.time_millis);
+        }
+        result
+    }
+
+    fn advance(&mut self, log_index: u64, proposal: &Proposal) -> ApplyResult {
         self.log_index = log_index;
         self.time_millis = self.time_millis.max(proposal.time_millis);
         self.expire();

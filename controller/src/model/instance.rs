@@ -130,6 +130,13 @@ pub struct EnvoyListeners {
 }
 
 impl Instance {
+    /// Returns whether all its ports are healthy.
+    pub fn is_healthy(&self) -> bool {
+        let listed = self.ports.iter().map(|port| port.health);
+        let mut ports = listed.chain(self.other_ports);
+        ports.all(|health| health == Health::Healthy as i32)
+    }
+
     /// Returns the addresses, in the order in which they were registered.
     pub fn ip_addresses(&self) -> impl Iterator<Item = IpAddr> + '_ {
         self.addresses

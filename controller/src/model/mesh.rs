@@ -273,6 +273,16 @@ impl Mesh {
         self.settings.get(&settings_name())
     }
 
+    /// Returns the Secret that the settings name for the headers of span exports.
+    pub fn trace_headers_secret(&self) -> Option<Name> {
+        self.settings()?
+            .object
+            .spec
+            .tracing
+            .as_ref()?
+            .headers_secret()
+    }
+
     /// Returns all registered instances.
     pub const fn instances(&self) -> &OrdMap<Name, Arc<InstanceEntry>> {
         &self.instances

@@ -6,7 +6,7 @@ use imbl::{OrdMap, OrdSet};
 
 use super::{
     ApplyResult, FIRST_LEVEL, IssuanceRecord, Issuer, K8sSource, Mesh, ObjectKey, SealedSecret,
-    TokenRecord, issuance::IssuanceLog, vip::VipPool,
+    TokenRecord, change_log::ChangeLog, issuance::IssuanceLog, vip::VipPool,
 };
 
 /// The state after one log entry. Cheap to clone.
@@ -34,6 +34,7 @@ pub struct State {
     pub(super) clients: OrdMap<String, Arc<ClientSession>>,
     /// Derived from `clients`, in order of eviction.
     pub(super) clients_by_index: OrdSet<(u64, String)>,
+    pub(super) changes: ChangeLog,
 }
 
 /// A controller of the cluster, as self-reported.
@@ -99,11 +100,17 @@ impl Default for State {
             observed: OrdMap::new(),
             clients: OrdMap::new(),
             clients_by_index: OrdSet::new(),
+            changes: ChangeLog::default(),
         }
     }
 }
 
 impl State {
+    /// Returns the recent changes to the mesh.
+    pub const fn changes(&self) -> &ChangeLog {
+        &self.changes
+    }
+
     /// Returns the index of the last applied log entry.
     pub const fn log_index(&self) -> u64 {
         self.log_index

@@ -3,15 +3,17 @@
 use std::collections::{HashMap, VecDeque};
 
 use xds_api::maille::v1::{Party, TrafficStats};
-use xds_api::traffic::WINDOW_SECONDS;
+use xds_api::traffic::is_error_status;
 
 use super::series::{EncodedSeries, Fold, Series};
 use super::slot::{Millis, Samples, Slot};
 
-/// How long reports are retained.
-pub(super) const RETENTION: Millis = *WINDOW_SECONDS.end() as Millis * 1_000;
 /// More frequent reports share a slot of this length: the usual interval, with a margin.
 const SLOT_LENGTH: Millis = 10_500;
+/// The slots of an archive start with this length.
+const ARCHIVE_SLOT_LENGTH: Millis = 63_000;
+/// Errors after a pause of this length are a new run.
+const ERROR_PAUSE: Millis = 60_000;
 /// The fewest slots that a lack of memory reduces a history to.
 const MIN_SLOTS: usize = 4;
 /// The requests in one report from which a flow is busy, and not one step of a crawl.
@@ -35,12 +37,16 @@ fn folds(stats: &TrafficStats) -> [(usize, Fold); 3] {
     ]
 }
 
+/// The counts of some series over one period.
+pub(super) type Flows = Vec<(Series, TrafficStats)>;
+
 #[derive(Debug, Default)]
 pub(super) struct History {
     /// The workload itself.
     pub(super) party: Party,
     /// The number of its open reporting streams.
     pub(super) streams: u32,
+    is_archive: bool,
     /// The start of the first report and the end of the last.
     reported: Option<(Millis, Millis)>,
     series: HashMap<EncodedSeries, SeriesEntry>,
@@ -53,6 +59,8 @@ pub(super) struct History {
 struct SeriesEntry {
     id: u32,
     last_seen: Millis,
+    /// The start and the end of the last run of periods with errors.
+    errors: Option<(Millis, Millis)>,
 }
 
 /// The part of a history that a query covers.
@@ -66,15 +74,25 @@ pub(super) struct Window {
 }
 
 impl History {
+    /// Creates a history with longer slots, for the periods that have expired in another.
+    pub(super) fn archive() -> Self {
+        Self {
+            is_archive: true,
+            ..Self::default()
+        }
+    }
+
     /// Stores the counts of the period that ends now. Returns the number of flows that lost detail.
     /// Unless `has_capacity`, no new flow gets its own series.
     pub(super) fn record(
         &mut self,
-        flows: Vec<(Series, TrafficStats)>,
+        flows: Flows,
         (start, now): (Millis, Millis),
         has_capacity: bool,
     ) -> u64 {
         let start = self.slots.back().map_or(start, |last| start.max(last.end));
+        // A proxy chooses the times of the periods that it resends.
+        let now = now.max(start);
         self.reported = Some((self.reported.map_or(start, |(first, _)| first), now));
         let (mut samples, mut folded) = (Samples::new(), 0);
         for (mut series, stats) in flows {
@@ -84,15 +102,25 @@ impl History {
                 SeriesEntry {
                     id: self.last_id,
                     last_seen: now,
+                    errors: None,
                 }
             });
             entry.last_seen = now;
+            if has_errors(&stats) {
+                let run = entry.errors.filter(|(_, end)| start - end < ERROR_PAUSE);
+                entry.errors = Some((run.map_or(start, |(since, _)| since), now));
+            }
             samples.entry(entry.id).or_default().merge(&stats);
         }
         if !samples.is_empty() {
             let slot = Slot::new(start, now, samples);
+            let length = if self.is_archive {
+                ARCHIVE_SLOT_LENGTH
+            } else {
+                SLOT_LENGTH
+            };
             match self.slots.back_mut() {
-                Some(last) if now - last.start <= SLOT_LENGTH => last.append(&slot),
+                Some(last) if now - last.start <= length => last.append(&slot),
                 _ => self.slots.push_back(slot),
             }
         }
@@ -113,13 +141,26 @@ impl History {
         is_folded
     }
 
-    /// Evicts what is older than the retention period.
-    pub(super) fn expire(&mut self, now: Millis) {
-        let cutoff = now - RETENTION;
-        self.slots.retain(|slot| slot.end > cutoff);
+    /// Evicts the slots that ended by `cutoff`, and returns each with its start and end.
+    pub(super) fn expire(&mut self, cutoff: Millis) -> Vec<(Flows, (Millis, Millis))> {
+        let count = self.slots.partition_point(|slot| slot.end <= cutoff);
+        if count == 0 {
+            return Vec::new();
+        }
+        let decode = |slot: Slot| {
+            let mut samples = slot.samples();
+            let flows = self.series.iter().filter_map(|(series, entry)| {
+                samples
+                    .remove(&entry.id)
+                    .map(|stats| (series.decode(), stats))
+            });
+            (flows.collect(), (slot.start, slot.end))
+        };
+        let expired = self.slots.drain(..count).map(decode).collect();
         // A slot that ends later may still count a series, if it was merged from older ones.
-        let oldest = self.slots.front().map_or(now, |slot| slot.start);
+        let oldest = self.slots.front().map_or(Millis::MAX, |slot| slot.start);
         self.series.retain(|_, entry| entry.last_seen >= oldest);
+        expired
     }
 
     /// Merges slots until the history takes at most `bytes`. Old slots become the longest.
@@ -147,10 +188,10 @@ impl History {
         self.streams == 0 && self.slots.is_empty()
     }
 
-    pub(super) fn series(&self) -> impl Iterator<Item = (Series, u32)> {
-        self.series
-            .iter()
-            .map(|(series, entry)| (series.decode(), entry.id))
+    /// Returns each series with its ID, and the start of its last run of errors.
+    pub(super) fn series(&self) -> impl Iterator<Item = (Series, u32, Option<Millis>)> {
+        let series = self.series.iter();
+        series.map(|(series, it)| (series.decode(), it.id, it.errors.map(|(since, _)| since)))
     }
 
     pub(super) fn slots(&self) -> impl Iterator<Item = &Slot> {
@@ -182,4 +223,11 @@ impl History {
             current: is_connected.then_some(last),
         })
     }
+}
+
+/// Returns whether anything failed, was denied, or got an error status.
+pub(super) fn has_errors(stats: &TrafficStats) -> bool {
+    stats.total_failed() > 0
+        || stats.total_denied() > 0
+        || stats.status_counts().any(|(code, _)| is_error_status(code))
 }

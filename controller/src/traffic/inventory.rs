@@ -6,7 +6,7 @@ use xds_api::maille::v1::{Party, TrafficSelector, WorkloadSummary, WorkloadsResp
 
 use super::resolve::workload_party;
 use super::view::{Visibility, matches_party};
-use crate::model::{Health, Instance, Mesh, Name};
+use crate::model::{Mesh, Name};
 
 /// Lists the selected workloads, and the Services of the selector's namespace.
 pub fn inventory(
@@ -50,7 +50,7 @@ fn summary(mesh: &Mesh, name: &Name, mut party: Party) -> Option<WorkloadSummary
         Some(instance) if instance.slice_service().is_some() => return None,
         Some(instance) => {
             party.identity.clone_from(&instance.identity);
-            (instance.addresses.clone(), is_healthy(instance))
+            (instance.addresses.clone(), instance.is_healthy())
         }
         None => {
             let addresses = &mesh.workload(name)?.addresses;
@@ -67,11 +67,4 @@ fn summary(mesh: &Mesh, name: &Name, mut party: Party) -> Option<WorkloadSummary
         labels: mesh.merged_labels(name),
         services: Vec::new(),
     })
-}
-
-/// Returns whether all ports of an instance are healthy.
-pub(crate) fn is_healthy(instance: &Instance) -> bool {
-    let listed = instance.ports.iter().map(|port| port.health);
-    let mut ports = listed.chain(instance.other_ports);
-    ports.all(|health| health == Health::Healthy as i32)
 }

@@ -9,11 +9,11 @@ use std::collections::HashMap;
 
 use tonic::Status;
 use xds_api::maille::v1::{Flow, TrafficRequest, TrafficStats};
-use xds_api::traffic::WINDOW_SECONDS;
+use xds_api::traffic::HISTORY_SECONDS;
 
-use super::history::History;
+use super::history::{History, has_errors};
 use super::series::{Series, Share};
-use super::slot::Millis;
+use super::slot::{Millis, Slot};
 use super::table::Clock;
 use super::view::{FlowView, Visibility};
 use crate::model::Mesh;
@@ -21,22 +21,25 @@ use crate::model::Mesh;
 const DEFAULT_WINDOW_SECONDS: u32 = 60;
 /// The length of a slot. A shorter step would repeat its values.
 const MIN_STEP_SECONDS: u32 = 10;
+/// More than a chart has room for.
+const MAX_POINTS: u32 = 1_440;
 
 /// Checks a request, and applies its defaults.
 pub fn validate_request(mut request: TrafficRequest) -> Result<TrafficRequest, Status> {
     if request.window_seconds == 0 {
         request.window_seconds = DEFAULT_WINDOW_SECONDS;
     }
-    if !WINDOW_SECONDS.contains(&request.window_seconds) {
+    if !HISTORY_SECONDS.contains(&request.window_seconds) {
         return Err(Status::invalid_argument(format!(
             "a window of {} s is out of range; use {} s to {} s",
             request.window_seconds,
-            WINDOW_SECONDS.start(),
-            WINDOW_SECONDS.end()
+            HISTORY_SECONDS.start(),
+            HISTORY_SECONDS.end()
         )));
     }
-    if (1..MIN_STEP_SECONDS).contains(&request.step_seconds) {
-        let text = format!("the step is too short; use at least {MIN_STEP_SECONDS} s");
+    let shortest = MIN_STEP_SECONDS.max(request.window_seconds.div_ceil(MAX_POINTS));
+    if (1..shortest).contains(&request.step_seconds) {
+        let text = format!("the step is too short; use at least {shortest} s");
         return Err(Status::invalid_argument(text));
     }
     request.group_by.sort_unstable();
@@ -50,7 +53,7 @@ pub(super) struct Query<'a> {
     request: &'a TrafficRequest,
     visibility: &'a Visibility,
     clock: Clock,
-    /// The times of the timeline, as Unix seconds and on the table's clock.
+    /// The times of the timeline, oldest first, as Unix seconds and on the table's clock.
     points: Vec<(i64, Millis)>,
 }
 
@@ -59,6 +62,7 @@ struct Selected {
     row: Flow,
     share: Share,
     stats: TrafficStats,
+    errors_since: Option<Millis>,
 }
 
 impl<'a> Query<'a> {
@@ -80,7 +84,7 @@ impl<'a> Query<'a> {
             request,
             visibility,
             clock,
-            points: (0..count.unwrap_or(0)).map(point).collect(),
+            points: (0..count.unwrap_or(0)).rev().map(point).collect(),
         }
     }
 
@@ -89,13 +93,13 @@ impl<'a> Query<'a> {
         self.clock.now < self.length()
     }
 
-    fn length(&self) -> Millis {
+    pub(super) fn length(&self) -> Millis {
         Millis::from(self.request.window_seconds) * 1_000
     }
 
     /// Adds one workload's matching traffic to `totals`.
     pub(super) fn add(&self, history: &History, totals: &mut TrafficTotals) {
-        let select = |(series, id)| Some((id, self.select(history, &series)?));
+        let select = |(series, id, since)| Some((id, self.select(history, &series, since)?));
         let mut selected: HashMap<u32, Selected> = history.series().filter_map(select).collect();
         let window = history.window(self.length(), self.clock.interval, self.clock.now);
         let Some(window) = window.filter(|_| !selected.is_empty()) else {
@@ -103,8 +107,7 @@ impl<'a> Query<'a> {
         };
         for slot in history.slots() {
             let is_in_window = slot.end > window.start;
-            let covers = |(_, at): &&(i64, Millis)| slot.start < *at && *at <= slot.end;
-            let mut points = self.points.iter().filter(covers).peekable();
+            let mut points = self.overlaps(slot).peekable();
             if !is_in_window && points.peek().is_none() {
                 continue;
             }
@@ -114,7 +117,7 @@ impl<'a> Query<'a> {
                     continue;
                 };
                 if window.current != Some(slot.end) {
-                    stats.connections_open = 0;
+                    stats.take_gauges();
                 }
                 let stats = take_share(stats, selected.share);
                 if points.peek().is_some() {
@@ -124,18 +127,43 @@ impl<'a> Query<'a> {
                     selected.stats.merge(&stats);
                 }
             }
-            for (time, _) in points {
-                totals.add_rates(*time, &in_slot, slot.end - slot.start);
+            for (time, weight) in points {
+                totals.add_rates(time, &in_slot, weight);
             }
         }
-        for Selected { row, stats, .. } in selected.into_values() {
-            totals.add_counts(row, stats, window.end - window.start);
+        for it in selected.into_values() {
+            let since = it.errors_since.filter(|_| has_errors(&it.stats));
+            let since = since.map(|since| (self.clock.unix_now - (self.clock.now - since)) / 1_000);
+            totals.add_counts(it.row, it.stats, window.end - window.start, since);
         }
     }
 
-    fn select(&self, history: &History, series: &Series) -> Option<Selected> {
+    /// Returns the points whose step overlaps a slot, each with the factor that turns the slot's
+    /// counts into its part of the point's rates.
+    fn overlaps(&self, slot: &Slot) -> impl Iterator<Item = (i64, f64)> {
+        let (start, end) = (slot.start, slot.end.max(slot.start + 1));
+        let step = Millis::from(self.request.step_seconds) * 1_000;
+        let first = self.points.partition_point(|(_, at)| *at <= start);
+        let points = self.points[first..].iter();
+        points
+            .take_while(move |(_, at)| at - step < end)
+            .map(move |&(time, at)| {
+                let overlap = at.min(end) - start.max(at - step);
+                (
+                    time,
+                    overlap as f64 / (end - start) as f64 * 1_000.0 / step as f64,
+                )
+            })
+    }
+
+    fn select(
+        &self,
+        history: &History,
+        series: &Series,
+        errors_since: Option<Millis>,
+    ) -> Option<Selected> {
         let (mesh, request) = (self.mesh, self.request);
-        let share = series.share(request.perspective())?;
+        let share = series.share(request.perspective(), &history.party)?;
         let view = FlowView::new(
             self.visibility,
             &history.party,
@@ -150,6 +178,7 @@ impl<'a> Query<'a> {
             row: group::row_key(request, &view),
             share,
             stats: TrafficStats::default(),
+            errors_since,
         })
     }
 }
@@ -157,9 +186,15 @@ impl<'a> Query<'a> {
 fn take_share(stats: TrafficStats, share: Share) -> TrafficStats {
     match share {
         Share::All => stats,
-        Share::Denials => TrafficStats {
+        Share::Supplement => TrafficStats {
             denied: stats.denied,
             connections_denied: stats.connections_denied,
+            statuses: stats.statuses,
+            in_flight: stats.in_flight,
+            oldest_in_flight_millis: stats.oldest_in_flight_millis,
+            streams_open: stats.streams_open,
+            request_bytes: stats.request_bytes,
+            response_bytes: stats.response_bytes,
             ..TrafficStats::default()
         },
     }

@@ -10,6 +10,8 @@ use xds_api::spiffe::SpiffeId;
 
 use crate::model::{Instance, Mesh, MeshMode, Name, in_namespace};
 
+/// The error of a request to a Service that has been deleted, whose name must remain.
+const NO_DESTINATION: &str = "no_destination";
 /// The number of peers that one stream remembers.
 const MAX_KNOWN_PEERS: usize = 256;
 
@@ -46,7 +48,8 @@ impl FlowResolver {
             let found = exists.then(|| workload_party(mesh, &name));
             // A pod that is addressed directly has its own name in place of a Service's.
             for label in [&mut flow.service, &mut flow.backend] {
-                if service_name(label).is_none_or(|name| mesh.service(&name).is_none()) {
+                let exists = service_name(label).is_some_and(|name| mesh.service(&name).is_some());
+                if !exists && flow.error != NO_DESTINATION {
                     label.clear();
                 }
             }

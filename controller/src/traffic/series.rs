@@ -26,7 +26,7 @@ pub(super) struct EncodedSeries {
 pub(crate) enum Coverage {
     OneEnd,
     BothEnds,
-    /// The client is an Envoy, which reports a denial as a success.
+    /// The client is an Envoy, which reports a denial as a success, and no statuses or bytes.
     BothEndsExceptDenials,
 }
 
@@ -34,15 +34,18 @@ pub(crate) enum Coverage {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Share {
     All,
-    Denials,
+    /// The figures that an Envoy client does not report.
+    Supplement,
 }
 
 /// The steps in which a series loses detail. Its counts are never lost.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fold {
     /// The peer's pod name or address. Its owner and identity remain.
     Peer,
     Operation,
+    /// Both of those, but not the name of an external host.
+    Archive,
     /// All that can have more than a few values.
     Everything,
 }
@@ -67,14 +70,26 @@ impl Series {
         }
     }
 
-    /// Returns what a query from `perspective` counts of this series, if anything.
-    pub(super) fn share(&self, perspective: Perspective) -> Option<Share> {
-        let is_preferred =
-            (perspective == Perspective::Server) == (self.direction == Direction::Inbound);
+    /// Returns what a query from `perspective` counts of this series of `local`, if anything.
+    pub(super) fn share(&self, perspective: Perspective, local: &Party) -> Option<Share> {
+        let is_inbound = self.direction == Direction::Inbound;
+        let client = if is_inbound {
+            self.flow.client.as_ref()
+        } else {
+            Some(local)
+        };
+        let prefers_server = match perspective {
+            Perspective::Server => true,
+            Perspective::Client => false,
+            Perspective::NativeClient => {
+                client.is_some_and(|it| matches!(it.mesh(), api::Mesh::Envoy | api::Mesh::Grpc))
+            }
+        };
+        let is_preferred = prefers_server == is_inbound;
         match self.coverage {
             _ if is_preferred => Some(Share::All),
             Coverage::OneEnd => Some(Share::All),
-            Coverage::BothEndsExceptDenials => Some(Share::Denials),
+            Coverage::BothEndsExceptDenials => Some(Share::Supplement),
             Coverage::BothEnds => None,
         }
     }
@@ -82,12 +97,16 @@ impl Series {
     pub(super) fn fold(&mut self, step: Fold) {
         let flow = &mut self.flow;
         match step {
-            Fold::Peer => {
+            Fold::Peer | Fold::Archive => {
                 for peer in flow.client.iter_mut().chain(&mut flow.server) {
                     peer.address.clear();
-                    if !peer.owner_name.is_empty() || peer.kind() == api::party::Kind::Host {
+                    let is_host = peer.kind() == api::party::Kind::Host;
+                    if !peer.owner_name.is_empty() || (is_host && step == Fold::Peer) {
                         peer.name.clear();
                     }
+                }
+                if step == Fold::Archive {
+                    flow.operation.clear();
                 }
             }
             Fold::Operation => flow.operation.clear(),

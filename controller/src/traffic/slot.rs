@@ -44,7 +44,7 @@ impl Slot {
     pub(super) fn append(&mut self, later: &Self) {
         let mut samples = self.samples();
         for stats in samples.values_mut() {
-            stats.connections_open = 0;
+            stats.take_gauges();
         }
         for (id, stats) in later.samples() {
             samples.entry(id).or_default().merge(&stats);

@@ -2,7 +2,9 @@
 //!
 //! Each history has its own lock, so a long query delays a report by microseconds.
 
+use std::cmp::Reverse;
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
@@ -10,37 +12,49 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::time::Instant;
 use tonic::Status;
-use xds_api::maille::v1::{Party, TrafficStats};
+use xds_api::maille::v1::Party;
 
-use super::history::History;
-use super::series::Series;
+use super::history::Flows;
 use super::slot::Millis;
+use super::workload::WorkloadTraffic;
 use crate::model::Name;
 use crate::telemetry::Metrics;
 
-/// Beyond this size, each history is limited to an equal share of it. Those below their share may
+/// Beyond this size, each recent history is limited to an equal share of it. Those below their share may
 /// still grow, so the table stays under twice the budget.
-const BUDGET_BYTES: usize = 28 << 20;
-/// Includes workloads that have gone within the retention period. The load table has the same
-/// limit.
+const BUDGET_BYTES: usize = 19 << 20;
+/// Each archive is limited to an equal share of this size. If they cannot shrink that far, those of
+/// departed workloads are evicted.
+const ARCHIVE_BUDGET_BYTES: usize = 9 << 20;
+/// An archive of this size has a few hundred slots, which is enough for any chart.
+const MAX_ARCHIVE_BYTES: usize = 256 << 10;
+/// Includes workloads that have gone within the last 15 minutes. The load table has the same limit.
 const MAX_WORKLOADS: usize = 16_384;
 /// A proxy counts through an outage of the control plane, and then reports one long period.
 const MAX_PERIOD: Millis = 7 * 24 * 3_600_000;
 /// The time between searches for expired data.
 const SWEEP_INTERVAL: Millis = 10_000;
+/// A sweep locks the whole table, so it leaves data to its workload's next report for this long.
+const SWEEP_DELAY: Millis = 60_000;
 
 #[derive(Debug)]
 pub(super) struct TrafficTable {
+    /// Random, and never 0.
+    id: u64,
     workloads: Mutex<Workloads>,
     started: Instant,
     interval: Duration,
     bytes: Gauge,
+    /// The part of `bytes` that the archives take.
+    archive_bytes: AtomicI64,
     folded: Counter,
 }
 
 #[derive(Debug, Default)]
 struct Workloads {
-    histories: HashMap<Name, Arc<Mutex<History>>>,
+    histories: HashMap<Name, Arc<Mutex<WorkloadTraffic>>>,
+    /// The number of those that had only an archive at the last sweep.
+    departed: usize,
     last_sweep: Millis,
 }
 
@@ -64,12 +78,18 @@ impl TrafficTable {
             registry.register("traffic_flows_folded", help, folded.clone());
         });
         Self {
+            id: rand::random_range(1..=u64::MAX),
+            archive_bytes: AtomicI64::new(0),
             workloads: Mutex::default(),
             started: Instant::now(),
             interval,
             bytes,
             folded,
         }
+    }
+
+    pub(super) fn id(&self) -> u64 {
+        self.id
     }
 
     pub(super) fn interval(&self) -> Duration {
@@ -85,21 +105,25 @@ impl TrafficTable {
     }
 
     pub(super) fn open(self: &Arc<Self>, workload: &Name) -> Result<Reporter, Status> {
-        let histories = &mut self.swept().histories;
-        if histories.len() >= MAX_WORKLOADS && !histories.contains_key(workload) {
+        let Workloads {
+            histories,
+            departed,
+            ..
+        } = &mut *self.swept();
+        if histories.len() - *departed >= MAX_WORKLOADS && !histories.contains_key(workload) {
             return Err(Status::resource_exhausted(format!(
                 "this controller has reached the limit of {MAX_WORKLOADS} reporting workloads; connect to another controller"
             )));
         }
         let history = histories.entry(workload.clone()).or_default().clone();
-        lock(&history).streams += 1;
+        lock(&history).own.recent.streams += 1;
         Ok(Reporter {
             table: self.clone(),
             history,
         })
     }
 
-    pub(super) fn for_each(&self, mut read: impl FnMut(&History)) {
+    pub(super) fn for_each(&self, mut read: impl FnMut(&WorkloadTraffic)) {
         let histories: Vec<_> = self.swept().histories.values().cloned().collect();
         for history in histories {
             read(&lock(&history));
@@ -111,20 +135,57 @@ impl TrafficTable {
         let (mut workloads, now) = (lock(&self.workloads), millis(self.started.elapsed()));
         if now - workloads.last_sweep >= SWEEP_INTERVAL {
             workloads.last_sweep = now;
-            workloads.histories.retain(|_, history| {
-                let mut history = lock(history);
-                self.change(&mut history, |history| history.expire(now));
-                !history.is_unused()
-            });
+            self.sweep(&mut workloads, now);
         }
         workloads
     }
 
+    fn sweep(&self, workloads: &mut Workloads, now: Millis) {
+        let (_, archive_share) = workloads.shares();
+        let mut departed = Vec::new();
+        for (name, history) in &workloads.histories {
+            let mut history = lock(history);
+            self.change(&mut history, |it| {
+                it.expire(now - SWEEP_DELAY, archive_share)
+            });
+            if !history.is_active() {
+                departed.push((Reverse(history.last_archived()), name.clone()));
+            }
+        }
+        departed.sort_unstable();
+        let is_full = || self.archive_bytes.load(Relaxed) > ARCHIVE_BUDGET_BYTES as i64;
+        while let Some((_, name)) = departed.pop_if(|(last, _)| last.0.is_none() || is_full()) {
+            if let Some(history) = workloads.histories.remove(&name) {
+                self.change(&mut lock(&history), |it| *it = WorkloadTraffic::default());
+            }
+        }
+        workloads.departed = departed.len();
+    }
+
     /// Changes a history, and accounts for its memory.
-    fn change(&self, history: &mut History, change: impl FnOnce(&mut History)) {
+    fn change(&self, history: &mut WorkloadTraffic, change: impl FnOnce(&mut WorkloadTraffic)) {
         let before = history.bytes();
         change(history);
-        self.bytes.inc_by(history.bytes() as i64 - before as i64);
+        let after = history.bytes();
+        let [recent, archive] = [0, 1].map(|tier| after[tier] as i64 - before[tier] as i64);
+        self.bytes.inc_by(recent + archive);
+        self.archive_bytes.fetch_add(archive, Relaxed);
+    }
+
+    fn is_full(&self) -> bool {
+        self.bytes.get() - self.archive_bytes.load(Relaxed) > BUDGET_BYTES as i64
+    }
+}
+
+impl Workloads {
+    /// Returns the size of one workload's recent history in a full table, and that of its archive.
+    fn shares(&self) -> (usize, usize) {
+        let count = self.histories.len();
+        let archive = ARCHIVE_BUDGET_BYTES / count.max(1);
+        (
+            BUDGET_BYTES / (count - self.departed).max(1),
+            archive.min(MAX_ARCHIVE_BYTES),
+        )
     }
 }
 
@@ -133,42 +194,60 @@ impl TrafficTable {
 #[derive(Debug)]
 pub(crate) struct Reporter {
     table: Arc<TrafficTable>,
-    history: Arc<Mutex<History>>,
+    history: Arc<Mutex<WorkloadTraffic>>,
 }
 
 impl Reporter {
     /// Stores the counts of the workload `party` for a period that has just ended.
-    pub(crate) fn record(
+    pub(crate) fn record(&self, party: Party, period: Duration, flows: Flows) {
+        self.store(party, None, (period, Duration::ZERO), flows);
+    }
+
+    /// Stores a copy of a period that ended `age` ago, and that the tables `holders` have received.
+    pub(crate) fn record_copy(
         &self,
         party: Party,
-        period: Duration,
-        flows: Vec<(Series, TrafficStats)>,
+        holders: Vec<u64>,
+        (period, age): (Duration, Duration),
+        flows: Flows,
+    ) {
+        self.store(party, Some(holders), (period, age), flows);
+    }
+
+    fn store(
+        &self,
+        party: Party,
+        holders: Option<Vec<u64>>,
+        (period, age): (Duration, Duration),
+        flows: Flows,
     ) {
         let table = &self.table;
-        let share = BUDGET_BYTES / table.swept().histories.len().max(1);
-        let is_full = table.bytes.get() > BUDGET_BYTES as i64;
+        let ((share, archive_share), is_full) = (table.swept().shares(), table.is_full());
         let mut history = lock(&self.history);
         let now = millis(table.started.elapsed());
         table.change(&mut history, |history| {
-            // A deleted pod's last report must not erase its owner.
-            if party.mesh != 0 || history.party.mesh == 0 {
-                history.party = party;
-            }
+            history.expire(now, archive_share);
+            // A copy is rarely read, so it gets less.
+            let (tiers, share) = match holders {
+                Some(holders) => (history.copy_of(holders), share / 2),
+                None => (&mut history.own, share),
+            };
+            tiers.set_party(party);
             if is_full {
-                history.shrink(share, now);
+                tiers.recent.shrink(share, now);
             }
-            let has_capacity = !is_full || history.bytes() <= share;
-            let start = now - millis(period).min(MAX_PERIOD);
-            table
-                .folded
-                .inc_by(history.record(flows, (start, now), has_capacity));
+            let has_capacity = !is_full || tiers.recent.bytes() <= share;
+            let end = now - millis(age).min(MAX_PERIOD);
+            let start = end - millis(period).min(MAX_PERIOD);
+            let folded = tiers.recent.record(flows, (start, end), has_capacity);
+            table.folded.inc_by(folded);
         });
     }
 }
 
 impl Drop for Reporter {
     fn drop(&mut self) {
-        lock(&self.history).streams -= 1;
+        lock(&self.history).own.recent.streams -= 1;
     }
 }
 

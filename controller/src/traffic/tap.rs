@@ -167,12 +167,18 @@ impl TapSession {
         flow: &Flow,
     ) -> Option<Flow> {
         let view = FlowView::new(&self.visibility, workload, direction, flow)?;
-        let is_match = self
-            .request
-            .from
-            .iter()
-            .all(|from| view.is_from(mesh, from))
-            && self.request.to.iter().all(|to| view.is_to(mesh, to));
+        // An older proxy ignores this part of the filter.
+        let mut filter = self.request.filter.iter();
+        // A workload may serve several Services, on different ports.
+        let service = self.request.target.iter().filter(|it| it.kind == SERVICE && !it.name.is_empty());
+        let service = service.filter(|_| direction == Direction::Inbound);
+        let is_match = filter.all(|it| it.error.is_empty() || it.error == flow.error)
+            && self
+                .request
+                .from
+                .iter()
+                .all(|from| view.is_from(mesh, from))
+            && service.chain(&self.request.to).all(|to| view.is_to(mesh, to));
         is_match.then(|| view.to_flow())
     }
 }

@@ -1,6 +1,7 @@
 //! Tests of the pure parts: histories are filled with reports, and queried at a given time.
 #![allow(clippy::unwrap_used)]
 
+mod archive;
 mod counting;
 mod limits;
 mod resolution;

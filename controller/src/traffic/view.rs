@@ -134,8 +134,17 @@ impl<'a> FlowView<'a> {
             self.direction == Direction::Inbound
                 && !selector.name.is_empty()
                 && matches_party(mesh, selector, self.server)
+                && self.is_at_port_of(mesh, &selector.name)
         };
         is_selected(self.service) || is_selected(self.backend) || is_endpoint()
+    }
+
+    /// Returns whether the flow's port is unknown, or a target port of the server's `service`.
+    fn is_at_port_of(&self, mesh: &Mesh, service: &str) -> bool {
+        let name = |name: &str| Name::new(&*self.server.namespace, name);
+        let ports = mesh.service(&name(service)).into_iter().flat_map(|it| &it.ports);
+        let mut targets = ports.filter_map(|port| mesh.target_port(&name(&self.server.name), port));
+        self.flow.port == 0 || targets.any(|port| u32::from(port) == self.flow.port)
     }
 }
 

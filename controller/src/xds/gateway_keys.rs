@@ -1,6 +1,6 @@
-//! The `GatewayKeys` service, from which proxies fetch the private keys of their Gateway, or of the
-//! client certificates for their external services. It authenticates as xDS does, and decrypts a
-//! key only for the duration of a response.
+//! The `GatewayKeys` service, from which proxies fetch the private keys of their Gateway, those of the
+//! client certificates for their external services, and the headers for the trace collector. It
+//! authenticates as xDS does, and decrypts a key only for the duration of a response.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -60,13 +60,14 @@ impl GatewayKeyService {
         let mut keys = BTreeMap::new();
         for certificate in certificates {
             let (name, secret) = (&certificate.name, certificate.spec());
-            if keys.contains_key(&secret.key_id) {
+            let id = fetch_id(certificate);
+            if keys.contains_key(&id) {
                 continue;
             }
             match self.sealer.unseal(state, name, secret) {
                 Ok(key) => {
                     // The owner zeroes the key when the response is dropped.
-                    keys.insert(secret.key_id.clone(), Bytes::from_owner(key));
+                    keys.insert(id, Bytes::from_owner(key));
                 }
                 Err(error) => warn!(secret = %name, %error, "cannot decrypt a gateway's key"),
             }
@@ -117,12 +118,27 @@ pub(super) fn requested_certificates(
     for mesh in std::iter::once(mesh).chain(rollout.map(|it| it.mesh())) {
         if request.gateway.is_empty() {
             found.extend(client_certificates(mesh, client));
+            found.extend(trace_headers(mesh));
         } else if let Some(resolved) = resolve(mesh, &gateway) {
             found.extend(resolved.certificates().cloned());
         }
     }
-    found.retain(|it| requested.contains(it.spec().key_id.as_str()));
+    found.retain(|it| requested.contains(fetch_id(it).as_str()));
     Ok(found)
+}
+
+/// Returns the ID under which proxies ask for the sealed part of a Secret.
+fn fetch_id(secret: &Certificate) -> String {
+    let spec = secret.spec();
+    spec.headers_id().unwrap_or_else(|| spec.key_id.clone())
+}
+
+/// Returns the Secret with the headers of span exports. One with a private key is never returned.
+fn trace_headers(mesh: &Mesh) -> Option<Certificate> {
+    let name = mesh.trace_headers_secret()?;
+    let secret = mesh.secrets().get(&name)?.clone();
+    secret.object.spec.headers_id()?;
+    Some(Certificate { name, secret })
 }
 
 /// Returns the client certificates of the external services that apply to a client's namespace, or

@@ -321,7 +321,7 @@ fn diff_keys(older: &Mesh, newer: &Mesh) -> Invalidation {
     Invalidation::Keys(keys)
 }
 
-/// Returns whether an object is an external service, or configures TLS origination.
+/// Returns whether an object is an external service, or has credentials for one.
 fn affects_origination(meshes: &[&Mesh; 2], key: &ObjectKey) -> bool {
     match key.kind() {
         Kind::ExternalService | Kind::BackendTlsPolicy => true,
@@ -331,8 +331,9 @@ fn affects_origination(meshes: &[&Mesh; 2], key: &ObjectKey) -> bool {
                 .any(|reference| reference.name == key.name.name)
         }),
         Kind::Secret => meshes.iter().any(|mesh| {
-            in_namespace(mesh.backend_tls_policies(), &key.name.namespace)
-                .any(|(_, entry)| entry.object.client_secret().as_ref() == Some(&key.name))
+            mesh.trace_headers_secret().as_ref() == Some(&key.name)
+                || in_namespace(mesh.backend_tls_policies(), &key.name.namespace)
+                    .any(|(_, entry)| entry.object.client_secret().as_ref() == Some(&key.name))
         }),
         _ => false,
     }

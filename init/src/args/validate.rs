@@ -73,7 +73,7 @@ impl Args {
         {
             warnings.push(format!(
                 "applications on this host cannot resolve mesh names: they query systemd-resolved (`resolve` in {NSSWITCH_CONF}), \
-                 not the name servers in {}. See docs/guides/install-hosts.md",
+                 not the name servers in {}. See docs/reference/hosts.md",
                 self.resolv_conf.display()
             ));
         }

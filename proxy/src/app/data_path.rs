@@ -226,7 +226,8 @@ impl DataPath {
                 continue;
             };
             let shared = self.worker_context(workload, drain);
-            let exporting = SpanExporter::new(shared, workload.locality()).run(receiver);
+            let dns = Arc::new(HostResolver::new(dns_upstreams(&self.config)));
+            let exporting = SpanExporter::new(shared, workload.locality(), dns).run(receiver);
             workload.tasks.spawn_vital("span export", exporting);
         }
     }

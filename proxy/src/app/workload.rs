@@ -103,6 +103,9 @@ impl RunningWorkload {
             handover: handover.clone(),
         };
         let xds = xds::start(settings, identity.clone(), publish, tasks);
+        let traffic = TrafficMonitor::default();
+        let observed = traffic.clone();
+        metrics.observe_activity(move || observed.activity());
         Ok(Self {
             addresses: watch::Sender::new(config.workload.addresses.clone()),
             config,
@@ -110,7 +113,7 @@ impl RunningWorkload {
             identity,
             xds,
             metrics: metrics.clone(),
-            traffic: TrafficMonitor::default(),
+            traffic,
             limiter: RateLimiter::default(),
             handover,
             tasks: tasks.clone(),

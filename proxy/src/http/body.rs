@@ -2,6 +2,7 @@
 
 pub(super) mod replay;
 pub(super) mod tee;
+mod embedded_status;
 pub(super) mod guard;
 pub(super) mod revocation;
 
@@ -11,6 +12,8 @@ use super::h1::{Incoming, ReadError};
 use super::headers::strip_xfcc;
 use crate::filter::FORWARDED_FOR;
 use crate::http1::FIELD_NAMES;
+use crate::record::Record;
+use crate::traffic::TrafficMonitor;
 use crate::transport::{RecvBody, StreamLease, strip_mesh_headers};
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -81,6 +84,8 @@ pub struct Body {
     guard: Option<Box<ResponseGuard>>,
     /// Counts the bytes read.
     counter: Option<Counter>,
+    /// Counts the bytes read for the request's flow.
+    flow_counter: Option<Counter>,
     /// Set if the body comes from or goes to a gateway's client.
     watch: Option<BodyWatch>,
     /// Set if policies have admitted the body's request.
@@ -256,6 +261,12 @@ impl Body {
         self.counter = Some(counter.clone());
     }
 
+    /// Counts the request of this body as in flight, and the body's bytes as they are read.
+    pub fn track(&mut self, record: &mut Record, traffic: &TrafficMonitor) {
+        let group = traffic.send(record).filter(|_| !self.is_end_stream());
+        self.flow_counter = group.map(|group| group.client_bytes.clone());
+    }
+
     /// Reports the body's progress to `watch`, and keeps the mesh's fields out of its trailers.
     pub fn set_watch(&mut self, watch: BodyWatch) {
         self.watch = Some(watch);
@@ -333,6 +344,7 @@ impl From<Source> for Body {
             clears_trailers: false,
             guard: None,
             counter: None,
+            flow_counter: None,
             watch: None,
             revocation: None,
         }
@@ -367,8 +379,10 @@ impl http_body::Body for Body {
         if let Some(guard) = &mut self.guard {
             guard.on_frame(frame.as_ref());
         }
-        if let (Some(counter), Some(Ok(frame))) = (&self.counter, &frame) {
-            counter.inc_by(data_len(frame));
+        if let Some(Ok(frame)) = &frame {
+            for counter in self.counter.iter().chain(&self.flow_counter) {
+                counter.inc_by(data_len(frame));
+            }
         }
         let trailers = match &frame {
             Some(Err(error)) if self.is_grpc => error.grpc_trailers(),

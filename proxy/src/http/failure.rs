@@ -251,16 +251,25 @@ impl Failure {
         self.describe().0
     }
 
-    /// Returns whether a response is another sidecar's report of this failure.
-    pub fn is_reported_in(self, headers: &HeaderMap) -> bool {
-        headers
-            .get(ERROR_HEADER)
-            .is_some_and(|name| name == self.name())
-    }
-
-    /// Returns whether a response is another sidecar's report that the request has no valid token.
-    pub fn is_unauthenticated_in(headers: &HeaderMap) -> bool {
-        Self::Unauthenticated(TokenError::Missing).is_reported_in(headers)
+    /// Returns the name of the failure that a server's sidecar reports in a response. An application
+    /// may also relay the header of its own failed request, so the names of outbound failures do
+    /// not count.
+    pub fn reported_by_server(headers: &HeaderMap) -> Option<&'static str> {
+        let reported = headers.get(ERROR_HEADER)?;
+        let inbound = [
+            Self::Denied,
+            Self::Unauthenticated(TokenError::Missing),
+            Self::RateLimited(0),
+            Self::OutOfCapacity,
+            Self::BadRequest,
+            Self::HeadersTooLarge,
+            Self::UriTooLong,
+            Self::BadResponse,
+        ];
+        inbound
+            .map(Self::name)
+            .into_iter()
+            .find(|name| reported == name)
     }
 
     /// Returns the HTTP status.

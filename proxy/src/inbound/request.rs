@@ -199,6 +199,7 @@ impl InboundCaller {
         let mut response = match self.filters.on_request(&mut head, &mut context) {
             Ok(()) => {
                 record.attempts = 1;
+                body.track(record, &self.inbound.shared.traffic);
                 let application = application(view, &mut head.version).ok_or(Failure::Connect)?;
                 // The number of waiting requests is limited at their source.
                 let sending = application.exchange(Request::from_parts(head, body), || Ok(()));

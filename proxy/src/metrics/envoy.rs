@@ -1,8 +1,8 @@
 //! Translates Envoy's statistics into Maille's metric families and labels.
 //!
 //! Stat names contain the names that the control plane gives to filters and clusters.
-//! `docs/guides/envoy.md` lists the mapping. A label that Envoy does not distinguish is `other`, as
-//! in a full family. Stats that are not in the table are omitted.
+//! `docs/reference/metrics.md` lists the mapping. A label that Envoy does not distinguish is
+//! `other`, as in a full family. Stats that are not in the table are omitted.
 
 mod stat_name;
 #[cfg(test)]

@@ -81,6 +81,11 @@ label_sets! {
         direction: Direction, service: String, route: String, backend: String, peer: String, status: &'static str
     } folds { service, route, backend, peer }
 
+    pub(super) ErrorStatusLabels { direction: Direction, service: String, route: String, http_status: u16 }
+        folds { service, route }
+
+    pub(super) ServiceLabels { direction: Direction, service: String } folds { service }
+
     pub(super) GrpcLabels {
         direction: Direction, service: String, route: String, backend: String, peer: String, grpc_status: u32
     } folds { service, route, backend, peer }

@@ -1,7 +1,7 @@
 //! Request metrics of one route or port. Each status counter is looked up once, then only
 //! incremented.
 
-use super::labels::{GrpcLabels, LatencyLabels, StatusLabels};
+use super::labels::{ErrorStatusLabels, GrpcLabels, LatencyLabels, StatusLabels};
 use super::latency::LatencyHistogram;
 use super::{Metrics, RequestLabels};
 use http::StatusCode;
@@ -41,6 +41,9 @@ impl RequestMetrics {
         let class = class.filter(|class| *class < CLASSES.len()).unwrap_or(0);
         let counter = self.classes[class].get_or_init(|| self.class_counter(class));
         counter.inc();
+        if let Some(status) = status.filter(|status| status.as_u16() >= 400) {
+            self.error_status_counter(status).inc();
+        }
         let latency = self.latency.get_or_init(|| self.histogram());
         latency.observe(duration, 1);
     }
@@ -71,6 +74,19 @@ impl RequestMetrics {
         };
         let families = &self.metrics.families;
         families.requests.get(&labels, self.metrics.workload())
+    }
+
+    fn error_status_counter(&self, status: StatusCode) -> Arc<Counter> {
+        let labels = ErrorStatusLabels {
+            direction: self.labels.direction,
+            service: self.labels.service.clone(),
+            route: self.labels.route.clone(),
+            http_status: status.as_u16(),
+        };
+        let families = &self.metrics.families;
+        families
+            .error_statuses
+            .get(&labels, self.metrics.workload())
     }
 
     fn grpc_counter(&self, status: usize) -> Arc<Counter> {

@@ -6,7 +6,7 @@ use super::listeners::{Binding, BoundListener};
 use crate::balance::hash;
 use crate::detect::{DetectedProtocol, HEAD_START, detect_protocol, read_client_hello};
 use crate::filter::ClientIp;
-use crate::http::{Body, Failure, Handler, ResponseStyle, strip_hop_by_hop, strip_xfcc};
+use crate::http::{Body, Failure, Handler, strip_hop_by_hop, strip_xfcc};
 use crate::metrics::Direction;
 use crate::record::Party;
 use crate::router::{ClientInfo, OpaqueError, UpstreamConnection};
@@ -52,6 +52,14 @@ impl OutboundConnection {
         Some(current)
     }
 
+    /// Returns the binding of the last request, even if the destination was removed since.
+    fn last_binding(&self) -> Arc<Binding> {
+        self.last
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+    }
+
     /// Like [`Self::binding`], but resolves a missing destination again. It may have been evicted
     /// because more destinations are in use than a proxy can subscribe to.
     async fn binding_or_resolve(&self) -> Option<Arc<Binding>> {
@@ -68,9 +76,9 @@ impl Handler for OutboundConnection {
     async fn handle(&self, mut request: Request<Body>) -> Result<Response<Body>, Reason> {
         let started = Instant::now();
         let Some(binding) = self.binding_or_resolve().await else {
-            self.count_rejection(Failure::NoDestination);
+            let (router, last) = (&self.outbound.router, self.last_binding());
             let mut response =
-                Failure::NoDestination.response(ResponseStyle::from_request(&request));
+                router.fail(&last.listener.destination, &request, Failure::NoDestination);
             // A recreated service has a new address, which the client resolves when it reconnects.
             let headers = response.headers_mut();
             headers.insert(CONNECTION, HeaderValue::from_static("close"));
@@ -89,10 +97,8 @@ impl Handler for OutboundConnection {
     }
 
     fn count_rejection(&self, failure: Failure) {
-        let binding = self.binding();
-        let service = binding
-            .as_ref()
-            .map_or("", |it| &it.listener.destination.name);
+        let binding = self.last_binding();
+        let service = &binding.listener.destination.name;
         let shared = &self.outbound.shared;
         shared.record_rejection(Direction::Outbound, service, failure.name());
     }

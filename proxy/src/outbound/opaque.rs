@@ -29,6 +29,10 @@ impl Outbound {
                     "no route matches the TLS server name (SNI)",
                 )
             };
+            // A client that sent nothing was only checking whether the port is open.
+            if failure == Failure::NotHttp && stream.buffered().is_empty() {
+                return stream.reset();
+            }
             if self.should_log(&destination.name) {
                 let service = &*destination.name;
                 tracing::info!(service, "rejected an outbound connection: {text}");

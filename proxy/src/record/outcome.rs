@@ -62,9 +62,7 @@ impl Record {
     pub fn outcome(&self) -> Outcome {
         use OutcomeReason::{GrpcStatus, Proxy, Status};
         let is_request = self.kind != RecordKind::Connection;
-        match self.reason {
-            _ if self.is_denied_by_server => Outcome::Denied(Proxy(DENIED)),
-            _ if self.is_rate_limited_by_server => Outcome::Denied(Proxy(RATE_LIMITED)),
+        match self.server_reason.map(EndReason::Failed).or(self.reason) {
             Some(EndReason::Plaintext) => Outcome::Denied(Proxy("plaintext")),
             Some(EndReason::Revoked) => Outcome::Denied(Proxy(DENIED)),
             Some(EndReason::Failed(name)) if DENIALS.contains(&name) => {

@@ -7,7 +7,7 @@ use super::{ClientInfo, Router};
 use crate::balance::{AttemptOutcome, CircuitPermit, EndpointLease};
 use crate::http::TunnelError;
 use crate::metrics::ConnectionGuard;
-use crate::record::Record;
+use crate::record::{DENIED, Record};
 use crate::tcp::Stream;
 use tokio::time::Instant;
 
@@ -75,7 +75,7 @@ impl Router {
                 }
                 // Every endpoint would deny the connection by the same policy.
                 Err(error @ OpaqueError::Tunnel(TunnelError::Denied(_))) => {
-                    record.is_denied_by_server = true;
+                    record.server_reason = Some(DENIED);
                     return Err(error);
                 }
                 Err(error) => error,

@@ -142,6 +142,11 @@ impl EndpointClient {
         }
     }
 
+    /// Returns whether requests go to a native sidecar, of any release.
+    pub(super) fn is_native_sidecar(&self) -> bool {
+        matches!(self.transport, EndpointTransport::Mesh { .. }) && self.backend_tls().is_none()
+    }
+
     /// Returns whether the endpoint was last reached at a sidecar that reports its inbound traffic.
     pub(super) fn reports_traffic(&self) -> bool {
         matches!(&self.transport, EndpointTransport::Mesh { peer, .. } if peer.is_current_sidecar())

@@ -25,6 +25,7 @@ impl RequestSender<'_> {
         }
         if let Some(delay) = faults.delay.filter(|_| is_sampled(faults.delay_percent)) {
             self.count_fault(faults, "delay");
+            self.router.shared.traffic.send(record);
             if self.times_out_during(delay, limits.timeout).await {
                 record.unsent_attempt();
                 return Some(Failure::Injected(InjectedFailure::Timeout));

@@ -85,6 +85,24 @@ impl Router {
         self.route_recorded(destination, client, request)
     }
 
+    /// Records a request that cannot be routed, and returns its error response.
+    pub fn fail(
+        &self,
+        destination: &Destination,
+        request: &Request<Body>,
+        failure: Failure,
+    ) -> Response<Body> {
+        let style = ResponseStyle::from_request(request);
+        let record = Record::new(
+            self.direction,
+            style.record_kind(),
+            destination.name.clone(),
+        );
+        let mut recorder = Recorder::request(record, &destination.unrouted, &self.shared.traffic);
+        recorder.inspect(request);
+        ResponseGuard::new(recorder).fail(failure, style)
+    }
+
     /// Applies the selected route to a request.
     pub async fn route_recorded(
         &self,
@@ -202,10 +220,7 @@ impl Forwarding<'_> {
         } = self.sender;
         // The timeout covers only the handshake of an upgrade such as WebSocket.
         let is_upgraded = upgrade.is_some_and(|upgrade| upgrade.is_accepted_by(response.status()));
-        recorder.record.is_denied_by_server = Failure::Denied.is_reported_in(response.headers())
-            || Failure::is_unauthenticated_in(response.headers());
-        recorder.record.is_rate_limited_by_server =
-            Failure::RateLimited(0).is_reported_in(response.headers());
+        recorder.record.server_reason = Failure::reported_by_server(response.headers());
         strip_response_hop_by_hop(&mut response);
         for filters in [&backend.filters, &forward.filters, &self.route.filters] {
             filters.on_response(response.headers_mut(), &self.context);

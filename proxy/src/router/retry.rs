@@ -164,6 +164,9 @@ impl RequestSender<'_> {
             };
             let lease = self.pick(auth, tried).ok_or(Failure::NoEndpoint)?;
             record.attempt(&lease.state.endpoint);
+            // The first attempt at an endpoint has yet to learn which release it runs.
+            record.is_reported_by_server = lease.state.data.is_native_sidecar();
+            request.body_mut().track(record, &router.shared.traffic);
             request = start_attempt_span(record, request);
             let sending = send_attempt(cluster, lease, request, auth, limits, Some(original));
             let (mut result, attempt) = sending.await;

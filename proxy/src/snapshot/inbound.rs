@@ -185,6 +185,12 @@ pub struct TracingConfig {
     pub sampled_per_million: u32,
     /// The OpenTelemetry resource attributes, such as `service.name`.
     pub resource: BTreeMap<String, String>,
+    /// The authority of an export.
+    pub authority: String,
+    /// The path for OTLP/HTTP, or `None` for OTLP/gRPC.
+    pub http_path: Option<String>,
+    /// The ID of the headers that an export needs, which are fetched like a private key.
+    pub headers_id: Option<String>,
 }
 
 /// The workload's own listener resource.

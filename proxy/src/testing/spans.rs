@@ -9,6 +9,9 @@ use xds_api::opentelemetry::proto::trace::v1::Span;
 /// Returns a config that samples every request, with the fixture's service as the collector.
 pub(crate) fn tracing_config() -> TracingConfig {
     TracingConfig {
+        authority: "collector.test".to_owned(),
+        http_path: None,
+        headers_id: None,
         collector: OUT.into(),
         sampled_per_million: MILLION,
         resource: [("service.name".to_owned(), "web".to_owned())].into(),

@@ -3,27 +3,7 @@
 use super::attributes::SpanAttributes;
 use crate::metrics::is_grpc_server_error;
 use http::StatusCode;
-
-/// The names of the gRPC statuses, by number.
-const GRPC_STATUSES: [&str; 17] = [
-    "OK",
-    "CANCELLED",
-    "UNKNOWN",
-    "INVALID_ARGUMENT",
-    "DEADLINE_EXCEEDED",
-    "NOT_FOUND",
-    "ALREADY_EXISTS",
-    "PERMISSION_DENIED",
-    "RESOURCE_EXHAUSTED",
-    "FAILED_PRECONDITION",
-    "ABORTED",
-    "OUT_OF_RANGE",
-    "UNIMPLEMENTED",
-    "INTERNAL",
-    "UNAVAILABLE",
-    "DATA_LOSS",
-    "UNAUTHENTICATED",
-];
+use xds_api::traffic::grpc_status_name;
 
 /// How a request or one of its attempts ended.
 #[derive(Debug, Clone, Copy, Default)]
@@ -69,10 +49,4 @@ impl SpanOutcome {
         let named: Option<&str> = reason.or(grpc.map(grpc_status_name));
         named.or(http.map(StatusCode::as_str))
     }
-}
-
-fn grpc_status_name(status: u32) -> &'static str {
-    // gRPC treats an undefined code as UNKNOWN.
-    let name = GRPC_STATUSES.get(status as usize);
-    name.copied().unwrap_or("UNKNOWN")
 }

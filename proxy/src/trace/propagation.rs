@@ -18,7 +18,7 @@ fn extract(headers: &HeaderMap) -> Option<ReceivedContext> {
 /// Writes a context in the format in which its trace arrived.
 pub(super) fn inject(context: &SpanContext, headers: &mut HeaderMap) {
     match context.format {
-        ContextFormat::W3c { is_random } => w3c::inject(context, is_random, headers),
+        ContextFormat::W3c { .. } => w3c::inject(context, headers),
         ContextFormat::B3Single => b3::inject_single(context, headers),
         ContextFormat::B3Multi => b3::inject_multi(context, headers),
     }

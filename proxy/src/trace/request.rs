@@ -6,6 +6,7 @@ use super::id::{SpanId, TraceId};
 use super::outcome::SpanOutcome;
 use super::propagation::{MILLION, inject, sample};
 use super::queue::SpanQueue;
+use super::w3c;
 use crate::snapshot::TracingConfig;
 use http::HeaderMap;
 use http::request::Parts;
@@ -14,6 +15,10 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use tokio::time::Instant;
 use xds_api::opentelemetry::proto::trace::v1::{Span, Status, span::SpanKind, status::StatusCode};
+
+/// The span flags that say whether the parent is known to be remote, and that it is.
+const HAS_IS_REMOTE: u32 = 0x100;
+const IS_REMOTE: u32 = 0x200;
 
 /// The side of a request that a proxy traces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,6 +67,7 @@ pub struct RequestTrace {
     role: SpanRole,
     /// The span that covers the whole request.
     context: SpanContext,
+    trace_state: String,
     name: String,
     /// The attributes that all spans of the request share.
     attributes: SpanAttributes,
@@ -112,6 +118,7 @@ impl RequestTrace {
             queue: queue.clone(),
             role,
             context,
+            trace_state: w3c::state(&context, &head.headers),
             name,
             attributes,
             server_target,
@@ -232,7 +239,13 @@ impl RequestTrace {
         mut attributes: SpanAttributes,
     ) {
         let is_error = outcome.describe(kind == SpanKind::Server, &mut attributes);
+        let is_remote = context
+            .parent_id
+            .is_some_and(|it| it != self.context.span_id);
+        let remote = if is_remote { IS_REMOTE } else { 0 };
         self.queue.push(Span {
+            trace_state: self.trace_state.clone(),
+            flags: u32::from(w3c::flags(context)) | HAS_IS_REMOTE | remote,
             trace_id: context.trace_id.to_bytes(),
             span_id: context.span_id.to_bytes(),
             parent_span_id: context.parent_id.map(SpanId::to_bytes).unwrap_or_default(),

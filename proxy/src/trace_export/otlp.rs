@@ -1,13 +1,16 @@
-//! The request and the response of OTLP's `Export` RPC.
+//! The request and the response of an export, in OTLP/gRPC and in OTLP/HTTP with protobuf.
 
-use crate::http::{Body, BodyError, grpc_status};
+use crate::http::{Body, BodyError, ERROR_HEADER, grpc_status};
 use crate::snapshot::TracingConfig;
 use crate::trace::{TRACEPARENT, string_attribute};
 use bytes::{BufMut, Bytes};
-use http::header::{CONTENT_TYPE, TE, USER_AGENT};
-use http::{Request, Response, StatusCode, Version};
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HOST, RETRY_AFTER, TE, USER_AGENT};
+use http::{HeaderMap, Request, Response, StatusCode, Version};
 use http_body_util::BodyExt;
+use jiff::Timestamp;
+use jiff::fmt::rfc2822;
 use prost::Message;
+use std::time::Duration;
 use xds_api::opentelemetry::proto::collector::trace::v1::{
     ExportTraceServiceRequest, ExportTraceServiceResponse,
 };
@@ -35,16 +38,29 @@ pub(super) enum ExportError {
     NoService,
     #[error("no controller has resolved the Service")]
     Unresolved,
-    #[error("the port is opaque; set its appProtocol to grpc")]
+    #[error("the port is opaque; set its appProtocol to grpc or http")]
     OpaquePort,
+    #[error("no controller has sent the headers of `tracing.headersFrom` yet")]
+    NoHeaders,
     #[error("the Service's name is not a valid host: {0}")]
     Request(#[from] http::Error),
     #[error("the export timed out")]
     Timeout,
     #[error("{0}")]
     Interrupted(#[from] BodyError),
-    #[error("the response has HTTP status {0} and no gRPC status; use the OTLP/gRPC port")]
+    #[error(
+        "the response has HTTP status {0} and no gRPC status; use the OTLP/gRPC port, or set `protocol: http`"
+    )]
     NotGrpc(StatusCode),
+    #[error("the response is a web page; check the collector's port, and `tracing.path`")]
+    WebPage,
+    #[error("HTTP status {status}{reason}")]
+    HttpStatus {
+        status: StatusCode,
+        /// A proxy's reason in parentheses, or nothing.
+        reason: String,
+        retry_after: Duration,
+    },
     #[error("gRPC status {status}: {message}")]
     Status { status: u32, message: String },
     #[error("the collector rejected spans: {message:?}")]
@@ -56,10 +72,20 @@ impl ExportError {
     /// process the spans.
     pub(super) fn is_transient(&self) -> bool {
         match self {
-            Self::Unresolved | Self::Interrupted(_) => true,
+            Self::Unresolved | Self::NoHeaders | Self::Interrupted(_) => true,
             Self::Status { status, .. } => RETRYABLE_STATUSES.contains(status),
-            Self::NotGrpc(status) => matches!(status.as_u16(), 429 | 502..=504),
+            Self::NotGrpc(status) | Self::HttpStatus { status, .. } => {
+                matches!(status.as_u16(), 429 | 502..=504)
+            }
             _ => false,
+        }
+    }
+
+    /// Returns the delay that the collector has asked for.
+    pub(super) fn retry_after(&self) -> Duration {
+        match self {
+            Self::HttpStatus { retry_after, .. } => *retry_after,
+            _ => Duration::ZERO,
         }
     }
 
@@ -70,12 +96,6 @@ impl ExportError {
             _ => batch,
         }
     }
-}
-
-/// Returns the collector as `<service>.<namespace>:<port>`.
-pub(super) fn authority(config: &TracingConfig) -> &str {
-    let listener: &str = &config.collector;
-    listener.strip_prefix("out/").unwrap_or(listener)
 }
 
 /// Builds the request that exports `spans`.
@@ -100,13 +120,26 @@ pub(super) fn request(
             }],
         }],
     };
-    let request = Request::post(format!("http://{}{EXPORT_PATH}", authority(config)))
-        .version(Version::HTTP_2)
-        .header(CONTENT_TYPE, "application/grpc")
-        .header(TE, "trailers")
+    let request = Request::post("/")
         .header(USER_AGENT, PRODUCER)
         .header(TRACEPARENT, EXPORT_TRACEPARENT);
-    Ok(request.body(Body::full(frame(&message)))?)
+    let (request, body) = if let Some(path) = &config.http_path {
+        let body = Bytes::from(message.encode_to_vec());
+        let request = request
+            .uri(path)
+            .header(HOST, &config.authority)
+            .header(CONTENT_TYPE, "application/x-protobuf")
+            .header(CONTENT_LENGTH, body.len());
+        (request, body)
+    } else {
+        let request = request
+            .uri(format!("http://{}{EXPORT_PATH}", config.authority))
+            .version(Version::HTTP_2)
+            .header(CONTENT_TYPE, "application/grpc")
+            .header(TE, "trailers");
+        (request, frame(&message))
+    };
+    Ok(request.body(Body::full(body))?)
 }
 
 /// Encodes an uncompressed gRPC message.
@@ -120,7 +153,10 @@ pub(super) fn frame(message: &impl Message) -> Bytes {
 }
 
 /// Reads the response to its end, and fails unless the collector accepted all spans.
-pub(super) async fn read_response(response: Response<Body>) -> Result<(), ExportError> {
+pub(super) async fn read_response(
+    config: &TracingConfig,
+    response: Response<Body>,
+) -> Result<(), ExportError> {
     let (head, mut body) = response.into_parts();
     // An RPC that fails at once has its status in the headers.
     let (mut trailers, mut content) = (head.headers, Vec::<u8>::new());
@@ -133,9 +169,13 @@ pub(super) async fn read_response(response: Response<Body>) -> Result<(), Export
             trailers = received;
         }
     }
+    if config.http_path.is_some() {
+        check_http_status(head.status, &trailers)?;
+        return check_partial_success(&content);
+    }
     match grpc_status(&trailers) {
         None => Err(ExportError::NotGrpc(head.status)),
-        Some(0) => check_partial_success(&content),
+        Some(0) => check_partial_success(content.get(PREFIX_BYTES..).unwrap_or_default()),
         Some(status) => {
             let message = trailers.get("grpc-message");
             let message = message.and_then(|value| value.to_str().ok());
@@ -145,9 +185,31 @@ pub(super) async fn read_response(response: Response<Body>) -> Result<(), Export
     }
 }
 
+fn check_http_status(status: StatusCode, headers: &HeaderMap) -> Result<(), ExportError> {
+    let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
+    if status.is_success() {
+        let is_page = text(CONTENT_TYPE).is_some_and(|it| it.starts_with("text/html"));
+        return if is_page { Err(ExportError::WebPage) } else { Ok(()) };
+    }
+    let delay = text(RETRY_AFTER).and_then(|text| retry_delay(text, Timestamp::now()));
+    Err(ExportError::HttpStatus {
+        status,
+        reason: text(ERROR_HEADER).map_or_else(String::new, |name| format!(" ({name})")),
+        retry_after: delay.unwrap_or_default(),
+    })
+}
+
+/// Parses `Retry-After`, which has seconds or a date (RFC 9110, section 10.2.3).
+pub(super) fn retry_delay(text: &str, now: Timestamp) -> Option<Duration> {
+    let until_date = || {
+        let date = rfc2822::DateTimeParser::new().parse_timestamp(text).ok()?;
+        date.duration_since(now).try_into().ok()
+    };
+    text.parse().ok().map(Duration::from_secs).or_else(until_date)
+}
+
 /// Fails if the response reports rejected spans. An unreadable response reports none.
-fn check_partial_success(framed: &[u8]) -> Result<(), ExportError> {
-    let encoded = framed.get(PREFIX_BYTES..).unwrap_or_default();
+fn check_partial_success(encoded: &[u8]) -> Result<(), ExportError> {
     let response = ExportTraceServiceResponse::decode(encoded).unwrap_or_default();
     let partial = response.partial_success.unwrap_or_default();
     match usize::try_from(partial.rejected_spans) {

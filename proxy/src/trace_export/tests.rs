@@ -59,7 +59,7 @@ async fn export(collector: SocketAddr, protocol: Protocol, spans: usize) -> Test
         queue.push(Span::default());
     }
     proxy.tasks.stopping().cancel();
-    let exporter = SpanExporter::new(proxy.shared.clone(), Locality::default());
+    let exporter = SpanExporter::new(proxy.shared.clone(), Locality::default(), Arc::default());
     let exporting = timeout(TEST_TIMEOUT, exporter.export_all(receiver));
     exporting.await.unwrap();
     proxy
@@ -109,7 +109,7 @@ async fn an_unavailable_collector_gets_the_batch_again() {
     );
     let proxy = TestProxy::new(&Authority::new(), "web", snapshot);
     proxy.enable_tracing();
-    let exporter = SpanExporter::new(proxy.shared.clone(), Locality::default());
+    let exporter = SpanExporter::new(proxy.shared.clone(), Locality::default(), Arc::default());
     let receiving = async {
         [
             exports.recv().await.unwrap().1,
@@ -120,4 +120,14 @@ async fn an_unavailable_collector_gets_the_batch_again() {
         () = exporter.export_batch(vec![Span::default()]) => panic!("the batch was discarded"),
         [first, second] = receiving => assert_eq!(first, second),
     }
+}
+
+#[test]
+fn retry_after_has_seconds_or_a_date() {
+    let now = "2026-01-05T08:00:00Z".parse().unwrap();
+    let seconds = |text| super::otlp::retry_delay(text, now).map(|it| it.as_secs());
+    assert_eq!(seconds("7"), Some(7));
+    assert_eq!(seconds("Mon, 05 Jan 2026 08:00:10 GMT"), Some(10));
+    assert_eq!(seconds("Mon, 05 Jan 2026 07:00:00 GMT"), None);
+    assert_eq!(seconds("soon"), None);
 }

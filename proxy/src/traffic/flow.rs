@@ -16,18 +16,18 @@ const DEFAULT_ROUTE: &str = "default";
 /// the table copies them.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct FlowKey<S = Box<str>> {
-    direction: Direction,
-    kind: RecordKind,
+    pub(super) direction: Direction,
+    pub(super) kind: RecordKind,
     outcome: Outcome,
     is_mtls: bool,
     is_reported_by_server: bool,
-    identity: Option<S>,
+    pub(super) identity: Option<S>,
     address: Option<IpAddr>,
     workload: Option<(S, S)>,
     host: Option<S>,
     port: u16,
-    service: Option<S>,
-    backend: Option<S>,
+    pub(super) service: Option<S>,
+    pub(super) backend: Option<S>,
     route: Option<S>,
     operation: Option<S>,
     policy: Option<S>,
@@ -36,12 +36,16 @@ pub(super) struct FlowKey<S = Box<str>> {
 
 impl<'a> FlowKey<&'a str> {
     pub(super) fn new(record: &'a Record) -> Self {
+        Self::with_outcome(record, record.outcome())
+    }
+
+    pub(super) fn with_outcome(record: &'a Record, outcome: Outcome) -> Self {
         let (peer, is_outbound) = (record.peer(), record.direction == Direction::Outbound);
         let workload = record.server_workload.as_ref();
         Self {
             direction: record.direction,
             kind: record.kind,
-            outcome: record.outcome(),
+            outcome,
             is_mtls: peer.identity.is_some(),
             is_reported_by_server: record.is_reported_by_server,
             identity: peer.identity.as_deref(),

@@ -1,11 +1,12 @@
 //! The counts of each flow since the last report. A full table merges flows, so totals stay exact.
 
 use super::flow::FlowKey;
-use crate::record::{Outcome, Record, RecordKind};
+use super::open::OpenTraffic;
+use crate::metrics::{Direction, ServiceActivity};
+use crate::record::{InFlight, Outcome, Record, RecordKind};
 use hashbrown::HashMap;
-use prometheus_client::metrics::counter::Counter;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use tokio::time::Instant;
 use xds_api::maille::v1::TrafficStats;
 
 /// Beyond this many flows, new ones lose their path and plaintext address, so that a scan cannot
@@ -15,26 +16,25 @@ pub(super) const MAX_DETAILED_FLOWS: usize = 512;
 const MAX_FAILING_FLOWS: usize = 768;
 /// Beyond this many, new flows lose all names. The table then holds about half a megabyte.
 pub(super) const MAX_NAMED_FLOWS: usize = 1_024;
-
-/// The byte counters that the open connections of one flow share.
-#[derive(Debug, Default)]
-pub struct ConnectionBytes {
-    /// Bytes from the client.
-    pub client: Counter,
-    /// Bytes from the server.
-    pub server: Counter,
-}
+/// Beyond this many services, new ones share the label `other`. The metrics fold at 1,000.
+const MAX_SERVICES: usize = 900;
 
 /// Every request hashes its key, so the hash function is a fast one. The limits above bound the
 /// cost of collisions.
 #[derive(Debug, Default)]
-pub(super) struct FlowTable(HashMap<FlowKey, FlowCounts, foldhash::fast::RandomState>);
+pub(super) struct FlowTable {
+    flows: HashMap<FlowKey, FlowCounts, foldhash::fast::RandomState>,
+    /// The body bytes of earlier periods, for the metrics.
+    totals: ServiceTotals,
+}
+
+/// Counts by direction and `service` label.
+type ServiceTotals = HashMap<(Direction, Arc<str>), TrafficStats, foldhash::fast::RandomState>;
 
 #[derive(Debug, Default)]
 struct FlowCounts {
     stats: TrafficStats,
-    /// Each open connection holds a reference.
-    bytes: Option<Arc<ConnectionBytes>>,
+    open: Option<OpenTraffic>,
 }
 
 impl FlowTable {
@@ -57,32 +57,66 @@ impl FlowTable {
                 .latency
                 .get_or_insert_default()
                 .observe(record.duration);
+            if let Some(code) = record.status_code() {
+                stats.statuses.get_or_insert_default().add(code, 1);
+            }
         }
     }
 
-    /// Counts a connection, which stays open until the result is dropped.
-    pub(super) fn open(&mut self, record: &Record) -> Arc<ConnectionBytes> {
-        let counts = self.entry(FlowKey::new(record));
-        counts.stats.connections += 1;
-        counts.bytes.get_or_insert_default().clone()
+    /// Counts a request or connection as open until the result is dropped.
+    pub(super) fn open(&mut self, record: &Record) -> InFlight {
+        let is_connection = record.kind == RecordKind::Connection;
+        let counts = self.entry(FlowKey::with_outcome(record, Outcome::Success));
+        counts.stats.connections += u64::from(is_connection);
+        let new = || OpenTraffic::new(record.service.clone(), is_connection);
+        counts.open.get_or_insert_with(new).join(record.started)
     }
 
-    /// Returns and resets the counts. Only flows with open connections remain.
+    /// Returns and resets the counts. Only flows with open requests or connections remain.
     pub(super) fn take(&mut self) -> Vec<(FlowKey, TrafficStats)> {
-        let mut taken = Vec::with_capacity(self.0.len());
-        for (key, FlowCounts { mut stats, bytes }) in std::mem::take(&mut self.0) {
-            if let Some(bytes) = bytes {
-                // Read before the bytes, so that a connection that closes meanwhile loses none.
-                stats.connections_open = Arc::strong_count(&bytes) as u64 - 1;
-                stats.client_bytes = bytes.client.inner().swap(0, Relaxed);
-                stats.server_bytes = bytes.server.inner().swap(0, Relaxed);
-                if stats.connections_open > 0 {
-                    self.0.entry(key.clone()).or_default().bytes = Some(bytes);
+        let (mut taken, now) = (Vec::with_capacity(self.flows.len()), Instant::now());
+        for (key, FlowCounts { mut stats, open }) in std::mem::take(&mut self.flows) {
+            if let Some(mut open) = open {
+                let mut current = open.stats(now);
+                stats.merge(&current);
+                current.take_gauges();
+                add_requests(&mut self.totals, &key, &open.service, &current);
+                if let Some(open) = open.reset() {
+                    self.flows.entry(key.clone()).or_default().open = Some(open);
                 }
             }
-            taken.push((key, stats));
+            if stats != TrafficStats::default() {
+                taken.push((key, stats));
+            }
         }
         taken
+    }
+
+    /// Returns the flows that have open requests, with only those figures.
+    pub(super) fn open_requests(&mut self) -> Vec<(FlowKey, TrafficStats)> {
+        let now = Instant::now();
+        let open = self.flows.iter_mut().filter_map(|(key, counts)| {
+            let gauges = counts.open.as_mut()?.stats(now).take_gauges();
+            (gauges.in_flight + gauges.streams_open > 0).then(|| (key.clone(), gauges))
+        });
+        open.collect()
+    }
+
+    /// Returns the open requests and all body bytes of each service that has had requests.
+    pub(super) fn activity(&mut self) -> Vec<ServiceActivity> {
+        let (mut totals, now) = (self.totals.clone(), Instant::now());
+        for (key, counts) in &mut self.flows {
+            if let Some(open) = &mut counts.open {
+                let stats = open.stats(now);
+                add_requests(&mut totals, key, &open.service, &stats);
+            }
+        }
+        let activity = |((direction, service), stats)| ServiceActivity {
+            direction,
+            service,
+            stats,
+        };
+        totals.into_iter().map(activity).collect()
     }
 
     fn entry(&mut self, mut key: FlowKey<&str>) -> &mut FlowCounts {
@@ -90,12 +124,29 @@ impl FlowTable {
             Outcome::Failed(_) => MAX_FAILING_FLOWS,
             Outcome::Success | Outcome::Denied(_) => MAX_DETAILED_FLOWS,
         };
-        if self.0.len() >= limit && !self.0.contains_key(&key) {
+        if self.flows.len() >= limit && !self.flows.contains_key(&key) {
             key.drop_details();
-            if self.0.len() >= MAX_NAMED_FLOWS && !self.0.contains_key(&key) {
+            if self.flows.len() >= MAX_NAMED_FLOWS && !self.flows.contains_key(&key) {
                 key.drop_names();
             }
         }
-        self.0.entry_ref(&key).or_default()
+        self.flows.entry_ref(&key).or_default()
     }
+}
+
+/// Adds the figures of a flow to those of its service, unless it is one of connections.
+fn add_requests(
+    totals: &mut ServiceTotals,
+    flow: &FlowKey,
+    service: &Arc<str>,
+    stats: &TrafficStats,
+) {
+    if flow.kind == RecordKind::Connection {
+        return;
+    }
+    let mut key = (flow.direction, service.clone());
+    if totals.len() >= MAX_SERVICES && !totals.contains_key(&key) {
+        key.1 = "other".into();
+    }
+    totals.entry(key).or_default().merge(stats);
 }

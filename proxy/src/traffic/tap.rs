@@ -1,6 +1,7 @@
 //! Taps: filters that apply when a request completes, and a bounded buffer of what they match.
 
 use super::event::event;
+use super::flow::FlowKey;
 use super::table::FlowTable;
 use super::{TrafficMonitor, flow, lock};
 use crate::metrics::Direction;
@@ -9,7 +10,7 @@ use crate::snapshot::Pattern;
 use prost::Message;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-use xds_api::maille::v1::{self as api, ProxyTap, TapFilter, TapReport};
+use xds_api::maille::v1::{self as api, ProxyTap, TapFilter, TapReport, TrafficStats};
 use xds_api::traffic::MAX_TAP_EVENTS_PER_SECOND;
 
 /// The interval between the reports of a tap.
@@ -50,8 +51,11 @@ impl ActiveTaps {
 
     /// Returns what the taps have matched since the last call, and confirms new taps.
     pub fn take_reports(&mut self) -> Vec<TapReport> {
+        let open = lock(&self.0.0.flows).open_requests();
         let mut taps = lock(&self.0.0.taps);
-        taps.iter_mut().filter_map(Tap::take_report).collect()
+        taps.iter_mut()
+            .filter_map(|tap| tap.take_report(&open))
+            .collect()
     }
 }
 
@@ -106,23 +110,23 @@ impl Tap {
         let details = record.details.as_deref()?;
         let filter = self.config.filter.as_ref();
         let passes = filter.is_none_or(|filter| matches_filter(filter, record, details));
-        (passes && self.matches_peer(record)).then_some(details)
+        (passes && self.matches_peer(&FlowKey::new(record))).then_some(details)
     }
 
-    fn matches_peer(&self, record: &Record) -> bool {
+    fn matches_peer(&self, flow: &FlowKey<&str>) -> bool {
         let is_direction = match self.config.direction() {
             api::Direction::Unspecified => true,
-            api::Direction::Inbound => record.direction == Direction::Inbound,
-            api::Direction::Outbound => record.direction == Direction::Outbound,
+            api::Direction::Inbound => flow.direction == Direction::Inbound,
+            api::Direction::Outbound => flow.direction == Direction::Outbound,
         };
-        let identity = record.peer().identity.as_deref().unwrap_or_default();
+        let identity = flow.identity.unwrap_or_default();
         let service = &self.config.service;
         let is_service = |name: &str| name.rsplit_once(':').is_some_and(|(it, _)| it == service);
         is_direction
             && (self.peers.is_empty() || self.peers.iter().any(|peer| peer.matches(identity)))
             && (service.is_empty()
-                || is_service(&record.service)
-                || record.backend.as_deref().is_some_and(is_service))
+                || flow.service.is_some_and(is_service)
+                || flow.backend.is_some_and(is_service))
     }
 
     /// Buffers an event. Only a report makes room again, which is the rate limit.
@@ -144,12 +148,25 @@ impl Tap {
         self.events.push(event);
     }
 
-    fn take_report(&mut self) -> Option<TapReport> {
+    fn take_report(&mut self, open: &[(FlowKey, TrafficStats)]) -> Option<TapReport> {
         self.buffered_bytes = 0;
+        let mut counts = self.counts.take();
+        // A filter applies to completed requests.
+        let is_unfiltered = self
+            .config
+            .filter
+            .iter()
+            .all(|it| *it == TapFilter::default());
+        if self.config.count && is_unfiltered {
+            let matching = open
+                .iter()
+                .filter(|(key, _)| self.matches_peer(&key.convert()));
+            counts.extend(matching.cloned());
+        }
         let report = TapReport {
             id: self.config.id,
             events: std::mem::take(&mut self.events),
-            counts: self.counts.take().into_iter().map(flow::to_proto).collect(),
+            counts: counts.into_iter().map(flow::to_proto).collect(),
             dropped: std::mem::take(&mut self.dropped),
         };
         let is_first = !std::mem::replace(&mut self.is_confirmed, true);
@@ -167,6 +184,7 @@ fn matches_filter(filter: &TapFilter, record: &Record, details: &RecordDetails) 
         && path.unwrap_or_default().starts_with(&filter.path_prefix)
         && record.duration >= Duration::from_micros(filter.min_duration_micros)
         && (!filter.denied || matches!(record.outcome(), Outcome::Denied(_)))
+        && (filter.error.is_empty() || flow::text(record.outcome().reason()) == filter.error)
         && matches_status(filter, record)
 }
 

@@ -1,5 +1,6 @@
-//! Fetches the private keys of the client certificates that external clusters name. They are stored
-//! beside the workload's own key, so that a sidecar can restart while the controllers are down.
+//! Fetches the private keys of the client certificates that external clusters name, and the headers
+//! of span exports. They are stored beside the workload's own key, so that a sidecar can restart
+//! while the controllers are down.
 
 use super::gateway::load_key;
 use super::workload::WorkloadInfo;
@@ -9,7 +10,7 @@ use crate::files::{self, FileError, FileFormat};
 use crate::identity::Identity;
 use crate::snapshot::Snapshot;
 use crate::telemetry::describe;
-use crate::tls::ClientKeys;
+use crate::tls::{ClientKey, ClientKeys};
 use bytes::Bytes;
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +22,7 @@ use tokio::task::spawn_blocking;
 use tracing::{debug, warn};
 use xds_api::maille::v1::gateway_keys_client::GatewayKeysClient;
 use xds_api::maille::v1::{FetchKeysRequest, FetchKeysResponse};
+use xds_api::otlp::{HEADERS_ID_PREFIX, parse_headers};
 
 /// The file in the data directory. Its body is a `FetchKeysResponse`.
 const FILE_NAME: &str = "client-keys";
@@ -120,7 +122,14 @@ impl ClientKeyFetcher {
     /// Parses the keys off the thread that serves traffic, and makes them available.
     async fn publish(&self, keys: EncodedKeys) {
         let parsing = spawn_blocking(move || {
-            let parse = |(id, der): (String, Bytes)| Some((id.clone(), load_key(&id, &der).1?));
+            let parse = |(id, bytes): (String, Bytes)| {
+                let key = if id.starts_with(HEADERS_ID_PREFIX) {
+                    ClientKey::Headers(parse_headers(&bytes).ok()?)
+                } else {
+                    ClientKey::Private(load_key(&id, &bytes).1?)
+                };
+                Some((id, key))
+            };
             keys.into_iter().filter_map(parse).collect()
         });
         if let Ok(parsed) = parsing.await {
@@ -146,7 +155,13 @@ fn key_ids(snapshot: &Snapshot) -> Option<BTreeSet<String>> {
     let clusters = snapshot.clusters.values();
     let settings = clusters.filter_map(|cluster| cluster.external.as_ref()?.tls.as_ref());
     let certificates = settings.filter_map(|tls| tls.client_certificate.as_ref());
-    Some(certificates.map(|it| it.key_id.to_string()).collect())
+    let headers = snapshot.tracing().and_then(|it| it.headers_id.clone());
+    Some(
+        certificates
+            .map(|it| it.key_id.to_string())
+            .chain(headers)
+            .collect(),
+    )
 }
 
 fn read(path: &Path) -> EncodedKeys {

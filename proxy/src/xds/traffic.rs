@@ -1,9 +1,12 @@
 //! The traffic reporting stream: sends statistics and tapped requests, and receives the taps to
 //! run.
 
+mod history;
+
 use super::lrs::INTERVAL_BOUNDS;
 use super::stream::{OPEN_TIMEOUT, XdsStreamError, expect_response, send_report};
 use crate::traffic::{ActiveTaps, TAP_INTERVAL, TrafficMonitor};
+use history::ReportHistory;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -23,6 +26,7 @@ pub(super) struct TrafficReporter {
     monitor: TrafficMonitor,
     /// When the counts were last collected.
     last_report: Instant,
+    history: ReportHistory,
 }
 
 impl TrafficReporter {
@@ -30,6 +34,7 @@ impl TrafficReporter {
         Self {
             monitor,
             last_report: Instant::now(),
+            history: ReportHistory::default(),
         }
     }
 
@@ -62,6 +67,8 @@ impl TrafficReporter {
         let mut taps = ActiveTaps::new(self.monitor.clone());
         let mut interval = INTERVAL_BOUNDS.1;
         let mut last_tap_report = Instant::now();
+        // Known from the first config, which the controller sends at once.
+        let mut table = None;
         loop {
             let mut report = TrafficReport::default();
             tokio::select! {
@@ -70,8 +77,19 @@ impl TrafficReporter {
                     interval = Duration::from_millis(config.interval_millis)
                         .clamp(INTERVAL_BOUNDS.0, INTERVAL_BOUNDS.1);
                     taps.replace(config.taps);
+                    if table.replace(config.table_id).is_none() {
+                        let resent = self.history.resend(config.table_id, Instant::now());
+                        report.resent = if config.table_id == 0 { Vec::new() } else { resent };
+                    }
+                    self.history.acknowledge(config.table_id, config.acknowledged);
                 }
-                () = sleep_until(self.last_report + interval) => report.period = Some(self.period()),
+                () = sleep_until(self.last_report + interval), if table.is_some() => {
+                    let period = report.period.insert(self.period());
+                    // No query could tell whether a table without an id still has the period.
+                    if table != Some(0) {
+                        self.history.push(period, self.last_report);
+                    }
+                }
                 () = sleep_until(last_tap_report + TAP_INTERVAL), if !taps.is_empty() => {
                     last_tap_report = Instant::now();
                     report.taps = taps.take_reports();
@@ -79,13 +97,14 @@ impl TrafficReporter {
                 () = stopping.cancelled() => break,
             }
             if report != TrafficReport::default() {
+                report.sequence = self.history.sequence();
                 send_report(&reports, report).await?;
             }
         }
         let last = TrafficReport {
-            node: None,
             period: Some(self.period()),
             taps: taps.take_reports(),
+            ..TrafficReport::default()
         };
         send_report(&reports, last).await?;
         drop(reports);

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use xds_api::maille::v1::flow::Protocol;
 use xds_api::maille::v1::{
-    Direction, Flow, LatencyHistogram, ObservedFlow, Party, TrafficPeriod, TrafficReport,
-    TrafficStats,
+    Direction, Flow, LatencyHistogram, ObservedFlow, Party, StatusCounts, TrafficPeriod,
+    TrafficReport, TrafficStats,
 };
 
 use super::graph::{CallEdge, CallGraph, EdgeKind, PORT, hash};
@@ -127,6 +127,17 @@ fn outcomes(edge: &CallEdge, end: Duration, period: Duration) -> Vec<(&'static s
         failed,
         denied,
         latency: Some(log_normal(median, requests)),
+        statuses: Some(StatusCounts {
+            codes: vec![if failed > 0 {
+                503
+            } else if denied > 0 {
+                403
+            } else {
+                200
+            }],
+            counts: vec![requests],
+        }),
+        response_bytes: requests * 1_500,
         ..TrafficStats::default()
     };
     match edge.kind {

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use maille_tests::binaries::Binaries;
+use maille_tests::binaries::{Binaries, repository};
 use maille_tests::cluster::Cluster;
 use maille_tests::gateway::{GATEWAY, TestAuthority, gateway_spec, https_listener, listener};
 use maille_tests::mesh::{HOST, NAMESPACE, object};
@@ -53,6 +53,16 @@ async fn every_yaml_example_is_valid() -> anyhow::Result<()> {
         }
     }
     ensure!(checked > 0, "no page has an example");
+    let files = std::fs::read_dir(repository("docs/examples"))?.flatten();
+    let files: Vec<_> = files
+        .map(|file| file.path().display().to_string())
+        .filter(|path| path.ends_with(".yaml"))
+        .collect();
+    ensure!(files.len() >= 5, "{files:?}");
+    for path in files {
+        let output = cluster.cli(&["apply", "--dry-run", "-f", &path]).await?;
+        errors.extend((output.code != Some(0)).then(|| format!("{path}: {output:?}")));
+    }
     ensure!(errors.is_empty(), "{}", errors.join("\n"));
     Ok(())
 }

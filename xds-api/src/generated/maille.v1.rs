@@ -1376,7 +1376,7 @@ impl ::prost::Name for Inbound {
 /// The distributed tracing settings of a workload.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Tracing {
-    /// The Service port that receives spans by OTLP/gRPC.
+    /// The Service port that receives spans by OTLP.
     #[prost(string, tag = "1")]
     pub collector_namespace: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
@@ -1392,6 +1392,15 @@ pub struct Tracing {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+    /// The path for OTLP/HTTP. Empty for OTLP/gRPC. This and the next fields are from feature level 3.
+    #[prost(string, tag = "6")]
+    pub http_path: ::prost::alloc::string::String,
+    /// The authority of an export. Empty: `<service>.<namespace>:<port>`.
+    #[prost(string, tag = "7")]
+    pub authority: ::prost::alloc::string::String,
+    /// The ID under which `GatewayKeys` serves the headers of an export. Empty if there are none.
+    #[prost(string, tag = "8")]
+    pub headers_id: ::prost::alloc::string::String,
 }
 impl ::prost::Name for Tracing {
     const NAME: &'static str = "Tracing";
@@ -2177,7 +2186,27 @@ impl ::prost::Name for LatencyHistogram {
         "type.googleapis.com/maille.v1.LatencyHistogram".into()
     }
 }
-/// The counts of a flow over a period. All fields can be added up.
+/// Responses by status. A code up to 16 is a gRPC status, and one from 100 an HTTP status.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StatusCounts {
+    /// Ascending.
+    #[prost(uint32, repeated, tag = "1")]
+    pub codes: ::prost::alloc::vec::Vec<u32>,
+    /// The count of each of those codes.
+    #[prost(uint64, repeated, tag = "2")]
+    pub counts: ::prost::alloc::vec::Vec<u64>,
+}
+impl ::prost::Name for StatusCounts {
+    const NAME: &'static str = "StatusCounts";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.StatusCounts".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.StatusCounts".into()
+    }
+}
+/// The counts of a flow over a period. All fields but the age can be added up.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TrafficStats {
     /// Completed requests. A retried request counts once.
@@ -2210,6 +2239,23 @@ pub struct TrafficStats {
     pub client_bytes: u64,
     #[prost(uint64, tag = "11")]
     pub server_bytes: u64,
+    /// The completed requests that had a response. Only native proxies report the fields from here on.
+    #[prost(message, optional, tag = "12")]
+    pub statuses: ::core::option::Option<StatusCounts>,
+    /// Requests that were waiting for their response head at the end of the period.
+    #[prost(uint64, tag = "13")]
+    pub in_flight: u64,
+    /// The age of the oldest of those.
+    #[prost(uint64, tag = "14")]
+    pub oldest_in_flight_millis: u64,
+    /// Responses that had begun but not ended at that time, such as WebSockets and gRPC streams.
+    #[prost(uint64, tag = "15")]
+    pub streams_open: u64,
+    /// The bytes of bodies, counted as they flow.
+    #[prost(uint64, tag = "16")]
+    pub request_bytes: u64,
+    #[prost(uint64, tag = "17")]
+    pub response_bytes: u64,
 }
 impl ::prost::Name for TrafficStats {
     const NAME: &'static str = "TrafficStats";
@@ -2254,6 +2300,13 @@ pub struct TrafficReport {
     pub period: ::core::option::Option<TrafficPeriod>,
     #[prost(message, repeated, tag = "3")]
     pub taps: ::prost::alloc::vec::Vec<TapReport>,
+    /// The proxy's recent periods that this controller has not received, oldest first. Sent once.
+    #[prost(message, repeated, tag = "4")]
+    pub resent: ::prost::alloc::vec::Vec<ResentPeriod>,
+    /// Starts at 1, and grows with each report that has counts which the proxy could resend. 0 if the
+    /// proxy resends nothing.
+    #[prost(uint64, tag = "5")]
+    pub sequence: u64,
 }
 impl ::prost::Name for TrafficReport {
     const NAME: &'static str = "TrafficReport";
@@ -2263,6 +2316,28 @@ impl ::prost::Name for TrafficReport {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "type.googleapis.com/maille.v1.TrafficReport".into()
+    }
+}
+/// A copy of a period, which counts only while no earlier recipient responds to queries.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ResentPeriod {
+    #[prost(message, optional, tag = "1")]
+    pub period: ::core::option::Option<TrafficPeriod>,
+    /// The time since its end.
+    #[prost(uint64, tag = "2")]
+    pub age_millis: u64,
+    /// The `table_id` of each controller that has acknowledged the period.
+    #[prost(uint64, repeated, tag = "3")]
+    pub holders: ::prost::alloc::vec::Vec<u64>,
+}
+impl ::prost::Name for ResentPeriod {
+    const NAME: &'static str = "ResentPeriod";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.ResentPeriod".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.ResentPeriod".into()
     }
 }
 /// The traffic since the previous period.
@@ -2313,6 +2388,13 @@ pub struct ReportingConfig {
     pub interval_millis: u64,
     #[prost(message, repeated, tag = "2")]
     pub taps: ::prost::alloc::vec::Vec<ProxyTap>,
+    /// Identifies the controller's statistics, and so changes when it restarts. 0 if the controller
+    /// accepts no resent periods.
+    #[prost(uint64, tag = "3")]
+    pub table_id: u64,
+    /// The `sequence` of the last report that the controller has stored.
+    #[prost(uint64, tag = "4")]
+    pub acknowledged: u64,
 }
 impl ::prost::Name for ReportingConfig {
     const NAME: &'static str = "ReportingConfig";
@@ -2381,6 +2463,9 @@ pub struct TapFilter {
     pub denied: bool,
     #[prost(uint64, tag = "7")]
     pub min_duration_micros: u64,
+    /// The exact `Flow.error`, unless empty.
+    #[prost(string, tag = "8")]
+    pub error: ::prost::alloc::string::String,
 }
 /// Nested message and enum types in `TapFilter`.
 pub mod tap_filter {
@@ -2513,7 +2598,8 @@ impl ::prost::Name for TrafficSelector {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TrafficRequest {
-    /// From 10 s to 15 minutes. Defaults to one minute.
+    /// From 10 s to 24 hours. Defaults to one minute. Traffic that is older than 15 minutes has no
+    /// operation, and names only the owner of a peer.
     #[prost(uint32, tag = "1")]
     pub window_seconds: u32,
     #[prost(enumeration = "traffic_request::Perspective", tag = "2")]
@@ -2534,6 +2620,9 @@ pub struct TrafficRequest {
     /// Also returns the rates of all matching traffic over time, at this interval. At least 10 s.
     #[prost(uint32, tag = "9")]
     pub step_seconds: u32,
+    /// Also returns the changes to the mesh in this many seconds before now, at most 24 hours.
+    #[prost(uint32, tag = "10")]
+    pub changes_seconds: u32,
 }
 /// Nested message and enum types in `TrafficRequest`.
 pub mod traffic_request {
@@ -2556,6 +2645,8 @@ pub mod traffic_request {
         Server = 0,
         /// Has routes and retries, and counts what the client's application saw.
         Client = 1,
+        /// The client's if it has a native proxy, and otherwise the server's, which then knows more.
+        NativeClient = 2,
     }
     impl Perspective {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -2566,6 +2657,7 @@ pub mod traffic_request {
             match self {
                 Self::Server => "PERSPECTIVE_SERVER",
                 Self::Client => "PERSPECTIVE_CLIENT",
+                Self::NativeClient => "PERSPECTIVE_NATIVE_CLIENT",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -2573,6 +2665,7 @@ pub mod traffic_request {
             match value {
                 "PERSPECTIVE_SERVER" => Some(Self::Server),
                 "PERSPECTIVE_CLIENT" => Some(Self::Client),
+                "PERSPECTIVE_NATIVE_CLIENT" => Some(Self::NativeClient),
                 _ => None,
             }
         }
@@ -2707,6 +2800,14 @@ pub struct TrafficResponse {
     /// The interval between a proxy's reports.
     #[prost(uint32, tag = "6")]
     pub interval_seconds: u32,
+    /// Oldest first. With `to`, only those that concern its namespace.
+    #[prost(message, repeated, tag = "7")]
+    pub changes: ::prost::alloc::vec::Vec<MeshEvent>,
+    /// Between controllers only: see `ReportingConfig`, and whether the table has resent periods.
+    #[prost(uint64, tag = "8")]
+    pub table_id: u64,
+    #[prost(bool, tag = "9")]
+    pub has_resent: bool,
 }
 impl ::prost::Name for TrafficResponse {
     const NAME: &'static str = "TrafficResponse";
@@ -2716,6 +2817,44 @@ impl ::prost::Name for TrafficResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "type.googleapis.com/maille.v1.TrafficResponse".into()
+    }
+}
+/// A change to the configuration, a step of a staged rollout, or a change to endpoints.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MeshEvent {
+    /// Unix milliseconds.
+    #[prost(int64, tag = "1")]
+    pub time_millis: i64,
+    /// The object, or the owner of the endpoints.
+    #[prost(string, tag = "2")]
+    pub kind: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub namespace: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub name: ::prost::alloc::string::String,
+    /// What happened to it, such as `changed` or `lost 2 endpoints`.
+    #[prost(string, tag = "5")]
+    pub action: ::prost::alloc::string::String,
+    /// Empty for endpoints.
+    #[prost(string, tag = "6")]
+    pub author: ::prost::alloc::string::String,
+    /// The `<namespace>/<name>` of the affected Services. If there are none, the change may affect its
+    /// whole namespace, or the whole mesh if `is_mesh_wide`.
+    #[prost(string, repeated, tag = "7")]
+    pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "8")]
+    pub is_mesh_wide: bool,
+    #[prost(bool, tag = "9")]
+    pub is_endpoints: bool,
+}
+impl ::prost::Name for MeshEvent {
+    const NAME: &'static str = "MeshEvent";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.MeshEvent".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.MeshEvent".into()
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2728,6 +2867,10 @@ pub struct TrafficRow {
     /// The period that the counts cover. Divide by this to get rates.
     #[prost(uint64, tag = "3")]
     pub measured_millis: u64,
+    /// For a row with errors: the start of the period in which they began, in Unix seconds. A minute
+    /// without any starts a new run.
+    #[prost(int64, tag = "4")]
+    pub errors_since: i64,
 }
 impl ::prost::Name for TrafficRow {
     const NAME: &'static str = "TrafficRow";
@@ -2739,7 +2882,7 @@ impl ::prost::Name for TrafficRow {
         "type.googleapis.com/maille.v1.TrafficRow".into()
     }
 }
-/// The rates, per second, at one time.
+/// The rates, per second, in the step that ends at one time.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TrafficPoint {
     /// Unix seconds.
@@ -8290,7 +8433,7 @@ pub struct FetchKeysRequest {
     /// ExternalServices that the node uses.
     #[prost(string, tag = "2")]
     pub gateway: ::prost::alloc::string::String,
-    /// Values of `GatewayCertificate.key_id` or `OriginationCertificate.key_id`.
+    /// Values of `GatewayCertificate.key_id`, `OriginationCertificate.key_id` or `Tracing.headers_id`.
     #[prost(string, repeated, tag = "3")]
     pub key_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -8307,7 +8450,7 @@ impl ::prost::Name for FetchKeysRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FetchKeysResponse {
     /// Private keys in DER (PKCS #8, PKCS #1 or SEC1), by key ID. A key that the Gateway does not use
-    /// on this controller is omitted.
+    /// on this controller is omitted. The value of a `Tracing.headers_id` is the list of headers.
     #[prost(btree_map = "string, bytes", tag = "1")]
     pub keys: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
@@ -10092,6 +10235,9 @@ pub struct TrafficHereRequest {
     /// The time of the timeline's last point, in Unix seconds.
     #[prost(int64, tag = "4")]
     pub timeline_end: i64,
+    /// If not empty, asks only for the resent periods that none of these tables holds.
+    #[prost(uint64, repeated, tag = "5")]
+    pub live_tables: ::prost::alloc::vec::Vec<u64>,
 }
 impl ::prost::Name for TrafficHereRequest {
     const NAME: &'static str = "TrafficHereRequest";

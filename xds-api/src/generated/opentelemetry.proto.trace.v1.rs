@@ -41,6 +41,9 @@ pub struct Span {
     /// 8 bytes.
     #[prost(bytes = "bytes", tag = "2")]
     pub span_id: ::prost::bytes::Bytes,
+    /// The value of the W3C `tracestate` header.
+    #[prost(string, tag = "3")]
+    pub trace_state: ::prost::alloc::string::String,
     /// Empty for the root of a trace.
     #[prost(bytes = "bytes", tag = "4")]
     pub parent_span_id: ::prost::bytes::Bytes,
@@ -56,6 +59,9 @@ pub struct Span {
     pub attributes: ::prost::alloc::vec::Vec<super::super::common::v1::KeyValue>,
     #[prost(message, optional, tag = "15")]
     pub status: ::core::option::Option<Status>,
+    /// The W3C trace flags in the low byte. Bit 8 is set, and bit 9 is whether the parent is remote.
+    #[prost(fixed32, tag = "16")]
+    pub flags: u32,
 }
 /// Nested message and enum types in `Span`.
 pub mod span {

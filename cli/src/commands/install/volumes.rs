@@ -38,7 +38,7 @@ fn compare(deployed: &Value, desired: &Value) -> Outcome {
         describe(desired)
     );
     Err(Failure::new(Exit::Refused, message)
-        .hint("use --set to restore the previous `storage` values; to expand the volumes, see docs/guides/install-kubernetes.md"))
+        .hint("use --set to restore the previous `storage` values; to expand the volumes, see docs/reference/kubernetes-installation.md"))
 }
 
 /// The volume of each controller.

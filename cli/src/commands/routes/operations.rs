@@ -6,20 +6,20 @@ use xds_api::maille::v1::traffic_request::{Dimension, Perspective};
 use xds_api::maille::v1::{TrafficRequest, TrafficRow, TrafficSelector};
 
 use crate::printer::{Rows, or_dash};
-use crate::traffic::{PartyView, RouteTraffic, route_traffic};
+use crate::traffic::{Figures, PartyView, route_traffic};
 
 /// The columns of a rule's or an operation's traffic. The actual figures count each attempt.
-pub(super) const COLUMNS: [&str; 7] = [
+pub(super) const COLUMNS: [&str; 9] = [
     "success",
     "rps",
     "actual_success",
     "actual_rps",
     "p50",
     "p99",
+    "in_flight",
+    "streams",
     "errors",
 ];
-/// The number of reasons that the `errors` column lists.
-const MAX_ERRORS: usize = 2;
 
 /// The requests to a Service with one method and path template.
 #[derive(Serialize)]
@@ -28,7 +28,7 @@ pub(super) struct OperationView {
     pub(super) service: String,
     /// Empty for clients that report no paths.
     pub(super) operation: String,
-    pub(super) traffic: RouteTraffic,
+    pub(super) traffic: Figures,
 }
 
 /// Builds the request for the traffic that the selected namespace or Service is one end of.
@@ -79,24 +79,25 @@ pub(super) fn table(operations: &[OperationView]) -> Rows {
         ["namespace", "service", "request"]
             .into_iter()
             .chain(COLUMNS),
-    );
+    )
+    .wide(["statuses"]);
     for it in operations {
         let names = [
             it.namespace.clone(),
             it.service.clone(),
             or_dash(&it.operation),
         ];
-        rows.push(names.into_iter().chain(cells(&it.traffic)));
+        rows.push(
+            names
+                .into_iter()
+                .chain(cells(&it.traffic))
+                .chain([it.traffic.status_summary()]),
+        );
     }
     rows
 }
 
-pub(super) fn cells(traffic: &RouteTraffic) -> [String; COLUMNS.len()] {
-    let errors = traffic.ranked_errors().into_iter().take(MAX_ERRORS);
-    let errors: Vec<String> = errors
-        .map(|(why, count)| format!("{why} ({count})"))
-        .collect();
-    let it = &traffic.figures;
+pub(super) fn cells(it: &Figures) -> [String; COLUMNS.len()] {
     [
         it.success(),
         it.rate(),
@@ -104,6 +105,8 @@ pub(super) fn cells(traffic: &RouteTraffic) -> [String; COLUMNS.len()] {
         it.attempt_rate(),
         it.latency(0.5),
         it.latency(0.99),
-        or_dash(&errors.join(", ")),
+        it.in_flight(),
+        it.streams(),
+        it.error_summary(),
     ]
 }

@@ -3,8 +3,8 @@
 use std::error::Error;
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use futures_util::stream::{self, LocalBoxStream};
+use futures_util::{StreamExt, TryStreamExt};
 use tokio::signal::unix::SignalKind;
 use tokio::time::{Instant, sleep_until};
 use tonic::{Code, Streaming};
@@ -29,6 +29,7 @@ pub(in crate::commands) fn request(args: &TapSelection) -> TapRequest {
         method: args.method.clone().unwrap_or_default(),
         path_prefix: args.path.clone().unwrap_or_default(),
         denied: args.denied,
+        error: args.reason.clone().unwrap_or_default(),
         min_duration_micros: u64::try_from(slower_than).unwrap_or(u64::MAX),
         ..TapFilter::default()
     };
@@ -66,13 +67,25 @@ impl TapSession {
         duration: Option<Duration>,
     ) -> Outcome<Self> {
         let responses = open(cluster, &request, "cannot start the tap").await?;
-        let responses = reconnecting(responses, cluster.clone(), request.clone());
+        let mut responses = reconnecting(responses, cluster.clone(), request.clone());
+        let watches_callers = watches_callers(&request);
+        if watches_callers {
+            let request = traffic::callers_request(&request);
+            let callers = open(cluster, &request, "cannot tap the callers").await?;
+            let callers = reconnecting(callers, cluster.clone(), request);
+            responses = stream::select(responses, callers.map_ok(traffic::only_missing_at_server))
+                .boxed_local();
+        }
         let workloads = traffic::workloads(cluster, &request.target.unwrap_or_default()).await;
         // A user may be allowed to tap, but not to list workloads.
-        let expected = workloads
-            .ok()
-            .map(|it| count_sidecars(&it.workloads))
-            .transpose()?;
+        let expected = match workloads.ok().map(|it| count_sidecars(&it.workloads)) {
+            // A Service without endpoints still has callers.
+            Some(Err(_)) if watches_callers => {
+                eprint("no matching workload has a native sidecar; tapping only the callers");
+                None
+            }
+            expected => expected.transpose()?,
+        };
         Ok(Self {
             responses,
             deadline: duration.map(|duration| Instant::now() + duration + LAST_REPORTS_DELAY),
@@ -118,6 +131,20 @@ impl TapSession {
         }
         Ok(response)
     }
+}
+
+/// Returns whether a tap looks for a proxy's reason in the requests to a named resource.
+fn watches_callers(request: &TapRequest) -> bool {
+    request
+        .filter
+        .as_ref()
+        .is_some_and(|it| !it.error.is_empty())
+        && request
+            .target
+            .as_ref()
+            .is_some_and(|it| !it.name.is_empty())
+        && request.direction() == api::Direction::Unspecified
+        && request.to.is_none()
 }
 
 async fn open(

@@ -56,8 +56,8 @@ fn draw(frame: &mut Frame<'_>, table: &TopTable, order: Order, sidecars: usize) 
     let width = |(index, title): (usize, &str)| {
         let widest = cells.iter().map(|row| row[index].chars().count()).max();
         let width = u16::try_from(widest.unwrap_or(0).max(title.len())).unwrap_or(u16::MAX);
-        // The names give way when the terminal is narrow.
-        if (1..=3).contains(&index) {
+        // The names and the errors give way when the terminal is narrow.
+        if (1..=3).contains(&index) || title == "errors" {
             Constraint::Max(width)
         } else {
             Constraint::Length(width)

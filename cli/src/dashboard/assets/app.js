@@ -2,7 +2,10 @@
 // escapes all markup, and this script never builds any from text.
 "use strict";
 
-const REFRESH_MS = 3000;
+/** A window of hours changes slowly, and is expensive to query. */
+const REFRESH_MS = Number(new URLSearchParams(location.search).get("window")) > 900 ? 20000 : 3000;
+const LATE_MS = 5000;
+const RECONNECT_MS = 1000;
 /** The number of tapped requests that stay in the table. */
 const MAX_TAP_ROWS = 200;
 const ZOOM_STEP = 1.3;
@@ -212,8 +215,15 @@ async function refresh() {
   const [live, stale] = [element("#live", HTMLElement), element("#stale", HTMLElement)];
   /** @type {string} */
   let problem;
+  /** @param {string} text */
+  const show = (text) => {
+    stale.hidden = text === "";
+    stale.textContent = `This data is not current: ${text}`;
+  };
+  // The CLI tries each controller for a while before it reports a failure.
+  const late = setTimeout(() => stale.hidden && show("the controllers have not responded yet."), LATE_MS);
   try {
-    const response = await fetch(location.href);
+    const response = await fetch(location.href).finally(() => clearTimeout(late));
     const page = new DOMParser().parseFromString(await response.text(), "text/html");
     const fresh = page.querySelector("#live");
     problem = response.ok ? "" : ((page.querySelector("#failure") ?? page.body).textContent ?? "");
@@ -226,8 +236,7 @@ async function refresh() {
   } catch {
     problem = "`maille dashboard` is no longer running.";
   }
-  stale.hidden = problem === "";
-  stale.textContent = `This data is not current: ${problem}`;
+  show(problem);
 }
 
 /** @returns {Promise<never>} */
@@ -242,6 +251,8 @@ async function refreshForever() {
 
 /** @type {AbortController | null} */
 let tap = null;
+/** Whether the running tap has lost its controller, and so should be started again. */
+let isTapLost = false;
 
 /**
  * Shows one line of the tap's response: a table row, or a status message.
@@ -256,6 +267,7 @@ function showTapLine(line) {
   const isPaused = rows.querySelector("tr:hover, details[open]") !== null;
   if (!(parsed instanceof HTMLTableRowElement)) {
     const message = parsed?.textContent ?? "";
+    isTapLost = parsed?.classList.contains("lost") ?? false;
     element("#tap output", HTMLOutputElement).textContent = isPaused ? `${message} Paused while you read.` : message;
   } else if (!isPaused) {
     rows.prepend(parsed);
@@ -269,7 +281,9 @@ function showTapLine(line) {
  */
 async function streamTap(signal) {
   const response = await fetch(`tap${location.search}`, { method: "POST", signal });
+  if (isTapLost && response.status === 502) return;
   if (!response.ok || !response.body) throw new Error(await response.text());
+  isTapLost = false;
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   let pending = "";
   for (let chunk = await reader.read(); !chunk.done; chunk = await reader.read()) {
@@ -296,7 +310,12 @@ async function toggleTap() {
   button.textContent = "Stop";
   status.textContent = "Waiting for the sidecars. Only native sidecars can be tapped.";
   try {
+    isTapLost = false;
     await streamTap(tap.signal);
+    while (isTapLost) {
+      await new Promise((resolve) => setTimeout(resolve, RECONNECT_MS));
+      await streamTap(tap.signal);
+    }
   } catch (error) {
     status.textContent = tap.signal.aborted || !(error instanceof Error) ? "Stopped." : error.message;
   }

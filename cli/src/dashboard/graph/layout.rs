@@ -138,7 +138,7 @@ fn layers(nodes: &[PartyView], links: Vec<(PartyView, PartyView)>) -> Layout {
         rankdir: RankDir::LR,
         nodesep: if is_small { 32.0 } else { 18.0 },
         edgesep: if is_small { 26.0 } else { 10.0 },
-        ranksep: 130.0,
+        ranksep: if is_small { 190.0 } else { 170.0 },
         marginx: 24.0,
         marginy: 40.0,
         ..LayoutOptions::default()
@@ -192,7 +192,7 @@ mod tests {
         let cache = LayoutCache::default();
         let layout = async |count| {
             cache
-                .get("", &Topology::new(&chain(count, 3), ""))
+                .get("", &Topology::new(&chain(count, 3), "", false))
                 .await
                 .unwrap()
         };

@@ -1,9 +1,10 @@
-//! Reduces edges to a graph that is small enough to read.
+//! Reduces calls to a graph that is small enough to read.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::dashboard::widgets::Health;
-use crate::traffic::{EdgeRow, Figures, PartyView, Security};
+use crate::dashboard::calls::Call;
+use crate::dashboard::health::Health;
+use crate::traffic::{Figures, PartyView, Security};
 
 /// With more nodes, the namespaces that are not selected become one node each.
 const MAX_EXPANDED_NODES: usize = 30;
@@ -27,12 +28,15 @@ pub(super) struct Node {
     /// The workloads that a namespace's node stands for, with their inbound traffic.
     pub(super) members: BTreeMap<PartyView, Figures>,
     pub(super) is_unmeshed: bool,
+    /// The Service of its requests that reached no server. Its page has those too.
+    pub(super) service: Option<PartyView>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Link {
     pub(super) figures: Figures,
     pub(super) is_plaintext: bool,
+    pub(super) is_mtls: bool,
 }
 
 impl Node {
@@ -47,9 +51,14 @@ impl Node {
 }
 
 impl Topology {
-    /// Builds the graph of `edges`. `selected` is the namespace that stays expanded, if any.
-    pub(in crate::dashboard) fn new(edges: &[EdgeRow], selected: &str) -> Self {
-        let mut topology = Self::build(edges, |_| false);
+    /// Builds the graph of `calls`. `selected` is the namespace that stays expanded, if any. A
+    /// Service has a node if it splits its traffic, or with `has_all_services`.
+    pub(in crate::dashboard) fn new(
+        calls: &[Call],
+        selected: &str,
+        has_all_services: bool,
+    ) -> Self {
+        let mut topology = Self::build(calls, has_all_services, |_| false);
         let namespaces = topology
             .nodes
             .keys()
@@ -57,13 +66,13 @@ impl Topology {
             .filter(|it| !it.is_empty());
         let has_several = namespaces.collect::<BTreeSet<_>>().len() > 1;
         if topology.nodes.len() > MAX_EXPANDED_NODES && has_several {
-            topology = Self::build(edges, |namespace| namespace != selected);
+            topology = Self::build(calls, has_all_services, |namespace| namespace != selected);
         }
         topology.truncate();
         topology
     }
 
-    fn build(edges: &[EdgeRow], is_collapsed: impl Fn(&str) -> bool) -> Self {
+    fn build(calls: &[Call], has_all_services: bool, is_collapsed: impl Fn(&str) -> bool) -> Self {
         let node_of = |party: &PartyView| match &*party.namespace {
             "" if party.kind == PartyView::ADDRESS => PartyView::new(PartyView::ADDRESS, "", ""),
             name if !name.is_empty() && is_collapsed(name) => {
@@ -72,36 +81,59 @@ impl Topology {
             _ => party.clone(),
         };
         let mut topology = Self::default();
-        for edge in edges {
-            let (from, mut to) = (node_of(&edge.client), node_of(&edge.server));
-            // Separate nodes for clients and servers outside the mesh avoid a cycle through it.
-            if to.kind == PartyView::ADDRESS {
-                "(external servers)".clone_into(&mut to.name);
-            }
-            let client = topology.nodes.entry(from.clone()).or_default();
-            client.outbound.add(&edge.figures);
-            client.members.entry(edge.client.clone()).or_default();
-            client.is_unmeshed |=
-                edge.security == Security::Plaintext && from.kind != PartyView::NAMESPACE;
-            let server = topology.nodes.entry(to.clone()).or_default();
-            server.inbound.add(&edge.figures);
-            server
-                .members
-                .entry(edge.server.clone())
-                .or_default()
-                .add(&edge.figures);
-            server.is_unmeshed |=
-                edge.security == Security::UnmeshedServer && to.kind != PartyView::NAMESPACE;
-            if from != to {
-                let link = topology.links.entry((from, to)).or_default();
-                link.figures.add(&edge.figures);
-                link.is_plaintext |= matches!(
-                    edge.security,
-                    Security::Plaintext | Security::UnmeshedServer
-                );
+        for call in calls {
+            let has_node = |it: &&PartyView| {
+                (call.is_split || has_all_services) && !is_collapsed(&it.namespace)
+            };
+            let service = call.service.as_ref().filter(has_node);
+            let mut path = vec![&call.client];
+            path.extend(service.filter(|service| **service != call.server));
+            path.push(&call.server);
+            for ends in path.windows(2) {
+                let (from, mut to) = (node_of(ends[0]), node_of(ends[1]));
+                // Separate nodes for clients and servers outside the mesh avoid a cycle through it.
+                if to.kind == PartyView::ADDRESS {
+                    "(external servers)".clone_into(&mut to.name);
+                }
+                topology.add(call, [ends[0], ends[1]], (from, to));
             }
         }
         topology
+    }
+
+    /// Adds a call to one link of its path: that between two parties, which these nodes stand for.
+    fn add(
+        &mut self,
+        call: &Call,
+        [sender, receiver]: [&PartyView; 2],
+        (from, to): (PartyView, PartyView),
+    ) {
+        let is_workload =
+            |node: &PartyView| ![PartyView::NAMESPACE, PartyView::SERVICE].contains(&&*node.kind);
+        let client = self.nodes.entry(from.clone()).or_default();
+        client.outbound.add(&call.figures);
+        client.members.entry(sender.clone()).or_default();
+        client.is_unmeshed |= call.security == Security::Plaintext && is_workload(&from);
+        let server = self.nodes.entry(to.clone()).or_default();
+        server.inbound.add(&call.figures);
+        server
+            .members
+            .entry(receiver.clone())
+            .or_default()
+            .add(&call.figures);
+        server.is_unmeshed |= call.security == Security::UnmeshedServer && is_workload(&to);
+        if call.has_unsent && is_workload(&to) {
+            server.service.clone_from(&call.service);
+        }
+        if from != to {
+            let link = self.links.entry((from, to)).or_default();
+            link.figures.add(&call.figures);
+            link.is_mtls |= call.security == Security::Mtls;
+            link.is_plaintext |= matches!(
+                call.security,
+                Security::Plaintext | Security::UnmeshedServer
+            );
+        }
     }
 
     /// Keeps the most important nodes and links. Rates do not count, because they fluctuate.
@@ -148,7 +180,7 @@ pub(super) mod tests {
 
     /// Builds a chain of `count` workloads, `per_namespace` to a namespace, of which the last
     /// fails.
-    pub(in crate::dashboard::graph) fn chain(count: usize, per_namespace: usize) -> Vec<EdgeRow> {
+    pub(in crate::dashboard) fn chain(count: usize, per_namespace: usize) -> Vec<Call> {
         let party = |n: usize| {
             PartyView::new(
                 "Deployment",
@@ -159,12 +191,14 @@ pub(super) mod tests {
         let edge = |n: usize| {
             let mut figures = Figures::default();
             (figures.stats.requests, figures.stats.failed) = (10, u64::from(n == count - 1));
-            EdgeRow {
+            Call {
                 client: party(n - 1),
                 server: party(n),
                 security: Security::Mtls,
-                client_identity: String::new(),
-                server_identity: String::new(),
+                service: None,
+                is_split: false,
+                has_unsent: false,
+                names: BTreeSet::new(),
                 figures,
             }
         };
@@ -174,7 +208,7 @@ pub(super) mod tests {
     #[test]
     fn a_large_graph_is_reduced_without_hiding_a_failure() {
         let check = |count, per_namespace, selected, expected: (usize, usize)| {
-            let topology = Topology::new(&chain(count, per_namespace), selected);
+            let topology = Topology::new(&chain(count, per_namespace), selected, false);
             assert_eq!((topology.nodes.len(), topology.omitted.0), expected);
             let failing = topology
                 .nodes

@@ -8,9 +8,10 @@ use xds_api::maille::v1::{self as api, RootPhase};
 
 use crate::cluster::Client;
 use crate::dashboard::frame::Content;
+use crate::dashboard::health::Health;
 use crate::dashboard::location::Location;
 use crate::dashboard::source::Source;
-use crate::dashboard::widgets::{self, Health};
+use crate::dashboard::widgets::{self};
 use crate::failure::Outcome;
 use crate::printer::{format_time, one_line};
 use crate::traffic::PartyView;

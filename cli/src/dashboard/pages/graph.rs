@@ -1,61 +1,108 @@
 //! The first page: the traffic graph, with the edges that need attention beside it.
 
-use std::cmp::Reverse;
-
 use futures_util::try_join;
 use maud::{Markup, html};
-use xds_api::maille::v1::traffic_request::Granularity;
 use xds_api::maille::v1::{TrafficRequest, WorkloadsResponse};
 
-use super::{in_namespace, inventory, query};
+use super::{attention, in_namespace, inventory, query};
 use crate::cluster::Client;
+use crate::dashboard::calls::{self, Call};
+use crate::dashboard::changes::LOOKBACK_SECONDS;
 use crate::dashboard::frame::{self, Content};
 use crate::dashboard::graph::{self, LayoutCache, Topology};
+use crate::dashboard::health::Health;
 use crate::dashboard::location::{Location, Page};
 use crate::dashboard::source::Source;
-use crate::dashboard::widgets::{self, Health};
+use crate::dashboard::{chart, widgets};
 use crate::failure::Outcome;
 use crate::printer::pluralize;
-use crate::traffic::{self, EdgeRow, Security, is_meshed};
-
-/// The edges that are listed beside the graph.
-const MAX_PROBLEMS: usize = 50;
+use crate::traffic::{self, Security, is_meshed};
 
 pub(in crate::dashboard) async fn graph(
     location: &Location,
     source: &Source,
     layouts: &LayoutCache,
 ) -> Outcome<Content> {
+    let window_seconds = location.window_seconds();
     let request = TrafficRequest {
         either: in_namespace(location.namespace()),
-        ..traffic::edges_request(location.window_seconds(), Granularity::Owner)
+        changes_seconds: chart::timeline_request(window_seconds).changes_seconds + LOOKBACK_SECONDS,
+        ..calls::calls_request(window_seconds)
     };
     let fetch =
         async |client: Client| try_join!(query(&client, request.clone()), inventory(&client, None));
     let (response, inventory) = source.call("cannot read the traffic", fetch).await?;
-    let edges = traffic::edges(&response.rows);
-    let live = if edges.is_empty() {
+    let mut calls = calls::calls(&response.rows);
+    let has_traffic = !calls.is_empty();
+    calls.retain(|call| is_selected(location, call));
+    let live = if !has_traffic {
         no_traffic(location, &inventory)
+    } else if calls.is_empty() {
+        let all = location.clone().with("show", "").with("find", "");
+        widgets::empty_state(
+            "No traffic matches the filters",
+            &html! { a href=(all.href()) { "Show all traffic" } },
+        )
     } else {
-        let topology = Topology::new(&edges, location.namespace());
-        let layout = layouts.get(location.namespace(), &topology).await?;
+        let topology = Topology::new(
+            &calls,
+            location.namespace(),
+            location.get("services") == "all",
+        );
+        let view = location.clone().with("window", "").href();
+        let layout = layouts.get(&view, &topology).await?;
         html! {
-            div .tiles { (widgets::tiles(&widgets::total(edges.iter().map(|edge| &edge.figures)))) }
+            div .tiles { (widgets::tiles(&widgets::total(calls.iter().map(|call| &call.figures)))) }
             div .overview {
                 section .card.canvas aria-label="Graph" {
                     (graph::render(location, &topology, &layout))
                     (controls())
                     (legend(location, &topology))
                 }
-                (problems(location, &edges))
+                (attention::render(location, &calls, &response))
             }
         }
     };
-    let toolbar = html! { h1 { "Traffic" } (frame::namespaces(location, &inventory)) (frame::windows(location)) };
+    let toolbar = html! { h1 { "Traffic" } (frame::namespaces(location, &inventory)) (filters(location)) (frame::windows(location)) };
     Ok(Content {
         notes: traffic::notes(&response),
         ..Content::new("Traffic", toolbar, live)
     })
+}
+
+fn filters(location: &Location) -> Markup {
+    html! {
+        form action=(Page::Graph.path()) {
+            input #find type="search" name="find" value=(location.get("find")) placeholder="Filter by name"
+                aria-label="Filter the graph by name" autocomplete="off";
+            @for name in ["ns", "show", "services", "window"] { input type="hidden" name=(name) value=(location.get(name)); }
+        }
+        (frame::choice(location, "Traffic to show", "show", &[("", "All"), ("problems", "Problems"), ("plaintext", "Plaintext")]))
+        (frame::choice(location, "Service nodes", "services", &[("", "Splits"), ("all", "All Services")]))
+    }
+}
+
+/// Returns whether a call passes the filters. One of the words must be in one of its names.
+fn is_selected(location: &Location, call: &Call) -> bool {
+    let parties = [&call.client, &call.server]
+        .into_iter()
+        .chain(&call.service);
+    let names: Vec<String> = parties
+        .map(|it| format!("{}/{}", it.namespace, it.label()))
+        .collect();
+    let find = location.get("find").to_lowercase();
+    let mut words = find.split_whitespace();
+    let is_found =
+        find.is_empty() || words.any(|word| names.iter().any(|name| name.contains(word)));
+    is_found
+        && match location.get("show") {
+            "problems" => attention::has_problem(call),
+            "plaintext" => matches!(
+                call.security,
+                Security::Plaintext | Security::UnmeshedServer
+            ),
+            _ => true,
+        }
 }
 
 fn no_traffic(location: &Location, inventory: &WorkloadsResponse) -> Markup {
@@ -101,40 +148,10 @@ fn legend(location: &Location, topology: &Topology) -> Markup {
                 span { (health.dot()) " " (health.name()) }
             }
             span .key.plaintext { "plaintext" }
+            span { "Labels show mTLS as a padlock, the rate or share, and p99." }
             @if topology.is_collapsed() { span { "Open a namespace to see its workloads." } }
             @if topology.omitted != (0, 0) {
                 a href=(list.href()) { (topology.omitted.0) " nodes and " (topology.omitted.1) " links are not drawn; see the list" }
-            }
-        }
-    }
-}
-
-/// Lists the edges that fail, are denied or are in plaintext, the worst first.
-fn problems(location: &Location, edges: &[EdgeRow]) -> Markup {
-    let has_problem = |edge: &&EdgeRow| {
-        Health::of(&edge.figures) > Health::Healthy || edge.security == Security::Plaintext
-    };
-    let mut problems: Vec<&EdgeRow> = edges.iter().filter(has_problem).collect();
-    problems.sort_by_key(|edge| Reverse(Health::of(&edge.figures)));
-    html! {
-        section .card.problems aria-label="Needs attention" {
-            h2 { "Needs attention" @if !problems.is_empty() { span .count { (problems.len()) } } }
-            @if problems.is_empty() { p .muted { "Nothing is failing or denied, and no meshed workload accepts plaintext traffic." } }
-            ul data-key="problems" {
-                @for edge in problems.iter().take(MAX_PROBLEMS) {
-                    @let (it, health) = (&edge.figures, Health::of(&edge.figures));
-                    li {
-                        (health.dot())
-                        div {
-                            (widgets::party(location, &edge.client)) " → " (widgets::party(location, &edge.server))
-                            div .muted {
-                                @if it.stats.total_failed() > 0 { (it.stats.total_failed()) " of " (it.stats.total()) " failed " }
-                                @if it.stats.total_denied() > 0 { (it.denied()) " denied " }
-                                @if edge.security != Security::Mtls { (widgets::security(edge.security)) }
-                            }
-                        }
-                    }
-                }
             }
         }
     }

@@ -10,9 +10,10 @@ use xds_api::maille::v1::traffic_request::{Dimension, Granularity, Perspective};
 use super::{in_namespace, inventory, query};
 use crate::cluster::Client;
 use crate::dashboard::frame::{self, Content};
+use crate::dashboard::health::Health;
 use crate::dashboard::location::Location;
 use crate::dashboard::source::Source;
-use crate::dashboard::widgets::{self, FIGURES, Health};
+use crate::dashboard::widgets::{self, FIGURES};
 use crate::failure::Outcome;
 use crate::traffic::{self, PartyView, ResourceRow};
 
@@ -20,14 +21,16 @@ pub(in crate::dashboard) async fn list(location: &Location, source: &Source) -> 
     let base = TrafficRequest {
         window_seconds: location.window_seconds(),
         to: in_namespace(location.namespace()),
+        group_by: vec![Dimension::Error.into()],
         ..TrafficRequest::default()
     };
     let by_service = TrafficRequest {
         perspective: Perspective::Client.into(),
-        group_by: vec![Dimension::Service.into()],
+        group_by: vec![Dimension::Service.into(), Dimension::Error.into()],
         ..base.clone()
     };
     let by_owner = TrafficRequest {
+        perspective: Perspective::NativeClient.into(),
         servers: Granularity::Owner.into(),
         ..base
     };
@@ -81,7 +84,7 @@ fn table(location: &Location, title: &str, mut rows: Vec<ResourceRow>) -> Markup
             td { (Health::of(&row.figures).dot()) " " (widgets::party(location, &row.resource)) }
             td .muted { (row.resource.kind) }
             td .number { (row.meshed()) }
-            (widgets::figure_cells(&row.figures))
+            (widgets::figure_cells(&row.figures, location.page_of(&row.resource).as_ref()))
         }
     });
     let empty = if search.is_empty() {

@@ -4,15 +4,21 @@ mod data;
 mod policies;
 mod tables;
 
+use std::collections::BTreeSet;
+
 use maud::html;
+use xds_api::maille::v1::MeshEvent;
 
 use super::tap;
 use crate::cluster::Client;
-use crate::dashboard::chart;
+use crate::dashboard::calls::{self, Call};
+use crate::dashboard::changes;
+use crate::dashboard::chart::{self, Timeline};
 use crate::dashboard::frame::{self, Content};
+use crate::dashboard::health::Health;
 use crate::dashboard::location::{Location, Page};
 use crate::dashboard::source::Source;
-use crate::dashboard::widgets::{self, Health};
+use crate::dashboard::widgets;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::traffic::{self, PartyView};
 use data::ResourceData;
@@ -30,17 +36,20 @@ pub(in crate::dashboard) async fn resource(
         .selector()
         .filter(|it| !it.kind.is_empty() && !it.name.is_empty());
     let selector = selector.ok_or_else(not_found)?;
+    let (caller, window_seconds) = (
+        location.caller().and_then(|it| it.selector()),
+        location.window_seconds(),
+    );
     let fetch = async |client: Client| {
-        ResourceData::fetch(&client, &selector, location.window_seconds()).await
+        ResourceData::fetch(&client, &selector, caller.as_ref(), window_seconds).await
     };
     let data = source.call("cannot read the traffic", fetch).await?;
     if !data.exists(&resource) {
         return Err(not_found());
     }
-    let (callers, callees) = (
-        traffic::edges(&data.inbound.rows),
-        traffic::edges(&data.outbound.rows),
-    );
+    let callers = calls::merge(calls::calls(&data.inbound.rows), |it| it.client.clone());
+    let callees = calls::merge(calls::calls(&data.outbound.rows), |it| it.target().clone());
+    let changes = relevant_changes(&resource, &data, callers.iter().chain(&callees));
     // A workload that only sends would otherwise have an empty page.
     let is_client = data.inbound_timeline.is_empty() && callers.is_empty() && !callees.is_empty();
     let (direction, edges, timeline) = if is_client {
@@ -48,14 +57,19 @@ pub(in crate::dashboard) async fn resource(
     } else {
         ("Inbound", &callers, &data.inbound_timeline)
     };
+    let total = widgets::total(edges.iter().map(|edge| &edge.figures));
     let live = html! {
-        div .tiles { (widgets::tiles(&widgets::total(edges.iter().map(|edge| &edge.figures)))) }
-        (chart::charts(timeline, direction))
+        div .tiles { (widgets::tiles(&total)) }
+        (chart::charts(Timeline { points: timeline, changes: &changes, window_seconds }, direction))
         @if !is_client {
             (tables::routes(location, &data.routes.rows))
-            (tables::edges(location, "Callers", &callers, |edge| &edge.client))
+            (tables::callers(location, &callers))
         }
-        @if resource.kind != PartyView::SERVICE { (tables::edges(location, "Calls to", &callees, |edge| &edge.server)) }
+        @if resource.kind != PartyView::SERVICE { (tables::callees(location, &callees)) }
+        div .columns {
+            (tables::statuses(location, &total))
+            (tables::changes(&changes))
+        }
         div .columns {
             (tables::decisions(location, &traffic::decisions(&data.decisions.rows)))
             (policies::table(&resource, &data))
@@ -66,6 +80,9 @@ pub(in crate::dashboard) async fn resource(
     let toolbar = html! {
         h1 { a .muted href=(namespace.href()) { (resource.namespace) } span .muted { " / " } (resource.name) }
         (Health::Idle.badge(&resource.kind))
+        @if let Some(caller) = location.caller() {
+            a .badge.total href=(location.clone().with("from", "").href()) title="Show all callers" { "only from " (caller) " ✕" }
+        }
         a .button href="#tap" { "Live requests" }
         (frame::windows(location))
     };
@@ -74,4 +91,22 @@ pub(in crate::dashboard) async fn resource(
         after: tap::panel(location),
         ..Content::new(&resource.name, toolbar, live)
     })
+}
+
+/// Returns the changes that concern the resource, its Services, or the traffic on its page.
+fn relevant_changes<'a, 'c>(
+    resource: &PartyView,
+    data: &'a ResourceData,
+    calls: impl Iterator<Item = &'c Call>,
+) -> Vec<&'a MeshEvent> {
+    let services = data.inventory.workloads.iter().flat_map(|it| &it.services);
+    let own = (resource.kind == PartyView::SERVICE).then_some(&resource.name);
+    let mut names: BTreeSet<String> = services
+        .chain(own)
+        .map(|name| format!("{}/{name}", resource.namespace))
+        .collect();
+    names.extend(calls.flat_map(|call| call.names.iter().cloned()));
+    let is_relevant =
+        |event: &&MeshEvent| changes::relevance(event, &names, &[&resource.namespace]).is_some();
+    data.changes.iter().filter(is_relevant).collect()
 }

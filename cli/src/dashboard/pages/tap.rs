@@ -1,49 +1,31 @@
 //! The live tap: its form, and the stream of table rows that the script appends.
 
-use futures_util::{Stream, StreamExt};
+use std::error::Error;
+use std::future::ready;
+
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use maud::{Markup, html};
-use tonic::Status;
+use tonic::{Code, Status};
 use xds_api::maille::v1::{TapFilter, TapRequest, TapResponse};
-use xds_api::traffic::grpc_status_name;
+use xds_api::traffic::ERROR_REASONS;
 
 use crate::args::traffic::{StatusFilter, parse_path};
 use crate::cluster::Client;
+use crate::dashboard::health::Health;
 use crate::dashboard::location::Location;
 use crate::dashboard::source::Source;
-use crate::dashboard::widgets::{self, Health};
+use crate::dashboard::widgets;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::printer::one_line;
-use crate::traffic::{self, EventView};
+use crate::traffic::{self, EventView, PartyView};
 
 /// More than anyone can read.
 const EVENTS_PER_SECOND: u32 = 20;
 
-/// Returns the URL of this page with a running tap on the requests of an operation with an error.
-pub(super) fn link(location: &Location, operation: &str, error: &str) -> String {
-    let (method, template) = operation.split_once(' ').unwrap_or(("", operation));
-    let path = template.split('{').next().filter(|it| it.starts_with('/'));
-    let status = match error.split_once(' ') {
-        Some(("HTTP", status)) => status,
-        Some(("gRPC", name)) if name != grpc_status_name(2) => name,
-        _ if error == "denied" || error == "rate_limited" => "denied",
-        _ => "error",
-    };
-    let filtered = location
-        .clone()
-        .with("method", method)
-        .with("status", status);
-    format!(
-        "{}#tap",
-        filtered
-            .with("path", path.unwrap_or_default())
-            .with("tap", "on")
-            .href()
-    )
-}
-
 pub(super) fn panel(location: &Location) -> Markup {
     let fields = [
         ("status", "Status", "5xx, error, denied"),
+        ("reason", "Reason", "timeout, fault"),
         ("method", "Method", "any"),
         ("path", "Path prefix", "/"),
     ];
@@ -76,24 +58,57 @@ pub(in crate::dashboard) async fn tap(
     source: &Source,
 ) -> Outcome<impl Stream<Item = String> + use<>> {
     let filter = filter(location).map_err(|message| Failure::new(Exit::Usage, message))?;
+    let selects_results = filter.failed
+        || !(filter.error.is_empty()
+            && filter.statuses.is_empty()
+            && filter.grpc_statuses.is_empty());
+    let watches_callers = selects_results || location.resource().kind == PartyView::SERVICE;
     let request = TapRequest {
         target: location.resource().selector(),
+        from: location.caller().and_then(|caller| caller.selector()),
         filter: Some(filter),
         max_events_per_second: EVENTS_PER_SECOND,
         ..TapRequest::default()
     };
-    let start = async |mut client: Client| client.tap(request.clone()).await;
-    let responses = source
-        .call("cannot start the tap", start)
-        .await?
-        .into_inner();
+    let start = async |request: &TapRequest| {
+        let start = async |mut client: Client| client.tap(request.clone()).await;
+        source
+            .call("cannot start the tap", start)
+            .await
+            .map(tonic::Response::into_inner)
+    };
+    let own = start(&request).await?;
+    let callers = if watches_callers {
+        Some(start(&traffic::callers_request(&request)).await?)
+    } else {
+        None
+    };
+    let callers = stream::iter(callers)
+        .flatten()
+        .map_ok(traffic::only_missing_at_server);
     let (location, mut totals) = (location.clone(), TapTotals::default());
+    // The script starts both taps again when one of them has failed.
+    let responses = stream::select(own, callers).flat_map(|response| {
+        let end = response.is_err().then_some(None);
+        stream::iter([Some(response)].into_iter().chain(end))
+    });
+    let responses = responses
+        .take_while(|it| ready(it.is_some()))
+        .filter_map(ready);
     Ok(responses.map(move |response| totals.lines(&location, response)))
 }
 
 fn filter(location: &Location) -> Result<TapFilter, String> {
     let path = Some(location.get("path")).filter(|path| !path.is_empty());
+    let reason = location.get("reason");
+    if !reason.is_empty() && !ERROR_REASONS.contains(&reason) {
+        return Err(format!(
+            "the reason must be one of {}",
+            ERROR_REASONS.join(", ")
+        ));
+    }
     let mut filter = TapFilter {
+        error: reason.to_owned(),
         method: location.get("method").to_owned(),
         path_prefix: path.map(parse_path).transpose()?.unwrap_or_default(),
         ..TapFilter::default()
@@ -124,6 +139,12 @@ impl TapTotals {
         let message = |text: &str| html! { p { (one_line(text)) } }.into_string() + "\n";
         let response = match response {
             Ok(response) => response,
+            // Only a transport error has a source.
+            Err(status) if status.code() == Code::Unavailable || status.source().is_some() => {
+                return html! { p .lost { "The tap has lost its controller. Reconnecting." } }
+                    .into_string()
+                    + "\n";
+            }
             Err(status) => return message(&format!("The tap has ended: {}", status.message())),
         };
         self.sidecars += u64::from(response.attached);
@@ -152,16 +173,7 @@ impl TapTotals {
 }
 
 fn row(location: &Location, event: &EventView) -> Markup {
-    let health = match &*event.error {
-        _ if event.denied => Health::Denied,
-        "" => Health::Healthy,
-        _ => Health::Failing,
-    };
-    let result = if event.status.is_some() || event.error.is_empty() {
-        event.result()
-    } else {
-        one_line(&event.error)
-    };
+    let (health, result) = (Health::of_error(&event.error), event.result());
     html! {
         tr {
             td .muted { (event.clock_time()) }
@@ -180,7 +192,10 @@ fn row(location: &Location, event: &EventView) -> Markup {
                     }
                 }
             }
-            td { @if result != "-" { (health.badge(&result)) } }
+            td {
+                @if result != "-" { (health.badge(&result)) " " }
+                @if let Some(reason) = event.reason() { (health.badge(&one_line(reason))) }
+            }
             td .number { @if event.event != "open" { (event.duration()) } }
         }
     }

@@ -297,7 +297,11 @@ fn failover_time(mut times: Vec<Duration>, load: &Tally, by_kind: &Value) -> Dem
         "millis": in_order,
         "steadyLoad": by_kind,
     });
-    DemoCheck::from_tally("failover-time", load, median <= MAX_MEDIAN, detail)
+    DemoCheck::from_tally("failover-time", load, true, detail).within(
+        "the median time to the next write",
+        median,
+        MAX_MEDIAN,
+    )
 }
 
 fn no_write_lost(summary: &WriteStats) -> DemoCheck {

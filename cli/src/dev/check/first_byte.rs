@@ -26,17 +26,26 @@ pub(super) async fn run(mesh: &mut DemoMesh) -> Outcome<Vec<DemoCheck>> {
     let direct = mesh.run_client(WEB.name, &address, &load).await?;
     let meshed = mesh.run_load(&WEB, demo::BANNER_TCP, &load).await?;
     let added = meshed.latency.p50.saturating_sub(direct.latency.p50);
-    let is_fast = u128::from(added) <= MAX_ADDED_MEDIAN.as_micros()
-        && u128::from(meshed.latency.max) <= MAX_LATENCY.as_micros();
     let detail = json!({
         "meshP50Micros": meshed.latency.p50, "meshP99Micros": meshed.latency.p99, "meshMaxMicros": meshed.latency.max,
         "directP50Micros": direct.latency.p50, "directP99Micros": direct.latency.p99, "directMaxMicros": direct.latency.max,
         "measured": "connect, greeting, and one echoed line",
     });
-    Ok(vec![DemoCheck::from_tally(
+    let check = DemoCheck::from_tally(
         "server-first-first-byte",
         &meshed,
-        is_fast && direct.failed == 0,
+        direct.failed == 0,
         detail,
-    )])
+    )
+    .within(
+        "the added median",
+        Duration::from_micros(added),
+        MAX_ADDED_MEDIAN,
+    )
+    .within(
+        "the slowest connection",
+        Duration::from_micros(meshed.latency.max),
+        MAX_LATENCY,
+    );
+    Ok(vec![check])
 }

@@ -12,7 +12,7 @@ use crate::failure::Outcome;
 use super::DemoCheck;
 
 /// Allowed deviation from 10%: one percentage point, or 3.3 standard deviations at 10,000 requests.
-const TOLERANCE: f64 = 0.01;
+const TOLERANCE: f64 = 1.0;
 
 pub(super) async fn run(args: &Dev, mesh: &mut DemoMesh) -> Outcome<Vec<DemoCheck>> {
     let check = measure(args, mesh, "split-90-10", (WEB.set(), WEB.set()));
@@ -36,6 +36,11 @@ pub(super) fn evaluate(name: &str, tally: &Tally, minority: &str) -> DemoCheck {
     let minority = tally.servers.get(minority).copied().unwrap_or_default();
     let share = minority as f64 / tally.ok.max(1) as f64;
     let detail = json!({"share": share, "servers": tally.servers, "p50Micros": tally.latency.p50, "p99Micros": tally.latency.p99});
-    let in_tolerance = (share - 0.10).abs() <= TOLERANCE;
-    DemoCheck::from_tally(name, tally, in_tolerance, detail)
+    let deviation = (share * 100.0 - 10.0).abs();
+    DemoCheck::from_tally(name, tally, true, detail).at_most(
+        "the deviation from 10 %",
+        deviation,
+        TOLERANCE,
+        "points",
+    )
 }

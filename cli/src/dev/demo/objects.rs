@@ -12,14 +12,31 @@ const GATEWAY_API: &str = "gateway.networking.k8s.io/v1";
 
 /// Returns the objects that do not depend on the network layout.
 pub(crate) fn objects(sets: &[WorkloadSet]) -> Vec<Value> {
-    let http = [("http", HTTP.number, Some("http"))];
-    let idle = IDLE.service;
-    let aliases = FRESH.iter().map(|target| target.service).chain([idle]);
     let mut objects = sets.iter().flat_map(set_objects).collect::<Vec<_>>();
-    objects.extend(aliases.map(|name| service(name, json!({"app": "api"}), &http)));
     objects.extend(proxyless_apps(sets).into_iter().flat_map(proxyless_objects));
+    objects
+}
+
+/// Returns the objects that only the checks need.
+pub(crate) fn check_objects(sets: &[WorkloadSet]) -> Vec<Value> {
+    let http = [("http", HTTP.number, Some("http"))];
+    let aliases = FRESH.iter().chain([&IDLE]);
+    let mut objects: Vec<_> = aliases
+        .map(|it| service(it.service, json!({"app": "api"}), &http))
+        .collect();
+    if let Some(apps) = proxyless_apps(sets) {
+        objects.extend(FRESH_PROXYLESS.map(|target| proxyless_service(apps, target.service)));
+    }
     objects.extend([guest_policy(), deny_all_policy(sets)]);
     objects
+}
+
+/// Builds the failure that the demo's user can start: a third of the calls to the greeter fail, and
+/// so do the pages that need them.
+pub(crate) fn outage() -> Value {
+    let target = json!({"kind": "Service", "name": GREETER.account});
+    let spec = json!({"targetRef": target, "abort": {"percent": 30, "httpStatus": 503}});
+    object(MAILLE_API, "FaultPolicy", "greeter-outage", spec)
 }
 
 fn set_objects(set: &WorkloadSet) -> Vec<Value> {
@@ -44,24 +61,27 @@ fn set_objects(set: &WorkloadSet) -> Vec<Value> {
     ]
 }
 
-/// Returns the proxyless app's service, its aliases, and a split that gives it 10% of the calls.
+/// Returns the proxyless app's service, and a split that gives it 10% of the calls.
 fn proxyless_objects(apps: &ProxylessApps) -> Vec<Value> {
     let (native, proxyless, port) = (GREETER, apps.greeter, SPLIT.port);
-    let grpc_service = |name: &str| {
-        let mut grpc_service = service(name, proxyless.labels(), &[("grpc", port, Some("grpc"))]);
-        // On loopback the app listens on another port, and no sidecar translates it.
-        grpc_service["spec"]["ports"][0]["targetPort"] = json!("grpc");
-        grpc_service
-    };
     let split = service(
         SPLIT.service,
         native.labels(),
         &[("grpc", port, Some("grpc"))],
     );
     let route = split_route(SPLIT.service, port, [native.account, proxyless.account]);
-    let mut objects = vec![grpc_service(proxyless.account), split, route];
-    objects.extend(FRESH_PROXYLESS.map(|target| grpc_service(target.service)));
-    objects
+    vec![proxyless_service(apps, proxyless.account), split, route]
+}
+
+fn proxyless_service(apps: &ProxylessApps, name: &str) -> Value {
+    let mut service = service(
+        name,
+        apps.greeter.labels(),
+        &[("grpc", SPLIT.port, Some("grpc"))],
+    );
+    // On loopback the app listens on another port, and no sidecar translates it.
+    service["spec"]["ports"][0]["targetPort"] = json!("grpc");
+    service
 }
 
 fn object(version: &str, kind: &str, name: &str, spec: Value) -> Value {

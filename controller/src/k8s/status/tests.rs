@@ -362,6 +362,7 @@ fn too_new_object_is_rejected_until_the_feature_level_rises() {
         key: key.clone(),
         json: json.to_owned(),
         source: crate::k8s::translate::source(&metadata).unwrap(),
+        manager: String::new(),
     }));
     let entry = ResourceEntry {
         types,

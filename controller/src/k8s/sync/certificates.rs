@@ -1,4 +1,4 @@
-//! Syncs the Secrets and ConfigMaps that gateways reference.
+//! Syncs the Secrets and ConfigMaps that gateways, TLS policies and the settings reference.
 //!
 //! The watches deliver only metadata, and only referenced objects are fetched. A private key is
 //! sealed as soon as it arrives. The objects are fetched before the change that references them is
@@ -20,6 +20,8 @@ use crate::k8s::client::timeout::with_request_timeout;
 use crate::k8s::gateways::same_gateways;
 use crate::k8s::translate;
 use crate::model::kinds::backend_tls_policy::CLIENT_CERTIFICATE_OPTION;
+use crate::model::kinds::secret::HEADERS_KEY;
+use crate::model::kinds::trace::TRACE_EXPORT_LEVEL;
 use crate::model::kinds::{ConfigMapSpec, Metadata, Object, SecretSpec, StringFormat};
 use crate::model::limits::MAX_OBJECT_BYTES;
 use crate::model::{Command, Kind, Mesh, Name, ObjectKey, Observe, ObservedObject, State};
@@ -74,6 +76,7 @@ impl CertificateSync {
     pub(super) fn is_current(&self, mesh: &Mesh) -> bool {
         self.basis.as_ref().is_some_and(|basis| {
             same_gateways(basis, mesh)
+                && basis.settings() == mesh.settings()
                 && basis
                     .backend_tls_policies()
                     .ptr_eq(mesh.backend_tls_policies())
@@ -171,7 +174,8 @@ fn may_change_references(batch: &Observe) -> bool {
     let changed = batch.objects.iter().map(|object| &object.key);
     let mut kinds = changed.chain(&batch.deleted_objects).map(|key| key.kind());
     kinds.any(|kind| {
-        kind == Kind::BackendTlsPolicy || (kind.is_gateway_kind() && !holds_certificates(kind))
+        matches!(kind, Kind::BackendTlsPolicy | Kind::MeshSettings)
+            || (kind.is_gateway_kind() && !holds_certificates(kind))
     })
 }
 
@@ -214,12 +218,14 @@ fn translate_secret(
     sealer: &KeySealer,
     state: &State,
 ) -> Result<Option<ObservedObject>, String> {
-    let [certificate, private_key, roots] = ["tls.crt", "tls.key", "ca.crt"].map(|field| {
-        let value = secret.data.as_ref().and_then(|data| data.get(field));
-        value.map(|bytes| bytes.0.as_slice())
-    });
+    let [certificate, private_key, roots, headers] = ["tls.crt", "tls.key", "ca.crt", HEADERS_KEY]
+        .map(|field| {
+            let value = secret.data.as_ref().and_then(|data| data.get(field));
+            value.map(|bytes| bytes.0.as_slice())
+        });
     let (mut spec, private_key) = SecretSpec::read(certificate, private_key, roots);
-    if let Some(private_key) = private_key {
+    let headers = headers.filter(|_| state.mesh().level() >= TRACE_EXPORT_LEVEL);
+    if let Some(private_key) = private_key.or_else(|| spec.read_headers(headers?)) {
         let sealed = sealer.seal(state, &key.name, &mut spec, &private_key);
         sealed.map_err(|error| error.to_string())?;
     }
@@ -234,6 +240,7 @@ fn translate_secret(
             key: key.clone(),
             json: Object { metadata, spec }.to_json(),
             source,
+            manager: String::new(),
         }),
     )
 }
@@ -246,6 +253,7 @@ fn translate_config_map(key: &ObjectKey, config_map: &core::ConfigMap) -> Option
         key: key.clone(),
         json: Object { metadata, spec }.to_json(),
         source: translate::source(&config_map.metadata)?,
+        manager: String::new(),
     })
 }
 

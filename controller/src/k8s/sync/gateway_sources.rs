@@ -30,6 +30,7 @@ pub(super) fn namespace_labels(client: Client) -> EventStream {
             key: key.clone(),
             json: object.to_json(),
             source: translate::source(&namespace.metadata)?,
+            manager: String::new(),
         };
         Some((ItemKey::Object(key), Some(ObservedItem::Object(observed))))
     });

@@ -8,6 +8,7 @@ use prost::Message;
 use crate::k8s::client::watch::WatchedKind;
 use crate::k8s::translate::endpoint_slices::is_from_slice;
 use crate::k8s::translate::topology::{self, ZoneCapacity};
+use crate::model::k8s_sync::MANAGER_LEVEL;
 use crate::model::kinds::feature_levels;
 use crate::model::{Instance, K8sSource, Kind, Name, ObjectKey, Observe, ObservedObject, State};
 
@@ -385,7 +386,9 @@ fn add_change(
 
 /// Implements `add_change` for an object that exists.
 fn add_object(observe: &mut Observe, object: &ObservedObject, state: &State) -> bool {
-    let ObservedObject { key, json, source } = object;
+    let ObservedObject {
+        key, json, source, ..
+    } = object;
     let (kind, mesh) = (key.kind(), state.mesh());
     // A built-in Service has no status to report that it waits for a feature level, so it is
     // committed as an older controller would translate it.
@@ -404,10 +407,12 @@ fn add_object(observe: &mut Observe, object: &ObservedObject, state: &State) -> 
             && state.too_new(kind, json).is_none()
     };
     if !unchanged && can_commit() {
+        let manager = (mesh.level() >= MANAGER_LEVEL).then(|| object.manager.clone());
         observe.objects.push(ObservedObject {
             key: key.clone(),
             json: json.clone(),
             source: source.clone(),
+            manager: manager.unwrap_or_default(),
         });
     }
     !unchanged || older.is_some()

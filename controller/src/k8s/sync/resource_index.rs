@@ -206,7 +206,13 @@ impl ResourceIndex {
             Ok(json) => {
                 let outcome = ParseOutcome::Accepted(json.as_str().into());
                 let key = key.clone();
-                let object = ObservedObject { key, json, source };
+                let manager = translate::manager(&object.metadata);
+                let object = ObservedObject {
+                    key,
+                    json,
+                    source,
+                    manager,
+                };
                 (ObservedItem::Object(object), outcome)
             }
             Err(outcome) => {

@@ -17,7 +17,11 @@ use crate::{
     },
     model::{
         AnyObject, Kind,
-        kinds::{ConfigMapSpec, SecretSpec, namespace::NAME_LABEL, secret::PrivateKey},
+        kinds::{
+            ConfigMapSpec, SecretSpec,
+            namespace::NAME_LABEL,
+            secret::{HEADERS_KEY, PrivateKey},
+        },
     },
 };
 
@@ -81,20 +85,28 @@ pub(in crate::manifest) fn take_body(
 }
 
 fn secret(node: &Node, findings: &mut Findings) -> Result<ManifestBody, Skip> {
-    let [certificate, key, ca] =
-        [CERTIFICATE, KEY, CA].map(|name| value(node, "stringData", "data", name, findings));
-    if certificate.is_none() && key.is_none() && ca.is_none() && findings.errors.is_empty() {
-        return Err(Skip("not a mesh resource unless it has tls.crt or ca.crt"));
+    let values = [CERTIFICATE, KEY, CA, HEADERS_KEY]
+        .map(|name| value(node, "stringData", "data", name, findings));
+    if values.iter().all(Option::is_none) && findings.errors.is_empty() {
+        return Err(Skip(
+            "not a mesh resource unless it has tls.crt or ca.crt, or otlp-headers",
+        ));
     }
-    let [certificate, key, ca] = [&certificate, &key, &ca].map(|it| it.as_deref().map(|it| &**it));
-    let (spec, key) = SecretSpec::read(certificate, key, ca);
+    let [certificate, key, ca, headers] = values.each_ref().map(|it| it.as_deref().map(|it| &**it));
+    let (mut spec, key) = SecretSpec::read(certificate, key, ca);
+    let reason = if spec.problem.is_some() {
+        "InvalidCertificateRef: "
+    } else {
+        ""
+    };
+    let key = key.or_else(|| spec.read_headers(headers?));
     let field = if node.get("data").is_some() {
         "data"
     } else {
         "stringData"
     };
     if let Some(problem) = spec.problem.as_ref().filter(|_| findings.errors.is_empty()) {
-        let message = format!("InvalidCertificateRef: {problem}");
+        let message = format!("{reason}{problem}");
         findings.error(node.position_of(field), field, message);
     }
     if ca.is_some() && spec.ca_certificate.is_empty() {

@@ -2,7 +2,9 @@
 
 use super::{ObjectValidator, items, traffic_policy};
 use crate::model::kinds::http_route::mirror::validate_share;
-use crate::model::kinds::{Duration, MeshSettingsSpec, TraceSampling, mesh_settings::VipRange};
+use crate::model::kinds::mesh_settings::{SETTINGS_NAMESPACE, VipRange};
+use crate::model::kinds::route::ServiceKind;
+use crate::model::kinds::{Duration, MeshSettingsSpec, TraceSampling, TracingSettings};
 
 /// The allowed leaf lifetimes. A shorter one would flood the log. A longer one would be capped by
 /// its issuer, which is valid for 72 h and renewed after 24 h.
@@ -40,6 +42,32 @@ pub(super) fn check(spec: &MeshSettingsSpec, validator: &mut ObjectValidator<'_>
     traffic_policy::check_settings(&spec.defaults, "spec.defaults", validator);
     if let Some(tracing) = &spec.tracing {
         sampling(tracing.sampling, validator);
+        trace_export(tracing, validator);
+    }
+}
+
+fn trace_export(tracing: &TracingSettings, validator: &mut ObjectValidator<'_>) {
+    let collector = &tracing.collector;
+    if collector.kind == ServiceKind::ExternalService && collector.namespace != SETTINGS_NAMESPACE {
+        let message = format!(
+            "only an ExternalService in {SETTINGS_NAMESPACE} applies to every workload; move it there"
+        );
+        validator.error("spec.tracing.collector.namespace", message);
+    }
+    let Some(path) = &tracing.path else { return };
+    let is_valid = path
+        .parse::<http::uri::PathAndQuery>()
+        .is_ok_and(|it| it == **path);
+    if tracing.http_path().is_none() {
+        validator.error(
+            "spec.tracing.path",
+            "gRPC has a fixed path; remove this, or set `protocol: http`",
+        );
+    } else if !is_valid || !path.starts_with('/') {
+        validator.error(
+            "spec.tracing.path",
+            "this is not a path; write it like `/v1/traces`",
+        );
     }
 }
 

@@ -170,7 +170,9 @@ impl BatchApplier<'_> {
     }
 
     fn put(&mut self, observed: &ObservedObject) -> Option<()> {
-        let ObservedObject { key, json, source } = observed;
+        let ObservedObject {
+            key, json, source, ..
+        } = observed;
         self.state.may_sync(key).then_some(())?;
         if is_stale(source, self.state.observed.get(key))
             || json.len() > MAX_OBJECT_BYTES

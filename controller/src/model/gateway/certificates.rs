@@ -124,6 +124,8 @@ impl Mesh {
             let secret = entry.object.client_secret();
             wanted.extend(secret.map(|name| ObjectKey::new(Kind::Secret, name)));
         }
+        let headers = self.trace_headers_secret();
+        wanted.extend(headers.map(|name| ObjectKey::new(Kind::Secret, name)));
         wanted
     }
 }

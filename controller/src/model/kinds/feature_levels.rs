@@ -112,6 +112,11 @@ const FIELDS: &[GatedField] = &[
     jwt_field("spec.issuers.audienceClaims"),
     jwt_field("spec.tokenSources"),
     jwt_field("spec.closeStreamsOnExpiry"),
+    trace_field(Kind::MeshSettings, "spec.tracing.collector.kind"),
+    trace_field(Kind::MeshSettings, "spec.tracing.protocol"),
+    trace_field(Kind::MeshSettings, "spec.tracing.path"),
+    trace_field(Kind::MeshSettings, "spec.tracing.headersFrom"),
+    trace_field(Kind::Secret, "spec.otlp-headers"),
 ];
 
 /// The older fields that have new values, each with a test for those.
@@ -143,6 +148,14 @@ const fn jwt_field(path: &'static str) -> GatedField {
         kind: Kind::JwtPolicy,
         path,
         level: JWT_EXTENSIONS_LEVEL,
+    }
+}
+
+const fn trace_field(kind: Kind, path: &'static str) -> GatedField {
+    GatedField {
+        kind,
+        path,
+        level: super::trace::TRACE_EXPORT_LEVEL,
     }
 }
 

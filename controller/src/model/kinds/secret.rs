@@ -1,4 +1,5 @@
-//! Core v1 `Secret` and `ConfigMap`, of which the mesh stores only certificates and a sealed key.
+//! Core v1 `Secret` and `ConfigMap`, of which the mesh stores only certificates, a sealed key
+//! and sealed headers.
 //!
 //! A manifest has these values in `data`. The stored JSON has them in `spec`, like every kind. No
 //! type here that can be serialized holds a plaintext key.
@@ -14,9 +15,12 @@ use zeroize::Zeroizing;
 use super::{is_default, ordered};
 use crate::model::codec::sha256;
 
-/// A certificate and its private key for a Gateway, or CA certificates. The values are in `data`,
-/// in base64, or in `stringData`. Other keys are not stored, and a Secret with none of these keys
-/// is skipped.
+/// The key of a Secret with the headers of span exports.
+pub const HEADERS_KEY: &str = "otlp-headers";
+
+/// A certificate and its private key for a Gateway, CA certificates, or headers for the trace
+/// collector. The values are in `data`, in base64, or in `stringData`. Other keys are not stored,
+/// and a Secret with none of these keys is skipped.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schemars(transform = ordered::<Self>)]
@@ -32,6 +36,11 @@ pub struct SecretSpec {
     /// CA certificates in PEM, for the validation of clients.
     #[serde(rename = "ca.crt", default, skip_serializing_if = "is_default")]
     pub ca_certificate: String,
+    /// The headers for `tracing.headersFrom` of MeshSettings, as `name=value` pairs with commas
+    /// between them. They are stored encrypted, and never shown. Ignored beside `tls.crt`.
+    // This field holds only the output of `identity::KeySealer`.
+    #[serde(rename = "otlp-headers", default, skip_serializing_if = "is_default")]
+    pub sealed_headers: String,
     /// The SHA-256 of the leaf's SubjectPublicKeyInfo, in hex.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(skip)]
@@ -64,12 +73,12 @@ impl ConfigMapSpec {
     }
 }
 
-/// A plaintext private key in DER, on its way to being sealed. It is zeroized on drop.
+/// A plaintext private key in DER, or list of headers, on its way to being sealed. It is zeroized on drop.
 #[derive(Clone)]
 pub struct PrivateKey(Zeroizing<Vec<u8>>);
 
 impl PrivateKey {
-    /// Returns the key in PKCS #8, PKCS #1 or SEC1.
+    /// Returns the key in PKCS #8, PKCS #1 or SEC1, or the text of the headers.
     pub fn der(&self) -> &[u8] {
         &self.0
     }
@@ -99,6 +108,25 @@ impl SecretSpec {
         let read = spec.read_pair(certificate.unwrap_or_default(), key);
         spec.problem = read.as_ref().err().map(|problem| (*problem).to_owned());
         (spec, read.unwrap_or_default())
+    }
+
+    /// Checks the value of [`HEADERS_KEY`], and returns it for the caller to seal into the spec.
+    /// Returns `None` if the Secret has a certificate.
+    pub fn read_headers(&mut self, text: &[u8]) -> Option<PrivateKey> {
+        if !self.certificate.is_empty() || self.problem.is_some() {
+            return None;
+        }
+        self.problem = xds_api::otlp::parse_headers(text).err().map(str::to_owned);
+        self.problem
+            .is_none()
+            .then(|| PrivateKey(Zeroizing::new(text.to_vec())))
+    }
+
+    /// Returns the ID of the headers, if there are any. It reveals nothing about their text.
+    pub fn headers_id(&self) -> Option<String> {
+        let digest = hex::encode(sha256(self.sealed_headers.as_bytes()));
+        (!self.sealed_headers.is_empty())
+            .then(|| format!("{}{digest}", xds_api::otlp::HEADERS_ID_PREFIX))
     }
 
     /// The errors are constants, so that they cannot quote a key.

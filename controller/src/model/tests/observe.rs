@@ -24,6 +24,7 @@ pub(crate) fn k8s_service(name: &str, address: &str, source: K8sSource) -> Obser
         key: key(name),
         json,
         source,
+        manager: String::new(),
     }
 }
 
@@ -193,6 +194,7 @@ fn k8s_route_to_a_port_that_never_existed_blocks_nothing() {
         key: ObjectKey::new(Kind::HttpRoute, Name::new("shop", "far")),
         json: json.to_owned(),
         source: source("r1", 7),
+        manager: String::new(),
     });
     assert_eq!(observe(&mut log, batch).skipped, 0);
     let moved = service("web").replace("port: 80,", "port: 90,");
@@ -298,6 +300,7 @@ fn k8s_settings(version: u64, spec: &str) -> Observe {
             key: put.key,
             json: put.json,
             source: source("settings", version),
+            manager: String::new(),
         }],
         ..Observe::default()
     }

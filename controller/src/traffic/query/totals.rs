@@ -6,7 +6,7 @@ use std::time::Duration;
 use prost::Message;
 use tonic::Status;
 use xds_api::maille::v1::{
-    Flow, TrafficPoint, TrafficRequest, TrafficResponse, TrafficRow, TrafficStats,
+    Flow, MeshEvent, TrafficPoint, TrafficRequest, TrafficResponse, TrafficRow, TrafficStats,
 };
 
 use crate::traffic::slot::Millis;
@@ -49,6 +49,14 @@ impl TrafficTotals {
             .for_each(|point| self.add_point(point));
         let restarted = &mut self.response.restarted_controllers;
         restarted.extend(response.restarted_controllers);
+        self.add_changes(response.changes);
+    }
+
+    /// Adds a controller's changes. All have the same ones, but only since they started.
+    pub(in crate::traffic) fn add_changes(&mut self, changes: Vec<MeshEvent>) {
+        if changes.len() > self.response.changes.len() {
+            self.response.changes = changes;
+        }
     }
 
     /// Notes a controller that did not respond.
@@ -60,20 +68,27 @@ impl TrafficTotals {
         self.response.restarted_controllers.push(controller);
     }
 
-    pub(super) fn add_counts(&mut self, flow: Flow, stats: TrafficStats, measured: Millis) {
+    pub(super) fn add_counts(
+        &mut self,
+        flow: Flow,
+        stats: TrafficStats,
+        measured: Millis,
+        errors_since: Option<i64>,
+    ) {
         if stats != TrafficStats::default() {
             let row = TrafficRow {
                 flow: None,
                 stats: Some(stats),
                 measured_millis: measured.unsigned_abs(),
+                errors_since: errors_since.unwrap_or(0),
             };
             self.add_row(flow, &row);
         }
     }
 
-    /// Adds the counts of a slot to the point at a time within it.
-    pub(super) fn add_rates(&mut self, time: i64, stats: &TrafficStats, length: Millis) {
-        let rate = |count: u64| count as f64 * 1_000.0 / length as f64;
+    /// Adds the counts of a slot, multiplied by `weight`, to the rates of a point.
+    pub(super) fn add_rates(&mut self, time: i64, stats: &TrafficStats, weight: f64) {
+        let rate = |count: u64| count as f64 * weight;
         self.add_point(&TrafficPoint {
             time,
             requests: rate(stats.requests),
@@ -112,6 +127,15 @@ impl TrafficTotals {
         sum.bytes += point.bytes;
         if let Some(latency) = &point.latency {
             sum.latency.get_or_insert_default().merge(latency);
+        }
+    }
+
+    /// Adds a point without traffic for each step that has none, from the first point until `end`.
+    pub fn fill_timeline(&mut self, end: i64, step_seconds: u32) {
+        if let Some(&first) = self.timeline.keys().next() {
+            for time in (first..=end).step_by(step_seconds.max(1) as usize) {
+                self.timeline.entry(time).or_default().time = time;
+            }
         }
     }
 

@@ -44,7 +44,7 @@ fn a_crawl_leaves_places_for_busy_and_failing_paths() {
         flow("checkout", 1, 1),
     ];
     history.record(later.into(), (10_000, 20_000), true);
-    let is_named = |name: &str| history.series().any(|(it, _)| it.flow.operation == name);
+    let is_named = |name: &str| history.series().any(|(it, ..)| it.flow.operation == name);
     assert_eq!(
         ["GET /rare", "GET /busy", "GET /checkout"].map(is_named),
         [false, true, true]

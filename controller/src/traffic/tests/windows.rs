@@ -67,13 +67,13 @@ fn open_connections_are_those_of_the_last_report() {
 #[test]
 fn reports_leave_the_window_and_then_expire() {
     let mut scenario = Scenario::at(910, vec![disconnected(server(1, 0..20))]);
-    scenario.controllers[0][0].expire(910_000);
+    scenario.controllers[0][0].expire(10_000);
     check(&scenario, &[]);
     scenario.request.window_seconds = 900;
     check(&scenario, &["web-1 > api-1: 10 in 900 s"]);
     let history = &mut scenario.controllers[0][0];
     assert_eq!((history.slots().count(), history.is_unused()), (1, false));
-    history.expire(920_000);
+    history.expire(20_000);
     assert_eq!((history.bytes(), history.is_unused()), (0, true));
 }
 
@@ -84,12 +84,18 @@ fn timeline_adds_the_rates_of_all_workloads_and_controllers() {
     for (step, expected) in [
         (0, ""),
         (10, "10:1 20:1 30:2 40:3 50:2 60:2"),
-        (20, "20:1 40:3 60:2"),
+        (20, "20:1 40:2.5 60:2"),
     ] {
         scenario.request.step_seconds = step;
         let points = scenario.run().timeline.into_iter();
         let points: Vec<String> = points
-            .map(|point| format!("{}:{}", point.time, point.requests))
+            .map(|point| {
+                format!(
+                    "{}:{}",
+                    point.time,
+                    (point.requests * 100.0).round() / 100.0
+                )
+            })
             .collect();
         assert_eq!(points.join(" "), expected);
     }

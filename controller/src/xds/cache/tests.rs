@@ -348,6 +348,7 @@ fn apply_step(log: &mut TestLog, step: &Step) {
                 key: ObjectKey::new(Kind::Service, Name::new("stall", "web")),
                 json,
                 source: source("s1", log.index),
+                manager: String::new(),
             };
             observe(log, |observation| observation.objects = vec![service]);
         }

@@ -57,6 +57,12 @@ pub(super) fn to_series(
         connections: counts.connections.saturating_add(counts.connections_failed),
         connections_failed: counts.connections_failed,
         connections_open: load.in_flight.connections,
+        // The server's sidecar tells waiting requests from streams, and knows their age.
+        in_flight: if series.coverage == Coverage::OneEnd {
+            load.in_flight.requests
+        } else {
+            0
+        },
         ..TrafficStats::default()
     };
     (series, stats)

@@ -2,7 +2,8 @@
 
 use prost::Message;
 use tonic::Status;
-use xds_api::maille::v1::{Direction, Flow, ObservedFlow, TrafficReport};
+use xds_api::maille::v1::{Direction, Flow, ObservedFlow, ResentPeriod, TrafficReport};
+use xds_api::traffic::{MAX_HOLDERS, MAX_RESENT_PERIODS};
 
 /// A proxy sends at most 1,024 named flows, and a few hundred without names.
 const MAX_FLOWS: usize = 2_048;
@@ -17,7 +18,12 @@ pub(super) fn validate(report: &TrafficReport) -> Result<(), Status> {
 }
 
 fn check(report: &TrafficReport) -> Result<(), &'static str> {
-    if let Some(period) = &report.period {
+    let has_valid_holders = |it: &ResentPeriod| it.holders.len() <= MAX_HOLDERS;
+    if report.resent.len() > MAX_RESENT_PERIODS || !report.resent.iter().all(has_valid_holders) {
+        return Err("there are too many resent periods, or one has too many holders");
+    }
+    let resent = report.resent.iter().flat_map(|resent| &resent.period);
+    for period in resent.chain(&report.period) {
         check_counts(&period.flows)?;
     }
     for tap in &report.taps {
@@ -42,6 +48,10 @@ fn check_counts(flows: &[ObservedFlow]) -> Result<(), &'static str> {
             .and_then(|stats| stats.latency.as_ref());
         if latency.is_some_and(|latency| !latency.is_valid()) {
             return Err("a latency histogram is malformed");
+        }
+        let mut statuses = observed.stats.iter().flat_map(|stats| &stats.statuses);
+        if statuses.any(|statuses| !statuses.is_valid()) {
+            return Err("the counts by status are malformed");
         }
         check_flow(observed.direction(), observed.flow.as_ref())
     })

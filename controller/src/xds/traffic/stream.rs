@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tonic::{Code, Status, Streaming};
 use tracing::info;
-use xds_api::maille::v1::{Party, ReportingConfig, TapReport, TrafficPeriod, TrafficReport};
+use xds_api::maille::v1::{
+    Party, ReportingConfig, TapReport, TrafficPeriod, TrafficReport, TrafficStats,
+};
 
 use super::report::validate;
 use crate::model::Mesh;
@@ -18,6 +20,9 @@ use crate::xds::server::auth::check_not_revoked;
 /// A proxy sends at most one period and two tap reports a second. The burst lets reports catch up
 /// after this controller has stalled.
 const REPORT_RATE: Rate = Rate::new(64, Duration::from_millis(200));
+/// A report is discarded after this delay, which is less than a proxy's keep-alive timeout. The
+/// proxy may already have sent its counts to another controller, and otherwise it will.
+const MAX_DELAY: Duration = Duration::from_secs(3);
 
 pub(super) struct TrafficStream {
     traffic: Traffic,
@@ -25,6 +30,12 @@ pub(super) struct TrafficStream {
     reporter: Reporter,
     resolver: FlowResolver,
     reports: TokenBucket,
+    /// Whether a report has arrived. Only the first may resend periods.
+    has_reported: bool,
+    /// When the last period arrived, or else when the stream opened.
+    last_period: Instant,
+    /// The sequence number of the last stored report.
+    acknowledged: u64,
     /// The taps that run on this proxy, each with whether the proxy has confirmed it.
     taps: Vec<(Arc<TapSession>, bool)>,
 }
@@ -37,6 +48,9 @@ impl TrafficStream {
             client,
             resolver: FlowResolver::default(),
             reports: TokenBucket::default(),
+            has_reported: false,
+            last_period: Instant::now(),
+            acknowledged: 0,
             taps: Vec::new(),
         })
     }
@@ -91,6 +105,8 @@ impl TrafficStream {
         self.taps = targeting.map(|it| (it.clone(), is_confirmed(it))).collect();
         ReportingConfig {
             interval_millis: u64::try_from(self.traffic.interval().as_millis()).unwrap_or(u64::MAX),
+            table_id: self.traffic.table_id(),
+            acknowledged: self.acknowledged,
             taps: self
                 .taps
                 .iter()
@@ -117,18 +133,54 @@ impl TrafficStream {
             ));
         }
         validate(&report)?;
+        self.check_delay(&report)?;
         let state = self.traffic.state();
         check_not_revoked(state.mesh(), &self.client)?;
+        if std::mem::replace(&mut self.has_reported, true) && !report.resent.is_empty() {
+            return Err(Status::invalid_argument(
+                "only the first traffic report may resend periods",
+            ));
+        }
+        for resent in report.resent {
+            let (length, flows) = self.resolve(state.mesh(), resent.period.unwrap_or_default());
+            let (party, age) = (
+                self.party(state.mesh()),
+                Duration::from_millis(resent.age_millis),
+            );
+            self.reporter
+                .record_copy(party, resent.holders, (length, age), flows);
+        }
         if let Some(period) = report.period {
-            self.record(state.mesh(), period);
+            let (length, flows) = self.resolve(state.mesh(), period);
+            self.reporter
+                .record(self.party(state.mesh()), length, flows);
         }
         for tap in report.taps {
             self.deliver(state.mesh(), tap);
         }
+        self.acknowledged = report.sequence;
         Ok(())
     }
 
-    fn record(&mut self, mesh: &Mesh, period: TrafficPeriod) {
+    /// Fails if a report has waited for this controller, and its proxy can resend it.
+    fn check_delay(&mut self, report: &TrafficReport) -> Result<(), Status> {
+        let length = report.period.as_ref().map_or(0, |it| it.duration_millis);
+        let expected = self.traffic.interval().max(Duration::from_millis(length));
+        if report.sequence != 0 && self.last_period.elapsed().saturating_sub(expected) > MAX_DELAY {
+            return Err(Status::aborted("the traffic report is late; reconnect and resend it"));
+        }
+        if report.period.is_some() {
+            self.last_period = Instant::now();
+        }
+        Ok(())
+    }
+
+    /// Returns the length of a period, and its flows with both ends named.
+    fn resolve(
+        &mut self,
+        mesh: &Mesh,
+        period: TrafficPeriod,
+    ) -> (Duration, Vec<(Series, TrafficStats)>) {
         let flows = period.flows.into_iter().map(|observed| {
             let direction = observed.direction();
             let mut flow = observed.flow.unwrap_or_default();
@@ -137,11 +189,10 @@ impl TrafficStream {
             let series = Series::native(direction, flow, observed.reported_by_server);
             (series, observed.stats.unwrap_or_default())
         });
-        let (flows, duration) = (
-            flows.collect(),
+        (
             Duration::from_millis(period.duration_millis),
-        );
-        self.reporter.record(self.party(mesh), duration, flows);
+            flows.collect(),
+        )
     }
 
     /// Passes a report to its tap, unless that has stopped in the meantime.

@@ -491,6 +491,7 @@ spec: {selector: {app: db}, ports: [{name: any, port: 1}, {name: sql, port: 2, a
             source: source(&key.to_string(), 1),
             key,
             json,
+            manager: String::new(),
         });
         let mut log = TestLog::new();
         log.run(Command::Observe(Observe {

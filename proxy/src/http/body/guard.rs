@@ -1,5 +1,6 @@
 //! Ties a request's record, deadline and resources to its response body, however that ends.
 
+use super::embedded_status::EmbeddedStatus;
 use super::{Body, BodyError};
 use crate::http::failure::{Failure, ResponseStyle};
 use crate::http::headers::grpc_status;
@@ -7,7 +8,7 @@ use crate::record::{EndReason, RecordKind};
 use crate::recorder::{GRPC_CANCELLED, GRPC_UNKNOWN, Recorder};
 use bytes::Bytes;
 use http::Response;
-use http_body::Frame;
+use http_body::{Body as _, Frame};
 use std::any::Any;
 use std::pin::Pin;
 use std::task::Context;
@@ -20,6 +21,8 @@ pub struct ResponseGuard {
     deadline: Option<Pin<Box<Sleep>>>,
     /// Whether the body was read to its end.
     pub(in crate::http) complete: bool,
+    /// Set if the protocol sends its status at the end of the body.
+    embedded: Option<Box<EmbeddedStatus>>,
     /// Leases and permits to release at the end.
     _resources: Option<Box<dyn Any + Send>>,
 }
@@ -31,6 +34,7 @@ impl ResponseGuard {
             recorder,
             deadline: None,
             complete: false,
+            embedded: None,
             _resources: None,
         }
     }
@@ -51,8 +55,15 @@ impl ResponseGuard {
     pub fn attach(mut self, response: Response<Body>) -> Response<Body> {
         let record = &mut self.recorder.record;
         record.status = Some(response.status());
-        if record.kind == RecordKind::Grpc {
+        if record.kind == RecordKind::Http {
+            self.embedded = EmbeddedStatus::for_response(response.headers());
+        }
+        if record.kind == RecordKind::Grpc || self.embedded.is_some() {
             record.grpc_status = grpc_status(response.headers());
+        }
+        match &mut record.in_flight {
+            Some(in_flight) if !response.body().is_end_stream() => in_flight.start_streaming(),
+            in_flight => *in_flight = None,
         }
         if record.reason.is_none() {
             record.first_byte = Some(record.started.elapsed());
@@ -83,6 +94,12 @@ impl ResponseGuard {
             Some(Ok(frame)) => {
                 if let Some(details) = &record.details {
                     details.sent.inc_by(data_len(frame));
+                }
+                if let Some(in_flight) = &record.in_flight {
+                    in_flight.group().server_bytes.inc_by(data_len(frame));
+                }
+                if let Some((embedded, data)) = self.embedded.as_mut().zip(frame.data_ref()) {
+                    record.grpc_status = embedded.read(data).or(record.grpc_status);
                 }
                 if let Some(trailers) = frame.trailers_ref().filter(|_| is_grpc) {
                     record.grpc_status = grpc_status(trailers);

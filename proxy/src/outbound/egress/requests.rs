@@ -73,6 +73,8 @@ impl EgressConnection {
             ))
         });
         recorder.record.attempts = 1;
+        let traffic = &self.outbound.shared.traffic;
+        request.body_mut().track(&mut recorder.record, traffic);
         match client.exchange(request, || Ok(())).await {
             Ok(mut response) => {
                 strip_response_hop_by_hop(&mut response);

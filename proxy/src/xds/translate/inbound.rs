@@ -109,7 +109,12 @@ fn tracing_config(proto: &v1::Tracing) -> Result<TracingConfig, ValidationError>
     if proto.sampled_per_million > MILLION {
         return invalid("sampled_per_million", "is more than a million");
     }
+    let optional = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
     Ok(TracingConfig {
+        authority: optional(&proto.authority)
+            .unwrap_or_else(|| format!("{service}.{namespace}:{port}")),
+        http_path: optional(&proto.http_path),
+        headers_id: optional(&proto.headers_id),
         collector: format!("out/{service}.{namespace}:{port}").into(),
         sampled_per_million: proto.sampled_per_million,
         resource: proto.resource.clone(),

@@ -1,12 +1,14 @@
 //! `maille stat`, `edges` and `tap` show a gateway's requests.
 
 use anyhow::ensure;
+use maille_tests::cluster::Cluster;
 use maille_tests::gateway::{http_route, prefix_rule};
-use maille_tests::mesh::service;
+use maille_tests::mesh::{NAMESPACE, object_in, service};
 use maille_tests::{subset, wait};
 use serde_json::json;
 
 use super::fixture::{Fixture, TIMEOUT};
+use crate::traffic::dashboard::Dashboard;
 use crate::traffic::live::LiveCommand;
 
 pub(super) async fn check_commands_show_the_gateway(fixture: &Fixture) -> anyhow::Result<()> {
@@ -39,6 +41,56 @@ pub(super) async fn check_commands_show_the_gateway(fixture: &Fixture) -> anyhow
     wait::until_slow("`maille edges` shows the gateway", TIMEOUT, async || {
         let output = admin.json("edges").await?;
         ensure!(subset::find(&output["edges"], &edge).is_some(), "{output}");
+        anyhow::Ok(())
+    })
+    .await
+}
+
+/// On hosts, only the deletion of a ReferenceGrant leaves a route with an unusable backend.
+#[tokio::test(flavor = "multi_thread")]
+async fn every_view_names_a_backend_that_lost_its_grant() -> anyhow::Result<()> {
+    let interval = |config: &mut serde_json::Value| config["loadReportSeconds"] = json!(1);
+    let fixture = Fixture::start(Cluster::bootstrap_with(1, interval).await?, &["one"]).await?;
+    let from =
+        json!({"group": "gateway.networking.k8s.io", "kind": "HTTPRoute", "namespace": NAMESPACE});
+    let grant = json!({"from": [from], "to": [{"group": "", "kind": "Service"}]});
+    let backends = json!([
+        {"name": "orders", "port": 80},
+        {"name": "vault", "namespace": "bank", "port": 80},
+    ]);
+    let rule = json!({"matches": [{"path": {"value": "/orders"}}], "backendRefs": backends});
+    let objects = [
+        service("orders", "one", "http").to_string(),
+        object_in(
+            "bank",
+            "Service",
+            "vault",
+            &json!({"selector": {"app": "vault"}, "ports": [{"port": 80}]}),
+        ),
+        object_in("bank", "ReferenceGrant", "routes", &grant),
+        http_route("orders", &[rule]),
+    ];
+    fixture.apply(&objects).await?;
+    let (admin, gateway) = (fixture.admin(), &fixture.proxy.plan.name);
+    admin.run("delete refgrant routes -n bank --wait").await?;
+    let line = format!("tap workload/{gateway} -o json --reason no_backend");
+    let tap = LiveCommand::start(&admin, &line, 1).await?;
+    fixture.https.await_status("GET /orders/7", 500).await?;
+
+    tap.await_events(&json!([{"error": "no_backend"}])).await?;
+    let dashboard = Dashboard::start(&admin).await?;
+    wait::until_slow("all views name the reason", TIMEOUT, async || {
+        let stat = admin.json(&format!("stat workload/{gateway}")).await?;
+        let expected = json!({"no_backend": 1});
+        ensure!(stat["rows"][0]["errors"] == expected, "{stat}");
+        let routes = admin.json("routes").await?;
+        let mut rows = routes.as_array().into_iter().flatten();
+        ensure!(
+            rows.any(|it| it["traffic"]["errors"] == expected),
+            "{routes}"
+        );
+        let errors = dashboard.errors("graph").await?;
+        ensure!(errors == ["no_backend"], "{errors:?}");
         anyhow::Ok(())
     })
     .await

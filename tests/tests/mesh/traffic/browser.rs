@@ -4,19 +4,20 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use maille_tests::application::Application;
 use maille_tests::binaries::{Binaries, repository};
-use maille_tests::cluster::Cluster;
-use maille_tests::mesh::send_line;
-use maille_tests::process::{Process, run};
+use maille_tests::mesh::{object, route, send_line, service};
+use maille_tests::process::run;
 use maille_tests::reporters::SyntheticMesh;
 use maille_tests::sidecar::SidecarSpec;
-use maille_tests::wait;
+use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::fixture::{Fixture, TIMEOUT};
+use super::dashboard::Dashboard;
+use super::fixture::Fixture;
+use super::user::User;
 use crate::admin_roles::issue_certificate;
 
 /// Chromium shares two cores with other tests.
@@ -26,25 +27,6 @@ const REQUEST_INTERVAL: Duration = Duration::from_millis(250);
 /// Markup and a terminal escape. HTTP libraries refuse to send this path.
 const HOSTILE_REQUEST: &str = "GET /x<script>alert(1)</script> HTTP/1.1\r\nhost: api\r\nconnection: close\r\n\
     user-agent: <script>alert(2)</script><img src=x onerror=alert(3)>\u{9b}2J\r\n\r\n";
-
-/// Starts a dashboard with the credentials in `admin`, and returns it with its URL.
-async fn dashboard(
-    cluster: &Cluster,
-    name: &str,
-    admin: &Path,
-) -> anyhow::Result<(Process, String)> {
-    let arguments = ["--admin", &*admin.to_string_lossy(), "dashboard"].map(str::to_owned);
-    let process = Process::start(name, cluster.path(), &Binaries::get().cli(), &arguments)?;
-    let url = wait::until("the dashboard prints its URL", TIMEOUT, async || {
-        let log = process.log();
-        let url = log
-            .lines()
-            .find(|line| line.starts_with("http://127.0.0.1:"));
-        url.map(str::to_owned).context(log)
-    });
-    let url = url.await?;
-    Ok((process, url))
-}
 
 async fn browse(script: &str, urls: &[&str]) -> anyhow::Result<()> {
     let script = repository("tests/browser").join(script);
@@ -105,17 +87,59 @@ async fn clicks_lead_from_the_graph_to_a_failing_request() -> anyhow::Result<()>
         &["--role", "viewer", "--namespace", "shop"],
     )
     .await?;
-    let (_first, admin) =
-        dashboard(cluster, "admin-dashboard", cluster.credentials.directory()).await?;
-    let (_second, viewer) = dashboard(cluster, "viewer-dashboard", &viewer).await?;
-    let urls = [&*admin, &viewer];
+    let admin = Dashboard::start(&fixture.admin()).await?;
+    let viewer = Dashboard::start(&User::new(cluster, &viewer)).await?;
+    let urls = [&*admin.url, &viewer.url];
     tokio::select! {
         result = browse("small-mesh.js", &urls) => result,
         result = keep_sending(&requests, api) => result,
     }
 }
 
-/// In CI, the test above covers the dashboard.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_first_page_names_the_route_that_broke_a_service() -> anyhow::Result<()> {
+    // The default reporting interval, which is most of the time that a user waits.
+    let mut fixture = Fixture::start_with(1, 10).await?;
+    let _stable = fixture.add_server("api", "http").await?;
+    let _canary = fixture.add_server("api-next", "http").await?;
+    let _search = fixture.add_server("search", "http").await?;
+    let [api, search] = fixture.add_client("web", ["api", "search"]).await?;
+    let backend = |name: &str, weight: u32| json!({"name": name, "port": 80, "weight": weight});
+    let split = route(
+        "api",
+        &json!([{"backendRefs": [backend("api", 3), backend("api-next", 1)]}]),
+    );
+    fixture.apply(&split).await?;
+    fixture
+        .apply(&service("retired", "retired", "http").to_string())
+        .await?;
+    let broken = json!({
+        "parentRefs": [{"kind": "Service", "name": "search"}],
+        "rules": [{"backendRefs": [backend("search", 1), backend("retired", 1)]}],
+    });
+    let file = fixture.cluster.path().join("broken.yaml");
+    std::fs::write(&file, object("HTTPRoute", "search-migration", &broken))?;
+
+    let dashboard = Dashboard::start(&fixture.admin()).await?;
+    let cli = Binaries::get().cli().display().to_string();
+    let apply = fixture
+        .admin()
+        .arguments(&format!("apply -f {}", file.display()));
+    let mut arguments = vec![&*dashboard.url, &cli];
+    arguments.extend(apply.iter().map(String::as_str));
+    let requests = [
+        (api, "GET /items"),
+        (api, "GET /items/7"),
+        (search, "GET /"),
+        (search, "GET /"),
+    ];
+    tokio::select! {
+        result = browse("bad-route.js", &arguments) => result,
+        result = keep_sending(&requests, api) => result,
+    }
+}
+
+/// In CI, the tests above cover the dashboard.
 mod full_tier {
     use super::*;
 
@@ -124,8 +148,7 @@ mod full_tier {
         let fixture = Fixture::start_with(1, 5).await?;
         let cluster = &fixture.cluster;
         let _mesh = SyntheticMesh::start(cluster, 10, 200, 400).await?;
-        let (_dashboard, url) =
-            dashboard(cluster, "dashboard", cluster.credentials.directory()).await?;
-        browse("large-mesh.js", &[&url]).await
+        let dashboard = Dashboard::start(&fixture.admin()).await?;
+        browse("large-mesh.js", &[&dashboard.url]).await
     }
 }

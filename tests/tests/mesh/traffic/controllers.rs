@@ -1,6 +1,10 @@
 //! One controller answers for the proxies that report to the others.
 
+use std::time::Duration;
+
+use anyhow::Context;
 use maille_tests::wait;
+use rustix::process::Signal;
 use serde_json::json;
 
 use super::fixture::{Fixture, TIMEOUT, send};
@@ -60,4 +64,52 @@ async fn a_tap_outlives_the_restart_of_each_controller() -> anyhow::Result<()> {
         .await?;
     }
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_death_of_each_controller_neither_loses_nor_doubles_a_count() -> anyhow::Result<()> {
+    let mut fixture = Fixture::start_with(3, 1).await?;
+    fixture.pins_sidecars = false;
+    let _api = fixture.add_server("api", "http").await?;
+    let [api] = fixture.add_client("caller", ["api"]).await?;
+    for index in 0..3 {
+        send(api, 7, "GET /", 200).await?;
+        send(api, 3, "GET / x-reply-status=500", 500).await?;
+        let rounds = index + 1;
+        let row = json!({"requests": 10 * rounds, "failed": 3 * rounds});
+        let cases = [
+            ("stat svc/api -t 5m", row.clone()),
+            ("stat pod/api -t 5m", row),
+        ];
+        let survivor = fixture.admin().at(&fixture.cluster, (index + 1) % 3);
+        survivor.await_rows(&cases).await?;
+        fixture.cluster.kill(index).await?;
+        survivor.await_rows(&cases).await?;
+        fixture.cluster.start(index)?;
+        fixture.cluster.ready().await?;
+        survivor.await_rows(&cases).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_frozen_controller_neither_loses_nor_doubles_a_count() -> anyhow::Result<()> {
+    let mut fixture = Fixture::start_with(3, 1).await?;
+    let _api = fixture.add_server("api", "http").await?;
+    let [api] = fixture.add_client("caller", ["api"]).await?;
+    let admin = fixture.admin();
+    let _tap = LiveCommand::start(&admin, "tap -o json", 2).await?;
+    send(api, 3, "GET /", 200).await?;
+    admin.await_rows(&[("stat svc/api", json!({"requests": 3}))]).await?;
+
+    // The client's sidecar reports to c3, and gives up on it after 15 s.
+    let frozen = fixture.cluster.controllers[2].process.as_ref().context("c3 is not running")?;
+    frozen.signal(Signal::STOP)?;
+    for _ in 0..20 {
+        send(api, 1, "GET /", 200).await?;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    frozen.signal(Signal::CONT)?;
+    send(api, 1, "GET / x-reply-status=500", 500).await?;
+    admin.await_rows(&[("stat svc/api -t 15m", json!({"requests": 24, "failed": 1}))]).await
 }

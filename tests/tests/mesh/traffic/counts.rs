@@ -23,7 +23,7 @@ const QUERY_BYTES: usize = 1_000;
 const RESULT_BYTES: usize = 3_000;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn counts_and_percentiles_are_true_and_a_restart_loses_only_history() -> anyhow::Result<()> {
+async fn counts_and_percentiles_are_true_and_a_restart_loses_none() -> anyhow::Result<()> {
     let mut fixture = Fixture::start().await?;
     let application = fixture.add_server("api", "http").await?;
     let _cart = fixture.add_server("cart", "grpc").await?;
@@ -145,7 +145,7 @@ async fn check_percentiles(admin: &User, slow: SocketAddr) -> anyhow::Result<()>
     Ok(())
 }
 
-/// The history was in the controller's memory. The proxies retain what they could not report.
+/// The proxies resend what the controller had, and what they could not report.
 async fn check_restart(fixture: &mut Fixture, api: SocketAddr) -> anyhow::Result<()> {
     let (admin, shortest) = (fixture.admin(), "stat svc/api -t 10s");
     // The first start counts as a restart too, until it has left the window.
@@ -160,11 +160,14 @@ async fn check_restart(fixture: &mut Fixture, api: SocketAddr) -> anyhow::Result
     ensure!(output["restartedControllers"] == json!(["c1"]), "{output}");
 
     send(api, 4, "GET /", 200).await?;
-    let row = json!({"requests": 11, "succeeded": 9, "failed": 2, "denied": 0});
+    let row = json!({"requests": 31, "succeeded": 24, "failed": 5, "denied": 2});
     let cases = [
-        ("stat svc/api", row.clone()),
-        ("stat pod/api --from caller", row),
-        ("stat svc/cart", json!({"requests": 0, "successRate": null})),
+        ("stat svc/api -t 5m", row),
+        (
+            "stat pod/api --from caller -t 5m",
+            json!({"requests": 35, "failed": 9}),
+        ),
+        ("stat svc/cart -t 24h", json!({"requests": 6, "failed": 2})),
     ];
     admin.await_rows(&cases).await?;
     let table = admin.run("stat").await?;

@@ -2,6 +2,7 @@
 //! with its own DNS server. In this file, the client always dials the unlisted server's address.
 
 mod addresses;
+mod collector;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -14,6 +15,7 @@ use maille_tests::sidecar::SidecarKind;
 use maille_tests::{dns, process, tls, wait};
 use serde_json::json;
 
+use super::dashboard::Dashboard;
 use super::fixture::TIMEOUT;
 use super::live::LiveCommand;
 use super::user::User;
@@ -157,11 +159,19 @@ async fn check_names(mesh: &Mesh) -> anyhow::Result<()> {
     let server = json!({"kind": "Host", "name": "blocked.test"});
     let event = json!({"server": server, "denied": true, "error": "egress_denied"});
     tap.await_events(&json!([event, event])).await?;
+    let dashboard = Dashboard::start(&admin).await?;
     wait::until_slow("`edges` names the hosts", TIMEOUT, async || {
         let edges = admin.run("edges").await?.stdout;
         for host in ["api.test", "a.cdn.test", "blocked.test"] {
             ensure!(edges.contains(host), "{edges}");
         }
+        let stat = admin.json("stat workload").await?;
+        ensure!(
+            stat["rows"][0]["errors"]["egress_denied"].is_u64(),
+            "{stat}"
+        );
+        let errors = dashboard.errors("graph?find=blocked.test").await?;
+        ensure!(errors == ["egress_denied"], "{errors:?}");
         anyhow::Ok(())
     })
     .await

@@ -23,6 +23,8 @@ pub(super) struct Fixture {
     pub(super) cluster: Cluster,
     /// The sidecars, by the name of their workload.
     pub(super) sidecars: BTreeMap<String, Sidecar>,
+    /// Whether each new sidecar knows only one controller.
+    pub(super) pins_sidecars: bool,
 }
 
 impl Fixture {
@@ -39,6 +41,7 @@ impl Fixture {
         Ok(Fixture {
             cluster: Cluster::bootstrap_with(controllers, interval).await?,
             sidecars: BTreeMap::new(),
+            pins_sidecars: true,
         })
     }
 
@@ -126,11 +129,15 @@ impl Fixture {
         Ok(listeners)
     }
 
-    /// Starts a sidecar that knows only one controller: the second, then the third, and so on.
+    /// Starts a sidecar. Pinned ones use the second controller, then the third, and so on.
     async fn add_sidecar(&mut self, plan: SidecarSpec) -> anyhow::Result<()> {
         let controllers = &self.cluster.controllers;
         let xds = controllers[(self.sidecars.len() + 1) % controllers.len()].address("xds");
-        let pin = |config: &mut Value| config["controllers"] = json!([xds]);
+        let pin = |config: &mut Value| {
+            if self.pins_sidecars {
+                config["controllers"] = json!([xds]);
+            }
+        };
         let mut sidecar = Sidecar::prepare(&self.cluster, plan, pin).await?;
         sidecar.restart().await?;
         sidecar.ready().await?;

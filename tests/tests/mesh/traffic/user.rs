@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::fixture::TIMEOUT;
 
-/// A user of the CLI, who always connects to the first controller.
+/// A user of the CLI, who connects to one controller: by default the first.
 pub(crate) struct User {
     /// The directory of the user's certificate.
     pub(super) directory: PathBuf,
@@ -25,6 +25,12 @@ impl User {
             directory: directory.to_owned(),
             endpoint: cluster.controllers[0].address("admin").to_string(),
         }
+    }
+
+    /// Returns this user with another controller.
+    pub(super) fn at(self, cluster: &Cluster, index: usize) -> User {
+        let endpoint = cluster.controllers[index].address("admin").to_string();
+        User { endpoint, ..self }
     }
 
     /// Returns the arguments of a command line. The default namespace is that of the tests.

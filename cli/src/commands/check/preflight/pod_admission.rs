@@ -31,7 +31,7 @@ fn evaluate(namespace: &str, rejections: &[String]) -> Finding {
         0 => ("", ""),
         1 => (
             "pods with an init container that redirects traffic",
-            "install the CNI plugin (docs/guides/cni.md), or allow NET_ADMIN and NET_RAW in this namespace (see docs/guides/install-kubernetes.md for specific platforms)",
+            "install the CNI plugin (docs/guides/cni.md), or allow NET_ADMIN and NET_RAW in this namespace (see docs/reference/kubernetes-installation.md for specific platforms)",
         ),
         INJECTED_CONTAINERS => (
             "pods with a sidecar",

@@ -4,13 +4,13 @@ use futures_util::{TryFutureExt, try_join};
 use tonic::{Code, Status};
 use xds_api::maille::v1::traffic_request::{Dimension, Granularity, Perspective};
 use xds_api::maille::v1::{
-    GetRequest, Object, TrafficPoint, TrafficRequest, TrafficResponse, TrafficSelector,
+    GetRequest, MeshEvent, Object, TrafficPoint, TrafficRequest, TrafficResponse, TrafficSelector,
     WorkloadsResponse,
 };
 
 use crate::cluster::Client;
-use crate::dashboard::chart::{SPAN_SECONDS, STEP_SECONDS};
 use crate::dashboard::pages::{inventory, query};
+use crate::dashboard::{calls, chart};
 use crate::traffic::{self, PartyView};
 
 /// The kinds of policy that the page lists.
@@ -30,6 +30,7 @@ pub(super) struct ResourceData {
     pub(super) outbound: TrafficResponse,
     pub(super) inbound_timeline: Vec<TrafficPoint>,
     pub(super) outbound_timeline: Vec<TrafficPoint>,
+    pub(super) changes: Vec<MeshEvent>,
     pub(super) routes: TrafficResponse,
     pub(super) decisions: TrafficResponse,
     pub(super) by_pod: TrafficResponse,
@@ -44,15 +45,17 @@ impl ResourceData {
     pub(super) async fn fetch(
         client: &Client,
         selector: &TrafficSelector,
+        caller: Option<&TrafficSelector>,
         window_seconds: u32,
     ) -> Result<Self, Status> {
         let is_service = selector.kind == PartyView::SERVICE;
         let perspective = if is_service {
             Perspective::Client
         } else {
-            Perspective::Server
+            Perspective::NativeClient
         };
         let inbound = |request| TrafficRequest {
+            from: caller.cloned(),
             to: Some(selector.clone()),
             perspective: perspective.into(),
             ..request
@@ -66,16 +69,8 @@ impl ResourceData {
             perspective: Perspective::Server.into(),
             ..inbound(request)
         };
-        let edges = traffic::edges_request(window_seconds, Granularity::Owner);
-        let callers = TrafficRequest {
-            servers: Granularity::Namespace.into(),
-            ..edges.clone()
-        };
-        let timeline = TrafficRequest {
-            window_seconds: SPAN_SECONDS,
-            step_seconds: STEP_SECONDS,
-            ..TrafficRequest::default()
-        };
+        let calls = calls::calls_request(window_seconds);
+        let timeline = chart::timeline_request(window_seconds);
         let routes = TrafficRequest {
             window_seconds,
             group_by: [Dimension::Route, Dimension::Operation, Dimension::Error]
@@ -86,6 +81,7 @@ impl ResourceData {
         let by_pod = TrafficRequest {
             window_seconds,
             servers: Granularity::Workload.into(),
+            group_by: vec![Dimension::Error.into()],
             ..TrafficRequest::default()
         };
         let (
@@ -100,10 +96,17 @@ impl ResourceData {
             policies,
             route_objects,
         ) = try_join!(
-            query(client, inbound(callers)),
-            query(client, outbound(edges)),
-            query(client, inbound(timeline.clone())).map_ok(|it| it.timeline),
-            query(client, outbound(timeline)).map_ok(|it| it.timeline),
+            query(client, inbound(calls.clone())),
+            query(client, outbound(calls)),
+            query(client, inbound(timeline.clone())),
+            query(
+                client,
+                outbound(TrafficRequest {
+                    changes_seconds: 0,
+                    ..timeline
+                })
+            )
+            .map_ok(|it| it.timeline),
             query(client, inbound(routes)),
             query(
                 client,
@@ -121,8 +124,9 @@ impl ResourceData {
             } else {
                 outbound
             },
-            inbound_timeline,
+            inbound_timeline: inbound_timeline.timeline,
             outbound_timeline,
+            changes: inbound_timeline.changes,
             routes,
             decisions,
             by_pod,

@@ -3,13 +3,15 @@
 use std::cmp::Reverse;
 
 use maud::{Markup, html};
-use xds_api::maille::v1::{Mesh, TrafficRow};
+use xds_api::maille::v1::{Mesh, MeshEvent, TrafficRow};
 
 use super::data::ResourceData;
+use crate::dashboard::calls::Call;
+use crate::dashboard::changes;
+use crate::dashboard::health::{self, Health};
 use crate::dashboard::location::Location;
-use crate::dashboard::pages::tap;
-use crate::dashboard::widgets::{self, FIGURES, Health};
-use crate::traffic::{self, Decision, DecisionRow, EdgeRow, PartyView};
+use crate::dashboard::widgets::{self, FIGURES};
+use crate::traffic::{self, Decision, DecisionRow, Figures, PartyView};
 
 const NO_TRAFFIC: &str = "No traffic in this window.";
 
@@ -19,52 +21,105 @@ pub(super) fn routes(location: &Location, rows: &[TrafficRow]) -> Markup {
         Some((flow.operation.clone(), flow.route.clone()))
     });
     let mut routes: Vec<_> = routes.into_iter().collect();
-    routes.sort_by_key(|(_, traffic)| Reverse(Health::of(&traffic.figures)));
-    let cells = routes.iter().map(|((operation, route), traffic)| {
-        let it = &traffic.figures;
+    routes.sort_by_key(|(_, figures)| Reverse(Health::of(figures)));
+    let cells = routes.iter().map(|((operation, route), it)| {
         html! {
             td .request {
                 (Health::of(it).dot()) " "
                 @if operation.is_empty() { span .muted { "(path not reported)" } } @else { (widgets::untrusted(operation)) }
                 @if !route.is_empty() { " " (Health::Idle.badge(&crate::printer::one_line(route))) }
             }
-            td {
-                @for (error, count) in traffic.ranked_errors().into_iter().take(3) {
-                    a .badge.(if error == "denied" || error == "rate_limited" { "denied" } else { "failing" })
-                        href=(tap::link(location, operation, error)) title="Watch these requests" {
-                        (crate::printer::one_line(error)) " × " (count)
-                    } " "
-                }
-            }
-            @for cell in [it.success(), it.rate(), it.requests(it.stats.retries), it.latency(0.5), it.latency(0.99)] {
+            td .errors { (widgets::errors(it, Some(location), operation)) }
+            @for cell in [it.success(), it.rate(), it.requests(it.stats.retries), it.latency(0.5), it.latency(0.99), it.in_flight(), it.streams(), it.body_rate()] {
                 td .number { (cell) }
             }
         }
     });
     let headings = [
-        "Request", "Errors", "#Success", "#Req/s", "#Retries", "#p50", "#p99",
+        "Request",
+        "Errors",
+        "#Success",
+        "#Req/s",
+        "#Retries",
+        "#p50",
+        "#p99",
+        "#In flight",
+        "#Streams",
+        "#Bytes",
     ];
     widgets::table("Routes", headings, cells, "No requests in this window.")
 }
 
-pub(super) fn edges(
+pub(super) fn callers(location: &Location, calls: &[Call]) -> Markup {
+    let page = |call: &Call| location.page_between(&call.client, &location.resource());
+    edges(location, "Callers", calls, |call| {
+        (&call.client, page(call))
+    })
+}
+
+pub(super) fn callees(location: &Location, calls: &[Call]) -> Markup {
+    edges(location, "Calls to", calls, |call| {
+        (call.target(), call.page(location))
+    })
+}
+
+/// Lists calls. `peer` returns the other end, and the page on which its errors can be tapped.
+fn edges<'a>(
     location: &Location,
     title: &str,
-    edges: &[EdgeRow],
-    peer: fn(&EdgeRow) -> &PartyView,
+    calls: &'a [Call],
+    peer: impl Fn(&'a Call) -> (&'a PartyView, Option<Location>),
 ) -> Markup {
-    let mut edges: Vec<&EdgeRow> = edges.iter().collect();
-    edges.sort_by_key(|edge| Reverse(Health::of(&edge.figures)));
-    let cells = edges.iter().map(|edge| html! {
-        td { (Health::of(&edge.figures).dot()) " " (widgets::party(location, peer(edge))) }
-        td title=(format!("{}\n{}", edge.client_identity, edge.server_identity)) { (widgets::security(edge.security)) }
-        (widgets::figure_cells(&edge.figures))
+    let mut calls: Vec<&Call> = calls.iter().collect();
+    calls.sort_by_key(|call| Reverse(Health::of(&call.figures)));
+    let cells = calls.into_iter().map(|call| {
+        let (peer, page) = peer(call);
+        html! {
+            td { (Health::of(&call.figures).dot()) " " (widgets::party(location, peer)) }
+            td { (widgets::security(call.security)) }
+            (widgets::figure_cells(&call.figures, page.as_ref()))
+        }
     });
     widgets::table(
         title,
         ["Name", "Security"].into_iter().chain(FIGURES),
         cells,
         NO_TRAFFIC,
+    )
+}
+
+/// Lists the requests by status. Each links to a tap on such requests.
+pub(super) fn statuses(location: &Location, total: &Figures) -> Markup {
+    let statuses: Vec<_> = total.statuses().collect();
+    let sum = statuses
+        .iter()
+        .fold(0, |sum: u64, (_, count)| sum.saturating_add(*count));
+    let cells = statuses.iter().map(|(status, count)| {
+        html! {
+            td { a href=(location.tap_link("", status)) title="Watch these requests" { (status) } }
+            td .number { (count) }
+            td .number { (health::percent(health::share(*count, sum))) }
+        }
+    });
+    widgets::table(
+        "Status codes",
+        ["Status", "#Requests", "#Share"],
+        cells,
+        "No native sidecar has reported a response in this window.",
+    )
+}
+
+/// Lists the changes that the charts mark, the latest first.
+pub(super) fn changes(events: &[&MeshEvent]) -> Markup {
+    let cells = events
+        .iter()
+        .rev()
+        .map(|event| html! { td .request { (changes::render(event)) } });
+    widgets::table(
+        "Changes",
+        ["Marked on the charts"],
+        cells,
+        "Nothing that concerns this has changed recently.",
     )
 }
 
@@ -77,13 +132,14 @@ pub(super) fn decisions(location: &Location, decisions: &[DecisionRow]) -> Marku
         };
         html! {
             td { (widgets::party(location, &row.client)) }
+            td { (widgets::party(location, &row.server)) }
             td .number { (row.port) }
             td { (health.badge(row.decision.label())) }
             td { (row.policy) }
-            td .number { (row.figures.stats.total()) }
+            td .number { (row.figures.stats.total().saturating_add(row.figures.open_requests())) }
         }
     });
-    let headings = ["Caller", "#Port", "Decision", "Policy", "#Count"];
+    let headings = ["Caller", "Server", "#Port", "Decision", "Policy", "#Count"];
     widgets::table(
         "Authorization",
         headings,
@@ -110,7 +166,7 @@ pub(super) fn endpoints(location: &Location, data: &ResourceData) -> Markup {
             td { @if workload.healthy { (Health::Healthy.badge("ready")) } @else { (Health::Failing.badge("not ready")) } }
             td .muted { (workload.addresses.join(", ")) }
             td .muted { (sidecar) }
-            (widgets::figure_cells(&figures))
+            (widgets::figure_cells(&figures, location.page_of(&party).as_ref()))
         }
     });
     let headings = ["Name", "State", "Address", "Sidecar"]

@@ -186,6 +186,7 @@ async fn routes_of_a_removed_kind_are_deleted_after_confirmation() {
         key: key.clone(),
         json: json.to_owned(),
         source: source("r1", 1),
+        manager: String::new(),
     };
     log.write(Command::Observe(Observe {
         term: 1,

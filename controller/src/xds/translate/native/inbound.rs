@@ -90,6 +90,9 @@ fn tracing_message(tracing: WorkloadTracing) -> v1::Tracing {
         collector_port: u32::from(tracing.collector.port),
         sampled_per_million: tracing.sampled_per_million,
         resource: tracing.resource,
+        http_path: tracing.http_path.unwrap_or_default(),
+        authority: tracing.authority.unwrap_or_default(),
+        headers_id: tracing.headers_id.unwrap_or_default(),
     }
 }
 

@@ -55,6 +55,7 @@ impl CachedMesh {
                 .unwrap()
                 .to_json(),
             source: source(name, 1),
+            manager: String::new(),
         };
         self.observe(|observation| observation.objects = vec![object]);
     }

@@ -4,7 +4,6 @@ use xds_api::gateway::service_account;
 
 use crate::model::kinds::gateway::GATEWAY_LEVEL;
 use crate::model::{Mesh, Name, in_namespace};
-use crate::traffic::is_healthy;
 
 /// Returns the SPIFFE ID of a Gateway's proxies.
 pub(crate) fn gateway_identity(mesh: &Mesh, gateway: &Name) -> String {
@@ -29,6 +28,6 @@ pub(crate) fn served_gateway<'a>(
 pub(crate) fn ready_replicas(mesh: &Mesh, gateway: &Name) -> u32 {
     let identity = gateway_identity(mesh, gateway);
     let ready = in_namespace(mesh.instances(), &gateway.namespace)
-        .filter(|(_, entry)| entry.instance.identity == identity && is_healthy(&entry.instance));
+        .filter(|(_, entry)| entry.instance.identity == identity && entry.instance.is_healthy());
     u32::try_from(ready.count()).unwrap_or(u32::MAX)
 }

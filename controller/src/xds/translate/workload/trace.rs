@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::model::kinds::TracingSettings;
+use crate::model::kinds::trace::TRACE_EXPORT_LEVEL;
 use crate::model::{Mesh, Name};
 use crate::xds::names::ServicePortRef;
 
@@ -28,15 +29,29 @@ pub(crate) struct WorkloadTracing {
     pub(crate) sampled_per_million: u32,
     /// The OpenTelemetry resource attributes.
     pub(crate) resource: BTreeMap<String, String>,
+    /// Whether only native proxies of the current release support these settings.
+    pub(crate) is_extended: bool,
+    /// The path for OTLP/HTTP.
+    pub(crate) http_path: Option<String>,
+    /// The host of an external collector, with its port unless that is the scheme's.
+    pub(crate) authority: Option<String>,
+    pub(crate) headers_id: Option<String>,
 }
 
 impl WorkloadTracing {
     /// Returns a workload's settings, or `None` if tracing is off.
     pub(crate) fn new(mesh: &Mesh, workload: &Name) -> Option<Self> {
+        let (settings, collector) = (settings(mesh)?, collector(mesh)?);
+        let secret = settings.headers_secret();
+        let secret = secret.and_then(|name| mesh.secrets().get(&name));
         Some(Self {
-            collector: collector(mesh)?,
-            sampled_per_million: settings(mesh)?.sampling.per_million(),
+            authority: external_authority(mesh, &collector),
+            collector,
+            sampled_per_million: settings.sampling.per_million(),
             resource: resource(mesh, workload),
+            is_extended: settings.extended_field().is_some(),
+            http_path: settings.http_path().map(str::to_owned),
+            headers_id: secret.and_then(|entry| entry.object.spec.headers_id()),
         })
     }
 }
@@ -44,16 +59,29 @@ impl WorkloadTracing {
 /// Returns the collector's port, which may not exist, or `None` if tracing is off.
 pub(crate) fn collector(mesh: &Mesh) -> Option<ServicePortRef> {
     let collector = &settings(mesh)?.collector;
-    Some(ServicePortRef::new(
-        &collector.namespace,
-        &collector.name,
-        collector.port,
-    ))
+    Some(ServicePortRef {
+        service: collector.service(),
+        port: collector.port,
+    })
+}
+
+fn external_authority(mesh: &Mesh, collector: &ServicePortRef) -> Option<String> {
+    let target = mesh.external_target(&collector.service, collector.port)?;
+    let host = target.spec.exact_hosts().next()?;
+    Some(match target.port.target_port.unwrap_or(collector.port) {
+        80 | 443 => host.to_owned(),
+        port => format!("{host}:{port}"),
+    })
 }
 
 fn settings(mesh: &Mesh) -> Option<&TracingSettings> {
     let settings = mesh.settings()?.object.spec.tracing.as_ref();
-    settings.filter(|_| mesh.level() >= TRACING_LEVEL)
+    settings.filter(|it| {
+        mesh.level()
+            >= it
+                .extended_field()
+                .map_or(TRACING_LEVEL, |_| TRACE_EXPORT_LEVEL)
+    })
 }
 
 fn resource(mesh: &Mesh, workload: &Name) -> BTreeMap<String, String> {

@@ -24,6 +24,9 @@ fn policy(change: impl FnOnce(&mut v1::Inbound)) -> Listener {
             port: 80,
         }],
         tracing: Some(v1::Tracing {
+            http_path: String::new(),
+            authority: String::new(),
+            headers_id: String::new(),
             collector_namespace: "otel".into(),
             collector_service: "collector".into(),
             collector_port: 4317,
