@@ -144,6 +144,10 @@ hosts:
 
 # Kubernetes users who run `maille` with their own kubeconfig. RBAC determines what they can do. See
 # docs/guides/admin-access.md.
-people:
+users:
   # The Kubernetes groups that may connect to the controllers. Cluster administrators always can.
+  groups: []
+
+# The older name of `users`. The groups of both count.
+people:
   groups: []

@@ -130,14 +130,14 @@ pub struct KubernetesArgs {
     /// Whether the cluster is meant without being named: kubectl has started this program, or its
     /// pods are asked about.
     #[arg(skip)]
-    pub is_meant: bool,
+    pub is_requested: bool,
 }
 
 impl KubernetesArgs {
     /// Returns whether the user has selected a Kubernetes cluster.
     #[must_use]
     pub fn is_explicit(&self) -> bool {
-        self.is_meant || self.context.is_some() || self.kubeconfig.is_some()
+        self.is_requested || self.context.is_some() || self.kubeconfig.is_some()
     }
 }
 

@@ -1,5 +1,6 @@
 //! The Helm charts embedded from `charts/`. Renders the same manifests as Helm does.
 
+pub(crate) mod template;
 mod manifest;
 mod schema;
 mod set;
@@ -10,11 +11,11 @@ use std::collections::BTreeSet;
 use serde_json::{Map, Value, json};
 use xds_api::log_filter;
 
+use crate::chart::template::Templates;
 use crate::failure::{Diagnostic, Exit, Failure, FailureContext, Outcome};
-use crate::template::Templates;
 
-pub use manifest::{Manifest, plural};
-pub use values::{ValueOverrides, overlay};
+pub(crate) use manifest::{Manifest, plural};
+pub(crate) use values::{ValueOverrides, overlay};
 
 /// Every file under `charts/`, with its path.
 static FILES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/charts.rs"));
@@ -24,25 +25,32 @@ const SPECIAL_FILES: [&str; 3] = ["Chart.yaml", "values.yaml", "values.schema.js
 
 /// One chart. File paths are relative to its directory.
 #[derive(Debug)]
-pub struct Chart {
+pub(crate) struct Chart {
     name: &'static str,
     files: Vec<(&'static str, &'static str)>,
 }
 
 impl Chart {
     /// Returns the chart with Maille's CRDs.
-    pub fn crds() -> Chart {
+    pub(crate) fn crds() -> Chart {
         Chart::named("maille-crds")
     }
 
     /// Returns the chart of the control plane and the injector.
-    pub fn control_plane() -> Chart {
+    pub(crate) fn control_plane() -> Chart {
         Chart::named("maille")
     }
 
     /// Returns the chart of the CNI plugin.
-    pub fn cni() -> Chart {
+    pub(crate) fn cni() -> Chart {
         Chart::named("maille-cni")
+    }
+
+    /// Returns the kinds of policy among the chart's CRDs.
+    pub(crate) fn policy_kinds(&self) -> Vec<&'static str> {
+        let lines = self.files.iter().flat_map(|(_, text)| text.lines());
+        let kinds = lines.filter_map(|line| line.strip_prefix("    kind: "));
+        kinds.filter(|kind| kind.ends_with("Policy")).collect()
     }
 
     fn named(name: &'static str) -> Chart {
@@ -58,14 +66,14 @@ impl Chart {
     ///
     /// # Errors
     /// The file is not valid YAML, which means that the binary is corrupt.
-    pub fn values(&self, file: &str) -> Outcome<Value> {
+    pub(crate) fn values(&self, file: &str) -> Outcome<Value> {
         let found = self.files.iter().find(|(path, _)| *path == file);
         let text = found.map_or("{}", |(_, text)| text);
         values::read(text, &format!("{}/{file}", self.name))
     }
 
     /// Returns the `apiVersion` and `kind` of every object that the templates can install.
-    pub fn installable_kinds(&self) -> BTreeSet<(&'static str, &'static str)> {
+    pub(crate) fn installable_kinds(&self) -> BTreeSet<(&'static str, &'static str)> {
         let templates = self
             .files
             .iter()
@@ -86,7 +94,7 @@ impl Chart {
     ///
     /// # Errors
     /// The values violate the chart's schema, or a template is invalid.
-    pub fn render(&self, overrides: &Value, namespace: &str) -> Outcome<Vec<Manifest>> {
+    pub(crate) fn render(&self, overrides: &Value, namespace: &str) -> Outcome<Vec<Manifest>> {
         let data = self.data(&self.merge_values(overrides)?, namespace)?;
         let is_template = |path: &str| path.starts_with("templates/") && !path.ends_with(".txt");
         let templates = self.files.iter().filter(|(path, _)| is_template(path));
@@ -175,7 +183,7 @@ pub fn render_template(bytes: &[u8]) -> Outcome<String> {
 }
 
 /// Wraps a template error. No value can cause one, and a test renders the charts.
-fn render_error(error: crate::template::TemplateError) -> Failure {
+fn render_error(error: crate::chart::template::TemplateError) -> Failure {
     Failure::failed("cannot render the chart").caused_by(error)
 }
 

@@ -25,14 +25,14 @@ use crate::args::{ControllerArgs, KubernetesArgs};
 use crate::failure::{Exit, Failure, FailureContext, Outcome};
 use crate::kubernetes::{Kubernetes, PodPort};
 use crate::printer::{PROGRESS_DELAY, eprint, with_progress};
-use crate::retry::Backoff;
+use xds_api::backoff::Backoff;
 
-pub use credentials::{Credentials, RENEWAL};
-pub use failover::is_connection_lost;
+pub(crate) use credentials::{Credentials, RENEWAL};
+pub(crate) use failover::is_connection_lost;
 use failover::{Attempt, HEAD_START};
 
 /// A client of the admin API at one controller.
-pub type Client = AdminClient<Channel>;
+pub(crate) type Client = AdminClient<Channel>;
 
 /// The default of `--timeout`: enough for several elections.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(15);
@@ -50,7 +50,7 @@ const MAX_RESPONSE_SIZE: usize = 256 << 20;
 
 /// The location of a controller's admin API.
 #[derive(Clone, Debug)]
-pub enum Endpoint {
+pub(crate) enum Endpoint {
     /// A Unix socket on this machine.
     Socket(PathBuf),
     /// A `host:port`, reached over mutual TLS.
@@ -61,7 +61,7 @@ pub enum Endpoint {
 
 /// The controllers that a command can use.
 #[derive(Clone, Debug)]
-pub struct Cluster {
+pub(crate) struct Cluster {
     endpoints: Vec<Endpoint>,
     /// The index of the endpoint that responded last.
     preferred: Arc<AtomicUsize>,
@@ -77,7 +77,10 @@ impl Cluster {
     ///
     /// # Errors
     /// The admin directory is missing or corrupt, or Kubernetes denies access.
-    pub async fn open(options: &ControllerArgs, kubernetes: &KubernetesArgs) -> Outcome<Cluster> {
+    pub(crate) async fn open(
+        options: &ControllerArgs,
+        kubernetes: &KubernetesArgs,
+    ) -> Outcome<Cluster> {
         let timeout = match options.timeout {
             None => DEFAULT_TIMEOUT,
             Some(Duration::ZERO) => ONE_ATTEMPT,
@@ -135,7 +138,7 @@ impl Cluster {
     }
 
     /// Creates a client for known endpoints. `timeout` bounds every call.
-    pub fn new(endpoints: Vec<Endpoint>, timeout: Duration) -> Cluster {
+    pub(crate) fn new(endpoints: Vec<Endpoint>, timeout: Duration) -> Cluster {
         let id: [u8; 16] = rand::random();
         Cluster {
             endpoints,
@@ -147,7 +150,7 @@ impl Cluster {
     }
 
     /// Sends a request once to every controller, concurrently.
-    pub async fn call_each<T>(
+    pub(crate) async fn call_each<T>(
         &self,
         send: impl AsyncFn(Client) -> Result<T, Status>,
     ) -> Vec<Result<T, Status>> {
@@ -160,7 +163,7 @@ impl Cluster {
     }
 
     /// Returns the credentials if the user must renew them. On Kubernetes, controllers issue them.
-    pub fn credentials(&self) -> Option<&Credentials> {
+    pub(crate) fn credentials(&self) -> Option<&Credentials> {
         self.endpoints.iter().find_map(|endpoint| match endpoint {
             Endpoint::Address(_, credentials) => Some(credentials),
             Endpoint::Socket(_) | Endpoint::Pod(..) => None,
@@ -168,12 +171,12 @@ impl Cluster {
     }
 
     /// Returns how long a call is retried.
-    pub fn timeout(&self) -> Duration {
+    pub(crate) fn timeout(&self) -> Duration {
         self.timeout
     }
 
     /// Returns this process's ID for deduplicating writes, so that a retried write is applied once.
-    pub fn client_id(&self) -> &str {
+    pub(crate) fn client_id(&self) -> &str {
         &self.client_id
     }
 
@@ -183,7 +186,7 @@ impl Cluster {
     ///
     /// # Errors
     /// The status of the last attempt.
-    pub async fn call<T>(
+    pub(crate) async fn call<T>(
         &self,
         send: impl AsyncFn(Client) -> Result<T, Status>,
     ) -> Result<T, Status> {
@@ -225,7 +228,7 @@ impl Cluster {
     }
 
     /// Sends a unary request with [`Cluster::call`]. `context` names the operation in an error.
-    pub async fn request<T>(
+    pub(crate) async fn request<T>(
         &self,
         context: &str,
         send: impl AsyncFn(Client) -> Result<Response<T>, Status>,
@@ -234,7 +237,7 @@ impl Cluster {
     }
 
     /// Lists the proxies of all controllers.
-    pub async fn proxies(&self) -> Outcome<api::ProxiesResponse> {
+    pub(crate) async fn proxies(&self) -> Outcome<api::ProxiesResponse> {
         let call = async |mut client: Client| client.proxies(api::ProxiesRequest {}).await;
         self.request("cannot list the proxies", call).await
     }
@@ -244,7 +247,7 @@ impl Cluster {
     ///
     /// # Errors
     /// The status of the last attempt.
-    pub async fn await_change(&self, index: u64) -> Result<u64, Status> {
+    pub(crate) async fn await_change(&self, index: u64) -> Result<u64, Status> {
         // The other half of the timeout is left for failing over.
         let limit = LONG_POLL.min(self.timeout / 2);
         let request = api::AwaitChangeRequest {
@@ -271,7 +274,7 @@ impl Cluster {
     ///
     /// # Errors
     /// The status of the last attempt.
-    pub async fn members(&self) -> Result<api::MembersResponse, Status> {
+    pub(crate) async fn members(&self) -> Result<api::MembersResponse, Status> {
         let quick = Cluster {
             timeout: LEADER_TIMEOUT.min(self.timeout),
             wait_reported: Arc::new(AtomicBool::new(true)),
@@ -296,7 +299,7 @@ impl Cluster {
     ///
     /// # Errors
     /// The status of the last attempt.
-    pub async fn authority(&self) -> Result<api::AuthorityResponse, Status> {
+    pub(crate) async fn authority(&self) -> Result<api::AuthorityResponse, Status> {
         self.call(async |mut client| {
             let response = client.authority(api::AuthorityRequest {}).await?;
             Ok(response.into_inner())
@@ -309,7 +312,7 @@ impl Cluster {
     ///
     /// # Errors
     /// The controller's status. See [`is_connection_lost`] for the case that there is none.
-    pub async fn call_once<T>(
+    pub(crate) async fn call_once<T>(
         &self,
         send: impl AsyncFn(Client) -> Result<T, Status>,
     ) -> Result<T, Status> {
@@ -335,7 +338,7 @@ impl Cluster {
     }
 
     /// Queries the client status (CSDS) of all controllers in parallel.
-    pub async fn client_status(
+    pub(crate) async fn client_status(
         &self,
         request: &ClientStatusRequest,
     ) -> Vec<Result<Response<ClientStatusResponse>, Status>> {
@@ -382,7 +385,7 @@ async fn with_deadline<T>(
 }
 
 /// Returns whether to go through Kubernetes, because the user selected it or has no other way.
-pub fn is_in_kubernetes(options: &ControllerArgs, kubernetes: &KubernetesArgs) -> bool {
+pub(crate) fn is_in_kubernetes(options: &ControllerArgs, kubernetes: &KubernetesArgs) -> bool {
     let is_direct = options.admin.is_some() || !options.socket.is_empty();
     let has_default = default_directory().is_ok_and(|directory| directory.exists());
     !is_direct && (kubernetes.is_explicit() || (!has_default && Kubernetes::is_configured()))
@@ -454,7 +457,7 @@ mod tests {
             context: None,
             kubeconfig: None,
             control_plane_namespace: String::new(),
-            is_meant: true,
+            is_requested: true,
         };
         assert!(is_in_kubernetes(&ControllerArgs::default(), &kubernetes));
         let with_admin = ControllerArgs {

@@ -1,33 +1,17 @@
 //! Command dispatch. Each command has its own module.
 
-mod apply;
-mod authz;
-mod ca;
+mod objects;
+mod observe;
+mod operate;
 mod check;
 mod completions;
-mod delete;
-mod describe;
-mod diff;
-mod edges;
 mod envoy;
-mod explain;
-mod finalize;
-mod get;
 mod grpc;
 mod inject;
 mod install;
 mod man;
-mod members;
 mod proxies;
 mod proxy;
-mod rollout;
-mod routes;
-mod snapshot;
-mod stat;
-mod status;
-mod tap;
-mod token;
-mod top;
 mod version;
 
 use crate::args::install::UpgradeAction;
@@ -37,6 +21,9 @@ use crate::failure::Outcome;
 use crate::kubernetes::Kubernetes;
 use crate::printer::Printer;
 use crate::{dashboard, dev};
+use objects::{apply, delete, describe, diff, explain, get, rollout};
+use observe::{authz, edges, routes, stat, tap, top};
+use operate::{ca, finalize, members, snapshot, status, token};
 
 /// Runs the command.
 ///

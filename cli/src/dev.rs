@@ -3,11 +3,11 @@
 //! The demo applications (`app`) are unaware of the mesh. This module reimplements nothing: it
 //! starts the product's binaries as a user would.
 
-pub mod app;
+pub(crate) mod app;
 mod check;
 mod controllers;
 mod demo;
-pub mod janitor;
+pub(crate) mod janitor;
 mod layout;
 mod load;
 mod mesh;
@@ -26,7 +26,7 @@ use tokio::signal::unix::SignalKind;
 use crate::args::dev::Dev;
 use crate::failure::{Exit, Failure, FailureContext, Outcome};
 use crate::printer::{Printer, eprint};
-use crate::signals::ShutdownSignals;
+use crate::util::signals::ShutdownSignals;
 
 use layout::Layout;
 use mesh::DemoMesh;
@@ -39,7 +39,7 @@ use sidecars::DemoContext;
 ///
 /// # Errors
 /// Fails if a component cannot start, a check fails, or cleanup fails.
-pub async fn run(args: &Dev, printer: Printer) -> Outcome {
+pub(crate) async fn run(args: &Dev, printer: Printer) -> Outcome {
     let namespaces = !args.no_netns && geteuid().is_root();
     if !args.no_netns && !namespaces {
         eprint("not running as root: using loopback with explicit listeners (same as --no-netns)");

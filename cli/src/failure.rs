@@ -27,7 +27,7 @@ pub enum Exit {
 }
 
 /// The text that `maille --help` shows about exit codes.
-pub const EXIT_CODES: &str = "Exit codes: 0 success; 1 the command or a check failed; 2 invalid command line; 3 not found; 4 input rejected; \
+pub(crate) const EXIT_CODES: &str = "Exit codes: 0 success; 1 the command or a check failed; 2 invalid command line; 3 not found; 4 input rejected; \
                               5 no controller reachable, or no quorum; 6 permission denied; 130 interrupted. `maille envoy run` exits with Envoy's exit code.";
 
 /// The longest line that is quoted. A longer one, such as minified JSON, would not help the reader.

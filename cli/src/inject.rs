@@ -22,7 +22,7 @@ const MAX_PASSES: usize = 16;
 
 /// The edit to apply to every workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum InjectAction {
+pub(crate) enum InjectAction {
     /// Add the annotation.
     Inject,
     /// Remove the annotation.
@@ -31,7 +31,7 @@ pub enum InjectAction {
 
 /// The result for one object.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct EditResult {
+pub(crate) struct EditResult {
     /// The object, such as `deployment/web`.
     pub object: String,
     /// The reason for skipping the object, or `None` if it was changed.
@@ -40,7 +40,7 @@ pub struct EditResult {
 
 /// The reason why a file cannot be changed.
 #[derive(Debug, thiserror::Error)]
-pub enum InjectError {
+pub(crate) enum InjectError {
     /// The text cannot be parsed.
     #[error("invalid YAML or JSON")]
     Invalid(#[from] yaml::Error),
@@ -55,7 +55,10 @@ pub enum InjectError {
 ///
 /// # Errors
 /// Fails if the text cannot be parsed, or cannot be edited safely.
-pub fn rewrite(text: &str, action: InjectAction) -> Result<(String, Vec<EditResult>), InjectError> {
+pub(crate) fn rewrite(
+    text: &str,
+    action: InjectAction,
+) -> Result<(String, Vec<EditResult>), InjectError> {
     let mut current = text.to_owned();
     for _ in 0..MAX_PASSES {
         let mut pass = EditPass::new(&current);

@@ -24,7 +24,7 @@ use serde_json::Value;
 use crate::args::KubernetesArgs;
 use crate::failure::{Exit, Failure, Outcome};
 
-pub use forward::{Duplex, PodPort};
+pub(crate) use forward::{Duplex, PodPort};
 
 /// Limits the wait for a server that accepts the connection but does not respond.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,7 +37,7 @@ const RBAC_DENIAL: &str = "cannot create resource";
 
 /// A client for one cluster, with the user's credentials.
 #[derive(Clone)]
-pub struct Kubernetes {
+pub(crate) struct Kubernetes {
     client: kube::Client,
     /// The timeout of each request.
     timeout: Duration,
@@ -54,7 +54,7 @@ impl Kubernetes {
     ///
     /// # Errors
     /// Fails if the kubeconfig is missing or unusable.
-    pub async fn open(target: &KubernetesArgs) -> Outcome<Kubernetes> {
+    pub(crate) async fn open(target: &KubernetesArgs) -> Outcome<Kubernetes> {
         let mut config = load_config(target).await?;
         config.connect_timeout = Some(CONNECT_TIMEOUT);
         Ok(Kubernetes {
@@ -65,25 +65,25 @@ impl Kubernetes {
 
     /// Returns the namespace of the kubeconfig's context. Fails if the kubeconfig is missing or
     /// unusable.
-    pub async fn namespace(target: &KubernetesArgs) -> Outcome<String> {
+    pub(crate) async fn namespace(target: &KubernetesArgs) -> Outcome<String> {
         Ok(load_config(target).await?.default_namespace)
     }
 
     /// Returns whether there is a kubeconfig where kubectl searches for one.
-    pub fn is_configured() -> bool {
+    pub(crate) fn is_configured() -> bool {
         let has_env = std::env::var_os("KUBECONFIG").is_some_and(|paths| !paths.is_empty());
         let default_path = std::env::home_dir().map(|home: PathBuf| home.join(".kube/config"));
         has_env || default_path.is_some_and(|path| path.is_file())
     }
 
     /// Returns the context that kubectl would use, if any.
-    pub fn current_context() -> Option<String> {
+    pub(crate) fn current_context() -> Option<String> {
         let context = default_kubeconfig().ok()?.current_context;
         context.filter(|name| !name.is_empty())
     }
 
     /// Returns the server's version and clock. Fails if the server does not respond.
-    pub async fn version(&self) -> Outcome<(Value, Option<Timestamp>)> {
+    pub(crate) async fn version(&self) -> Outcome<(Value, Option<Timestamp>)> {
         let call = async {
             let request = Request::get("/version").body(Body::empty());
             let request = request.map_err(kube::Error::HttpError)?;
@@ -102,7 +102,7 @@ impl Kubernetes {
     ///
     /// # Errors
     /// Fails if the server does not respond, or denies the request.
-    pub async fn get(&self, path: &str) -> Outcome<Option<Value>> {
+    pub(crate) async fn get(&self, path: &str) -> Outcome<Option<Value>> {
         match self.request(Method::GET, path, Vec::new()).await {
             Ok(value) => Ok(Some(value)),
             Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
@@ -114,7 +114,7 @@ impl Kubernetes {
     ///
     /// # Errors
     /// Fails if the server does not respond, or denies the request.
-    pub async fn list(&self, path: &str) -> Outcome<Vec<Value>> {
+    pub(crate) async fn list(&self, path: &str) -> Outcome<Vec<Value>> {
         let mut items = Vec::new();
         let mut token = String::new();
         let separator = if path.contains('?') { '&' } else { '?' };
@@ -136,7 +136,7 @@ impl Kubernetes {
 
     /// Posts an object, as review APIs require. Fails if the server does not respond, or rejects
     /// it.
-    pub async fn post(&self, path: &str, object: &Value) -> Outcome<Value> {
+    pub(crate) async fn post(&self, path: &str, object: &Value) -> Outcome<Value> {
         let body = object.to_string().into_bytes();
         let call = self.request(Method::POST, path, body).await;
         call.map_err(|error| api_failure(&format!("cannot post to {path}"), error))
@@ -147,7 +147,11 @@ impl Kubernetes {
     ///
     /// # Errors
     /// Fails if the server does not respond, does not know the kind, or the user may not create it.
-    pub async fn dry_run_rejection(&self, path: &str, object: &Value) -> Outcome<Option<String>> {
+    pub(crate) async fn dry_run_rejection(
+        &self,
+        path: &str,
+        object: &Value,
+    ) -> Outcome<Option<String>> {
         let dry_run_path = format!("{path}?dryRun=All");
         let body = object.to_string().into_bytes();
         match self.request(Method::POST, &dry_run_path, body).await {
@@ -163,7 +167,7 @@ impl Kubernetes {
     }
 
     /// Returns a pod's port, reached by port forwarding through the API server.
-    pub fn port(&self, namespace: &str, pod: &str, port: u16) -> PodPort {
+    pub(crate) fn port(&self, namespace: &str, pod: &str, port: u16) -> PodPort {
         PodPort::new(self.client.clone(), self.timeout, namespace, pod, port)
     }
 
@@ -376,7 +380,7 @@ mod tests {
             context: None,
             kubeconfig: Some(file.path().to_owned()),
             control_plane_namespace: String::new(),
-            is_meant: false,
+            is_requested: false,
         };
         let error = Kubernetes::namespace(&target)
             .await
@@ -405,7 +409,7 @@ current-context: a
                 context: context.map(str::to_owned),
                 kubeconfig: Some(file.path().to_owned()),
                 control_plane_namespace: String::new(),
-                is_meant: false,
+                is_requested: false,
             };
             assert_eq!(Kubernetes::namespace(&target).await.unwrap(), expected);
         }

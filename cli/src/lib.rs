@@ -4,36 +4,32 @@
 //! controller, proxy or init code: it uses the admin API, and starts the other binaries from its
 //! own directory.
 
-pub mod failure;
-mod json;
-pub mod printer;
-pub mod proto_yaml;
-mod retry;
-mod signals;
-mod suggest;
-mod terminal;
+mod failure;
+mod util;
+mod printer;
 
 pub mod args;
-pub mod template;
 
-pub mod chart;
-pub mod inject;
-pub mod kubernetes;
+mod chart;
+mod inject;
+mod kubernetes;
 
-pub mod cluster;
+mod cluster;
 mod convergence;
 mod objects;
 mod traffic;
 mod dashboard;
 
-pub mod binaries;
-pub mod http_client;
 pub mod plugin;
 
-pub mod agent;
-pub mod envoy;
-pub mod grpc;
+mod sidecars;
 
-pub mod dev;
+mod dev;
 
-pub mod commands;
+mod commands;
+
+// For `main` and the fuzz target.
+pub use chart::render_template;
+pub use commands::run;
+pub use failure::{FailureContext, Outcome};
+pub use printer::{eprint_failure, print_data};

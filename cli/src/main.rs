@@ -6,9 +6,7 @@ use std::process::ExitCode;
 
 use clap::CommandFactory;
 use maille::args::{Arguments, line};
-use maille::failure::{FailureContext, Outcome};
-use maille::printer::{eprint_failure, print_data};
-use maille::{commands, plugin};
+use maille::{FailureContext, Outcome, eprint_failure, plugin, print_data};
 
 fn main() -> ExitCode {
     xds_api::runtime::nss::use_files_and_dns();
@@ -39,12 +37,12 @@ fn run(is_plugin: bool) -> Outcome {
     }
     let parsed = line::parse(&command, std::env::args_os());
     let mut arguments = parsed.unwrap_or_else(|error| error.exit());
-    arguments.global.cluster.is_meant = is_plugin || arguments.command.needs_kubernetes();
+    arguments.global.cluster.is_requested = is_plugin || arguments.command.needs_kubernetes();
     // One thread suffices, because the CLI mostly waits. Demo applications start any others they
     // need.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .context("cannot start the runtime")?;
-    runtime.block_on(commands::run(arguments))
+    runtime.block_on(maille::run(arguments))
 }

@@ -14,25 +14,24 @@ use serde::Serialize;
 
 use crate::failure::{Failure, FailureContext, Outcome};
 
-pub use format::{Format, FormatParser};
-pub use jsonpath::JsonPathTemplate;
+pub(crate) use format::{Format, FormatParser};
 
 /// How long an operation may take before a progress message is printed.
-pub const PROGRESS_DELAY: Duration = Duration::from_secs(1);
+pub(crate) const PROGRESS_DELAY: Duration = Duration::from_secs(1);
 
 /// Whether the reader of standard output has closed it.
 static OUTPUT_CLOSED: AtomicBool = AtomicBool::new(false);
 
 /// Prints a command's results in the selected format.
 #[derive(Clone, Copy, Debug)]
-pub struct Printer {
+pub(crate) struct Printer {
     format: Format,
     headers: bool,
 }
 
 /// A table's rows, and which of its columns only `-o wide` shows.
 #[derive(Debug, Default)]
-pub struct Rows {
+pub(crate) struct Rows {
     columns: Vec<Column>,
     rows: Vec<Vec<String>>,
 }
@@ -45,13 +44,13 @@ struct Column {
 
 impl Rows {
     /// Creates a table with these columns.
-    pub fn new<T: Into<String>>(columns: impl IntoIterator<Item = T>) -> Rows {
+    pub(crate) fn new<T: Into<String>>(columns: impl IntoIterator<Item = T>) -> Rows {
         Rows::default().with_columns(columns, false)
     }
 
     /// Adds columns that only `-o wide` shows.
     #[must_use]
-    pub fn wide<T: Into<String>>(self, columns: impl IntoIterator<Item = T>) -> Rows {
+    pub(crate) fn wide<T: Into<String>>(self, columns: impl IntoIterator<Item = T>) -> Rows {
         self.with_columns(columns, true)
     }
 
@@ -65,7 +64,7 @@ impl Rows {
 
     /// Adds a row with one cell per column, including wide ones. Cells may hold untrusted client
     /// text, so each is reduced to one line without control characters.
-    pub fn push<T: Into<String>>(&mut self, cells: impl IntoIterator<Item = T>) {
+    pub(crate) fn push<T: Into<String>>(&mut self, cells: impl IntoIterator<Item = T>) {
         let cells = cells.into_iter().map(|cell| one_line(&cell.into()));
         self.rows.push(cells.collect());
     }
@@ -83,7 +82,7 @@ impl Rows {
     }
 
     /// Renders the table as text.
-    pub fn render(&self, wide: bool) -> String {
+    pub(crate) fn render(&self, wide: bool) -> String {
         let is_shown = |index: usize| {
             self.columns
                 .get(index)
@@ -118,7 +117,7 @@ impl Rows {
 }
 
 impl Printer {
-    pub fn new(format: Format) -> Printer {
+    pub(crate) fn new(format: Format) -> Printer {
         Printer {
             format,
             headers: true,
@@ -127,12 +126,12 @@ impl Printer {
 
     /// Sets whether tables start with a line of column titles.
     #[must_use]
-    pub fn with_headers(self, headers: bool) -> Printer {
+    pub(crate) fn with_headers(self, headers: bool) -> Printer {
         Printer { headers, ..self }
     }
 
     /// Renders rows as a table, or as names for `-o name`.
-    pub fn table(self, rows: &Rows) -> String {
+    pub(crate) fn table(self, rows: &Rows) -> String {
         if self.format == Format::Name {
             return rows.names();
         }
@@ -142,12 +141,12 @@ impl Printer {
     }
 
     /// Returns the selected format.
-    pub fn format(self) -> Format {
+    pub(crate) fn format(self) -> Format {
         self.format
     }
 
     /// Returns whether the format is machine-readable.
-    pub fn is_structured(self) -> bool {
+    pub(crate) fn is_structured(self) -> bool {
         matches!(
             self.format,
             Format::Json | Format::Yaml | Format::JsonPath(_)
@@ -155,7 +154,7 @@ impl Printer {
     }
 
     /// Prints `value` in a machine-readable format, and otherwise `rows`.
-    pub fn result<T: Serialize>(self, value: &T, rows: impl FnOnce() -> Rows) -> Outcome {
+    pub(crate) fn result<T: Serialize>(self, value: &T, rows: impl FnOnce() -> Rows) -> Outcome {
         if self.is_structured() {
             self.value(value)
         } else {
@@ -164,7 +163,7 @@ impl Printer {
     }
 
     /// Prints `value` in a machine-readable format, and otherwise `text`.
-    pub fn text<T: Serialize>(self, value: &T, text: impl FnOnce() -> String) -> Outcome {
+    pub(crate) fn text<T: Serialize>(self, value: &T, text: impl FnOnce() -> String) -> Outcome {
         if self.is_structured() {
             self.value(value)
         } else {
@@ -204,17 +203,17 @@ pub fn print_data(text: &str) -> Outcome {
 }
 
 /// Returns whether [`print_data`] has found standard output closed, so that a watch can exit.
-pub fn is_output_closed() -> bool {
+pub(crate) fn is_output_closed() -> bool {
     OUTPUT_CLOSED.load(Ordering::Relaxed)
 }
 
 /// Prints a line to stderr, ignoring write errors.
-pub fn eprint(text: &str) {
+pub(crate) fn eprint(text: &str) {
     let _ignored = writeln!(stderr().lock(), "{}", escape_controls(text));
 }
 
 /// Awaits `work`, and prints "waiting for `subject`" if it is slow.
-pub async fn with_progress<T>(subject: &str, work: impl Future<Output = T>) -> T {
+pub(crate) async fn with_progress<T>(subject: &str, work: impl Future<Output = T>) -> T {
     let mut work = std::pin::pin!(work);
     let early = tokio::time::timeout(PROGRESS_DELAY, work.as_mut()).await;
     if let Ok(output) = early {
@@ -232,7 +231,7 @@ pub fn eprint_failure(failure: &Failure) {
 }
 
 /// Reduces untrusted text to one line without control characters.
-pub fn one_line(text: &str) -> String {
+pub(crate) fn one_line(text: &str) -> String {
     escape_controls(&text.replace(['\n', '\t'], " "))
 }
 
@@ -251,7 +250,7 @@ fn escape_controls(text: &str) -> String {
 }
 
 /// Escapes the control characters that JSON allows in a string, but that a terminal interprets.
-pub fn escape_json(json: &str) -> String {
+pub(crate) fn escape_json(json: &str) -> String {
     let mut escaped = String::with_capacity(json.len());
     for c in json.chars() {
         if is_unsafe(c) {
@@ -270,7 +269,7 @@ fn is_unsafe(c: char) -> bool {
 }
 
 /// Formats Unix seconds as RFC 3339, or 0 as `-`.
-pub fn format_time(unix_seconds: i64) -> String {
+pub(crate) fn format_time(unix_seconds: i64) -> String {
     match jiff::Timestamp::from_second(unix_seconds) {
         Ok(time) if unix_seconds != 0 => time.to_string(),
         _ => "-".to_string(),
@@ -278,7 +277,7 @@ pub fn format_time(unix_seconds: i64) -> String {
 }
 
 /// Returns `-` for an empty text, because an empty cell shifts the columns for readers and for awk.
-pub fn or_dash(text: &str) -> String {
+pub(crate) fn or_dash(text: &str) -> String {
     if text.is_empty() {
         "-".to_string()
     } else {
@@ -287,14 +286,14 @@ pub fn or_dash(text: &str) -> String {
 }
 
 /// Formats a number with its noun: `1 proxy`, `2 proxies`.
-pub fn pluralize(number: impl std::fmt::Display, singular: &str, plural: &str) -> String {
+pub(crate) fn pluralize(number: impl std::fmt::Display, singular: &str, plural: &str) -> String {
     let number = number.to_string();
     let noun = if number == "1" { singular } else { plural };
     format!("{number} {noun}")
 }
 
 /// Lists at most `max` of `names`, and counts the rest of the `total`: `a, b and 3 more`.
-pub fn truncated_list(names: &[impl Borrow<str>], total: usize, max: usize) -> String {
+pub(crate) fn truncated_list(names: &[impl Borrow<str>], total: usize, max: usize) -> String {
     let shown = &names[..names.len().min(max)];
     match total.saturating_sub(shown.len()) {
         0 => shown.join(", "),
@@ -302,7 +301,7 @@ pub fn truncated_list(names: &[impl Borrow<str>], total: usize, max: usize) -> S
     }
 }
 
-pub fn yes_no(value: bool) -> &'static str {
+pub(crate) fn yes_no(value: bool) -> &'static str {
     if value { "yes" } else { "no" }
 }
 

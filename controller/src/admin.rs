@@ -6,41 +6,29 @@
 
 mod principal;
 mod authority;
-mod budget;
 mod client_status;
 mod cluster;
-mod documents;
 mod backends;
 mod enforcement;
 mod health;
 mod listen;
 mod local;
-mod node_matcher;
 mod objects;
-mod revocations;
-mod mixed_files;
-mod ownership;
 mod permissions;
-mod rollouts;
-mod rotation;
 mod read_batcher;
-mod secrets;
 mod server;
 mod strict_ports;
 mod tap;
-mod tokens;
 mod unhealthy;
-mod unknown_identity;
-mod validate;
 mod view;
 
-pub use backends::{ChunkStream, ClusterBackend, ObjectBackend};
-pub use client_status::ClientStatusService;
-pub use cluster::RaftClusterBackend;
-pub use listen::{AdminListeners, AdminServices, serve};
-pub use objects::{MeshObjects, StateReader};
-pub use principal::{Authenticator, Principal};
-pub use server::{AdminBackends, AdminService};
+pub(crate) use backends::ObjectBackend;
+pub(crate) use client_status::ClientStatusService;
+pub(crate) use cluster::RaftClusterBackend;
+pub(crate) use listen::{AdminListeners, AdminServices, serve};
+pub(crate) use objects::MeshObjects;
+pub(crate) use principal::{Authenticator, Principal};
+pub(crate) use server::{AdminBackends, AdminService};
 
 #[cfg(test)]
 mod tests;

@@ -27,12 +27,11 @@ mod skip;
 mod uninject;
 mod update;
 
-pub use files::{InjectFileError, InjectionReport, inject_file, uninject_file};
-pub use inject::{InjectOutcome, InjectionContext, Injector};
-pub use server::{AdmissionMetrics, AdmissionServer, MeshView};
-pub use settings::{SettingError, settings_help};
-pub use skip::SkipReason;
-pub use uninject::uninject;
+pub(crate) use files::{InjectFileError, InjectionReport, inject_file, uninject_file};
+pub(crate) use inject::Injector;
+pub(crate) use server::{AdmissionMetrics, AdmissionServer, MeshView};
+pub(crate) use settings::{SettingError, settings_help};
+pub(crate) use uninject::uninject;
 
 #[cfg(test)]
 mod tests;

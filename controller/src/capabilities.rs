@@ -37,7 +37,7 @@ pub(crate) use gaps::{can_have_gaps, may_have_gaps};
 pub(crate) use limited::{LimitedClient, is_recent_envoy};
 pub(crate) use table::{Feature, TABLE};
 
-use crate::model::references::conditions::RouteCondition;
+use crate::model::references::conditions::Condition;
 use crate::model::{AnyObject, Kind, Mesh, MeshMode, Name};
 
 /// How far a kind of client supports a feature.
@@ -167,14 +167,10 @@ impl<'a> Audience<'a> {
     }
 
     /// Returns the condition `Effective: False` if an object cannot work as written.
-    pub(crate) fn effective(
-        &self,
-        object: &AnyObject,
-        knows_workloads: bool,
-    ) -> Option<RouteCondition> {
+    pub(crate) fn effective(&self, object: &AnyObject, knows_workloads: bool) -> Option<Condition> {
         let faults = self.faults(object, knows_workloads);
         let message = join_messages(&faults);
-        (!faults.is_empty()).then(|| RouteCondition::failed("Effective", "CannotWork", message))
+        (!faults.is_empty()).then(|| Condition::failed("Effective", "CannotWork", message))
     }
 
     /// Returns the path and message of each warning about an object.
@@ -192,18 +188,20 @@ impl<'a> Audience<'a> {
         found
     }
 
-    /// Returns the condition `PartiallyKept` if some of the clients do not fully support the
+    /// Returns the condition `PartiallySupported` if some of the clients do not fully support the
     /// object, and `Enforced` if connected proxies cannot enforce it.
-    pub(crate) fn conditions(&self, object: &AnyObject) -> Vec<RouteCondition> {
+    pub(crate) fn conditions(&self, object: &AnyObject) -> Vec<Condition> {
         let message = join_messages(&self.differences(object));
-        let partial = (!message.is_empty()).then_some(RouteCondition {
-            kind: "PartiallyKept",
+        let kinds = ["PartiallyKept", "PartiallySupported"].into_iter();
+        // The first is the released name of the second.
+        let partial = kinds.filter(|_| !message.is_empty()).map(|kind| Condition {
+            kind,
             is_true: true,
             reason: "ClientsDiffer",
-            message,
+            message: message.clone(),
         });
         let enforced = self.proxies.and_then(|it| it.condition(self.mesh, object));
-        partial.into_iter().chain(enforced).collect()
+        partial.chain(enforced).collect()
     }
 }
 

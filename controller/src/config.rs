@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 
-use crate::telemetry::LogFormat;
+use crate::util::telemetry::LogFormat;
 
 mod admission;
 mod gateways;
@@ -13,30 +13,16 @@ mod naming;
 mod reader;
 mod resolve;
 
-pub use admission::{InjectionConfig, PullPolicy, WebhookConfig};
-pub use gateways::GatewaysConfig;
+pub(crate) use admission::{InjectionConfig, PullPolicy, WebhookConfig};
+pub(crate) use gateways::GatewaysConfig;
 pub(crate) use naming::parse_trust_domain;
-pub use naming::split_ordinal;
-pub use resolve::resolve;
-
-/// Default ports.
-pub mod ports {
-    /// xDS, identity and registration.
-    pub const XDS: u16 = 4700;
-    /// Raft traffic between controllers.
-    pub const PEERS: u16 = 4701;
-    /// The admin API.
-    pub const ADMIN: u16 = 4702;
-    /// Health and metrics.
-    pub const HEALTH: u16 = 4704;
-    /// The admission webhook.
-    pub const WEBHOOK: u16 = 8443;
-}
+pub(crate) use naming::split_ordinal;
+pub(crate) use resolve::resolve;
 
 /// A validated configuration with all defaults filled in.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Config {
+pub(crate) struct Config {
     /// This controller's name, unique in the cluster.
     pub name: String,
     /// Directory of the Raft log, database and snapshots. Belongs to one controller of one cluster.
@@ -94,7 +80,7 @@ pub struct Config {
 /// Access to the Kubernetes API server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct KubernetesConfig {
+pub(crate) struct KubernetesConfig {
     /// The kubeconfig file. `None` uses the service account of this controller's pod.
     pub kubeconfig: Option<PathBuf>,
     /// The settings of ingress gateways, if they are enabled. `injection` is then set too.
@@ -104,7 +90,7 @@ pub struct KubernetesConfig {
 
 /// Listen addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct ListenAddresses {
+pub(crate) struct ListenAddresses {
     /// xDS, identity and registration.
     pub xds: std::net::SocketAddr,
     /// Raft traffic between controllers.
@@ -117,7 +103,7 @@ pub struct ListenAddresses {
 
 /// Addresses at which clients and peers reach this controller.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct AdvertiseAddresses {
+pub(crate) struct AdvertiseAddresses {
     /// xDS, identity and registration.
     pub xds: String,
     /// Raft traffic between controllers.
@@ -128,7 +114,7 @@ pub struct AdvertiseAddresses {
 
 /// PEM files of a root certificate and its key. Read only while the cluster has no root.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct RootFiles {
+pub(crate) struct RootFiles {
     /// The root certificate.
     pub certificate: PathBuf,
     /// The private key: PKCS#8, P-256.
@@ -137,7 +123,7 @@ pub struct RootFiles {
 
 /// Logging settings.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct LogConfig {
+pub(crate) struct LogConfig {
     /// A level, or directives such as `info,maille_controller::raft=debug`.
     pub level: String,
     /// Text or JSON.
@@ -202,24 +188,24 @@ fn lines(errors: &[FieldError]) -> String {
 
 impl Config {
     /// Reads and validates a configuration file.
-    pub fn load(path: &Path) -> Result<Self, ConfigError> {
+    pub(crate) fn load(path: &Path) -> Result<Self, ConfigError> {
         reader::load(path, resolve)
     }
 
     /// Whether this controller runs in a pod of the cluster that it watches.
-    pub fn is_pod(&self) -> bool {
+    pub(crate) fn is_pod(&self) -> bool {
         let kubernetes = self.kubernetes.as_ref();
         kubernetes.is_some_and(|settings| settings.kubeconfig.is_none())
     }
 
     /// Returns the settings of ingress gateways on Kubernetes, if they are enabled.
-    pub fn gateways(&self) -> Option<&GatewaysConfig> {
+    pub(crate) fn gateways(&self) -> Option<&GatewaysConfig> {
         self.kubernetes.as_ref()?.gateways.as_ref()
     }
 
     /// Formats the resolved configuration for `check-config`. Contains no secrets: tokens are in
     /// files.
-    pub fn to_yaml(&self) -> String {
+    pub(crate) fn to_yaml(&self) -> String {
         serde_saphyr::to_string(self).expect("strings and numbers always serialize to YAML")
     }
 }

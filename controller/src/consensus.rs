@@ -30,7 +30,7 @@ pub enum ConsensusError {
 
 /// A failure to finalize an upgrade.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum FinalizeError {
+pub(crate) enum FinalizeError {
     #[error(transparent)]
     Blocked(#[from] UpgradeBlocker),
     /// The name of a controller.
@@ -43,7 +43,7 @@ pub enum FinalizeError {
 }
 
 /// The cluster, as seen from one controller.
-pub trait Consensus: fmt::Debug + Send + Sync + 'static {
+pub(crate) trait Consensus: fmt::Debug + Send + Sync + 'static {
     /// Returns a watch of this controller's applied state.
     fn state(&self) -> watch::Receiver<Arc<State>>;
 
@@ -89,7 +89,7 @@ pub trait Consensus: fmt::Debug + Send + Sync + 'static {
 }
 
 /// Leader-only writes, which are never forwarded.
-pub trait LeaderConsensus: Consensus {
+pub(crate) trait LeaderConsensus: Consensus {
     /// Returns a watch of the term in which this controller is the leader, if it is.
     fn term(&self) -> watch::Receiver<Option<u64>>;
 
@@ -104,7 +104,7 @@ pub trait LeaderConsensus: Consensus {
 }
 
 /// The leader's receiver of lease renewals forwarded by other controllers.
-pub trait LeaseSink: fmt::Debug + Send + Sync + 'static {
+pub(crate) trait LeaseSink: fmt::Debug + Send + Sync + 'static {
     /// Renews the known leases and returns the unknown ones.
     fn renew(&self, leases: &[LeaseId]) -> Vec<LeaseId>;
 }
@@ -114,7 +114,7 @@ pub trait LeaseSink: fmt::Debug + Send + Sync + 'static {
 ///
 /// # Errors
 /// The channel has closed.
-pub async fn wait_throttled<T>(
+pub(crate) async fn wait_throttled<T>(
     values: &mut watch::Receiver<T>,
     mut condition: impl FnMut(&T) -> bool,
 ) -> Result<(), watch::error::RecvError> {
@@ -135,7 +135,7 @@ impl From<ConsensusError> for Status {
 }
 
 /// Converts a rejected command to a gRPC status.
-pub fn rejection_status(rejection: &Rejection) -> Status {
+pub(crate) fn rejection_status(rejection: &Rejection) -> Status {
     let text = rejection.message.clone();
     match rejection.code() {
         RejectionCode::Invalid | RejectionCode::BrokenReferences => Status::invalid_argument(text),
@@ -151,7 +151,7 @@ pub fn rejection_status(rejection: &Rejection) -> Status {
 }
 
 /// Returns the result of an accepted command, or the gRPC status of its rejection.
-pub fn accepted(applied: ApplyResult) -> Result<ApplyResult, Status> {
+pub(crate) fn accepted(applied: ApplyResult) -> Result<ApplyResult, Status> {
     let result = applied.into_result();
     result.map_err(|rejection| rejection_status(&rejection))
 }
@@ -160,7 +160,7 @@ pub fn accepted(applied: ApplyResult) -> Result<ApplyResult, Status> {
 pub(crate) mod alone {
     //! A fake single-node cluster that commits immediately.
 
-    use std::sync::Mutex;
+    use parking_lot::Mutex;
 
     use super::*;
     use crate::model::Command;
@@ -217,32 +217,29 @@ pub(crate) mod alone {
         }
 
         pub(crate) fn apply(&self, proposal: &Proposal) -> ApplyResult {
-            let mut entry = self.log_index.lock().expect("not poisoned");
+            let mut entry = self.log_index.lock();
             *entry += 1;
-            self.writes
-                .lock()
-                .expect("not poisoned")
-                .push(proposal.clone());
+            self.writes.lock().push(proposal.clone());
             let mut state = State::clone(&self.state.borrow());
             let before = state.issuance().count();
             let applied = state.apply(*entry, proposal);
             let new = state.issuance().records_from(before + 1);
-            let mut issued = self.issued.lock().expect("not poisoned");
+            let mut issued = self.issued.lock();
             issued.extend(new.map(|record| IssuanceRecord::clone(record)));
             self.state.send_replace(Arc::new(state));
             applied
         }
 
         pub(crate) fn fail_with(&self, error: Option<ConsensusError>) {
-            *self.failure.lock().expect("not poisoned") = error;
+            *self.failure.lock() = error;
         }
 
         pub(crate) fn writes(&self) -> Vec<Proposal> {
-            self.writes.lock().expect("not poisoned").clone()
+            self.writes.lock().clone()
         }
 
         pub(crate) fn renewed(&self) -> Vec<LeaseId> {
-            self.renewed.lock().expect("not poisoned").clone()
+            self.renewed.lock().clone()
         }
 
         pub(crate) fn current(&self) -> Arc<State> {
@@ -292,7 +289,7 @@ pub(crate) mod alone {
             &self,
             mut proposal: Proposal,
         ) -> BoxFuture<'static, Result<ApplyResult, ConsensusError>> {
-            let error = self.failure.lock().expect("not poisoned").clone();
+            let error = self.failure.lock().clone();
             let result = match error {
                 Some(error) => Err(error),
                 None => {
@@ -332,9 +329,9 @@ pub(crate) mod alone {
             &self,
             leases: Vec<LeaseId>,
         ) -> BoxFuture<'static, Result<(), ConsensusError>> {
-            let error = self.failure.lock().expect("not poisoned").clone();
+            let error = self.failure.lock().clone();
             if error.is_none() {
-                self.renewed.lock().expect("not poisoned").extend(leases);
+                self.renewed.lock().extend(leases);
             }
             Box::pin(async move { error.map_or(Ok(()), Err) })
         }
@@ -344,7 +341,7 @@ pub(crate) mod alone {
             &self,
             from: u64,
         ) -> BoxFuture<'static, Result<Vec<IssuanceRecord>, ConsensusError>> {
-            let issued = self.issued.lock().expect("not poisoned");
+            let issued = self.issued.lock();
             let next = issued.iter().find(|record| record.number >= from).cloned();
             Box::pin(async move { Ok(next.into_iter().collect()) })
         }

@@ -6,7 +6,7 @@
 //! taps. `rebalance` moves streams between controllers, also when `partition` detects that this
 //! one is partitioned.
 
-pub mod fan_out;
+pub(crate) mod fan_out;
 mod peer_queries;
 mod convergence;
 mod loads;
@@ -17,12 +17,12 @@ mod traffic;
 mod partition;
 mod rebalance;
 
-pub use backend::{ClientsBackend, NamespaceFilter};
-pub use clients::ClusterClients;
-pub use partition::start_partition_detection;
-pub use peer_queries::LocalClients;
-pub use rebalance::start_rebalancing;
-pub use traffic::TrafficBackend;
+pub(crate) use backend::{ClientsBackend, NamespaceFilter};
+pub(crate) use clients::ClusterClients;
+pub(crate) use partition::start_partition_detection;
+pub(crate) use peer_queries::LocalClients;
+pub(crate) use rebalance::start_rebalancing;
+pub(crate) use traffic::TrafficBackend;
 
 #[cfg(test)]
 mod tests;

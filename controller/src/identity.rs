@@ -21,26 +21,24 @@ mod server_tls;
 mod tokens;
 mod trial;
 
-pub use authority::{
-    Authority, AuthoritySettings, CaState, CertifyInput, IssuedCertificate, TrustProgress,
-};
-pub use bootstrap_client::{TrustBootstrapError, fetch_secrets};
+pub(crate) use authority::{Authority, AuthoritySettings, CaState, TrustProgress};
+pub(crate) use bootstrap_client::{TrustBootstrapError, fetch_secrets};
 pub(crate) use csr::VerifiedCsr;
-pub use expired::ExpiredRenewalError;
-pub use issue::IssueError;
-pub use root::{RootError, check_kek};
-pub use rotation::{RootUsage, RotationError, inactive_root};
-pub use seal::{Keyring, SealError};
-pub use secret_keys::KeySealer;
-pub use server_tls::ServerTls;
-pub use service::IdentityService;
-pub use service_account::{AUDIENCE, ServiceAccount, TokenReviewError, TokenReviewer};
-pub use tokens::{TokenError, TokenSpec, new_token};
+pub(crate) use root::check_kek;
+pub(crate) use rotation::{RootUsage, RotationError, inactive_root};
+pub(crate) use seal::Keyring;
+pub(crate) use secret_keys::KeySealer;
+pub(crate) use server_tls::ServerTls;
+pub(crate) use service::IdentityService;
+pub(crate) use service_account::{AUDIENCE, ServiceAccount, TokenReviewError, TokenReviewer};
+pub(crate) use tokens::{TokenError, TokenSpec, new_token};
+#[cfg(test)]
+pub(crate) use {authority::CertifyInput, authority::IssuedCertificate, issue::IssueError};
 
-pub(crate) use crate::pki::now;
+pub(crate) use crate::security::pki::now;
 
 /// Returns the SPIFFE id under which every controller serves xDS.
-pub fn controller_identity(trust_domain: &str) -> String {
+pub(crate) fn controller_identity(trust_domain: &str) -> String {
     format!("spiffe://{trust_domain}/ns/maille-system/sa/maille-controller")
 }
 

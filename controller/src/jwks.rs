@@ -11,5 +11,5 @@ mod download;
 mod refresh;
 mod prefetch;
 
-pub use prefetch::prefetch_keys;
-pub use refresh::KeyRefresher;
+pub(crate) use prefetch::prefetch_keys;
+pub(crate) use refresh::KeyRefresher;

@@ -5,32 +5,28 @@
 //! xDS and Raft. openraft appears only under `raft`, sled only under `store`, and kube only under
 //! `k8s`.
 
-pub mod supervise;
-mod connection_limit;
-pub mod telemetry;
-mod backoff;
-pub mod rate_limit;
-pub mod quota;
-mod shares;
-pub mod health;
-pub mod model;
-pub mod manifest;
+mod util;
+mod model;
+mod manifest;
 mod capabilities;
-pub mod config;
+mod config;
 pub mod store;
-pub mod consensus;
-pub mod pki;
-pub mod tls;
-pub mod audit;
-pub mod peer_ca;
-pub mod raft;
-pub mod identity;
-pub mod registration;
-pub mod jwks;
-pub mod k8s;
-pub mod admission;
-pub mod traffic;
-pub mod xds;
-pub mod fleet;
-pub mod admin;
+mod consensus;
+mod security;
+mod raft;
+mod identity;
+mod registration;
+mod jwks;
+mod k8s;
+mod admission;
+mod traffic;
+mod xds;
+mod fleet;
+mod admin;
 pub mod app;
+
+// For the fuzz target and the crash tests.
+pub use manifest::read_bytes;
+pub use raft::{OpenLog, Timing};
+pub use security::peer_ca::{AdminCertificateSpec, AdminGrant, SERVER_NAME, init};
+pub use security::tls::{ALPN_H2, Connector, VERSIONS, provider};

@@ -5,21 +5,22 @@
 //! and then checked across fields. `model::references` checks references between objects when they
 //! are written.
 
-pub mod crd;
+#[cfg(test)]
+mod crd;
 pub(crate) mod duration;
 mod foreign;
 mod gateway_link;
 mod input;
-pub mod kind;
+pub(crate) mod kind;
 mod list;
 mod namespace;
-pub mod node;
+pub(crate) mod node;
 mod normalize;
-pub mod problem;
-pub mod reference;
-pub mod schema;
+pub(crate) mod problem;
+pub(crate) mod reference;
+pub(crate) mod schema;
 mod validate;
-pub mod value;
+pub(crate) mod value;
 
 use std::sync::Arc;
 
@@ -28,19 +29,20 @@ use crate::model::{
     kinds::{
         StringFormat,
         gateway::GATEWAY_GROUP,
-        http_route::mirror::all_backends_mut,
         mesh_settings::{SETTINGS_NAME, SETTINGS_NAMESPACE},
         policy_target::TargetKind,
+        route::http::mirror::all_backends_mut,
         secret::PrivateKey,
     },
     limits::MAX_OBJECT_BYTES,
 };
-pub use gateway_link::{GatewayLink, InvalidGatewayObject};
-pub use input::{read, read_bytes};
+pub(crate) use gateway_link::{GatewayLink, InvalidGatewayObject};
+pub(crate) use input::read;
+pub use input::read_bytes;
 use node::{Node, NodeExt, Value};
 use normalize::Skip;
 use problem::Findings;
-pub use problem::ManifestProblem;
+pub(crate) use problem::ManifestProblem;
 use schema::walk;
 
 /// The result of parsing a set of manifests.

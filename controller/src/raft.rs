@@ -4,6 +4,7 @@
 //! Only this module names openraft. Raft, its log and its RPCs run on a dedicated runtime, so that
 //! a burst of handshakes elsewhere cannot cause an election.
 
+mod share_table;
 mod storage;
 mod transport;
 mod membership;
@@ -18,7 +19,8 @@ mod shares;
 mod status;
 mod types;
 
-use std::sync::{Arc, Mutex, OnceLock};
+use parking_lot::Mutex;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::net::TcpListener;
@@ -29,13 +31,13 @@ use xds_api::node::LEVEL;
 
 use crate::consensus::{ConsensusError, LeaseSink};
 use crate::model::State;
-use crate::peer_ca::PeerTls;
-use crate::shares::ShareTable;
+use crate::security::peer_ca::PeerTls;
+use crate::security::tls::{AcceptLimits, accept};
 use crate::store::directory::DataDirectory;
 use crate::store::disk_space::DiskMonitor;
 use crate::store::{StoreError, upgrade_marker};
-use crate::supervise::Stage;
-use crate::tls::{AcceptLimits, accept};
+use crate::util::supervise::Stage;
+use share_table::ShareTable;
 
 use self::core::{RaftNode, Stores};
 use propose::{QUEUE_CAPACITY, QueuedProposal};
@@ -43,16 +45,18 @@ use recovery::match_index::MatchIndexes;
 use transport::network::{LocalIdentity, Network, PeerConnections};
 use transport::service;
 
-pub use self::core::Leadership;
-pub use leadership::clock::system_clock;
-pub use membership::members::MembershipError;
-pub use read::{Consistency, StateRead};
-pub use recovery::recover::RecoverySource;
-pub use recovery::restore::{RestoreSummary, SavedSnapshot, read_snapshot_chunks, restore};
-pub use settings::{AdvertisedAddresses, OpenLog, OpenLogFn, RaftSettings, Timing};
-pub use status::{MemberStatus, RaftStatus};
-pub use transport::link::{PeerLink, PeerQueryHandler, PeerTapStream};
-pub use types::NodeId;
+pub(crate) use self::core::Leadership;
+pub(crate) use leadership::clock::system_clock;
+pub(crate) use membership::members::MembershipError;
+pub(crate) use read::{Consistency, StateRead};
+pub(crate) use recovery::recover::RecoverySource;
+pub(crate) use recovery::restore::{RestoreSummary, read_snapshot_chunks, restore};
+pub use settings::OpenLog;
+pub use settings::Timing;
+pub(crate) use settings::{AdvertisedAddresses, RaftSettings};
+pub(crate) use status::MemberStatus;
+pub(crate) use transport::link::{PeerLink, PeerQueryHandler, PeerTapStream};
+pub(crate) use types::NodeId;
 
 /// Worker threads for Raft, its RPCs and its TLS. An entry passes through a dozen tasks in turn, so
 /// a second thread adds wake-ups rather than throughput. Slow work must use a blocking thread.
@@ -74,7 +78,7 @@ const PEER_KEEPALIVE: Duration = Duration::from_secs(15);
 
 /// An error that prevents this controller from taking part in the cluster.
 #[derive(Debug, thiserror::Error)]
-pub enum RaftError {
+pub(crate) enum RaftError {
     #[error("cannot use the store")]
     Store(#[from] StoreError),
     /// The runtime or the peer port could not be set up.
@@ -91,7 +95,7 @@ pub enum RaftError {
 
 /// A handle to the local Raft node. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Raft(Arc<Inner>);
+pub(crate) struct Raft(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
@@ -130,7 +134,7 @@ impl Raft {
     ///
     /// `directory` is the data directory and `listener` the peer port. Stopping `stage` stops the
     /// node.
-    pub async fn start(
+    pub(crate) async fn start(
         settings: RaftSettings,
         directory: Arc<DataDirectory>,
         listener: std::net::TcpListener,
@@ -210,36 +214,36 @@ impl Raft {
     }
 
     /// Subscribes to the state that this controller has applied.
-    pub fn state(&self) -> watch::Receiver<Arc<State>> {
+    pub(crate) fn state(&self) -> watch::Receiver<Arc<State>> {
         self.0.state.subscribe()
     }
 
     /// Subscribes to leadership changes.
-    pub fn leadership(&self) -> watch::Receiver<Leadership> {
+    pub(crate) fn leadership(&self) -> watch::Receiver<Leadership> {
         self.0.leadership.subscribe()
     }
 
     /// Sets the handler for lease renewals received as leader. Later calls are ignored.
-    pub fn set_lease_sink(&self, sink: Arc<dyn LeaseSink>) {
+    pub(crate) fn set_lease_sink(&self, sink: Arc<dyn LeaseSink>) {
         if self.0.leases.set(sink).is_err() {
             tracing::warn!("a lease handler is already registered");
         }
     }
 
     /// Sets the handler for peers' queries that do not concern Raft. Later calls are ignored.
-    pub fn set_query_handler(&self, handler: Arc<dyn PeerQueryHandler>) {
+    pub(crate) fn set_query_handler(&self, handler: Arc<dyn PeerQueryHandler>) {
         if self.0.queries.set(handler).is_err() {
             tracing::warn!("a peer query handler is already registered");
         }
     }
 
     /// Subscribes to a description of what bootstrap is waiting for. Empty once this is a member.
-    pub fn waiting_for(&self) -> watch::Receiver<String> {
+    pub(crate) fn waiting_for(&self) -> watch::Receiver<String> {
         self.0.waiting_for.subscribe()
     }
 
     /// Subscribes to whether this controller is a learner whose log lags too far for promotion.
-    pub fn catching_up(&self) -> watch::Receiver<bool> {
+    pub(crate) fn catching_up(&self) -> watch::Receiver<bool> {
         self.0.is_catching_up.subscribe()
     }
 
@@ -258,7 +262,7 @@ impl Raft {
 
     /// Fails if this controller has not joined a cluster yet, and so knows no members. The error
     /// says what it is waiting for.
-    pub fn ensure_joined(&self) -> Result<(), ConsensusError> {
+    pub(crate) fn ensure_joined(&self) -> Result<(), ConsensusError> {
         self.require_core().map(drop)
     }
 
@@ -280,7 +284,7 @@ impl Raft {
     }
 
     /// Stops the node and closes the store. A leader should transfer leadership first.
-    pub async fn stop(&self) {
+    pub(crate) async fn stop(&self) {
         let core = self.0.core.send_replace(None);
         // Stop both concurrently: peer streams close with the engine, and its exit must not be
         // reported as a failure.
@@ -338,16 +342,14 @@ impl Raft {
 }
 
 fn take<T>(slot: &Mutex<Option<T>>) -> Option<T> {
-    slot.lock().expect("lock is only held to take").take()
+    slot.lock().take()
 }
 
 impl Drop for Inner {
     /// Shuts down in the background if `stop` was not called: a runtime must not be dropped in an
     /// async context.
     fn drop(&mut self) {
-        if let Ok(mut runtime) = self.runtime.lock()
-            && let Some(runtime) = runtime.take()
-        {
+        if let Some(runtime) = self.runtime.lock().take() {
             runtime.shutdown_background();
         }
     }

@@ -9,13 +9,13 @@ mod renewals;
 mod service;
 mod table;
 
-pub use leases::Leases;
-pub use service::RegistrationService;
+pub(crate) use leases::Leases;
+pub(crate) use service::RegistrationService;
 
 use std::time::Duration;
 
 /// How long a registration lasts without renewal. Clients renew after a third of this.
-pub const LEASE_TTL: Duration = Duration::from_secs(15);
+pub(crate) const LEASE_TTL: Duration = Duration::from_secs(15);
 
 #[cfg(test)]
 mod tests;

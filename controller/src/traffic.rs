@@ -2,8 +2,8 @@
 //!
 //! `resolve` names both ends of a reported flow. `history` stores reports in time slots,
 //! `workload` has the histories of one workload, and `table` those of all within a memory budget.
-//! `query` filters and groups them, as far as `view` lets the user see them. `xds::traffic` receives
-//! the reports, and `fleet` merges the results of all controllers.
+//! `query` filters and groups them, as far as `view` lets the user see them. `xds::traffic`
+//! receives the reports, and `fleet` merges the results of all controllers.
 
 mod resolve;
 mod view;
@@ -19,14 +19,14 @@ mod tap;
 #[cfg(test)]
 mod tests;
 
-pub use inventory::inventory;
-pub use query::{TrafficTotals, validate_request};
+pub(crate) use inventory::inventory;
+pub(crate) use query::{TrafficTotals, validate_request};
 pub(crate) use resolve::{FlowResolver, service_party, workload_party};
 pub(crate) use series::{Coverage, Series};
 pub(crate) use table::Reporter;
 pub(crate) use tap::TapSession;
-pub use tap::{TapStream, validate_tap};
-pub use view::Visibility;
+pub(crate) use tap::{TapStream, validate_tap};
+pub(crate) use view::Visibility;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,14 +36,14 @@ use tonic::Status;
 use xds_api::maille::v1::{TapRequest, TrafficHereRequest, TrafficResponse};
 
 use crate::model::{Name, State};
-use crate::telemetry::Metrics;
+use crate::util::telemetry::Metrics;
 use query::Query;
 use table::TrafficTable;
 use tap::TapRegistry;
 
 /// This controller's traffic statistics and taps. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Traffic {
+pub(crate) struct Traffic {
     table: Arc<TrafficTable>,
     taps: TapRegistry,
     states: watch::Receiver<Arc<State>>,
@@ -52,7 +52,7 @@ pub struct Traffic {
 
 impl Traffic {
     /// Creates an empty table for proxies that report every `interval`.
-    pub fn new(
+    pub(crate) fn new(
         states: watch::Receiver<Arc<State>>,
         controller: &str,
         interval: Duration,
@@ -67,7 +67,7 @@ impl Traffic {
     }
 
     /// Returns the interval at which proxies report.
-    pub fn interval(&self) -> Duration {
+    pub(crate) fn interval(&self) -> Duration {
         self.table.interval()
     }
 
@@ -77,7 +77,7 @@ impl Traffic {
     }
 
     /// Runs a query on this controller's table.
-    pub async fn query(&self, query: TrafficHereRequest) -> Result<TrafficResponse, Status> {
+    pub(crate) async fn query(&self, query: TrafficHereRequest) -> Result<TrafficResponse, Status> {
         let request = validate_request(query.request.unwrap_or_default())?;
         let (state, table) = (self.state(), self.table.clone());
         let (visibility, live_tables) = (Visibility(query.namespaces), query.live_tables);
@@ -123,7 +123,11 @@ impl Traffic {
     }
 
     /// Taps the proxies that report to this controller, until the stream is dropped.
-    pub fn tap(&self, request: TapRequest, visibility: Visibility) -> Result<TapStream, Status> {
+    pub(crate) fn tap(
+        &self,
+        request: TapRequest,
+        visibility: Visibility,
+    ) -> Result<TapStream, Status> {
         self.taps.start(self.state().mesh(), request, visibility)
     }
 

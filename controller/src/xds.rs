@@ -22,12 +22,11 @@ mod key_refresh;
 mod shares;
 mod traffic;
 
-pub use clients::UnhealthyStreams;
-pub use gateway_keys::GatewayKeyService;
-pub use key_refresh::KeyRefreshService;
-pub use loads::LoadReportService;
-pub use server::{DiscoveryService, NodeFilter, ResourceHashes, XdsServer};
-pub use shares::ShareService;
-pub use traffic::TrafficReportService;
+pub(crate) use gateway_keys::GatewayKeyService;
+pub(crate) use key_refresh::KeyRefreshService;
+pub(crate) use loads::LoadReportService;
+pub(crate) use server::{DiscoveryService, NodeFilter, ResourceHashes, XdsServer};
+pub(crate) use shares::ShareService;
+pub(crate) use traffic::TrafficReportService;
 pub(crate) use translate::native::DEFAULT_TTL_SECONDS;
 pub(crate) use translate::{CONNECT_TIMEOUT, mtls_at};

@@ -16,8 +16,10 @@ pub use join::JoinError;
 pub use ready::{NotReady, Registered, wait_until_ready};
 
 use crate::config::{Config, ProxyConfig, Redirection};
-use crate::net::{self, FdStore};
-use crate::telemetry::{self, LogLevel};
+use crate::telemetry::logging;
+use crate::telemetry::logging::LogLevel;
+use crate::util::net;
+use crate::util::net::FdStore;
 use anyhow::{Context, ensure};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::io;
@@ -37,7 +39,7 @@ pub fn run_sidecar(configs: ProxyConfig, fd_store: FdStore) -> anyhow::Result<()
     let first = first.context("no workload is configured")?.clone();
     let workloads = configs.workloads().len();
     if !first.client_address.preserve_ports.is_empty() {
-        crate::net::acquire_capability()?;
+        crate::util::net::acquire_capability()?;
     }
     run(&first, workloads, async |log| {
         sidecar::serve(configs, fd_store, log).await
@@ -72,7 +74,7 @@ fn run(
     serve: impl AsyncFnOnce(LogLevel) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     check_redirection(config)?;
-    let log = telemetry::start(&config.log, config.log_format).context("cannot set up logging")?;
+    let log = logging::start(&config.log, config.log_format).context("cannot set up logging")?;
     raise_open_files();
     disable_core_dumps();
     // A sidecar usually gets one core, so one thread serves everything. Additional workers have
@@ -141,8 +143,9 @@ fn check_redirection(config: &Config) -> anyhow::Result<()> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use parking_lot::Mutex;
     use std::fs;
-    use std::sync::{Arc, Mutex};
+    use std::sync::Arc;
 
     #[test]
     fn core_dumps_are_disabled() {
@@ -161,7 +164,7 @@ mod tests {
     fn one_workloads_lookups_do_not_block_another() {
         let runtime = runtime(2).unwrap();
         let slow = Arc::new(Mutex::new(()));
-        let guard = slow.lock().unwrap();
+        let guard = slow.lock();
         for _ in 0..BLOCKING_THREADS {
             let slow = Arc::clone(&slow);
             runtime.spawn_blocking(move || drop(slow.lock()));

@@ -41,6 +41,7 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
+use xds_api::ports;
 
 /// The default directory for the key, the certificate and the last good snapshot.
 const DATA_DIRECTORY: &str = "/var/lib/maille-proxy";
@@ -362,7 +363,7 @@ fn read_advertise(mut fields: FieldReader<'_>, listen: &ListenConfig) -> Adverti
     fields.finish();
     let bound = listen.mesh.first().map(|bind| bind.address.port());
     Advertise {
-        mesh_port: mesh_port.or(bound).unwrap_or(listen::MESH_PORT),
+        mesh_port: mesh_port.or(bound).unwrap_or(ports::MESH),
     }
 }
 

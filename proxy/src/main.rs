@@ -2,10 +2,10 @@
 //! gRPC applications.
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
+use maille_proxy::FdStore;
 use maille_proxy::app::{self, GatewayStartup, Registered};
 use maille_proxy::config::{InvalidConfig, ProxyConfig};
 use maille_proxy::handover::{self, Detached, StartupGuard, TakeOver};
-use maille_proxy::net::FdStore;
 use std::fmt::{self, Display};
 use std::io::{self, Write};
 use std::net::SocketAddr;

@@ -1,12 +1,16 @@
 //! Test helpers for the data path: a CA, log capture, a pair of proxies and test applications.
 #![allow(clippy::unwrap_used)]
 
+#[cfg(test)]
+pub(crate) mod fakes;
+#[cfg(test)]
+pub(crate) mod pair_tests;
 pub(crate) mod apps;
 pub(crate) mod frames;
 pub(crate) mod pair;
 pub(crate) mod spans;
 
-use crate::tls::TlsContext;
+use crate::protocol::tls::TlsContext;
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, KeyUsagePurpose, SanType,
 };

@@ -27,9 +27,9 @@ pub(crate) mod tests;
 mod translate;
 mod workload;
 
-pub use client::{XdsSettings, start};
-pub use client_keys::ClientKeyFetcher;
-pub use key_refresh::start_key_refresh;
-pub use reporting::{ReportSources, start_reporting};
-pub use resolver::{XdsHandle, XdsLookup, XdsStatus};
-pub use workload::WorkloadInfo;
+pub(crate) use client::{XdsSettings, start};
+pub(crate) use client_keys::ClientKeyFetcher;
+pub(crate) use key_refresh::start_key_refresh;
+pub(crate) use reporting::{ReportSources, start_reporting};
+pub(crate) use resolver::{XdsHandle, XdsLookup};
+pub(crate) use workload::WorkloadInfo;

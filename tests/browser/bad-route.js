@@ -34,7 +34,7 @@ async function theFirstPageNamesTheChange(page) {
   execFileSync(program, apply);
   const cause = card(page, "Needs attention").getByText("HTTPRoute shop/search-migration created by");
   await cause.waitFor({ timeout: LIMIT_MS });
-  assert.match(await card(page, "Needs attention").innerText(), /web → shop\/retired\s+\d+ of \d+ failed no_endpoint/);
+  assert.match(await card(page, "Needs attention").innerText(), /web → shop\/retired via shop\/search\s+\d+ of \d+ failed no_endpoint/);
   await page.locator('.node.healthy[data-node="Workload/shop/search"]').waitFor();
   assert.equal(await page.locator('.link[data-to="Service/shop/retired"] .label').textContent(), "✕ 100% failed");
   await checkLabels(page);

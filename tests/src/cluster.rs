@@ -12,9 +12,9 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use xds_api::generated::maille::v1 as api;
 
-use crate::admin::{AdminCredentials, Client};
 use crate::binaries::Binaries;
-use crate::client;
+use crate::clients::admin::{AdminCredentials, Client};
+use crate::clients::client;
 use crate::ports;
 use crate::process::{self, Process};
 use crate::wait;

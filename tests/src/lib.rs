@@ -17,25 +17,9 @@ pub mod help;
 
 pub mod proc_stats;
 
-pub mod client;
+mod clients;
 
-pub mod tls;
-
-pub mod dns;
-
-pub mod backend;
-
-pub mod application;
-
-pub mod opaque;
-
-pub mod collector;
-
-pub mod issuer;
-
-pub mod load;
-
-pub mod admin;
+mod servers;
 
 pub mod cluster;
 
@@ -58,3 +42,5 @@ pub mod grpc_apps;
 pub mod kubernetes;
 
 pub mod check;
+pub use clients::{admin, client, load};
+pub use servers::{application, backend, collector, dns, issuer, opaque, tls};

@@ -12,10 +12,11 @@ use hyper::Request;
 use hyper::body::Bytes;
 use serde_json::{Value, json};
 
-use crate::application::Application;
-use crate::client::{self, HttpResponse};
+use crate::clients::client;
+use crate::clients::client::HttpResponse;
 use crate::cluster::{self, Cluster};
 use crate::ports;
+use crate::servers::application::Application;
 use crate::sidecar::{Sidecar, SidecarKind, SidecarSpec};
 use crate::wait;
 

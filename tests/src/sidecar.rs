@@ -15,9 +15,9 @@ use tokio::process::Command;
 use xds_api::gateway::service_account;
 use xds_api::node::{ENVOY_AGENT, GRPC_AGENTS, NATIVE_AGENT};
 
-use crate::admin;
 use crate::binaries::Binaries;
-use crate::client;
+use crate::clients::admin;
+use crate::clients::client;
 use crate::cluster::{Cluster, TRUST_DOMAIN};
 use crate::ports;
 use crate::proc_stats;

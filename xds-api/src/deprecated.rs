@@ -6,14 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::delta::Client;
 use crate::envoy::config::core::v3::Node;
 use crate::envoy::service::discovery::v3::{DeltaDiscoveryRequest, DiscoveryRequest};
 use crate::maille::v1::Proxy;
-use crate::node::{NodeError, NodeInfo};
-use crate::server::{ResourceState, Response, Server};
-use crate::services::Service;
-use crate::type_url::TypeUrl;
+use crate::xds::delta::Client;
+use crate::xds::node::{NodeError, NodeInfo};
+use crate::xds::server::{ResourceState, Response, Server};
+use crate::xds::services::Service;
+use crate::xds::type_url::TypeUrl;
 
 /// Declares deprecated functions, each of which passes its arguments to the path after `=`.
 macro_rules! forward {
@@ -35,38 +35,38 @@ macro_rules! forward {
 
 #[deprecated = "use `server`"]
 pub mod conversation {
-    use crate::server;
-    pub use crate::server::{Progress, Request, Response, Server, View};
+    use crate::xds::server;
+    pub use crate::xds::server::{Progress, Request, Response, Server, View};
 
     #[deprecated = "use `server::RequestError`"]
-    pub use crate::server::RequestError as Refusal;
+    pub use crate::xds::server::RequestError as Refusal;
     #[deprecated = "use `server::XdsVariant`"]
-    pub use crate::server::XdsVariant as Form;
+    pub use crate::xds::server::XdsVariant as Form;
     #[deprecated = "use `server::ResourceState`"]
     pub type Stand = server::ResourceState;
     #[deprecated = "use `server::AckResult`"]
-    pub use crate::server::AckResult as Verdict;
+    pub use crate::xds::server::AckResult as Verdict;
     #[deprecated = "use `server::ResourceStatus`"]
-    pub use crate::server::ResourceStatus as Standing;
+    pub use crate::xds::server::ResourceStatus as Standing;
 }
 
 #[deprecated = "use `runtime::nss`"]
 pub mod host_names {
-    use crate::runtime;
+    use crate::util::runtime;
 
     forward! { fn by_files_and_dns() = runtime::nss::use_files_and_dns; }
 }
 
 #[deprecated = "use `expired_renewal`"]
 pub mod lapsed {
-    use crate::expired_renewal;
+    use crate::mesh::expired_renewal;
 
     forward! { fn signed(csr: &[u8]) -> Vec<u8> = expired_renewal::message_to_sign; }
 }
 
 #[deprecated = "use `runtime::no_proxy`"]
 pub mod no_proxy {
-    use crate::runtime;
+    use crate::util::runtime;
 
     forward! {
         fn is_excepted(server: &http::Uri, list: &str) -> bool = runtime::no_proxy::bypasses_proxy;
@@ -75,7 +75,7 @@ pub mod no_proxy {
 
 #[deprecated = "use `runtime::pem`"]
 pub mod pem {
-    use crate::runtime;
+    use crate::util::runtime;
 
     forward! {
         fn certificate(der: &[u8]) -> String = runtime::pem::certificate;
@@ -85,9 +85,9 @@ pub mod pem {
 
 #[deprecated = "use `runtime::stderr`"]
 pub mod stderr {
-    use crate::runtime;
+    use crate::util::runtime;
     // A type alias could not be used as the unit struct's value.
-    pub use crate::runtime::stderr::Stderr;
+    pub use crate::util::runtime::stderr::Stderr;
 
     forward! {
         fn start(report_dropped: fn(u64)) -> std::io::Result<()> = runtime::stderr::start;
@@ -145,9 +145,9 @@ mod testing {
     use tokio::sync::watch;
     use tonic::Status;
 
-    use crate::delta::{AckResult, Client, Received};
     use crate::testing::{FakeClient, FakeServer, ScriptedClient, ScriptedResponse};
-    use crate::type_url::TypeUrl;
+    use crate::xds::delta::{AckResult, Client, Received};
+    use crate::xds::type_url::TypeUrl;
 
     impl FakeServer {
         forward! {

@@ -2,36 +2,13 @@
 //!
 //! The xDS client and server are pure state machines; the controller and the proxy add TLS and I/O.
 //! Only `runtime` and `yaml::read` perform I/O here. A module uses only those listed above it.
+//! The folders `util`, `mesh` and `xds` are private, and the crate root exports their modules.
 
 pub mod generated;
-pub mod runtime;
+mod util;
 
-pub mod duration;
-pub mod expired_renewal;
-pub mod gateway;
-pub mod histogram;
-pub mod issuance;
-pub mod join_token;
-pub mod jwt;
-pub mod load_metrics;
-pub mod log_filter;
-pub mod mesh_version;
-pub mod otlp;
-pub mod pod_templates;
-pub mod rate_limit;
-pub mod re2;
-pub mod spiffe;
-pub mod traffic;
-pub mod yaml;
-
-mod convergence;
-pub mod node;
-pub mod type_url;
-pub mod resource;
-pub mod server;
-pub mod delta;
-pub mod services;
-pub mod sotw;
+mod mesh;
+mod xds;
 
 #[cfg(feature = "testing")]
 pub mod testing;
@@ -42,3 +19,9 @@ mod deprecated;
 #[allow(deprecated, reason = "keeps the released paths")]
 pub use deprecated::{conversation, host_names, lapsed, no_proxy, pem, stderr};
 pub use generated::{envoy, google, maille, opentelemetry};
+pub use mesh::{
+    expired_renewal, gateway, issuance, join_token, jwt, load_metrics, otlp, ports, rate_limit,
+    spiffe, traffic,
+};
+pub use util::{backoff, duration, histogram, log_filter, pod_templates, re2, runtime, yaml};
+pub use xds::{delta, mesh_version, node, resource, server, services, sotw, type_url};

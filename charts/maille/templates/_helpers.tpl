@@ -1,5 +1,5 @@
 {{- /* Shared template fragments. `maille install` also renders these files, and supports
-       only a subset of Helm's template language: see cli/src/template/ before you use a new
+       only a subset of Helm's template language: see cli/src/chart/template/ before you use a new
        construct. */ -}}
 
 {{- define "maille.labels" -}}
@@ -162,4 +162,13 @@ timeoutSeconds: 5
     {{- range .Values.injector.excludedNamespaces }}
     - {{ . }}
     {{- end }}
+{{- end }}
+
+{{/* The RBAC subjects of a list of groups. */}}
+{{- define "maille.groups" }}
+  {{- range . }}
+  - apiGroup: rbac.authorization.k8s.io
+    kind: Group
+    name: {{ . | quote }}
+  {{- end }}
 {{- end }}

@@ -24,7 +24,11 @@ rules:
     resources: [httproutes, grpcroutes, tlsroutes, tcproutes, referencegrants, backendtlspolicies]
     verbs: [get, list, watch]
   - apiGroups: [maille.dev]
-    resources: [workloads, authorizationpolicies, trafficpolicies, faultpolicies, jwtpolicies, ratelimitpolicies, externalservices, meshsettings]
+    resources:
+      - workloads
+      {{- include "maille.policies" . | nindent 6 }}
+      - externalservices
+      - meshsettings
     verbs: [get, list, watch]
   # Size injected containers to fit their namespace.
   - apiGroups: [""]
@@ -35,7 +39,11 @@ rules:
     resources: [httproutes/status, grpcroutes/status, tlsroutes/status, tcproutes/status, backendtlspolicies/status]
     verbs: [patch]
   - apiGroups: [maille.dev]
-    resources: [workloads/status, authorizationpolicies/status, trafficpolicies/status, faultpolicies/status, jwtpolicies/status, ratelimitpolicies/status, externalservices/status, meshsettings/status]
+    resources:
+      - workloads/status
+      {{- include "maille.policyStatuses" . | nindent 6 }}
+      - externalservices/status
+      - meshsettings/status
     verbs: [patch]
   # Validate the service account tokens of pods.
   - apiGroups: [authentication.k8s.io]

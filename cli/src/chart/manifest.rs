@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::failure::Outcome;
-use crate::json::ValueExt;
+use crate::util::json::ValueExt;
 
 use super::values;
 
@@ -27,7 +27,7 @@ const ORDER: [&str; 14] = [
 
 /// An object for the API server.
 #[derive(Clone, Debug)]
-pub struct Manifest {
+pub(crate) struct Manifest {
     /// The rendered YAML, including comments.
     pub text: String,
     /// The parsed object.
@@ -39,18 +39,18 @@ impl Manifest {
     ///
     /// # Errors
     /// The object cannot be serialized as YAML.
-    pub fn new(object: Value) -> Outcome<Manifest> {
+    pub(crate) fn new(object: Value) -> Outcome<Manifest> {
         let text = values::write(&object)?;
         Ok(Manifest { text, object })
     }
 
     /// Returns the object's kind.
-    pub fn kind(&self) -> &str {
+    pub(crate) fn kind(&self) -> &str {
         self.object["kind"].text()
     }
 
     /// Returns the API group, which is empty for the core group, and the resource name.
-    pub fn resource(&self) -> (&str, String) {
+    pub(crate) fn resource(&self) -> (&str, String) {
         let version = self.object["apiVersion"].text();
         let group = version.split_once('/').map_or("", |(group, _)| group);
         (group, plural(self.kind()))
@@ -77,7 +77,7 @@ impl Manifest {
 }
 
 /// Returns a kind's resource name, as used in API paths and RBAC rules.
-pub fn plural(kind: &str) -> String {
+pub(crate) fn plural(kind: &str) -> String {
     let kind = kind.to_lowercase();
     match kind.strip_suffix('y') {
         Some(stem) => format!("{stem}ies"),

@@ -4,7 +4,7 @@
 use regex::Regex;
 use serde_json::{Map, Value};
 
-use crate::json::ValueExt;
+use crate::util::json::ValueExt;
 
 /// A schema violation.
 #[derive(Debug, PartialEq, Eq)]

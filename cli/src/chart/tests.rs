@@ -100,7 +100,7 @@ fn optional_objects_are_enabled_by_their_values() {
         &["ResourceQuota \"maille-controller\""],
     );
     check(
-        json!({"people": {"groups": ["shop", "bank"]}}),
+        json!({"users": {"groups": ["shop"]}, "people": {"groups": ["bank"]}}),
         &[
             "ClusterRoleBinding \"maille-connect\"",
             "RoleBinding \"maille-connect\"",
@@ -418,4 +418,14 @@ proptest::proptest! {
     ) {
         let _ = (render_template(&bytes), render_template(text.as_bytes()));
     }
+}
+
+#[test]
+fn policy_kinds_are_read_from_the_crds() {
+    let kinds = Chart::crds().policy_kinds();
+    assert!(
+        kinds.contains(&"JWTPolicy") && kinds.contains(&"TrafficPolicy"),
+        "{kinds:?}"
+    );
+    assert!(!kinds.contains(&"Workload"), "{kinds:?}");
 }

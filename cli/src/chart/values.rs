@@ -10,7 +10,7 @@ use crate::failure::{Exit, Failure, FailureContext, Outcome};
 
 /// The values passed on the command line.
 #[derive(Clone, Debug, Default)]
-pub struct ValueOverrides {
+pub(crate) struct ValueOverrides {
     /// Values files. Later ones override earlier ones, and `-` is standard input.
     pub files: Vec<PathBuf>,
     /// `a.b=c` assignments, which override the files.
@@ -27,7 +27,7 @@ impl ValueOverrides {
     ///
     /// # Errors
     /// A file cannot be read, or a `--set` is malformed.
-    pub fn apply_to(&self, base: Value) -> Outcome<Value> {
+    pub(crate) fn apply_to(&self, base: Value) -> Outcome<Value> {
         let mut values = base;
         for file in &self.files {
             values = read_file(file)?.into_iter().fold(values, overlay);
@@ -50,7 +50,7 @@ impl ValueOverrides {
 }
 
 /// Merges maps recursively, and replaces other values. A null is retained, to remove its key later.
-pub fn overlay(base: Value, patch: Value) -> Value {
+pub(crate) fn overlay(base: Value, patch: Value) -> Value {
     match (base, patch) {
         (base, Value::Null) if base.is_object() => base,
         (Value::Object(mut base), Value::Object(patch)) => {

@@ -14,13 +14,13 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use crate::failure::{Exit, Failure, Outcome};
 
 /// The hint for renewing the admin certificate of a mesh on hosts.
-pub const RENEWAL: &str = "to issue a new one, run `maille-controller admin-certificate --secrets DIR --admin-dir NEW --admin-name NAME --endpoint HOST:PORT` on a host that has the secrets";
+pub(crate) const RENEWAL: &str = "to issue a new one, run `maille-controller admin-certificate --secrets DIR --admin-dir NEW --admin-name NAME --endpoint HOST:PORT` on a host that has the secrets";
 /// Long, because the person who has the secrets may be away for weeks.
 const EXPIRY_WARNING: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// An administrator's TLS credentials.
 #[derive(Clone, Debug)]
-pub struct Credentials {
+pub(crate) struct Credentials {
     tls: Arc<ClientConfig>,
     expires_at: Timestamp,
 }
@@ -31,7 +31,7 @@ impl Credentials {
     ///
     /// # Errors
     /// A file is missing or invalid.
-    pub fn load(directory: &Path) -> Outcome<(Credentials, Vec<String>)> {
+    pub(crate) fn load(directory: &Path) -> Outcome<(Credentials, Vec<String>)> {
         let credentials = Credentials::read(&directory.display().to_string(), |name| {
             read(&directory.join(name))
         })?;
@@ -83,12 +83,12 @@ impl Credentials {
     }
 
     /// Returns when the certificate expires.
-    pub fn expires_at(&self) -> Timestamp {
+    pub(crate) fn expires_at(&self) -> Timestamp {
         self.expires_at
     }
 
     /// Returns whether the certificate is due for renewal.
-    pub fn expires_soon(&self, now: Timestamp) -> bool {
+    pub(crate) fn expires_soon(&self, now: Timestamp) -> bool {
         self.expires_at < now + EXPIRY_WARNING
     }
 

@@ -145,6 +145,6 @@ pub(super) fn classify(endpoint: &Endpoint, status: Status) -> Status {
 
 /// Returns whether the connection broke after the request was sent, so that the request may or may
 /// not have taken effect.
-pub fn is_connection_lost(status: &Status) -> bool {
+pub(crate) fn is_connection_lost(status: &Status) -> bool {
     status.code() == Code::Unavailable && status.source().is_some()
 }

@@ -7,10 +7,11 @@ use serde_json::Value;
 use super::{Credentials, Endpoint, user_certificate};
 use crate::args::KubernetesArgs;
 use crate::failure::{Exit, Failure, Outcome};
-use crate::json::ValueExt;
 use crate::kubernetes::Kubernetes;
 use crate::kubernetes::pod::is_ready;
 use crate::printer::eprint;
+use crate::util::json::ValueExt;
+use xds_api::ports;
 
 /// The Secret with the fallback admin certificate from `maille-controller init`, for when no
 /// controller can sign a user's request.
@@ -18,7 +19,7 @@ const SECRET: &str = "maille-admin";
 /// The label selector for controller pods.
 const CONTROLLER_SELECTOR: &str = "labelSelector=app.kubernetes.io%2Fname%3Dmaille-controller";
 /// The port of the admin API.
-const ADMIN_PORT: u16 = 4702;
+const ADMIN_PORT: u16 = ports::CONTROLLER_ADMIN;
 
 /// Returns the endpoints of the requested controller pods, or else of all, ready ones first.
 ///
@@ -50,7 +51,7 @@ pub(super) async fn endpoints(
 
 /// Names the roles to grant, instead of the first of their permissions that was missing.
 fn with_connect_hint(failure: Failure) -> Failure {
-    let hint = "check that you are logged in; to reach the controllers, you need your group in the chart value `people.groups`, or bindings to the ClusterRole and the Role `maille-connect`";
+    let hint = "check that you are logged in; to reach the controllers, you need your group in the chart value `users.groups`, or bindings to the ClusterRole and the Role `maille-connect`";
     failure.hint_if(Exit::Denied, hint)
 }
 

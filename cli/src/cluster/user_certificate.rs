@@ -12,9 +12,9 @@ use tokio::time::Instant;
 
 use super::Credentials;
 use crate::failure::{Exit, Failure, Outcome};
-use crate::json::ValueExt;
 use crate::kubernetes::Kubernetes;
-use crate::retry::try_poll_until;
+use crate::util::json::ValueExt;
+use crate::util::retry::try_poll_until;
 
 const CSR_PATH: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 /// The signer name that the controllers watch for.

@@ -27,7 +27,7 @@ use crate::cluster::Cluster;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::kubernetes::Kubernetes;
 use crate::printer::{Printer, eprint, with_progress};
-use crate::retry::poll_until;
+use crate::util::retry::poll_until;
 
 pub(super) use catalog::list;
 use catalog::{CheckId, Scope};
@@ -86,15 +86,15 @@ pub(super) async fn run(
             let trust = control_plane::check_roots(&kubernetes, namespace, cluster).await;
             checks.push(Finding::from_result(CheckId::RootsSpread, trust));
             let plaintext = plaintext::finding(&kubernetes, cluster).await;
-            checks.push(Finding::from_result(CheckId::PlainTextTaken, plaintext));
+            checks.push(Finding::from_result(CheckId::PlaintextAllowed, plaintext));
         }
         Err(failure) => {
             let reason = "no controller responded";
             checks.push(Finding::failed(
-                CheckId::ControllersAnswer,
+                CheckId::ControllersRespond,
                 one_line(failure),
             ));
-            let dependent = [CheckId::RootsSpread, CheckId::PlainTextTaken];
+            let dependent = [CheckId::RootsSpread, CheckId::PlaintextAllowed];
             checks.extend(dependent.map(|id| Finding::unknown(id, reason)));
             add_unknown(&mut checks, Scope::Mesh, reason);
         }

@@ -1,11 +1,11 @@
 //! `maille envoy`: prints an Envoy bootstrap config, or runs Envoy with its agent.
 
-use crate::agent::account;
-use crate::agent::settings::{AgentKind, AgentSettings};
 use crate::args::envoy::{Envoy, EnvoyAction, EnvoyBootstrap};
-use crate::envoy::{bootstrap, run};
 use crate::failure::{FailureContext, Outcome};
 use crate::printer::{Printer, print_data};
+use crate::sidecars::agent::account;
+use crate::sidecars::agent::settings::{AgentKind, AgentSettings};
+use crate::sidecars::envoy::{bootstrap, run};
 
 pub(super) async fn run(args: &Envoy, printer: Printer) -> Outcome {
     match &args.action {

@@ -1,11 +1,11 @@
 //! `maille grpc`: prints the xDS bootstrap config of a proxyless gRPC app.
 
-use crate::agent::account;
-use crate::agent::settings::{AgentKind, AgentSettings};
 use crate::args::grpc::{Grpc, GrpcAction, GrpcBootstrap};
 use crate::failure::{Failure, Outcome};
-use crate::grpc::bootstrap;
 use crate::printer::print_data;
+use crate::sidecars::agent::account;
+use crate::sidecars::agent::settings::{AgentKind, AgentSettings};
+use crate::sidecars::grpc::bootstrap;
 
 pub(super) async fn run(args: &Grpc) -> Outcome {
     match &args.action {

@@ -10,13 +10,13 @@ use xds_api::generated::maille::v1::Document;
 
 use crate::args::KubernetesArgs;
 use crate::args::inject::{Inject, Uninject};
-use crate::binaries;
 use crate::failure::{Exit, Failure, FailureContext, Outcome};
 use crate::inject::{EditResult, InjectAction, rewrite};
 use crate::kubernetes::Kubernetes;
 use crate::kubernetes::pod::INJECTED_ANNOTATION;
 use crate::objects::documents;
 use crate::printer::{eprint, print_data};
+use crate::util::binaries;
 
 pub(super) async fn inject(args: &Inject, target: &KubernetesArgs) -> Outcome {
     let documents = documents::read(&args.files)?;

@@ -14,10 +14,10 @@ use crate::args::install::{
 };
 use crate::chart::{Chart, Manifest, ValueOverrides, overlay};
 use crate::failure::{Exit, Failure, Outcome};
-use crate::json::ValueExt;
 use crate::kubernetes::Kubernetes;
 use crate::kubernetes::pod;
 use crate::printer::{Format, Printer, eprint, print_data, truncated_list};
+use crate::util::json::ValueExt;
 
 /// The Secret that stores the user's values for the next upgrade.
 const VALUES_SECRET: &str = "maille-values";

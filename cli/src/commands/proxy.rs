@@ -8,12 +8,13 @@ use serde_json::Value;
 use crate::args::KubernetesArgs;
 use crate::args::operate::{Proxy, ProxyAction};
 use crate::failure::{Exit, Failure, FailureContext, Outcome};
-use crate::http_client::{exchange, exchange_over};
 use crate::kubernetes::{Kubernetes, PodPort};
 use crate::printer::{Printer, eprint, print_data};
+use crate::util::http_client::{exchange, exchange_over};
+use xds_api::ports;
 
 /// The sidecar's admin port in a pod.
-const ADMIN_PORT: u16 = 4790;
+const ADMIN_PORT: u16 = ports::PROXY_ADMIN;
 
 /// The sidecar to query.
 enum AdminTarget<'a> {

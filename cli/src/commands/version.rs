@@ -9,8 +9,8 @@ use crate::cluster::Cluster;
 use crate::failure::Outcome;
 use crate::printer::{Printer, Rows, eprint};
 
-use super::finalize::UpgradeView;
-use super::status;
+use super::operate::finalize::UpgradeView;
+use super::operate::status;
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]

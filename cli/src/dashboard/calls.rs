@@ -14,7 +14,8 @@ pub(super) struct Call {
     pub(super) client: PartyView,
     /// The Service that the client called, if it is known.
     pub(super) service: Option<PartyView>,
-    /// For requests that reached no server: the Service that they were routed to, or its only server.
+    /// For requests that reached no server: the Service that they were routed to, or its only
+    /// server.
     pub(super) server: PartyView,
     /// Whether several servers share the Service's traffic.
     pub(super) is_split: bool,
@@ -148,7 +149,8 @@ impl Call {
             .unwrap_or(&self.server)
     }
 
-    /// Returns the page that shows this traffic: the target's for this client, or else the client's.
+    /// Returns the page that shows this traffic: the target's for this client, or else the
+    /// client's.
     pub(super) fn page(&self, location: &Location) -> Option<Location> {
         location.page_between(&self.client, self.target())
     }

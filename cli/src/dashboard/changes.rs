@@ -61,7 +61,9 @@ pub(super) fn cause<'a>(
     let can_explain = |it: &MeshEvent| {
         it.kind != "Workload" || (!is_injected && (is_near(it) || !it.action.starts_with("gained")))
     };
-    let candidates = events.iter().filter(|it| period.contains(&(it.time_millis / 1_000)) && can_explain(it));
+    let candidates = events
+        .iter()
+        .filter(|it| period.contains(&(it.time_millis / 1_000)) && can_explain(it));
     let ranked = candidates.filter_map(|it| Some((relevance(it, &call.names, &namespaces)?, it)));
     let best = ranked.max_by_key(|(relevance, it)| (is_near(it), *relevance, it.time_millis));
     best.map(|(_, event)| event)

@@ -55,7 +55,10 @@ impl Health {
             let usual = stats.latency(quantile.max(0.5)).unwrap_or_default() * 2;
             figures.oldest_in_flight() >= STALLED_FROM.max(usual)
         };
-        let waiting = share(stats.in_flight, stats.requests.saturating_add(stats.in_flight));
+        let waiting = share(
+            stats.in_flight,
+            stats.requests.saturating_add(stats.in_flight),
+        );
         let are_many = stats.in_flight >= MANY_WAITING && waiting >= FAILING_FROM;
         if are_many && is_older(1.0 - share(stats.in_flight / WAITING_PER_SLOW, stats.requests)) {
             Self::Failing
@@ -227,7 +230,10 @@ mod tests {
             (stats.in_flight, stats.oldest_in_flight_millis) = (21, 29_000);
         }
         check(|it| long_polls(it, 21), (Health::Healthy, None));
-        check(|it| long_polls(it, 1), (Health::Failing, Some("21 waiting")));
+        check(
+            |it| long_polls(it, 1),
+            (Health::Failing, Some("21 waiting")),
+        );
         check(
             |it| (it.requests, it.in_flight, it.oldest_in_flight_millis) = (1, 1, 10_000),
             (Health::Degraded, Some("1 waiting")),

@@ -56,7 +56,8 @@ pub(super) const FIGURES: [&str; 9] = [
 /// The errors that a cell lists.
 const MAX_ERRORS: usize = 3;
 
-/// Renders the most frequent errors. Each links to a tap on `page`, of one operation if it is named.
+/// Renders the most frequent errors. Each links to a tap on `page`, of one operation if it is
+/// named.
 pub(super) fn errors(it: &Figures, page: Option<&Location>, operation: &str) -> Markup {
     let errors = it.ranked_errors();
     html! {

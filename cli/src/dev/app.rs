@@ -2,18 +2,18 @@
 //! system resolver, connect, and count results.
 
 mod banner;
-pub mod capture;
+pub(crate) mod capture;
 mod client;
 mod connection;
 mod fetch;
 mod greeter;
 mod reply;
-pub mod app_tls;
+pub(crate) mod app_tls;
 mod server;
-pub mod tally;
+pub(crate) mod tally;
 mod web;
 
-pub use banner::CLOSED_AFTER_GREETING;
+pub(crate) use banner::CLOSED_AFTER_GREETING;
 
 use std::os::unix::process::CommandExt;
 use std::time::Duration;
@@ -38,7 +38,7 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 ///
 /// # Errors
 /// Fails if the application cannot listen, or the runtime fails.
-pub async fn run(app: &App) -> Outcome {
+pub(crate) async fn run(app: &App) -> Outcome {
     match app {
         App::Web(args) => web::run(args).await,
         App::Api(args) => server::run(args).await,

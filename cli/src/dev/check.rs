@@ -29,7 +29,7 @@ use tokio::time::Instant;
 use crate::args::dev::Dev;
 use crate::failure::{Failure, Outcome};
 use crate::printer::{Printer, Rows, eprint};
-use crate::retry::try_poll_until;
+use crate::util::retry::try_poll_until;
 
 use super::app::tally::Tally;
 use super::mesh::DemoMesh;

@@ -7,10 +7,10 @@ use tokio::time::Instant;
 use tonic::Status;
 use xds_api::generated::maille::v1 as api;
 
-use crate::binaries;
 use crate::cluster::{Client, Cluster, Endpoint};
 use crate::failure::{Failure, Outcome};
-use crate::retry::poll_until;
+use crate::util::binaries;
+use crate::util::retry::poll_until;
 
 use super::demo::TRUST_DOMAIN;
 use super::layout::{CONTROLLERS, Layout, PortRole};

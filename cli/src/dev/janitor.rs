@@ -10,9 +10,9 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::args::dev::DevJanitor;
-use crate::binaries;
 use crate::failure::{Failure, FailureContext, Outcome};
-use crate::retry::poll_until;
+use crate::util::binaries;
+use crate::util::retry::poll_until;
 
 use super::namespaces::Namespaces;
 use super::run_directory::RunDirectory;
@@ -37,7 +37,7 @@ pub(crate) fn start(run: &RunDirectory) -> Outcome<tokio::process::Child> {
 }
 
 /// Runs `maille dev-janitor`. Fails if something cannot be removed.
-pub async fn wait_and_clean(args: &DevJanitor) -> Outcome {
+pub(crate) async fn wait_and_clean(args: &DevJanitor) -> Outcome {
     let mut rest = Vec::new();
     // An error also means that the parent has exited.
     let _ignored = std::io::stdin().lock().read_to_end(&mut rest);

@@ -12,7 +12,7 @@ use crate::args::dev::{Family, Protocol};
 use crate::cluster::Client;
 use crate::failure::{Failure, FailureContext, Outcome};
 use crate::printer::eprint;
-use crate::retry::try_poll_until;
+use crate::util::retry::try_poll_until;
 
 use super::app::tally::Tally;
 use super::controllers::DemoCluster;

@@ -13,8 +13,8 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::sync::watch;
 
-use crate::binaries;
 use crate::failure::{Failure, FailureContext, Outcome};
+use crate::util::binaries;
 
 use super::app::tally::{Tally, TallyReport};
 use super::namespaces::Namespaces;

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use rand::Rng;
 
-use crate::binaries;
 use crate::failure::{Exit, Failure, FailureContext, Outcome};
+use crate::util::binaries;
 
 /// A Unix socket path holds 107 bytes (unix(7)), and this is the longest below a run's directory.
 const MAX_PATH_LEN: usize = 107 - "/stranger-envoy/data/agent.sock".len();

@@ -12,9 +12,9 @@ use serde_json::{Value, json};
 use xds_api::generated::maille::v1 as api;
 
 use crate::args::dev::Family;
-use crate::binaries;
 use crate::cluster::{Client, Cluster};
 use crate::failure::{FailureContext, Outcome};
+use crate::util::binaries;
 
 use super::app::app_tls;
 use super::demo::{BANNER_DIRECT, DataPlane, NAMESPACE, SECURE, TRUST_DOMAIN, Workload};

@@ -15,7 +15,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use crate::dashboard::Dashboard;
 use crate::failure::{FailureContext, Outcome};
 use crate::printer::eprint;
-use crate::terminal::{Screen, is_quit};
+use crate::util::terminal::{Screen, is_quit};
 
 use super::app::tally::TallyReport;
 use super::demo::{self, Workload};
@@ -91,8 +91,8 @@ fn sockets(mesh: &DemoMesh) -> String {
     paths.collect::<Vec<_>>().join(",")
 }
 
-/// Returns the commands to try. The first reads a file that this writes, because the variables would
-/// not fit on a line.
+/// Returns the commands to try. The first reads a file that this writes, because the variables
+/// would not fit on a line.
 fn commands(mesh: &DemoMesh) -> Outcome<Vec<String>> {
     let program = std::env::current_exe().context("cannot find the path of this program")?;
     let directory = program.parent().unwrap_or(&program).display().to_string();

@@ -10,13 +10,13 @@ use kube::{Api, Client};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 /// A bidirectional byte stream.
-pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
+pub(crate) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 
 /// A pod's port. The pod need not declare it, and it may be bound to the pod's loopback only.
 #[derive(Clone)]
-pub struct PodPort {
+pub(crate) struct PodPort {
     pods: Api<Pod>,
     /// The timeout for setting up the forwarding.
     timeout: Duration,
@@ -45,7 +45,7 @@ impl PodPort {
     ///
     /// # Errors
     /// Fails if the API server rejects the forwarding, or times out.
-    pub async fn connect(&self) -> std::io::Result<Box<dyn Duplex>> {
+    pub(crate) async fn connect(&self) -> std::io::Result<Box<dyn Duplex>> {
         let ports = [self.port];
         let forwarding = self.pods.portforward(&self.name, &ports);
         let forwarded = tokio::time::timeout(self.timeout, forwarding).await?;

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::json::ValueExt;
+use crate::util::json::ValueExt;
 
 /// The annotation that the injector adds to a pod.
 pub(crate) const INJECTED_ANNOTATION: &str = "maille.dev/injected";

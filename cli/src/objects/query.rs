@@ -11,7 +11,7 @@ use crate::args::selection::Selection;
 use crate::args::selector::Selector;
 use crate::cluster::Cluster;
 use crate::failure::{Exit, Failure, FailureContext, Outcome};
-use crate::suggest::closest_match;
+use crate::util::suggest::closest_match;
 
 /// The requests for a selection.
 pub(crate) struct ObjectQuery {

@@ -37,7 +37,7 @@ const JSONPATH: &str = "jsonpath=";
 
 /// The parser of `--output`. It also lists the formats for the help and for completion.
 #[derive(Clone, Copy, Debug)]
-pub struct FormatParser;
+pub(crate) struct FormatParser;
 
 impl TypedValueParser for FormatParser {
     type Value = Format;

@@ -9,7 +9,7 @@ use std::cmp::Ordering;
 
 use serde_json::Value;
 
-use crate::json::ValueExt;
+use crate::util::json::ValueExt;
 
 /// A parsed template.
 #[derive(Debug, PartialEq)]

@@ -19,7 +19,8 @@ const MAX_LISTED_ERRORS: usize = 2;
 pub(crate) struct Figures {
     pub(crate) stats: TrafficStats,
     pub(crate) measured: Duration,
-    /// The failed and denied requests and connections, by reason. Needs rows that are grouped by it.
+    /// The failed and denied requests and connections, by reason. Needs rows that are grouped by
+    /// it.
     pub(crate) errors: BTreeMap<String, u64>,
     /// The successes whose status blames the client, such as `HTTP 404`.
     pub(crate) client_errors: BTreeMap<String, u64>,
@@ -94,7 +95,8 @@ impl Figures {
         self.onset.map(|(_, since)| since)
     }
 
-    /// Returns the reasons of failures and denials, and then the client errors, most frequent first.
+    /// Returns the reasons of failures and denials, and then the client errors, most frequent
+    /// first.
     pub(crate) fn ranked_errors(&self) -> Vec<(&str, u64)> {
         let ranked = [&self.errors, &self.client_errors].map(|counts| {
             let mut counts: Vec<_> = counts

@@ -1,5 +1,10 @@
 //! Admin RPCs of the certificate authority: roots, issuers and the issuance log.
 
+pub(super) mod revocations;
+pub(super) mod rotation;
+pub(super) mod tokens;
+pub(super) mod unknown_identity;
+
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -15,8 +20,8 @@ use xds_api::maille::v1::{
 use crate::consensus::Consensus;
 use crate::identity::{Authority, CaState};
 use crate::model::{self, Root, RootPhase, State};
-use crate::pki;
-use crate::supervise::Stage;
+use crate::security::pki;
+use crate::util::supervise::Stage;
 
 /// The number of records buffered for a slow reader.
 const RECORD_BUFFER: usize = 256;

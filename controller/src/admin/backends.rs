@@ -17,11 +17,11 @@ use super::Principal;
 use crate::model::State;
 
 /// A snapshot file as a stream of chunks.
-pub type ChunkStream = Pin<Box<dyn Stream<Item = Result<SnapshotChunk, Status>> + Send>>;
+pub(crate) type ChunkStream = Pin<Box<dyn Stream<Item = Result<SnapshotChunk, Status>> + Send>>;
 
 /// The mesh's objects.
 #[async_trait]
-pub trait ObjectBackend: Debug + Send + Sync + 'static {
+pub(crate) trait ObjectBackend: Debug + Send + Sync + 'static {
     /// Writes objects atomically.
     async fn apply(
         &self,
@@ -40,7 +40,7 @@ pub trait ObjectBackend: Debug + Send + Sync + 'static {
 
 /// The Raft cluster.
 #[async_trait]
-pub trait ClusterBackend: Debug + Send + Sync + 'static {
+pub(crate) trait ClusterBackend: Debug + Send + Sync + 'static {
     /// Returns the Raft part of this controller's status, and the state that it describes.
     async fn status(&self) -> Result<(StatusResponse, Arc<State>), Status>;
     /// Returns the free space of the data directory, if it can be read.

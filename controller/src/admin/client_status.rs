@@ -1,5 +1,7 @@
 //! CSDS: the config sent to each client and its ACK/NACK status, readable by standard xDS tools.
 
+pub(super) mod node_matcher;
+
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -12,11 +14,11 @@ use xds_api::envoy::service::status::v3::client_status_discovery_service_server:
 };
 use xds_api::envoy::service::status::v3::{ClientStatusRequest, ClientStatusResponse};
 
-use super::node_matcher::NodeMatchers;
+use super::client_status::node_matcher::NodeMatchers;
 use super::{Authenticator, Principal, permissions};
 use crate::fleet::ClientsBackend;
-use crate::supervise::Stage;
-use crate::tls::Caller;
+use crate::security::tls::Caller;
+use crate::util::supervise::Stage;
 use crate::xds::NodeFilter;
 
 /// The request size limit. A request holds only node matchers.
@@ -26,7 +28,7 @@ const TIMED_OUT_HEADER: &str = "maille-silent-streams";
 
 /// The `ClientStatusDiscoveryService` for the clients connected to this controller.
 #[derive(Debug, Clone)]
-pub struct ClientStatusService {
+pub(crate) struct ClientStatusService {
     clients: Arc<dyn ClientsBackend>,
     authenticator: Authenticator,
     stopping: CancellationToken,
@@ -34,7 +36,7 @@ pub struct ClientStatusService {
 
 impl ClientStatusService {
     /// Creates the tonic service. Each request's extensions must contain a `tls::Caller`.
-    pub fn server(
+    pub(crate) fn server(
         stage: &Stage,
         authenticator: Authenticator,
         clients: Arc<dyn ClientsBackend>,

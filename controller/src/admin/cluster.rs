@@ -23,14 +23,14 @@ const SNAPSHOT_CHUNK_BYTES: usize = 256 << 10;
 
 /// The Raft implementation of the cluster RPCs.
 #[derive(Debug, Clone)]
-pub struct RaftClusterBackend {
+pub(crate) struct RaftClusterBackend {
     raft: Raft,
     controller: Arc<str>,
 }
 
 impl RaftClusterBackend {
     /// Creates the backend of the named controller.
-    pub fn new(raft: Raft, controller: &str) -> Self {
+    pub(crate) fn new(raft: Raft, controller: &str) -> Self {
         Self {
             raft,
             controller: Arc::from(controller),

@@ -7,7 +7,7 @@ use tonic::metadata::MetadataValue;
 use xds_api::maille::v1 as api;
 use xds_api::node::ENFORCEMENT_HEADER;
 
-use super::documents::WritePlan;
+use super::objects::documents::WritePlan;
 use super::{Principal, view};
 use crate::capabilities::{LimitedProxies, can_have_gaps, may_have_gaps};
 use crate::fleet::ClientsBackend;

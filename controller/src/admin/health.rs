@@ -7,7 +7,7 @@ use tonic::Status;
 use xds_api::maille::v1::{HealthRequest, HealthResponse, StatusResponse};
 
 use super::backends::ClusterBackend;
-use super::rollouts;
+use super::objects::rollouts;
 use crate::fleet::ClientsBackend;
 use crate::identity::{Authority, CaState};
 use crate::model::{Kind, State};

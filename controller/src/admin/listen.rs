@@ -14,9 +14,10 @@ use xds_api::maille::v1::admin_server::AdminServer;
 
 use super::local::LocalListener;
 use super::{AdminService, ClientStatusService};
-use crate::audit::Audited;
-use crate::supervise::Stage;
-use crate::tls::{self, AcceptLimits};
+use crate::security::audit::Audited;
+use crate::security::tls;
+use crate::security::tls::AcceptLimits;
+use crate::util::supervise::Stage;
 
 /// Sized for operators and their scripts.
 const ACCEPT_LIMITS: AcceptLimits = AcceptLimits {
@@ -28,7 +29,7 @@ const ACCEPT_LIMITS: AcceptLimits = AcceptLimits {
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
-pub struct AdminListeners {
+pub(crate) struct AdminListeners {
     /// The admin port.
     pub port: TcpListener,
     /// The port's TLS configuration, from `peer_ca::admin_server_config`.
@@ -39,7 +40,7 @@ pub struct AdminListeners {
 
 /// The gRPC services of the admin API.
 #[derive(Debug, Clone)]
-pub struct AdminServices {
+pub(crate) struct AdminServices {
     /// `maille.v1.Admin`.
     pub admin: Audited<AdminServer<AdminService>>,
     /// CSDS.
@@ -47,7 +48,7 @@ pub struct AdminServices {
 }
 
 /// Serves until the stage stops. Fails if the local socket cannot be bound.
-pub async fn serve(
+pub(crate) async fn serve(
     stage: &Stage,
     listeners: AdminListeners,
     services: AdminServices,

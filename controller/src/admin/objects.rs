@@ -1,16 +1,20 @@
 //! The apply, get and delete RPCs for mesh objects.
 
+pub(super) mod budget;
+pub(super) mod documents;
+pub(super) mod mixed_files;
+pub(super) mod ownership;
+pub(super) mod rollouts;
+pub(super) mod secrets;
+pub(super) mod validate;
+
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
 use futures_util::future::BoxFuture;
 use tonic::{Status, async_trait};
 use xds_api::generated::maille::v1 as api;
 
-use super::{
-    ObjectBackend, Principal, budget,
-    documents::{self, WritePlan},
-    permissions, view,
-};
+use super::{ObjectBackend, Principal, permissions, view};
 use crate::{
     capabilities::{LimitedProxies, may_have_gaps},
     consensus::{Consensus, ConsensusError},
@@ -20,9 +24,10 @@ use crate::{
     model::{ApplyResult, Kind},
     raft::{Consistency, Raft, StateRead},
 };
+use documents::WritePlan;
 
 /// A source of reads at a requested consistency level.
-pub trait StateReader: fmt::Debug + Send + Sync + 'static {
+pub(crate) trait StateReader: fmt::Debug + Send + Sync + 'static {
     /// Reads the state.
     fn read(
         &self,
@@ -52,7 +57,7 @@ impl StateReader for Raft {
 
 /// The object backend of the admin API.
 #[derive(Clone, Debug)]
-pub struct MeshObjects {
+pub(crate) struct MeshObjects {
     consensus: Arc<dyn Consensus>,
     reader: Arc<dyn StateReader>,
     controller: String,
@@ -62,7 +67,7 @@ pub struct MeshObjects {
 
 impl MeshObjects {
     /// Creates the backend of the named controller.
-    pub fn new(
+    pub(crate) fn new(
         consensus: Arc<dyn Consensus>,
         reader: Arc<dyn StateReader>,
         controller: impl Into<String>,
@@ -77,7 +82,7 @@ impl MeshObjects {
     }
 
     /// Lets the backend store Secrets that have a private key.
-    pub fn with_sealer(self, sealer: KeySealer) -> Self {
+    pub(crate) fn with_sealer(self, sealer: KeySealer) -> Self {
         Self {
             sealer: Some(sealer),
             ..self
@@ -85,7 +90,7 @@ impl MeshObjects {
     }
 
     /// Lets the backend report the connected proxies that cannot enforce an object.
-    pub fn with_clients(self, clients: Arc<dyn ClientsBackend>) -> Self {
+    pub(crate) fn with_clients(self, clients: Arc<dyn ClientsBackend>) -> Self {
         Self {
             clients: Some(clients),
             ..self

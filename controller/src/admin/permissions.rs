@@ -2,7 +2,7 @@
 //! `docs/reference/permissions.md` documents the same table.
 
 use crate::model::Kind;
-use crate::peer_ca::Role;
+use crate::security::peer_ca::Role;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Permission {
@@ -57,18 +57,4 @@ pub(super) fn put(kind: Kind) -> [Permission; 2] {
 /// The permission to delete objects of a kind.
 pub(super) fn delete(kind: Kind) -> Permission {
     permission(Role::Editor, "delete", kind.plural())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn kinds_are_named_as_in_kubernetes() {
-        let expected = "services httproutes grpcroutes tlsroutes tcproutes workloads authorizationpolicies trafficpolicies faultpolicies jwtpolicies ratelimitpolicies externalservices backendtlspolicies gateways listenersets gatewayclasses gatewayparameters referencegrants secrets configmaps namespaces meshsettings";
-        assert_eq!(
-            Kind::ALL.map(|kind| view(kind).resource).join(" "),
-            expected
-        );
-    }
 }

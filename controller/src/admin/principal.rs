@@ -15,9 +15,10 @@ use super::permissions::Permission;
 use super::permissions::VIEW_LOADS;
 use crate::identity::now;
 use crate::model::{ApplyResult, Command, ObjectKey, Proposal, State};
-use crate::peer_ca::{AccessRequest, AdminGrant, K8sRbac, K8sUser, Role};
-use crate::pki::{self, CertificateInfo};
-use crate::tls::Caller;
+use crate::security::peer_ca::{AccessRequest, AdminGrant, K8sRbac, K8sUser, Role};
+use crate::security::pki;
+use crate::security::pki::CertificateInfo;
+use crate::security::tls::Caller;
 use crate::traffic::Visibility;
 
 /// The longest namespace name (RFC 1123).
@@ -25,7 +26,7 @@ const MAX_NAMESPACE_LEN: usize = 63;
 
 /// The authenticator of admin API callers. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Authenticator {
+pub(crate) struct Authenticator {
     trust_domain: Arc<str>,
     state: watch::Receiver<Arc<State>>,
     reviewer: Option<Arc<dyn K8sRbac>>,
@@ -34,7 +35,7 @@ pub struct Authenticator {
 impl Authenticator {
     /// Accepts administrators of `trust_domain`, and Kubernetes users if `reviewer` is set. `state`
     /// provides the namespaces.
-    pub fn new(
+    pub(crate) fn new(
         trust_domain: &str,
         state: watch::Receiver<Arc<State>>,
         reviewer: Option<Arc<dyn K8sRbac>>,
@@ -158,7 +159,7 @@ impl Authenticator {
 /// An authenticated caller with its permissions. Its name is a SPIFFE ID, `Kubernetes user <name>`
 /// or `local user <uid>`.
 #[derive(Debug, Clone)]
-pub struct Principal {
+pub(crate) struct Principal {
     name: String,
     authorizer: Authorizer,
     provisional: Option<Box<ProvisionalAuthentication>>,
@@ -377,7 +378,7 @@ impl Principal {
     }
 
     /// Returns the name that is recorded with writes.
-    pub fn as_str(&self) -> &str {
+    pub(crate) fn as_str(&self) -> &str {
         &self.name
     }
 }

@@ -21,31 +21,35 @@ use xds_api::maille::v1::{
     UnhealthyServicesRequest, UnhealthyServicesResponse, UnrevokeRequest, UnrevokeResponse,
 };
 
+use super::authority::revocations::RevocationHandler;
+use super::authority::rotation::RotationHandler;
+use super::authority::tokens::TokenHandler;
 use super::authority::{AuthorityHandler, RecordStream};
 use super::backends::{ChunkStream, ClusterBackend, ObjectBackend};
 use super::enforcement::checked_response;
 use super::health::HealthHandler;
+use super::objects::rollouts::RolloutHandler;
 use super::permissions::{
     self, ADD_CONTROLLER, CREATE_TOKEN, FINALIZE_UPGRADE, Permission, REMOVE_CONTROLLER, REVOKE,
     REVOKE_TOKEN, ROTATE, SAVE_SNAPSHOT, TRANSFER_LEADERSHIP, UNREVOKE, VIEW_AUTHORITY,
     VIEW_CERTIFICATES, VIEW_CONTROLLERS, VIEW_LOADS, VIEW_PROXIES, VIEW_REVOCATIONS, VIEW_TOKENS,
 };
 use super::read_batcher::ReadBatcher;
-use super::revocations::RevocationHandler;
-use super::rollouts::RolloutHandler;
-use super::rotation::RotationHandler;
 use super::tap::{TapHandler, TapResponses};
-use super::tokens::TokenHandler;
 use super::unhealthy::UnhealthyServices;
-use super::{Authenticator, Principal, documents, enforcement, strict_ports, validate, view};
+use super::{
+    Authenticator, Principal, enforcement,
+    objects::{documents, validate},
+    strict_ports, view,
+};
 use crate::consensus::Consensus;
 use crate::fleet::{ClientsBackend, TrafficBackend};
 use crate::identity::{Authority, KeySealer};
-use crate::model::kinds::metadata::DEFAULT_NAMESPACE;
+use crate::model::kinds::fields::metadata::DEFAULT_NAMESPACE;
 use crate::model::{Kind, Name, ObjectKey};
-use crate::peer_ca::Role;
-use crate::supervise::Stage;
+use crate::security::peer_ca::Role;
 use crate::traffic::inventory;
+use crate::util::supervise::Stage;
 
 /// The request size limit. Fits a whole mesh in one file, and is still harmless.
 const MAX_REQUEST_BYTES: usize = 32 << 20;
@@ -56,7 +60,7 @@ type RpcResult<T> = Result<Response<T>, Status>;
 
 /// The backends of the admin API.
 #[derive(Debug, Clone)]
-pub struct AdminBackends {
+pub(crate) struct AdminBackends {
     /// The mesh's objects.
     pub objects: Arc<dyn ObjectBackend>,
     /// The Raft cluster.
@@ -71,7 +75,7 @@ pub struct AdminBackends {
 
 /// The implementation of `maille.v1.Admin`.
 #[derive(Debug, Clone)]
-pub struct AdminService {
+pub(crate) struct AdminService {
     objects: Arc<dyn ObjectBackend>,
     cluster: Arc<dyn ClusterBackend>,
     clients: Arc<dyn ClientsBackend>,
@@ -92,7 +96,7 @@ pub struct AdminService {
 
 impl AdminService {
     /// Creates the tonic service. Each request's extensions must contain a `tls::Caller`.
-    pub fn server(
+    pub(crate) fn server(
         stage: &Stage,
         authenticator: Authenticator,
         backends: AdminBackends,

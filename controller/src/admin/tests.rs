@@ -7,6 +7,7 @@ mod k8s_users;
 mod revocations;
 mod rotation;
 
+use super::backends::{ChunkStream, ClusterBackend};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,11 +27,11 @@ use crate::consensus::alone::FakeConsensus;
 use crate::fleet::{ClientsBackend, NamespaceFilter, TrafficBackend};
 use crate::identity::{Authority, AuthoritySettings, CaState, CertifyInput, Keyring, ServerTls};
 use crate::model::{Command, State};
-use crate::peer_ca::{K8sRbac, Kek};
-use crate::pki::{CertificateInfo, P256Key, Validity};
-use crate::supervise::Supervisor;
-use crate::tls::Caller;
+use crate::security::peer_ca::{K8sRbac, Kek};
+use crate::security::pki::{CertificateInfo, P256Key, Validity};
+use crate::security::tls::Caller;
 use crate::traffic::Visibility;
+use crate::util::supervise::Supervisor;
 use crate::xds::NodeFilter;
 use futures_util::stream::BoxStream;
 use xds_api::maille::v1::{TapRequest, TapResponse, TrafficRequest, TrafficResponse};
@@ -236,7 +237,6 @@ fn cert_caller(uri: &str, organization: &str, unit: &str) -> Caller {
     };
     Caller {
         remote: None,
-        chain: Arc::from([]),
         leaf: Some(Arc::new(info)),
         local_user: None,
     }
@@ -270,7 +270,6 @@ async fn only_mesh_admins_and_root_are_accepted_and_recorded_as_authors() {
     }
     let anonymous = Caller {
         remote: None,
-        chain: Arc::from([]),
         leaf: None,
         local_user: None,
     };

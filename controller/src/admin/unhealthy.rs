@@ -2,8 +2,9 @@
 //!
 //! The index follows the mesh by its differences, so a query never has to visit every Service.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -11,7 +12,7 @@ use tonic::Status;
 use xds_api::maille::v1::UnhealthyServicesResponse;
 
 use crate::model::{Health, Kind, Mesh, MeshChange, Name, ObjectKey, State};
-use crate::supervise::Stage;
+use crate::util::supervise::Stage;
 
 /// Changes within this interval are indexed together. A query indexes the remainder itself.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
@@ -66,7 +67,7 @@ impl UnhealthyServices {
 
     /// Locks the index and brings it up to date. Blocks.
     fn updated(&self) -> MutexGuard<'_, UnhealthyIndex> {
-        let mut index = self.index.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut index = self.index.lock();
         let state = self.states.borrow().clone();
         index.update(state.mesh());
         index

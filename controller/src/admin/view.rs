@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use tonic::Status;
 use xds_api::generated::maille::v1 as api;
 
-use super::documents::{parse_kinds, qualify};
+use super::objects::documents::{parse_kinds, qualify};
 use crate::capabilities::{Audience, LimitedProxies, join_messages};
 use crate::model::{
     AnyObject, Health, Kind, Mesh, MeshMode, Name, ObjectKey, ServiceEndpoint,
@@ -26,7 +26,7 @@ use crate::model::{
         authorization_policy::TargetRef, policy_target::TargetKind,
     },
     mesh::{ObjectEntry, StoredObject},
-    references::{self, conditions::RouteCondition},
+    references::{self, conditions::Condition},
 };
 use crate::xds;
 
@@ -90,7 +90,7 @@ fn object_view(
             .services()
             .get(name)
             .map(|entry| service_view(mesh, name, entry)),
-        kind if kind.is_route() => {
+        Kind::HttpRoute | Kind::GrpcRoute | Kind::TlsRoute | Kind::TcpRoute => {
             let key = ObjectKey::new(kind, name.clone());
             Some(routes::route_view(gateways, &key, stored.changed_at))
         }
@@ -116,7 +116,7 @@ fn object_view(
         Kind::Secret => secret::secret_view(mesh, name),
         Kind::ConfigMap => secret::config_map_view(mesh, name),
         Kind::Namespace => gateway::namespace_view(mesh, name),
-        _ => Some(settings::settings_view(mesh)),
+        Kind::MeshSettings => Some(settings::settings_view(mesh)),
     }
 }
 
@@ -323,8 +323,8 @@ fn authorization_policy_view(
     if target_ref.is_some_and(|target| target.kind != TargetKind::Service) {
         let key = ObjectKey::new(Kind::AuthorizationPolicy, name.clone());
         let accepted = match references::check(mesh, mesh, &[key]).into_iter().next() {
-            None => RouteCondition::ok("Accepted"),
-            Some(problem) => RouteCondition::failed("Accepted", "Unfitting", problem.message),
+            None => Condition::ok("Accepted"),
+            Some(problem) => Condition::failed("Accepted", "Unfitting", problem.message),
         };
         status = json!({ "conditions": [routes::condition_json(&accepted, entry.changed_at)] });
     }

@@ -1,5 +1,7 @@
 //! The annotation and label keys, container and volume names, and ports that injection uses.
 
+use xds_api::ports;
+
 /// The annotation or label that enables injection for a pod or a namespace.
 pub(super) const INJECT: &str = "maille.dev/inject";
 /// The annotation that selects the kind of sidecar.
@@ -33,6 +35,12 @@ pub(super) const IDENTITY_VOLUME: &str = "maille-identity";
 pub(super) const DATA_VOLUME: &str = "maille-data";
 
 /// The proxy's port for probes and metrics.
-pub(super) const METRICS_PORT: u16 = 4791;
+pub(super) const METRICS_PORT: u16 = ports::PROXY_METRICS;
 /// Every port that the sidecar listens on: outbound, mesh, DNS, admin, and probes and metrics.
-pub(super) const SIDECAR_PORTS: [u16; 5] = [4740, 4743, 4753, 4790, METRICS_PORT];
+pub(super) const SIDECAR_PORTS: [u16; 5] = [
+    ports::OUTBOUND,
+    ports::MESH,
+    ports::DNS,
+    ports::PROXY_ADMIN,
+    METRICS_PORT,
+];

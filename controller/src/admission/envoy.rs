@@ -8,9 +8,10 @@ use super::containers::{self, container};
 use super::probes::ProxiedProbe;
 use super::proxy_config::DATA_PATH;
 use super::settings::SidecarSettings;
+use xds_api::ports;
 
 /// Envoy's admin port, on loopback only.
-pub(super) const ADMIN_PORT: u16 = 4792;
+pub(super) const ADMIN_PORT: u16 = ports::ENVOY_ADMIN;
 /// The agent's cluster name, and the authority of RPCs to it.
 const AGENT_CLUSTER: &str = "agent";
 /// How long connections outlive a revocation. Envoy's default of ten minutes is too long.

@@ -51,7 +51,7 @@ fn lines(reports: &[InjectionReport]) -> String {
 ///
 /// # Errors
 /// The text cannot be parsed, or a workload is rejected.
-pub fn inject_file(
+pub(crate) fn inject_file(
     text: &str,
     injector: &Injector,
 ) -> Result<(String, Vec<InjectionReport>), InjectFileError> {
@@ -86,7 +86,7 @@ pub fn inject_file(
 }
 
 /// Removes injected sidecars. Fails if the text cannot be parsed.
-pub fn uninject_file(text: &str) -> Result<(String, Vec<InjectionReport>), InjectFileError> {
+pub(crate) fn uninject_file(text: &str) -> Result<(String, Vec<InjectionReport>), InjectFileError> {
     let documents = parse_documents(text)?;
     Ok(rewrite(text, documents, |_, pod| match uninject(pod) {
         Some((pod, _)) => (Some(pod), "sidecar removed".to_owned()),

@@ -32,7 +32,7 @@ const POD_SECURITY_LABEL: &str = "pod-security.kubernetes.io/enforce";
 
 /// The sidecar injector, configured from the controller's settings.
 #[derive(Debug, Clone)]
-pub struct Injector {
+pub(crate) struct Injector {
     pub(super) mesh: MeshConnection,
     pub(super) settings: SidecarSettings,
     native_sidecars: bool,
@@ -43,7 +43,7 @@ pub struct Injector {
 
 /// The inputs of injection besides the pod.
 #[derive(Debug, Clone, Copy)]
-pub struct InjectionContext<'a> {
+pub(crate) struct InjectionContext<'a> {
     /// The namespace's `metadata`, or null if unknown.
     pub namespace: &'a Value,
     /// Whether the pod comes from a file. It then needs no opt-in, and lacks the API server's
@@ -57,7 +57,7 @@ pub struct InjectionContext<'a> {
 
 /// The result of injecting a pod.
 #[derive(Debug, Clone, PartialEq)]
-pub enum InjectOutcome {
+pub(crate) enum InjectOutcome {
     /// The pod has a sidecar.
     Injected {
         /// The complete injected pod.
@@ -75,7 +75,10 @@ pub enum InjectOutcome {
 
 impl Injector {
     /// Creates an injector. Fails with all validation errors of `injection.defaults`.
-    pub fn new(injection: &InjectionConfig, trust_domain: &str) -> Result<Self, Vec<SettingError>> {
+    pub(crate) fn new(
+        injection: &InjectionConfig,
+        trust_domain: &str,
+    ) -> Result<Self, Vec<SettingError>> {
         Ok(Self {
             settings: SidecarSettings::from_config(injection)?,
             mesh: MeshConnection {
@@ -91,7 +94,7 @@ impl Injector {
 
     /// Injects a pod or a pod template. In one that is already injected, it rewrites the probes
     /// that were added since, and moves the injected containers back into position.
-    pub fn inject(&self, pod: &Value, context: InjectionContext<'_>) -> InjectOutcome {
+    pub(crate) fn inject(&self, pod: &Value, context: InjectionContext<'_>) -> InjectOutcome {
         match self.skip_reason(pod, context) {
             Ok(None) => {}
             Ok(Some(skip)) => return InjectOutcome::Skipped(skip),

@@ -32,17 +32,18 @@ use super::review::{AdmissionRequest, AdmissionResponse};
 use super::settings::SettingError;
 use super::skip::SkipReason;
 use super::update::keep_injected;
-use crate::connection_limit::ConnectionLimiter;
-use crate::health::{response, text_response};
 use crate::k8s::{
     self, AckSource, Client, EventPublisher, InjectionEventKind, NamespaceCache, ResourcePolicies,
     ResourcePolicy, ValidationResult,
 };
 use crate::model::State;
 use crate::model::kinds::mesh_settings::VipRange;
-use crate::supervise::Stage;
-use crate::telemetry::Metrics;
-use crate::tls::{self, AcceptLimits};
+use crate::security::tls;
+use crate::security::tls::AcceptLimits;
+use crate::util::connection_limit::ConnectionLimiter;
+use crate::util::health::{response, text_response};
+use crate::util::supervise::Stage;
+use crate::util::telemetry::Metrics;
 
 /// A cluster has few API servers, and they reuse their connections.
 const ACCEPT_LIMITS: AcceptLimits = AcceptLimits {
@@ -67,7 +68,7 @@ struct InjectionLabels {
 
 /// The metrics of the admission webhook.
 #[derive(Debug, Clone)]
-pub struct AdmissionMetrics {
+pub(crate) struct AdmissionMetrics {
     injections: Family<InjectionLabels, Counter>,
     seconds: Histogram,
     dropped: Counter,
@@ -75,7 +76,7 @@ pub struct AdmissionMetrics {
 
 impl AdmissionMetrics {
     /// Registers the metrics.
-    pub fn new(metrics: &Metrics) -> Self {
+    pub(crate) fn new(metrics: &Metrics) -> Self {
         let buckets = [0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.5, 1.0, 5.0];
         let this = Self {
             injections: Family::default(),
@@ -97,14 +98,14 @@ impl AdmissionMetrics {
 
 /// The mesh that objects are validated against.
 #[derive(Debug)]
-pub struct MeshView {
+pub(crate) struct MeshView {
     pub state: watch::Receiver<Arc<State>>,
     pub proxies: Arc<dyn AckSource>,
 }
 
 /// The admission webhook.
 #[derive(Debug)]
-pub struct AdmissionServer {
+pub(crate) struct AdmissionServer {
     injector: Injector,
     namespaces: NamespaceCache,
     resource_policies: ResourcePolicies,
@@ -116,7 +117,7 @@ pub struct AdmissionServer {
 
 impl AdmissionServer {
     /// Creates the webhook without serving yet. `client` publishes events.
-    pub fn new(
+    pub(crate) fn new(
         stage: &Stage,
         client: Client,
         injector: Injector,
@@ -137,7 +138,7 @@ impl AdmissionServer {
     }
 
     /// Serves until the stage stops.
-    pub fn serve(self, stage: &Stage, listener: TcpListener, tls: Arc<ServerConfig>) {
+    pub(crate) fn serve(self, stage: &Stage, listener: TcpListener, tls: Arc<ServerConfig>) {
         let mut connections = tls::accept(stage, "webhook", listener, tls, ACCEPT_LIMITS);
         let (spawner, admission) = (stage.clone(), Arc::new(self));
         let (mut connection_limit, stopping) =

@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 use super::annotations::{SETTING_PREFIX, SIDECAR};
 use crate::config::{InjectionConfig, PullPolicy};
 use crate::model::kinds::mesh_settings::VipRange;
-use crate::model::vip;
+use crate::model::services::vip;
 use native::NativeSettings;
 pub(super) use native::PRESERVE_SOURCE;
 pub(super) use values::amount;
@@ -211,7 +211,7 @@ pub(super) fn linkerd_warnings(annotations: &Value) -> Vec<String> {
 }
 
 /// Returns the help text that lists all settings.
-pub fn settings_help() -> String {
+pub(crate) fn settings_help() -> String {
     let mut help =
         "Settings (config.maille.dev/NAME annotations on a pod or its namespace):\n".to_owned();
     for setting in table::SETTINGS {

@@ -26,7 +26,7 @@ const OTHER_MESHES: [(&str, &str); 8] = [
 
 /// The reason why a pod is not injected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SkipReason {
+pub(crate) enum SkipReason {
     /// Neither the pod nor its namespace opts in.
     NotRequested,
     /// The pod or its namespace opts out.
@@ -49,7 +49,7 @@ pub enum SkipReason {
 
 impl SkipReason {
     /// Returns the metric label.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::NotRequested => "not_asked",
             Self::Disabled => "disabled",
@@ -64,7 +64,7 @@ impl SkipReason {
     }
 
     /// Returns whether a sidecar was requested but cannot be provided.
-    pub fn is_unexpected(self) -> bool {
+    pub(crate) fn is_unexpected(self) -> bool {
         !matches!(
             self,
             Self::NotRequested | Self::Disabled | Self::Injected | Self::Mirror

@@ -8,6 +8,8 @@ mod resources;
 mod arbitrary;
 mod updates;
 
+use super::inject::{InjectOutcome, InjectionContext};
+use super::skip::SkipReason;
 use std::collections::BTreeMap;
 
 use insta::assert_snapshot;

@@ -21,7 +21,7 @@ const ADDED: [(&str, &[&str]); 3] = [
 ];
 
 /// Returns the pod without its sidecar and the equivalent patch, or `None` if it is not injected.
-pub fn uninject(pod: &Value) -> Option<(Value, Patch)> {
+pub(crate) fn uninject(pod: &Value) -> Option<(Value, Patch)> {
     is_injected(pod).then(|| {
         let mut edit = PatchBuilder::new(pod.clone());
         undo(&mut edit);

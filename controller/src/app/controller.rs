@@ -15,16 +15,18 @@ use super::start::consensus;
 use super::start::ports::Ports;
 use super::start::{hardening, mesh_port, secrets, webhook};
 use super::{AppError, RaftOptions, signals};
-use crate::audit::Audit;
 use crate::config::Config;
 use crate::fleet::{self, LocalClients};
-use crate::health::{self, Readiness};
 use crate::identity::{IdentityService, ServerTls};
 use crate::jwks::KeyRefresher;
 use crate::k8s;
-use crate::peer_ca::ClusterSecrets;
-use crate::supervise::Supervisor;
-use crate::telemetry::{self, Metrics};
+use crate::security::audit::Audit;
+use crate::security::peer_ca::ClusterSecrets;
+use crate::util::health;
+use crate::util::health::Readiness;
+use crate::util::supervise::Supervisor;
+use crate::util::telemetry;
+use crate::util::telemetry::Metrics;
 use crate::xds::{GatewayKeyService, KeyRefreshService, ShareService, TrafficReportService};
 
 /// Runs a controller until it receives a stop signal.

@@ -10,8 +10,8 @@ use prometheus_client::metrics::gauge::ConstGauge;
 
 use crate::identity::{Authority, CaState};
 use crate::model::{Kind, Mesh};
-use crate::pki;
 use crate::raft::Raft;
+use crate::security::pki;
 use crate::xds::XdsServer;
 
 #[derive(Debug)]

@@ -4,10 +4,10 @@
 use tokio::sync::watch;
 
 use crate::consensus::wait_throttled;
-use crate::health::Readiness;
 use crate::identity::{Authority, CaState};
 use crate::raft::Raft;
-use crate::supervise::Stage;
+use crate::util::health::Readiness;
+use crate::util::supervise::Stage;
 
 pub(super) fn watch(
     stage: &Stage,

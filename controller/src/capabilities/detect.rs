@@ -3,9 +3,9 @@
 
 use super::Feature;
 use crate::model::kinds::authorization_policy::AuthorizationRule;
-use crate::model::kinds::http_route::Filter;
 use crate::model::kinds::mesh_settings::{DefaultAuthorization, Defaults};
 use crate::model::kinds::route::ServiceKind;
+use crate::model::kinds::route::http::Filter;
 use crate::model::kinds::traffic_policy::{Balancer, RetryOn};
 use crate::model::kinds::{
     Action, MtlsMode, RouteSpec, SessionAffinity, TrafficPolicySpec, is_default,

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 use super::gateways::name_of;
-use crate::model::egress::service_name;
+use crate::model::policies::egress::service_name;
 use crate::model::{AnyObject, Mesh, MeshMode};
 
 /// Returns the field path and a warning if another service has one of the object's hosts and

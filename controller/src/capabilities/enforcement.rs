@@ -7,7 +7,7 @@ use xds_api::maille::v1::Proxy;
 use super::gaps::{GAP_RULES, GapRule};
 use super::limited::LimitedClient;
 use crate::model::kinds::mesh_settings::SETTINGS_NAMESPACE;
-use crate::model::references::conditions::RouteCondition;
+use crate::model::references::conditions::Condition;
 use crate::model::{AnyObject, Mesh, MeshMode, Name};
 
 /// The number of proxies that a message names. The rest are only counted.
@@ -84,7 +84,7 @@ impl LimitedProxies {
     }
 
     /// Returns the condition `Enforced: False` if an object has gaps.
-    pub(super) fn condition(&self, mesh: &Mesh, object: &AnyObject) -> Option<RouteCondition> {
+    pub(super) fn condition(&self, mesh: &Mesh, object: &AnyObject) -> Option<Condition> {
         let gaps = self.gaps(mesh, object);
         let reason = if gaps.iter().any(EnforcementGap::denies) {
             "ProxiesDenyTraffic"
@@ -95,7 +95,7 @@ impl LimitedProxies {
             .iter()
             .map(|gap| format!("{}: {}", gap.path, gap.message_for(object)));
         let message = texts.collect::<Vec<_>>().join("; ");
-        (!gaps.is_empty()).then(|| RouteCondition::failed("Enforced", reason, message))
+        (!gaps.is_empty()).then(|| Condition::failed("Enforced", reason, message))
     }
 
     fn workloads(&self, mesh: &Mesh, client: LimitedClient) -> impl Iterator<Item = &Name> {

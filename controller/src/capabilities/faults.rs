@@ -1,7 +1,7 @@
 //! Detection of the `FaultPolicy` settings that do not reach every client or request.
 
 use crate::model::kinds::FaultPolicySpec;
-use crate::model::policy_attachment::target_key;
+use crate::model::policies::policy_attachment::target_key;
 use crate::model::{AnyObject, Kind, Mesh, Name};
 
 /// Returns the path of a policy's field if it is set.

@@ -1,7 +1,7 @@
 //! Detection of identities from a foreign trust domain in a policy. Such clients cannot connect, so
 //! a rule that names them never matches: an `Allow` rejects all clients, and a `Deny` rejects none.
 
-use crate::model::kinds::validator::items;
+use crate::model::kinds::fields::validator::items;
 use crate::model::{AnyObject, Mesh};
 
 /// Returns the field path and a warning for each identity that cannot exist in this mesh.

@@ -5,12 +5,12 @@
 use super::gateways::{is_only_for_gateways, name_of};
 use super::limited::LimitedClient::{self, Envoy, Grpc, Level2Proxy, OldEnvoy, OldSidecar};
 use super::{detect, jwt, rate_limits};
-use crate::model::egress::ExternalTarget;
-use crate::model::kinds::authorization_policy::{AuthorizationPolicySpec, AuthorizationRule};
+use crate::model::kinds::authorization_policy::AuthorizationRule;
 use crate::model::kinds::external_service::EgressMode;
+use crate::model::kinds::fields::metadata::selects;
 use crate::model::kinds::jwt_policy::JWT_EXTENSIONS_LEVEL;
-use crate::model::kinds::metadata::selects;
 use crate::model::kinds::policy_target::{PolicyTarget, TargetKind};
+use crate::model::policies::egress::ExternalTarget;
 use crate::model::{AnyObject, Kind, Mesh, Name, ObjectKey};
 
 /// A row of the table.
@@ -273,10 +273,7 @@ pub(crate) fn can_have_gaps(object: &AnyObject) -> bool {
 
 /// Returns whether a stored object of a kind may have a gap, without looking at the objects.
 pub(crate) fn may_have_gaps(mesh: &Mesh, kind: Kind) -> bool {
-    let is_policy = matches!(
-        kind,
-        Kind::AuthorizationPolicy | Kind::JwtPolicy | Kind::RateLimitPolicy | Kind::FaultPolicy
-    );
+    let is_policy = kind.is_attached_policy() || kind == Kind::AuthorizationPolicy;
     let is_for_egress = kind.is_route()
         || matches!(
             kind,
@@ -307,21 +304,15 @@ pub(super) fn is_server(mesh: &Mesh, object: &AnyObject, workload: &Name) -> boo
             .enforcing_ports(&name_of(object), target, workload)
             .is_empty()
     };
-    match object {
-        AnyObject::JwtPolicy(policy) => is_targeted(&policy.spec.target_ref),
-        AnyObject::RateLimitPolicy(policy) => is_targeted(&policy.spec.target_ref),
-        AnyObject::AuthorizationPolicy(policy) => {
-            let AuthorizationPolicySpec {
-                selector,
-                target_ref,
-                ..
-            } = &policy.spec;
-            let (selector, target) = (selector.as_ref(), target_ref.as_ref());
-            selector.is_none_or(|it| selects(&it.match_labels, &mesh.merged_labels(workload)))
-                && target.is_none_or(|it| it.kind == TargetKind::Service && is_targeted(it))
-        }
-        _ => false,
-    }
+    let AnyObject::AuthorizationPolicy(policy) = object else {
+        return object.server_target().is_some_and(is_targeted);
+    };
+    let (selector, target) = (
+        policy.spec.selector.as_ref(),
+        policy.spec.target_ref.as_ref(),
+    );
+    selector.is_none_or(|it| selects(&it.match_labels, &mesh.merged_labels(workload)))
+        && target.is_none_or(|it| it.kind == TargetKind::Service && is_targeted(it))
 }
 
 /// Returns whether a rule with networks covers a port of the workload that a Service declares as

@@ -1,7 +1,7 @@
 //! Detection of the objects that only gateways use, and of those that no gateway serves.
 
 use crate::model::kinds::service::AppProtocol;
-use crate::model::policy_attachment::target_key;
+use crate::model::policies::policy_attachment::target_key;
 use crate::model::{AnyObject, Kind, Mesh, Name};
 
 /// Returns whether no sidecar or proxyless gRPC app receives an object. A gateway is always a
@@ -13,13 +13,10 @@ pub(super) fn is_only_for_gateways(mesh: &Mesh, object: &AnyObject) -> bool {
     }
     let target = match object {
         AnyObject::AuthorizationPolicy(policy) => policy.spec.target_ref.as_ref(),
-        AnyObject::JwtPolicy(policy) => Some(&policy.spec.target_ref),
-        AnyObject::FaultPolicy(policy) => Some(&policy.spec.target_ref),
-        AnyObject::RateLimitPolicy(policy) => Some(&policy.spec.target_ref),
         AnyObject::BackendTlsPolicy(policy) => {
             return !policy.spec.target_refs.iter().any(|it| it.is_external());
         }
-        _ => None,
+        _ => object.attached_target(),
     };
     target.is_some_and(|target| {
         let key = target_key(&name_of(object), target);

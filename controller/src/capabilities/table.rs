@@ -4,7 +4,7 @@ use super::SupportLevel::{self, Full, Ignored, Partial, Rejected};
 use super::feature::{FeatureRow, features};
 use super::{detect, faults, jwt, rate_limits, re2_limits};
 use crate::model::Kind;
-use crate::model::kinds::http_route::Filter;
+use crate::model::kinds::route::http::Filter;
 use crate::model::kinds::traffic_policy::{Algorithm, RetryOn};
 
 impl Feature {

@@ -24,7 +24,7 @@ Gateways use have no such differences.
 
 If a resource uses a feature that differs for a kind of client present in the mesh, `maille apply`
 prints a warning. The warning also appears in `maille get -o wide` and in the resource's
-`PartiallyKept` condition.
+`PartiallySupported` condition.
 
 | Feature | maille-proxy | Envoy | Proxyless gRPC |
 |---|---|---|---|

@@ -1,7 +1,7 @@
 //! Detection of a trace collector that cannot receive spans. This is a warning rather than an
 //! error, because a missing collector must not block the other settings, such as strict mTLS.
 
-use crate::model::kinds::trace::{TraceCollector, TraceProtocol};
+use crate::model::kinds::mesh_settings::trace::{TraceCollector, TraceProtocol};
 use crate::model::kinds::{AppProtocol, TracingSettings};
 use crate::model::{AnyObject, Mesh};
 

@@ -13,8 +13,6 @@ use crate::model::{AnyObject, Kind, Mesh, MeshMode, Name, ObjectKey, in_namespac
 fn servers(mesh: &Mesh, object: &AnyObject) -> Option<BTreeSet<Name>> {
     let name = name_of(object);
     let target = match object {
-        AnyObject::JwtPolicy(policy) => &policy.spec.target_ref,
-        AnyObject::RateLimitPolicy(policy) => &policy.spec.target_ref,
         AnyObject::AuthorizationPolicy(policy) => match &policy.spec.selector {
             Some(selector) => {
                 let selected = mesh.select(&name.namespace, &selector.match_labels);
@@ -22,7 +20,7 @@ fn servers(mesh: &Mesh, object: &AnyObject) -> Option<BTreeSet<Name>> {
             }
             None => policy.spec.target_ref.as_ref()?,
         },
-        _ => return None,
+        _ => object.server_target()?,
     };
     let services = mesh.enforcing_services(&name, target);
     let endpoints = services

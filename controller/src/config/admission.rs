@@ -6,10 +6,12 @@ use std::path::Path;
 
 use serde::Serialize;
 
+use xds_api::ports;
+
 use super::naming::{parse_host_port, parse_trust_domain};
 use super::reader::{self, FieldReader};
 use super::resolve::{check_overlaps, read_socket_address};
-use super::{ConfigError, ListenAddresses, ports};
+use super::{ConfigError, ListenAddresses};
 
 /// The Helm chart's default name of the webhook Service.
 const DEFAULT_SERVICE: &str = "maille-webhook.maille-system.svc";
@@ -17,7 +19,7 @@ const DEFAULT_SERVICE: &str = "maille-webhook.maille-system.svc";
 /// Admission webhook settings.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct WebhookConfig {
+pub(crate) struct WebhookConfig {
     /// Listen address, as `ip:port`.
     pub listen: SocketAddr,
     /// `<service>.<namespace>.svc`: the name that the API server expects in the certificate.
@@ -26,7 +28,8 @@ pub struct WebhookConfig {
 
 impl WebhookConfig {
     /// Returns the controllers' namespace.
-    pub fn namespace(&self) -> &str {
+    #[cfg(test)]
+    pub(crate) fn namespace(&self) -> &str {
         self.service.split('.').nth(1).unwrap_or_default()
     }
 }
@@ -34,7 +37,7 @@ impl WebhookConfig {
 /// Sidecar injection defaults. Pods and namespaces can override them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct InjectionConfig {
+pub(crate) struct InjectionConfig {
     /// Image of the sidecar proxy.
     pub proxy_image: String,
     /// Image of the init container, which redirects traffic.
@@ -60,7 +63,7 @@ pub struct InjectionConfig {
 
 /// A Kubernetes `imagePullPolicy`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
-pub enum PullPolicy {
+pub(crate) enum PullPolicy {
     /// Pull at each start.
     Always,
     /// Pull if the node lacks the image.
@@ -72,7 +75,7 @@ pub enum PullPolicy {
 
 impl PullPolicy {
     /// Returns the Kubernetes spelling.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Always => "Always",
             Self::IfNotPresent => "IfNotPresent",
@@ -98,7 +101,7 @@ impl InjectionConfig {
     /// The rest of the file need not be valid on this host.
     ///
     /// Fails if the file cannot be read, or if either setting is missing or invalid.
-    pub fn load(path: &Path) -> Result<(String, Self), ConfigError> {
+    pub(crate) fn load(path: &Path) -> Result<(String, Self), ConfigError> {
         let read = |mut file: FieldReader| {
             let hint = "set it to the mesh's trust domain, as in the controllers' configuration";
             let trust_domain = file.required("trustDomain", hint);

@@ -7,7 +7,7 @@ use super::reader::FieldReader;
 
 /// The settings of the Gateway API controller.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub struct GatewaysConfig {
+pub(crate) struct GatewaysConfig {
     /// The networks from which a Gateway may claim addresses as its Service's `externalIPs`. Such
     /// a Service captures all traffic in the cluster to that address (CVE-2020-8554).
     #[serde(rename = "externalIPRanges")]

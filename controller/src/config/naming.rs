@@ -124,7 +124,7 @@ pub(crate) fn parse_trust_domain(text: &str) -> Result<String, String> {
 }
 
 /// Splits a StatefulSet-style name into stem and ordinal: `c-2` gives `("c", 2)`.
-pub fn split_ordinal(name: &str) -> Option<(&str, u32)> {
+pub(crate) fn split_ordinal(name: &str) -> Option<(&str, u32)> {
     let (stem, number) = name.rsplit_once('-')?;
     Some((stem, number.parse().ok()?))
 }

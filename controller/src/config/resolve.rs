@@ -6,14 +6,16 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use xds_api::ports;
+
 use super::gateways::read_gateways;
 use super::naming;
 use super::reader::{FieldReader, read_document};
 use super::{
-    Config, FieldError, KubernetesConfig, ListenAddresses, LogConfig, RootFiles, admission, ports,
+    Config, FieldError, KubernetesConfig, ListenAddresses, LogConfig, RootFiles, admission,
 };
 use crate::manifest::duration::parse_setting;
-use crate::telemetry::{LogFormat, check_level};
+use crate::util::telemetry::{LogFormat, check_level};
 
 /// Log entries between snapshots, as in etcd.
 const SNAPSHOT_EVERY: u64 = 10_000;
@@ -54,7 +56,7 @@ const LOAD_REPORT_SECONDS: u32 = 10;
 const MAX_LOAD_REPORT_SECONDS: u32 = 60;
 
 /// Parses and validates a configuration. Returns all errors together.
-pub fn resolve(text: &str) -> Result<Config, Vec<FieldError>> {
+pub(crate) fn resolve(text: &str) -> Result<Config, Vec<FieldError>> {
     resolve_on(&naming::host_name(), text)
 }
 
@@ -134,10 +136,10 @@ fn read_listen(file: &mut FieldReader) -> ListenAddresses {
         address
     };
     let listen = ListenAddresses {
-        xds: read_address("xds", ports::XDS),
-        peers: read_address("peers", ports::PEERS),
-        admin: read_address("admin", ports::ADMIN),
-        health: read_address("health", ports::HEALTH),
+        xds: read_address("xds", ports::CONTROLLER_XDS),
+        peers: read_address("peers", ports::CONTROLLER_PEERS),
+        admin: read_address("admin", ports::CONTROLLER_ADMIN),
+        health: read_address("health", ports::CONTROLLER_HEALTH),
     };
     fields.finish();
     listen

@@ -15,11 +15,11 @@ use crate::model::{Command, State};
 use crate::xds::NodeFilter;
 
 /// A predicate for the namespaces that the caller may view.
-pub type NamespaceFilter = Box<dyn Fn(&str) -> bool + Send + Sync>;
+pub(crate) type NamespaceFilter = Box<dyn Fn(&str) -> bool + Send + Sync>;
 
 /// xDS clients of all controllers.
 #[async_trait]
-pub trait ClientsBackend: Debug + Send + Sync + 'static {
+pub(crate) trait ClientsBackend: Debug + Send + Sync + 'static {
     /// Lists all known clients.
     async fn proxies(&self) -> Result<ProxiesResponse, Status>;
     /// Lists at least the connected clients that cannot enforce every policy.

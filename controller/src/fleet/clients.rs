@@ -30,7 +30,7 @@ const CONVERGENCE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The xDS clients of this controller and of its peers.
 #[derive(Debug)]
-pub struct ClusterClients {
+pub(crate) struct ClusterClients {
     pub local: LocalClients,
     pub raft: Raft,
     /// This controller's name.

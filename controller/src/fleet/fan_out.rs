@@ -16,12 +16,12 @@ use crate::raft::{PeerLink, Raft};
 const REOPEN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A controller's name, and its response or the reason why there is none.
-pub type PeerResult<T> = (String, Result<T, Status>);
+pub(crate) type PeerResult<T> = (String, Result<T, Status>);
 type Messages<T> = BoxStream<'static, Result<T, Status>>;
 
 /// Calls every other member and returns one result for each. A member that does not respond within
 /// `timeout`, which includes connecting, yields `DEADLINE_EXCEEDED`.
-pub async fn unary<T, F>(
+pub(crate) async fn unary<T, F>(
     raft: &Raft,
     timeout: Duration,
     call: impl Fn(PeerLink) -> F,
@@ -33,7 +33,7 @@ where
 }
 
 /// Like [`unary`], but calls only the members whose names are selected.
-pub async fn unary_to<T, F>(
+pub(crate) async fn unary_to<T, F>(
     raft: &Raft,
     is_selected: impl Fn(&str) -> bool,
     timeout: Duration,
@@ -58,7 +58,7 @@ where
 /// then opened again until that works, so that a restarted member rejoins. There is no task and no
 /// queue, so HTTP/2 flow control bounds what a slow reader leaves buffered, and dropping the merged
 /// stream cancels every RPC.
-pub fn streaming<T, S, F>(
+pub(crate) fn streaming<T, S, F>(
     raft: &Raft,
     timeout: Duration,
     open: impl Fn(PeerLink) -> F + Send + Sync + 'static,

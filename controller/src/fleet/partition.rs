@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::raft::Raft;
-use crate::supervise::Stage;
+use crate::util::supervise::Stage;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// An election takes about a second, and a restart of the peers a few more.
@@ -16,7 +16,7 @@ const SILENCE_THRESHOLD: Duration = Duration::from_secs(30);
 const REQUIRED_POLLS: u32 = 3;
 
 /// Returns a watch of whether this controller is partitioned, updated until the stage stops.
-pub fn start_partition_detection(stage: &Stage, raft: &Raft) -> watch::Receiver<bool> {
+pub(crate) fn start_partition_detection(stage: &Stage, raft: &Raft) -> watch::Receiver<bool> {
     let (sender, partitioned) = watch::channel(false);
     stage.spawn_until_stopped("partition detection", poll(raft.clone(), sender));
     partitioned

@@ -14,10 +14,10 @@ use xds_api::maille::v1::{
 };
 
 use super::fan_out::{self, PeerResult};
-use crate::health::Readiness;
 use crate::model::Command;
 use crate::raft::{PeerLink, PeerQueryHandler, PeerTapStream, Raft};
 use crate::traffic::{Traffic, Visibility};
+use crate::util::health::Readiness;
 use crate::xds::{LoadReportService, XdsServer};
 
 /// Timeout for listing a peer's clients.
@@ -95,7 +95,7 @@ pub(super) async fn loads(raft: &Raft, query: &LoadsRequest) -> Vec<PeerResult<L
 
 /// This controller's xDS clients. Serves the queries of its peers.
 #[derive(Debug, Clone)]
-pub struct LocalClients {
+pub(crate) struct LocalClients {
     pub xds: XdsServer,
     pub loads: LoadReportService,
     pub traffic: Traffic,

@@ -9,7 +9,7 @@ use tracing::info;
 
 use super::peer_queries;
 use crate::raft::Raft;
-use crate::supervise::Stage;
+use crate::util::supervise::Stage;
 use crate::xds::XdsServer;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -21,7 +21,7 @@ const SHED_DIVISOR: u64 = 50;
 
 /// Rebalances until the stage stops. Up to `slack` streams above the mean also stay, because moving
 /// them costs more than it gains.
-pub fn start_rebalancing(
+pub(crate) fn start_rebalancing(
     stage: &Stage,
     xds: XdsServer,
     raft: Raft,

@@ -1,9 +1,10 @@
 //! Tests of the fan-out and the peer queries, on in-process clusters.
 #![allow(clippy::unwrap_used)]
 
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures_util::stream::{self, BoxStream};
@@ -17,14 +18,14 @@ use xds_api::maille::v1::{
 
 use super::fan_out::{self, PeerResult};
 use super::{LocalClients, peer_queries};
-use crate::health::Readiness;
 use crate::model::Command;
 use crate::raft::PeerTapStream;
 use crate::raft::tests::cluster::{TEST_TIMEOUT, TestCluster, other_than, rebind};
 use crate::raft::{PeerLink, PeerQueryHandler};
-use crate::supervise::Supervisor;
-use crate::telemetry::Metrics;
 use crate::traffic::Traffic;
+use crate::util::health::Readiness;
+use crate::util::supervise::Supervisor;
+use crate::util::telemetry::Metrics;
 use crate::xds::{LoadReportService, XdsServer};
 
 /// A stream count, and whether the controller accepts clients.
@@ -150,7 +151,7 @@ fn merge(
     streams: [Option<Messages>; 2],
 ) -> BoxStream<'static, PeerResult<u32>> {
     let streams = Mutex::new(streams.into_iter());
-    let open = move |_| match streams.lock().unwrap().next().flatten() {
+    let open = move |_| match streams.lock().next().flatten() {
         Some(messages) => future::ok(messages).boxed(),
         None => future::pending().boxed(),
     };

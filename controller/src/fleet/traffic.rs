@@ -24,7 +24,7 @@ const TAP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The traffic that was reported to any controller.
 #[async_trait]
-pub trait TrafficBackend: Debug + Send + Sync + 'static {
+pub(crate) trait TrafficBackend: Debug + Send + Sync + 'static {
     /// Runs a query. The response names the controllers whose part is missing.
     async fn traffic(
         &self,
@@ -102,7 +102,8 @@ impl TrafficBackend for ClusterClients {
 }
 
 impl ClusterClients {
-    /// Returns the responses of the selected controllers, and notes the others' absence in `totals`.
+    /// Returns the responses of the selected controllers, and notes the others' absence in
+    /// `totals`.
     async fn query_members(
         &self,
         query: &TrafficHereRequest,

@@ -20,12 +20,14 @@ use super::service_account::TokenReviewer;
 use crate::config::RootFiles;
 use crate::consensus::{Consensus, ConsensusError};
 use crate::model::{ApplyResult, Command, Mesh, Proposal};
-use crate::rate_limit::RateLimiter;
-use crate::supervise::Stage;
-use crate::telemetry::Metrics;
+use crate::util::rate_limit::RateLimiter;
+use crate::util::supervise::Stage;
+use crate::util::telemetry::Metrics;
 
-pub use certify::{CertifyInput, IssuedCertificate};
-pub use rotation::TrustProgress;
+pub(crate) use certify::CertifyInput;
+#[cfg(test)]
+pub(crate) use certify::IssuedCertificate;
+pub(crate) use rotation::TrustProgress;
 
 /// Lifetime of an issuing certificate in seconds. Several renewals can fail before it expires.
 pub(super) const ISSUER_LIFETIME: i64 = 72 * 3600;
@@ -34,7 +36,7 @@ pub(super) const ISSUER_RENEWAL: i64 = 24 * 3600;
 
 /// Settings of the CA.
 #[derive(Debug, Clone)]
-pub struct AuthoritySettings {
+pub(crate) struct AuthoritySettings {
     /// This controller's name.
     pub controller: String,
     /// Lifetime of a workload certificate.
@@ -51,7 +53,7 @@ pub struct AuthoritySettings {
 
 /// Whether this controller can issue certificates, and if not, why.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum CaState {
+pub(crate) enum CaState {
     /// Waiting for the cluster's root.
     Waiting,
     /// The root key cannot be decrypted.
@@ -62,7 +64,7 @@ pub enum CaState {
 
 /// This controller's certificate authority. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Authority {
+pub(crate) struct Authority {
     inner: Arc<Inner>,
 }
 
@@ -81,7 +83,7 @@ struct Inner {
 impl Authority {
     /// Starts the CA's tasks, which supply `server_tls` with the roots and this controller's
     /// certificate.
-    pub fn start(
+    pub(crate) fn start(
         stage: &Stage,
         settings: AuthoritySettings,
         keyring: Keyring,
@@ -107,40 +109,40 @@ impl Authority {
         Self { inner }
     }
 
-    pub fn state(&self) -> watch::Receiver<CaState> {
+    pub(crate) fn state(&self) -> watch::Receiver<CaState> {
         self.inner.state.subscribe()
     }
 
     /// Registers the counter of rate-limited certificate requests.
-    pub fn register_metrics(&self, metrics: &Metrics) {
+    pub(crate) fn register_metrics(&self, metrics: &Metrics) {
         self.inner.rate_limiter.register_metrics(metrics);
     }
 
     /// Returns when this controller's issuing certificate expires, in Unix seconds, if it has one.
-    pub fn issuer_expiry(&self) -> Option<i64> {
+    pub(crate) fn issuer_expiry(&self) -> Option<i64> {
         let issuing = self.inner.issuing.load_full()?;
         Some(issuing.validity.not_after)
     }
 
     /// Returns the leaf lifetime from `MeshSettings`, or else from this controller's configuration.
-    pub fn leaf_lifetime(&self, mesh: &Mesh) -> Duration {
+    pub(crate) fn leaf_lifetime(&self, mesh: &Mesh) -> Duration {
         self.inner.leaf_lifetime(mesh)
     }
 
     /// Returns the grace period in which an expired workload certificate can still be renewed.
-    pub fn renew_expired_for(&self) -> Duration {
+    pub(crate) fn renew_expired_for(&self) -> Duration {
         self.inner.settings.renew_expired_for
     }
 
     /// Returns the sealer for the keys of Secrets.
-    pub fn key_sealer(&self) -> KeySealer {
+    pub(crate) fn key_sealer(&self) -> KeySealer {
         KeySealer {
             keyring: Arc::clone(&self.inner.keyring),
         }
     }
 
     /// Returns the consensus handle, for services that read the replicated state.
-    pub fn consensus(&self) -> &Arc<dyn Consensus> {
+    pub(crate) fn consensus(&self) -> &Arc<dyn Consensus> {
         &self.inner.consensus
     }
 }

@@ -17,8 +17,9 @@ use xds_api::maille::v1::identity_client::IdentityClient;
 use xds_api::maille::v1::{BundleRequest, SecretsRequest, SecretsResponse};
 
 use super::controller_identity;
-use crate::pki;
-use crate::tls::{self, ALPN_H2, Connector};
+use crate::security::pki;
+use crate::security::tls;
+use crate::security::tls::{ALPN_H2, Connector};
 
 /// Never verified: a controller is identified by its SPIFFE id.
 const PLACEHOLDER_NAME: &str = "controller.maille";
@@ -53,7 +54,9 @@ pub enum TrustBootstrapError {
 struct RootHashMismatch;
 
 /// Requests the secrets from each of the token's controllers in turn.
-pub async fn fetch_secrets(token: &JoinToken) -> Result<SecretsResponse, TrustBootstrapError> {
+pub(crate) async fn fetch_secrets(
+    token: &JoinToken,
+) -> Result<SecretsResponse, TrustBootstrapError> {
     let mut last = Err(TrustBootstrapError::NoControllers);
     for controller in &token.controllers {
         match fetch_from(controller, token).await {

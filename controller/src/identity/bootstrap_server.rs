@@ -10,7 +10,8 @@ use xds_api::maille::v1::SecretsResponse;
 
 use super::{TokenError, now, tokens};
 use crate::model::{State, TokenPurpose};
-use crate::peer_ca::{self, SecretsError};
+use crate::security::peer_ca;
+use crate::security::peer_ca::SecretsError;
 
 /// Why the secrets were not sent.
 #[derive(Debug, thiserror::Error)]

@@ -14,7 +14,7 @@ const POINT_LEN: usize = 65;
 
 /// Why a CSR is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum CsrError {
+pub(crate) enum CsrError {
     #[error("the certificate request must be PKCS#10 in DER, of at most {MAX_CSR_LEN} bytes")]
     Format,
     #[error("the certificate request has an unsupported key type; use a P-256 (prime256v1) key")]
@@ -103,7 +103,7 @@ impl PublicKeyData for VerifiedCsr {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::pki::P256Key;
+    use crate::security::pki::P256Key;
     use rcgen::CertificateParams;
 
     #[test]

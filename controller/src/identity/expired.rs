@@ -12,14 +12,15 @@ use xds_api::maille::v1::LapsedCertificate;
 
 use super::server_tls::ServerTls;
 use crate::model::State;
-use crate::pki::{self, CertificateInfo};
+use crate::security::pki;
+use crate::security::pki::CertificateInfo;
 
 /// The hint in every error message.
 const REMEDY: &str = "create a new join token with `maille token create`";
 
 /// Why an expired certificate cannot be renewed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ExpiredRenewalError {
+pub(crate) enum ExpiredRenewalError {
     /// The chain was never valid, or the caller does not hold the key.
     #[error("cannot verify the expired certificate: {0}; {REMEDY}")]
     Unverified(String),

@@ -14,7 +14,7 @@ use super::tokens::TokenError;
 use crate::consensus::{Consensus, ConsensusError};
 use crate::model::command::{Issue, IssueCertificate};
 use crate::model::{ApplyResult, Command, IssuanceRecord, Proposal, RejectionCode};
-use crate::supervise::Stage;
+use crate::util::supervise::Stage;
 
 /// Enough for a whole mesh that starts at once. Further callers get a retryable error.
 const QUEUE_CAPACITY: usize = 4096;

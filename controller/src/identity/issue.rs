@@ -12,8 +12,9 @@ use super::service_account::TokenReviewError;
 use super::tokens::TokenError;
 use crate::consensus::ConsensusError;
 use crate::model::{IssuanceRecord, State};
-use crate::pki::{self, CertificateError, CertificatePurpose, P256Key, SubjectNames, Validity};
-use crate::rate_limit::RateLimited;
+use crate::security::pki;
+use crate::security::pki::{CertificateError, CertificatePurpose, P256Key, SubjectNames, Validity};
+use crate::util::rate_limit::RateLimited;
 
 /// A leaf is renewed at a random time between these fractions of its lifetime. The server picks it,
 /// to spread the renewals of workloads that started together.
@@ -22,7 +23,7 @@ const RENEW_TO: f64 = 0.6;
 
 /// Why no certificate was issued.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum IssueError {
+pub(crate) enum IssueError {
     #[error(transparent)]
     Csr(#[from] CsrError),
     #[error(transparent)]
@@ -132,7 +133,7 @@ pub(super) fn issuer_names(controller: &str, trust_domain: &str) -> SubjectNames
 
 /// Returns the DNS names in a controller's server certificate: the fixed one, then `extra`.
 pub(super) fn server_dns_names(extra: &[String]) -> Vec<String> {
-    [&[crate::peer_ca::SERVER_NAME.to_owned()], extra].concat()
+    [&[crate::security::peer_ca::SERVER_NAME.to_owned()], extra].concat()
 }
 
 /// Returns `notBefore` for a certificate issued at local time `now`. Uses the cluster's time if the

@@ -11,14 +11,15 @@ use super::{now, trial};
 use crate::config::RootFiles;
 use crate::model::command::SetTrust;
 use crate::model::{Root, RootPhase, SealedSecret, State};
-use crate::pki::{self, CertificateError, KeyError, P256Key, SubjectNames, Validity};
+use crate::security::pki;
+use crate::security::pki::{CertificateError, KeyError, P256Key, SubjectNames, Validity};
 
 /// A root is rotated before it expires.
 const ROOT_LIFETIME: i64 = 10 * 365 * 86_400;
 
 /// A failure to generate, import or unseal the root.
 #[derive(Debug, thiserror::Error)]
-pub enum RootError {
+pub(crate) enum RootError {
     #[error("cannot read the root CA file {path}")]
     Read {
         path: PathBuf,
@@ -167,7 +168,7 @@ fn unusable(path: &Path, reason: impl ToString) -> RootError {
 /// Checks that the key-encryption key can unseal the root key, if there is a root.
 ///
 /// Fails if it cannot, because this controller could then issue no certificates.
-pub fn check_kek(state: &State, keyring: &Keyring) -> Result<(), RootError> {
+pub(crate) fn check_kek(state: &State, keyring: &Keyring) -> Result<(), RootError> {
     match state.mesh().active_root() {
         Some(_) => unseal(state, keyring).map(drop),
         None => Ok(()),

@@ -13,14 +13,14 @@ use super::seal::Keyring;
 use crate::config::RootFiles;
 use crate::model::command::SetTrust;
 use crate::model::{Root, RootPhase, SealedSecret, State};
-use crate::pki;
+use crate::security::pki;
 
 /// Seconds for which a root is retained after its last certificate expires.
 const CLOCK_SKEW: i64 = 30;
 
 /// Why a rotation step is not possible.
 #[derive(Debug, thiserror::Error)]
-pub enum RotationError {
+pub(crate) enum RotationError {
     #[error(
         "a root rotation is already in progress; follow it with `maille ca rotation`, and start the next one after it finishes"
     )]
@@ -76,14 +76,14 @@ pub(super) fn next_step(state: &State, now: i64) -> RotationStep {
 }
 
 /// Returns the prepared or retiring root, if any.
-pub fn inactive_root(state: &State) -> Option<&Root> {
+pub(crate) fn inactive_root(state: &State) -> Option<&Root> {
     let mut roots = state.mesh().roots().iter();
     roots.find(|root| root.phase() != RootPhase::Active)
 }
 
 /// The certificates that still depend on an old root.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct RootUsage {
+pub(crate) struct RootUsage {
     /// Number of valid certificates under the root.
     pub certificates: u64,
     /// When the last of them expires, in Unix seconds.
@@ -94,7 +94,7 @@ pub struct RootUsage {
 
 impl RootUsage {
     /// Computes the usage at `now`, in Unix seconds.
-    pub fn at(state: &State, root: &Root, now: i64) -> Self {
+    pub(crate) fn at(state: &State, root: &Root, now: i64) -> Self {
         let mut usage = Self::default();
         let valid = state.valid_certificates(now);
         for record in valid.filter(|record| record.chains_to(root)) {

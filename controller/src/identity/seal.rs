@@ -11,7 +11,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use zeroize::Zeroizing;
 
 use crate::model::{SealedSecret, State, codec::sha256};
-use crate::peer_ca::Kek;
+use crate::security::peer_ca::Kek;
 
 /// The name of the wrapped data key among the sealed secrets.
 const DATA_KEY: &str = "data-key";
@@ -23,7 +23,7 @@ const KEY_LEN: usize = 32;
 
 /// A failure to seal or unseal a secret.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum SealError {
+pub(crate) enum SealError {
     /// The data key was wrapped by a different KEK.
     #[error(
         "the sealed secrets were encrypted with the key-encryption key {theirs}, but this \
@@ -48,7 +48,7 @@ pub enum SealError {
 
 /// Holder of the KEK. It does not cache the data key, but unwraps it for each use.
 #[derive(Debug)]
-pub struct Keyring {
+pub(crate) struct Keyring {
     kek: Kek,
     id: String,
 }
@@ -60,13 +60,14 @@ pub(super) struct DataKey {
 }
 
 impl Keyring {
-    pub fn new(kek: Kek) -> Self {
+    pub(crate) fn new(kek: Kek) -> Self {
         let id = key_id("kek", kek.bytes());
         Self { kek, id }
     }
 
     /// Returns the KEK's id, which reveals nothing about the key.
-    pub fn id(&self) -> &str {
+    #[cfg(test)]
+    pub(crate) fn id(&self) -> &str {
         &self.id
     }
 

@@ -11,13 +11,14 @@ use crate::model::{Name, State};
 
 /// Encrypts and decrypts the keys of Secrets with the cluster's data key. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct KeySealer {
+pub(crate) struct KeySealer {
     pub(super) keyring: Arc<Keyring>,
 }
 
 impl KeySealer {
     /// Creates a sealer with its own keyring.
-    pub fn new(keyring: Keyring) -> Self {
+    #[cfg(test)]
+    pub(crate) fn new(keyring: Keyring) -> Self {
         Self {
             keyring: Arc::new(keyring),
         }
@@ -25,7 +26,7 @@ impl KeySealer {
 
     /// Seals a key into its Secret's spec, or headers if that has no certificate. The same input
     /// always gives the same spec. Fails until the CA has created the data key.
-    pub fn seal(
+    pub(crate) fn seal(
         &self,
         state: &State,
         secret: &Name,
@@ -44,7 +45,7 @@ impl KeySealer {
     }
 
     /// Returns the key of a Secret in DER, or its headers.
-    pub fn unseal(
+    pub(crate) fn unseal(
         &self,
         state: &State,
         secret: &Name,

@@ -10,11 +10,12 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DistinguishedName, Error, ServerConfig};
 
-use crate::tls::{self, ALPN_H2, RotatingCertificate};
+use crate::security::tls;
+use crate::security::tls::{ALPN_H2, RotatingCertificate};
 
 /// The port's TLS state. Handshakes fail until the CA supplies a certificate.
 #[derive(Debug, Clone)]
-pub struct ServerTls {
+pub(crate) struct ServerTls {
     config: Arc<ServerConfig>,
     certificate: Arc<RotatingCertificate>,
     client_verifier: Arc<MeshClientVerifier>,
@@ -28,7 +29,7 @@ impl Default for ServerTls {
 
 impl ServerTls {
     /// Creates the state without a certificate or roots.
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let certificate = RotatingCertificate::empty();
         let client_verifier = Arc::new(MeshClientVerifier::default());
         let config = tls::server_config(client_verifier.clone(), certificate.clone(), ALPN_H2);
@@ -40,13 +41,13 @@ impl ServerTls {
     }
 
     /// Returns the port's config. Its certificate and roots are updated without a restart.
-    pub fn config(&self) -> Arc<ServerConfig> {
+    pub(crate) fn config(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.config)
     }
 
     /// Returns the admission webhook's config: the same certificate, no client authentication, and
     /// HTTP/1.1, which API servers use.
-    pub fn webhook_config(&self) -> Arc<ServerConfig> {
+    pub(crate) fn webhook_config(&self) -> Arc<ServerConfig> {
         let clients = WebPkiClientVerifier::no_client_auth();
         tls::server_config(clients, self.certificate.clone(), tls::ALPN_HTTP1)
     }
@@ -57,7 +58,8 @@ impl ServerTls {
     }
 
     /// Whether handshakes can succeed.
-    pub fn is_ready(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_ready(&self) -> bool {
         self.certificate.is_set()
     }
 

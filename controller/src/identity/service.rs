@@ -18,14 +18,14 @@ use super::issue::IssueError;
 use super::service_account::TokenReviewError;
 use crate::consensus::ConsensusError;
 use crate::model::State;
-use crate::tls::Caller;
+use crate::security::tls::Caller;
 
 /// Far above the size of a CSR and a token.
 const MAX_REQUEST_BYTES: usize = 64 * 1024;
 
 /// Implements `maille.v1.Identity`.
 #[derive(Debug, Clone)]
-pub struct IdentityService {
+pub(crate) struct IdentityService {
     authority: Authority,
     secrets: PathBuf,
 }
@@ -33,7 +33,7 @@ pub struct IdentityService {
 impl IdentityService {
     /// Creates the tonic service. `secrets` is the secrets directory. Each request's extensions
     /// must contain a `tls::Caller`.
-    pub fn server(authority: Authority, secrets: PathBuf) -> IdentityServer<Self> {
+    pub(crate) fn server(authority: Authority, secrets: PathBuf) -> IdentityServer<Self> {
         IdentityServer::new(Self { authority, secrets })
             .max_decoding_message_size(MAX_REQUEST_BYTES)
     }

@@ -6,11 +6,11 @@ use std::fmt;
 use futures_util::future::BoxFuture;
 
 /// The required token audience, so that tokens meant for other services are rejected.
-pub const AUDIENCE: &str = "maille";
+pub(crate) const AUDIENCE: &str = "maille";
 
 /// The pod identity that a token proves.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ServiceAccount {
+pub(crate) struct ServiceAccount {
     pub namespace: String,
     /// Name of the service account.
     pub name: String,
@@ -22,7 +22,7 @@ pub struct ServiceAccount {
 
 /// Why a service account token was not accepted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum TokenReviewError {
+pub(crate) enum TokenReviewError {
     #[error("this mesh is not connected to Kubernetes; use a join token")]
     NoKubernetes,
     #[error("the service account token was rejected: {0}")]
@@ -39,7 +39,7 @@ pub enum TokenReviewError {
 }
 
 /// Verifier of service account tokens.
-pub trait TokenReviewer: fmt::Debug + Send + Sync + 'static {
+pub(crate) trait TokenReviewer: fmt::Debug + Send + Sync + 'static {
     /// Returns the owner of a token, which must be for [`AUDIENCE`] and bound to an existing pod.
     fn review(&self, token: String)
     -> BoxFuture<'static, Result<ServiceAccount, TokenReviewError>>;

@@ -23,9 +23,10 @@ use crate::config::RootFiles;
 use crate::consensus::alone::FakeConsensus;
 use crate::consensus::{Consensus, ConsensusError};
 use crate::model::{Command, Proposal, TokenPurpose};
-use crate::peer_ca::Kek;
-use crate::pki::{self, CertificateInfo, P256Key};
-use crate::supervise::Supervisor;
+use crate::security::peer_ca::Kek;
+use crate::security::pki;
+use crate::security::pki::{CertificateInfo, P256Key};
+use crate::util::supervise::Supervisor;
 use xds_api::join_token::JoinToken;
 
 const KEK: [u8; 32] = [0x5A; 32];
@@ -220,7 +221,7 @@ async fn token_yields_a_recorded_leaf_that_chains_to_the_root() {
 
     let verifier = rustls::server::WebPkiClientVerifier::builder_with_provider(
         Arc::new(roots(&ca)),
-        crate::tls::provider(),
+        crate::security::tls::provider(),
     )
     .build()
     .unwrap();

@@ -8,7 +8,7 @@ use xds_api::spiffe::{SpiffeId, TrustDomain};
 
 use super::{controller_identity, now};
 use crate::model::{InvalidToken, IssuanceRecord, State, TokenPurpose, TokenRecord};
-use crate::pki;
+use crate::security::pki;
 
 /// Bytes of randomness in a token's secret.
 const SECRET_LEN: usize = 32;
@@ -18,7 +18,7 @@ const MAX_LIFETIME: i64 = 30 * 86_400;
 
 /// Why a join token is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum TokenError {
+pub(crate) enum TokenError {
     #[error("{0}")]
     Malformed(#[from] xds_api::join_token::JoinTokenError),
     /// The token is unknown or has another purpose.
@@ -56,7 +56,7 @@ pub enum TokenError {
 
 /// Parameters of a new join token.
 #[derive(Debug, Clone)]
-pub struct TokenSpec {
+pub(crate) struct TokenSpec {
     pub purpose: TokenPurpose,
     /// For workload tokens only.
     pub namespace: String,
@@ -67,7 +67,10 @@ pub struct TokenSpec {
 }
 
 /// Creates a token. Returns the record to propose and the join token, which is shown only once.
-pub fn new_token(state: &State, spec: &TokenSpec) -> Result<(TokenRecord, JoinToken), TokenError> {
+pub(crate) fn new_token(
+    state: &State,
+    spec: &TokenSpec,
+) -> Result<(TokenRecord, JoinToken), TokenError> {
     let roots = root_fingerprints(state);
     if roots.is_empty() {
         return Err(TokenError::NoRoot);

@@ -7,8 +7,9 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use super::issue::{issuer_names, server_dns_names};
 use super::root::UnsealedRoot;
 use super::{controller_identity, now};
-use crate::pki::{
-    self, CertificateError, CertificatePurpose, KeyError, P256Key, SubjectNames, Validity,
+use crate::security::pki;
+use crate::security::pki::{
+    CertificateError, CertificatePurpose, KeyError, P256Key, SubjectNames, Validity,
 };
 
 /// The reason why certificates under a root would be rejected.
@@ -30,7 +31,7 @@ pub(super) enum TrialError {
     ExtendedKeyUsage,
     #[error("it is not valid yet; check its notBefore date and this host's clock")]
     NotYetValid,
-    #[error("cannot issue a trial certificate under it: {}", crate::telemetry::error_chain(.0))]
+    #[error("cannot issue a trial certificate under it: {}", crate::util::telemetry::error_chain(.0))]
     Certificate(#[from] CertificateError),
     #[error(transparent)]
     Key(#[from] KeyError),

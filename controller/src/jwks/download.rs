@@ -29,8 +29,8 @@ use xds_api::runtime::server_trust::ServerVerifier;
 
 use super::guard;
 use super::http_proxy::HttpProxy;
-use crate::model::key_sets::KeySource;
-use crate::model::kinds::{jwt_policy::JwtSettings, key_url::KeyUrl};
+use crate::model::kinds::{fields::key_url::KeyUrl, jwt_policy::JwtSettings};
+use crate::model::policies::key_sets::KeySource;
 
 /// The limit for one document, from name resolution to the end of the body.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -224,7 +224,7 @@ async fn connect(settings: &JwtSettings, url: &KeyUrl) -> Result<TcpStream, Fetc
 fn tls_connector(settings: &JwtSettings) -> Result<TlsConnector, rustls::Error> {
     let pem = settings.ca_certificates.as_deref().unwrap_or_default();
     let listed = CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok);
-    let provider = crate::tls::provider();
+    let provider = crate::security::tls::provider();
     let verifier = ServerVerifier::new(Arc::clone(&SYSTEM_ROOTS), listed.collect(), &provider);
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?

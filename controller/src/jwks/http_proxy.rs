@@ -13,7 +13,7 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use xds_api::runtime::no_proxy::bypasses_proxy;
 
-use crate::model::kinds::key_url::KeyUrl;
+use crate::model::kinds::fields::key_url::KeyUrl;
 
 /// An HTTP proxy. Users see its errors, so they name neither its address nor its credentials.
 pub(super) struct HttpProxy(Intercept);

@@ -10,8 +10,8 @@ use tracing::debug;
 use super::refresh::{fetch_update, proposal};
 use crate::consensus::Consensus;
 use crate::model::Command;
-use crate::model::key_sets::KeySource;
 use crate::model::kinds::jwt_policy::JWT_EXTENSIONS_LEVEL;
+use crate::model::policies::key_sets::KeySource;
 
 /// How long fetching may delay a write. The leader fetches the rest once the policy exists.
 const BUDGET: Duration = Duration::from_secs(3);
@@ -19,7 +19,7 @@ const BUDGET: Duration = Duration::from_secs(3);
 const MAX_SOURCES: usize = 32;
 
 /// Fetches and commits the keys that `command`, which must be authorized, would start to need.
-pub async fn prefetch_keys(consensus: &dyn Consensus, author: &str, command: Command) {
+pub(crate) async fn prefetch_keys(consensus: &dyn Consensus, author: &str, command: Command) {
     let before = consensus.state().borrow().clone();
     if before.mesh().level() < JWT_EXTENSIONS_LEVEL {
         return;

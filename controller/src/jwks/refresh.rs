@@ -3,8 +3,9 @@
 //! Each source has a task of its own, so a failing issuer does not delay the others. A fetch is
 //! committed only if its result differs from the state.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use prometheus_client::metrics::counter::Counter;
@@ -14,20 +15,19 @@ use tokio_util::sync::DropGuard;
 use tracing::{debug, info, warn};
 
 use super::download::fetch_keys;
-use crate::backoff::ExponentialBackoff;
 use crate::consensus::LeaderConsensus;
-use crate::model::key_sets::{KeySet, KeySource, UpdateKeySet, WITHDRAWN_KEYS};
 use crate::model::kinds::jwt_policy::{JWT_EXTENSIONS_LEVEL, JwtSettings};
+use crate::model::policies::key_sets::{KeySet, KeySource, UpdateKeySet, WITHDRAWN_KEYS};
 use crate::model::{Command, Mesh, Proposal, State};
-use crate::rate_limit::{Rate, TokenBucket};
-use crate::supervise::Stage;
-use crate::telemetry::Metrics;
+use crate::util::rate_limit::{Rate, TokenBucket};
+use crate::util::supervise::Stage;
+use crate::util::telemetry::Metrics;
+use xds_api::backoff::Backoff;
 
 /// The limit on the fetches of one source that unknown key IDs cause. Any client can invent those.
 const REFRESH_RATE: Rate = Rate::new(3, Duration::from_secs(10));
 /// The delays after failed fetches.
-const BACKOFF: ExponentialBackoff =
-    ExponentialBackoff::new(Duration::from_secs(1), Duration::from_secs(30));
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 /// Bounds the sockets and the memory of fetches, which all start at once on a new leader.
 const MAX_CONCURRENT_FETCHES: usize = 64;
 /// The shortest time between two scans of the policies, because the state can change much faster.
@@ -39,7 +39,7 @@ const MAX_ERROR_CHARS: usize = 1024;
 
 /// The leader's fetcher of JWT keys.
 #[derive(Debug)]
-pub struct KeyRefresher {
+pub(crate) struct KeyRefresher {
     consensus: Arc<dyn LeaderConsensus>,
     author: String,
     /// Empty unless this controller is the leader.
@@ -67,7 +67,7 @@ struct FetchPlan {
 
 impl KeyRefresher {
     /// Starts following the leadership and the policies.
-    pub fn start(
+    pub(crate) fn start(
         stage: &Stage,
         consensus: Arc<dyn LeaderConsensus>,
         controller: &str,
@@ -91,12 +91,12 @@ impl KeyRefresher {
     }
 
     /// Returns this controller's applied state.
-    pub fn state(&self) -> Arc<State> {
+    pub(crate) fn state(&self) -> Arc<State> {
         self.consensus.state().borrow().clone()
     }
 
     /// Requests an early fetch of each source. Returns whether this controller is the leader.
-    pub fn request(&self, sources: &[KeySource]) -> bool {
+    pub(crate) fn request(&self, sources: &[KeySource]) -> bool {
         let tasks = self.tasks();
         for task in sources.iter().filter_map(|source| tasks.get(source)) {
             task.plan.requested.notify_one();
@@ -105,7 +105,7 @@ impl KeyRefresher {
     }
 
     fn tasks(&self) -> MutexGuard<'_, BTreeMap<KeySource, SourceTask>> {
-        self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tasks.lock()
     }
 
     async fn run(self: Arc<Self>, stage: Stage) {

@@ -38,7 +38,7 @@ pub enum K8sClientError {
 /// yet.
 ///
 /// Fails if the kubeconfig is unusable or there is no service account.
-pub async fn connect(kubeconfig: Option<&Path>) -> Result<Client, K8sClientError> {
+pub(crate) async fn connect(kubeconfig: Option<&Path>) -> Result<Client, K8sClientError> {
     let mut config = match kubeconfig {
         Some(path) => {
             let failed = |error| K8sClientError::Kubeconfig(path.to_owned(), error);

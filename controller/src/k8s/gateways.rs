@@ -25,7 +25,7 @@ const MANAGER: &str = "maille-controller";
 const MANAGED_BY_LABEL: &str = "app.kubernetes.io/managed-by";
 
 /// The source of a gateway's pod template.
-pub trait GatewayPods: Debug + Send + Sync {
+pub(crate) trait GatewayPods: Debug + Send + Sync {
     /// Returns the pod template, whose only container is the proxy. `annotations` are those of the
     /// Gateway's `spec.infrastructure`. Fails if they hold an invalid setting.
     fn template(
@@ -37,7 +37,7 @@ pub trait GatewayPods: Debug + Send + Sync {
 
 /// The dependencies of the sync that only gateways need.
 #[derive(Debug, Clone)]
-pub struct GatewaySupport {
+pub(crate) struct GatewaySupport {
     /// The `kubernetes.gateways` section.
     pub config: GatewaysConfig,
     /// Builds the pods.

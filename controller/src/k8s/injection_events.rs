@@ -12,7 +12,7 @@ use serde_json::Value;
 use tokio::sync::mpsc;
 use tracing::debug;
 
-use crate::supervise::Stage;
+use crate::util::supervise::Stage;
 
 /// Events that wait for the API server. A larger burst adds no information.
 const QUEUE_CAPACITY: usize = 256;

@@ -31,13 +31,13 @@ use crate::consensus::Consensus;
 use crate::k8s::client::cache::{NamespaceCache, WatchCache};
 use crate::k8s::client::timeout::with_request_timeout;
 use crate::model::State;
-use crate::peer_ca::InitError;
-use crate::pki;
-use crate::supervise::Stage;
-use crate::telemetry::error_chain;
+use crate::security::peer_ca::InitError;
+use crate::security::pki;
+use crate::util::supervise::Stage;
+use crate::util::telemetry::error_chain;
 
 use backoff::NamespaceBackoff;
-pub use roots::ROOTS_CONFIG_MAP;
+pub(crate) use roots::ROOTS_CONFIG_MAP;
 
 /// The field manager for server-side apply.
 const FIELD_MANAGER: &str = "maille-controller";
@@ -71,7 +71,7 @@ struct Reconciler {
 
 /// Starts all reconcilers, which are active while this controller is the leader. `secrets` is the
 /// directory of the cluster's secrets.
-pub fn start_reconcilers(
+pub(crate) fn start_reconcilers(
     stage: &Stage,
     client: &Client,
     consensus: &Arc<dyn Consensus>,

@@ -20,7 +20,7 @@ use crate::k8s::sync::resource_index::{ParseOutcome, ResourceEntry, managed_else
 use crate::k8s::translate::reference_grant::GATEWAY_API;
 use crate::k8s::translate::routes::{self, CONTROLLER_NAME};
 use crate::model::gateway::CONTROLLER_NAME as GATEWAY_CONTROLLER;
-use crate::model::references::conditions::RouteCondition as Condition;
+use crate::model::references::conditions::Condition;
 use crate::model::references::{self, conditions};
 use crate::model::{Kind, ObjectKey, State};
 use gateway::GatewayContext;
@@ -29,11 +29,12 @@ use gateway::GatewayContext;
 const MAX_MESSAGE_CHARS: usize = 32_768;
 
 /// The condition types that the mesh sets on a route.
-const ROUTE_CONDITIONS: [&str; 5] = [
+const ROUTE_CONDITIONS: [&str; 6] = [
     "Accepted",
     "ResolvedRefs",
     "PartiallyInvalid",
     "PartiallyKept",
+    "PartiallySupported",
     "Enforced",
 ];
 

@@ -29,9 +29,9 @@ use super::status::limited_proxies;
 use super::status::writer::{AckSource, StatusWriter};
 use crate::consensus::LeaderConsensus;
 use crate::model::{ApplyResult, Command, Observe, Proposal, State};
-use crate::supervise::Stage;
+use crate::util::supervise::Stage;
 
-pub use metrics::K8sSyncMetrics;
+pub(crate) use metrics::K8sSyncMetrics;
 use pending::PendingChanges;
 use session::SyncSession;
 
@@ -39,7 +39,7 @@ use session::SyncSession;
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Task that syncs Kubernetes objects into the Raft log while this controller is the leader.
-pub struct K8sSyncer {
+pub(crate) struct K8sSyncer {
     client: Client,
     log: Arc<dyn LeaderConsensus>,
     acks: Arc<dyn AckSource>,
@@ -59,7 +59,7 @@ impl std::fmt::Debug for K8sSyncer {
 
 impl K8sSyncer {
     /// Creates the task without starting it.
-    pub fn new(
+    pub(crate) fn new(
         client: Client,
         log: Arc<dyn LeaderConsensus>,
         acks: Arc<dyn AckSource>,
@@ -78,12 +78,12 @@ impl K8sSyncer {
 
     /// Enables ingress gateways if `gateways` is set.
     #[must_use]
-    pub fn with_gateways(self, gateways: Option<GatewaySupport>) -> Self {
+    pub(crate) fn with_gateways(self, gateways: Option<GatewaySupport>) -> Self {
         Self { gateways, ..self }
     }
 
     /// Runs until the stage stops.
-    pub fn start(self, stage: &Stage) {
+    pub(crate) fn start(self, stage: &Stage) {
         stage.spawn_until_stopped("kubernetes", self.run());
     }
 

@@ -23,21 +23,22 @@ use crate::model::kinds::{
     AccessLog, Metadata, Object, PortRef, ServicePort, ServiceSpec, ServiceType, TransportProtocol,
 };
 use crate::model::limits::{MAX_INSTANCE_LABELS, MAX_INSTANCE_PORTS};
-use crate::model::slices::SERVICE_NAME_LABEL as SERVICE;
+use crate::model::services::slices::SERVICE_NAME_LABEL as SERVICE;
 use crate::model::{
     EnvoyListeners, Health, Instance, InstancePort, K8sSource, Kind, MeshMode, Name, ObjectKey,
     ObservedObject, Protocol,
 };
 use exposure::{exposure, node_addresses};
+use xds_api::ports;
 
 /// The annotation in which the injector records the kind of a pod's sidecar.
 const INJECTED: &str = "maille.dev/injected";
 /// The annotation that configures that sidecar's inbound access log.
 const ACCESS_LOG: &str = "maille.dev/access-log";
 /// The port on which sidecars accept mesh connections.
-const MESH_PORT: u32 = 4743;
+const MESH_PORT: u32 = ports::MESH as u32;
 /// The port on which a sidecar accepts its application's outbound connections.
-const OUTBOUND_PORT: u32 = 4740;
+const OUTBOUND_PORT: u32 = ports::OUTBOUND as u32;
 const REGION: &str = "topology.kubernetes.io/region";
 /// The node label that names its zone.
 pub(super) const ZONE: &str = "topology.kubernetes.io/zone";

@@ -16,14 +16,14 @@ use crate::k8s::sync::resource_index::{self, messages};
 use crate::k8s::translate::reference_grant::ReferenceGrants;
 use crate::k8s::translate::routes::{self, RouteOutcome};
 use crate::manifest::value;
-use crate::model::kinds::metadata::Metadata;
+use crate::model::kinds::fields::metadata::Metadata;
 use crate::model::limits::MAX_OBJECT_BYTES;
 use crate::model::upgrade::FINALIZATION_WARNING;
 use crate::model::{AnyObject, Kind, ManagedBy, State};
 
 /// The errors and warnings for an object. Each message starts with the field path.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct ValidationResult {
+pub(crate) struct ValidationResult {
     /// Any error rejects the object.
     pub errors: Vec<String>,
     /// Warnings shown to the user.
@@ -33,7 +33,7 @@ pub struct ValidationResult {
 }
 
 /// Validates the object of an `AdmissionReview`. Kinds that do not belong to the mesh always pass.
-pub fn validate(object: &Value, state: &State) -> ValidationResult {
+pub(crate) fn validate(object: &Value, state: &State) -> ValidationResult {
     let version = object["apiVersion"].as_str().unwrap_or_default();
     let kind = Kind::ALL
         .into_iter()
@@ -106,7 +106,7 @@ impl ValidationResult {
     }
 
     /// Adds a warning for each kind of connected proxy that cannot enforce the object.
-    pub async fn add_enforcement_warnings(&mut self, state: &State, source: &dyn AckSource) {
+    pub(crate) async fn add_enforcement_warnings(&mut self, state: &State, source: &dyn AckSource) {
         let Some(object) = self.to_enforce.take() else {
             return;
         };

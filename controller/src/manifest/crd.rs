@@ -4,20 +4,14 @@ use serde_json::{Map, Value, json};
 
 use super::schema::{self, Field, Presence, Shape};
 use crate::model::Kind;
-use crate::model::kinds::{StringFormat, mesh_settings::SETTINGS_NAME};
+use crate::model::kinds::{ApiGroup, KindRole, StringFormat, mesh_settings::SETTINGS_NAME};
 
-/// The kinds that Maille defines, as opposed to Kubernetes or Gateway API.
-pub const CUSTOM_KINDS: [Kind; 9] = [
-    Kind::Workload,
-    Kind::AuthorizationPolicy,
-    Kind::TrafficPolicy,
-    Kind::FaultPolicy,
-    Kind::JwtPolicy,
-    Kind::RateLimitPolicy,
-    Kind::ExternalService,
-    Kind::GatewayParameters,
-    Kind::MeshSettings,
-];
+/// Returns the kinds that Maille defines, as opposed to Kubernetes or Gateway API.
+pub(crate) fn custom_kinds() -> impl Iterator<Item = Kind> {
+    Kind::ALL
+        .into_iter()
+        .filter(|kind| kind.group() == ApiGroup::Maille)
+}
 
 /// A column of `kubectl get`: name, type, path.
 type Column = (&'static str, &'static str, &'static str);
@@ -30,20 +24,41 @@ const HEADER: &str = "# Generated from controller/src/model/kinds. Do not edit; 
 ///
 /// # Errors
 /// None in practice: every value in a CRD can be serialized as YAML.
-pub fn to_yaml(kind: Kind) -> Result<String, serde_saphyr::ser::Error> {
+pub(crate) fn to_yaml(kind: Kind) -> Result<String, serde_saphyr::ser::Error> {
     Ok(format!(
         "{HEADER}{}",
         serde_saphyr::to_string(&definition(kind))?
     ))
 }
 
+/// Generates `charts/maille/templates/_policies.tpl`: Maille's policies, for the RBAC rules.
+pub(crate) fn policies_template() -> String {
+    let is_policy = |kind: &Kind| kind.is_attached_policy() || kind.role() == KindRole::Policy;
+    let define = |name: &str, suffix: &str| {
+        let lines = custom_kinds()
+            .filter(is_policy)
+            .map(|kind| format!("- {}{suffix}\n", kind.plural()));
+        format!(
+            "{{{{- define \"maille.{name}\" -}}}}\n{}{{{{- end }}}}\n",
+            String::from_iter(lines)
+        )
+    };
+    let header = HEADER.trim_start_matches("# ").trim_end();
+    format!(
+        "{{{{/* {header} */}}}}\n{}{}",
+        define("policies", ""),
+        define("policyStatuses", "/status")
+    )
+}
+
 /// Builds the CRD of one kind.
-pub fn definition(kind: Kind) -> Value {
+pub(crate) fn definition(kind: Kind) -> Value {
     let (group, version) = kind.api_version().split_once('/').unwrap_or_default();
     let (name, plural) = (kind.name(), kind.plural());
-    let scope = match kind {
-        Kind::MeshSettings => "Cluster",
-        _ => "Namespaced",
+    let scope = if kind.is_cluster_scoped() {
+        "Cluster"
+    } else {
+        "Namespaced"
     };
     let columns = columns(kind).iter().chain(&CONDITIONS);
     let columns =
@@ -121,7 +136,20 @@ fn columns(kind: Kind) -> &'static [Column] {
         Kind::GatewayParameters => &[("Replicas", "integer", ".spec.replicas")],
         Kind::Workload => &[("Addresses", "string", ".spec.addresses")],
         Kind::MeshSettings => &[("mTLS", "string", ".spec.mtls.mode")],
-        _ => &[],
+        // These have no CRD of Maille's.
+        Kind::Service
+        | Kind::HttpRoute
+        | Kind::GrpcRoute
+        | Kind::TlsRoute
+        | Kind::TcpRoute
+        | Kind::BackendTlsPolicy
+        | Kind::Gateway
+        | Kind::ListenerSet
+        | Kind::GatewayClass
+        | Kind::ReferenceGrant
+        | Kind::Secret
+        | Kind::ConfigMap
+        | Kind::Namespace => &[],
     }
 }
 

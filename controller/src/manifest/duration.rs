@@ -7,6 +7,7 @@ use jiff::SignedDuration;
 use crate::model::kinds;
 
 /// The syntax of [`xds_api::duration::parse`], for the schemas of CRDs.
+#[cfg(test)]
 pub(super) const PATTERN: &str = r"^\+?(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+$";
 
 /// Resources are stored in Gateway API's format, which has five digits for the hours.

@@ -16,7 +16,7 @@ use super::{
 use crate::model::{Kind, Name, ObjectKey, limits::MAX_OBJECTS_PER_WRITE};
 
 /// Reads files, each given as its name and its text.
-pub fn read<'a>(files: impl IntoIterator<Item = (&'a str, &'a str)>) -> ParsedManifests {
+pub(crate) fn read<'a>(files: impl IntoIterator<Item = (&'a str, &'a str)>) -> ParsedManifests {
     let files: Vec<_> = files.into_iter().collect();
     let mut budget = Budget::for_input(files.iter().map(|(_, text)| text.len()).sum());
     let mut collector = Collector::default();

@@ -82,60 +82,19 @@ fn unknown_kind(api_version: &str, name: &str) -> String {
 }
 
 /// Looks up a kind by any of its aliases, such as `Service`, `services` or `svc`.
-pub fn from_alias(name: &str) -> Option<Kind> {
+pub(crate) fn from_alias(name: &str) -> Option<Kind> {
     let lower = name.to_lowercase();
     let lower = lower.split('.').next().unwrap_or(&lower);
     Kind::ALL
         .into_iter()
-        .find(|kind| aliases(*kind).contains(&lower))
-}
-
-/// Returns the lower-case names that users may type for a kind.
-pub const fn aliases(kind: Kind) -> &'static [&'static str] {
-    match kind {
-        Kind::Service => &["service", "services", "svc"],
-        Kind::HttpRoute => &["httproute", "httproutes", "route", "routes"],
-        Kind::GrpcRoute => &["grpcroute", "grpcroutes"],
-        Kind::TlsRoute => &["tlsroute", "tlsroutes"],
-        Kind::TcpRoute => &["tcproute", "tcproutes"],
-        Kind::Workload => &["workload", "workloads", "wl"],
-        Kind::AuthorizationPolicy => &[
-            "authorizationpolicy",
-            "authorizationpolicies",
-            "authz",
-            "ap",
-        ],
-        Kind::TrafficPolicy => &["trafficpolicy", "trafficpolicies", "tp"],
-        Kind::FaultPolicy => &["faultpolicy", "faultpolicies", "fault", "faults"],
-        Kind::JwtPolicy => &["jwtpolicy", "jwtpolicies", "jwt"],
-        Kind::RateLimitPolicy => &[
-            "ratelimitpolicy",
-            "ratelimitpolicies",
-            "ratelimit",
-            "ratelimits",
-        ],
-        Kind::ExternalService => &["externalservice", "externalservices", "external"],
-        Kind::BackendTlsPolicy => &["backendtlspolicy", "backendtlspolicies", "btlspolicy"],
-        Kind::Gateway => &["gateway", "gateways", "gtw", "gw"],
-        Kind::ListenerSet => &["listenerset", "listenersets", "lset"],
-        Kind::GatewayClass => &["gatewayclass", "gatewayclasses", "gc"],
-        Kind::GatewayParameters => &["gatewayparameters", "gatewayparameter"],
-        Kind::ReferenceGrant => &["referencegrant", "referencegrants", "refgrant"],
-        Kind::Secret => &["secret", "secrets"],
-        Kind::ConfigMap => &["configmap", "configmaps", "cm"],
-        Kind::Namespace => &["namespace", "namespaces", "ns"],
-        Kind::MeshSettings => &["meshsettings", "meshsetting", "settings"],
-    }
+        .find(|kind| kind.aliases().any(|alias| alias == lower))
 }
 
 /// Returns the error message for an unknown alias.
-pub fn unknown_alias(name: &str) -> String {
-    let all: Vec<&str> = Kind::ALL
-        .into_iter()
-        .flat_map(|kind| aliases(kind).iter().copied())
-        .collect();
-    let known: Vec<&str> = Kind::ALL.into_iter().map(|kind| aliases(kind)[0]).collect();
-    let known = known.join(", ");
+pub(crate) fn unknown_alias(name: &str) -> String {
+    let all: Vec<String> = Kind::ALL.into_iter().flat_map(Kind::aliases).collect();
+    let all: Vec<&str> = all.iter().map(String::as_str).collect();
+    let known = Kind::ALL.map(Kind::name).join(", ").to_lowercase();
     match suggest(name, &all) {
         Some(suggestion) => {
             format!(

@@ -1,6 +1,6 @@
 //! Helpers on a document's YAML tree, for validation and its messages.
 
-pub use xds_api::yaml::Position;
+pub(crate) use xds_api::yaml::Position;
 pub(super) use xds_api::yaml::{Key, Node, Value};
 
 /// Methods that only the validation of manifests needs.

@@ -21,21 +21,22 @@ static KINDS: LazyLock<BTreeMap<Kind, (String, Shape)>> = LazyLock::new(|| {
 });
 
 /// The schema of every object's `metadata`.
-pub static METADATA: LazyLock<Shape> = LazyLock::new(|| convert::root(Metadata::json_schema).1);
+pub(crate) static METADATA: LazyLock<Shape> =
+    LazyLock::new(|| convert::root(Metadata::json_schema).1);
 
 /// Returns a short description of a kind.
-pub fn description(kind: Kind) -> &'static str {
+pub(crate) fn description(kind: Kind) -> &'static str {
     &KINDS[&kind].0
 }
 
 /// Returns the schema of a kind's `spec`.
-pub fn spec(kind: Kind) -> &'static Shape {
+pub(crate) fn spec(kind: Kind) -> &'static Shape {
     &KINDS[&kind].1
 }
 
 /// The schema of a value.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Shape {
+pub(crate) enum Shape {
     /// An object with named fields.
     Object(Vec<Field>),
     /// An object whose `type` selects the one variant field that must be set, as (tag, field)
@@ -63,7 +64,7 @@ pub enum Shape {
 
 impl Shape {
     /// Returns the fields of an object, or of the objects in a list.
-    pub fn fields(&self) -> &[Field] {
+    pub(crate) fn fields(&self) -> &[Field] {
         match self {
             Self::Object(fields) | Self::Tagged(fields, _) => fields,
             Self::List(item, _) => item.fields(),
@@ -72,7 +73,7 @@ impl Shape {
     }
 
     /// Returns the field with this name.
-    pub fn field(&self, name: &str) -> Option<&Field> {
+    pub(crate) fn field(&self, name: &str) -> Option<&Field> {
         self.fields().iter().find(|field| field.name == name)
     }
 
@@ -92,7 +93,7 @@ impl Shape {
 
 /// A field of an object.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Field {
+pub(crate) struct Field {
     /// The field's name in manifests.
     pub name: String,
     /// The schema of its value.
@@ -112,7 +113,7 @@ impl Field {
 
 /// Whether a field is required.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Presence {
+pub(crate) enum Presence {
     /// The field must be set.
     Required,
     /// The field is optional, with this description of its default.

@@ -372,7 +372,7 @@ fn the_configuration_reference_is_up_to_date() {
         env!("CARGO_MANIFEST_DIR"),
         "/../docs/reference/resources.md"
     );
-    let generated = reference::markdown();
+    let generated = reference::page::markdown();
     if std::env::var_os("UPDATE_DOCS").is_some() {
         std::fs::write(path, &generated).unwrap();
     }
@@ -384,7 +384,7 @@ fn the_configuration_reference_is_up_to_date() {
 
 #[test]
 fn the_reference_describes_shared_structures_once() {
-    let page = reference::markdown();
+    let page = reference::page::markdown();
     for field in [
         "allowOrigins",
         "remove",
@@ -403,20 +403,42 @@ fn the_reference_describes_shared_structures_once() {
     }
 }
 
+fn chart_file(path: &str) -> std::path::PathBuf {
+    [env!("CARGO_MANIFEST_DIR"), "../charts", path]
+        .iter()
+        .collect()
+}
+
 #[test]
 fn the_crd_definitions_are_up_to_date() {
-    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
-    let folder = folder.join("../charts/maille-crds/templates");
-    for kind in crd::CUSTOM_KINDS {
-        let path = folder.join(format!("{}.yaml", kind.plural()));
-        let generated = crd::to_yaml(kind).unwrap();
+    let crds = crd::custom_kinds().map(|kind| {
+        let path = format!("maille-crds/templates/{}.yaml", kind.plural());
+        (path, crd::to_yaml(kind).unwrap())
+    });
+    let policies = (
+        "maille/templates/_policies.tpl".to_owned(),
+        crd::policies_template(),
+    );
+    for (path, generated) in crds.chain([policies]) {
         if std::env::var_os("UPDATE_DOCS").is_some() {
-            std::fs::write(&path, &generated).unwrap();
+            std::fs::write(chart_file(&path), &generated).unwrap();
         }
-        let committed = std::fs::read_to_string(&path).unwrap_or_default();
+        let committed = std::fs::read_to_string(chart_file(&path)).unwrap_or_default();
         assert!(
             generated == committed,
-            "the CRD of {kind} is out of date; run this test with UPDATE_DOCS=1 to rewrite it"
+            "{path} is out of date; run this test with UPDATE_DOCS=1 to rewrite it"
         );
+    }
+}
+
+#[test]
+fn the_roles_of_controllers_and_users_name_every_kind() {
+    for file in ["access.yaml", "users.yaml"] {
+        let path = chart_file(&format!("maille/templates/{file}"));
+        let text = std::fs::read_to_string(path).unwrap() + &crd::policies_template();
+        let words: Vec<&str> = text.split([' ', ',', '[', ']', '\n']).collect();
+        for kind in Kind::ALL {
+            assert!(words.contains(&kind.plural()), "{file} lacks {kind}");
+        }
     }
 }

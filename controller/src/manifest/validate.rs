@@ -26,7 +26,7 @@ use super::{
 };
 use crate::model::{
     AnyObject,
-    kinds::validator::{ObjectValidator, Severity, items},
+    kinds::fields::validator::{ObjectValidator, Severity, items},
 };
 
 /// Runs the cross-field checks for an object's kind.

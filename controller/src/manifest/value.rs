@@ -14,7 +14,7 @@ use crate::model::{Kind, kinds::Metadata};
 /// Validates a `spec` as strictly as a manifest's. Problems have field paths but no positions.
 ///
 /// Never pass the data of a Secret. `SecretSpec::read` separates its key.
-pub fn read(kind: Kind, metadata: &Metadata, spec: &serde_json::Value) -> ParsedManifests {
+pub(crate) fn read(kind: Kind, metadata: &Metadata, spec: &serde_json::Value) -> ParsedManifests {
     let document = json!({
         "apiVersion": kind.api_version(),
         "kind": kind.name(),

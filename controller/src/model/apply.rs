@@ -24,7 +24,7 @@ impl State {
     /// Applies one proposal of the log entry `log_index`, which may hold several.
     ///
     /// A rejected proposal changes only the clock and the response cache.
-    pub fn apply(&mut self, log_index: u64, proposal: &Proposal) -> ApplyResult {
+    pub(crate) fn apply(&mut self, log_index: u64, proposal: &Proposal) -> ApplyResult {
         let before = self.mesh.clone();
         let result = self.advance(log_index, proposal);
         if self.mesh.index == log_index {
@@ -57,7 +57,7 @@ impl State {
 
     /// Returns the state and the result that a command would produce, without proposing it. That
     /// includes the finalization of an upgrade, if the command needs it.
-    pub fn dry_run(&self, author: &str, command: Command) -> (Self, ApplyResult) {
+    pub(crate) fn dry_run(&self, author: &str, command: Command) -> (Self, ApplyResult) {
         let proposal = Proposal {
             author: author.to_owned(),
             client: String::new(),
@@ -75,7 +75,7 @@ impl State {
     }
 
     /// Moves past a log entry that holds no proposal.
-    pub const fn skip(&mut self, log_index: u64) {
+    pub(crate) const fn skip(&mut self, log_index: u64) {
         self.log_index = log_index;
     }
 

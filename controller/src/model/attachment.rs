@@ -4,11 +4,13 @@ use super::{
     Kind, Mesh, Name, ObjectKey,
     kinds::{
         Metadata, RouteSpec, ServicePort, Spec,
-        http_route::{
-            Filter,
-            mirror::{BackendPosition, all_backends},
+        route::{
+            AnyRule, BackendRef, ParentRef,
+            http::{
+                Filter,
+                mirror::{BackendPosition, all_backends},
+            },
         },
-        route::{AnyRule, BackendRef, ParentRef},
     },
     mesh::ObjectTable,
     multimap::{self, MultiMap},
@@ -26,7 +28,7 @@ const PRECEDENCE: [Kind; 4] = [
 ];
 
 /// A route's backend, with the index of its rule and its position in that rule.
-pub type PositionedBackend<'a> = (usize, BackendPosition, &'a BackendRef);
+pub(crate) type PositionedBackend<'a> = (usize, BackendPosition, &'a BackendRef);
 
 impl Mesh {
     /// Looks up a route of any kind.
@@ -39,46 +41,46 @@ impl Mesh {
             Some((&object.metadata, &object.spec))
         }
         match route.kind() {
-            Kind::HttpRoute => in_table(&self.http_routes, &route.name),
-            Kind::GrpcRoute => in_table(&self.grpc_routes, &route.name),
-            Kind::TlsRoute => in_table(&self.tls_routes, &route.name),
-            Kind::TcpRoute => in_table(&self.tcp_routes, &route.name),
+            Kind::HttpRoute => in_table(self.http_routes(), &route.name),
+            Kind::GrpcRoute => in_table(self.grpc_routes(), &route.name),
+            Kind::TlsRoute => in_table(self.tls_routes(), &route.name),
+            Kind::TcpRoute => in_table(self.tcp_routes(), &route.name),
             _ => None,
         }
     }
 
     /// Returns a route's parents, or nothing if the route does not exist.
-    pub fn parents_of(&self, route: &ObjectKey) -> &[ParentRef] {
+    pub(crate) fn parents_of(&self, route: &ObjectKey) -> &[ParentRef] {
         let found = self.route(route).map(|(_, spec)| spec.parents());
         found.unwrap_or_default()
     }
 
     /// Returns a route's `hostnames`.
-    pub fn hostnames_of(&self, route: &ObjectKey) -> &[String] {
+    pub(crate) fn hostnames_of(&self, route: &ObjectKey) -> &[String] {
         let name = &route.name;
         let found = match route.kind() {
-            Kind::HttpRoute => (self.http_routes.get(name)).map(|it| &it.object.spec.hostnames),
-            Kind::GrpcRoute => (self.grpc_routes.get(name)).map(|it| &it.object.spec.hostnames),
-            Kind::TlsRoute => (self.tls_routes.get(name)).map(|it| &it.object.spec.hostnames),
+            Kind::HttpRoute => (self.http_routes().get(name)).map(|it| &it.object.spec.hostnames),
+            Kind::GrpcRoute => (self.grpc_routes().get(name)).map(|it| &it.object.spec.hostnames),
+            Kind::TlsRoute => (self.tls_routes().get(name)).map(|it| &it.object.spec.hostnames),
             _ => None,
         };
         found.map(Vec::as_slice).unwrap_or_default()
     }
 
     /// Returns whether a route has a Service or an `ExternalService` as a parent.
-    pub fn has_service_parent(&self, route: &ObjectKey) -> bool {
+    pub(crate) fn has_service_parent(&self, route: &ObjectKey) -> bool {
         let mut parents = self.parents_of(route).iter();
         parents.any(|parent| !parent.kind.has_listeners())
     }
 
     /// Returns a route's rules, or nothing if the route does not exist.
-    pub fn rules_of(&self, route: &ObjectKey) -> Vec<AnyRule<'_>> {
+    pub(crate) fn rules_of(&self, route: &ObjectKey) -> Vec<AnyRule<'_>> {
         let found = self.route(route).map(|(_, spec)| spec.rules());
         found.unwrap_or_default()
     }
 
     /// Returns a route's backends, including mirror targets.
-    pub fn backends_of(&self, route: &ObjectKey) -> Vec<PositionedBackend<'_>> {
+    pub(crate) fn backends_of(&self, route: &ObjectKey) -> Vec<PositionedBackend<'_>> {
         let rules = self.rules_of(route).into_iter().enumerate();
         let placed = rules.flat_map(|(index, rule)| {
             let backends = all_backends(rule.backend_refs, rule.filters);
@@ -88,26 +90,26 @@ impl Mesh {
     }
 
     /// Returns all routes, ordered by kind and name.
-    pub fn routes(&self) -> impl Iterator<Item = ObjectKey> + '_ {
+    pub(crate) fn routes(&self) -> impl Iterator<Item = ObjectKey> + '_ {
         fn in_table<S: Spec>(table: &ObjectTable<S>) -> impl Iterator<Item = ObjectKey> + '_ {
             let names = table.keys().cloned();
             names.map(|name| ObjectKey::new(S::KIND, name))
         }
-        in_table(&self.http_routes)
-            .chain(in_table(&self.grpc_routes))
-            .chain(in_table(&self.tls_routes))
-            .chain(in_table(&self.tcp_routes))
+        in_table(self.http_routes())
+            .chain(in_table(self.grpc_routes()))
+            .chain(in_table(self.tls_routes()))
+            .chain(in_table(self.tcp_routes()))
     }
 
     /// Returns the routes that name this Service, or one of its ports, as a parent.
-    pub fn attached_routes(&self, service: &Name) -> impl Iterator<Item = &ObjectKey> {
+    pub(crate) fn attached_routes(&self, service: &Name) -> impl Iterator<Item = &ObjectKey> {
         self.attachments.get(service).into_iter().flatten()
     }
 
     /// Returns a namespace's routes for a port, oldest first and then by name. Only the first kind
     /// in `PRECEDENCE` that is present applies (GEP-1294), and only one `TCPRoute`, because it
     /// matches every connection.
-    pub fn routes_at(&self, service: &Name, port: u16, namespace: &str) -> Vec<&ObjectKey> {
+    pub(crate) fn routes_at(&self, service: &Name, port: u16, namespace: &str) -> Vec<&ObjectKey> {
         let Some(port) = self.service_port(service, port) else {
             return Vec::new();
         };
@@ -130,7 +132,7 @@ impl Mesh {
 
     /// Returns the routes that apply to a client's traffic to a port: those of the client's
     /// namespace if it has any, or else those of the Service's.
-    pub fn effective_routes(
+    pub(crate) fn effective_routes(
         &self,
         service: &Name,
         port: u16,
@@ -144,7 +146,12 @@ impl Mesh {
     }
 
     /// Whether a route has this Service port as a parent and suits the port's protocol.
-    pub fn is_attached_to(&self, route: &ObjectKey, service: &Name, port: &ServicePort) -> bool {
+    pub(crate) fn is_attached_to(
+        &self,
+        route: &ObjectKey,
+        service: &Name,
+        port: &ServicePort,
+    ) -> bool {
         let mut parents = self.parents_of(route).iter();
         supports_route_kind(port, route.kind())
             && parents.any(|parent| {
@@ -154,19 +161,19 @@ impl Mesh {
 
     /// Returns a route's Kubernetes creation time. Routes from `maille apply` have none and sort
     /// first.
-    pub fn created_at(&self, route: &ObjectKey) -> Option<&str> {
+    pub(crate) fn created_at(&self, route: &ObjectKey) -> Option<&str> {
         self.route(route)?.0.creation_timestamp.as_deref()
     }
 
     /// Whether a namespace has consumer routes for another namespace's Service. For its clients,
     /// they replace the producer routes.
-    pub fn has_consumer_routes(&self, namespace: &str, service: &Name) -> bool {
+    pub(crate) fn has_consumer_routes(&self, namespace: &str, service: &Name) -> bool {
         let mut routes = self.attached_routes(service);
         namespace != service.namespace && routes.any(|route| route.name.namespace == namespace)
     }
 
     /// Returns the rule filters of a Service's routes, each with its route's namespace.
-    pub fn attached_filters(&self, service: &Name) -> impl Iterator<Item = (&str, &Filter)> {
+    pub(crate) fn attached_filters(&self, service: &Name) -> impl Iterator<Item = (&str, &Filter)> {
         self.attached_routes(service).flat_map(|route| {
             let rules = self.rules_of(route).into_iter();
             let filters = rules.flat_map(|rule| rule.filters);
@@ -175,7 +182,7 @@ impl Mesh {
     }
 
     /// Whether a Service has a `TCPRoute` or `TLSRoute`.
-    pub fn has_l4_routes(&self, service: &Name) -> bool {
+    pub(crate) fn has_l4_routes(&self, service: &Name) -> bool {
         let mut routes = self.attached_routes(service);
         routes.any(|route| route.kind().routes_connections())
     }
@@ -195,7 +202,7 @@ impl Mesh {
     }
 
     /// Returns the Services that a route names as parents.
-    pub fn services_routed_by(&self, route: &ObjectKey) -> Vec<Name> {
+    pub(crate) fn services_routed_by(&self, route: &ObjectKey) -> Vec<Name> {
         let parents = self.parents_of(route).iter();
         let services = parents.filter_map(|parent| parent.service(&route.name));
         services.collect()
@@ -203,7 +210,7 @@ impl Mesh {
 }
 
 /// Whether a port's protocol suits a route kind. A port without `appProtocol` suits all.
-pub fn supports_route_kind(port: &ServicePort, kind: Kind) -> bool {
+pub(crate) fn supports_route_kind(port: &ServicePort, kind: Kind) -> bool {
     port.app_protocol.is_none_or(|protocol| match kind {
         Kind::TcpRoute => !protocol.is_http(),
         Kind::TlsRoute => protocol.is_tls(),

@@ -1,7 +1,7 @@
 //! The recent changes to the mesh, which the dashboard shows beside the traffic.
 //!
-//! They are derived while the log is applied, and are not in snapshots. A controller therefore knows
-//! those since the snapshot from which it started.
+//! They are derived while the log is applied, and are not in snapshots. A controller therefore
+//! knows those since the snapshot from which it started.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use imbl::Vector;
 use xds_api::maille::v1::MeshEvent;
 
 use super::kinds::mesh_settings::SETTINGS_NAMESPACE;
-use super::policy_attachment::target_key;
+use super::policies::policy_attachment::target_key;
 use super::{Command, Instance, Kind, Mesh, MeshChange, Name, ObjectKey, Proposal, Rollout};
 
 /// The events in each list, which then takes about a megabyte.
@@ -22,7 +22,7 @@ const MAX_SERVICES: usize = 16;
 
 /// Two lists, oldest first, so that busy endpoints cannot displace changes to the configuration.
 #[derive(Clone, Debug, Default)]
-pub struct ChangeLog {
+pub(crate) struct ChangeLog {
     config: Vector<Arc<MeshEvent>>,
     endpoints: Vector<Arc<MeshEvent>>,
 }
@@ -36,7 +36,7 @@ impl PartialEq for ChangeLog {
 
 impl ChangeLog {
     /// Returns the changes to the configuration, and those to endpoints.
-    pub const fn lists(&self) -> [&Vector<Arc<MeshEvent>>; 2] {
+    pub(crate) const fn lists(&self) -> [&Vector<Arc<MeshEvent>>; 2] {
         [&self.config, &self.endpoints]
     }
 
@@ -265,14 +265,14 @@ spec: {{parentRefs: [{{kind: Service, group: '', name: web}}], rules: [{{backend
         batch.deleted_pods = batch.pods.drain(..).map(|pod| pod.name).collect();
         log.run(Command::Observe(batch)).into_result().unwrap();
         let expected = [
-            r#"Service web created ["shop/web"]"#,
             r#"Service next created ["shop/next"]"#,
+            r#"Service web created ["shop/web"]"#,
             r#"HTTPRoute split created ["shop/web"]"#,
             r#"HTTPRoute split changed ["shop/next", "shop/web"]"#,
             r#"Workload web-1 gained 1 endpoint ["shop/next", "shop/web"]"#,
             r#"Workload web-1 lost 1 endpoint ["shop/next", "shop/web"]"#,
         ];
         assert_eq!(lines(&log), expected);
-        assert_eq!(log.state.changes().config[0].author, "helm");
+        assert_eq!(log.state.changes().config[1].author, "helm");
     }
 }

@@ -6,7 +6,7 @@ use prost::Message;
 /// Bytes that this binary cannot decode. In a log entry or snapshot this is fatal, because skipping
 /// them would make the replicas diverge.
 #[derive(Debug, thiserror::Error)]
-pub enum DecodeError {
+pub(crate) enum DecodeError {
     /// The input is truncated.
     #[error("{what} is truncated: found {have} of {need} bytes")]
     Truncated {
@@ -59,7 +59,7 @@ impl DecodeError {
 }
 
 /// Returns the SHA-256 digest.
-pub fn sha256(bytes: &[u8]) -> [u8; 32] {
+pub(crate) fn sha256(bytes: &[u8]) -> [u8; 32] {
     let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, bytes);
     digest
         .as_ref()

@@ -10,13 +10,13 @@ use super::{
     Health, Instance, IssuanceRecord, Issuer, Kind, LEVELS, Member, MeshMode, Name, ObjectKey,
     Observe, Protocol, Revocation, Root, RootPhase, SealedSecret, TokenPurpose, TokenRecord,
     codec::{DecodeError, check_enum, decode_strict, expect_version, take, take_u16, take_u32},
-    key_sets::UpdateKeySet,
     kinds::AccessLog,
+    policies::key_sets::UpdateKeySet,
 };
 
 /// A command with its author and deduplication data.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Proposal {
+pub(crate) struct Proposal {
     /// Recorded with the write: a SPIFFE id, or `controller <name>`.
     pub author: String,
     /// Client id. With `sequence`, it makes retries idempotent. Empty disables deduplication.
@@ -30,7 +30,7 @@ pub struct Proposal {
 
 /// A command of the replicated state machine. The command numbers are part of the log format.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Command {
+pub(crate) enum Command {
     /// Initializes the cluster. The first command in the log.
     Initialize(Initialize),
     /// Puts and deletes objects atomically.
@@ -77,7 +77,7 @@ pub enum Command {
 
 /// Initializes the cluster.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct Initialize {
+pub(crate) struct Initialize {
     /// Generated at bootstrap.
     #[prost(string, tag = "1")]
     pub cluster_id: String,
@@ -91,7 +91,7 @@ pub struct Initialize {
 
 /// Puts and deletes objects atomically.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct WriteObjects {
+pub(crate) struct WriteObjects {
     /// Applied first.
     #[prost(message, repeated, tag = "1")]
     pub puts: Vec<PutObject>,
@@ -102,7 +102,7 @@ pub struct WriteObjects {
 
 /// Puts an object.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct PutObject {
+pub(crate) struct PutObject {
     #[prost(message, required, tag = "1")]
     pub key: ObjectKey,
     /// The object's canonical JSON.
@@ -115,7 +115,7 @@ pub struct PutObject {
 
 /// Deletes an object.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct DeleteObject {
+pub(crate) struct DeleteObject {
     #[prost(message, required, tag = "1")]
     pub key: ObjectKey,
     /// Precondition on the object's `changed_at`.
@@ -125,7 +125,7 @@ pub struct DeleteObject {
 
 /// Puts and deletes objects atomically, for a share of the clients.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct StageObjects {
+pub(crate) struct StageObjects {
     #[prost(message, required, tag = "1")]
     pub write: WriteObjects,
     /// Salt for hashing clients into buckets. See [`super::rollout::bucket`].
@@ -141,7 +141,7 @@ pub struct StageObjects {
 
 /// Widens, finishes or aborts a rollout.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct MoveRollout {
+pub(crate) struct MoveRollout {
     /// The rollout's id: the mesh index at which it started.
     #[prost(uint64, tag = "1")]
     pub id: u64,
@@ -169,7 +169,7 @@ pub enum RolloutStep {
 
 /// Updates the health of instances' ports. Unknown instances and ports are skipped and counted.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct ReportHealth {
+pub(crate) struct ReportHealth {
     /// Applied in order.
     #[prost(message, repeated, tag = "1")]
     pub changes: Vec<HealthChange>,
@@ -177,7 +177,7 @@ pub struct ReportHealth {
 
 /// The health of one port.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct HealthChange {
+pub(crate) struct HealthChange {
     /// The instance.
     #[prost(message, required, tag = "1")]
     pub name: Name,
@@ -193,7 +193,7 @@ pub struct HealthChange {
 
 /// Removes instances. Unknown instances are skipped and counted.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct RemoveInstances {
+pub(crate) struct RemoveInstances {
     /// Applied in order.
     #[prost(message, repeated, tag = "1")]
     pub removals: Vec<InstanceRemoval>,
@@ -201,7 +201,7 @@ pub struct RemoveInstances {
 
 /// The removal of one instance.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct InstanceRemoval {
+pub(crate) struct InstanceRemoval {
     /// The instance.
     #[prost(message, required, tag = "1")]
     pub name: Name,
@@ -212,7 +212,7 @@ pub struct InstanceRemoval {
 
 /// Consumes a token.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct UseToken {
+pub(crate) struct UseToken {
     #[prost(string, tag = "1")]
     pub id: String,
     /// The joining controller's name.
@@ -222,14 +222,14 @@ pub struct UseToken {
 
 /// Revokes a token.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct RevokeToken {
+pub(crate) struct RevokeToken {
     #[prost(string, tag = "1")]
     pub id: String,
 }
 
 /// Records certificates atomically.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct Issue {
+pub(crate) struct Issue {
     /// Recorded in order.
     #[prost(message, repeated, tag = "1")]
     pub certificates: Vec<IssueCertificate>,
@@ -237,7 +237,7 @@ pub struct Issue {
 
 /// One certificate to record.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct IssueCertificate {
+pub(crate) struct IssueCertificate {
     /// An encoded `maille.v1.IssuanceRecord`. `apply` sets `number`, `previous` and `hash`.
     #[prost(bytes = "bytes", tag = "1")]
     pub record: Bytes,
@@ -251,7 +251,7 @@ pub struct IssueCertificate {
 
 /// Removes a revocation.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct Unrevoke {
+pub(crate) struct Unrevoke {
     /// The revocation's `subject`.
     #[prost(string, tag = "1")]
     pub subject: String,
@@ -259,7 +259,7 @@ pub struct Unrevoke {
 
 /// Replaces the roots and the sealed secrets.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct SetTrust {
+pub(crate) struct SetTrust {
     /// Precondition on the trust revision. 0 requires that there is no root yet.
     #[prost(uint64, tag = "1")]
     pub expected_revision: u64,
@@ -273,7 +273,7 @@ pub struct SetTrust {
 
 /// Removes a member.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct RemoveMember {
+pub(crate) struct RemoveMember {
     /// The member's node id.
     #[prost(uint64, tag = "1")]
     pub id: u64,
@@ -281,7 +281,7 @@ pub struct RemoveMember {
 
 /// Raises the feature level.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct SetLevel {
+pub(crate) struct SetLevel {
     #[prost(uint32, tag = "1")]
     pub level: u32,
 }
@@ -305,7 +305,7 @@ const COMMAND_VERSION: u16 = 1;
 
 impl Proposal {
     /// Encodes the proposal for the log.
-    pub fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         let header = CommandHeader {
             author: self.author.clone(),
             client: self.client.clone(),
@@ -324,7 +324,7 @@ impl Proposal {
     }
 
     /// Decodes a proposal. Fails on an unknown format, command or version.
-    pub fn decode(mut bytes: Bytes) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(mut bytes: Bytes) -> Result<Self, DecodeError> {
         expect_version(
             take_u16(&mut bytes, "a proposal")?,
             PROPOSAL_FORMAT,
@@ -347,7 +347,7 @@ impl Proposal {
 
 impl Command {
     /// `[u16 command][u16 version][payload]`.
-    pub fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         let (number, payload) = match self {
             Self::Initialize(payload) => (1, payload.encode_to_vec()),
             Self::WriteObjects(payload) => (2, payload.encode_to_vec()),
@@ -379,7 +379,7 @@ impl Command {
     }
 
     /// Decodes a command. Fails on an unknown command or version, or a malformed payload.
-    pub fn decode(mut bytes: Bytes) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(mut bytes: Bytes) -> Result<Self, DecodeError> {
         let number = take_u16(&mut bytes, "a command")?;
         if !(1..=21).contains(&number) {
             return Err(DecodeError::Unknown {

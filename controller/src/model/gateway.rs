@@ -17,32 +17,32 @@ use std::{collections::BTreeMap, net::IpAddr, ops::Range, sync::Arc};
 
 use rustls_pki_types::CertificateDer;
 
-pub use super::references::egress::tls_policy_ancestors;
+pub(crate) use super::references::egress::tls_policy_ancestors;
 use super::{
     Kind, Mesh, Name, ObjectEntry, ObjectKey,
-    kinds::{GatewayParametersSpec, SecretSpec, listener::AllowedNamespaces},
-    references::conditions::RouteCondition,
+    kinds::{GatewayParametersSpec, SecretSpec, gateway::listener::AllowedNamespaces},
+    references::conditions::Condition,
 };
-pub use class::class_conditions;
+pub(crate) use class::class_conditions;
 pub(super) use index::GatewayIndex;
-pub use policies::{GatewayPolicies, listener_policies, rule_policies};
-pub use resolution::resolve;
-pub use routes::hostnames_intersect;
+pub(crate) use policies::{GatewayPolicies, listener_policies, rule_policies};
+pub(crate) use resolution::resolve;
+pub(crate) use routes::hostnames_intersect;
 
 /// The `controllerName` of Maille's GatewayClasses.
-pub const CONTROLLER_NAME: &str = "maille.dev/gateway";
+pub(crate) const CONTROLLER_NAME: &str = "maille.dev/gateway";
 /// The class that needs no GatewayClass object.
-pub const DEFAULT_CLASS: &str = "maille";
+pub(crate) const DEFAULT_CLASS: &str = "maille";
 
 /// A Gateway with everything that it refers to, except its routes.
 #[derive(Clone, Debug, PartialEq)]
-pub struct ResolvedGateway {
+pub(crate) struct ResolvedGateway {
     /// The name of the Gateway.
     pub name: Name,
     /// Whether `Accepted` is true. If not, no listener is served.
     pub is_accepted: bool,
     /// `Accepted`, `Programmed`, `ResolvedRefs`, and perhaps `InsecureFrontendValidationMode`.
-    pub conditions: Vec<RouteCondition>,
+    pub conditions: Vec<Condition>,
     /// The Gateway's listeners, then those of its allowed ListenerSets in order of precedence.
     pub listeners: Vec<ResolvedListener>,
     /// All ListenerSets that name the Gateway, in order of precedence.
@@ -61,7 +61,7 @@ pub struct ResolvedGateway {
 
 /// A listener of a Gateway or of a ListenerSet.
 #[derive(Clone, Debug, PartialEq)]
-pub struct ResolvedListener {
+pub(crate) struct ResolvedListener {
     /// Unique in the Gateway: the name, followed by `@<name>.<namespace>` of a ListenerSet.
     pub id: String,
     /// The Gateway or the ListenerSet.
@@ -77,7 +77,7 @@ pub struct ResolvedListener {
     /// The kinds of routes that may attach.
     pub supported_kinds: Vec<Kind>,
     /// `Accepted`, `ResolvedRefs`, `Conflicted` and `Programmed`.
-    pub conditions: Vec<RouteCondition>,
+    pub conditions: Vec<Condition>,
     /// Whether proxies listen for it.
     pub is_served: bool,
     /// The usable certificates, if the listener terminates TLS.
@@ -87,8 +87,7 @@ pub struct ResolvedListener {
 
 /// The protocol of a listener, with its TLS mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[expect(missing_docs, reason = "the names come from Gateway API")]
-pub enum ListenerProtocol {
+pub(crate) enum ListenerProtocol {
     Http,
     Https,
     TlsPassthrough,
@@ -98,18 +97,18 @@ pub enum ListenerProtocol {
 
 /// The status of a ListenerSet.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ResolvedListenerSet {
+pub(crate) struct ResolvedListenerSet {
     /// The name of the ListenerSet.
     pub name: Name,
     /// Whether at least one of its listeners is served.
     pub is_accepted: bool,
     /// `Accepted` and `Programmed`.
-    pub conditions: Vec<RouteCondition>,
+    pub conditions: Vec<Condition>,
 }
 
 /// The validation of client certificates on one port.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClientValidation {
+pub(crate) struct ClientValidation {
     /// The trusted certificates.
     pub roots: Vec<CertificateDer<'static>>,
     /// Whether clients without a valid certificate are accepted too.
@@ -118,7 +117,7 @@ pub struct ClientValidation {
 
 /// The client certificate of a Gateway.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum BackendCertificate {
+pub(crate) enum BackendCertificate {
     /// The Gateway names none.
     None,
     /// The Gateway names one that cannot be used, so TLS to backends must fail.
@@ -129,7 +128,7 @@ pub enum BackendCertificate {
 
 /// A Secret that has a certificate and its key, and that its referrer may use.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Certificate {
+pub(crate) struct Certificate {
     /// The name of the Secret.
     pub name: Name,
     /// The stored Secret.
@@ -138,30 +137,30 @@ pub struct Certificate {
 
 impl Certificate {
     /// Returns the chain, the key ID and the sealed key.
-    pub fn spec(&self) -> &SecretSpec {
+    pub(crate) fn spec(&self) -> &SecretSpec {
         &self.secret.object.spec
     }
 }
 
 impl ResolvedGateway {
     /// Returns the listeners that proxies listen for.
-    pub fn served(&self) -> impl Iterator<Item = &ResolvedListener> {
+    pub(crate) fn served(&self) -> impl Iterator<Item = &ResolvedListener> {
         self.listeners.iter().filter(|listener| listener.is_served)
     }
 
     /// Returns the listeners of the Gateway itself or of one ListenerSet, in their written order.
-    pub fn listeners_of(&self, owner: &ObjectKey) -> &[ResolvedListener] {
+    pub(crate) fn listeners_of(&self, owner: &ObjectKey) -> &[ResolvedListener] {
         let range = self.owners.get(owner).cloned().unwrap_or_default();
         self.listeners.get(range).unwrap_or_default()
     }
 
     /// Returns the keys of the Gateway and of its allowed ListenerSets.
-    pub fn parents(&self) -> impl Iterator<Item = &ObjectKey> {
+    pub(crate) fn parents(&self) -> impl Iterator<Item = &ObjectKey> {
         self.owners.keys()
     }
 
     /// Returns the certificates whose keys the Gateway's proxies need.
-    pub fn certificates(&self) -> impl Iterator<Item = &Certificate> {
+    pub(crate) fn certificates(&self) -> impl Iterator<Item = &Certificate> {
         let backend = match &self.backend_certificate {
             BackendCertificate::Valid(certificate) if self.is_accepted => Some(certificate),
             _ => None,
@@ -171,7 +170,7 @@ impl ResolvedGateway {
     }
 
     /// Returns the number of accepted ListenerSets.
-    pub fn attached_listener_sets(&self) -> usize {
+    pub(crate) fn attached_listener_sets(&self) -> usize {
         let sets = self.listener_sets.iter();
         sets.filter(|set| set.is_accepted).count()
     }
@@ -179,14 +178,14 @@ impl ResolvedGateway {
 
 /// A cache of the resolved Gateways of one mesh.
 #[derive(Debug)]
-pub struct Resolver<'a> {
+pub(crate) struct Resolver<'a> {
     mesh: &'a Mesh,
     gateways: BTreeMap<Name, Option<Arc<ResolvedGateway>>>,
 }
 
 impl<'a> Resolver<'a> {
     /// Creates an empty cache.
-    pub const fn new(mesh: &'a Mesh) -> Self {
+    pub(crate) const fn new(mesh: &'a Mesh) -> Self {
         Self {
             mesh,
             gateways: BTreeMap::new(),
@@ -194,19 +193,19 @@ impl<'a> Resolver<'a> {
     }
 
     /// Returns the mesh.
-    pub const fn mesh(&self) -> &'a Mesh {
+    pub(crate) const fn mesh(&self) -> &'a Mesh {
         self.mesh
     }
 
     /// Like [`resolve`], but resolves each Gateway once.
-    pub fn gateway(&mut self, name: &Name) -> Option<Arc<ResolvedGateway>> {
+    pub(crate) fn gateway(&mut self, name: &Name) -> Option<Arc<ResolvedGateway>> {
         let (mesh, entry) = (self.mesh, self.gateways.entry(name.clone()));
         let resolved = entry.or_insert_with(|| resolve(mesh, name).map(Arc::new));
         resolved.clone()
     }
 
     /// Resolves a Gateway, or the Gateway of a ListenerSet.
-    pub fn gateway_of(&mut self, parent: &ObjectKey) -> Option<Arc<ResolvedGateway>> {
+    pub(crate) fn gateway_of(&mut self, parent: &ObjectKey) -> Option<Arc<ResolvedGateway>> {
         let name = self.mesh.gateway_of(parent)?;
         self.gateway(&name)
     }
@@ -231,9 +230,9 @@ impl Failure {
 }
 
 /// Returns a condition that is true unless there is a failure.
-pub(super) fn condition(kind: &'static str, failure: Option<&Failure>) -> RouteCondition {
+pub(super) fn condition(kind: &'static str, failure: Option<&Failure>) -> Condition {
     match failure {
-        Some(failure) => RouteCondition::failed(kind, failure.reason, failure.message.clone()),
-        None => RouteCondition::ok(kind),
+        Some(failure) => Condition::failed(kind, failure.reason, failure.message.clone()),
+        None => Condition::ok(kind),
     }
 }

@@ -7,11 +7,11 @@
 use super::{Instance, Kind, Name, ObjectKey, State};
 
 /// The feature level from which commands name the field manager of an object.
-pub const MANAGER_LEVEL: u32 = 3;
+pub(crate) const MANAGER_LEVEL: u32 = 3;
 
 /// The identity and version of a Kubernetes object.
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
-pub struct K8sSource {
+pub(crate) struct K8sSource {
     /// `metadata.uid`, which differs if an object is recreated under the same name.
     #[prost(string, tag = "1")]
     pub uid: String,
@@ -23,7 +23,7 @@ pub struct K8sSource {
 /// A batch of differences between Kubernetes and the committed state. Each item is applied or
 /// skipped independently.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct Observe {
+pub(crate) struct Observe {
     /// The proposer's Raft term. The batch is rejected if one from a later term has been applied.
     #[prost(uint64, tag = "1")]
     pub term: u64,
@@ -48,7 +48,7 @@ pub struct Observe {
 
 /// An object translated from Kubernetes.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct ObservedObject {
+pub(crate) struct ObservedObject {
     #[prost(message, required, tag = "1")]
     pub key: ObjectKey,
     /// Canonical JSON of the mesh's kind.
@@ -64,21 +64,21 @@ pub struct ObservedObject {
 
 impl Observe {
     /// Returns the number of items.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         let namespaces = self.namespaces.len() + self.deleted_namespaces.len();
         let objects = self.objects.len() + self.deleted_objects.len();
         namespaces + objects + self.pods.len() + self.deleted_pods.len()
     }
 
     /// Whether the batch has no items.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 }
 
 /// The manager of one kind's objects in one namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ManagedBy {
+pub(crate) enum ManagedBy {
     /// Users, with `maille apply`.
     Cli,
     /// The Kubernetes sync. Users write with kubectl.
@@ -91,7 +91,7 @@ impl State {
     /// Kubernetes always manages the Services of its namespaces. For other kinds there, and for
     /// `MeshSettings`, the source of the existing objects is the manager. So neither overwrites the
     /// other, and users look in only one place.
-    pub fn managed_by(&self, kind: Kind, namespace: &str) -> Option<ManagedBy> {
+    pub(crate) fn managed_by(&self, kind: Kind, namespace: &str) -> Option<ManagedBy> {
         let is_k8s = self.mesh.is_k8s_namespace(namespace);
         match kind {
             Kind::Service if is_k8s => return Some(ManagedBy::Kubernetes),
@@ -110,7 +110,7 @@ impl State {
 
     /// Returns the manager of one object. Namespaces and GatewayClasses are all stored in one
     /// namespace, so each has its own manager.
-    pub fn manager_of(&self, key: &ObjectKey) -> Option<ManagedBy> {
+    pub(crate) fn manager_of(&self, key: &ObjectKey) -> Option<ManagedBy> {
         if !matches!(key.kind(), Kind::Namespace | Kind::GatewayClass) {
             return self.managed_by(key.kind(), &key.name.namespace);
         }
@@ -123,7 +123,7 @@ impl State {
     }
 
     /// Whether Kubernetes may write this object.
-    pub fn may_sync(&self, key: &ObjectKey) -> bool {
+    pub(crate) fn may_sync(&self, key: &ObjectKey) -> bool {
         self.manager_of(key) != Some(ManagedBy::Cli)
     }
 }

@@ -28,79 +28,120 @@
 //! | `extend("variants" = ["CORS"])` | The variants allowed in the tagged enums within. |
 //! | `skip` | Only the controller sets the field. |
 
-pub mod access_log;
-pub mod authorization_policy;
-pub mod backend_tls_policy;
-pub mod duration;
-pub mod exposure;
-pub mod external_service;
-pub mod fault_policy;
-mod format;
-pub mod gateway;
-pub mod gateway_class;
-pub mod gateway_parameters;
-pub mod gateway_tls;
-pub mod grpc_route;
-pub mod http_route;
-pub mod feature_levels;
-pub mod jwt_policy;
-pub mod key_url;
-pub mod listener;
-pub mod listener_set;
-pub mod mesh_settings;
-pub mod metadata;
-pub mod namespace;
-pub mod object;
-pub mod policy_target;
-pub mod rate_limit_policy;
-pub mod reference_grant;
+pub(crate) mod authorization_policy;
+pub(crate) mod backend_tls_policy;
+pub(crate) mod fields;
+pub(crate) mod external_service;
+pub(crate) mod fault_policy;
+pub(crate) mod gateway;
+pub(crate) mod feature_levels;
+pub(crate) mod jwt_policy;
+mod kind;
+pub(crate) mod mesh_settings;
+pub(crate) mod namespace;
+pub(crate) mod object;
+pub(crate) mod policy_target;
+pub(crate) mod rate_limit_policy;
 mod regexes;
-pub mod route;
-pub mod secret;
-pub mod service;
-pub mod tap;
-pub mod tcp_route;
-pub mod tls_route;
-pub mod trace;
-pub mod traffic_policy;
-mod transforms;
-pub(crate) mod validator;
-pub mod workload;
+pub(crate) mod route;
+pub(crate) mod secret;
+pub(crate) mod service;
+pub(crate) mod traffic_policy;
+pub(crate) mod workload;
 
-pub use access_log::{AccessLog, AccessLogs};
-pub use authorization_policy::{Action, AuthorizationPolicy, AuthorizationPolicySpec};
-pub use backend_tls_policy::{BackendTlsPolicy, BackendTlsPolicySpec};
-pub use duration::Duration;
-pub use exposure::Exposure;
-pub use external_service::ExternalServiceSpec;
-pub use fault_policy::{FaultPolicy, FaultPolicySpec};
-pub use format::StringFormat;
-pub use gateway::GatewaySpec;
-pub use gateway_class::GatewayClassSpec;
-pub use gateway_parameters::GatewayParametersSpec;
-pub use grpc_route::{GrpcRoute, GrpcRouteSpec};
-pub use http_route::{HttpRoute, HttpRouteSpec};
-pub use jwt_policy::{JwtPolicy, JwtPolicySpec};
-pub use listener_set::ListenerSetSpec;
-pub use mesh_settings::{MeshSettings, MeshSettingsSpec, MtlsMode};
-pub use metadata::Metadata;
-pub use namespace::NamespaceSpec;
-pub use object::{AnyObject, Kind, KindError, Object, Spec};
-pub use rate_limit_policy::{RateLimitPolicy, RateLimitPolicySpec};
-pub use reference_grant::ReferenceGrantSpec;
-pub use route::RouteSpec;
-pub use secret::{ConfigMapSpec, SecretSpec};
-pub use service::{
-    AppProtocol, InternalTrafficPolicy, PortRef, Service, ServicePort, ServiceSpec, ServiceType,
+pub(crate) use authorization_policy::{Action, AuthorizationPolicySpec};
+pub(crate) use backend_tls_policy::{BackendTlsPolicy, BackendTlsPolicySpec};
+pub(crate) use external_service::ExternalServiceSpec;
+pub(crate) use fault_policy::FaultPolicySpec;
+pub(crate) use fields::duration::Duration;
+pub(crate) use fields::format::StringFormat;
+pub(crate) use fields::metadata::Metadata;
+use fields::transforms::{labels, ordered};
+use fields::validator::ObjectValidator;
+pub(crate) use gateway::GatewaySpec;
+pub(crate) use gateway::class::GatewayClassSpec;
+pub(crate) use gateway::listener_set::ListenerSetSpec;
+pub(crate) use gateway::parameters::GatewayParametersSpec;
+pub(crate) use gateway::reference_grant::ReferenceGrantSpec;
+pub(crate) use jwt_policy::JwtPolicySpec;
+#[cfg(test)]
+pub(crate) use kind::ApiGroup;
+pub(crate) use kind::{Kind, KindRole};
+pub(crate) use mesh_settings::access_log::{AccessLog, AccessLogs};
+pub(crate) use mesh_settings::trace::{TraceSampling, TracingSettings};
+pub(crate) use mesh_settings::{MeshSettingsSpec, MtlsMode};
+pub(crate) use namespace::NamespaceSpec;
+pub(crate) use object::{AnyObject, Object, Spec};
+pub(crate) use rate_limit_policy::RateLimitPolicySpec;
+pub(crate) use route::RouteSpec;
+pub(crate) use route::grpc::GrpcRouteSpec;
+pub(crate) use route::http::HttpRouteSpec;
+pub(crate) use route::tcp::TcpRouteSpec;
+pub(crate) use route::tls::TlsRouteSpec;
+pub(crate) use secret::{ConfigMapSpec, SecretSpec};
+pub(crate) use service::exposure::Exposure;
+pub(crate) use service::{
+    AppProtocol, InternalTrafficPolicy, PortRef, ServicePort, ServiceSpec, ServiceType,
     SessionAffinity, TrafficDistribution, TransportProtocol,
 };
-pub use tcp_route::{TcpRoute, TcpRouteSpec};
-pub use tls_route::{TlsRoute, TlsRouteSpec};
-pub use trace::{TraceSampling, TracingSettings};
-pub use traffic_policy::{TrafficPolicy, TrafficPolicySpec};
-use transforms::{labels, ordered};
-use validator::ObjectValidator;
-pub use workload::{Workload, WorkloadSpec};
+pub(crate) use traffic_policy::TrafficPolicySpec;
+pub(crate) use workload::WorkloadSpec;
+
+/// The declaration of all kinds, in display order. It passes its rows to the macro `$declare`.
+///
+/// A row has the variant of [`Kind`], its number in the Raft log, its `spec` type, its table in the
+/// mesh and its [`KindRole`]; then its names, its [`ApiGroup`] and its first feature level.
+macro_rules! with_kinds {
+    ($declare:ident) => {
+        $declare! {
+            Service = 0, ServiceSpec in services, Other,
+                "Service", "services", ["svc"], Core, level 1;
+            HttpRoute = 1, HttpRouteSpec in http_routes, Route,
+                "HTTPRoute", "httproutes", ["route", "routes"], Gateway, level 1;
+            GrpcRoute = 6, GrpcRouteSpec in grpc_routes, Route,
+                "GRPCRoute", "grpcroutes", [], Gateway, level 1;
+            TlsRoute = 8, TlsRouteSpec in tls_routes, Route,
+                "TLSRoute", "tlsroutes", [], Gateway, level 1;
+            TcpRoute = 7, TcpRouteSpec in tcp_routes, Route,
+                "TCPRoute", "tcproutes", [], Gateway, level 1;
+            Workload = 2, WorkloadSpec in workloads, Other,
+                "Workload", "workloads", ["wl"], Maille, level 1;
+            AuthorizationPolicy = 3, AuthorizationPolicySpec in authorization_policies, Policy,
+                "AuthorizationPolicy", "authorizationpolicies", ["authz", "ap"], Maille, level 1;
+            TrafficPolicy = 4, TrafficPolicySpec in traffic_policies, Policy,
+                "TrafficPolicy", "trafficpolicies", ["tp"], Maille, level 1;
+            FaultPolicy = 9, FaultPolicySpec in fault_policies, ClientPolicy,
+                "FaultPolicy", "faultpolicies", ["fault", "faults"], Maille, level 2;
+            JwtPolicy = 11, JwtPolicySpec in jwt_policies, ServerPolicy,
+                "JWTPolicy", "jwtpolicies", ["jwt"], Maille, level 2;
+            RateLimitPolicy = 10, RateLimitPolicySpec in rate_limit_policies, ServerPolicy,
+                "RateLimitPolicy", "ratelimitpolicies", ["ratelimit", "ratelimits"], Maille, level 2;
+            ExternalService = 12, ExternalServiceSpec in external_services, Other,
+                "ExternalService", "externalservices", ["external"], Maille, level 2;
+            BackendTlsPolicy = 13, BackendTlsPolicySpec in backend_tls_policies, Other,
+                "BackendTLSPolicy", "backendtlspolicies", ["btlspolicy"], Gateway, level 2;
+            Gateway = 14, GatewaySpec in gateways, Ingress,
+                "Gateway", "gateways", ["gtw", "gw"], Gateway, level 2;
+            ListenerSet = 15, ListenerSetSpec in listener_sets, Ingress,
+                "ListenerSet", "listenersets", ["lset"], Gateway, level 2;
+            GatewayClass = 16, GatewayClassSpec in gateway_classes, Ingress,
+                "GatewayClass", "gatewayclasses", ["gc"], Gateway, level 2;
+            GatewayParameters = 21, GatewayParametersSpec in gateway_parameters, Ingress,
+                "GatewayParameters", "gatewayparameters", ["gatewayparameter"], Maille, level 2;
+            ReferenceGrant = 17, ReferenceGrantSpec in reference_grants, Ingress,
+                "ReferenceGrant", "referencegrants", ["refgrant"], Gateway, level 2;
+            Secret = 18, SecretSpec in secrets, GeneralPurpose,
+                "Secret", "secrets", [], Core, level 2;
+            ConfigMap = 19, ConfigMapSpec in config_maps, GeneralPurpose,
+                "ConfigMap", "configmaps", ["cm"], Core, level 2;
+            Namespace = 20, NamespaceSpec in namespaces, GeneralPurpose,
+                "Namespace", "namespaces", ["ns"], Core, level 2;
+            MeshSettings = 5, MeshSettingsSpec in mesh_settings, Other,
+                "MeshSettings", "meshsettings", ["meshsetting", "settings"], Maille, level 1;
+        }
+    };
+}
+pub(super) use with_kinds;
 
 /// For `skip_serializing_if`: whether a value is its type's default.
 pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {

@@ -34,7 +34,7 @@ impl fmt::Display for Name {
 }
 
 /// Iterates over the entries of one namespace, in order of name.
-pub fn in_namespace<'a, V>(
+pub(crate) fn in_namespace<'a, V>(
     table: &'a OrdMap<Name, V>,
     namespace: &str,
 ) -> impl Iterator<Item = (&'a Name, &'a V)> {

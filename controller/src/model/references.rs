@@ -2,11 +2,11 @@
 //!
 //! Deleting a Gateway, or an object that a Gateway uses, is allowed and only changes a status.
 
-pub mod conditions;
-pub mod egress;
+pub(crate) mod conditions;
+pub(crate) mod egress;
 mod gateways;
 mod policies;
-pub mod routes;
+pub(crate) mod routes;
 mod targets;
 
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ use super::{
 use targets::TargetIndex;
 
 /// Returns the errors that the `changed` objects cause in `after`.
-pub fn check(before: &Mesh, after: &Mesh, changed: &[ObjectKey]) -> Vec<ObjectProblem> {
+pub(crate) fn check(before: &Mesh, after: &Mesh, changed: &[ObjectKey]) -> Vec<ObjectProblem> {
     let mut checker = ReferenceChecker {
         mesh: after,
         gateways: Resolver::new(after),
@@ -31,7 +31,7 @@ pub fn check(before: &Mesh, after: &Mesh, changed: &[ObjectKey]) -> Vec<ObjectPr
     checker.check_displaced_listeners(changed, before);
     for key in changed {
         match key.kind() {
-            kind if kind.is_route() => {
+            Kind::HttpRoute | Kind::GrpcRoute | Kind::TlsRoute | Kind::TcpRoute => {
                 checker.check_route(key);
                 checker.check_policies_of(key, before);
             }
@@ -46,7 +46,17 @@ pub fn check(before: &Mesh, after: &Mesh, changed: &[ObjectKey]) -> Vec<ObjectPr
             Kind::TrafficPolicy => checker.check_traffic_policy(key),
             Kind::ExternalService => checker.check_external_service(key, before),
             Kind::BackendTlsPolicy => checker.check_tls_policy(key),
-            _ => checker.check_attached_policy(key),
+            Kind::FaultPolicy | Kind::JwtPolicy | Kind::RateLimitPolicy => {
+                checker.check_attached_policy(key)
+            }
+            // `check_services` has covered Services. The others refer to no object that must exist.
+            Kind::Service
+            | Kind::GatewayParameters
+            | Kind::ReferenceGrant
+            | Kind::Secret
+            | Kind::ConfigMap
+            | Kind::Namespace
+            | Kind::MeshSettings => {}
         }
     }
     checker.problems.sort();
@@ -87,13 +97,13 @@ impl ReferenceChecker<'_> {
     }
 
     fn check_route(&mut self, key: &ObjectKey) {
-        for error in routes::route_errors_with(&mut self.gateways, key) {
+        for error in routes::route_errors(&mut self.gateways, key) {
             self.add(key, error.path, error.message);
         }
     }
 
     fn check_workload(&mut self, key: &ObjectKey) {
-        let Some(entry) = self.mesh.workloads.get(&key.name) else {
+        let Some(entry) = self.mesh.workloads().get(&key.name) else {
             return;
         };
         for reference in upstreams(self.mesh, &key.name) {
@@ -114,7 +124,7 @@ impl ReferenceChecker<'_> {
     }
 
     fn check_traffic_policy(&mut self, key: &ObjectKey) {
-        let Some(entry) = self.mesh.traffic_policies.get(&key.name) else {
+        let Some(entry) = self.mesh.traffic_policies().get(&key.name) else {
             return;
         };
         let target = &entry.object.spec.target_ref;
@@ -157,10 +167,10 @@ impl ReferenceChecker<'_> {
 
     /// Whether a Service was deleted or lost a port.
     fn lost_ports(&self, service: &Name, before: &Mesh) -> bool {
-        let Some(old) = before.services.get(service) else {
+        let Some(old) = before.services().get(service) else {
             return false;
         };
-        self.mesh.services.get(service).is_none_or(|current| {
+        self.mesh.services().get(service).is_none_or(|current| {
             let mut ports = old.object.spec.ports.iter();
             ports.any(|port| current.object.spec.port(port.port).is_none())
         })
@@ -177,7 +187,7 @@ impl ReferenceChecker<'_> {
     ) {
         let has = |mesh: &Mesh, port| mesh.service_port(&key.name, port).is_some();
         let lost = |port: u16| has(before, port) && !has(self.mesh, port);
-        let current = self.mesh.services.get(&key.name);
+        let current = self.mesh.services().get(&key.name);
         let broken = current.is_none() || reference.port.is_some_and(lost);
         if !broken {
             return;
@@ -208,7 +218,7 @@ fn lookup<'a>(
             .flatten()
             .map(|name| format!(" (did you mean {name}?)"))
             .unwrap_or_default();
-        let missing = match super::egress::external_name(&reference.service) {
+        let missing = match super::policies::egress::external_name(&reference.service) {
             Some(name) => format!("ExternalService {name}"),
             None => format!("Service {}", reference.service),
         };
@@ -230,7 +240,7 @@ fn lookup<'a>(
 }
 
 /// Returns the Service of a workload's upstream, which defaults to the workload's namespace.
-pub fn upstream_service(workload: &Name, upstream: &Upstream) -> Name {
+pub(crate) fn upstream_service(workload: &Name, upstream: &Upstream) -> Name {
     let namespace = upstream.service.namespace.as_ref();
     Name::new(
         namespace.unwrap_or(&workload.namespace),
@@ -239,7 +249,7 @@ pub fn upstream_service(workload: &Name, upstream: &Upstream) -> Name {
 }
 
 fn upstreams(mesh: &Mesh, name: &Name) -> Vec<ServiceReference> {
-    let Some(entry) = mesh.workloads.get(name) else {
+    let Some(entry) = mesh.workloads().get(name) else {
         return Vec::new();
     };
     let upstreams = entry.object.spec.upstreams.iter().enumerate();
@@ -253,7 +263,7 @@ fn upstreams(mesh: &Mesh, name: &Name) -> Vec<ServiceReference> {
 }
 
 fn policy_target(mesh: &Mesh, name: &Name) -> Option<ServiceReference> {
-    let spec = &mesh.authorization_policies.get(name)?.object.spec;
+    let spec = &mesh.authorization_policies().get(name)?.object.spec;
     policies::service_reference(name, spec.target_ref.as_ref()?)
 }
 
@@ -272,14 +282,14 @@ fn all_references(mesh: &Mesh) -> impl Iterator<Item = (ObjectKey, ServiceRefere
         let references = routes::references(mesh, &route);
         keyed(route.kind(), &route.name, references)
     });
-    let policies = mesh.authorization_policies.keys();
+    let policies = mesh.authorization_policies().keys();
     let policies = policies
         .flat_map(move |name| keyed(Kind::AuthorizationPolicy, name, policy_target(mesh, name)));
-    let traffic = mesh.traffic_policies.iter().flat_map(|(name, entry)| {
+    let traffic = mesh.traffic_policies().iter().flat_map(|(name, entry)| {
         let target = target_reference(name, &entry.object.spec.target_ref);
         keyed(Kind::TrafficPolicy, name, [target])
     });
-    let workloads = mesh.workloads.keys();
+    let workloads = mesh.workloads().keys();
     let workloads =
         workloads.flat_map(move |name| keyed(Kind::Workload, name, upstreams(mesh, name)));
     let policies = policies
@@ -313,9 +323,12 @@ fn named_port_list(spec: &ServiceSpec) -> String {
 
 /// Returns a Service with the same name in another namespace, or within an edit distance of two.
 fn nearest_service(mesh: &Mesh, missing: &Name) -> Option<Name> {
-    let same_name = mesh.services.keys().find(|name| name.name == missing.name);
+    let same_name = mesh
+        .services()
+        .keys()
+        .find(|name| name.name == missing.name);
     let similar = || {
-        let mut local = in_namespace(&mesh.services, &missing.namespace).map(|(name, _)| name);
+        let mut local = in_namespace(mesh.services(), &missing.namespace).map(|(name, _)| name);
         local.find(|name| strsim::levenshtein(&name.name, &missing.name) <= 2)
     };
     same_name.or_else(similar).cloned()

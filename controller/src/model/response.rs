@@ -10,7 +10,7 @@ use super::{
 
 /// The result of applying a command.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct ApplyResult {
+pub(crate) struct ApplyResult {
     /// The mesh index after the command.
     #[prost(uint64, tag = "1")]
     pub index: u64,
@@ -30,7 +30,7 @@ pub struct ApplyResult {
 
 /// The outcome of writing one object.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct ObjectOutcome {
+pub(crate) struct ObjectOutcome {
     #[prost(message, required, tag = "1")]
     pub key: ObjectKey,
     #[prost(enumeration = "WriteOutcome", tag = "2")]
@@ -40,7 +40,6 @@ pub struct ObjectOutcome {
 /// The effect of a write on an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Enumeration)]
 #[repr(i32)]
-#[expect(missing_docs, reason = "the names are self-explanatory")]
 pub enum WriteOutcome {
     Unchanged = 0,
     Created = 1,
@@ -50,7 +49,7 @@ pub enum WriteOutcome {
 
 /// Why a command was rejected.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct Rejection {
+pub(crate) struct Rejection {
     /// Machine-readable reason.
     #[prost(enumeration = "RejectionCode", tag = "1")]
     pub code: i32,
@@ -64,7 +63,7 @@ pub struct Rejection {
 
 impl Rejection {
     /// Creates a rejection without per-object errors.
-    pub fn new(code: RejectionCode, message: impl Into<String>) -> Self {
+    pub(crate) fn new(code: RejectionCode, message: impl Into<String>) -> Self {
         Self {
             code: code as i32,
             message: message.into(),
@@ -101,7 +100,7 @@ pub enum RejectionCode {
 
 /// An error in one object of a write, in the context of the others.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, prost::Message)]
-pub struct ObjectProblem {
+pub(crate) struct ObjectProblem {
     #[prost(message, required, tag = "1")]
     pub key: ObjectKey,
     /// The field's path, for example `spec.rules[0].backendRefs[1].name`.
@@ -117,7 +116,7 @@ const RESPONSE_FORMAT: u16 = 1;
 
 impl ApplyResult {
     /// Creates a rejected result.
-    pub fn rejected(index: u64, rejection: Rejection) -> Self {
+    pub(crate) fn rejected(index: u64, rejection: Rejection) -> Self {
         Self {
             index,
             rejection: Some(rejection),
@@ -126,7 +125,7 @@ impl ApplyResult {
     }
 
     /// Returns `self`, or the rejection as the error.
-    pub fn into_result(mut self) -> Result<Self, Rejection> {
+    pub(crate) fn into_result(mut self) -> Result<Self, Rejection> {
         match self.rejection.take() {
             Some(rejection) => Err(rejection),
             None => Ok(self),
@@ -134,7 +133,7 @@ impl ApplyResult {
     }
 
     /// Encodes the result for peers and snapshots.
-    pub fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         let mut bytes = BytesMut::with_capacity(self.encoded_len() + 2);
         bytes.put_u16(RESPONSE_FORMAT);
         bytes.put_slice(&self.encode_to_vec());
@@ -142,7 +141,7 @@ impl ApplyResult {
     }
 
     /// Decodes another controller's response. Fails if this binary does not know the format.
-    pub fn decode(mut bytes: Bytes) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(mut bytes: Bytes) -> Result<Self, DecodeError> {
         expect_version(
             take_u16(&mut bytes, "an answer")?,
             RESPONSE_FORMAT,

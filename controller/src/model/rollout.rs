@@ -9,7 +9,7 @@ use super::{AnyObject, DecodeError, Kind, Mesh, Name, ObjectKey, codec::check_en
 
 /// A change that is being rolled out. At most one is in progress.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Rollout {
+pub(crate) struct Rollout {
     pub(super) row: RolloutRow,
     /// The objects to put. Parsed once, because the mesh is rebuilt on every change of the base.
     puts: Vec<(AnyObject, Arc<str>)>,
@@ -76,49 +76,49 @@ impl Rollout {
     }
 
     /// Returns the id: the mesh index at which the rollout started.
-    pub const fn id(&self) -> u64 {
+    pub(crate) const fn id(&self) -> u64 {
         self.row.id
     }
 
     /// Returns the salt for hashing clients into buckets.
-    pub const fn salt(&self) -> u64 {
+    pub(crate) const fn salt(&self) -> u64 {
         self.row.salt
     }
 
     /// Returns the last bucket that sees the change.
-    pub const fn max_bucket(&self) -> u32 {
+    pub(crate) const fn max_bucket(&self) -> u32 {
         self.row.max_bucket
     }
 
     /// Returns the percentage of affected clients at the start of this stage.
-    pub const fn percent(&self) -> u32 {
+    pub(crate) const fn percent(&self) -> u32 {
         self.row.percent
     }
 
     /// Returns the user who started the rollout.
-    pub fn author(&self) -> &str {
+    pub(crate) fn author(&self) -> &str {
         &self.author
     }
 
     /// Returns the mesh as the included clients see it.
-    pub const fn mesh(&self) -> &Mesh {
+    pub(crate) const fn mesh(&self) -> &Mesh {
         &self.mesh
     }
 
     /// Whether a client sees the change.
-    pub fn includes(&self, client: &Name) -> bool {
+    pub(crate) fn includes(&self, client: &Name) -> bool {
         bucket(self.row.salt, client) <= self.row.max_bucket
     }
 
     /// Returns the keys of the objects that it puts or deletes.
-    pub fn keys(&self) -> impl Iterator<Item = &ObjectKey> {
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &ObjectKey> {
         let puts = self.row.write.puts.iter().map(|put| &put.key);
         puts.chain(self.row.write.deletes.iter().map(|delete| &delete.key))
     }
 }
 
 /// Returns a client's position in the rollout order: the first four bytes of SHA-256(salt, name).
-pub fn bucket(salt: u64, client: &Name) -> u32 {
+pub(crate) fn bucket(salt: u64, client: &Name) -> u32 {
     let text = format!("{salt:016x}{client}");
     let hash = digest(&SHA256, text.as_bytes());
     let first = hash.as_ref().first_chunk();

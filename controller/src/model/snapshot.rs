@@ -20,10 +20,10 @@ use super::{
     Revocation, RootPhase, SealedSecret, State, TokenPurpose, TokenRecord,
     codec::{DecodeError, check_enum, decode_strict, expect_version},
     command::check_instance_enums,
-    key_sets::KeySet,
+    policies::key_sets::KeySet,
     rollout::Rollout,
+    services::vip::Vip,
     state::ClientSession,
-    vip::Vip,
 };
 
 use rows::{
@@ -106,7 +106,7 @@ fn hash(rows: impl Iterator<Item = EncodedRow>) -> [u8; 32] {
 
 impl State {
     /// Encodes the body of a snapshot, in chunks of about 64 KiB.
-    pub fn encode(&self) -> impl Iterator<Item = Bytes> + '_ {
+    pub(crate) fn encode(&self) -> impl Iterator<Item = Bytes> + '_ {
         let mut rows = state_rows(self);
         let mut count = 0u64;
         let mut ended = false;
@@ -126,7 +126,7 @@ impl State {
     /// Decodes the body of a snapshot.
     ///
     /// Fails if it is truncated or inconsistent, or has an unknown table or version.
-    pub fn decode(mut reader: impl Read) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(mut reader: impl Read) -> Result<Self, DecodeError> {
         let mut state = Self::default();
         let mut rows = 0;
         loop {

@@ -6,12 +6,12 @@ use imbl::{OrdMap, OrdSet};
 
 use super::{
     ApplyResult, FIRST_LEVEL, IssuanceRecord, Issuer, K8sSource, Mesh, ObjectKey, SealedSecret,
-    TokenRecord, change_log::ChangeLog, issuance::IssuanceLog, vip::VipPool,
+    TokenRecord, change_log::ChangeLog, security::issuance::IssuanceLog, services::vip::VipPool,
 };
 
 /// The state after one log entry. Cheap to clone.
 #[derive(Clone, Debug, PartialEq)]
-pub struct State {
+pub(crate) struct State {
     pub(super) log_index: u64,
     pub(super) time_millis: u64,
     pub(super) cluster_id: Arc<str>,
@@ -39,7 +39,7 @@ pub struct State {
 
 /// A controller of the cluster, as self-reported.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct Member {
+pub(crate) struct Member {
     /// The Raft node id. Never reused.
     #[prost(uint64, tag = "1")]
     pub id: u64,
@@ -107,62 +107,62 @@ impl Default for State {
 
 impl State {
     /// Returns the recent changes to the mesh.
-    pub const fn changes(&self) -> &ChangeLog {
+    pub(crate) const fn changes(&self) -> &ChangeLog {
         &self.changes
     }
 
     /// Returns the index of the last applied log entry.
-    pub const fn log_index(&self) -> u64 {
+    pub(crate) const fn log_index(&self) -> u64 {
         self.log_index
     }
 
     /// Returns the highest timestamp of any entry, in Unix milliseconds.
-    pub const fn time_millis(&self) -> u64 {
+    pub(crate) const fn time_millis(&self) -> u64 {
         self.time_millis
     }
 
     /// Returns that time in Unix seconds.
-    pub fn time_seconds(&self) -> i64 {
+    pub(crate) fn time_seconds(&self) -> i64 {
         i64::try_from(self.time_millis / 1000).unwrap_or(i64::MAX)
     }
 
     /// Returns the cluster id, which is empty until the cluster is initialized.
-    pub fn cluster_id(&self) -> &str {
+    pub(crate) fn cluster_id(&self) -> &str {
         &self.cluster_id
     }
 
     /// Returns the mesh configuration.
-    pub const fn mesh(&self) -> &Mesh {
+    pub(crate) const fn mesh(&self) -> &Mesh {
         &self.mesh
     }
 
     /// Returns the join tokens by id.
-    pub const fn tokens(&self) -> &OrdMap<String, Arc<TokenRecord>> {
+    pub(crate) const fn tokens(&self) -> &OrdMap<String, Arc<TokenRecord>> {
         &self.tokens
     }
 
     /// Returns a counter of the changes to the roots and sealed secrets, starting at 0.
-    pub const fn trust_revision(&self) -> u64 {
+    pub(crate) const fn trust_revision(&self) -> u64 {
         self.trust_revision
     }
 
     /// Returns the sealed secrets by name.
-    pub const fn sealed(&self) -> &OrdMap<String, Arc<SealedSecret>> {
+    pub(crate) const fn sealed(&self) -> &OrdMap<String, Arc<SealedSecret>> {
         &self.sealed
     }
 
     /// Returns the issuing certificates by serial number.
-    pub const fn issuers(&self) -> &OrdMap<String, Arc<Issuer>> {
+    pub(crate) const fn issuers(&self) -> &OrdMap<String, Arc<Issuer>> {
         &self.issuers
     }
 
     /// Returns the issuance log.
-    pub const fn issuance(&self) -> &IssuanceLog {
+    pub(crate) const fn issuance(&self) -> &IssuanceLog {
         &self.issuance
     }
 
     /// Returns the certificates that are neither expired nor revoked at `now`, in Unix seconds.
-    pub fn valid_certificates(&self, now: i64) -> impl Iterator<Item = &IssuanceRecord> {
+    pub(crate) fn valid_certificates(&self, now: i64) -> impl Iterator<Item = &IssuanceRecord> {
         let records = self.issuance.records_from(0).map(|record| &**record);
         records.filter(move |record| {
             let revoked = self.mesh.revocation(&record.leaf_sha256, &record.spiffe_id);
@@ -171,28 +171,29 @@ impl State {
     }
 
     /// Returns the members by node id.
-    pub const fn members(&self) -> &OrdMap<u64, Arc<Member>> {
+    pub(crate) const fn members(&self) -> &OrdMap<u64, Arc<Member>> {
         &self.members
     }
 
     /// Returns each controller's advertised xDS address.
-    pub fn xds_addresses(&self) -> Vec<String> {
+    pub(crate) fn xds_addresses(&self) -> Vec<String> {
         let members = self.members.values();
         members.map(|member| member.xds_address.clone()).collect()
     }
 
     /// Returns the latest term in which Kubernetes was synced, or 0.
-    pub const fn observed_term(&self) -> u64 {
+    #[cfg(test)]
+    pub(crate) const fn observed_term(&self) -> u64 {
         self.observed_term
     }
 
     /// Returns the Kubernetes source of each synced object.
-    pub const fn observed(&self) -> &OrdMap<ObjectKey, K8sSource> {
+    pub(crate) const fn observed(&self) -> &OrdMap<ObjectKey, K8sSource> {
         &self.observed
     }
 
     /// Returns the cached result of an applied write, so that a retry need not be proposed.
-    pub fn cached_result(&self, client: &str, sequence: u64) -> Option<&ApplyResult> {
+    pub(crate) fn cached_result(&self, client: &str, sequence: u64) -> Option<&ApplyResult> {
         let session = self.clients.get(client)?;
         (session.sequence == sequence).then_some(&session.applied)
     }
@@ -204,7 +205,7 @@ impl State {
     /// because the old cluster's may have been wrong. The new log must continue from this state's
     /// log index, or an object could change twice at one index.
     #[must_use]
-    pub fn restored(&self, cluster_id: &str, incarnation: u64) -> Self {
+    pub(crate) fn restored(&self, cluster_id: &str, incarnation: u64) -> Self {
         let mut state = self.clone();
         state.cluster_id = cluster_id.into();
         state.mesh.incarnation = incarnation.max(self.mesh.incarnation + 1);
@@ -222,13 +223,13 @@ impl State {
 
     /// Returns the SHA-256 of the mesh's canonical encoding. Equal on all controllers at the same
     /// mesh index.
-    pub fn mesh_hash(&self) -> [u8; 32] {
+    pub(crate) fn mesh_hash(&self) -> [u8; 32] {
         super::snapshot::mesh_hash(&self.mesh)
     }
 
     /// Returns the SHA-256 of the whole state. Equal on all controllers after the same entry.
     /// Excludes cached responses, because two versions may word a rejection differently.
-    pub fn digest(&self) -> [u8; 32] {
+    pub(crate) fn digest(&self) -> [u8; 32] {
         super::snapshot::digest(self)
     }
 }

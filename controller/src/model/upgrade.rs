@@ -5,15 +5,15 @@ use xds_api::node::{HOLD_LABEL, LEVEL};
 
 use super::command::{SetLevel, StageObjects};
 use super::kinds::feature_levels;
-use super::kinds::metadata::Metadata;
+use super::kinds::fields::metadata::Metadata;
 use super::{Command, Kind, State};
 
 /// The warning for an object that finalizes the upgrade.
-pub const FINALIZATION_WARNING: &str = "needs a higher feature level, so writing it finalizes the upgrade; the controllers then cannot be rolled back";
+pub(crate) const FINALIZATION_WARNING: &str = "needs a higher feature level, so writing it finalizes the upgrade; the controllers then cannot be rolled back";
 
 /// The reason why an upgrade cannot be finalized.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum UpgradeBlocker {
+pub(crate) enum UpgradeBlocker {
     #[error("the controllers have not reported their versions yet; try again in a few seconds")]
     UnknownVersions,
     /// The names of the controllers.
@@ -32,25 +32,25 @@ fn holds_level(metadata: &Metadata) -> bool {
 
 impl State {
     /// Returns whether the mesh is at the feature level of this version.
-    pub const fn is_finalized(&self) -> bool {
+    pub(crate) const fn is_finalized(&self) -> bool {
         self.mesh.level >= LEVEL
     }
 
     /// Returns the names of the controllers that do not support the feature level of this version.
-    pub fn older_controllers(&self) -> Vec<String> {
+    pub(crate) fn older_controllers(&self) -> Vec<String> {
         let older = self.members.values().filter(|it| it.max_level < LEVEL);
         older.map(|member| member.name.clone()).collect()
     }
 
     /// Returns whether the operator holds the feature level.
-    pub fn is_level_held(&self) -> bool {
+    pub(crate) fn is_level_held(&self) -> bool {
         let settings = self.mesh.settings();
         settings.is_some_and(|entry| holds_level(&entry.object.metadata))
     }
 
     /// Returns the path and message of each warning about the hold, for an object that is about to
     /// be written.
-    pub fn hold_warnings(&self, kind: Kind, metadata: &Metadata) -> Vec<(String, String)> {
+    pub(crate) fn hold_warnings(&self, kind: Kind, metadata: &Metadata) -> Vec<(String, String)> {
         if kind != Kind::MeshSettings || holds_level(metadata) {
             return Vec::new();
         }
@@ -74,7 +74,7 @@ impl State {
     }
 
     /// Returns the reason why the feature level may not rise, if there is one.
-    pub fn upgrade_blocker(&self) -> Option<UpgradeBlocker> {
+    pub(crate) fn upgrade_blocker(&self) -> Option<UpgradeBlocker> {
         let older = self.older_controllers();
         if self.members.is_empty() {
             Some(UpgradeBlocker::UnknownVersions)
@@ -86,18 +86,18 @@ impl State {
     }
 
     /// Returns whether there is an upgrade that may be finalized.
-    pub fn can_finalize(&self) -> bool {
+    pub(crate) fn can_finalize(&self) -> bool {
         !self.is_finalized() && self.upgrade_blocker().is_none()
     }
 
     /// Returns whether storing an object finalizes the upgrade, because it needs a higher level.
-    pub fn is_finalized_by_object(&self, kind: Kind, json: &str) -> bool {
+    pub(crate) fn is_finalized_by_object(&self, kind: Kind, json: &str) -> bool {
         self.can_finalize()
             && feature_levels::unsupported_field(kind, json, self.mesh.level).is_some()
     }
 
     /// Returns whether proposing a command finalizes the upgrade.
-    pub fn is_finalized_by(&self, command: &Command) -> bool {
+    pub(crate) fn is_finalized_by(&self, command: &Command) -> bool {
         let (Command::WriteObjects(write) | Command::StageObjects(StageObjects { write, .. })) =
             command
         else {
@@ -108,7 +108,7 @@ impl State {
     }
 
     /// Returns the state that finalizing the upgrade would produce.
-    pub fn finalized(&self) -> Self {
+    pub(crate) fn finalized(&self) -> Self {
         let command = Command::SetLevel(SetLevel { level: LEVEL });
         self.dry_run("", command).0
     }

@@ -1,7 +1,8 @@
 //! The running Raft node: the openraft engine, its stores, its timers and its published status.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use openraft::ServerState;
@@ -36,7 +37,7 @@ pub(super) struct Stores {
 
 /// This controller's view of the current leader.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Leadership {
+pub(crate) struct Leadership {
     /// The leader's node ID.
     pub leader: Option<NodeId>,
     /// Whether this controller is the leader.
@@ -170,8 +171,7 @@ impl RaftNode {
     }
 
     fn leader_contact(&self) -> MutexGuard<'_, Instant> {
-        let contact = self.leader_contact.lock();
-        contact.expect("lock is only held to copy")
+        self.leader_contact.lock()
     }
 
     pub(super) fn record_leader_contact(&self) {

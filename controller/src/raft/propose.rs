@@ -82,7 +82,7 @@ pub(super) struct QueuedProposal {
 impl Raft {
     /// Commits a proposal through the leader. A proposal with a `client` is retried until it gets a
     /// result or times out, and is applied at most once.
-    pub async fn propose(&self, proposal: Proposal) -> Result<ApplyResult, ConsensusError> {
+    pub(crate) async fn propose(&self, proposal: Proposal) -> Result<ApplyResult, ConsensusError> {
         let core = self.require_core()?;
         match self.admit(&proposal).await? {
             Some(rejected) => Ok(rejected),

@@ -24,7 +24,7 @@ const STALLED: &str = "Raft is stalled on this controller; check its disk, and u
 
 /// The consistency level of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Consistency {
+pub(crate) enum Consistency {
     /// Reflects all acknowledged writes, relying on the leader lease. Clocks must run at about the
     /// same rate, and a leader whose process was paused may serve one stale read.
     Default,
@@ -36,7 +36,7 @@ pub enum Consistency {
 
 /// The result of a read.
 #[derive(Debug, Clone)]
-pub struct StateRead {
+pub(crate) struct StateRead {
     pub state: Arc<State>,
     /// The time since the last contact with a leader. Zero for a confirmed read.
     pub age: Duration,
@@ -44,7 +44,7 @@ pub struct StateRead {
 
 impl StateRead {
     /// Describes the read for the admin API. `controller` is this controller's name.
-    pub fn to_proto(&self, controller: &str) -> proto::ReadState {
+    pub(crate) fn to_proto(&self, controller: &str) -> proto::ReadState {
         proto::ReadState {
             index: self.state.mesh().index(),
             incarnation: self.state.mesh().incarnation(),
@@ -56,7 +56,7 @@ impl StateRead {
 
 impl Raft {
     /// Reads the state at the given consistency level.
-    pub async fn read(&self, consistency: Consistency) -> Result<StateRead, ConsensusError> {
+    pub(crate) async fn read(&self, consistency: Consistency) -> Result<StateRead, ConsensusError> {
         if consistency == Consistency::Stale {
             return Ok(StateRead {
                 state: self.0.state.borrow().clone(),
@@ -91,7 +91,7 @@ impl Raft {
     ///
     /// # Errors
     /// The controller is still starting, or knows of no committed write.
-    pub fn require_data(&self) -> Result<(), ConsensusError> {
+    pub(crate) fn require_data(&self) -> Result<(), ConsensusError> {
         if self.core().is_some() && !self.0.state.borrow().cluster_id().is_empty() {
             return Ok(());
         }
@@ -155,7 +155,7 @@ impl Raft {
     }
 
     /// Returns the time since the last contact with a leader or, on the leader, with a quorum.
-    pub fn staleness(&self) -> Duration {
+    pub(crate) fn staleness(&self) -> Duration {
         let Some(core) = self.core() else {
             return Duration::ZERO;
         };

@@ -24,7 +24,8 @@ const BACKOFF: &str = "50ms 100ms 200ms ...500ms";
 pub struct OpenLog(pub Arc<OpenLogFn>);
 
 /// Opens a log with the given options.
-pub type OpenLogFn = dyn Fn(LogOptions) -> Result<Arc<dyn LogEngine>, StoreError> + Send + Sync;
+pub(crate) type OpenLogFn =
+    dyn Fn(LogOptions) -> Result<Arc<dyn LogEngine>, StoreError> + Send + Sync;
 
 impl OpenLog {
     /// Returns the factory for the segment log.
@@ -69,7 +70,7 @@ impl Default for Timing {
 
 /// The addresses that this controller advertises, as `host:port`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct AdvertisedAddresses {
+pub(crate) struct AdvertisedAddresses {
     /// The peer port.
     pub peers: String,
     /// The xDS port.
@@ -80,7 +81,7 @@ pub struct AdvertisedAddresses {
 
 /// The settings of a Raft node.
 #[derive(Debug, Clone)]
-pub struct RaftSettings {
+pub(crate) struct RaftSettings {
     /// The controller's name, unique in the cluster.
     pub name: String,
     /// The cluster ID, from the secrets.
@@ -118,7 +119,7 @@ pub struct RaftSettings {
 }
 
 impl RaftSettings {
-    pub const SEGMENT_BYTES: u64 = SEGMENT_BYTES;
+    pub(crate) const SEGMENT_BYTES: u64 = SEGMENT_BYTES;
 
     /// Returns the configured peer addresses, except this controller's.
     pub(super) fn other_peers(&self) -> impl Iterator<Item = &String> {

@@ -1,6 +1,5 @@
 //! Forwards requests for rate limit shares to the leader. They are never written to the log.
 
-use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 use tonic::Status;
@@ -13,7 +12,7 @@ const FORWARD_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Raft {
     /// Returns the leader's shares for the workload `holder`. The caller validates the request.
-    pub async fn lease_shares(
+    pub(crate) async fn lease_shares(
         &self,
         holder: String,
         request: ShareRequest,
@@ -46,7 +45,7 @@ impl Raft {
     ) -> Result<ShareResponse, Status> {
         let term = *self.0.term.borrow();
         let term = term.ok_or_else(|| Status::unavailable("this controller is not the leader"))?;
-        let mut table = self.0.shares.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.0.shares.lock();
         let now = Instant::now();
         let shares = table.grant(term, holder, request, now);
         if shares.is_none() && !request.counts_tokens {

@@ -17,7 +17,7 @@ const RENEWAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The status of the local Raft node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct RaftStatus {
+pub(crate) struct RaftStatus {
     /// The leader's name, or empty if there is none.
     pub leader: String,
     pub term: u64,
@@ -37,7 +37,7 @@ pub struct RaftStatus {
 
 /// A member's status, as seen by this controller.
 #[derive(Debug, Clone, PartialEq)]
-pub struct MemberStatus {
+pub(crate) struct MemberStatus {
     pub id: NodeId,
     /// The member's record. Holds only the peer address until the member has written it.
     pub member: Member,
@@ -53,7 +53,7 @@ pub struct MemberStatus {
 
 impl Raft {
     /// Returns the status of the local node.
-    pub fn status(&self) -> RaftStatus {
+    pub(crate) fn status(&self) -> RaftStatus {
         let Some(core) = self.core() else {
             return RaftStatus::default();
         };
@@ -82,7 +82,7 @@ impl Raft {
     }
 
     /// Returns the status of every member.
-    pub fn members(&self) -> Vec<MemberStatus> {
+    pub(crate) fn members(&self) -> Vec<MemberStatus> {
         let Some(core) = self.core() else {
             return Vec::new();
         };

@@ -11,7 +11,7 @@ use crate::model::ApplyResult;
 use crate::store::log;
 
 /// A member's ID in the cluster. Never reused.
-pub type NodeId = u64;
+pub(crate) type NodeId = u64;
 
 openraft::declare_raft_types!(
     /// The openraft type configuration.

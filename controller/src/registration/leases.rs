@@ -1,6 +1,7 @@
 //! Lease expiry. The leader checks the lease table every second and proposes removals in batches.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use parking_lot::{Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use prometheus_client::metrics::counter::Counter;
@@ -12,8 +13,8 @@ use super::table::{LeaseKey, LeaseTable};
 use crate::consensus::{Consensus, LeaseSink};
 use crate::model::command::{InstanceRemoval, RemoveInstances};
 use crate::model::{Command, Name, Proposal};
-use crate::supervise::Stage;
-use crate::telemetry::Metrics;
+use crate::util::supervise::Stage;
+use crate::util::telemetry::Metrics;
 
 /// A fraction of a lease, and still cheap with tens of thousands of instances.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -22,7 +23,7 @@ const BATCH_SIZE: usize = 256;
 
 /// This controller's lease table, in effect while it is the leader. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Leases {
+pub(crate) struct Leases {
     inner: Arc<Inner>,
 }
 
@@ -35,7 +36,7 @@ struct Inner {
 
 impl Leases {
     /// Creates an empty table and registers its metrics.
-    pub fn new(metrics: &Metrics) -> Self {
+    pub(crate) fn new(metrics: &Metrics) -> Self {
         let (retained, expired) = (Gauge::default(), Counter::default());
         metrics.register(|registry| {
             let text =
@@ -55,14 +56,13 @@ impl Leases {
     }
 
     /// Spawns the expiry task, which runs until the stage stops.
-    pub fn start(&self, stage: &Stage, consensus: Arc<dyn Consensus>, controller: &str) {
+    pub(crate) fn start(&self, stage: &Stage, consensus: Arc<dyn Consensus>, controller: &str) {
         let author = format!("controller {controller}");
         stage.spawn_until_stopped("leases", run(self.clone(), consensus, author));
     }
 
     fn table(&self) -> MutexGuard<'_, LeaseTable> {
-        let table = self.inner.table.lock();
-        table.expect("no code panics while it holds the table")
+        self.inner.table.lock()
     }
 
     /// Checks for expired leases and returns the removals to propose.

@@ -1,7 +1,8 @@
 //! Batches lease renewals and forwards them to the leader. They are never written to the Raft log.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio_util::sync::CancellationToken;
@@ -9,8 +10,8 @@ use tracing::debug;
 use xds_api::maille::v1::LeaseId;
 
 use crate::consensus::Consensus;
-use crate::rate_limit::{Rate, TokenBucket};
-use crate::supervise::Stage;
+use crate::util::rate_limit::{Rate, TokenBucket};
+use crate::util::supervise::Stage;
 
 /// How long renewals are batched: far shorter than a lease, and one RPC instead of thousands.
 const FLUSH_INTERVAL: Duration = Duration::from_millis(500);
@@ -81,13 +82,11 @@ impl RenewalBatcher {
     }
 
     fn pending(&self) -> MutexGuard<'_, HashMap<(String, String), u64>> {
-        let pending = self.pending.lock();
-        pending.expect("no code panics while it holds the renewals")
+        self.pending.lock()
     }
 
     fn shedder(&self) -> MutexGuard<'_, LoadShedder> {
-        let shedder = self.shedder.lock();
-        shedder.expect("no code panics while it holds the shedder")
+        self.shedder.lock()
     }
 
     fn drain(&self) -> Vec<LeaseId> {

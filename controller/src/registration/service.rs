@@ -22,11 +22,11 @@ use crate::model::{
     ApplyResult, Command, EnvoyListeners, Health, Instance, InstancePort, MeshMode, Name, Proposal,
     Protocol, State,
 };
-use crate::pki::CertificateInfo;
-use crate::rate_limit::RateLimiter;
-use crate::supervise::Stage;
-use crate::telemetry::Metrics;
-use crate::tls::Caller;
+use crate::security::pki::CertificateInfo;
+use crate::security::tls::Caller;
+use crate::util::rate_limit::RateLimiter;
+use crate::util::supervise::Stage;
+use crate::util::telemetry::Metrics;
 
 /// Fits an instance with 256 ports and 64 labels. Every controller stores it.
 const MAX_REQUEST_BYTES: usize = 64 * 1024;
@@ -45,7 +45,7 @@ const INSTANCE_REFILL: Duration = Duration::from_secs(60);
 
 /// Implements `maille.v1.Registration`.
 #[derive(Debug, Clone)]
-pub struct RegistrationService {
+pub(crate) struct RegistrationService {
     consensus: Arc<dyn Consensus>,
     renewals: RenewalBatcher,
     write_limiter: Arc<RateLimiter>,
@@ -56,7 +56,7 @@ pub struct RegistrationService {
 impl RegistrationService {
     /// Builds the tonic service. Each request needs a `tls::Caller` extension. `in_pod` is whether
     /// the controllers run as pods.
-    pub fn server(
+    pub(crate) fn server(
         stage: &Stage,
         consensus: Arc<dyn Consensus>,
         in_pod: bool,

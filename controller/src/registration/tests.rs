@@ -13,9 +13,9 @@ use super::*;
 use crate::consensus::alone::FakeConsensus;
 use crate::consensus::{Consensus, ConsensusError};
 use crate::model::{Command, Instance, K8sSource, Member, Name, Observe};
-use crate::pki::{CertificateInfo, Validity};
-use crate::supervise::Supervisor;
-use crate::tls::Caller;
+use crate::security::pki::{CertificateInfo, Validity};
+use crate::security::tls::Caller;
+use crate::util::supervise::Supervisor;
 
 fn request<T>(message: T, spiffe_id: Option<&str>) -> Request<T> {
     let mut request = Request::new(message);

@@ -4,11 +4,12 @@
 //! the position too, and keep it through a power cut, but they are flushed seconds later. This file
 //! keeps those seconds through the death of the process. Losing it loses no data.
 
+use parking_lot::Mutex;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::mpsc::{self, SyncSender};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -50,7 +51,7 @@ impl CommitHint {
         let write = move || {
             let Ok(file) = file else { return };
             for () in wakeups {
-                let position = *shared.lock().unwrap_or_else(PoisonError::into_inner);
+                let position = *shared.lock();
                 if let Err(error) = file.write_all_at(&encode(position), 0) {
                     tracing::debug!(%error, "cannot write the commit hint");
                 }
@@ -75,7 +76,7 @@ impl CommitHint {
 
     /// Records a position without blocking.
     pub fn set(&self, position: Position) {
-        *self.latest.lock().unwrap_or_else(PoisonError::into_inner) = position;
+        *self.latest.lock() = position;
         if let Some((wake, _)) = &self.writer {
             // If the channel is full, the pending write picks up this position.
             wake.try_send(()).ok();

@@ -3,11 +3,12 @@
 //! A node ID alone cannot distinguish a wiped disk from the voter that it replaced. The directory
 //! ID can.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use rustix::fs::FlockOperation;
 use uuid::Uuid;
@@ -117,7 +118,7 @@ impl DataDirectory {
     }
 
     fn lock_identity(&self) -> MutexGuard<'_, DirectoryIdentity> {
-        self.identity.lock().expect("lock is only held to copy")
+        self.identity.lock()
     }
 
     pub fn identity(&self) -> DirectoryIdentity {
@@ -130,8 +131,7 @@ impl DataDirectory {
 
     /// Releases the lock. Nothing may be written to the directory afterwards.
     pub fn release(&self) {
-        let lock = self.lock.lock();
-        drop(lock.expect("mutex is only held to take the file").take());
+        drop(self.lock.lock().take());
     }
 
     /// Persists the membership. Fails if the directory already has a different one.

@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::telemetry::error_chain;
+use crate::util::telemetry::error_chain;
 
 /// A storage error. `Clone`, because one failed sync is reported to every waiting writer.
 #[derive(Debug, Clone, thiserror::Error)]

@@ -13,11 +13,12 @@ mod format;
 mod reader;
 mod writer;
 
+use parking_lot::Mutex;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use super::StoreError;
 use super::file_system::{self, FileSystem};
@@ -84,10 +85,7 @@ impl SnapshotStore {
 
     /// Returns the newest verified snapshot.
     pub fn current(&self) -> Option<SnapshotFile> {
-        self.current
-            .lock()
-            .expect("lock is only held to copy")
-            .clone()
+        self.current.lock().clone()
     }
 
     /// Fails if the disk has no space for `bytes` of snapshot data.
@@ -156,7 +154,7 @@ impl SnapshotStore {
 
     fn try_publish(&self, unpublished: PendingSnapshot) -> Result<PublishOutcome, StoreError> {
         let file = unpublished.sync_and_verify(self.fs.as_ref())?;
-        let mut current = self.current.lock().expect("lock is only held to copy");
+        let mut current = self.current.lock();
         if let Some(existing) = current.as_ref()
             && existing.header().position > file.header().position
         {

@@ -7,13 +7,14 @@
 mod row;
 mod writer;
 
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::mpsc::{self, SyncSender};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -185,7 +186,7 @@ impl Tables {
     /// Replaces a small row of [`Table::Hints`] without waking the writer, which stores and syncs
     /// the latest value within seconds. Until then, reads return an earlier value.
     pub fn set_hint(&self, key: Bytes, value: Option<Bytes>) {
-        let mut hints = self.hints.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut hints = self.hints.lock();
         hints.insert((Table::Hints, key), value);
     }
 

@@ -9,7 +9,7 @@ use super::view::{Visibility, matches_party};
 use crate::model::{Mesh, Name};
 
 /// Lists the selected workloads, and the Services of the selector's namespace.
-pub fn inventory(
+pub(crate) fn inventory(
     mesh: &Mesh,
     selector: &TrafficSelector,
     visibility: &Visibility,

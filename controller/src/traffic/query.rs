@@ -3,7 +3,7 @@
 mod group;
 mod totals;
 
-pub use totals::TrafficTotals;
+pub(crate) use totals::TrafficTotals;
 
 use std::collections::HashMap;
 
@@ -25,7 +25,7 @@ const MIN_STEP_SECONDS: u32 = 10;
 const MAX_POINTS: u32 = 1_440;
 
 /// Checks a request, and applies its defaults.
-pub fn validate_request(mut request: TrafficRequest) -> Result<TrafficRequest, Status> {
+pub(crate) fn validate_request(mut request: TrafficRequest) -> Result<TrafficRequest, Status> {
     if request.window_seconds == 0 {
         request.window_seconds = DEFAULT_WINDOW_SECONDS;
     }

@@ -2,10 +2,11 @@
 //!
 //! Each history has its own lock, so a long query delays a report by microseconds.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::cmp::Reverse;
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use prometheus_client::metrics::counter::Counter;
@@ -18,10 +19,10 @@ use super::history::Flows;
 use super::slot::Millis;
 use super::workload::WorkloadTraffic;
 use crate::model::Name;
-use crate::telemetry::Metrics;
+use crate::util::telemetry::Metrics;
 
-/// Beyond this size, each recent history is limited to an equal share of it. Those below their share may
-/// still grow, so the table stays under twice the budget.
+/// Beyond this size, each recent history is limited to an equal share of it. Those below their
+/// share may still grow, so the table stays under twice the budget.
 const BUDGET_BYTES: usize = 19 << 20;
 /// Each archive is limited to an equal share of this size. If they cannot shrink that far, those of
 /// departed workloads are evicted.
@@ -116,7 +117,7 @@ impl TrafficTable {
             )));
         }
         let history = histories.entry(workload.clone()).or_default().clone();
-        lock(&history).own.recent.streams += 1;
+        history.lock().own.recent.streams += 1;
         Ok(Reporter {
             table: self.clone(),
             history,
@@ -126,13 +127,13 @@ impl TrafficTable {
     pub(super) fn for_each(&self, mut read: impl FnMut(&WorkloadTraffic)) {
         let histories: Vec<_> = self.swept().histories.values().cloned().collect();
         for history in histories {
-            read(&lock(&history));
+            read(&history.lock());
         }
     }
 
     /// Locks the table, and first evicts expired data if that is due.
     fn swept(&self) -> MutexGuard<'_, Workloads> {
-        let (mut workloads, now) = (lock(&self.workloads), millis(self.started.elapsed()));
+        let (mut workloads, now) = (self.workloads.lock(), millis(self.started.elapsed()));
         if now - workloads.last_sweep >= SWEEP_INTERVAL {
             workloads.last_sweep = now;
             self.sweep(&mut workloads, now);
@@ -144,7 +145,7 @@ impl TrafficTable {
         let (_, archive_share) = workloads.shares();
         let mut departed = Vec::new();
         for (name, history) in &workloads.histories {
-            let mut history = lock(history);
+            let mut history = history.lock();
             self.change(&mut history, |it| {
                 it.expire(now - SWEEP_DELAY, archive_share)
             });
@@ -156,7 +157,7 @@ impl TrafficTable {
         let is_full = || self.archive_bytes.load(Relaxed) > ARCHIVE_BUDGET_BYTES as i64;
         while let Some((_, name)) = departed.pop_if(|(last, _)| last.0.is_none() || is_full()) {
             if let Some(history) = workloads.histories.remove(&name) {
-                self.change(&mut lock(&history), |it| *it = WorkloadTraffic::default());
+                self.change(&mut history.lock(), |it| *it = WorkloadTraffic::default());
             }
         }
         workloads.departed = departed.len();
@@ -223,7 +224,7 @@ impl Reporter {
     ) {
         let table = &self.table;
         let ((share, archive_share), is_full) = (table.swept().shares(), table.is_full());
-        let mut history = lock(&self.history);
+        let mut history = self.history.lock();
         let now = millis(table.started.elapsed());
         table.change(&mut history, |history| {
             history.expire(now, archive_share);
@@ -247,12 +248,8 @@ impl Reporter {
 
 impl Drop for Reporter {
     fn drop(&mut self) {
-        lock(&self.history).own.recent.streams -= 1;
+        self.history.lock().own.recent.streams -= 1;
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn millis(duration: Duration) -> Millis {

@@ -30,7 +30,7 @@ const MAX_REQUEST_BYTES: usize = 4 << 10;
 const MAX_PEERS: usize = 64;
 
 /// Checks a request, and applies its defaults.
-pub fn validate_tap(mut request: TapRequest) -> Result<TapRequest, Status> {
+pub(crate) fn validate_tap(mut request: TapRequest) -> Result<TapRequest, Status> {
     if prost::Message::encoded_len(&request) > MAX_REQUEST_BYTES {
         let text = format!("the tap's filters exceed {MAX_REQUEST_BYTES} bytes; shorten them");
         return Err(Status::invalid_argument(text));
@@ -170,7 +170,11 @@ impl TapSession {
         // An older proxy ignores this part of the filter.
         let mut filter = self.request.filter.iter();
         // A workload may serve several Services, on different ports.
-        let service = self.request.target.iter().filter(|it| it.kind == SERVICE && !it.name.is_empty());
+        let service = self
+            .request
+            .target
+            .iter()
+            .filter(|it| it.kind == SERVICE && !it.name.is_empty());
         let service = service.filter(|_| direction == Direction::Inbound);
         let is_match = filter.all(|it| it.error.is_empty() || it.error == flow.error)
             && self
@@ -178,14 +182,16 @@ impl TapSession {
                 .from
                 .iter()
                 .all(|from| view.is_from(mesh, from))
-            && service.chain(&self.request.to).all(|to| view.is_to(mesh, to));
+            && service
+                .chain(&self.request.to)
+                .all(|to| view.is_to(mesh, to));
         is_match.then(|| view.to_flow())
     }
 }
 
 /// The responses of a tap on this controller. Dropping the stream stops the tap.
 #[derive(Debug)]
-pub struct TapStream {
+pub(crate) struct TapStream {
     registry: TapRegistry,
     session: Arc<TapSession>,
     receiver: mpsc::Receiver<TapResponse>,

@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use xds_api::maille::v1::party::Kind;
 use xds_api::maille::v1::{Direction, Flow, Party, TrafficSelector};
 
-use crate::model::kinds::metadata::selects;
+use crate::model::kinds::fields::metadata::selects;
 use crate::model::{Mesh, Name};
 
 static UNKNOWN: LazyLock<Party> = LazyLock::new(Party::default);
@@ -17,16 +17,16 @@ static HIDDEN: LazyLock<Party> = LazyLock::new(|| Party {
 
 /// The namespaces that a user may view. An empty list means all.
 #[derive(Debug, Clone, Default)]
-pub struct Visibility(pub Vec<String>);
+pub(crate) struct Visibility(pub Vec<String>);
 
 impl Visibility {
     /// Returns whether every namespace of `other` is visible.
-    pub fn covers(&self, other: &Self) -> bool {
+    pub(crate) fn covers(&self, other: &Self) -> bool {
         self.0.is_empty() || (!other.0.is_empty() && other.0.iter().all(|it| self.includes(it)))
     }
 
     /// Returns whether a namespace is visible.
-    pub fn includes(&self, namespace: &str) -> bool {
+    pub(crate) fn includes(&self, namespace: &str) -> bool {
         self.0.is_empty() || self.0.iter().any(|visible| visible == namespace)
     }
 
@@ -142,7 +142,10 @@ impl<'a> FlowView<'a> {
     /// Returns whether the flow's port is unknown, or a target port of the server's `service`.
     fn is_at_port_of(&self, mesh: &Mesh, service: &str) -> bool {
         let name = |name: &str| Name::new(&*self.server.namespace, name);
-        let ports = mesh.service(&name(service)).into_iter().flat_map(|it| &it.ports);
+        let ports = mesh
+            .service(&name(service))
+            .into_iter()
+            .flat_map(|it| &it.ports);
         let mut targets = ports.filter_map(|port| mesh.target_port(&name(&self.server.name), port));
         self.flow.port == 0 || targets.any(|port| u32::from(port) == self.flow.port)
     }

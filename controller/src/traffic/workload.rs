@@ -1,5 +1,6 @@
-//! All that one workload has reported: its recent history, a coarse archive of the last day, and the
-//! same for the copies of periods that other controllers received first. Pure: time is an argument.
+//! All that one workload has reported: its recent history, a coarse archive of the last day, and
+//! the same for the copies of periods that other controllers received first. Pure: time is an
+//! argument.
 
 use std::collections::VecDeque;
 

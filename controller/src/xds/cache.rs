@@ -4,9 +4,10 @@
 //! A resource is translated on first request and cached until a change may affect it. Misses are
 //! never cached, so clients cannot fill the cache with names.
 
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 
 use xds_api::mesh_version::MeshVersion;
 use xds_api::type_url::TypeUrl;
@@ -300,15 +301,11 @@ impl ResourceCache {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, Inner> {
-        self.inner
-            .read()
-            .expect("no code panics while it holds the cache")
+        self.inner.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, Inner> {
-        self.inner
-            .write()
-            .expect("no code panics while it holds the cache")
+        self.inner.write()
     }
 }
 

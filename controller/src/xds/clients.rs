@@ -1,8 +1,9 @@
 //! The registry of connected xDS streams, with each client's identity and ACK/NACK state.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
@@ -11,15 +12,15 @@ use xds_api::maille::v1::Proxy;
 
 use super::session::Session;
 use crate::capabilities::LimitedClient;
-use crate::pki;
-use crate::tls::DrainHandle;
+use crate::security::pki;
+use crate::security::tls::DrainHandle;
 
 /// A client that has not applied a change after this long is stuck, not just slow.
 const LAG_THRESHOLD: Duration = Duration::from_secs(30);
 
 /// Counts of streams that need an operator's attention.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct UnhealthyStreams {
+pub(crate) struct UnhealthyStreams {
     /// The client is taking too long to apply a change.
     pub lagging: u64,
     /// The client has rejected (NACKed) an update.
@@ -79,8 +80,7 @@ impl StreamRecord {
     }
 
     fn progress(&self) -> MutexGuard<'_, StreamProgress> {
-        let progress = self.progress.lock();
-        progress.expect("no code panics while it holds a stream's record")
+        self.progress.lock()
     }
 }
 
@@ -248,8 +248,7 @@ impl ClientRegistry {
     }
 
     fn records(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<StreamRecord>>> {
-        let records = self.records.lock();
-        records.expect("no code panics while it holds the registry")
+        self.records.lock()
     }
 }
 

@@ -1,5 +1,5 @@
-//! The `GatewayKeys` service, from which proxies fetch the private keys of their Gateway, those of the
-//! client certificates for their external services, and the headers for the trace collector. It
+//! The `GatewayKeys` service, from which proxies fetch the private keys of their Gateway, those of
+//! the client certificates for their external services, and the headers for the trace collector. It
 //! authenticates as xDS does, and decrypts a key only for the duration of a response.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,11 +18,11 @@ use super::scope::ClientIdentity;
 use super::server::auth::{authorize, client_certificate};
 use super::translate::served_gateway;
 use crate::identity::KeySealer;
-use crate::model::egress::{ExternalTarget, service_name};
 use crate::model::gateway::{Certificate, resolve};
+use crate::model::policies::egress::{ExternalTarget, service_name};
 use crate::model::{Mesh, Name, State};
-use crate::rate_limit::RateLimiter;
-use crate::telemetry::Metrics;
+use crate::util::rate_limit::RateLimiter;
+use crate::util::telemetry::Metrics;
 
 /// Fits a node and the IDs of 15,000 keys.
 const MAX_REQUEST_BYTES: usize = 1 << 20;
@@ -32,7 +32,7 @@ const REQUEST_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The implementation of `maille.v1.GatewayKeys`.
 #[derive(Debug)]
-pub struct GatewayKeyService {
+pub(crate) struct GatewayKeyService {
     states: watch::Receiver<Arc<State>>,
     sealer: KeySealer,
     requests: RateLimiter,
@@ -40,7 +40,7 @@ pub struct GatewayKeyService {
 
 impl GatewayKeyService {
     /// Builds the tonic service. Each request needs a `tls::Caller` extension.
-    pub fn server(
+    pub(crate) fn server(
         states: watch::Receiver<Arc<State>>,
         sealer: KeySealer,
         metrics: &Metrics,

@@ -13,8 +13,8 @@ use xds_api::type_url::TypeUrl;
 use super::names::{self, GatewayResource, ListenerName};
 use super::scope::Dialect;
 use super::translate::envoy_filters_in_use;
-use crate::model::egress::external_name;
-use crate::model::policy_attachment::target_key;
+use crate::model::policies::egress::external_name;
+use crate::model::policies::policy_attachment::target_key;
 use crate::model::references::upstream_service;
 use crate::model::{Instance, Kind, Mesh, MeshChange, Name, ObjectKey, Rollout, in_namespace};
 
@@ -273,34 +273,47 @@ fn diff_keys(older: &Mesh, newer: &Mesh) -> Invalidation {
             MeshChange::Incarnation | MeshChange::Level => return Invalidation::All,
             // Revocations appear in all trust bundles, in every Envoy's rules, and in endpoints.
             MeshChange::Revocations => return Invalidation::All,
-            MeshChange::Object(key) if key.kind() == Kind::MeshSettings => {
-                return Invalidation::All;
-            }
-            // These are rare, and may affect every workload.
-            MeshChange::Object(key) if affects_origination(&meshes, &key) => {
-                return Invalidation::All;
-            }
             MeshChange::Roots => {
                 keys.insert(InvalidationKey::TrustRoots);
                 if older.trust_domain() != newer.trust_domain() {
                     return Invalidation::All;
                 }
             }
-            MeshChange::Object(key) if key.kind() == Kind::Service => {
-                changed.insert(key.name);
-            }
-            MeshChange::Object(key) if key.kind().is_route() => {
-                routed.extend(meshes.iter().flat_map(|mesh| mesh.services_routed_by(&key)));
-                if meshes.iter().any(|mesh| is_guarded_by_sidecars(mesh, &key)) {
-                    add_namespace_workloads(&meshes, &key.name.namespace, &mut keys);
+            MeshChange::Object(key) => match key.kind() {
+                // These are rare, and may affect every workload.
+                Kind::MeshSettings | Kind::ExternalService | Kind::BackendTlsPolicy => {
+                    return Invalidation::All;
                 }
-            }
-            MeshChange::Object(key)
-                if matches!(key.kind(), Kind::AuthorizationPolicy | Kind::JwtPolicy) =>
-            {
-                namespaces.insert(key.name.namespace);
-            }
-            MeshChange::Object(key) => add_object(&meshes, &key, &mut keys),
+                Kind::Secret | Kind::ConfigMap
+                    if meshes.iter().any(|it| is_for_origination(it, &key)) =>
+                {
+                    return Invalidation::All;
+                }
+                Kind::Service => drop(changed.insert(key.name)),
+                Kind::HttpRoute | Kind::GrpcRoute | Kind::TlsRoute | Kind::TcpRoute => {
+                    routed.extend(meshes.iter().flat_map(|mesh| mesh.services_routed_by(&key)));
+                    if meshes.iter().any(|mesh| is_guarded_by_sidecars(mesh, &key)) {
+                        namespaces.insert(key.name.namespace);
+                    }
+                }
+                Kind::Workload => add_workload(&meshes, &key.name, &mut keys),
+                Kind::AuthorizationPolicy | Kind::JwtPolicy => {
+                    namespaces.insert(key.name.namespace);
+                }
+                Kind::TrafficPolicy => add_traffic_policy(&meshes, &key.name, &mut keys),
+                Kind::FaultPolicy => add_client_policy(&meshes, &key, &mut keys),
+                // `rate_limits::add_workloads` compares these, because they depend on replicas too.
+                Kind::RateLimitPolicy => {}
+                // Only gateways use these.
+                Kind::Gateway
+                | Kind::ListenerSet
+                | Kind::GatewayClass
+                | Kind::GatewayParameters
+                | Kind::ReferenceGrant
+                | Kind::Secret
+                | Kind::ConfigMap
+                | Kind::Namespace => {}
+            },
             MeshChange::Instance(name) => add_workload(&meshes, &name, &mut keys),
             MeshChange::Vip(service) => add_service_addresses(&meshes, &service, &mut keys),
         }
@@ -321,22 +334,17 @@ fn diff_keys(older: &Mesh, newer: &Mesh) -> Invalidation {
     Invalidation::Keys(keys)
 }
 
-/// Returns whether an object is an external service, or has credentials for one.
-fn affects_origination(meshes: &[&Mesh; 2], key: &ObjectKey) -> bool {
-    match key.kind() {
-        Kind::ExternalService | Kind::BackendTlsPolicy => true,
-        Kind::ConfigMap => meshes.iter().any(|mesh| {
-            in_namespace(mesh.backend_tls_policies(), &key.name.namespace)
-                .flat_map(|(_, entry)| &entry.object.spec.validation.ca_certificate_refs)
-                .any(|reference| reference.name == key.name.name)
-        }),
-        Kind::Secret => meshes.iter().any(|mesh| {
-            mesh.trace_headers_secret().as_ref() == Some(&key.name)
-                || in_namespace(mesh.backend_tls_policies(), &key.name.namespace)
-                    .any(|(_, entry)| entry.object.client_secret().as_ref() == Some(&key.name))
-        }),
-        _ => false,
+/// Returns whether a Secret or a ConfigMap has credentials for an external service.
+fn is_for_origination(mesh: &Mesh, key: &ObjectKey) -> bool {
+    let name = &key.name;
+    let mut policies =
+        in_namespace(mesh.backend_tls_policies(), &name.namespace).map(|(_, it)| &it.object);
+    if key.kind() == Kind::ConfigMap {
+        let mut references = policies.flat_map(|it| &it.spec.validation.ca_certificate_refs);
+        return references.any(|reference| reference.name == name.name);
     }
+    mesh.trace_headers_secret().as_ref() == Some(name)
+        || policies.any(|it| it.client_secret().as_ref() == Some(name))
 }
 
 /// Returns whether the sidecars of a route's backends have deny rules for its requests.
@@ -351,38 +359,30 @@ fn is_guarded_by_sidecars(mesh: &Mesh, route: &ObjectKey) -> bool {
         && targets.any(|(name, target)| target_key(name, target) == *route)
 }
 
-fn add_object(meshes: &[&Mesh; 2], key: &ObjectKey, keys: &mut Keys) {
-    let name = &key.name;
-    match key.kind() {
-        Kind::TrafficPolicy => {
-            let policies = meshes
-                .iter()
-                .filter_map(|mesh| mesh.traffic_policies().get(name));
-            for policy in policies {
-                let target = &policy.object.spec.target_ref;
-                let target = target.kind.service(&name.namespace, &target.name);
-                keys.extend([
-                    InvalidationKey::Service(target.clone()),
-                    InvalidationKey::Routes(target.clone()),
-                    // Locality priorities depend on the load-balancing policy.
-                    InvalidationKey::Endpoints(target.clone()),
-                ]);
-                add_headless_pods(meshes, &target, keys);
-            }
-        }
-        Kind::FaultPolicy => {
-            let targeted = meshes
-                .iter()
-                .flat_map(|mesh| mesh.services_targeted_by(key));
-            let services: BTreeSet<Name> = targeted.collect();
-            // The listeners of Envoy and gRPC have a fault filter only where a policy needs it.
-            add_listeners(meshes, &services, keys);
-            keys.extend(services.into_iter().map(InvalidationKey::Routes));
-        }
-        Kind::Workload => add_workload(meshes, name, keys),
-        // `diff_keys` handles the other kinds.
-        _ => {}
+fn add_traffic_policy(meshes: &[&Mesh; 2], name: &Name, keys: &mut Keys) {
+    for policy in meshes
+        .iter()
+        .filter_map(|it| it.traffic_policies().get(name))
+    {
+        let target = &policy.object.spec.target_ref;
+        let target = target.kind.service(&name.namespace, &target.name);
+        keys.extend([
+            InvalidationKey::Service(target.clone()),
+            InvalidationKey::Routes(target.clone()),
+            // Locality priorities depend on the load-balancing policy.
+            InvalidationKey::Endpoints(target.clone()),
+        ]);
+        add_headless_pods(meshes, &target, keys);
     }
+}
+
+/// Adds the routes and listeners of the Services that an attached policy targets.
+fn add_client_policy(meshes: &[&Mesh; 2], key: &ObjectKey, keys: &mut Keys) {
+    let targeted = meshes.iter().flat_map(|it| it.services_targeted_by(key));
+    let services: BTreeSet<Name> = targeted.collect();
+    // The listeners of Envoy and gRPC have a policy's filter only where they need it.
+    add_listeners(meshes, &services, keys);
+    keys.extend(services.into_iter().map(InvalidationKey::Routes));
 }
 
 /// Adds keys for `changed` services: their own resources, the routes that target them, and their

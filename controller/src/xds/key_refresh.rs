@@ -19,13 +19,13 @@ const MAX_REQUEST_BYTES: usize = 32 * 1024;
 
 /// The implementation of `maille.v1.KeyRefresh`.
 #[derive(Debug)]
-pub struct KeyRefreshService {
+pub(crate) struct KeyRefreshService {
     refresher: Arc<KeyRefresher>,
 }
 
 impl KeyRefreshService {
     /// Builds the tonic service. Each request needs a `tls::Caller` extension.
-    pub fn server(refresher: Arc<KeyRefresher>) -> KeyRefreshServer<Self> {
+    pub(crate) fn server(refresher: Arc<KeyRefresher>) -> KeyRefreshServer<Self> {
         KeyRefreshServer::new(Self { refresher }).max_decoding_message_size(MAX_REQUEST_BYTES)
     }
 }

@@ -14,7 +14,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-pub use service::LoadReportService;
+pub(crate) use service::LoadReportService;
 
 use std::time::Duration;
 

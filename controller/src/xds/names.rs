@@ -9,9 +9,9 @@ use std::sync::Arc;
 use xds_api::type_url::TypeUrl;
 
 use crate::model::Name;
-use crate::model::egress::service_name;
 use crate::model::kinds::external_service::EXTERNAL_SUFFIX;
 use crate::model::kinds::route::BackendRef;
+use crate::model::policies::egress::service_name;
 
 pub(crate) use gateway::GatewayResource;
 

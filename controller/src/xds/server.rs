@@ -22,9 +22,10 @@ mod csds;
 #[cfg(test)]
 mod tests;
 
+use parking_lot::{Mutex, MutexGuard};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
@@ -37,21 +38,21 @@ use xds_api::envoy::service::status::v3::ClientConfig;
 use xds_api::maille::v1::{Preview, Proxy};
 use xds_api::mesh_version::MeshVersion;
 
-pub use self::csds::NodeFilter;
+pub(crate) use self::csds::NodeFilter;
 use self::metrics::XdsMetrics;
 use self::partition::PartitionState;
 use self::query::QueryBroadcaster;
 use self::read_barrier::ReadBarrier;
-pub use self::service::DiscoveryService;
+pub(crate) use self::service::DiscoveryService;
 use self::stream::{STUCK_TIMEOUT, stuck_status};
 use super::cache::{MeshSnapshot, ResourceCache};
 use super::clients::{ClientRegistry, UnhealthyStreams};
 use super::hashes;
 use crate::consensus::Consensus;
 use crate::model::{Command, State};
-use crate::quota::Quota;
-use crate::supervise::Stage;
-use crate::telemetry::Metrics;
+use crate::util::quota::Quota;
+use crate::util::supervise::Stage;
+use crate::util::telemetry::Metrics;
 
 /// The minimum interval between published snapshots. The first change goes out at once, and a burst
 /// is batched.
@@ -62,13 +63,13 @@ const TICK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The controller's xDS server. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct XdsServer {
+pub(crate) struct XdsServer {
     shared: Arc<XdsShared>,
 }
 
 /// The hashes of all resources at a mesh index.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ResourceHashes {
+pub(crate) enum ResourceHashes {
     /// The hashes, by dialect and type.
     Ready(BTreeMap<String, String>),
     /// The server has not reached the index yet.
@@ -100,7 +101,7 @@ struct XdsShared {
 
 impl XdsServer {
     /// Starts following the committed state. `controller` is this controller's name.
-    pub fn start(
+    pub(crate) fn start(
         stage: &Stage,
         consensus: Arc<dyn Consensus>,
         controller: &str,
@@ -134,8 +135,8 @@ impl XdsServer {
     }
 
     /// Returns a port's service, which passes non-xDS requests to `fallback`. Each request needs
-    /// [`crate::tls::Caller`] and [`crate::tls::DrainHandle`] extensions.
-    pub fn service(&self, fallback: Routes) -> DiscoveryService {
+    /// [`crate::security::tls::Caller`] and [`crate::security::tls::DrainHandle`] extensions.
+    pub(crate) fn service(&self, fallback: Routes) -> DiscoveryService {
         DiscoveryService {
             shared: self.shared.clone(),
             fallback: fallback.prepare(),
@@ -143,24 +144,24 @@ impl XdsServer {
     }
 
     /// Returns the clients connected to this controller.
-    pub fn proxies(&self) -> Vec<Proxy> {
+    pub(crate) fn proxies(&self) -> Vec<Proxy> {
         self.shared.clients.proxies()
     }
 
     /// Returns the clients of this controller that cannot enforce every policy.
-    pub fn limited_proxies(&self) -> Vec<Proxy> {
+    pub(crate) fn limited_proxies(&self) -> Vec<Proxy> {
         self.shared.clients.limited_proxies()
     }
 
     /// Dry-runs `command` on the served state, once that has reached `index`, and returns the
     /// updates that this controller's clients would receive.
-    pub async fn preview(&self, command: Command, index: u64) -> Result<Preview, Status> {
+    pub(crate) async fn preview(&self, command: Command, index: u64) -> Result<Preview, Status> {
         preview::preview(&self.shared, command, index).await
     }
 
     /// Returns the CSDS status of the clients whose node (`<namespace>/<workload>`) matches
     /// `filter`, and the number of streams that did not respond. `contents` includes the resources.
-    pub async fn client_status(
+    pub(crate) async fn client_status(
         &self,
         filter: NodeFilter,
         contents: bool,
@@ -169,24 +170,24 @@ impl XdsServer {
     }
 
     /// Returns the number of open streams.
-    pub fn streams(&self) -> usize {
+    pub(crate) fn streams(&self) -> usize {
         self.shared.clients.len()
     }
 
     /// Counts the streams that need attention, by reason.
-    pub fn unhealthy(&self) -> UnhealthyStreams {
+    pub(crate) fn unhealthy(&self) -> UnhealthyStreams {
         self.shared.clients.unhealthy()
     }
 
     /// Moves `count` streams to other controllers, oldest first.
-    pub fn shed(&self, count: usize) {
+    pub(crate) fn shed(&self, count: usize) {
         let count_shed = self.shared.clients.shed(count);
         self.shared.metrics.moved.inc_by(count_shed as u64);
     }
 
     /// Sheds up to `max_count` streams during a partition, for as long as clients seem to find a
     /// better controller. Call it once a second. Returns the number shed.
-    pub fn shed_partitioned(&self, max_count: usize) -> usize {
+    pub(crate) fn shed_partitioned(&self, max_count: usize) -> usize {
         let mut partition = self.shared.partition();
         let count = partition
             .get_or_insert_default()
@@ -197,16 +198,15 @@ impl XdsServer {
     }
 
     /// Records that this controller is not partitioned.
-    pub fn end_partition(&self) {
+    pub(crate) fn end_partition(&self) {
         *self.shared.partition() = None;
     }
 
     /// Returns hex SHA-256 hashes of all resource names and versions at a mesh index, by dialect
     /// and type (`CDS`, `envoy CDS`, …). This translates all uncached resources, once per index and
     /// under a lock, so call it on a blocking thread.
-    pub fn resource_hashes(&self, index: u64) -> ResourceHashes {
-        let cached = self.shared.hashes.lock();
-        let mut cached = cached.unwrap_or_else(PoisonError::into_inner);
+    pub(crate) fn resource_hashes(&self, index: u64) -> ResourceHashes {
+        let mut cached = self.shared.hashes.lock();
         let published = self.shared.cache.published();
         match published.version.index.cmp(&index) {
             Ordering::Less => return ResourceHashes::Behind,
@@ -228,9 +228,7 @@ impl XdsServer {
 
 impl XdsShared {
     fn partition(&self) -> MutexGuard<'_, Option<PartitionState>> {
-        self.partition
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.partition.lock()
     }
 }
 

@@ -13,8 +13,8 @@ use super::server::auth::{authorize, client_certificate};
 use super::translate::served_gateway;
 use crate::model::{Kind, Mesh, Name, ObjectKey, Rollout};
 use crate::raft::Raft;
-use crate::rate_limit::RateLimiter;
-use crate::telemetry::Metrics;
+use crate::util::rate_limit::RateLimiter;
+use crate::util::telemetry::Metrics;
 
 /// Fits a node and the demands of one policy.
 const MAX_REQUEST_BYTES: usize = 16 << 10;
@@ -25,14 +25,14 @@ const REQUEST_INTERVAL: Duration = Duration::from_millis(15);
 
 /// The implementation of `maille.v1.RateLimitShares`.
 #[derive(Debug)]
-pub struct ShareService {
+pub(crate) struct ShareService {
     raft: Raft,
     requests: RateLimiter,
 }
 
 impl ShareService {
     /// Builds the tonic service. Each request needs a `tls::Caller` extension.
-    pub fn server(raft: Raft, metrics: &Metrics) -> RateLimitSharesServer<Self> {
+    pub(crate) fn server(raft: Raft, metrics: &Metrics) -> RateLimitSharesServer<Self> {
         let requests = RateLimiter::new("shares", REQUEST_BURST);
         requests.register_metrics(metrics);
         RateLimitSharesServer::new(Self { raft, requests })

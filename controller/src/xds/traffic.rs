@@ -15,11 +15,11 @@ use xds_api::maille::v1::{ReportingConfig, TrafficReport};
 
 use super::server::auth::{authorize, client_certificate};
 use super::server::open::{first_request, time_until};
-use crate::quota::Quota;
-use crate::supervise::Stage;
-use crate::telemetry::Metrics;
-use crate::tls::DrainHandle;
+use crate::security::tls::DrainHandle;
 use crate::traffic::Traffic;
+use crate::util::quota::Quota;
+use crate::util::supervise::Stage;
+use crate::util::telemetry::Metrics;
 use stream::TrafficStream;
 
 /// Fits a proxy's full table of flows, and the reports of all its taps.
@@ -31,7 +31,7 @@ const RESPONSE_BUFFER: usize = 2;
 
 /// The implementation of `maille.v1.TrafficReporting`.
 #[derive(Debug)]
-pub struct TrafficReportService {
+pub(crate) struct TrafficReportService {
     stage: Stage,
     traffic: Traffic,
     streams: Arc<Quota>,
@@ -39,7 +39,7 @@ pub struct TrafficReportService {
 
 impl TrafficReportService {
     /// Builds the tonic service. Each request needs `tls::Caller` and [`DrainHandle`] extensions.
-    pub fn server(
+    pub(crate) fn server(
         stage: &Stage,
         traffic: Traffic,
         metrics: &Metrics,

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use maille_controller::peer_ca::SERVER_NAME;
-use maille_controller::tls::{self, Connector};
+use maille_controller::SERVER_NAME;
+use maille_controller::{ALPN_H2, Connector, VERSIONS, provider};
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -35,11 +35,11 @@ pub fn connector(directory: &Path) -> anyhow::Result<Connector> {
         roots.add(root)?;
     }
     let key = PrivateKeyDer::from_pem_slice(&read("client.key")?)?;
-    let mut config = ClientConfig::builder_with_provider(tls::provider())
-        .with_protocol_versions(tls::VERSIONS)?
+    let mut config = ClientConfig::builder_with_provider(provider())
+        .with_protocol_versions(VERSIONS)?
         .with_root_certificates(roots)
         .with_client_auth_cert(certificates(&read("client.crt")?)?, key)?;
-    config.alpn_protocols = vec![tls::ALPN_H2.to_vec()];
+    config.alpn_protocols = vec![ALPN_H2.to_vec()];
     Ok(Connector::new(
         Arc::new(config),
         ServerName::try_from(SERVER_NAME)?,

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use maille_controller::app::{self, RaftOptions};
-use maille_controller::raft::{OpenLog, Timing};
 use maille_controller::store::file_system::{Disk, FileSystem};
 use maille_controller::store::log::{LogEngine, LogOptions, SegmentLog};
+use maille_controller::{OpenLog, Timing};
 use rustix::process::{Signal, set_parent_process_death_signal};
 
 use crate::early_log::EarlyLog;

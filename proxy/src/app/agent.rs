@@ -2,14 +2,15 @@
 
 use super::common::Components;
 use super::shutdown::Signals;
-use crate::agent::{self, AgentSocket, CertificateFiles, LoopbackListener, Relay};
 use crate::config::{AgentKind, Config, ProxyConfig};
-use crate::drain::Drain;
-use crate::handover::Handover;
-use crate::net::FdStore;
-use crate::registration::RegistrationState;
-use crate::supervise::Readiness;
-use crate::telemetry::LogLevel;
+use crate::control_plane::registration::RegistrationState;
+use crate::servers::agent;
+use crate::servers::agent::{AgentSocket, CertificateFiles, LoopbackListener, Relay};
+use crate::telemetry::logging::LogLevel;
+use crate::util::drain::Drain;
+use crate::util::handover::Handover;
+use crate::util::net::FdStore;
+use crate::util::supervise::Readiness;
 use anyhow::Context;
 use std::net::SocketAddr;
 use tokio::sync::watch;

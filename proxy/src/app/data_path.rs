@@ -3,32 +3,35 @@
 use super::common::{Components, dns_upstreams};
 use super::gateway::GatewayWorkers;
 use super::workload::RunningWorkload;
-use crate::access_log::AccessLog;
 use crate::config::{BindAddress, Config, Egress};
-use crate::dns_client::HostResolver;
-use crate::drain::Drain;
-use crate::handover::{Handover, PortScope};
-use crate::http::SharedSlots;
-use crate::identity::{Credentials, Identity};
-use crate::inbound::{self, Inbound, InboundDemux};
-use crate::jwt::KeyRefreshQueue;
-use crate::limiter::RateLimiter;
-use crate::metrics::Metrics;
-use crate::net::FdStore;
-use crate::outbound::{self, Outbound, OutboundDemux, SourceResolver, UidMap};
-use crate::rate_limit::LogThrottle;
-use crate::shared::{ProcessContext, WorkerContext};
-use crate::snapshot::{DestinationResolver, Locality};
-use crate::supervise::{ReadinessGuard, Tasks};
-use crate::tls::{ClientKeys, DenyList, TlsContext, TlsError};
-use crate::trace::SpanQueue;
-use crate::trace_export::SpanExporter;
-use crate::traffic::TrafficMonitor;
+use crate::control_plane::identity::{Credentials, Identity};
+use crate::data_path::inbound;
+use crate::data_path::inbound::{Inbound, InboundDemux};
+use crate::data_path::outbound;
+use crate::data_path::outbound::{Outbound, OutboundDemux, SourceResolver, UidMap};
+use crate::data_path::rate_limit::RateLimiter;
+use crate::data_path::shared::{ProcessContext, WorkerContext};
+use crate::data_path::span_export::SpanExporter;
+use crate::model::jwt::KeyRefreshQueue;
+use crate::model::snapshot::{DestinationResolver, Locality};
+use crate::protocol::http::SharedSlots;
+use crate::protocol::tls::{ClientKeys, DenyList, TlsContext, TlsError};
+use crate::telemetry::access_log::AccessLog;
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::trace::SpanQueue;
+use crate::telemetry::traffic::TrafficMonitor;
+use crate::util::dns_client::HostResolver;
+use crate::util::drain::Drain;
+use crate::util::handover::{Handover, PortScope};
+use crate::util::log_throttle::LogThrottle;
+use crate::util::net::FdStore;
+use crate::util::supervise::{ReadinessGuard, Tasks};
 use anyhow::Context;
+use parking_lot::Mutex;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot, watch};
 use tracing::{info, warn};
@@ -221,8 +224,7 @@ impl DataPath {
             ServedWorkloads::Multiple(_, workloads) => workloads.as_slice(),
         };
         for workload in workloads {
-            let receiver = workload.span_receiver.lock();
-            let Some(receiver) = receiver.unwrap_or_else(PoisonError::into_inner).take() else {
+            let Some(receiver) = workload.span_receiver.lock().take() else {
                 continue;
             };
             let shared = self.worker_context(workload, drain);
@@ -480,7 +482,7 @@ fn bind(
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::net;
+    use crate::util::net;
     use std::time::Duration;
     use tokio::net::TcpStream;
 

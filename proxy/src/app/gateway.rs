@@ -3,12 +3,12 @@
 use super::common::dns_upstreams;
 use super::workload::RunningWorkload;
 use crate::config::GatewayConfig;
-use crate::dns_client::HostResolver;
-use crate::gateway::{GatewayServer, GatewaySettings};
-use crate::jwt::KeyRefreshQueue;
-use crate::shared::WorkerContext;
-use crate::snapshot::{DestinationResolver, Gateway, Locality};
-use crate::supervise::{Readiness, ReadinessGuard};
+use crate::data_path::gateway::{GatewayServer, GatewaySettings};
+use crate::data_path::shared::WorkerContext;
+use crate::model::jwt::KeyRefreshQueue;
+use crate::model::snapshot::{DestinationResolver, Gateway, Locality};
+use crate::util::dns_client::HostResolver;
+use crate::util::supervise::{Readiness, ReadinessGuard};
 use crate::xds::XdsHandle;
 use std::sync::Arc;
 use std::time::Duration;

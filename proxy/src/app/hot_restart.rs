@@ -3,11 +3,11 @@
 use super::gateway::find_problem;
 use super::sidecar::{self, StartedProxy};
 use crate::config::{Config, ProxyConfig};
-use crate::handover::{Handover, Predecessor, StartupGuard, StartupReport, TakeOver};
-use crate::net::{FdStore, ServiceManager};
-use crate::snapshot::DestinationResolver;
-use crate::supervise::Readiness;
-use crate::telemetry::LogLevel;
+use crate::model::snapshot::DestinationResolver;
+use crate::telemetry::logging::LogLevel;
+use crate::util::handover::{Handover, Predecessor, StartupGuard, StartupReport, TakeOver};
+use crate::util::net::{FdStore, ServiceManager};
+use crate::util::supervise::Readiness;
 use crate::xds::XdsHandle;
 use anyhow::{Context, bail};
 use std::time::Duration;

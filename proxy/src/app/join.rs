@@ -1,9 +1,10 @@
 //! Resolves the join token and the controller addresses from the configuration.
 
 use crate::config::{Config, HostPort, JoinTokenSource as Where, PodConfig};
-use crate::control_plane::Controllers;
-use crate::files::{self, FileFormat};
-use crate::identity::{JoinMethod, PodIdentity, TokenSource};
+use crate::control_plane::controllers::Controllers;
+use crate::control_plane::identity::{JoinMethod, PodIdentity, TokenSource};
+use crate::util::files;
+use crate::util::files::FileFormat;
 use std::error::Error;
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,11 +1,11 @@
 //! Graceful shutdown: withdraw the workload, drain in-flight traffic, then stop the components.
 
 use crate::config::Config;
-use crate::drain::{Drain, DrainRequest};
-use crate::handover::Handover;
-use crate::net;
-use crate::registration::Registration;
-use crate::supervise::{Readiness, TaskExits, Tasks};
+use crate::control_plane::registration::Registration;
+use crate::util::drain::{Drain, DrainRequest};
+use crate::util::handover::Handover;
+use crate::util::net;
+use crate::util::supervise::{Readiness, TaskExits, Tasks};
 use futures_util::future::join_all;
 use std::io;
 use std::sync::Arc;

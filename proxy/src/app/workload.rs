@@ -1,21 +1,24 @@
 //! The per-workload tasks: identity, xDS client, health checks and registration.
 
 use super::join::{join, join_shared};
-use crate::admin;
 use crate::config::Config;
-use crate::control_plane::Controllers;
-use crate::handover::Handover;
-use crate::identity::{self, Identity, JoinMethod};
-use crate::jwt::KeyRefreshQueue;
-use crate::limiter::RateLimiter;
-use crate::metrics::Metrics;
-use crate::registration::{self, Registration};
-use crate::snapshot::{DestinationResolver, Snapshot};
-use crate::supervise::{ReadinessGuard, Tasks};
-use crate::tls::ClientKeys;
-use crate::traffic::TrafficMonitor;
+use crate::control_plane::controllers::Controllers;
+use crate::control_plane::health;
+use crate::control_plane::identity;
+use crate::control_plane::identity::{Identity, JoinMethod};
+use crate::control_plane::registration;
+use crate::control_plane::registration::Registration;
+use crate::data_path::rate_limit::RateLimiter;
+use crate::model::jwt::KeyRefreshQueue;
+use crate::model::snapshot::{DestinationResolver, Snapshot};
+use crate::protocol::tls::ClientKeys;
+use crate::servers::admin;
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::traffic::TrafficMonitor;
+use crate::util::files;
+use crate::util::handover::Handover;
+use crate::util::supervise::{ReadinessGuard, Tasks};
 use crate::xds::{self, XdsHandle};
-use crate::{files, health};
 use anyhow::Context;
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -5,16 +5,7 @@ use super::values::ConfigAddress;
 use serde::{Serialize, Serializer};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-
-/// The port for outbound connections, redirected or explicit.
-pub(super) const OUTBOUND_PORT: u16 = 4740;
-/// The port for mesh TLS from other proxies and for redirected inbound connections.
-pub(super) const MESH_PORT: u16 = 4743;
-pub(super) const DNS_PORT: u16 = 4753;
-/// The admin port, on loopback only.
-pub(super) const ADMIN_PORT: u16 = 4790;
-/// The readiness and metrics port, on all addresses.
-pub(super) const METRICS_PORT: u16 = 4791;
+use xds_api::ports;
 
 /// An address to listen on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,12 +38,15 @@ pub struct ListenConfig {
 
 impl ListenConfig {
     pub(super) fn read(mut fields: FieldReader<'_>, is_gateway: bool) -> Self {
-        let outbound = read_redirected(&mut fields, "outbound", OUTBOUND_PORT, is_gateway);
-        let mesh = read_binds(&mut fields, "mesh", unspecified(MESH_PORT));
-        let dns = read_redirected(&mut fields, "dns", DNS_PORT, is_gateway);
-        let metrics = read_binds(&mut fields, "metrics", unspecified(METRICS_PORT));
+        let outbound = read_redirected(&mut fields, "outbound", ports::OUTBOUND, is_gateway);
+        let mesh = read_binds(&mut fields, "mesh", unspecified(ports::MESH));
+        let dns = read_redirected(&mut fields, "dns", ports::DNS, is_gateway);
+        let metrics = read_binds(&mut fields, "metrics", unspecified(ports::PROXY_METRICS));
         let admin = fields.string("admin").map(|ConfigAddress(address)| address);
-        let admin = admin.unwrap_or(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), ADMIN_PORT));
+        let admin = admin.unwrap_or(SocketAddr::new(
+            Ipv4Addr::LOCALHOST.into(),
+            ports::PROXY_ADMIN,
+        ));
         let listen = Self {
             outbound,
             mesh,

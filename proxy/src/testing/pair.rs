@@ -3,29 +3,31 @@
 
 use super::Authority;
 use super::spans::tracing_config;
-use crate::access_log::AccessLog;
 use crate::config::{ClientAddress, HttpLimits};
-use crate::drain::Drain;
-use crate::filter::Filters;
-use crate::http::SharedSlots;
-use crate::matcher::RouteMatch;
-use crate::metrics::Metrics;
-use crate::net;
-use crate::shared::WorkerContext;
-use crate::snapshot::{
+use crate::data_path::shared::WorkerContext;
+use crate::data_path::{inbound, outbound};
+use crate::model::filter::Filters;
+use crate::model::matcher::RouteMatch;
+use crate::model::snapshot::{
     AccessLogFormat, Backends, Balancing, Cluster, ClusterLimits, DestinationResolver, Endpoint,
     EndpointHealth, Endpoints, ExplicitListener, Forward, InUse, InboundPort, InboundResource,
     Listener, Locality, MeshAddress, MeshProtocol, MtlsMode, Protocol, Resolution, ResolveFuture,
     ResourceMap, RetryPolicy, RevalidateFuture, Route, RouteAction, Routes, Snapshot, Upstreams,
 };
-use crate::supervise::{self, Tasks};
-use crate::trace::SpanQueue;
-use crate::{inbound, outbound};
+use crate::protocol::http::SharedSlots;
+use crate::telemetry::access_log::AccessLog;
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::trace::SpanQueue;
+use crate::util::drain::Drain;
+use crate::util::net;
+use crate::util::supervise;
+use crate::util::supervise::Tasks;
+use parking_lot::Mutex;
 use socket2::{Domain, Socket, Type};
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -67,7 +69,7 @@ impl DestinationResolver for FakeResolver {
     fn revalidate(&self, _: &str) {}
 
     fn revalidated<'a>(&'a self, _: &'a str, _: Instant) -> RevalidateFuture<'a> {
-        if let Some(snapshot) = self.withheld.lock().unwrap().take() {
+        if let Some(snapshot) = self.withheld.lock().take() {
             self.snapshots.send_replace(Arc::new(snapshot));
         }
         Box::pin(std::future::ready(()))
@@ -97,7 +99,7 @@ struct LogBuffer(Arc<Mutex<Vec<u8>>>);
 
 impl std::io::Write for LogBuffer {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-        self.0.lock().unwrap().extend(bytes);
+        self.0.lock().extend(bytes);
         Ok(bytes.len())
     }
 
@@ -126,9 +128,9 @@ impl TestProxy {
             resolver: Arc::new(resolver),
             tls_context: mesh,
             metrics: metrics.clone(),
-            traffic: crate::traffic::TrafficMonitor::default(),
-            limiter: crate::limiter::RateLimiter::default(),
-            client_keys: crate::tls::ClientKeys::default(),
+            traffic: crate::telemetry::traffic::TrafficMonitor::default(),
+            limiter: crate::data_path::rate_limit::RateLimiter::default(),
+            client_keys: crate::protocol::tls::ClientKeys::default(),
             access_log: AccessLog::with_output(&metrics, lines.clone()),
             tasks: tasks.clone(),
             drain: drain.clone(),
@@ -170,14 +172,14 @@ impl TestProxy {
 
     /// Removes the finished spans from the queue, and returns them.
     pub(crate) fn take_spans(&self) -> Vec<Span> {
-        let mut spans = self.spans.lock().unwrap();
+        let mut spans = self.spans.lock();
         std::iter::from_fn(|| spans.try_recv().ok()).collect()
     }
 
     /// Returns the lines of the access log.
     pub(crate) async fn access_log(&self) -> Vec<String> {
         self.shared.access_log.flush().await;
-        let text = String::from_utf8(self.lines.0.lock().unwrap().clone()).unwrap();
+        let text = String::from_utf8(self.lines.0.lock().clone()).unwrap();
         text.lines().map(ToOwned::to_owned).collect()
     }
 
@@ -185,7 +187,7 @@ impl TestProxy {
     pub(crate) fn change_withheld(&self, change: impl FnOnce(&mut Snapshot)) {
         let mut snapshot = Snapshot::clone(&self.snapshots.borrow());
         change(&mut snapshot);
-        *self.withheld.lock().unwrap() = Some(snapshot);
+        *self.withheld.lock() = Some(snapshot);
     }
 
     /// Sums the series of a metric whose lines contain all of `parts`.
@@ -311,10 +313,7 @@ impl ProxyPair {
     /// Replaces the client's routes.
     pub(crate) fn route(&self, routes: Vec<Route>) {
         self.client.change(|snapshot| {
-            let routes = Routes {
-                name: SERVICE.into(),
-                routes,
-            };
+            let routes = Routes { routes };
             snapshot.routes.insert(SERVICE.into(), Arc::new(routes));
         });
     }
@@ -484,7 +483,6 @@ pub(crate) fn client_snapshot(
         limits: ClusterLimits::default(),
     };
     let routes = Routes {
-        name: SERVICE.into(),
         routes: vec![route(RouteAction::Forward(forward()))],
     };
     let endpoints = Endpoints {

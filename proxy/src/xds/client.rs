@@ -8,15 +8,14 @@ use super::resolver::{XdsHandle, XdsStatus};
 use super::state::XdsState;
 use super::stream::{IDLE_TIMEOUT, XdsStreamError, open, recv, send, sleep_until};
 use super::workload::WorkloadInfo;
-use crate::backoff::Backoff;
 use crate::config::HostPort;
-use crate::control_plane::{Controllers, connect};
-use crate::handover::Handover;
-use crate::identity::{Credentials, Identity, now};
-use crate::rate_limit::LogThrottle;
-use crate::snapshot::{DestinationResolver, Snapshot};
-use crate::supervise::Tasks;
-use crate::telemetry::describe;
+use crate::control_plane::controllers::{Controllers, connect};
+use crate::control_plane::identity::{Credentials, Identity, now};
+use crate::model::snapshot::{DestinationResolver, Snapshot};
+use crate::telemetry::logging::describe;
+use crate::util::handover::Handover;
+use crate::util::log_throttle::LogThrottle;
+use crate::util::supervise::Tasks;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -26,13 +25,15 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::Streaming;
 use tracing::{debug, info, warn};
+use xds_api::backoff::Backoff;
 use xds_api::envoy::service::discovery::v3::{DeltaDiscoveryRequest, DeltaDiscoveryResponse};
 use xds_api::gateway::RESOURCE_PREFIX;
 use xds_api::type_url::TypeUrl;
 
 /// The backoff range between rounds over all controllers. It starts low, because the others are up
 /// when one dies. It stays low, so that changes arrive within two seconds after a full outage.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_millis(1_500));
+const BACKOFF: Backoff =
+    Backoff::jittered(Duration::from_millis(100), Duration::from_millis(1_500));
 /// Queued requests: enough for a stream's initial requests and some ACKs.
 const REQUEST_BUFFER: usize = 16;
 /// The timeout for a revalidation that a caller waits for. Both a response and a failover normally
@@ -50,7 +51,7 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The settings of the xDS client.
 #[derive(Debug)]
-pub struct XdsSettings {
+pub(crate) struct XdsSettings {
     /// The controllers to connect to.
     pub controllers: Controllers,
     /// The workload to request config for.
@@ -65,7 +66,7 @@ pub struct XdsSettings {
 
 /// Starts the client, which waits for the first certificate and sends snapshots to `publish`. If a
 /// stored certificate is valid, the cached config is in effect when this returns.
-pub fn start(
+pub(crate) fn start(
     settings: XdsSettings,
     identity: Identity,
     publish: watch::Sender<Arc<Snapshot>>,

@@ -4,13 +4,13 @@
 
 use super::gateway::load_key;
 use super::workload::WorkloadInfo;
-use crate::backoff::Backoff;
-use crate::control_plane::{Controllers, call_with_timeout, connect};
-use crate::files::{self, FileError, FileFormat};
-use crate::identity::Identity;
-use crate::snapshot::Snapshot;
-use crate::telemetry::describe;
-use crate::tls::{ClientKey, ClientKeys};
+use crate::control_plane::controllers::{Controllers, call_with_timeout, connect};
+use crate::control_plane::identity::Identity;
+use crate::model::snapshot::Snapshot;
+use crate::protocol::tls::{ClientKey, ClientKeys};
+use crate::telemetry::logging::describe;
+use crate::util::files;
+use crate::util::files::{FileError, FileFormat};
 use bytes::Bytes;
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +20,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tracing::{debug, warn};
+use xds_api::backoff::Backoff;
 use xds_api::maille::v1::gateway_keys_client::GatewayKeysClient;
 use xds_api::maille::v1::{FetchKeysRequest, FetchKeysResponse};
 use xds_api::otlp::{HEADERS_ID_PREFIX, parse_headers};
@@ -31,7 +32,7 @@ const FORMAT: FileFormat = FileFormat {
     version: 1,
 };
 /// The backoff range after a round that left keys missing.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(30));
+const BACKOFF: Backoff = Backoff::jittered(Duration::from_millis(50), Duration::from_secs(30));
 /// The timeout of one request, which the controller serves from memory.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -40,7 +41,7 @@ type EncodedKeys = BTreeMap<String, Bytes>;
 
 /// The task that keeps a workload's [`ClientKeys`] current.
 #[derive(Debug)]
-pub struct ClientKeyFetcher {
+pub(crate) struct ClientKeyFetcher {
     /// The controllers to ask.
     pub controllers: Controllers,
     /// The workload that needs the keys.
@@ -55,7 +56,7 @@ pub struct ClientKeyFetcher {
 
 impl ClientKeyFetcher {
     /// Follows the config until the xDS client stops.
-    pub async fn run(self, mut snapshots: watch::Receiver<Arc<Snapshot>>) {
+    pub(crate) async fn run(self, mut snapshots: watch::Receiver<Arc<Snapshot>>) {
         let mut held = read(&self.directory.join(FILE_NAME));
         if !held.is_empty() {
             self.publish(held.clone()).await;

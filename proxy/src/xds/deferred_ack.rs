@@ -2,7 +2,7 @@
 //! may connect as soon as it is acknowledged.
 
 use super::resolver::XdsHandle;
-use crate::snapshot::DestinationResolver;
+use crate::model::snapshot::DestinationResolver;
 use std::future::pending;
 use std::time::Duration;
 use tokio::time::Instant;

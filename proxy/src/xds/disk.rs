@@ -1,7 +1,8 @@
 //! The on-disk cache of the last good config. Holds raw resources, and expires with the
 //! certificate.
 
-use crate::files::{self, FileError, FileFormat};
+use crate::util::files;
+use crate::util::files::{FileError, FileFormat};
 use bytes::Bytes;
 use prost::Message;
 use std::path::{Path, PathBuf};
@@ -165,12 +166,13 @@ impl ConfigCache {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::identity::IdentityStore;
-    use crate::snapshot::Snapshot;
+    use crate::control_plane::identity::IdentityStore;
+    use crate::model::snapshot::Snapshot;
     use crate::testing::released_data_directories;
     use crate::xds::state::XdsState;
 
-    /// Loads the identity and every resource of a data directory, as at a time when they were valid.
+    /// Loads the identity and every resource of a data directory, as at a time when they were
+    /// valid.
     fn restore(
         directory: &Path,
         [account, workload]: [&str; 2],

@@ -5,10 +5,10 @@
 
 use super::workload::WorkloadInfo;
 use crate::config::HostPort;
-use crate::control_plane::{Controllers, connect};
-use crate::identity::{Credentials, Identity};
-use crate::jwt::KeyRefreshQueue;
-use crate::supervise::Tasks;
+use crate::control_plane::controllers::{Controllers, connect};
+use crate::control_plane::identity::{Credentials, Identity};
+use crate::model::jwt::KeyRefreshQueue;
+use crate::util::supervise::Tasks;
 use futures_util::future::join_all;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -26,7 +26,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_ROUNDS: usize = 4;
 
 /// Starts forwarding the issuers in `queue` to the leader.
-pub fn start_key_refresh(
+pub(crate) fn start_key_refresh(
     controllers: Controllers,
     workload: WorkloadInfo,
     identity: &Identity,

@@ -2,8 +2,8 @@
 
 use super::disk::{CacheOwner, ConfigCache};
 use super::state::XdsState;
-use crate::files::FileError;
-use crate::identity::Credentials;
+use crate::control_plane::identity::Credentials;
+use crate::util::files::FileError;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;

@@ -6,7 +6,7 @@
 
 use super::state::ResourceStore;
 use super::translate::ResourceValue;
-use crate::snapshot::{Backends, Listener, RouteAction, Routes, Snapshot};
+use crate::model::snapshot::{Backends, Listener, RouteAction, Routes, Snapshot};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use xds_api::mesh_version::MeshVersion;

@@ -6,30 +6,30 @@ use super::shares::ShareClient;
 use super::stream::XdsStreamError;
 use super::traffic::TrafficReporter;
 use super::workload::WorkloadInfo;
-use crate::backoff::Backoff;
 use crate::config::HostPort;
-use crate::control_plane::{Controllers, connect};
-use crate::identity::{Credentials, Identity};
-use crate::limiter::RateLimiter;
-use crate::metrics::Metrics;
-use crate::snapshot::Snapshot;
-use crate::supervise::Tasks;
-use crate::telemetry::describe;
-use crate::traffic::TrafficMonitor;
+use crate::control_plane::controllers::{Controllers, connect};
+use crate::control_plane::identity::{Credentials, Identity};
+use crate::data_path::rate_limit::RateLimiter;
+use crate::model::snapshot::Snapshot;
+use crate::telemetry::logging::describe;
+use crate::telemetry::metrics::Metrics;
+use crate::telemetry::traffic::TrafficMonitor;
+use crate::util::supervise::Tasks;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
+use xds_api::backoff::Backoff;
 
 /// The backoff range between rounds over all controllers. Counts accumulate until reported.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
+const BACKOFF: Backoff = Backoff::jittered(Duration::from_millis(500), Duration::from_secs(30));
 /// How long the last report may delay the exit of the process.
 const FINAL_REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The state of a workload's data path that is reported.
 #[derive(Debug)]
-pub struct ReportSources {
+pub(crate) struct ReportSources {
     /// The metrics, which include the counts for load reports.
     pub metrics: Metrics,
     /// The traffic statistics and taps.
@@ -40,7 +40,7 @@ pub struct ReportSources {
 
 /// Starts reporting after the first certificate and the first snapshot. There is no traffic to
 /// report earlier, and another connection would delay an application that waits for the sidecar.
-pub fn start_reporting(
+pub(crate) fn start_reporting(
     controllers: Controllers,
     workload: WorkloadInfo,
     mut identity: Identity,

@@ -1,7 +1,7 @@
 //! The handle to the xDS client: the current snapshot, on-demand name resolution and stream status.
 
 use super::subscriptions::{SubscriptionState, Subscriptions};
-use crate::snapshot::{
+use crate::model::snapshot::{
     DestinationResolver, GatewayPorts, Host, InUse, Resolution, ResolveFuture, RevalidateFuture,
     Snapshot, Upstreams,
 };
@@ -18,7 +18,7 @@ const FAILOVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The status of the xDS stream.
 #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct XdsStatus {
+pub(crate) struct XdsStatus {
     /// The connected controller, or `None` without a stream.
     pub controller: Option<String>,
     /// The controller's notice that it is partitioned from the others, so its config may be stale.
@@ -38,7 +38,7 @@ pub struct XdsStatus {
 
 /// The result of an on-demand lookup.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum XdsLookup<T> {
+pub(crate) enum XdsLookup<T> {
     /// The resource exists.
     Found(T),
     /// The control plane reports that the resource does not exist.
@@ -65,7 +65,7 @@ pub(super) struct XdsShared {
 
 /// A handle to the config from the control plane. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct XdsHandle {
+pub(crate) struct XdsHandle {
     pub(super) shared: Arc<XdsShared>,
     snapshots: watch::Receiver<Arc<Snapshot>>,
 }
@@ -86,28 +86,28 @@ impl XdsHandle {
     }
 
     /// Subscribes to the status of the stream.
-    pub fn status(&self) -> watch::Receiver<XdsStatus> {
+    pub(crate) fn status(&self) -> watch::Receiver<XdsStatus> {
         self.shared.status.subscribe()
     }
 
     /// Returns the Unix time, in seconds, of the last response from a controller that is not
     /// partitioned, which dates the config. Returns 0 if this process has received none.
-    pub fn last_response_at(&self) -> i64 {
+    pub(crate) fn last_response_at(&self) -> i64 {
         self.shared.last_response.load(Ordering::Relaxed)
     }
 
     /// Returns the bind status of the Gateway's ports.
-    pub fn gateway_ports(&self) -> &GatewayPorts {
+    pub(crate) fn gateway_ports(&self) -> &GatewayPorts {
         &self.shared.gateway_ports
     }
 
     /// Returns the number of on-demand subscriptions.
-    pub fn subscription_count(&self) -> usize {
+    pub(crate) fn subscription_count(&self) -> usize {
         self.shared.subscriptions.count()
     }
 
     /// Looks up the DNS records of `<service>.<namespace>`.
-    pub async fn host(&self, name: &str, deadline: Instant) -> XdsLookup<Arc<Host>> {
+    pub(crate) async fn host(&self, name: &str, deadline: Instant) -> XdsLookup<Arc<Host>> {
         let name = format!("host/{name}");
         let find = |snapshot: &Snapshot| snapshot.hosts.get(name.as_str()).cloned();
         self.lookup(&name, deadline, find).await

@@ -3,7 +3,7 @@
 use super::gateway::GatewayState;
 use super::publish::{DependencyGraph, Key, SnapshotBuilder};
 use super::translate::{ResourceValue, translate, translate_gateway};
-use crate::snapshot::Snapshot;
+use crate::model::snapshot::Snapshot;
 use bytes::Bytes;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;

@@ -1,8 +1,9 @@
 //! On-demand xDS subscriptions, bounded by LRU eviction.
 
-use crate::snapshot::InUse;
+use crate::model::snapshot::InUse;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -94,9 +95,7 @@ pub(super) struct Subscriptions {
 
 impl Subscriptions {
     fn locked(&self) -> MutexGuard<'_, Inner> {
-        self.inner
-            .lock()
-            .expect("no code panics while holding the lock")
+        self.inner.lock()
     }
 
     /// Marks a name as recently used.

@@ -10,14 +10,15 @@ pub(crate) use messages::*;
 use super::client::RESPONSE_TIMEOUT;
 use super::persist::SAVE_DELAY;
 use super::{WorkloadInfo, XdsHandle, XdsLookup, XdsSettings, start};
-use crate::control_plane::Controllers;
-use crate::fakes::{
+use crate::control_plane::controllers::Controllers;
+use crate::control_plane::identity;
+use crate::control_plane::identity::{Identity, IdentityStore};
+use crate::model::snapshot::{DestinationResolver, Resolution, Snapshot};
+use crate::testing::LogCapture;
+use crate::testing::fakes::{
     FakeController, TRUST_DOMAIN, TestCa, eventually, spiffe, tls_front, tls_front_on,
 };
-use crate::identity::{self, Identity, IdentityStore};
-use crate::snapshot::{DestinationResolver, Resolution, Snapshot};
-use crate::supervise::{Tasks, tasks};
-use crate::testing::LogCapture;
+use crate::util::supervise::{Tasks, tasks};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -82,7 +83,7 @@ impl Fixture {
     fn identity(&self, snapshots: watch::Receiver<Arc<Snapshot>>, tasks: &Tasks) -> Identity {
         let settings = identity::IdentitySettings {
             controllers: self.controllers(),
-            join_method: crate::identity::JoinMethod::Token(None),
+            join_method: crate::control_plane::identity::JoinMethod::Token(None),
             trust_domain: Some(TRUST_DOMAIN.into()),
             namespace: "shop".into(),
             service_account: None,
@@ -635,7 +636,7 @@ async fn a_corrupt_cached_config_is_ignored() {
     let identity = identity::start(
         identity::IdentitySettings {
             controllers: settings.controllers.clone(),
-            join_method: crate::identity::JoinMethod::Token(None),
+            join_method: crate::control_plane::identity::JoinMethod::Token(None),
             trust_domain: None,
             namespace: "shop".into(),
             service_account: None,

@@ -5,7 +5,7 @@ mod history;
 
 use super::lrs::INTERVAL_BOUNDS;
 use super::stream::{OPEN_TIMEOUT, XdsStreamError, expect_response, send_report};
-use crate::traffic::{ActiveTaps, TAP_INTERVAL, TrafficMonitor};
+use crate::telemetry::traffic::{ActiveTaps, TAP_INTERVAL, TrafficMonitor};
 use history::ReportHistory;
 use std::time::Duration;
 use tokio::sync::mpsc;

@@ -19,7 +19,7 @@ mod tests;
 pub(super) use gateway::translate_gateway;
 pub(super) use strict::ValidationError;
 
-use crate::snapshot::{
+use crate::model::snapshot::{
     Cluster, Endpoints, Gateway, Host, InboundResource, Listener, Roots, Routes, Shard,
 };
 use bytes::Bytes;

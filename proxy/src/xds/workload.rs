@@ -1,11 +1,11 @@
 //! The xDS node identity that this proxy presents.
 
-use crate::identity::Credentials;
+use crate::control_plane::identity::Credentials;
 use xds_api::node::{LEVEL, NATIVE_AGENT, NodeInfo};
 
 /// The workload that a proxy serves.
 #[derive(Debug, Clone)]
-pub struct WorkloadInfo {
+pub(crate) struct WorkloadInfo {
     /// The workload's namespace.
     pub namespace: String,
     /// The workload's name.

@@ -4,7 +4,7 @@ use anyhow::Context;
 use xds_api::generated::maille::v1 as api;
 
 use super::Cluster;
-use crate::admin::Client;
+use crate::clients::admin::Client;
 use crate::process::ProcessOutput;
 
 impl Cluster {

@@ -18,7 +18,8 @@ use tokio::net::{TcpSocket, TcpStream};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::client::{self, HttpResponse};
+use crate::clients::client;
+use crate::clients::client::HttpResponse;
 use crate::mesh::{self, HOST};
 use crate::wait;
 

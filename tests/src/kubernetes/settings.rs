@@ -66,10 +66,11 @@ pub(super) fn network() -> Value {
 
 /// Returns the kubelet's config. `pki_dir` holds its certificates, and `cgroup` must exist.
 pub(super) fn kubelet(directory: &Path, pki_dir: &Path, cgroup: &str) -> Value {
+    // One percent of a large disk is gigabytes, and a node under disk pressure takes no pods.
     let eviction = json!({
         "memory.available": "50Mi",
-        "nodefs.available": "1%",
-        "imagefs.available": "1%",
+        "nodefs.available": "200Mi",
+        "imagefs.available": "200Mi",
         "nodefs.inodesFree": "1%",
         "imagefs.inodesFree": "1%",
     });

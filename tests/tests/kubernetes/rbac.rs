@@ -39,7 +39,7 @@ async fn maille_as(
 async fn set_up(cluster: &Kubernetes) -> anyhow::Result<()> {
     cluster.load_product().await?;
     let values = format!(
-        "--set=image.tag=dev,image.pullPolicy=Never,storage.memory=true,configuration.loadReportSeconds=1,people.groups={{{TEAM}}}"
+        "--set=image.tag=dev,image.pullPolicy=Never,storage.memory=true,configuration.loadReportSeconds=1,users.groups={{{TEAM}}}"
     );
     let manifests = cluster.maille(&["install", &values]).await?;
     cluster.apply(&manifests).await?;

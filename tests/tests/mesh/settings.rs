@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use xds_api::generated::maille::v1::ProxiesRequest;
 
-use super::balancing::check_consistent_hashing;
-use super::outlier_ejection::{count_by_server, start_pool};
+use crate::routing::balancing::check_consistent_hashing;
+use crate::routing::outlier_ejection::{count_by_server, start_pool};
 
 fn settings(spec: &Value) -> String {
     json!({

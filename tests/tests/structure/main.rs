@@ -1,5 +1,5 @@
 //! Structure tests: the module order of each crate, the folders that may use the large libraries,
-//! and the standard terms by which a reader finds a feature. `#[cfg(test)]` code is exempt.
+//! and the size of folders. `#[cfg(test)]` code is exempt.
 
 mod rules;
 mod samples;
@@ -19,19 +19,6 @@ const LIBRARIES: [(&str, &[&str]); 4] = [
     ("k8s_openapi", KUBERNETES_MODULES),
     ("openraft", &["controller/src/raft"]),
     ("sled", &["controller/src/store"]),
-];
-
-const TERMS: [&str; 10] = [
-    "retry budget",
-    "outlier ejection",
-    "flow control",
-    "log compaction",
-    "leader transfer",
-    "read barrier",
-    "token review",
-    "manifest validation",
-    "rate limiting",
-    "certificate renewal",
 ];
 
 fn product() -> [Crate; 5] {
@@ -55,6 +42,6 @@ fn large_libraries_are_named_only_in_their_folders() {
 }
 
 #[test]
-fn each_standard_term_is_in_the_first_doc_line_of_a_file() {
-    assert_none(rules::missing_terms(&product(), &TERMS));
+fn no_folder_has_more_than_25_modules() {
+    assert_none(rules::folder_sizes(&product(), 25));
 }

@@ -1,10 +1,21 @@
 //! The structure rules. Each returns one message for each violation.
 
+use std::collections::BTreeMap;
+
 use crate::source::Crate;
 
-/// Checks that each module of `lib.rs` uses only the modules that are listed above it.
+/// Checks that each module of `lib.rs` or of a group uses only the modules that are listed above
+/// it.
 pub(crate) fn module_order(source: &Crate) -> Vec<String> {
-    let position = |name: &str| source.modules.iter().position(|module| module == name);
+    // A group as a whole counts as its last module.
+    let position = |path: &str| {
+        let is_in =
+            |outer: &str, inner: &str| inner == outer || inner.starts_with(&format!("{outer}::"));
+        source
+            .modules
+            .iter()
+            .rposition(|it| is_in(it, path) || is_in(path, it))
+    };
     let mut violations = Vec::new();
     if let Some(module) = source.reexports.get("*") {
         violations.push(format!(
@@ -15,7 +26,8 @@ pub(crate) fn module_order(source: &Crate) -> Vec<String> {
     for file in &source.files {
         let path = &file.path;
         for (user, item) in &file.root_uses {
-            let used = match source.reexports.get(item) {
+            let first = item.split("::").next().unwrap_or(item);
+            let used = match source.reexports.get(first) {
                 Some(module) if position(item).is_none() => module,
                 _ => item,
             };
@@ -23,14 +35,31 @@ pub(crate) fn module_order(source: &Crate) -> Vec<String> {
                 violations.push(format!(
                     "{path}: imports the whole crate root; name the modules"
                 ));
-            } else if position(used) > position(user) {
+            } else if let Some((used, user)) = position(used).zip(position(user))
+                && used > user
+            {
+                let (used, user) = (&source.modules[used], &source.modules[user]);
                 violations.push(format!(
                     "{path}: uses `{used}`, which lib.rs lists below `{user}`"
                 ));
             }
         }
     }
+    violations.dedup();
     violations
+}
+
+/// Checks that no folder has more than `limit` modules.
+pub(crate) fn folder_sizes(crates: &[Crate], limit: usize) -> Vec<String> {
+    let mut sizes: BTreeMap<&str, usize> = BTreeMap::new();
+    for file in crates.iter().flat_map(|source| &source.files) {
+        let (folder, _) = file.path.rsplit_once('/').unwrap_or_default();
+        *sizes.entry(folder).or_default() += 1;
+    }
+    let large = sizes.into_iter().filter(|(_, size)| *size > limit);
+    large
+        .map(|(folder, size)| format!("{folder} has {size} modules; group some in a subfolder"))
+        .collect()
 }
 
 /// Checks that each library is named only in the given modules and their descendants.
@@ -49,15 +78,4 @@ pub(crate) fn library_use(crates: &[Crate], libraries: &[(&str, &[&str])]) -> Ve
         }
     }
     violations
-}
-
-/// Checks that each lowercase term appears in the first doc line of some file, in any case.
-pub(crate) fn missing_terms(crates: &[Crate], terms: &[&str]) -> Vec<String> {
-    let files = crates.iter().flat_map(|source| &source.files);
-    let lines = Vec::from_iter(files.map(|file| file.first_doc_line.to_lowercase()));
-    terms
-        .iter()
-        .filter(|term| !lines.iter().any(|line| line.contains(**term)))
-        .map(|term| format!("no file has \"{term}\" in its first doc line"))
-        .collect()
 }

@@ -71,7 +71,7 @@ fn nested_files_are_checked_at_their_depth() {
         ("low/a.rs", "use super::high;"),
         ("low/b/mod.rs", "use super::super::middle;"),
     ]);
-    let expected = "sample/src/low/b/mod.rs: uses `middle`, which lib.rs lists below `low`";
+    let expected = "sample/src/low/b/mod.rs: uses `middle`, which lib.rs lists below `low::b`";
     assert_eq!(rules::module_order(&source), [expected]);
 }
 
@@ -115,14 +115,23 @@ fn library_outside_its_folder_is_reported() {
 }
 
 #[test]
-fn term_counts_only_in_the_first_doc_line_of_a_product_file() {
-    let source = sample(&[
-        ("low.rs", "//! Flow control.\n//! Retry budget."),
-        ("high.rs", "/// Retry budget.\nstruct Budget;"),
-        ("tests.rs", "//! Retry budget."),
-    ]);
+fn the_modules_of_a_group_are_ordered_too() {
+    let check = |first: &str, low: &str| {
+        let group = (
+            "middle.rs",
+            "//! A group.\npub(crate) mod first; mod second;",
+        );
+        let children = [
+            ("middle/first.rs", first),
+            ("middle/second.rs", "use super::first::Item;"),
+        ];
+        rules::module_order(&sample(&[group, children[0], children[1], ("low.rs", low)])).len()
+    };
+    assert_eq!(check("use crate::low::Base;", ""), 0);
+    assert_eq!(check("use super::second::Item;", ""), 1);
+    assert_eq!(check("use crate::{middle::second, high};", ""), 2);
     assert_eq!(
-        rules::missing_terms(&[source], &["flow control", "retry budget"]),
-        ["no file has \"retry budget\" in its first doc line"]
+        check("", "use crate::middle::first::Item; use crate::middle;"),
+        2
     );
 }

@@ -12,7 +12,8 @@ pub(crate) type ReadFile<'a> = &'a dyn Fn(&str) -> Option<String>;
 /// The files that `lib.rs` and `main.rs` reach through `mod`, without test code.
 #[derive(Default)]
 pub(crate) struct Crate {
-    /// The modules of `lib.rs`, in order.
+    /// The modules of `lib.rs`, in order. A group, which only declares modules, is replaced by
+    /// those, as `group::module`.
     pub(crate) modules: Vec<String>,
     /// The names that `lib.rs` imports or re-exports, each with the first segment of its path.
     pub(crate) reexports: BTreeMap<String, String>,
@@ -22,8 +23,8 @@ pub(crate) struct Crate {
 #[derive(Default)]
 pub(crate) struct SourceFile {
     pub(crate) path: String,
-    pub(crate) first_doc_line: String,
-    /// Pairs of a top-level module and an item of the crate root that it names. A glob is `*`.
+    /// Pairs of a module and a path that it names, each from the crate root and with at most two
+    /// segments. A glob is `*`.
     pub(crate) root_uses: BTreeSet<(String, String)>,
     /// The identifiers that can name a crate: those before `::`, or after `use` or `extern crate`.
     pub(crate) qualifiers: BTreeSet<String>,
@@ -37,6 +38,17 @@ impl Crate {
         let text = read(&lib).unwrap_or_else(|| panic!("cannot read {lib}"));
         loaded.list_root(&without_tests(tokenize(&lib, &text)));
         loaded.add(&lib, &directory, &[], read);
+        let expand = |module: &String| {
+            let path = format!("{directory}/{module}.rs");
+            let children = group_members(tokenize(&path, &read(&path).unwrap_or_default()));
+            let names = Vec::from_iter(children.iter().map(|child| format!("{module}::{child}")));
+            if names.is_empty() {
+                vec![module.clone()]
+            } else {
+                names
+            }
+        };
+        loaded.modules = loaded.modules.iter().flat_map(expand).collect();
 
         let main = format!("{directory}/main.rs");
         if read(&main).is_some() {
@@ -86,10 +98,8 @@ impl Crate {
     /// Adds the file of `module` and those of its descendants. `root` is the `src` directory.
     fn add(&mut self, path: &str, root: &str, module: &[String], read: ReadFile) {
         let text = read(path).unwrap_or_else(|| panic!("cannot read {path}"));
-        let first_doc_line = text.lines().find(|line| line.starts_with("//!"));
         let mut file = SourceFile {
             path: path.to_owned(),
-            first_doc_line: first_doc_line.unwrap_or_default().to_owned(),
             ..SourceFile::default()
         };
         let mut children = Vec::new();
@@ -129,12 +139,16 @@ impl SourceFile {
                 }
                 (TokenTree::Ident(name), _) if after_separator(after).is_some() => {
                     self.qualifiers.insert(name.to_string());
-                    if let Some(user) = module.first()
-                        && (name == "crate" || name == "super")
-                    {
-                        let items = root_items(path, module.len()).into_iter();
+                    if !module.is_empty() && (name == "crate" || name == "super") {
+                        let items = absolute_paths(path, module).into_iter();
                         self.root_uses
-                            .extend(items.map(|item| (user.clone(), item)));
+                            .extend(items.map(|item| (short_path(module), item)));
+                        // The rest of `super::super::…` is no path of its own.
+                        while let Some([next, tail @ ..]) = after_separator(rest)
+                            && is(next, "super")
+                        {
+                            rest = tail;
+                        }
                     }
                 }
                 (TokenTree::Group(group), _) => self.scan(group.stream(), module, children),
@@ -144,21 +158,44 @@ impl SourceFile {
     }
 }
 
-/// Returns the items of the crate root that a path names, starting `depth` modules below the root.
-fn root_items(path: &[TokenTree], depth: usize) -> Vec<String> {
+/// Returns the modules that a file declares, if it has no other items.
+fn group_members(code: TokenStream) -> Vec<String> {
+    let tokens = without_tests(code);
+    let items = tokens
+        .split(|token| is(token, ";"))
+        .filter(|item| !item.is_empty());
+    let has_body = |token: &TokenTree| matches!(token, TokenTree::Group(it) if it.delimiter() == Delimiter::Brace);
+    let member = |item: &[TokenTree]| match item {
+        [.., keyword, name] if is(keyword, "mod") && !item.iter().any(has_body) => {
+            Some(name.to_string())
+        }
+        _ => None,
+    };
+    items.map(member).collect::<Option<_>>().unwrap_or_default()
+}
+
+/// Resolves a path or a `use` tree that starts in the module `base`.
+fn absolute_paths(path: &[TokenTree], base: &[String]) -> Vec<String> {
     let [first, rest @ ..] = path else {
         return Vec::new();
     };
+    let extended = || [base, &[first.to_string()]].concat();
     match (first, after_separator(rest)) {
-        (_, Some(rest)) if is(first, "crate") => root_items(rest, 0),
-        (_, Some(rest)) if is(first, "super") => root_items(rest, depth.saturating_sub(1)),
+        (_, Some(rest)) if is(first, "crate") => absolute_paths(rest, &[]),
+        (_, Some(rest)) if is(first, "super") => {
+            absolute_paths(rest, &base[..base.len().saturating_sub(1)])
+        }
         (TokenTree::Group(group), _) => Vec::from_iter(group.stream())
             .split(|token| is(token, ","))
-            .flat_map(|branch| root_items(branch, depth))
+            .flat_map(|branch| absolute_paths(branch, base))
             .collect(),
-        _ if depth == 0 => vec![first.to_string()],
-        _ => Vec::new(),
+        (_, Some(rest)) => absolute_paths(rest, &extended()),
+        (_, None) => vec![short_path(&extended())],
     }
+}
+
+fn short_path(segments: &[String]) -> String {
+    segments[..segments.len().min(2)].join("::")
 }
 
 /// Returns the tokens after a leading `::`.

@@ -40,7 +40,24 @@ pub(crate) fn generate(protos: &Path, target: &Path) -> Result<(), Box<dyn Error
         .bytes(".")
         .compile_well_known_types(true)
         .compile_fds_with_config(descriptors, config)?;
-    Ok(())
+    Ok(nest_packages(target)?)
+}
+
+/// Moves each package into the folder of its `.proto` files, such as `envoy/config/core/v3.rs`.
+fn nest_packages(target: &Path) -> io::Result<()> {
+    let flat = std::fs::read_to_string(target.join(TREE))?;
+    let mut tree = flat.clone();
+    for package in flat.split('"').filter_map(|it| it.strip_suffix(".rs")) {
+        let (old, new) = (
+            format!("{package}.rs"),
+            package.replace("r#", "").replace('.', "/") + ".rs",
+        );
+        let path = target.join(&new);
+        std::fs::create_dir_all(path.parent().unwrap_or(target))?;
+        std::fs::rename(target.join(&old), path)?;
+        tree = tree.replace(&format!("\"{old}\""), &format!("\"{new}\""));
+    }
+    std::fs::write(target.join(TREE), tree)
 }
 
 /// Collects the `.proto` files under `dir`, recursively.

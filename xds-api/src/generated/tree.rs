@@ -2,55 +2,55 @@
 pub mod envoy {
     pub mod admin {
         pub mod v3 {
-            include!("envoy.admin.v3.rs");
+            include!("envoy/admin/v3.rs");
         }
     }
     pub mod config {
         pub mod accesslog {
             pub mod v3 {
-                include!("envoy.config.accesslog.v3.rs");
+                include!("envoy/config/accesslog/v3.rs");
             }
         }
         pub mod cluster {
             pub mod v3 {
-                include!("envoy.config.cluster.v3.rs");
+                include!("envoy/config/cluster/v3.rs");
             }
         }
         pub mod common {
             pub mod mutation_rules {
                 pub mod v3 {
-                    include!("envoy.config.common.mutation_rules.v3.rs");
+                    include!("envoy/config/common/mutation_rules/v3.rs");
                 }
             }
         }
         pub mod core {
             pub mod v3 {
-                include!("envoy.config.core.v3.rs");
+                include!("envoy/config/core/v3.rs");
             }
         }
         pub mod endpoint {
             pub mod v3 {
-                include!("envoy.config.endpoint.v3.rs");
+                include!("envoy/config/endpoint/v3.rs");
             }
         }
         pub mod listener {
             pub mod v3 {
-                include!("envoy.config.listener.v3.rs");
+                include!("envoy/config/listener/v3.rs");
             }
         }
         pub mod rbac {
             pub mod v3 {
-                include!("envoy.config.rbac.v3.rs");
+                include!("envoy/config/rbac/v3.rs");
             }
         }
         pub mod route {
             pub mod v3 {
-                include!("envoy.config.route.v3.rs");
+                include!("envoy/config/route/v3.rs");
             }
         }
         pub mod trace {
             pub mod v3 {
-                include!("envoy.config.trace.v3.rs");
+                include!("envoy/config/trace/v3.rs");
             }
         }
     }
@@ -58,14 +58,14 @@ pub mod envoy {
         pub mod access_loggers {
             pub mod stream {
                 pub mod v3 {
-                    include!("envoy.extensions.access_loggers.stream.v3.rs");
+                    include!("envoy/extensions/access_loggers/stream/v3.rs");
                 }
             }
         }
         pub mod common {
             pub mod ratelimit {
                 pub mod v3 {
-                    include!("envoy.extensions.common.ratelimit.v3.rs");
+                    include!("envoy/extensions/common/ratelimit/v3.rs");
                 }
             }
         }
@@ -73,83 +73,83 @@ pub mod envoy {
             pub mod common {
                 pub mod fault {
                     pub mod v3 {
-                        include!("envoy.extensions.filters.common.fault.v3.rs");
+                        include!("envoy/extensions/filters/common/fault/v3.rs");
                     }
                 }
             }
             pub mod http {
                 pub mod cors {
                     pub mod v3 {
-                        include!("envoy.extensions.filters.http.cors.v3.rs");
+                        include!("envoy/extensions/filters/http/cors/v3.rs");
                     }
                 }
                 pub mod fault {
                     pub mod v3 {
-                        include!("envoy.extensions.filters.http.fault.v3.rs");
+                        include!("envoy/extensions/filters/http/fault/v3.rs");
                     }
                 }
                 pub mod header_mutation {
                     pub mod v3 {
-                        include!("envoy.extensions.filters.http.header_mutation.v3.rs");
+                        include!("envoy/extensions/filters/http/header_mutation/v3.rs");
                     }
                 }
                 pub mod jwt_authn {
                     pub mod v3 {
-                        include!("envoy.extensions.filters.http.jwt_authn.v3.rs");
+                        include!("envoy/extensions/filters/http/jwt_authn/v3.rs");
                     }
                 }
                 pub mod local_ratelimit {
                     pub mod v3 {
-                        include!("envoy.extensions.filters.http.local_ratelimit.v3.rs");
+                        include!("envoy/extensions/filters/http/local_ratelimit/v3.rs");
                     }
                 }
                 pub mod rbac {
                     pub mod v3 {
-                        include!("envoy.extensions.filters.http.rbac.v3.rs");
+                        include!("envoy/extensions/filters/http/rbac/v3.rs");
                     }
                 }
                 pub mod router {
                     pub mod v3 {
-                        include!("envoy.extensions.filters.http.router.v3.rs");
+                        include!("envoy/extensions/filters/http/router/v3.rs");
                     }
                 }
                 pub mod stateful_session {
                     pub mod v3 {
-                        include!("envoy.extensions.filters.http.stateful_session.v3.rs");
+                        include!("envoy/extensions/filters/http/stateful_session/v3.rs");
                     }
                 }
             }
             pub mod listener {
                 pub mod http_inspector {
                     pub mod v3 {
-                        include!("envoy.extensions.filters.listener.http_inspector.v3.rs");
+                        include!("envoy/extensions/filters/listener/http_inspector/v3.rs");
                     }
                 }
                 pub mod original_dst {
                     pub mod v3 {
-                        include!("envoy.extensions.filters.listener.original_dst.v3.rs");
+                        include!("envoy/extensions/filters/listener/original_dst/v3.rs");
                     }
                 }
                 pub mod tls_inspector {
                     pub mod v3 {
-                        include!("envoy.extensions.filters.listener.tls_inspector.v3.rs");
+                        include!("envoy/extensions/filters/listener/tls_inspector/v3.rs");
                     }
                 }
             }
             pub mod network {
                 pub mod http_connection_manager {
                     pub mod v3 {
-                        include!("envoy.extensions.filters.network.http_connection_manager.v3.rs");
+                        include!("envoy/extensions/filters/network/http_connection_manager/v3.rs");
                     }
                 }
                 pub mod rbac {
                     pub mod v3 {
-                        include!("envoy.extensions.filters.network.rbac.v3.rs");
+                        include!("envoy/extensions/filters/network/rbac/v3.rs");
                     }
                 }
                 pub mod tcp_proxy {
                     pub mod v3 {
-                        include!("envoy.extensions.filters.network.tcp_proxy.v3.rs");
+                        include!("envoy/extensions/filters/network/tcp_proxy/v3.rs");
                     }
                 }
             }
@@ -157,7 +157,7 @@ pub mod envoy {
         pub mod formatter {
             pub mod cel {
                 pub mod v3 {
-                    include!("envoy.extensions.formatter.cel.v3.rs");
+                    include!("envoy/extensions/formatter/cel/v3.rs");
                 }
             }
         }
@@ -165,19 +165,19 @@ pub mod envoy {
             pub mod early_header_mutation {
                 pub mod header_mutation {
                     pub mod v3 {
-                        include!("envoy.extensions.http.early_header_mutation.header_mutation.v3.rs");
+                        include!("envoy/extensions/http/early_header_mutation/header_mutation/v3.rs");
                     }
                 }
             }
             pub mod stateful_session {
                 pub mod cookie {
                     pub mod v3 {
-                        include!("envoy.extensions.http.stateful_session.cookie.v3.rs");
+                        include!("envoy/extensions/http/stateful_session/cookie/v3.rs");
                     }
                 }
                 pub mod header {
                     pub mod v3 {
-                        include!("envoy.extensions.http.stateful_session.header.v3.rs");
+                        include!("envoy/extensions/http/stateful_session/header/v3.rs");
                     }
                 }
             }
@@ -186,7 +186,7 @@ pub mod envoy {
             pub mod dns_resolver {
                 pub mod cares {
                     pub mod v3 {
-                        include!("envoy.extensions.network.dns_resolver.cares.v3.rs");
+                        include!("envoy/extensions/network/dns_resolver/cares/v3.rs");
                     }
                 }
             }
@@ -194,7 +194,7 @@ pub mod envoy {
         pub mod request_id {
             pub mod uuid {
                 pub mod v3 {
-                    include!("envoy.extensions.request_id.uuid.v3.rs");
+                    include!("envoy/extensions/request_id/uuid/v3.rs");
                 }
             }
         }
@@ -202,14 +202,14 @@ pub mod envoy {
             pub mod host {
                 pub mod previous_hosts {
                     pub mod v3 {
-                        include!("envoy.extensions.retry.host.previous_hosts.v3.rs");
+                        include!("envoy/extensions/retry/host/previous_hosts/v3.rs");
                     }
                 }
             }
             pub mod priority {
                 pub mod previous_priorities {
                     pub mod v3 {
-                        include!("envoy.extensions.retry.priority.previous_priorities.v3.rs");
+                        include!("envoy/extensions/retry/priority/previous_priorities/v3.rs");
                     }
                 }
             }
@@ -218,12 +218,12 @@ pub mod envoy {
             pub mod opentelemetry {
                 pub mod resource_detectors {
                     pub mod v3 {
-                        include!("envoy.extensions.tracers.opentelemetry.resource_detectors.v3.rs");
+                        include!("envoy/extensions/tracers/opentelemetry/resource_detectors/v3.rs");
                     }
                 }
                 pub mod samplers {
                     pub mod v3 {
-                        include!("envoy.extensions.tracers.opentelemetry.samplers.v3.rs");
+                        include!("envoy/extensions/tracers/opentelemetry/samplers/v3.rs");
                     }
                 }
             }
@@ -231,19 +231,19 @@ pub mod envoy {
         pub mod transport_sockets {
             pub mod raw_buffer {
                 pub mod v3 {
-                    include!("envoy.extensions.transport_sockets.raw_buffer.v3.rs");
+                    include!("envoy/extensions/transport_sockets/raw_buffer/v3.rs");
                 }
             }
             pub mod tls {
                 pub mod v3 {
-                    include!("envoy.extensions.transport_sockets.tls.v3.rs");
+                    include!("envoy/extensions/transport_sockets/tls/v3.rs");
                 }
             }
         }
         pub mod upstreams {
             pub mod http {
                 pub mod v3 {
-                    include!("envoy.extensions.upstreams.http.v3.rs");
+                    include!("envoy/extensions/upstreams/http/v3.rs");
                 }
             }
         }
@@ -251,47 +251,47 @@ pub mod envoy {
     pub mod r#type {
         pub mod http {
             pub mod v3 {
-                include!("envoy.r#type.http.v3.rs");
+                include!("envoy/type/http/v3.rs");
             }
         }
         pub mod matcher {
             pub mod v3 {
-                include!("envoy.r#type.matcher.v3.rs");
+                include!("envoy/type/matcher/v3.rs");
             }
         }
         pub mod metadata {
             pub mod v3 {
-                include!("envoy.r#type.metadata.v3.rs");
+                include!("envoy/type/metadata/v3.rs");
             }
         }
         pub mod tracing {
             pub mod v3 {
-                include!("envoy.r#type.tracing.v3.rs");
+                include!("envoy/type/tracing/v3.rs");
             }
         }
         pub mod v3 {
-            include!("envoy.r#type.v3.rs");
+            include!("envoy/type/v3.rs");
         }
     }
     pub mod service {
         pub mod discovery {
             pub mod v3 {
-                include!("envoy.service.discovery.v3.rs");
+                include!("envoy/service/discovery/v3.rs");
             }
         }
         pub mod load_stats {
             pub mod v3 {
-                include!("envoy.service.load_stats.v3.rs");
+                include!("envoy/service/load_stats/v3.rs");
             }
         }
         pub mod secret {
             pub mod v3 {
-                include!("envoy.service.secret.v3.rs");
+                include!("envoy/service/secret/v3.rs");
             }
         }
         pub mod status {
             pub mod v3 {
-                include!("envoy.service.status.v3.rs");
+                include!("envoy/service/status/v3.rs");
             }
         }
     }
@@ -300,20 +300,20 @@ pub mod google {
     pub mod api {
         pub mod expr {
             pub mod v1alpha1 {
-                include!("google.api.expr.v1alpha1.rs");
+                include!("google/api/expr/v1alpha1.rs");
             }
         }
     }
     pub mod protobuf {
-        include!("google.protobuf.rs");
+        include!("google/protobuf.rs");
     }
     pub mod rpc {
-        include!("google.rpc.rs");
+        include!("google/rpc.rs");
     }
 }
 pub mod maille {
     pub mod v1 {
-        include!("maille.v1.rs");
+        include!("maille/v1.rs");
     }
 }
 pub mod opentelemetry {
@@ -321,23 +321,23 @@ pub mod opentelemetry {
         pub mod collector {
             pub mod trace {
                 pub mod v1 {
-                    include!("opentelemetry.proto.collector.trace.v1.rs");
+                    include!("opentelemetry/proto/collector/trace/v1.rs");
                 }
             }
         }
         pub mod common {
             pub mod v1 {
-                include!("opentelemetry.proto.common.v1.rs");
+                include!("opentelemetry/proto/common/v1.rs");
             }
         }
         pub mod resource {
             pub mod v1 {
-                include!("opentelemetry.proto.resource.v1.rs");
+                include!("opentelemetry/proto/resource/v1.rs");
             }
         }
         pub mod trace {
             pub mod v1 {
-                include!("opentelemetry.proto.trace.v1.rs");
+                include!("opentelemetry/proto/trace/v1.rs");
             }
         }
     }

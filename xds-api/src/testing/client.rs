@@ -8,11 +8,11 @@ use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
 use super::{QUEUE_CAPACITY, RECEIVE_TIMEOUT};
-use crate::delta::{Client, Received};
 use crate::envoy::config::core::v3::Node;
 use crate::envoy::service::discovery::v3::aggregated_discovery_service_client::AggregatedDiscoveryServiceClient;
 use crate::envoy::service::discovery::v3::{DeltaDiscoveryRequest, DeltaDiscoveryResponse};
-use crate::type_url::TypeUrl;
+use crate::xds::delta::{Client, Received};
+use crate::xds::type_url::TypeUrl;
 
 /// A delta ADS client with one stream. Its state outlives the stream: see
 /// [`FakeClient::reconnect`].

@@ -17,9 +17,9 @@ use crate::envoy::service::discovery::v3::{
     ResourceError,
 };
 use crate::google::protobuf::Any;
-use crate::server::XdsVariant;
-use crate::services::Service;
-use crate::type_url::{Served, TypeUrl};
+use crate::xds::server::XdsVariant;
+use crate::xds::services::Service;
+use crate::xds::type_url::{Served, TypeUrl};
 
 #[derive(Debug)]
 enum VariantStream {

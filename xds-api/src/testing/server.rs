@@ -11,7 +11,6 @@ use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::QUEUE_CAPACITY;
-use crate::delta::{AckResult, Server, View};
 use crate::envoy::config::core::v3::ControlPlane;
 use crate::envoy::service::discovery::v3 as discovery;
 use crate::envoy::service::discovery::v3::aggregated_discovery_service_server::{
@@ -19,9 +18,10 @@ use crate::envoy::service::discovery::v3::aggregated_discovery_service_server::{
 };
 use crate::envoy::service::discovery::v3::{DeltaDiscoveryRequest, DeltaDiscoveryResponse};
 use crate::google::protobuf::Any;
-use crate::mesh_version::MeshVersion;
-use crate::resource::Resource;
-use crate::type_url::{Served, TypeUrl};
+use crate::xds::delta::{AckResult, Server, View};
+use crate::xds::mesh_version::MeshVersion;
+use crate::xds::resource::Resource;
+use crate::xds::type_url::{Served, TypeUrl};
 
 #[derive(Debug, Default, Clone)]
 struct ResourceTable {
@@ -247,7 +247,7 @@ impl AdsStream {
     fn request(&mut self, request: DeltaDiscoveryRequest) -> Result<(), Status> {
         self.shared.requests().push(request.clone());
         let to_status =
-            |error: crate::delta::RequestError| Status::invalid_argument(error.to_string());
+            |error: crate::xds::delta::RequestError| Status::invalid_argument(error.to_string());
         let outcome = self.server.request(request).map_err(to_status)?;
         if let (Some(kind), Some(verdict)) = (outcome.kind, outcome.verdict) {
             self.shared
@@ -258,7 +258,10 @@ impl AdsStream {
     }
 }
 
-fn to_proto(response: crate::delta::Response, table: &ResourceTable) -> DeltaDiscoveryResponse {
+fn to_proto(
+    response: crate::xds::delta::Response,
+    table: &ResourceTable,
+) -> DeltaDiscoveryResponse {
     let type_url = response.kind.to_string();
     let resource = |entry: &Arc<Resource>| discovery::Resource {
         name: entry.name().to_string(),

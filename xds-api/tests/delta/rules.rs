@@ -29,7 +29,7 @@ fn request(type_url: &str) -> DeltaDiscoveryRequest {
 }
 
 #[test]
-fn a2_request_without_a_type_closes_the_stream() {
+fn request_without_a_type_closes_the_stream() {
     assert_eq!(
         Server::new().request(request("")),
         Err(RequestError::NoType)
@@ -37,7 +37,7 @@ fn a2_request_without_a_type_closes_the_stream() {
 }
 
 #[test]
-fn a3_only_the_first_node_is_used() {
+fn only_the_first_node_is_used() {
     let mut server = Server::new();
     let without_node = DeltaDiscoveryRequest {
         node: None,
@@ -62,7 +62,7 @@ fn a3_only_the_first_node_is_used() {
 }
 
 #[test]
-fn a4_unknown_type_is_ignored() {
+fn unknown_type_is_ignored() {
     let mut server = Server::new();
     let outcome = server
         .request(request("type.googleapis.com/envoy.Nope"))
@@ -72,7 +72,7 @@ fn a4_unknown_type_is_ignored() {
 }
 
 #[test]
-fn a5_types_are_independent() {
+fn types_are_independent() {
     check(
         "A5",
         "mesh CDS a=1
@@ -91,7 +91,7 @@ fn a5_types_are_independent() {
 }
 
 #[test]
-fn a6_any_type_may_be_requested_first() {
+fn any_type_may_be_requested_first() {
     check(
         "A6",
         "mesh EDS a=1
@@ -106,7 +106,7 @@ fn a6_any_type_may_be_requested_first() {
 }
 
 #[test]
-fn a7_streams_of_one_node_are_independent() {
+fn streams_of_one_node_are_independent() {
     let (mut first, mut second) = (Server::new(), Server::new());
     let mut mesh = FakeMesh::default();
     mesh.set(TypeUrl::Cluster, "a", "1");
@@ -118,7 +118,7 @@ fn a7_streams_of_one_node_are_independent() {
 }
 
 #[test]
-fn a8_nack_does_not_close_the_stream() {
+fn nack_does_not_close_the_stream() {
     check(
         "A8",
         "mesh CDS a=1
@@ -131,7 +131,7 @@ fn a8_nack_does_not_close_the_stream() {
 }
 
 #[test]
-fn a10_too_many_or_too_long_names_are_rejected() {
+fn too_many_or_too_long_names_are_rejected() {
     let mut server = Server::new();
     let mut first = request(TypeUrl::Listener.as_str());
     first.resource_names_subscribe = (0..100_000).map(|number| number.to_string()).collect();
@@ -145,7 +145,7 @@ fn a10_too_many_or_too_long_names_are_rejected() {
 }
 
 #[test]
-fn a10_wildcard_resources_do_not_count_as_subscribed_names() {
+fn wildcard_resources_do_not_count_as_subscribed_names() {
     let listeners = || request(TypeUrl::Listener.as_str());
     let with_versions = |count: u32| {
         let version = Version::of(b"1").to_string();
@@ -173,7 +173,7 @@ fn a10_wildcard_resources_do_not_count_as_subscribed_names() {
 }
 
 #[test]
-fn a10_subscription_churn_without_acks_is_eventually_rejected() {
+fn subscription_churn_without_acks_is_eventually_rejected() {
     let mut server = Server::new();
     let mut mesh = FakeMesh::default();
     mesh.set(TypeUrl::Endpoints, "a", "1");
@@ -201,7 +201,7 @@ fn a10_subscription_churn_without_acks_is_eventually_rejected() {
 }
 
 #[test]
-fn b1_nonces_are_unique_within_a_stream() {
+fn nonces_are_unique_within_a_stream() {
     let mut server = Server::new();
     let mut mesh = FakeMesh::default();
     let mut nonces = BTreeSet::new();
@@ -233,7 +233,7 @@ fn b1_nonces_are_unique_within_a_stream() {
 }
 
 #[test]
-fn b2_version_depends_only_on_the_body() {
+fn version_depends_only_on_the_body() {
     let mut mesh = FakeMesh::default();
     mesh.set(TypeUrl::Cluster, "a", "1");
     mesh.set(TypeUrl::Cluster, "b", "1");
@@ -246,7 +246,7 @@ fn b2_version_depends_only_on_the_body() {
 }
 
 #[test]
-fn b3_b7_error_detail_marks_a_nack_and_its_names_still_apply() {
+fn error_detail_marks_a_nack_and_its_names_still_apply() {
     let mut server = Server::new();
     let mut mesh = FakeMesh::default();
     mesh.set(TypeUrl::Cluster, "a", "1");
@@ -271,7 +271,7 @@ fn b3_b7_error_detail_marks_a_nack_and_its_names_still_apply() {
 }
 
 #[test]
-fn b5_nacked_resource_is_not_resent_until_it_changes() {
+fn nacked_resource_is_not_resent_until_it_changes() {
     check(
         "B5",
         "mesh CDS a=1
@@ -285,7 +285,7 @@ fn b5_nacked_resource_is_not_resent_until_it_changes() {
 }
 
 #[test]
-fn b5_nacked_response_is_bisected() {
+fn nacked_response_is_bisected() {
     check(
         "B5",
         "mesh CDS a=1 b=1 c=1 d=1
@@ -325,14 +325,14 @@ fn check_bisection(is_bad: impl Fn(&str) -> bool) {
 }
 
 #[test]
-fn b5_valid_resources_arrive_however_many_are_rejected() {
+fn valid_resources_arrive_however_many_are_rejected() {
     check_bisection(|name| ("100".."900").contains(&name));
     // As if each namespace had one bad resource.
     check_bisection(|name| name.ends_with('5'));
 }
 
 #[test]
-fn b5_bisection_stops_if_the_client_rejects_everything() {
+fn bisection_stops_if_the_client_rejects_everything() {
     let mut server = Server::new();
     let mut mesh = FakeMesh::default();
     (0..1_000).for_each(|name| mesh.set(TypeUrl::Cluster, &name.to_string(), "1"));
@@ -350,7 +350,7 @@ fn b5_bisection_stops_if_the_client_rejects_everything() {
 }
 
 #[test]
-fn b6_nack_does_not_roll_the_server_back() {
+fn nack_does_not_roll_the_server_back() {
     check(
         "B6",
         "mesh CDS good=1 bad=1
@@ -365,7 +365,7 @@ fn b6_nack_does_not_roll_the_server_back() {
 }
 
 #[test]
-fn b10_subscriptions_apply_regardless_of_the_nonce() {
+fn subscriptions_apply_regardless_of_the_nonce() {
     check(
         "B10",
         "mesh CDS a=1 b=1 c=1
@@ -379,7 +379,7 @@ fn b10_subscriptions_apply_regardless_of_the_nonce() {
 }
 
 #[test]
-fn b11_ack_without_changes_gets_no_response() {
+fn ack_without_changes_gets_no_response() {
     check(
         "B11",
         "mesh CDS a=1
@@ -393,7 +393,7 @@ fn b11_ack_without_changes_gets_no_response() {
 }
 
 #[test]
-fn b12_changes_are_coalesced_while_a_response_is_in_flight() {
+fn changes_are_coalesced_while_a_response_is_in_flight() {
     check(
         "B12",
         "mesh CDS a=1 b=1
@@ -408,7 +408,7 @@ fn b12_changes_are_coalesced_while_a_response_is_in_flight() {
 }
 
 #[test]
-fn b12_resource_removed_and_restored_unchanged_is_not_sent() {
+fn resource_removed_and_restored_unchanged_is_not_sent() {
     check(
         "B12",
         "mesh CDS a=1
@@ -421,7 +421,7 @@ fn b12_resource_removed_and_restored_unchanged_is_not_sent() {
 }
 
 #[test]
-fn b13_late_ack_delays_only_its_own_type() {
+fn late_ack_delays_only_its_own_type() {
     check(
         "B13",
         "mesh CDS a=1
@@ -438,7 +438,7 @@ fn b13_late_ack_delays_only_its_own_type() {
 }
 
 #[test]
-fn c1_first_request_without_names_is_a_wildcard() {
+fn first_request_without_names_is_a_wildcard() {
     check(
         "C1",
         "mesh CDS a=1
@@ -451,7 +451,7 @@ fn c1_first_request_without_names_is_a_wildcard() {
 }
 
 #[test]
-fn c2_wildcard_ends_only_by_explicit_unsubscription() {
+fn wildcard_ends_only_by_explicit_unsubscription() {
     check(
         "C2",
         "mesh CDS a=1 b=1
@@ -469,7 +469,7 @@ fn c2_wildcard_ends_only_by_explicit_unsubscription() {
 }
 
 #[test]
-fn c2_wildcard_can_be_subscribed_explicitly() {
+fn wildcard_can_be_subscribed_explicitly() {
     check(
         "C2",
         "mesh CDS a=1 b=1
@@ -481,7 +481,7 @@ fn c2_wildcard_can_be_subscribed_explicitly() {
 }
 
 #[test]
-fn c2_name_unsubscribed_in_flight_is_rechecked_under_a_new_wildcard() {
+fn name_unsubscribed_in_flight_is_rechecked_under_a_new_wildcard() {
     check(
         "C2",
         "mesh CDS a=1
@@ -510,7 +510,7 @@ fn c2_name_unsubscribed_in_flight_is_rechecked_under_a_new_wildcard() {
 }
 
 #[test]
-fn c3_names_only_client_has_no_legacy_wildcard() {
+fn names_only_client_has_no_legacy_wildcard() {
     let mut server = Server::new().without_legacy_wildcard();
     let mut mesh = FakeMesh::default();
     mesh.set(TypeUrl::Cluster, "a", "1");
@@ -519,7 +519,7 @@ fn c3_names_only_client_has_no_legacy_wildcard() {
 }
 
 #[test]
-fn c4_an_empty_name_is_an_unknown_name() {
+fn an_empty_name_is_an_unknown_name() {
     check(
         "C4",
         "mesh CDS a=1
@@ -529,7 +529,7 @@ fn c4_an_empty_name_is_an_unknown_name() {
 }
 
 #[test]
-fn c6_resubscribed_resource_is_resent() {
+fn resubscribed_resource_is_resent() {
     check(
         "C6",
         "mesh CDS a=1 b=1
@@ -545,7 +545,7 @@ fn c6_resubscribed_resource_is_resent() {
 }
 
 #[test]
-fn c7_unsubscription_gets_a_response_only_under_a_wildcard() {
+fn unsubscription_gets_a_response_only_under_a_wildcard() {
     check(
         "C7",
         "mesh CDS a=1
@@ -564,7 +564,7 @@ fn c7_unsubscription_gets_a_response_only_under_a_wildcard() {
 }
 
 #[test]
-fn c8_missing_resource_is_reported_and_sent_once_it_exists() {
+fn missing_resource_is_reported_and_sent_once_it_exists() {
     check(
         "C8",
         "> EDS +late
@@ -576,7 +576,7 @@ fn c8_missing_resource_is_reported_and_sent_once_it_exists() {
 }
 
 #[test]
-fn c9_client_ignores_unsubscribed_resources() {
+fn client_ignores_unsubscribed_resources() {
     let mut client = Client::new();
     client.connect(Node::default());
     client.subscribe(TypeUrl::Cluster, &["a".into()]).unwrap();
@@ -587,7 +587,7 @@ fn c9_client_ignores_unsubscribed_resources() {
 }
 
 #[test]
-fn c11_name_can_be_subscribed_alongside_the_wildcard() {
+fn name_can_be_subscribed_alongside_the_wildcard() {
     check(
         "C11",
         "mesh CDS a=1
@@ -602,7 +602,7 @@ fn c11_name_can_be_subscribed_alongside_the_wildcard() {
 }
 
 #[test]
-fn c12_names_are_opaque() {
+fn names_are_opaque() {
     check(
         "C12",
         "mesh CDS xdstp://m/t/a?x=1=1
@@ -612,7 +612,7 @@ fn c12_names_are_opaque() {
 }
 
 #[test]
-fn c13_a_locator_without_parameters_is_its_name() {
+fn a_locator_without_parameters_is_its_name() {
     check(
         "C13",
         "mesh CDS a=1
@@ -654,7 +654,7 @@ fn check_rejected(response: DeltaDiscoveryResponse, reason: &str) {
 }
 
 #[test]
-fn d2_a_name_twice_in_one_response_is_an_error() {
+fn a_name_twice_in_one_response_is_an_error() {
     check_rejected(response(&["a", "a"]), "twice");
     let mut both = response(&["a"]);
     both.removed_resources.push("a".into());
@@ -668,7 +668,7 @@ fn d2_a_name_twice_in_one_response_is_an_error() {
 }
 
 #[test]
-fn d3_only_changes_are_sent_and_only_held_resources_are_removed() {
+fn only_changes_are_sent_and_only_held_resources_are_removed() {
     check(
         "D3",
         "mesh CDS a=1 b=1
@@ -686,7 +686,7 @@ fn d3_only_changes_are_sent_and_only_held_resources_are_removed() {
 }
 
 #[test]
-fn d4_dependencies_are_sent_first() {
+fn dependencies_are_sent_first() {
     check(
         "D4",
         "hold LDS RDS CDS EDS SDS
@@ -710,7 +710,7 @@ fn d4_dependencies_are_sent_first() {
 }
 
 #[test]
-fn d4_removals_wait_until_nothing_can_refer_to_the_resource() {
+fn removals_wait_until_nothing_can_refer_to_the_resource() {
     check(
         "D4",
         "mesh CDS old=1
@@ -741,7 +741,7 @@ fn d4_removals_wait_until_nothing_can_refer_to_the_resource() {
 }
 
 #[test]
-fn d5_changed_cluster_resends_its_endpoints() {
+fn changed_cluster_resends_its_endpoints() {
     check(
         "D5",
         "mesh CDS a=1@
@@ -759,7 +759,7 @@ fn d5_changed_cluster_resends_its_endpoints() {
 }
 
 #[test]
-fn d5_endpoints_subscribed_after_their_cluster_are_sent_even_if_held() {
+fn endpoints_subscribed_after_their_cluster_are_sent_even_if_held() {
     check(
         "D5",
         "mesh CDS a=2@
@@ -772,7 +772,7 @@ fn d5_endpoints_subscribed_after_their_cluster_are_sent_even_if_held() {
 }
 
 #[test]
-fn d8_large_response_is_split_with_a_nonce_per_part() {
+fn large_response_is_split_with_a_nonce_per_part() {
     let mut server = Server::new();
     let mut mesh = FakeMesh::default();
     let text = "x".repeat(400_000);
@@ -797,7 +797,7 @@ fn d8_large_response_is_split_with_a_nonce_per_part() {
 }
 
 #[test]
-fn d9_resource_of_the_wrong_type_is_an_error() {
+fn resource_of_the_wrong_type_is_an_error() {
     let mut other = response(&["a"]);
     other.resources[0].resource.as_mut().unwrap().type_url = TypeUrl::Listener.to_string();
     check_rejected(other, "in a response of");
@@ -828,7 +828,7 @@ fn f_placeholder_replaces_a_missing_resource() {
 }
 
 #[test]
-fn f1_missing_named_resource_is_also_a_resource_error() {
+fn missing_named_resource_is_also_a_resource_error() {
     check(
         "F1",
         "mesh CDS a=1
@@ -841,7 +841,7 @@ fn f1_missing_named_resource_is_also_a_resource_error() {
 }
 
 #[test]
-fn e1_after_a_reconnection_only_differences_are_sent() {
+fn after_a_reconnection_only_differences_are_sent() {
     check(
         "E1",
         "mesh CDS same=1 changed=2 new=1
@@ -858,7 +858,7 @@ fn e1_after_a_reconnection_only_differences_are_sent() {
 }
 
 #[test]
-fn e2_e3_nothing_is_resent_but_a_wildcard_gets_an_empty_response() {
+fn nothing_is_resent_but_a_wildcard_gets_an_empty_response() {
     check(
         "E2 E3",
         "mesh CDS a=1
@@ -875,7 +875,7 @@ fn e2_e3_nothing_is_resent_but_a_wildcard_gets_an_empty_response() {
 }
 
 #[test]
-fn e5_missing_resource_is_reported_again_after_a_reconnection() {
+fn missing_resource_is_reported_again_after_a_reconnection() {
     check(
         "E5",
         "mesh EDS a=1

@@ -7,7 +7,7 @@ use crate::mesh::FakeMesh;
 use crate::script::{check, request};
 
 #[test]
-fn d1_cds_and_lds_responses_carry_the_full_state() {
+fn cds_and_lds_responses_carry_the_full_state() {
     for kind in ["CDS", "LDS"] {
         let script = "mesh CDS a=1 b=1 c=1
              > CDS a b
@@ -26,7 +26,7 @@ fn d1_cds_and_lds_responses_carry_the_full_state() {
 }
 
 #[test]
-fn d1_under_a_wildcard_a_deletion_is_an_omission() {
+fn under_a_wildcard_a_deletion_is_an_omission() {
     check(
         "D1",
         "mesh LDS a=1 b=1
@@ -42,7 +42,7 @@ fn d1_under_a_wildcard_a_deletion_is_an_omission() {
 }
 
 #[test]
-fn d1_other_types_send_only_changed_resources() {
+fn other_types_send_only_changed_resources() {
     for kind in ["EDS", "RDS", "SDS", "ECDS"] {
         let script = "mesh EDS a=1 b=1 c=1
              > EDS a b
@@ -55,7 +55,7 @@ fn d1_other_types_send_only_changed_resources() {
 }
 
 #[test]
-fn d1_deletion_under_a_wildcard_is_silent_for_other_types() {
+fn deletion_under_a_wildcard_is_silent_for_other_types() {
     check(
         "D1",
         "mesh SDS a=1 b=1
@@ -69,7 +69,7 @@ fn d1_deletion_under_a_wildcard_is_silent_for_other_types() {
 }
 
 #[test]
-fn d2_duplicate_name_is_sent_once() {
+fn duplicate_name_is_sent_once() {
     check(
         "D2",
         "mesh CDS a=1
@@ -79,7 +79,7 @@ fn d2_duplicate_name_is_sent_once() {
 }
 
 #[test]
-fn d4_dependencies_are_sent_first() {
+fn dependencies_are_sent_first() {
     check(
         "D4",
         "hold LDS RDS ECDS CDS EDS SDS
@@ -106,7 +106,7 @@ fn d4_dependencies_are_sent_first() {
 }
 
 #[test]
-fn d4_d7_removals_wait_until_nothing_can_refer_to_the_resource() {
+fn removals_wait_until_nothing_can_refer_to_the_resource() {
     check(
         "D4 D7",
         "fill EDS
@@ -138,7 +138,7 @@ fn d4_d7_removals_wait_until_nothing_can_refer_to_the_resource() {
 }
 
 #[test]
-fn d5_changed_cluster_resends_its_endpoints() {
+fn changed_cluster_resends_its_endpoints() {
     check(
         "D5",
         "mesh CDS a=1@ b=1@
@@ -159,7 +159,7 @@ fn d5_changed_cluster_resends_its_endpoints() {
 }
 
 #[test]
-fn d5_repeated_eds_request_is_served_only_while_a_cluster_warms() {
+fn repeated_eds_request_is_served_only_while_a_cluster_warms() {
     check(
         "D5",
         "mesh CDS a=1@ b=1@
@@ -185,7 +185,7 @@ fn d5_repeated_eds_request_is_served_only_while_a_cluster_warms() {
 }
 
 #[test]
-fn d8_full_state_response_is_not_split() {
+fn full_state_response_is_not_split() {
     let first_response_len = |kind| {
         let mut mesh = FakeMesh::default();
         for name in ["a", "b", "c", "d"] {
@@ -223,7 +223,7 @@ fn f_placeholder_replaces_a_missing_resource() {
 }
 
 #[test]
-fn f1_missing_resource_is_reported_once_alongside_existing_ones() {
+fn missing_resource_is_reported_once_alongside_existing_ones() {
     check(
         "F1",
         "mesh LDS a=1

@@ -3,7 +3,7 @@
 use crate::script::{check, check_names_only};
 
 #[test]
-fn c1_first_request_without_names_is_a_wildcard() {
+fn first_request_without_names_is_a_wildcard() {
     check(
         "C1",
         "mesh CDS a=1
@@ -17,7 +17,7 @@ fn c1_first_request_without_names_is_a_wildcard() {
 }
 
 #[test]
-fn c1_empty_list_after_names_unsubscribes_from_everything() {
+fn empty_list_after_names_unsubscribes_from_everything() {
     check(
         "C1",
         "mesh CDS a=1 b=1
@@ -31,7 +31,7 @@ fn c1_empty_list_after_names_unsubscribes_from_everything() {
 }
 
 #[test]
-fn c2_omitting_the_wildcard_unsubscribes_from_it() {
+fn omitting_the_wildcard_unsubscribes_from_it() {
     check(
         "C2",
         "mesh CDS A=1 B=1
@@ -47,7 +47,7 @@ fn c2_omitting_the_wildcard_unsubscribes_from_it() {
 }
 
 #[test]
-fn c2_name_can_be_unsubscribed_alongside_the_wildcard() {
+fn name_can_be_unsubscribed_alongside_the_wildcard() {
     check(
         "C2",
         "mesh CDS a=1
@@ -63,7 +63,7 @@ fn c2_name_can_be_unsubscribed_alongside_the_wildcard() {
 }
 
 #[test]
-fn c2_wildcard_can_be_subscribed_explicitly() {
+fn wildcard_can_be_subscribed_explicitly() {
     check(
         "C2",
         "mesh CDS a=1 b=1
@@ -75,7 +75,7 @@ fn c2_wildcard_can_be_subscribed_explicitly() {
 }
 
 #[test]
-fn c2_explicit_wildcard_replaces_the_legacy_wildcard() {
+fn explicit_wildcard_replaces_the_legacy_wildcard() {
     check(
         "C2",
         "mesh CDS a=1
@@ -90,7 +90,7 @@ fn c2_explicit_wildcard_replaces_the_legacy_wildcard() {
 }
 
 #[test]
-fn c3_names_only_client_has_no_legacy_wildcard() {
+fn names_only_client_has_no_legacy_wildcard() {
     check_names_only(
         "C3",
         "mesh LDS a=1
@@ -104,7 +104,7 @@ fn c3_names_only_client_has_no_legacy_wildcard() {
 }
 
 #[test]
-fn c4_list_of_one_empty_name_subscribes_to_nothing() {
+fn list_of_one_empty_name_subscribes_to_nothing() {
     check(
         "C4",
         "mesh CDS a=1
@@ -119,7 +119,7 @@ fn c4_list_of_one_empty_name_subscribes_to_nothing() {
 }
 
 #[test]
-fn c5_added_names_are_sent_even_if_nothing_changed() {
+fn added_names_are_sent_even_if_nothing_changed() {
     check(
         "C5",
         "mesh CDS a=1 b=1
@@ -136,7 +136,7 @@ fn c5_added_names_are_sent_even_if_nothing_changed() {
 }
 
 #[test]
-fn c5_removed_names_are_dropped_silently_and_resent_when_added_again() {
+fn removed_names_are_dropped_silently_and_resent_when_added_again() {
     check(
         "C5",
         "mesh CDS a=1 b=1
@@ -157,7 +157,7 @@ fn c5_removed_names_are_dropped_silently_and_resent_when_added_again() {
 }
 
 #[test]
-fn c8_missing_resource_is_sent_once_it_exists() {
+fn missing_resource_is_sent_once_it_exists() {
     check(
         "C8",
         "mesh CDS a=1
@@ -175,7 +175,7 @@ fn c8_missing_resource_is_sent_once_it_exists() {
 }
 
 #[test]
-fn c13_a_locator_without_parameters_is_its_name() {
+fn a_locator_without_parameters_is_its_name() {
     check(
         "C13",
         "mesh EDS a=1 b=1
@@ -185,7 +185,7 @@ fn c13_a_locator_without_parameters_is_its_name() {
 }
 
 #[test]
-fn e3_wildcard_without_resources_gets_an_empty_response() {
+fn wildcard_without_resources_gets_an_empty_response() {
     check(
         "E3",
         "> CDS
@@ -197,7 +197,7 @@ fn e3_wildcard_without_resources_gets_an_empty_response() {
 }
 
 #[test]
-fn e4_reconnected_client_receives_everything() {
+fn reconnected_client_receives_everything() {
     check(
         "E4",
         "mesh CDS a=1

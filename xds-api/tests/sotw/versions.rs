@@ -8,7 +8,7 @@ use crate::mesh::FakeMesh;
 use crate::script::{check, request};
 
 #[test]
-fn a2_request_without_a_type_closes_the_stream() {
+fn request_without_a_type_closes_the_stream() {
     let mut server = Server::state_of_the_world();
     let mut untyped = request(TypeUrl::Cluster, &[]);
     untyped.type_url.clear();
@@ -17,7 +17,7 @@ fn a2_request_without_a_type_closes_the_stream() {
 }
 
 #[test]
-fn a4_unknown_type_is_ignored() {
+fn unknown_type_is_ignored() {
     let mut server = Server::state_of_the_world();
     let mut unknown = request(TypeUrl::Cluster, &["a"]);
     unknown.type_url = "type.googleapis.com/envoy.Nope".into();
@@ -27,7 +27,7 @@ fn a4_unknown_type_is_ignored() {
 }
 
 #[test]
-fn a5_types_are_independent() {
+fn types_are_independent() {
     check(
         "A5",
         "mesh CDS a=1
@@ -46,7 +46,7 @@ fn a5_types_are_independent() {
 }
 
 #[test]
-fn a5_nonce_of_another_type_is_ignored() {
+fn nonce_of_another_type_is_ignored() {
     check(
         "A5",
         "mesh CDS a=1
@@ -71,7 +71,7 @@ fn version(mesh: &FakeMesh, kind: TypeUrl, names: &[&str]) -> Version {
 }
 
 #[test]
-fn b2_version_depends_only_on_the_resources() {
+fn version_depends_only_on_the_resources() {
     let mut mesh = FakeMesh::default();
     mesh.set(TypeUrl::Cluster, "a", "1");
     mesh.set(TypeUrl::Cluster, "b", "1");
@@ -86,7 +86,7 @@ fn b2_version_depends_only_on_the_resources() {
 }
 
 #[test]
-fn b2_partial_response_has_the_version_of_all_held_resources() {
+fn partial_response_has_the_version_of_all_held_resources() {
     let mut mesh = FakeMesh::default();
     mesh.set(TypeUrl::Endpoints, "a", "1");
     mesh.set(TypeUrl::Endpoints, "b", "1");
@@ -107,7 +107,7 @@ fn b2_partial_response_has_the_version_of_all_held_resources() {
 }
 
 #[test]
-fn b3_b4_error_detail_marks_a_nack_regardless_of_the_version() {
+fn error_detail_marks_a_nack_regardless_of_the_version() {
     let mut mesh = FakeMesh::default();
     mesh.set(TypeUrl::Cluster, "a", "1");
     let mut server = Server::state_of_the_world();
@@ -136,7 +136,7 @@ fn b3_b4_error_detail_marks_a_nack_regardless_of_the_version() {
 }
 
 #[test]
-fn b5_nacked_resource_is_not_resent_until_it_changes() {
+fn nacked_resource_is_not_resent_until_it_changes() {
     check(
         "B5",
         "mesh CDS a=1
@@ -151,7 +151,7 @@ fn b5_nacked_resource_is_not_resent_until_it_changes() {
 }
 
 #[test]
-fn b7_names_in_a_nack_still_apply() {
+fn names_in_a_nack_still_apply() {
     check(
         "B7",
         "mesh EDS a=1 b=1
@@ -163,7 +163,7 @@ fn b7_names_in_a_nack_still_apply() {
 }
 
 #[test]
-fn b8_names_apply_even_with_a_stale_nonce() {
+fn names_apply_even_with_a_stale_nonce() {
     check(
         "B8",
         "mesh EDS a=1 b=1 c=1
@@ -181,7 +181,7 @@ fn b8_names_apply_even_with_a_stale_nonce() {
 }
 
 #[test]
-fn b8_nonce_of_an_earlier_stream_is_not_an_ack() {
+fn nonce_of_an_earlier_stream_is_not_an_ack() {
     check(
         "B8",
         "mesh CDS a=1
@@ -195,7 +195,7 @@ fn b8_nonce_of_an_earlier_stream_is_not_an_ack() {
 }
 
 #[test]
-fn b9_empty_nonce_only_subscribes_while_a_response_is_in_flight() {
+fn empty_nonce_only_subscribes_while_a_response_is_in_flight() {
     check(
         "B9",
         "mesh CDS a=1 b=1
@@ -209,7 +209,7 @@ fn b9_empty_nonce_only_subscribes_while_a_response_is_in_flight() {
 }
 
 #[test]
-fn b11_ack_without_changes_gets_no_response() {
+fn ack_without_changes_gets_no_response() {
     check(
         "B11",
         "mesh CDS a=1
@@ -228,7 +228,7 @@ fn b11_ack_without_changes_gets_no_response() {
 }
 
 #[test]
-fn b12_changes_are_coalesced_while_a_response_is_in_flight() {
+fn changes_are_coalesced_while_a_response_is_in_flight() {
     check(
         "B12",
         "mesh EDS a=1 b=1 c=1
@@ -244,7 +244,7 @@ fn b12_changes_are_coalesced_while_a_response_is_in_flight() {
 }
 
 #[test]
-fn b13_late_ack_delays_only_its_own_type() {
+fn late_ack_delays_only_its_own_type() {
     check(
         "B13",
         "mesh CDS a=1

@@ -20,7 +20,7 @@ pub(super) enum Scope {
 }
 
 macro_rules! checks {
-    ($($scope:ident { $($id:ident $name:literal $verifies:literal)* })*) => {
+    ($($scope:ident { $($id:ident $name:literal $(as $display:literal)? $verifies:literal)* })*) => {
         /// A check of `maille check`.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub(super) enum CheckId {
@@ -31,6 +31,7 @@ macro_rules! checks {
         const CATALOG: &[Entry] = &[$($(Entry {
             id: CheckId::$id,
             name: $name,
+            display_name: [$($display,)? $name][0],
             scope: Scope::$scope,
             verifies: $verifies,
         },)*)*];
@@ -40,7 +41,7 @@ macro_rules! checks {
 checks! {
     Pre {
         KubernetesVersion "kubernetes-version" "Kubernetes is recent enough"
-        Rights "rights" "you may create everything that an installation needs"
+        Permissions "rights" as "permissions" "you may create everything that an installation needs"
         Storage "storage" "there is a default storage class"
         PodSecurity "pod-security" "no Pod Security level forbids the init container"
         OtherMeshes "other-meshes" "no other mesh injects sidecars"
@@ -62,10 +63,10 @@ checks! {
         ServicesSeen "services-seen" "Cilium or Calico does not hide Services (also with --pre)"
         NodesRedirect "nodes-redirect" "the CNI plugin, if enabled, is ready on every node"
         RootsSpread "roots-spread" "webhooks and namespaces have the current roots"
-        PlainTextTaken "plain-text-taken" "strict mTLS blocks no webhook or external client"
+        PlaintextAllowed "plain-text-taken" as "plaintext-allowed" "strict mTLS blocks no webhook or external client"
     }
     Mesh {
-        ControllersAnswer "controllers-answer" "every listed controller responds"
+        ControllersRespond "controllers-answer" as "controllers-respond" "every listed controller responds"
         OneLeader "one-leader" "a quorum confirms one leader"
         OneCluster "one-cluster" "all listed controllers belong to one cluster"
         SameMesh "same-mesh" "the controllers' states are identical"
@@ -83,7 +84,7 @@ checks! {
         ProxiesConnected "proxies-connected" "every registered workload is connected"
         ProxiesCurrent "proxies-current" "no proxy lags"
         ProxiesAccept "proxies-accept" "no proxy rejects its configuration"
-        ProxiesRead "proxies-read" "all proxies support the mesh's feature level"
+        ProxyFeatureLevel "proxies-read" as "proxy-feature-level" "all proxies support the mesh's feature level"
         ProxiesEnforce "proxies-enforce" "connected proxies can enforce their policies"
         ObjectsWork "objects-work" "every accepted policy, route and Gateway can work"
         CertificatesValid "certificates-valid" "no workload certificate has expired"
@@ -103,10 +104,14 @@ checks! {
 }
 
 #[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
 struct Entry {
     #[serde(skip)]
     id: CheckId,
+    /// The name in JSON, which never changes.
     name: &'static str,
+    /// The name in tables.
+    display_name: &'static str,
     scope: Scope,
     verifies: &'static str,
 }
@@ -114,6 +119,10 @@ struct Entry {
 impl CheckId {
     pub(super) fn name(self) -> &'static str {
         CATALOG[self as usize].name
+    }
+
+    pub(super) fn display_name(self) -> &'static str {
+        CATALOG[self as usize].display_name
     }
 }
 
@@ -144,7 +153,7 @@ pub(in crate::commands) fn list(printer: Printer) -> Outcome {
     printer.result(&CATALOG, || {
         let mut rows = Rows::new(["check", "scope", "verifies that"]);
         for entry in CATALOG {
-            rows.push([entry.name, entry.scope.name(), entry.verifies]);
+            rows.push([entry.display_name, entry.scope.name(), entry.verifies]);
         }
         rows
     })

@@ -9,9 +9,9 @@ use super::network::selects;
 use super::{CheckId, Finding};
 use crate::chart::Chart;
 use crate::failure::Outcome;
-use crate::json::ValueExt;
 use crate::kubernetes::Kubernetes;
 use crate::kubernetes::pod::is_ready;
+use crate::util::json::ValueExt;
 
 /// API path of the CNI plugin's pods, in all namespaces.
 const PLUGIN_PODS: &str = "/api/v1/pods?labelSelector=app.kubernetes.io%2Fname%3Dmaille-cni";

@@ -13,9 +13,9 @@ use super::pods::DENIAL_PREFIX;
 use super::{CheckId, Finding};
 use crate::cluster::Cluster;
 use crate::failure::{Exit, Failure, Outcome};
-use crate::json::ValueExt;
 use crate::kubernetes::Kubernetes;
 use crate::kubernetes::pod::{condition, container_statuses, is_ready};
+use crate::util::json::ValueExt;
 
 /// The paths of the webhook configurations.
 const INJECTOR: &str = "mutatingwebhookconfigurations/maille-injector";

@@ -5,8 +5,8 @@ use serde_json::Value;
 use super::{CheckId, Finding};
 use crate::chart::Chart;
 use crate::failure::Outcome;
-use crate::json::ValueExt;
 use crate::kubernetes::Kubernetes;
+use crate::util::json::ValueExt;
 
 /// A CRD's name, its expected definition, and the installed one.
 type CrdState = (String, Value, Option<Value>);

@@ -5,8 +5,8 @@ use serde_json::Value;
 use super::{CheckId, Finding};
 use crate::commands::install;
 use crate::failure::Outcome;
-use crate::json::ValueExt;
 use crate::kubernetes::Kubernetes;
+use crate::util::json::ValueExt;
 
 const GROUP: &str = "gateway.networking.k8s.io";
 /// The resource that every Gateway API release has.

@@ -15,9 +15,9 @@ use xds_api::generated::maille::v1 as api;
 use super::finding::{add_unknown, list_first};
 use super::{CheckId, Finding, POLL_INTERVAL, Scope};
 use crate::cluster::{Cluster, Credentials, RENEWAL};
-use crate::commands::finalize::{UpgradePhase, UpgradeView};
+use crate::commands::operate::finalize::{UpgradePhase, UpgradeView};
 use crate::printer::pluralize;
-use crate::retry::{poll_until, try_poll_until};
+use crate::util::retry::{poll_until, try_poll_until};
 use survey::Survey;
 
 /// A root that expires within this time must be rotated now.

@@ -3,13 +3,14 @@
 use serde_json::Value;
 
 use super::{CheckId, Finding};
-use crate::json::ValueExt;
 use crate::kubernetes::pod;
+use crate::util::json::ValueExt;
+use xds_api::ports;
 
 /// The port for traffic between sidecars.
-const MESH_PORT: u64 = 4743;
+const MESH_PORT: u64 = ports::MESH as u64;
 /// The controllers' xDS port.
-const XDS_PORT: u64 = 4700;
+const XDS_PORT: u64 = ports::CONTROLLER_XDS as u64;
 
 /// Ingress or egress, with the ports that a sidecar needs.
 struct PolicyDirection {

@@ -10,8 +10,8 @@ use xds_api::generated::maille::v1 as api;
 use super::{CheckId, Finding};
 use crate::cluster::Cluster;
 use crate::failure::Outcome;
-use crate::json::ValueExt;
 use crate::kubernetes::Kubernetes;
+use crate::util::json::ValueExt;
 
 /// Resources that make the API server call a Service: webhooks, CRD conversions, APIServices.
 const API_SERVER_CALLOUTS: [&str; 4] = [
@@ -63,7 +63,7 @@ pub(super) async fn finding(kubernetes: &Kubernetes, cluster: &Cluster) -> Outco
     match strict_ports(cluster, &[], &[]).await {
         Ok(strict) if strict.any_strict => {}
         Ok(_) => return Ok(evaluate(&[])),
-        Err(status) => return Ok(Finding::from_status(CheckId::PlainTextTaken, &status)),
+        Err(status) => return Ok(Finding::from_status(CheckId::PlaintextAllowed, &status)),
     }
     let mut calls = BTreeSet::new();
     for path in API_SERVER_CALLOUTS {
@@ -80,7 +80,7 @@ pub(super) async fn finding(kubernetes: &Kubernetes, cluster: &Cluster) -> Outco
     let ports: Vec<api::NamedPort> = calls.iter().map(CalledPort::target).collect();
     let strict = match strict_ports(cluster, &ports, &[]).await {
         Ok(strict) => strict.service_ports,
-        Err(status) => return Ok(Finding::from_status(CheckId::PlainTextTaken, &status)),
+        Err(status) => return Ok(Finding::from_status(CheckId::PlaintextAllowed, &status)),
     };
     let mut rejected = Vec::new();
     for (call, target) in calls.iter().zip(&ports) {
@@ -130,7 +130,7 @@ pub(super) async fn strict_ports(
 
 fn evaluate(rejected: &[String]) -> Finding {
     Finding::from_offenders(
-        CheckId::PlainTextTaken,
+        CheckId::PlaintextAllowed,
         rejected,
         "strict mTLS does not block the API server or clients outside the cluster",
         "strict mTLS rejects these clients because they have no sidecar, even if they use their own TLS; add an override for the port to `spec.mtls.overrides` in MeshSettings: `{namespace: NAMESPACE, ports: [PORT], mode: Permissive}` (see docs/guides/strict-mtls.md)",

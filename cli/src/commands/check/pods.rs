@@ -12,13 +12,13 @@ use crate::cluster::Cluster;
 use crate::commands::install::GATEWAY_LABEL;
 use crate::failure::{Failure, Outcome};
 use crate::inject::INJECT_KEY;
-use crate::json::ValueExt;
 use crate::kubernetes::Kubernetes;
 use crate::kubernetes::pod::{
     can_have_sidecar, container_statuses, containers, is_active, is_injected, is_ready, name,
 };
 use crate::printer::pluralize;
-use crate::suggest::closest_match;
+use crate::util::json::ValueExt;
+use crate::util::suggest::closest_match;
 
 /// Linkerd's injection key. It applies with `linkerdCompat`, and Maille's key takes precedence.
 const LINKERD_INJECT_KEY: &str = "linkerd.io/inject";

@@ -12,8 +12,8 @@ use super::{CheckId, Finding, balancing, gateway_api, one_line, pods};
 use crate::args::KubernetesArgs;
 use crate::commands::install;
 use crate::failure::{Exit, Failure, Outcome};
-use crate::json::ValueExt;
 use crate::kubernetes::Kubernetes;
+use crate::util::json::ValueExt;
 
 /// An API group that only OpenShift has.
 const OPENSHIFT: &str = "/apis/security.openshift.io";
@@ -44,7 +44,7 @@ pub(super) async fn findings(
     let clocks = |leases: &[Value]| platform::clocks(leases, time, Timestamp::now());
     let mut findings = vec![
         platform::server_version(&version),
-        Finding::from_result(CheckId::Rights, permissions),
+        Finding::from_result(CheckId::Permissions, permissions),
         evaluate(CheckId::Storage, &classes, platform::storage),
         evaluate(CheckId::PodSecurity, &namespaces, conflicts::pod_security),
         evaluate(CheckId::OtherMeshes, &webhooks, conflicts::other_meshes),

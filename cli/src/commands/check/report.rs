@@ -40,7 +40,7 @@ pub(super) fn print(mut findings: Vec<Finding>, printer: Printer) -> Outcome {
             } else {
                 row.result
             };
-            rows.push([row.name, result, row.detail]);
+            rows.push([finding.id.display_name(), result, row.detail]);
         }
         rows
     })?;

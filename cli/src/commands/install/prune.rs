@@ -100,7 +100,7 @@ mod tests {
             context: None,
             kubeconfig: None,
             control_plane_namespace: SYSTEM.to_owned(),
-            is_meant: false,
+            is_requested: false,
         };
         assert_eq!(
             delete_command(&orphans, &target),

@@ -12,7 +12,7 @@ use xds_api::envoy::r#type::matcher::v3::{NodeMatcher, StringMatcher};
 use crate::cluster::Cluster;
 use crate::failure::{Exit, Failure, Outcome};
 use crate::printer::{Printer, Rows, eprint, or_dash};
-use crate::proto_yaml;
+use crate::util::proto_yaml;
 
 /// The response header in which a controller counts its xDS streams that did not respond.
 const SILENT_STREAMS_HEADER: &str = "maille-silent-streams";

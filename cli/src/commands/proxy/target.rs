@@ -3,10 +3,10 @@
 use serde_json::Value;
 
 use crate::failure::{Exit, Failure, Outcome};
-use crate::json::ValueExt;
 use crate::kubernetes::Kubernetes;
 use crate::kubernetes::pod;
 use crate::printer::{eprint, pluralize};
+use crate::util::json::ValueExt;
 
 /// The kinds that select pods: the API prefix, the plural, and the short name.
 const KINDS: [(&str, &str, &str); 6] = [

@@ -1,5 +1,5 @@
-//! The list beside the graph: the calls that have a problem, the deepest first, each with the change
-//! that came just before it.
+//! The list beside the graph: the calls that have a problem, the deepest first, each with the
+//! change that came just before it.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

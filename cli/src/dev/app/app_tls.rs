@@ -17,7 +17,7 @@ const SERVER_NAME: &str = "application.example";
 
 /// Generates a self-signed certificate and its key as one PEM file. All applications of a run serve
 /// with it, and clients trust it.
-pub fn certificate() -> Outcome<String> {
+pub(crate) fn certificate() -> Outcome<String> {
     let generated = rcgen::generate_simple_self_signed([SERVER_NAME.to_string()]);
     let generated = generated.context("cannot generate the demo applications' certificate")?;
     Ok(generated.cert.pem() + &generated.signing_key.serialize_pem())

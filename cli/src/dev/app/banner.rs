@@ -11,7 +11,7 @@ use super::serve;
 /// The prefix of the server's name in the greeting.
 pub(super) const GREETING: &str = "220 ";
 /// The client's error if the connection closes after the greeting.
-pub const CLOSED_AFTER_GREETING: &str = "closed after the greeting";
+pub(crate) const CLOSED_AFTER_GREETING: &str = "closed after the greeting";
 /// Maximum line length in bytes.
 const LINE_LIMIT: u64 = 64 << 10;
 

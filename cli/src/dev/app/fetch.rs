@@ -6,9 +6,9 @@ use http::{Method, StatusCode};
 
 use crate::args::dev::Fetch;
 use crate::failure::{Failure, FailureContext, Outcome};
-use crate::http_client::exchange;
 use crate::printer::print_data;
-use crate::retry::poll_until;
+use crate::util::http_client::exchange;
+use crate::util::retry::poll_until;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 

@@ -16,7 +16,7 @@ const MAX_NAMES: usize = 64;
 
 /// One line of an application's output, about its calls to one destination.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct TallyReport {
+pub(crate) struct TallyReport {
     /// The destination, as `host:port`.
     pub to: String,
     /// Totals since the start.
@@ -27,7 +27,7 @@ pub struct TallyReport {
 
 /// Counts since the start.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Tally {
+pub(crate) struct Tally {
     /// Calls made, regardless of the result.
     pub sent: u64,
     pub ok: u64,
@@ -48,12 +48,12 @@ pub struct Tally {
 
 impl Tally {
     /// Returns the number of calls that failed or were denied.
-    pub fn unsuccessful(&self) -> u64 {
+    pub(crate) fn unsuccessful(&self) -> u64 {
         self.failed + self.refused
     }
 
     /// Summarizes the counts for a report.
-    pub fn summary(&self) -> Value {
+    pub(crate) fn summary(&self) -> Value {
         json!({
             "sent": self.sent, "failed": self.unsuccessful(),
             "p50Micros": self.latency.p50, "p99Micros": self.latency.p99,
@@ -61,7 +61,7 @@ impl Tally {
     }
 
     /// Adds up tallies, without their identities and latencies.
-    pub fn sum<'a>(tallies: impl IntoIterator<Item = &'a Tally>) -> Tally {
+    pub(crate) fn sum<'a>(tallies: impl IntoIterator<Item = &'a Tally>) -> Tally {
         let mut sum = Tally::default();
         for tally in tallies {
             sum.sent += tally.sent;
@@ -80,7 +80,7 @@ impl Tally {
 
 /// Latency quantiles in microseconds.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub struct Latency {
+pub(crate) struct Latency {
     pub count: u64,
     pub p50: u64,
     pub p99: u64,
@@ -89,7 +89,7 @@ pub struct Latency {
 
 /// The result of one call.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CallResult {
+pub(crate) enum CallResult {
     Ok { server: String, identity: String },
     Denied(String),
     Failed(String),
@@ -97,7 +97,7 @@ pub enum CallResult {
 
 /// Accumulates a [`Tally`].
 #[derive(Debug, Default)]
-pub struct CallCounter {
+pub(crate) struct CallCounter {
     tally: Tally,
     all: LatencyHistogram,
     recent: LatencyHistogram,
@@ -105,7 +105,7 @@ pub struct CallCounter {
 
 impl CallCounter {
     /// Counts one call, with its result, end time and latency.
-    pub fn count(&mut self, result: CallResult, since_start: Duration, latency: Duration) {
+    pub(crate) fn count(&mut self, result: CallResult, since_start: Duration, latency: Duration) {
         self.tally.sent += 1;
         match result {
             CallResult::Ok { server, identity } => {
@@ -127,12 +127,12 @@ impl CallCounter {
     }
 
     /// Counts a connection.
-    pub fn connected(&mut self) {
+    pub(crate) fn connected(&mut self) {
         self.tally.connections += 1;
     }
 
     /// Returns the counts so far, and resets the recent latencies.
-    pub fn report(&mut self, to: &str) -> TallyReport {
+    pub(crate) fn report(&mut self, to: &str) -> TallyReport {
         let recent = std::mem::take(&mut self.recent).quantiles();
         TallyReport {
             to: to.to_string(),
@@ -145,7 +145,7 @@ impl CallCounter {
     }
 
     /// Prints [`CallCounter::report`] as one line of JSON.
-    pub fn print(&mut self, to: &str) -> Outcome {
+    pub(crate) fn print(&mut self, to: &str) -> Outcome {
         let line =
             serde_json::to_string(&self.report(to)).context("cannot print the request counts")?;
         print_data(&(line + "\n"))

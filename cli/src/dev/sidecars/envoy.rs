@@ -4,13 +4,13 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::agent::settings::{self, AgentSettings};
-use crate::binaries;
 use crate::dev::demo::{DataPlane, Workload};
 use crate::dev::process::{Daemon, LaunchSpec};
-use crate::envoy::arguments::arguments;
-use crate::envoy::bootstrap::bootstrap;
 use crate::failure::{Exit, Failure, Outcome};
+use crate::sidecars::agent::settings::{self, AgentSettings};
+use crate::sidecars::envoy::arguments::arguments;
+use crate::sidecars::envoy::bootstrap::bootstrap;
+use crate::util::binaries;
 
 use super::{DemoContext, PROXY_UID, Sidecar};
 

@@ -3,14 +3,14 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::agent::settings::{self, AgentSettings};
-use crate::binaries;
 use crate::dev::demo::{ServicePort, Workload};
 use crate::dev::load::LoadSpec;
 use crate::dev::process::{AppProcess, LaunchSpec};
 use crate::dev::run_directory::RunDirectory;
 use crate::failure::{Exit, Failure, FailureContext, Outcome};
-use crate::grpc::bootstrap::bootstrap;
+use crate::sidecars::agent::settings::{self, AgentSettings};
+use crate::sidecars::grpc::bootstrap::bootstrap;
+use crate::util::binaries;
 
 use super::{DemoContext, NAMESPACE};
 

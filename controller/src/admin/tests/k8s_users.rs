@@ -3,9 +3,9 @@
 use futures_util::future::BoxFuture;
 
 use super::*;
-use crate::admin::documents;
+use crate::admin::objects::documents;
 use crate::model::Proposal;
-use crate::peer_ca::{AccessRequest, K8sUser};
+use crate::security::peer_ca::{AccessRequest, K8sUser};
 
 /// Fake RBAC that allows the listed verb, resource and namespace triples.
 #[derive(Debug)]

@@ -25,7 +25,7 @@ async fn certify(
     };
     let certified = fixture.authority.certify(input).await;
     let certified = certified.map_err(|error| error.to_string())?;
-    Ok(crate::pki::parse(&certified.chain[0]).unwrap())
+    Ok(crate::security::pki::parse(&certified.chain[0]).unwrap())
 }
 
 async fn join(fixture: &Fixture) -> Result<CertificateInfo, String> {

@@ -3,9 +3,9 @@
 use serde_json::{Value, json};
 
 use super::{ObjectView, routes::condition_json};
-use crate::model::egress::ExternalTarget;
 use crate::model::kinds::backend_tls_policy::TrustedRoots;
-use crate::model::references::{conditions::RouteCondition, egress::tls_policy_conditions};
+use crate::model::policies::egress::ExternalTarget;
+use crate::model::references::{conditions::Condition, egress::tls_policy_conditions};
 use crate::model::{Mesh, Name};
 
 pub(super) fn external_service_view(mesh: &Mesh, name: &Name) -> Option<ObjectView> {
@@ -20,7 +20,7 @@ pub(super) fn external_service_view(mesh: &Mesh, name: &Name) -> Option<ObjectVi
             None => text,
         }
     });
-    let accepted = condition_json(&RouteCondition::ok("Accepted"), entry.changed_at);
+    let accepted = condition_json(&Condition::ok("Accepted"), entry.changed_at);
     Some(ObjectView {
         cells: vec![
             ("hosts", spec.hosts.join(",")),

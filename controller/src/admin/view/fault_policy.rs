@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::{ObjectView, routes::condition_json};
 use crate::model::kinds::fault_policy::AbortFault;
-use crate::model::references::{self, conditions::RouteCondition};
+use crate::model::references::{self, conditions::Condition};
 use crate::model::{Kind, Mesh, Name, ObjectKey};
 
 pub(super) fn fault_policy_view(mesh: &Mesh, name: &Name) -> Option<ObjectView> {
@@ -13,8 +13,8 @@ pub(super) fn fault_policy_view(mesh: &Mesh, name: &Name) -> Option<ObjectView> 
     let key = ObjectKey::new(Kind::FaultPolicy, name.clone());
     let problems = references::check(mesh, mesh, std::slice::from_ref(&key));
     let accepted = match problems.into_iter().next() {
-        None => RouteCondition::ok("Accepted"),
-        Some(problem) => RouteCondition::failed("Accepted", "Unfitting", problem.message),
+        None => Condition::ok("Accepted"),
+        Some(problem) => Condition::failed("Accepted", "Unfitting", problem.message),
     };
     let conditions: Vec<Value> = std::iter::once(accepted)
         .chain(mesh.expired_condition(&key))

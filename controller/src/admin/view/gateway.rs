@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::{ObjectView, routes::condition_json};
 use crate::model::gateway::{ResolvedGateway, Resolver, class_conditions};
 use crate::model::kinds::gateway::GATEWAY_GROUP;
-use crate::model::references::conditions::RouteCondition;
+use crate::model::references::conditions::Condition;
 use crate::model::{Kind, Mesh, Name, ObjectKey};
 
 pub(super) fn gateway_view(gateways: &mut Resolver<'_>, name: &Name) -> Option<ObjectView> {
@@ -41,11 +41,11 @@ fn owner_view(
     mesh: &Mesh,
     owner: &ObjectKey,
     gateway: Option<&ResolvedGateway>,
-    conditions: Option<&[RouteCondition]>,
+    conditions: Option<&[Condition]>,
 ) -> Option<ObjectView> {
     let changed_at = mesh.stored(owner)?.changed_at;
     let message = "there is no Gateway of a class that belongs to Maille".to_owned();
-    let pending = [RouteCondition::failed("Accepted", "Pending", message)];
+    let pending = [Condition::failed("Accepted", "Pending", message)];
     let conditions = conditions.unwrap_or(&pending);
     let listeners = gateway.map(|it| it.listeners_of(owner)).unwrap_or_default();
     let routes = mesh.routes_of_parent(owner);
@@ -84,7 +84,7 @@ fn owner_view(
     })
 }
 
-fn conditions_json(conditions: &[RouteCondition], changed_at: u64) -> Value {
+fn conditions_json(conditions: &[Condition], changed_at: u64) -> Value {
     let conditions = conditions.iter();
     conditions
         .map(|it| condition_json(it, changed_at))
@@ -92,7 +92,7 @@ fn conditions_json(conditions: &[RouteCondition], changed_at: u64) -> Value {
 }
 
 /// Returns the first reason that is not the normal one, or else `Accepted`.
-fn summary(conditions: &[RouteCondition]) -> String {
+fn summary(conditions: &[Condition]) -> String {
     let unusual = conditions.iter().find(|it| it.reason != it.kind);
     let unusual = unusual.filter(|it| it.reason != "ConfigurationChanged");
     unusual.map_or("Accepted", |it| it.reason).to_owned()

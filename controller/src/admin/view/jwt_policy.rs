@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::{ObjectView, routes::condition_json};
-use crate::model::references::{self, conditions::RouteCondition};
+use crate::model::references::{self, conditions::Condition};
 use crate::model::{Kind, Mesh, Name, ObjectKey};
 
 pub(super) fn jwt_policy_view(mesh: &Mesh, name: &Name) -> Option<ObjectView> {
@@ -12,8 +12,8 @@ pub(super) fn jwt_policy_view(mesh: &Mesh, name: &Name) -> Option<ObjectView> {
     let key = ObjectKey::new(Kind::JwtPolicy, name.clone());
     let problems = references::check(mesh, mesh, std::slice::from_ref(&key));
     let accepted = match problems.into_iter().next() {
-        None => RouteCondition::ok("Accepted"),
-        Some(problem) => RouteCondition::failed("Accepted", "Unfitting", problem.message),
+        None => Condition::ok("Accepted"),
+        Some(problem) => Condition::failed("Accepted", "Unfitting", problem.message),
     };
     let keys = mesh.keys_condition(&key)?;
     let conditions = [&accepted, &keys].map(|item| condition_json(item, entry.changed_at));

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::{ObjectView, routes::condition_json};
 use crate::model::kinds::rate_limit_policy::{KeyedLimit, RateUnit};
-use crate::model::references::{self, conditions::RouteCondition};
+use crate::model::references::{self, conditions::Condition};
 use crate::model::{Kind, Mesh, Name, ObjectKey};
 
 pub(super) fn rate_limit_policy_view(mesh: &Mesh, name: &Name) -> Option<ObjectView> {
@@ -12,8 +12,8 @@ pub(super) fn rate_limit_policy_view(mesh: &Mesh, name: &Name) -> Option<ObjectV
     let spec = &entry.object.spec;
     let key = ObjectKey::new(Kind::RateLimitPolicy, name.clone());
     let accepted = match references::check(mesh, mesh, &[key]).into_iter().next() {
-        None => RouteCondition::ok("Accepted"),
-        Some(problem) => RouteCondition::failed("Accepted", "Unfitting", problem.message),
+        None => Condition::ok("Accepted"),
+        Some(problem) => Condition::failed("Accepted", "Unfitting", problem.message),
     };
     let total = spec.total.map(|total| rate(total.requests, total.unit));
     let keyed: Vec<String> = spec.per_key.iter().map(keyed_text).collect();

@@ -8,15 +8,15 @@ use crate::model::{
     gateway::{self, Resolver},
     kinds::route::{BackendRef, ParentRef},
     references::{
-        conditions::{RouteCondition, route_conditions_with},
-        routes::route_errors_with,
+        conditions::{Condition, route_conditions_with},
+        routes::route_errors,
     },
 };
 
 /// The `controllerName` of the conditions.
 const CONTROLLER_NAME: &str = "maille.dev/mesh";
 
-pub(super) fn condition_json(condition: &RouteCondition, changed_at: u64) -> Value {
+pub(super) fn condition_json(condition: &Condition, changed_at: u64) -> Value {
     json!({
         "type": condition.kind,
         "status": if condition.is_true { "True" } else { "False" },
@@ -33,12 +33,12 @@ pub(super) fn route_view(
     changed_at: u64,
 ) -> ObjectView {
     let mesh = gateways.mesh();
-    let faults = route_errors_with(gateways, key);
+    let faults = route_errors(gateways, key);
     let parents = mesh.parents_of(key);
     let mut conditions = route_conditions_with(gateways, key);
     for unserved in conditions.iter_mut().filter(|it| it.is_empty()) {
         let message = "the parent does not exist, or its class is not Maille's".to_owned();
-        let condition = RouteCondition::failed("Accepted", "NoMatchingParent", message);
+        let condition = Condition::failed("Accepted", "NoMatchingParent", message);
         unserved.push(condition);
     }
     let names = parents.iter().map(|parent| parent_text(parent, &key.name));

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::ObjectView;
 use crate::model::kinds::{Duration, MeshSettingsSpec, TraceSampling};
-use crate::model::{Mesh, vip};
+use crate::model::{Mesh, services::vip};
 use crate::xds;
 
 pub(super) fn settings_view(mesh: &Mesh) -> ObjectView {

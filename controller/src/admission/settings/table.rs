@@ -11,7 +11,7 @@ use super::values::{
     bounded_duration, id, image, networks, one_of, ports, quantity, seconds, toggle,
 };
 use crate::model::kinds::AccessLog;
-use crate::telemetry::check_level;
+use crate::util::telemetry::check_level;
 
 /// The proxy's limit for `drainTimeout`.
 const MAX_DRAIN_TIMEOUT: Duration = Duration::from_secs(3_600);

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
+use super::{InjectOutcome, SkipReason};
 use super::{inject, injector};
-use crate::admission::{InjectOutcome, SkipReason};
 use crate::k8s::GatewayPods;
 
 fn template(setting: &str, value: &str) -> Result<Value, String> {

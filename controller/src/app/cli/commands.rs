@@ -12,8 +12,10 @@ use crate::app::signals::Signals;
 use crate::app::{AppError, RaftOptions};
 use crate::config::Config;
 use crate::k8s;
-use crate::peer_ca::{self, AdminCertificateSpec, AdminGrant, Role};
-use crate::telemetry::{self, LogFormat};
+use crate::security::peer_ca;
+use crate::security::peer_ca::{AdminCertificateSpec, AdminGrant, Role};
+use crate::util::telemetry;
+use crate::util::telemetry::LogFormat;
 
 pub(in crate::app) fn dispatch(command: Command) -> Result<(), AppError> {
     match command {

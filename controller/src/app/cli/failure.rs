@@ -8,8 +8,8 @@ use std::process::ExitCode;
 use crate::admission::{InjectFileError, SettingError};
 use crate::config::ConfigError;
 use crate::identity::TrustBootstrapError;
-use crate::peer_ca::{InitError, SecretsError};
-use crate::supervise::CriticalTaskExit;
+use crate::security::peer_ca::{InitError, SecretsError};
+use crate::util::supervise::CriticalTaskExit;
 use xds_api::join_token::JoinTokenError;
 
 pub(in crate::app) type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -30,7 +30,7 @@ pub enum AppError {
     #[error("cannot write the man pages")]
     ManPages(#[source] io::Error),
     #[error("cannot set up logging")]
-    Log(#[from] crate::telemetry::LogError),
+    Log(#[from] crate::util::telemetry::LogError),
     #[error("cannot use the secrets")]
     Secrets(#[from] SecretsError),
     #[error("cannot fetch the secrets with the join token")]
@@ -118,7 +118,7 @@ impl AppError {
     /// Returns the exit code, as documented in `EXIT_CODES`.
     pub fn exit_code(&self) -> ExitCode {
         ExitCode::from(match self {
-            Self::Log(crate::telemetry::LogError::Thread(_)) => 1,
+            Self::Log(crate::util::telemetry::LogError::Thread(_)) => 1,
             Self::Config(_)
             | Self::Log(_)
             | Self::TrustDomain { .. }

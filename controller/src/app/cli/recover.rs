@@ -14,8 +14,8 @@ use crate::app::start::hardening;
 use crate::app::{AppError, RaftOptions};
 use crate::config::Config;
 use crate::model::{Kind, State};
-use crate::peer_ca::{ClusterSecrets, PeerTls};
 use crate::raft::RecoverySource;
+use crate::security::peer_ca::{ClusterSecrets, PeerTls};
 use crate::store::log;
 
 /// Describes the recovery, performs it if `yes` is set, and returns the text to print.

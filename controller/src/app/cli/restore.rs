@@ -11,7 +11,7 @@ use crate::app::start::{consensus, hardening};
 use crate::config::Config;
 use crate::identity::{self, Keyring};
 use crate::model::State;
-use crate::peer_ca::ClusterSecrets;
+use crate::security::peer_ca::ClusterSecrets;
 
 const STDIN_PATH: &str = "-";
 

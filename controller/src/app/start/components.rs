@@ -15,20 +15,21 @@ use crate::admin::{
 use crate::admission::Injector;
 use crate::app::gauges::AlertGauges;
 use crate::app::{AppError, readiness};
-use crate::audit::Audit;
 use crate::config::Config;
 use crate::consensus::Consensus;
 use crate::fleet::{self, ClusterClients, LocalClients};
-use crate::health::Readiness;
 use crate::identity::{Authority, AuthoritySettings, Keyring, ServerTls, TokenReviewer};
 use crate::k8s::{
     AccessReviewer, Client, GatewaySupport, K8sSyncMetrics, K8sSyncer, K8sTokenReviewer,
 };
-use crate::peer_ca::{self, K8sRbac, Kek};
 use crate::registration::{Leases, RegistrationService};
-use crate::supervise::Stage;
-use crate::telemetry::Metrics;
+use crate::security::audit::Audit;
+use crate::security::peer_ca;
+use crate::security::peer_ca::{K8sRbac, Kek};
 use crate::traffic::Traffic;
+use crate::util::health::Readiness;
+use crate::util::supervise::Stage;
+use crate::util::telemetry::Metrics;
 use crate::xds::{LoadReportService, XdsServer};
 
 /// The dependencies shared by all components.

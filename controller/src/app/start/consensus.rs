@@ -10,13 +10,13 @@ use tracing::error;
 use crate::app::cli::failure::BoxError;
 use crate::app::{AppError, RaftOptions};
 use crate::config::Config;
-use crate::peer_ca::{ClusterSecrets, PeerTls};
 use crate::raft::{AdvertisedAddresses, Raft, RaftError, RaftSettings, system_clock};
+use crate::security::peer_ca::{ClusterSecrets, PeerTls};
 use crate::store::StoreError;
 use crate::store::directory::DataDirectory;
 use crate::store::file_system::Disk;
 use crate::store::log::OnFailure;
-use crate::supervise::Supervisor;
+use crate::util::supervise::Supervisor;
 
 /// As documented in `app::EXIT_CODES`.
 const EXIT_REFUSED: i32 = 3;

@@ -7,10 +7,11 @@ use rustls::ServerConfig;
 use tokio::net::TcpListener;
 
 use super::components::AppContext;
-use crate::audit::Audit;
-use crate::quota::Quota;
-use crate::supervise::Stage;
-use crate::tls::{self, AcceptLimits, Http2Limits};
+use crate::security::audit::Audit;
+use crate::security::tls;
+use crate::security::tls::{AcceptLimits, Http2Limits};
+use crate::util::quota::Quota;
+use crate::util::supervise::Stage;
 use crate::xds::DiscoveryService;
 
 /// The limit on concurrent handshakes. A whole mesh reconnects after a controller dies.

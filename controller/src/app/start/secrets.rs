@@ -8,7 +8,8 @@ use super::consensus;
 use crate::app::AppError;
 use crate::config::Config;
 use crate::identity;
-use crate::peer_ca::{self, ClusterSecrets, SecretsError};
+use crate::security::peer_ca;
+use crate::security::peer_ca::{ClusterSecrets, SecretsError};
 
 pub(in crate::app) async fn load_or_fetch(config: &Config) -> Result<ClusterSecrets, AppError> {
     let loaded = ClusterSecrets::load(&config.secrets);

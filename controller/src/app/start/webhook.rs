@@ -11,7 +11,7 @@ use crate::app::AppError;
 use crate::config::Config;
 use crate::identity::ServerTls;
 use crate::k8s::{self, AckSource, Client, NamespaceCache, ResourcePolicies};
-use crate::supervise::Stage;
+use crate::util::supervise::Stage;
 
 /// A pod's resolver configuration.
 const RESOLV_CONF: &str = "/etc/resolv.conf";

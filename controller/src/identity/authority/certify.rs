@@ -16,7 +16,8 @@ use crate::identity::service_account::{ServiceAccount, TokenReviewError};
 use crate::identity::tokens::{self, TokenError};
 use crate::identity::{controller_identity, now};
 use crate::model::{InvalidToken, Mesh, Name, State, TokenPurpose};
-use crate::pki::{self, CertificateInfo};
+use crate::security::pki;
+use crate::security::pki::CertificateInfo;
 
 /// A generous limit for `<namespace>/<workload>`.
 const MAX_WORKLOAD_LEN: usize = 320;
@@ -30,7 +31,7 @@ const REFILL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A certificate request with the caller's credentials.
 #[derive(Debug, Clone, Copy)]
-pub struct CertifyInput<'a> {
+pub(crate) struct CertifyInput<'a> {
     /// PKCS#10, DER.
     pub csr: &'a [u8],
     /// The join token, or empty.
@@ -48,7 +49,7 @@ pub struct CertifyInput<'a> {
 
 /// A certificate that has been issued and recorded.
 #[derive(Debug, Clone)]
-pub struct IssuedCertificate {
+pub(crate) struct IssuedCertificate {
     pub spiffe_id: String,
     /// The leaf, then the issuing certificate.
     pub chain: Vec<CertificateDer<'static>>,
@@ -84,7 +85,10 @@ impl Authority {
     /// # Errors
     /// The credentials are missing or invalid, the CSR is invalid or names another identity, or
     /// this controller cannot currently sign or record.
-    pub async fn certify(&self, input: CertifyInput<'_>) -> Result<IssuedCertificate, IssueError> {
+    pub(crate) async fn certify(
+        &self,
+        input: CertifyInput<'_>,
+    ) -> Result<IssuedCertificate, IssueError> {
         let key = VerifiedCsr::parse(input.csr)?;
         validate_workload(input.workload)?;
         let (entitlement, state) = self.authenticate(input, &key).await?;

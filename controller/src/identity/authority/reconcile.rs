@@ -16,9 +16,10 @@ use crate::identity::issue::{self, IssueError, IssuingCa, LeafGrant};
 use crate::identity::root::{self, RootError};
 use crate::identity::{controller_identity, now};
 use crate::model::{Command, Issuer, Mesh, Root, State};
-use crate::pki::{self, P256Key, Validity};
-use crate::rate_limit::RepeatFilter;
-use crate::telemetry::error_chain;
+use crate::security::pki;
+use crate::security::pki::{P256Key, Validity};
+use crate::util::rate_limit::RepeatFilter;
+use crate::util::telemetry::error_chain;
 
 /// Maximum interval between checks, because the wall clock may jump.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
@@ -285,8 +286,8 @@ mod tests {
     use crate::consensus::alone::FakeConsensus;
     use crate::identity::issuance_writer::IssuanceWriter;
     use crate::identity::{AuthoritySettings, Keyring, ServerTls};
-    use crate::peer_ca::Kek;
-    use crate::supervise::Supervisor;
+    use crate::security::peer_ca::Kek;
+    use crate::util::supervise::Supervisor;
 
     fn inner(supervisor: &mut Supervisor) -> Inner {
         let consensus: Arc<dyn Consensus> = FakeConsensus::new();
@@ -310,7 +311,7 @@ mod tests {
             server_tls: ServerTls::new(),
             issuing: ArcSwapOption::empty(),
             state: watch::Sender::new(CaState::Waiting),
-            rate_limiter: crate::rate_limit::RateLimiter::new("certificates", 1),
+            rate_limiter: crate::util::rate_limit::RateLimiter::new("certificates", 1),
         }
     }
 

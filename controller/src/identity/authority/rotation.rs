@@ -15,9 +15,9 @@ use crate::identity::now;
 use crate::identity::rotation::{self, RotationError, RotationStep};
 use crate::model::command::SetTrust;
 use crate::model::{Command, State};
-use crate::rate_limit::RepeatFilter;
-use crate::supervise::Stage;
-use crate::telemetry::error_chain;
+use crate::util::rate_limit::RepeatFilter;
+use crate::util::supervise::Stage;
+use crate::util::telemetry::error_chain;
 
 /// While the rotation waits for clients, each poll queries every controller for its clients.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -26,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const SETTLE_DELAY: Duration = Duration::from_secs(15);
 
 /// Source of the number of clients that do not trust the newest root yet.
-pub trait TrustProgress: Debug + Send + Sync {
+pub(crate) trait TrustProgress: Debug + Send + Sync {
     /// Counts those clients across all controllers.
     fn lagging(&self) -> BoxFuture<'_, u32>;
 }
@@ -50,7 +50,7 @@ struct TrustedSince {
 
 impl Authority {
     /// Starts the task that completes rotations, and begins one when the root nears expiry.
-    pub fn start_rotation(&self, stage: &Stage, progress: Arc<dyn TrustProgress>) {
+    pub(crate) fn start_rotation(&self, stage: &Stage, progress: Arc<dyn TrustProgress>) {
         let task = run(Arc::clone(&self.inner), progress);
         stage.spawn_until_stopped("roots", task);
     }
@@ -58,14 +58,14 @@ impl Authority {
     /// Builds the command that adds a new root, generated or imported, to the trust bundle.
     ///
     /// Fails if a rotation is in progress or no new root is available.
-    pub fn prepare_root(&self, state: &State) -> Result<SetTrust, RotationError> {
+    pub(crate) fn prepare_root(&self, state: &State) -> Result<SetTrust, RotationError> {
         self.inner.prepare_root(state)
     }
 
     /// Builds the command that removes the prepared root.
     ///
     /// Fails if there is none, or if it is already active.
-    pub fn cancel_rotation(&self, state: &State) -> Result<SetTrust, RotationError> {
+    pub(crate) fn cancel_rotation(&self, state: &State) -> Result<SetTrust, RotationError> {
         rotation::cancel(state)
     }
 }

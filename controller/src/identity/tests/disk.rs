@@ -5,8 +5,8 @@ use std::path::Path;
 use super::sealed::{contains_secret, plaintext_keys, unsealed};
 use super::*;
 use crate::model::command::SetTrust;
-use crate::peer_ca::{AdminCertificateSpec, AdminGrant, ClusterSecrets, PeerTls};
 use crate::raft::{AdvertisedAddresses, OpenLog, Raft, RaftSettings, Timing, system_clock};
+use crate::security::peer_ca::{AdminCertificateSpec, AdminGrant, ClusterSecrets, PeerTls};
 use crate::store::directory::DataDirectory;
 use crate::store::file_system::Disk;
 use crate::store::log::OnFailure;
@@ -61,7 +61,7 @@ async fn start_controller(dir: &Path, supervisor: &mut Supervisor) -> (Raft, Aut
         endpoints: Vec::new(),
     };
     let directory = dir.join("secrets");
-    crate::peer_ca::init(&directory, "mesh.local", &admin, None).unwrap();
+    crate::security::peer_ca::init(&directory, "mesh.local", &admin, None).unwrap();
     let secrets = ClusterSecrets::load(&directory).unwrap();
     let data = Arc::new(DataDirectory::open(&dir.join("data"), Arc::new(Disk)).unwrap());
     let tls = PeerTls::new(&secrets, &directory, "c1", &data.id().to_string()).unwrap();

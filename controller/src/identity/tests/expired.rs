@@ -5,7 +5,7 @@ use xds_api::maille::v1::LapsedCertificate;
 use super::*;
 use crate::model::Revocation;
 use crate::model::command::Unrevoke;
-use crate::pki::{CertificatePurpose, SubjectNames, Validity};
+use crate::security::pki::{CertificatePurpose, SubjectNames, Validity};
 
 const DAY: i64 = 86_400;
 const WEB: &str = "spiffe://mesh.local/ns/shop/sa/web";

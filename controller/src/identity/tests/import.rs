@@ -6,8 +6,8 @@ use rcgen::{
 };
 
 use super::*;
-use crate::peer_ca::SERVER_NAME;
-use crate::telemetry::error_chain;
+use crate::security::peer_ca::SERVER_NAME;
+use crate::util::telemetry::error_chain;
 
 const WEBHOOK: &str = "maille-webhook.maille-system.svc";
 const CONSTRAINED: &str = "its name constraints reject the mesh's certificates";

@@ -8,7 +8,7 @@ use super::*;
 use crate::config::RootFiles;
 use crate::model::command::SetTrust;
 use crate::model::{Revocation, Root, RootPhase, State};
-use crate::tls::RotatingCertificate;
+use crate::security::tls::RotatingCertificate;
 
 fn phases(state: &State) -> Vec<RootPhase> {
     state.mesh().roots().iter().map(Root::phase).collect()

@@ -5,7 +5,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::*;
-use crate::tls::RotatingCertificate;
+use crate::security::tls::RotatingCertificate;
 
 /// Runs a handshake from a client that trusts `roots`. Returns the client certificate that the
 /// server sees.
@@ -14,8 +14,8 @@ pub(super) async fn handshake(
     roots: rustls::RootCertStore,
     certificate: Arc<RotatingCertificate>,
 ) -> Result<Option<CertificateInfo>, String> {
-    let client = rustls::ClientConfig::builder_with_provider(crate::tls::provider())
-        .with_protocol_versions(crate::tls::VERSIONS)
+    let client = rustls::ClientConfig::builder_with_provider(crate::security::tls::provider())
+        .with_protocol_versions(crate::security::tls::VERSIONS)
         .unwrap()
         .with_root_certificates(roots)
         .with_client_cert_resolver(certificate);
@@ -33,7 +33,7 @@ pub(super) async fn handshake(
             .map(|chain| pki::parse(&chain[0]).unwrap()))
     };
     let connect = async {
-        let name = ServerName::try_from(crate::peer_ca::SERVER_NAME).unwrap();
+        let name = ServerName::try_from(crate::security::peer_ca::SERVER_NAME).unwrap();
         let mut io = TlsConnector::from(Arc::new(client))
             .connect(name, client_io)
             .await

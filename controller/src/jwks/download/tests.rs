@@ -25,7 +25,7 @@ impl TestIssuer {
     async fn start() -> Self {
         let issued = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
         let key = PrivateKeyDer::Pkcs8(issued.signing_key.serialize_der().into());
-        let config = ServerConfig::builder_with_provider(crate::tls::provider())
+        let config = ServerConfig::builder_with_provider(crate::security::tls::provider())
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_no_client_auth()

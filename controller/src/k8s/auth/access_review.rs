@@ -1,7 +1,8 @@
 //! Kubernetes RBAC checks through the SubjectAccessReview API.
 
+use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
@@ -12,8 +13,8 @@ use kube::api::PostParams;
 use kube::{Api, Client};
 use tokio::sync::Semaphore;
 
-use crate::peer_ca::{AccessRequest, K8sRbac, K8sUser};
-use crate::telemetry::error_chain;
+use crate::security::peer_ca::{AccessRequest, K8sRbac, K8sUser};
+use crate::util::telemetry::error_chain;
 
 /// The API group of all reviewed resources.
 const GROUP: &str = "maille.dev";
@@ -32,14 +33,14 @@ type DecisionCache = HashMap<(Arc<K8sUser>, AccessRequest), (bool, Instant)>;
 
 /// RBAC authorizer that queries the API server and caches its decisions for a few seconds.
 #[derive(Debug, Clone)]
-pub struct AccessReviewer {
+pub(crate) struct AccessReviewer {
     reviews: Api<SubjectAccessReview>,
     permits: Arc<Semaphore>,
     cache: Arc<Mutex<DecisionCache>>,
 }
 
 impl AccessReviewer {
-    pub fn new(client: Client) -> Self {
+    pub(crate) fn new(client: Client) -> Self {
         Self {
             reviews: Api::all(client),
             permits: Arc::new(Semaphore::new(MAX_CONCURRENT)),
@@ -48,13 +49,13 @@ impl AccessReviewer {
     }
 
     fn cached(&self, key: &(Arc<K8sUser>, AccessRequest)) -> Option<bool> {
-        let cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let cache = self.cache.lock();
         let (allowed, cached_at) = cache.get(key)?;
         (cached_at.elapsed() < CACHE_TTL).then_some(*allowed)
     }
 
     fn insert(&self, key: (Arc<K8sUser>, AccessRequest), allowed: bool) {
-        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.cache.lock();
         if cache.len() >= CACHE_CAPACITY {
             cache.retain(|_, (_, cached_at)| cached_at.elapsed() < CACHE_TTL);
         }
@@ -131,7 +132,7 @@ mod tests {
         let client = stub::client(move |_, mut review| {
             let verb = &review["spec"]["resourceAttributes"]["verb"];
             review["status"] = json!({"allowed": verb == "get"});
-            recorded.lock().unwrap().push(review["spec"].clone());
+            recorded.lock().push(review["spec"].clone());
             (status, review)
         });
         (AccessReviewer::new(client), requests)
@@ -166,7 +167,7 @@ mod tests {
             let attributes = json!({"group": GROUP, "resource": "proxies", "verb": verb, "namespace": "shop"});
             json!({"user": "ann", "uid": "", "groups": ["shop"], "extra": {}, "resourceAttributes": attributes})
         });
-        assert_eq!(*requests.lock().unwrap(), expected);
+        assert_eq!(*requests.lock(), expected);
     }
 
     #[tokio::test]
@@ -180,6 +181,6 @@ mod tests {
                     .is_err()
             );
         }
-        assert_eq!(requests.lock().unwrap().len(), 2);
+        assert_eq!(requests.lock().len(), 2);
     }
 }

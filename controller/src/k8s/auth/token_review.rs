@@ -10,7 +10,7 @@ use kube::{Api, Client};
 use tokio::sync::Semaphore;
 
 use crate::identity::{AUDIENCE, ServiceAccount, TokenReviewError, TokenReviewer};
-use crate::telemetry::error_chain;
+use crate::util::telemetry::error_chain;
 
 /// Prefix of a service account's user name, before `<namespace>:<name>`.
 const USERNAME_PREFIX: &str = "system:serviceaccount:";
@@ -29,13 +29,13 @@ const MAX_CONCURRENT: usize = 16;
 
 /// Token reviewer backed by the API server.
 #[derive(Debug, Clone)]
-pub struct K8sTokenReviewer {
+pub(crate) struct K8sTokenReviewer {
     reviews: Api<TokenReview>,
     permits: Arc<Semaphore>,
 }
 
 impl K8sTokenReviewer {
-    pub fn new(client: Client) -> Self {
+    pub(crate) fn new(client: Client) -> Self {
         Self {
             reviews: Api::all(client),
             permits: Arc::new(Semaphore::new(MAX_CONCURRENT)),
@@ -127,8 +127,8 @@ fn service_account(user: &UserInfo) -> Result<ServiceAccount, TokenReviewError> 
 
 #[cfg(test)]
 mod tests {
+    use parking_lot::Mutex;
     use std::convert::Infallible;
-    use std::sync::Mutex;
     use std::task::{Context, Poll};
 
     use futures_util::future::join_all;
@@ -162,9 +162,7 @@ mod tests {
         fn call(&mut self, _: Request<Body>) -> Self::Future {
             let counts = Arc::clone(&self.0);
             Box::pin(async move {
-                let change = |change: fn(&mut RequestCounts)| {
-                    change(&mut counts.lock().expect("not poisoned"))
-                };
+                let change = |change: fn(&mut RequestCounts)| change(&mut counts.lock());
                 change(|counts| {
                     counts.in_flight += 1;
                     counts.total += 1;
@@ -196,7 +194,7 @@ mod tests {
             peak: MAX_CONCURRENT,
             total: 3 * MAX_CONCURRENT,
         };
-        assert_eq!(*server.0.lock().expect("not poisoned"), expected);
+        assert_eq!(*server.0.lock(), expected);
     }
 
     #[tokio::test]

@@ -18,8 +18,8 @@ use tracing::{info, warn};
 
 use super::watch::list_and_watch;
 use crate::model::kinds::StringFormat;
-use crate::supervise::Stage;
-use crate::telemetry::error_chain;
+use crate::util::supervise::Stage;
+use crate::util::telemetry::error_chain;
 
 /// Short, because a pod's admission waits for the lookup.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -109,14 +109,14 @@ async fn reflect<K>(
 
 /// Cache of the cluster's namespaces. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct NamespaceCache {
+pub(crate) struct NamespaceCache {
     api: Api<Namespace>,
     pub(crate) cache: WatchCache<Namespace>,
 }
 
 impl NamespaceCache {
     /// Watches namespaces until the stage stops.
-    pub fn start(stage: &Stage, client: Client) -> Self {
+    pub(crate) fn start(stage: &Stage, client: Client) -> Self {
         let config = watcher::Config::default();
         let key_fn = |namespace: &Namespace| Some(namespace.name_any());
         Self {
@@ -128,7 +128,7 @@ impl NamespaceCache {
     /// Returns a namespace's metadata. On a cache miss, fetches it from the API server.
     ///
     /// Fails if the namespace does not exist or the API server does not respond.
-    pub async fn metadata(&self, name: &str) -> Result<Value, String> {
+    pub(crate) async fn metadata(&self, name: &str) -> Result<Value, String> {
         let cached = self.cache.snapshot().get(name).cloned();
         match cached {
             Some(cached) => metadata_json(&cached),
@@ -137,7 +137,7 @@ impl NamespaceCache {
     }
 
     /// Like [`Self::metadata`], but bypasses the cache, which may lag.
-    pub async fn fetch_metadata(&self, name: &str) -> Result<Value, String> {
+    pub(crate) async fn fetch_metadata(&self, name: &str) -> Result<Value, String> {
         // The name becomes part of the request path, and any client of the webhook can choose it:
         // controllers may read `maille-system/secrets/…`, for example. kube also panics on an
         // overlong name if the server's URL has a path.

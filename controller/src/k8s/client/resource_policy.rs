@@ -8,14 +8,14 @@ use kube::runtime::watcher;
 use kube::{Client, ResourceExt};
 
 use super::cache::{CachedObjects, WatchCache};
-use crate::supervise::Stage;
+use crate::util::supervise::Stage;
 
 /// Quantities by resource name, such as the `max` of a LimitRange item.
 pub(crate) type ResourceList = BTreeMap<String, Quantity>;
 
 /// The rules that a namespace sets for the requests and limits of its pods.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct ResourcePolicy {
+pub(crate) struct ResourcePolicy {
     /// The items of all of its LimitRanges.
     pub limit_ranges: Vec<LimitRangeItem>,
     /// The resources that any of its ResourceQuotas bounds, such as `limits.cpu`.
@@ -24,14 +24,14 @@ pub struct ResourcePolicy {
 
 /// The resource policies of all namespaces, kept current by watches.
 #[derive(Debug)]
-pub struct ResourcePolicies {
+pub(crate) struct ResourcePolicies {
     limit_ranges: WatchCache<LimitRange>,
     quotas: WatchCache<ResourceQuota>,
 }
 
 impl ResourcePolicies {
     /// Watches both kinds until the stage stops.
-    pub fn start(stage: &Stage, client: &Client) -> Self {
+    pub(crate) fn start(stage: &Stage, client: &Client) -> Self {
         let config = watcher::Config::default;
         Self {
             limit_ranges: WatchCache::start(stage, client.clone(), config(), key),
@@ -41,7 +41,7 @@ impl ResourcePolicies {
 
     /// Returns the policy of `namespace`. It is empty until the first lists have arrived; the API
     /// server enforces the real one regardless.
-    pub fn for_namespace(&self, namespace: &str) -> ResourcePolicy {
+    pub(crate) fn for_namespace(&self, namespace: &str) -> ResourcePolicy {
         let (limit_ranges, quotas) = (self.limit_ranges.snapshot(), self.quotas.snapshot());
         let limit_ranges =
             in_namespace(&limit_ranges, namespace).filter_map(|object| object.spec.as_ref());

@@ -11,8 +11,9 @@ use super::{GatewayPods, MANAGED_BY_LABEL, MANAGER};
 use crate::config::GatewaysConfig;
 use crate::model::Kind;
 use crate::model::gateway::{ListenerProtocol, ResolvedGateway, ResolvedListener};
-use crate::model::kinds::gateway_parameters::GatewayServiceType;
+use crate::model::kinds::gateway::parameters::GatewayServiceType;
 use crate::model::kinds::{GatewayParametersSpec, GatewaySpec, StringFormat};
+use xds_api::ports;
 
 /// The label that selects a Gateway's objects and pods. Its value is their name, because the
 /// Gateway's own name can be too long for a label.
@@ -22,7 +23,7 @@ const GATEWAY_NAME_LABEL: &str = "gateway.networking.k8s.io/gateway-name";
 /// The prefix of the labels and annotations that control injection and redirection.
 const RESERVED_PREFIX: &str = "maille.dev/";
 /// The proxy's mesh, admin and metrics ports, which a load balancer must never expose.
-const PROXY_PORTS: [u16; 3] = [4743, 4790, 4791];
+const PROXY_PORTS: [u16; 3] = [ports::MESH, ports::PROXY_ADMIN, ports::PROXY_METRICS];
 /// What an idle gateway needs, so that many fit on a small node.
 const DEFAULT_REQUESTS: [(&str, &str); 2] = [("cpu", "20m"), ("memory", "32Mi")];
 

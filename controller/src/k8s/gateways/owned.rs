@@ -17,7 +17,7 @@ use crate::k8s::client::timeout::with_request_timeout;
 use crate::k8s::client::watch::list_and_watch;
 use crate::k8s::translate;
 use crate::model::Name;
-use crate::telemetry::error_chain;
+use crate::util::telemetry::error_chain;
 
 type OwnedKey = (OwnedKind, Name);
 pub(super) type OwnedEvent = (OwnedKind, watcher::Result<Event<DynamicObject>>);

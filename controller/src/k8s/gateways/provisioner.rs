@@ -22,7 +22,7 @@ use crate::model::gateway::{DEFAULT_CLASS, resolve};
 use crate::model::kinds::GatewaySpec;
 use crate::model::mesh::cluster_name;
 use crate::model::{Kind, Mesh, Name, ObjectKey, State};
-use crate::telemetry::error_chain;
+use crate::util::telemetry::error_chain;
 
 /// Interval between rounds without a trigger, which retry failed writes.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(5);

@@ -1,7 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
+use parking_lot::Mutex;
 use std::net::IpAddr;
-use std::sync::Mutex;
 
 use http::StatusCode;
 use serde_json::json;
@@ -123,7 +123,7 @@ async fn existing_object_is_written_once_and_only_by_its_owner() {
     let writes = Arc::new(Mutex::new(0));
     let counted = Arc::clone(&writes);
     let client = stub::client(move |_, sent| {
-        *counted.lock().unwrap() += usize::from(!sent.is_null());
+        *counted.lock() += usize::from(!sent.is_null());
         let owner = json!({"apiVersion": "v1", "kind": "Gateway", "name": "edge", "uid": "ours"});
         let metadata = json!({
             "name": "edge-maille", "namespace": "shop", "uid": "s", "resourceVersion": "7",
@@ -138,9 +138,6 @@ async fn existing_object_is_written_once_and_only_by_its_owner() {
         let result = owned
             .apply(OwnedKind::Service, &name, owner, json!({}))
             .await;
-        assert_eq!(
-            (result.is_ok(), *writes.lock().unwrap()),
-            (is_applied, count)
-        );
+        assert_eq!((result.is_ok(), *writes.lock()), (is_applied, count));
     }
 }

@@ -11,8 +11,9 @@ use tracing::info;
 use super::secrets::{ADMIN_SECRET, admin_secret_data};
 use super::{FIELD_MANAGER, K8sReconcileError};
 use crate::identity::now;
-use crate::peer_ca::{ClusterSecrets, InitError};
-use crate::pki::{self, CertificateError, Validity};
+use crate::security::peer_ca::{ClusterSecrets, InitError};
+use crate::security::pki;
+use crate::security::pki::{CertificateError, Validity};
 
 const CERTIFICATE: &str = "client.crt";
 /// Key of the admin addresses, one per line, as configured when the Secret was created.

@@ -1,7 +1,7 @@
 //! Per-namespace backoff after a rejected write, so that such namespaces do not delay the others.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use tracing::warn;
@@ -16,7 +16,7 @@ pub(super) struct NamespaceBackoff(Mutex<BTreeMap<String, Instant>>);
 
 impl NamespaceBackoff {
     pub(super) fn deadlines(&self) -> MutexGuard<'_, BTreeMap<String, Instant>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Whether writes to a namespace are currently skipped.

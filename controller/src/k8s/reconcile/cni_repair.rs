@@ -2,8 +2,9 @@
 //! Their traffic is not redirected, and restarting containers does not help, so their owner must
 //! replace them.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
@@ -58,7 +59,7 @@ pub(super) struct EvictionBackoff(Mutex<HashMap<EvictionKey, EvictionStreak>>);
 
 impl EvictionBackoff {
     fn streaks(&self) -> MutexGuard<'_, HashMap<EvictionKey, EvictionStreak>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Whether a pod may be evicted yet. A replacement that also fails waits as long as the streak

@@ -21,7 +21,7 @@ use tracing::info;
 use super::K8sReconcileError;
 use crate::identity::VerifiedCsr;
 use crate::k8s::client::cache::CachedObjects;
-use crate::peer_ca::{ClusterSecrets, InitError, K8sUser, user_certificate};
+use crate::security::peer_ca::{ClusterSecrets, InitError, K8sUser, user_certificate};
 
 /// The `signerName` of these requests.
 pub(super) const SIGNER: &str = "maille.dev/person";
@@ -146,7 +146,8 @@ fn sign(secrets: &ClusterSecrets, spec: &CertificateSigningRequestSpec) -> Resul
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use std::sync::{Arc, Mutex};
+    use parking_lot::Mutex;
+    use std::sync::Arc;
 
     use base64::Engine;
     use base64::engine::general_purpose::STANDARD;
@@ -156,9 +157,10 @@ mod tests {
 
     use super::*;
     use crate::k8s::stub;
-    use crate::peer_ca::{new_kek, new_secrets, write_bundle};
-    use crate::pki::{self, P256Key};
-    use crate::telemetry::error_chain;
+    use crate::security::peer_ca::{new_kek, new_secrets, write_bundle};
+    use crate::security::pki;
+    use crate::security::pki::P256Key;
+    use crate::util::telemetry::error_chain;
 
     fn request(name: &str, text: &str, status: Value) -> (String, Arc<CertificateSigningRequest>) {
         let spec = json!({"request": STANDARD.encode(text), "signerName": SIGNER, "username": "ann", "groups": ["shop"]});
@@ -189,7 +191,7 @@ mod tests {
         let patches = Arc::new(Mutex::new(Vec::new()));
         let recorded = Arc::clone(&patches);
         let client = stub::client(move |path, patch| {
-            recorded.lock().unwrap().push((path.to_owned(), patch));
+            recorded.lock().push((path.to_owned(), patch));
             let (_, existing) = request("wrong", "", json!({}));
             (StatusCode::OK, serde_json::to_value(&*existing).unwrap())
         });
@@ -198,7 +200,7 @@ mod tests {
             .await
             .unwrap();
 
-        let (path, patch) = patches.lock().unwrap().pop().unwrap();
+        let (path, patch) = patches.lock().pop().unwrap();
         assert!(path.ends_with("/wrong/status"), "{path}");
         let status = &patch["status"];
         assert_eq!(status["conditions"][0]["type"], APPROVED);
@@ -207,7 +209,7 @@ mod tests {
         reconcile(client, &secrets, requests.into_iter().collect())
             .await
             .unwrap();
-        assert!(patches.lock().unwrap().is_empty());
+        assert!(patches.lock().is_empty());
     }
 
     #[tokio::test]
@@ -231,14 +233,14 @@ mod tests {
             let (_, existing) = request(&name, "", json!({}));
             let mut object = serde_json::to_value(&*existing).unwrap();
             object["metadata"]["resourceVersion"] = json!("2");
-            recorded.lock().unwrap().push((path.to_owned(), patch));
+            recorded.lock().push((path.to_owned(), patch));
             (StatusCode::OK, object)
         });
         reconcile(client, &secrets, requests.into_iter().collect())
             .await
             .unwrap();
 
-        let patches = patches.lock().unwrap();
+        let patches = patches.lock();
         let patch_for = |suffix: &str| {
             let mut found = patches.iter().filter(|(path, _)| path.ends_with(suffix));
             let (_, patch) = found.next().unwrap();

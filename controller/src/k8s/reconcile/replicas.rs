@@ -8,35 +8,35 @@ use kube::{Api, Client};
 use tracing::warn;
 
 use crate::config::split_ordinal;
-use crate::telemetry::error_chain;
+use crate::util::telemetry::error_chain;
 
 /// Short, because the termination grace period is running.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The StatefulSet that runs the controllers.
 #[derive(Debug, Clone)]
-pub struct ControllerStatefulSet {
+pub(crate) struct ControllerStatefulSet {
     api: Api<StatefulSet>,
     set: String,
 }
 
 /// The pods that the StatefulSet retains: the first `count` ordinals.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DesiredReplicas {
+pub(crate) struct DesiredReplicas {
     set: String,
     count: u32,
 }
 
 impl ControllerStatefulSet {
     /// Returns the StatefulSet of the named controller, or `None` if the name has no ordinal.
-    pub fn for_controller(client: Client, controller: &str) -> Option<Self> {
+    pub(crate) fn for_controller(client: Client, controller: &str) -> Option<Self> {
         let set = split_ordinal(controller)?.0.to_owned();
         let api = Api::default_namespaced(client);
         Some(Self { api, set })
     }
 
     /// Returns the pods that remain, or `None` if no pod is known to be removed permanently.
-    pub async fn desired_replicas(&self) -> Option<DesiredReplicas> {
+    pub(crate) async fn desired_replicas(&self) -> Option<DesiredReplicas> {
         let why = match tokio::time::timeout(REQUEST_TIMEOUT, self.api.get_opt(&self.set)).await {
             Ok(Ok(set)) => return desired_replicas(&set?),
             Ok(Err(error)) => error_chain(&error),
@@ -65,7 +65,7 @@ fn desired_replicas(set: &StatefulSet) -> Option<DesiredReplicas> {
 
 impl DesiredReplicas {
     /// Whether a controller remains. True for one that is not a pod of the set.
-    pub fn includes(&self, controller: &str) -> bool {
+    pub(crate) fn includes(&self, controller: &str) -> bool {
         split_ordinal(controller).is_none_or(|(set, number)| set != self.set || number < self.count)
     }
 }

@@ -15,7 +15,7 @@ use super::backoff::NamespaceBackoff;
 use crate::k8s::client::cache::CachedObjects;
 
 /// Name of the ConfigMap.
-pub const ROOTS_CONFIG_MAP: &str = "maille-roots";
+pub(crate) const ROOTS_CONFIG_MAP: &str = "maille-roots";
 /// Its only key.
 const KEY: &str = "roots.pem";
 /// A thousand namespaces take a second or two, with little load on the API server.
@@ -83,7 +83,7 @@ async fn write(client: Client, namespace: String, bundle: String) -> Result<(), 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use std::sync::Mutex;
+    use parking_lot::Mutex;
     use std::time::Instant;
 
     use http::StatusCode;
@@ -104,7 +104,7 @@ mod tests {
                 "broken" => StatusCode::INTERNAL_SERVER_ERROR,
                 _ => StatusCode::OK,
             };
-            recorded.lock().unwrap().push(namespace);
+            recorded.lock().push(namespace);
             let rejection = json!({"kind": "Status", "status": "Failure", "message": "no", "reason": "No", "code": code.as_u16()});
             (code, if code.is_success() { sent } else { rejection })
         });
@@ -123,7 +123,7 @@ mod tests {
                 backoff,
             )
             .await;
-            let mut requests = std::mem::take(&mut *requests.lock().unwrap());
+            let mut requests = std::mem::take(&mut *requests.lock());
             requests.sort();
             (result.is_ok(), requests.join(" "))
         };

@@ -13,9 +13,10 @@ use kube::{Api, Client};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use crate::peer_ca::{self, AdminGrant, ClusterSecrets, InitError, SecretsError};
-use crate::rate_limit::RepeatFilter;
-use crate::telemetry::error_chain;
+use crate::security::peer_ca;
+use crate::security::peer_ca::{AdminGrant, ClusterSecrets, InitError, SecretsError};
+use crate::util::rate_limit::RepeatFilter;
+use crate::util::telemetry::error_chain;
 
 /// Holds the files that `maille-controller init` creates, one per key.
 const CLUSTER_SECRET: &str = "maille-secrets";
@@ -60,7 +61,7 @@ pub enum EnsureSecretsError {
 /// (`host:port`) for the administrator. Returns the cluster id.
 ///
 /// Fails if the API server rejects requests or is down for a minute, or if the Secret is unusable.
-pub async fn ensure_secrets(
+pub(crate) async fn ensure_secrets(
     client: Client,
     directory: &Path,
     trust_domain: &str,

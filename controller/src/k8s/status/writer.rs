@@ -24,7 +24,7 @@ use crate::k8s::client::watch::{WatchedKind, api_resource};
 use crate::k8s::gateways::deployed::DeployedGateways;
 use crate::k8s::sync::resource_index::{ResourceEntries, ResourceEntry};
 use crate::model::{Kind, Mesh, MeshChange, MeshMode, ObjectKey, State};
-use crate::telemetry::error_chain;
+use crate::util::telemetry::error_chain;
 
 /// The field manager for server-side apply.
 const FIELD_MANAGER: &str = "maille-status";
@@ -36,7 +36,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_CONCURRENT: usize = 8;
 
 /// Source of the clients' ACK state and versions.
-pub trait AckSource: std::fmt::Debug + Send + Sync {
+pub(crate) trait AckSource: std::fmt::Debug + Send + Sync {
     /// Returns all connected and expected proxies.
     fn proxies(&self) -> BoxFuture<'_, Vec<Proxy>>;
     /// Returns at least the connected proxies that cannot enforce every policy.

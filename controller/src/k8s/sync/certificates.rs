@@ -20,12 +20,12 @@ use crate::k8s::client::timeout::with_request_timeout;
 use crate::k8s::gateways::same_gateways;
 use crate::k8s::translate;
 use crate::model::kinds::backend_tls_policy::CLIENT_CERTIFICATE_OPTION;
+use crate::model::kinds::mesh_settings::trace::TRACE_EXPORT_LEVEL;
 use crate::model::kinds::secret::HEADERS_KEY;
-use crate::model::kinds::trace::TRACE_EXPORT_LEVEL;
 use crate::model::kinds::{ConfigMapSpec, Metadata, Object, SecretSpec, StringFormat};
 use crate::model::limits::MAX_OBJECT_BYTES;
 use crate::model::{Command, Kind, Mesh, Name, ObjectKey, Observe, ObservedObject, State};
-use crate::telemetry::error_chain;
+use crate::util::telemetry::error_chain;
 
 /// Limit on concurrent requests.
 const MAX_CONCURRENT: usize = 8;
@@ -279,7 +279,7 @@ mod tests {
     use crate::k8s::sync::resource_index::ResourceIndex;
     use crate::model::kinds::gateway::GATEWAY_LEVEL;
     use crate::model::tests::TestLog;
-    use crate::peer_ca::Kek;
+    use crate::security::peer_ca::Kek;
 
     fn gateway(secret: &str) -> ObservedItem {
         let references = json!([{"name": secret}, {"name": "ungranted", "namespace": "bank"}]);

@@ -7,7 +7,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use tracing::error;
 
 use crate::k8s::client::watch::WatchedKind;
-use crate::telemetry::Metrics;
+use crate::util::telemetry::Metrics;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(super) struct KindLabels {
@@ -16,7 +16,7 @@ pub(super) struct KindLabels {
 
 /// Metrics of the sync loop.
 #[derive(Debug, Clone, Default)]
-pub struct K8sSyncMetrics {
+pub(crate) struct K8sSyncMetrics {
     pub(super) batches: Counter,
     pub(super) objects: Counter,
     pub(super) skipped: Counter,
@@ -27,7 +27,7 @@ pub struct K8sSyncMetrics {
 
 impl K8sSyncMetrics {
     /// Creates and registers the metrics.
-    pub fn new(metrics: &Metrics) -> Self {
+    pub(crate) fn new(metrics: &Metrics) -> Self {
         let this = Self::default();
         metrics.register(|registry| {
             let counters = [
@@ -45,11 +45,11 @@ impl K8sSyncMetrics {
             for (name, help, gauge) in gauges {
                 registry.register(name, help, gauge.clone());
             }
-            registry.register(
-                "kubernetes_doubted",
-                "Objects that were missing from a Kubernetes list and are retained until a second list confirms their deletion, by kind",
-                this.unconfirmed.clone(),
-            );
+            let help = "Objects that were missing from a Kubernetes list and are retained until a second list confirms their deletion, by kind";
+            // The second is the released name of the first.
+            for name in ["kubernetes_unconfirmed_deletions", "kubernetes_doubted"] {
+                registry.register(name, help, this.unconfirmed.clone());
+            }
         });
         this
     }

@@ -2,7 +2,7 @@
 //! batches.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
@@ -307,7 +307,6 @@ impl<'a> SyncSession<'a> {
     /// list was read. Pods on a node that is not known yet keep their locality.
     fn assign_localities(&mut self, seen: &mut [ObservedItem], state: &State) {
         let localities = self.localities.lock();
-        let localities = localities.unwrap_or_else(PoisonError::into_inner);
         self.pod_nodes.clear();
         for item in seen {
             let ObservedItem::Pod(pod) = item else {

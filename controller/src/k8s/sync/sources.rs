@@ -1,8 +1,9 @@
 //! The event sources of the sync loop: one stream of translated watch events per kind.
 
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::StreamExt;
@@ -23,8 +24,8 @@ use crate::k8s::translate::endpoint_slices::{self, SliceIndex};
 use crate::k8s::translate::reference_grant::GATEWAY_API;
 use crate::k8s::translate::topology::{self, ZoneCapacity};
 use crate::model::{Instance, Kind, Name, ObjectKey};
-use crate::rate_limit::{Rate, TokenBucket};
-use crate::telemetry::error_chain;
+use crate::util::rate_limit::{Rate, TokenBucket};
+use crate::util::telemetry::error_chain;
 
 const PAGE_SIZE: u32 = 500;
 /// Interval of API version discovery. CRDs can be upgraded while the controller is watching.
@@ -78,7 +79,7 @@ pub(super) fn nodes(client: Client, localities: Localities) -> EventStream {
     watch(api, Config::default(), WatchedKind::Nodes, move |event| {
         let zones = nodes.handle_event(&event).map(WatchEvent::Zones);
         let mut out: Vec<WatchEvent> = zones.into_iter().collect();
-        let mut by_node = localities.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut by_node = localities.lock();
         match &event {
             Event::Init => listed.clear(),
             Event::InitApply(node) => listed.extend([node.name_any()]),
@@ -135,7 +136,7 @@ pub(super) fn services(client: Client) -> EventStream {
 pub(super) fn pods(client: Client, trust_domain: String, localities: Localities) -> EventStream {
     let convert = move |pod: &core::Pod| {
         let name = translate::name(&pod.metadata)?;
-        let by_node = localities.lock().unwrap_or_else(PoisonError::into_inner);
+        let by_node = localities.lock();
         let locality = translate::node(pod).and_then(|node| by_node.get(node));
         let locality = locality.map_or("", String::as_str);
         let item = translate::pod(pod, &trust_domain, locality);
@@ -488,7 +489,7 @@ mod tests {
         let localities = Localities::default();
         let mut out = nodes(client, localities.clone());
         let only_the_new_one = async {
-            while !localities.lock().unwrap().keys().eq(["node-1"]) {
+            while !localities.lock().keys().eq(["node-1"]) {
                 out.next().await;
             }
         };

@@ -9,7 +9,7 @@ use kube::ResourceExt;
 
 use crate::k8s::translate;
 use crate::model::limits::{MAX_INSTANCE_ADDRESSES, MAX_INSTANCE_PORTS};
-use crate::model::slices::SERVICE_NAME_LABEL as SERVICE;
+use crate::model::services::slices::SERVICE_NAME_LABEL as SERVICE;
 use crate::model::{Health, Instance, InstancePort, MeshMode, Name, Protocol};
 
 /// Label selector that excludes the slices generated from pods, because the pods are watched

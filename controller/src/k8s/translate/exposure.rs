@@ -4,9 +4,9 @@ use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1 as core;
 
-use crate::model::endpoint::is_host_local;
 use crate::model::kinds::{Exposure, ServicePort};
 use crate::model::limits::MAX_INSTANCE_ADDRESSES;
+use crate::model::services::endpoint::is_host_local;
 
 /// External addresses of one Service. Kubernetes has no limit, and every Envoy gets a listener for
 /// each address and port. Connections to further addresses are passed through.

@@ -15,8 +15,10 @@ use super::reference_grant::{GATEWAY_API, ReferenceGrants};
 use crate::manifest::{ManifestProblem, ParsedManifests, value};
 use crate::model::gateway::CONTROLLER_NAME as GATEWAY_CONTROLLER;
 use crate::model::kinds::external_service::EXTERNAL_GROUP;
-use crate::model::kinds::http_route::mirror::{BackendPosition, all_backends_mut};
-use crate::model::kinds::route::{BackendRef, BackendRefusal, ParentKind, ParentRef, ServiceKind};
+use crate::model::kinds::route::http::mirror::{BackendPosition, all_backends_mut};
+use crate::model::kinds::route::{
+    BackendRef, BackendRejection, ParentKind, ParentRef, ServiceKind,
+};
 use crate::model::kinds::{AnyObject, Metadata};
 use crate::model::{Kind, Name};
 
@@ -63,7 +65,7 @@ pub(crate) fn parse(
         for (position, backend) in backends {
             if let Some(raw) = foreign.get(&(rule, position)) {
                 backend.name = string_field(raw, "name").unwrap_or_default();
-                backend.refused = Some(BackendRefusal::InvalidKind);
+                backend.refused = Some(BackendRejection::InvalidKind);
             }
         }
     });
@@ -95,10 +97,10 @@ pub(crate) fn apply_grants(mut object: AnyObject, grants: &ReferenceGrants) -> R
         let needs_grant = is_producer
             && service.namespace != name.namespace
             && backend.kind == ServiceKind::Service;
-        if needs_grant && backend.refused != Some(BackendRefusal::InvalidKind) {
+        if needs_grant && backend.refused != Some(BackendRejection::InvalidKind) {
             let granted = grants.permits(kind, &name.namespace, &service);
             is_known &= granted.is_some();
-            backend.refused = (granted == Some(false)).then_some(BackendRefusal::RefNotPermitted);
+            backend.refused = (granted == Some(false)).then_some(BackendRejection::RefNotPermitted);
         }
     }
     if is_known {
@@ -114,7 +116,8 @@ pub(crate) fn rejections(object: &AnyObject) -> Vec<String> {
     edit_route(&mut object.clone(), Vec::new(), |rule, reason, backends| {
         found.extend(reason.take());
         let foreign = backends.into_iter();
-        let foreign = foreign.filter(|(_, item)| item.refused == Some(BackendRefusal::InvalidKind));
+        let foreign =
+            foreign.filter(|(_, item)| item.refused == Some(BackendRejection::InvalidKind));
         found.extend(foreign.map(|(position, _)| {
             format!("spec.rules[{rule}].{position}: the backend must be a Service")
         }));

@@ -4,8 +4,8 @@ use super::{ObjectValidator, items};
 use crate::model::AnyObject;
 use crate::model::kinds::backend_tls_policy::{CA_OPTION, CLIENT_CERTIFICATE_OPTION};
 use crate::model::kinds::external_service::EXTERNAL_GROUP;
-use crate::model::kinds::http_route::mirror::all_backends;
 use crate::model::kinds::mesh_settings::SETTINGS_NAMESPACE;
+use crate::model::kinds::route::http::mirror::all_backends;
 use crate::model::kinds::route::{ParentKind, ServiceKind};
 use crate::model::kinds::{AppProtocol, BackendTlsPolicySpec, ExternalServiceSpec};
 

@@ -5,8 +5,8 @@
 
 use super::{ObjectValidator, items};
 use crate::model::kinds::{
-    GatewayParametersSpec, GatewaySpec, ListenerSetSpec, gateway_parameters::GatewayServiceType,
-    listener::Listener,
+    GatewayParametersSpec, GatewaySpec, ListenerSetSpec,
+    gateway::{listener::Listener, parameters::GatewayServiceType},
 };
 
 /// Gateway API's limit on the listeners of one object. It bounds the search for conflicts.

@@ -5,7 +5,10 @@ use super::{
     route::{check_backends, check_counts, check_filters, check_values},
     session::check_sessions,
 };
-use crate::model::kinds::{GrpcRouteSpec, grpc_route::MethodMatch, http_route::ValueMatchType};
+use crate::model::kinds::{
+    GrpcRouteSpec,
+    route::{grpc::MethodMatch, http::ValueMatchType},
+};
 
 pub(super) fn check(spec: &GrpcRouteSpec, validator: &mut ObjectValidator<'_>) {
     check_counts(spec.rules.iter().map(|rule| rule.matches.len()), validator);

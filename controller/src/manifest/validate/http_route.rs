@@ -7,7 +7,7 @@ use super::{
 };
 use crate::model::kinds::{
     HttpRouteSpec, StringFormat,
-    http_route::{PathMatch, PathMatchType, Rule},
+    route::http::{PathMatch, PathMatchType, Rule},
 };
 
 pub(super) fn check(spec: &HttpRouteSpec, validator: &mut ObjectValidator<'_>) {

@@ -9,7 +9,9 @@ use super::{ObjectValidator, items};
 use crate::model::kinds::jwt_policy::{
     ClaimCondition, ClaimHeader, JwtExemption, JwtIssuer, JwtSettings, TokenSource,
 };
-use crate::model::kinds::{Duration, JwtPolicySpec, StringFormat, is_default, key_url::KeyUrl};
+use crate::model::kinds::{
+    Duration, JwtPolicySpec, StringFormat, fields::key_url::KeyUrl, is_default,
+};
 
 /// The limit on each list of a policy. Proxies search them for every request.
 const MAX_ITEMS: usize = 16;

@@ -1,9 +1,9 @@
 //! Cross-field validation of `MeshSettings`.
 
 use super::{ObjectValidator, items, traffic_policy};
-use crate::model::kinds::http_route::mirror::validate_share;
 use crate::model::kinds::mesh_settings::{SETTINGS_NAMESPACE, VipRange};
 use crate::model::kinds::route::ServiceKind;
+use crate::model::kinds::route::http::mirror::validate_share;
 use crate::model::kinds::{Duration, MeshSettingsSpec, TraceSampling, TracingSettings};
 
 /// The allowed leaf lifetimes. A shorter one would flood the log. A longer one would be capped by

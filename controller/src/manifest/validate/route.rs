@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use super::{ObjectValidator, items};
 use crate::model::kinds::StringFormat;
-use crate::model::kinds::http_route::{Filter, Rule, ValueMatch};
 use crate::model::kinds::route::ParentRef;
+use crate::model::kinds::route::http::{Filter, Rule, ValueMatch};
 
 /// Gateway API's limit on rules per route.
 const MAX_RULES: usize = 16;

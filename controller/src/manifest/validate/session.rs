@@ -1,7 +1,7 @@
 //! Cross-field validation of the `sessionPersistence` of a route's rules.
 
 use super::ObjectValidator;
-use crate::model::kinds::http_route::session::{SessionPersistence, SessionType};
+use crate::model::kinds::route::http::session::{SessionPersistence, SessionType};
 
 /// Gateway API's limit on the length of `sessionName`.
 const MAX_NAME_LENGTH: usize = 128;

@@ -1,7 +1,10 @@
 //! Cross-field validation of `TCPRoute`.
 
 use super::{ObjectValidator, items, route::check_backends};
-use crate::model::kinds::{TcpRouteSpec, http_route::Rule, tcp_route::TcpRule};
+use crate::model::kinds::{
+    TcpRouteSpec,
+    route::{http::Rule, tcp::TcpRule},
+};
 
 pub(super) fn check(spec: &TcpRouteSpec, validator: &mut ObjectValidator<'_>) {
     check_rules(&spec.rules, validator);

@@ -83,7 +83,7 @@ impl State {
 
     /// Checks the sidecar's identity against the service account that its `Workload` may require.
     fn check_service_account(&self, instance: &Instance) -> Result<(), Rejection> {
-        let workload = self.mesh.workloads.get(&instance.name);
+        let workload = self.mesh.workloads().get(&instance.name);
         let required = workload.and_then(|entry| entry.object.spec.service_account.as_deref());
         match (required, service_account(&instance.identity)) {
             (Some(required), actual) if actual != Some(required) => Err(Rejection::new(

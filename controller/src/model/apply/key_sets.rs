@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use crate::model::{
     ApplyResult, State,
-    key_sets::{KeySet, UpdateKeySet},
     kinds::jwt_policy::JWT_EXTENSIONS_LEVEL,
+    policies::key_sets::{KeySet, UpdateKeySet},
 };
 
 impl State {

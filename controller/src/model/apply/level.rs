@@ -9,7 +9,7 @@ use crate::model::{
 impl State {
     /// Returns the path of a field in `json` that needs a higher feature level, and a message with
     /// the remedy.
-    pub fn too_new(&self, kind: Kind, json: &str) -> Option<(String, String)> {
+    pub(crate) fn too_new(&self, kind: Kind, json: &str) -> Option<(String, String)> {
         let (path, level) = feature_levels::unsupported_field(kind, json, self.mesh.level)?;
         let feature = if path == "spec" { "kind" } else { "field" };
         let remedy = self.upgrade_blocker().map_or_else(
@@ -21,7 +21,7 @@ impl State {
     }
 
     /// Fails unless the mesh's feature level allows the objects that a command writes.
-    pub fn check_level(&self, command: &Command) -> Result<(), Rejection> {
+    pub(crate) fn check_level(&self, command: &Command) -> Result<(), Rejection> {
         let (Command::WriteObjects(write) | Command::StageObjects(StageObjects { write, .. })) =
             command
         else {

@@ -9,7 +9,7 @@ use crate::model::{
     limits::{MAX_OBJECT_BYTES, MAX_OBJECTS_PER_WRITE, MAX_PROBLEMS},
     references,
     rollout::Rollout,
-    vip::RangeFull,
+    services::vip::RangeFull,
 };
 
 /// The mesh after a write, validated except for virtual IP allocation.

@@ -57,7 +57,7 @@ impl State {
 
     /// Whether these `MeshSettings` (JSON) leave no more Services without a virtual IP than the
     /// current ones. Other settings are not accepted, because a Service would lose its address.
-    pub fn has_enough_vips(&self, json: &str) -> bool {
+    pub(crate) fn has_enough_vips(&self, json: &str) -> bool {
         let Ok(object) = AnyObject::from_json(Kind::MeshSettings, json) else {
             return false;
         };

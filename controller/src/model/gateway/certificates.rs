@@ -9,7 +9,7 @@ use crate::model::{
     Kind, Mesh, Name, ObjectKey,
     kinds::{
         GatewaySpec,
-        gateway_tls::{CertificateRef, FrontendValidation, ValidationMode},
+        gateway::tls::{CertificateRef, FrontendValidation, ValidationMode},
         secret::parse_roots,
     },
 };
@@ -28,7 +28,7 @@ pub(super) fn certificate(
     invalid: &'static str,
 ) -> Result<Certificate, Failure> {
     let key = permitted_target(mesh, owner, reference, KEY_KINDS, invalid)?;
-    let Some(secret) = mesh.secrets.get(&key.name) else {
+    let Some(secret) = mesh.secrets().get(&key.name) else {
         let message = format!("{key} does not exist; create it with `tls.crt` and `tls.key`");
         return Err(Failure::new(invalid, message));
     };
@@ -70,8 +70,8 @@ fn ca_certificates(
     let wrong_kind = "InvalidCACertificateKind";
     let key = permitted_target(mesh, gateway, reference, CA_KINDS, wrong_kind)?;
     let pem = match key.kind() {
-        Kind::Secret => (mesh.secrets.get(&key.name)).map(|it| &it.object.spec.ca_certificate),
-        _ => (mesh.config_maps.get(&key.name)).map(|it| &it.object.spec.ca_certificate),
+        Kind::Secret => (mesh.secrets().get(&key.name)).map(|it| &it.object.spec.ca_certificate),
+        _ => (mesh.config_maps().get(&key.name)).map(|it| &it.object.spec.ca_certificate),
     };
     let roots = pem.and_then(|pem| parse_roots(pem.as_bytes()));
     roots.ok_or_else(|| {
@@ -106,16 +106,16 @@ fn permitted_target(
 }
 
 impl Mesh {
-    /// Returns the Secrets and ConfigMaps that the mesh refers to and may use, whether or not it has
-    /// them.
-    pub fn wanted_certificates(&self) -> BTreeSet<ObjectKey> {
+    /// Returns the Secrets and ConfigMaps that the mesh refers to and may use, whether or not it
+    /// has them.
+    pub(crate) fn wanted_certificates(&self) -> BTreeSet<ObjectKey> {
         let mut wanted = BTreeSet::new();
-        for (name, entry) in &self.gateways {
+        for (name, entry) in self.gateways() {
             if self.is_our_class(&entry.object.spec.gateway_class_name) {
                 add_wanted(self, name, &entry.object.spec, &mut wanted);
             }
         }
-        for (policy, entry) in &self.backend_tls_policies {
+        for (policy, entry) in self.backend_tls_policies() {
             let references = entry.object.spec.validation.ca_certificate_refs.iter();
             for reference in references.filter(|reference| reference.is_config_map()) {
                 let name = Name::new(policy.namespace.as_str(), reference.name.as_str());

@@ -8,13 +8,13 @@ use crate::model::{
         gateway::ParametersRef,
     },
     mesh::cluster_name,
-    references::conditions::RouteCondition,
+    references::conditions::Condition,
 };
 
 impl Mesh {
     /// Returns whether the Gateways of a class belong to Maille.
-    pub fn is_our_class(&self, class: &str) -> bool {
-        match self.gateway_classes.get(&cluster_name(class)) {
+    pub(crate) fn is_our_class(&self, class: &str) -> bool {
+        match self.gateway_classes().get(&cluster_name(class)) {
             Some(entry) => entry.object.spec.controller_name == CONTROLLER_NAME,
             None => class == DEFAULT_CLASS,
         }
@@ -22,7 +22,7 @@ impl Mesh {
 }
 
 /// Returns the conditions of a class, or `None` if it is not Maille's.
-pub fn class_conditions(mesh: &Mesh, class: &str) -> Option<Vec<RouteCondition>> {
+pub(crate) fn class_conditions(mesh: &Mesh, class: &str) -> Option<Vec<Condition>> {
     let failure = class_parameters(mesh, class).err();
     let is_ours = mesh.is_our_class(class);
     is_ours.then(|| vec![condition("Accepted", failure.as_ref())])
@@ -41,7 +41,7 @@ pub(super) fn parameters(
 }
 
 fn class_parameters(mesh: &Mesh, class: &str) -> Result<GatewayParametersSpec, Failure> {
-    let entry = mesh.gateway_classes.get(&cluster_name(class));
+    let entry = mesh.gateway_classes().get(&cluster_name(class));
     let Some(reference) = entry.and_then(|entry| entry.object.spec.parameters_ref.as_ref()) else {
         return Ok(GatewayParametersSpec::default());
     };
@@ -63,7 +63,7 @@ fn lookup(
     );
     let message = if reference.group != EXTERNAL_GROUP || reference.kind != kind.name() {
         format!("`parametersRef` must have `group: {EXTERNAL_GROUP}` and `kind: {kind}`")
-    } else if let Some(entry) = mesh.gateway_parameters.get(&name) {
+    } else if let Some(entry) = mesh.gateway_parameters().get(&name) {
         return Ok(entry.object.spec.clone());
     } else {
         format!("{kind} {name} does not exist; apply it, or remove `parametersRef`")

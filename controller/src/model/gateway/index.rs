@@ -36,7 +36,7 @@ struct IndexKeys {
 
 impl Mesh {
     /// Returns the ListenerSets that name a Gateway as their parent.
-    pub fn listener_sets_of<'a>(
+    pub(crate) fn listener_sets_of<'a>(
         &'a self,
         gateway: &Name,
     ) -> impl Iterator<Item = &'a Name> + use<'a> {
@@ -45,7 +45,7 @@ impl Mesh {
     }
 
     /// Returns the HTTP and gRPC routes that name a parent, and have a hostname in a shard.
-    pub fn routes_in_shard<'a>(
+    pub(crate) fn routes_in_shard<'a>(
         &'a self,
         parent: &ObjectKey,
         shard: u8,
@@ -55,7 +55,7 @@ impl Mesh {
     }
 
     /// Returns the TLS and TCP routes that name a parent.
-    pub fn connection_routes_of<'a>(
+    pub(crate) fn connection_routes_of<'a>(
         &'a self,
         parent: &ObjectKey,
     ) -> impl Iterator<Item = &'a ObjectKey> + use<'a> {
@@ -64,13 +64,13 @@ impl Mesh {
     }
 
     /// Returns all routes that name a Gateway or a ListenerSet.
-    pub fn routes_of_parent(&self, parent: &ObjectKey) -> BTreeSet<&ObjectKey> {
+    pub(crate) fn routes_of_parent(&self, parent: &ObjectKey) -> BTreeSet<&ObjectKey> {
         let found = self.gateway_index.routes.get(parent);
         found.into_iter().flatten().collect()
     }
 
     /// Returns the routes of Gateways and ListenerSets that have a Service as a backend or mirror.
-    pub fn gateway_routes_to<'a>(
+    pub(crate) fn gateway_routes_to<'a>(
         &'a self,
         service: &Name,
     ) -> impl Iterator<Item = &'a ObjectKey> + use<'a> {
@@ -79,7 +79,7 @@ impl Mesh {
     }
 
     /// Returns the shards of an HTTP or gRPC route's hostnames.
-    pub fn shards_of(&self, route: &ObjectKey) -> BTreeSet<u8> {
+    pub(crate) fn shards_of(&self, route: &ObjectKey) -> BTreeSet<u8> {
         if route.kind().routes_connections() || self.parents_of(route).is_empty() {
             return BTreeSet::new();
         }
@@ -90,7 +90,7 @@ impl Mesh {
     }
 
     /// Returns the Gateways that a route names, directly or through ListenerSets.
-    pub fn gateways_of(&self, route: &ObjectKey) -> BTreeSet<Name> {
+    pub(crate) fn gateways_of(&self, route: &ObjectKey) -> BTreeSet<Name> {
         let parents = self.parents_of(route).iter();
         parents
             .filter_map(|parent| self.gateway_of(&parent.gateway(&route.name)?))
@@ -98,11 +98,11 @@ impl Mesh {
     }
 
     /// Returns the name of a Gateway, or that of a stored ListenerSet's Gateway.
-    pub fn gateway_of(&self, parent: &ObjectKey) -> Option<Name> {
+    pub(crate) fn gateway_of(&self, parent: &ObjectKey) -> Option<Name> {
         match parent.kind() {
             Kind::Gateway => Some(parent.name.clone()),
             Kind::ListenerSet => {
-                let spec = &self.listener_sets.get(&parent.name)?.object.spec;
+                let spec = &self.listener_sets().get(&parent.name)?.object.spec;
                 let is_gateway = spec.parent_ref.is_gateway();
                 is_gateway.then(|| spec.gateway(&parent.name))
             }

@@ -10,15 +10,18 @@ use crate::model::{
     Kind, Mesh, ObjectKey,
     kinds::{
         StringFormat,
-        gateway::GATEWAY_GROUP,
-        gateway_tls::GatewayTls,
-        listener::{Listener, TlsMode},
+        gateway::{
+            GATEWAY_GROUP,
+            listener::{Listener, TlsMode},
+            tls::GatewayTls,
+        },
     },
-    references::conditions::RouteCondition,
+    references::conditions::Condition,
 };
+use xds_api::ports;
 
 /// The mesh, admin and metrics ports of a gateway's pod. A host can move them.
-const POD_PORTS: [u16; 3] = [4743, 4790, 4791];
+const POD_PORTS: [u16; 3] = [ports::MESH, ports::PROXY_ADMIN, ports::PROXY_METRICS];
 
 /// Resolves the listeners of one Gateway, owner by owner in order of precedence.
 pub(super) struct ListenerResolver<'a> {
@@ -175,11 +178,11 @@ impl ListenerDraft {
             (!is_served).then(|| Failure::new("Invalid", message))
         });
         let conflicted = match &self.conflict {
-            Some(conflict) => RouteCondition {
+            Some(conflict) => Condition {
                 is_true: true,
                 ..condition("Conflicted", Some(conflict))
             },
-            None => RouteCondition::failed("Conflicted", "NoConflicts", String::new()),
+            None => Condition::failed("Conflicted", "NoConflicts", String::new()),
         };
         let conditions = vec![
             condition("Accepted", rejected),

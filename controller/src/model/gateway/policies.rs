@@ -9,12 +9,12 @@ use crate::model::{
         AuthorizationPolicySpec, FaultPolicySpec, JwtPolicySpec, RateLimitPolicySpec,
         policy_target::PolicyTarget,
     },
-    policy_attachment::target_key,
+    policies::policy_attachment::target_key,
 };
 
 /// The policies of an object and of one of its sections. Those of the section come first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct GatewayPolicies<'a> {
+pub(crate) struct GatewayPolicies<'a> {
     /// All authorization policies.
     pub authorization: Vec<(&'a Name, &'a AuthorizationPolicySpec)>,
     /// The most specific JWT policy.
@@ -27,7 +27,7 @@ pub struct GatewayPolicies<'a> {
 
 /// Returns the policies of a Gateway and of one listener. A `sectionName` selects only the
 /// Gateway's own listeners, because the owner of a ListenerSet chooses the names of the others.
-pub fn listener_policies<'a>(
+pub(crate) fn listener_policies<'a>(
     mesh: &'a Mesh,
     gateway: &ResolvedGateway,
     listener: &ResolvedListener,
@@ -38,7 +38,7 @@ pub fn listener_policies<'a>(
 }
 
 /// Returns the policies of a route and of its rule with this name.
-pub fn rule_policies<'a>(
+pub(crate) fn rule_policies<'a>(
     mesh: &'a Mesh,
     route: &ObjectKey,
     rule: Option<&str>,
@@ -48,13 +48,13 @@ pub fn rule_policies<'a>(
 
 fn policies<'a>(mesh: &'a Mesh, object: &ObjectKey, section: Option<&str>) -> GatewayPolicies<'a> {
     let scope = TargetScope { object, section };
-    let tokens = scope.select(&mesh.jwt_policies, |spec| Some(&spec.target_ref));
-    let mut faults = scope.select(&mesh.fault_policies, |spec| Some(&spec.target_ref));
+    let tokens = scope.select(mesh.jwt_policies(), |spec| Some(&spec.target_ref));
+    let mut faults = scope.select(mesh.fault_policies(), |spec| Some(&spec.target_ref));
     faults.retain(|(_, spec)| !mesh.is_fault_expired(spec));
     GatewayPolicies {
-        authorization: scope.select(&mesh.authorization_policies, |it| it.target_ref.as_ref()),
+        authorization: scope.select(mesh.authorization_policies(), |it| it.target_ref.as_ref()),
         jwt: tokens.first().copied(),
-        rate_limits: scope.select(&mesh.rate_limit_policies, |spec| Some(&spec.target_ref)),
+        rate_limits: scope.select(mesh.rate_limit_policies(), |spec| Some(&spec.target_ref)),
         fault: faults.first().copied(),
     }
 }
@@ -90,7 +90,7 @@ impl TargetScope<'_> {
 
 impl Mesh {
     /// Returns the Gateways whose traffic a policy may affect.
-    pub fn gateways_targeted_by(&self, policy: &ObjectKey) -> BTreeSet<Name> {
+    pub(crate) fn gateways_targeted_by(&self, policy: &ObjectKey) -> BTreeSet<Name> {
         let Some(target) = self.any_policy_target(policy) else {
             return BTreeSet::new();
         };

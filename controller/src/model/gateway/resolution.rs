@@ -9,13 +9,16 @@ use super::{
 };
 use crate::model::{
     Kind, Mesh, Name, ObjectKey,
-    kinds::{GatewaySpec, gateway_tls::ValidationMode, listener::FromNamespaces},
-    references::conditions::RouteCondition,
+    kinds::{
+        GatewaySpec,
+        gateway::{listener::FromNamespaces, tls::ValidationMode},
+    },
+    references::conditions::Condition,
 };
 
 /// Resolves a Gateway. Returns `None` if it does not exist, or if its class is not Maille's.
-pub fn resolve(mesh: &Mesh, gateway: &Name) -> Option<ResolvedGateway> {
-    let spec = &mesh.gateways.get(gateway)?.object.spec;
+pub(crate) fn resolve(mesh: &Mesh, gateway: &Name) -> Option<ResolvedGateway> {
+    let spec = &mesh.gateways().get(gateway)?.object.spec;
     if !mesh.is_our_class(&spec.gateway_class_name) {
         return None;
     }
@@ -75,7 +78,7 @@ impl ResolvedGateway {
     ) {
         let mut sets: Vec<&Name> = mesh.listener_sets_of(&self.name).collect();
         sets.sort_by_cached_key(|name| {
-            let entry = mesh.listener_sets.get(*name);
+            let entry = mesh.listener_sets().get(*name);
             entry.and_then(|entry| entry.object.metadata.creation_timestamp.as_deref())
         });
         for name in sets {
@@ -123,13 +126,13 @@ pub(super) fn allows_listener_set(
 }
 
 /// A Gateway with some invalid listeners is accepted, and its reason says so.
-fn accepted(invalid: Option<&Failure>, listeners: &[ListenerDraft]) -> RouteCondition {
+fn accepted(invalid: Option<&Failure>, listeners: &[ListenerDraft]) -> Condition {
     let count = listeners.iter().filter(|draft| !draft.is_valid()).count();
     if invalid.is_some() || count == 0 {
         return condition("Accepted", invalid);
     }
     let total = listeners.len();
-    RouteCondition {
+    Condition {
         kind: "Accepted",
         is_true: listeners.iter().any(ListenerDraft::is_accepted),
         reason: "ListenersNotValid",
@@ -168,10 +171,10 @@ fn backend_certificate(
     }
 }
 
-fn insecure_validation(spec: &GatewaySpec) -> Option<RouteCondition> {
+fn insecure_validation(spec: &GatewaySpec) -> Option<Condition> {
     let mut validations = spec.tls.validations();
     let is_insecure = validations.any(|it| it.mode == ValidationMode::AllowInsecureFallback);
-    is_insecure.then(|| RouteCondition {
+    is_insecure.then(|| Condition {
         kind: "InsecureFrontendValidationMode",
         is_true: true,
         reason: "ConfigurationChanged",

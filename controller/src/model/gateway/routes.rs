@@ -7,11 +7,11 @@ use xds_api::gateway::ANY_HOST;
 use super::{Failure, ListenerProtocol, ResolvedGateway, ResolvedListener};
 use crate::model::{
     Mesh, ObjectKey,
-    kinds::{listener::FromNamespaces, route::ParentRef},
+    kinds::{gateway::listener::FromNamespaces, route::ParentRef},
 };
 
 /// Returns whether some host matches both hostnames. An empty one and `*` match every host.
-pub fn hostnames_intersect(first: &str, second: &str) -> bool {
+pub(crate) fn hostnames_intersect(first: &str, second: &str) -> bool {
     let covers = |pattern: &str, other: &str| match pattern.strip_prefix(ANY_HOST) {
         Some(suffix) => other.ends_with(suffix),
         None => pattern.is_empty() || pattern == other,
@@ -39,7 +39,7 @@ impl ResolvedListener {
     }
 
     /// Returns whether a route attaches to the listener through any of its parents.
-    pub fn has_route(&self, mesh: &Mesh, route: &ObjectKey) -> bool {
+    pub(crate) fn has_route(&self, mesh: &Mesh, route: &ObjectKey) -> bool {
         let is_parent = |parent: &ParentRef| {
             self.is_selected_by(parent) && parent.gateway(&route.name).as_ref() == Some(&self.owner)
         };
@@ -51,7 +51,7 @@ impl ResolvedListener {
 
 impl ResolvedGateway {
     /// Returns the listeners that a route attaches to, whether or not they are served.
-    pub fn listeners_for(&self, mesh: &Mesh, route: &ObjectKey) -> Vec<&ResolvedListener> {
+    pub(crate) fn listeners_for(&self, mesh: &Mesh, route: &ObjectKey) -> Vec<&ResolvedListener> {
         let parents = mesh.parents_of(route).iter();
         let owners: BTreeSet<ObjectKey> = parents
             .filter_map(|parent| parent.gateway(&route.name))
@@ -62,14 +62,14 @@ impl ResolvedGateway {
 
     /// Returns the HTTP and gRPC routes that name the Gateway or one of its ListenerSets and have a
     /// hostname in a shard, oldest first and then by name.
-    pub fn shard_routes<'m>(&self, mesh: &'m Mesh, shard: u8) -> Vec<&'m ObjectKey> {
+    pub(crate) fn shard_routes<'m>(&self, mesh: &'m Mesh, shard: u8) -> Vec<&'m ObjectKey> {
         let parents = self.parents();
         let routes = parents.flat_map(|parent| mesh.routes_in_shard(parent, shard));
         by_precedence(mesh, routes.collect())
     }
 
     /// Returns the TLS routes of a listener, oldest first, or its one effective TCP route.
-    pub fn connection_routes<'m>(
+    pub(crate) fn connection_routes<'m>(
         &self,
         mesh: &'m Mesh,
         listener: &ResolvedListener,
@@ -84,7 +84,7 @@ impl ResolvedGateway {
     }
 
     /// Returns the number of attached routes of every listener, by listener ID.
-    pub fn attached_routes(&self, mesh: &Mesh) -> BTreeMap<String, usize> {
+    pub(crate) fn attached_routes(&self, mesh: &Mesh) -> BTreeMap<String, usize> {
         let mut counts = BTreeMap::new();
         for owner in self.parents() {
             let routes = mesh.routes_of_parent(owner);

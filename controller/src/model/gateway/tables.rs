@@ -1,77 +1,37 @@
-//! The tables of the gateway kinds, and the rules for references across namespaces.
+//! Lookups in the tables of the gateway kinds, and the rules for references across namespaces.
 
 use crate::model::{
-    Kind, Mesh, ObjectKey, ObjectTable, in_namespace,
+    Kind, Mesh, ObjectKey, in_namespace,
     kinds::{
-        ConfigMapSpec, GatewayClassSpec, GatewayParametersSpec, GatewaySpec, ListenerSetSpec,
-        NamespaceSpec, ReferenceGrantSpec, SecretSpec,
-        listener::{AllowedNamespaces, FromNamespaces, Listener},
+        gateway::listener::{AllowedNamespaces, FromNamespaces, Listener},
         mesh_settings::SETTINGS_NAMESPACE,
         namespace::NAME_LABEL,
-        route::{BackendRef, BackendRefusal, ServiceKind},
+        route::{BackendRef, BackendRejection, ServiceKind},
     },
     mesh::cluster_name,
 };
 
 impl Mesh {
-    /// Returns all Gateways, including those of other controllers.
-    pub const fn gateways(&self) -> &ObjectTable<GatewaySpec> {
-        &self.gateways
-    }
-
-    /// Returns all ListenerSets.
-    pub const fn listener_sets(&self) -> &ObjectTable<ListenerSetSpec> {
-        &self.listener_sets
-    }
-
-    /// Returns all GatewayClasses.
-    pub const fn gateway_classes(&self) -> &ObjectTable<GatewayClassSpec> {
-        &self.gateway_classes
-    }
-
-    /// Returns all GatewayParameters.
-    pub const fn gateway_parameters(&self) -> &ObjectTable<GatewayParametersSpec> {
-        &self.gateway_parameters
-    }
-
-    /// Returns all ReferenceGrants.
-    pub const fn reference_grants(&self) -> &ObjectTable<ReferenceGrantSpec> {
-        &self.reference_grants
-    }
-
-    /// Returns all Secrets.
-    pub const fn secrets(&self) -> &ObjectTable<SecretSpec> {
-        &self.secrets
-    }
-
-    /// Returns all ConfigMaps.
-    pub const fn config_maps(&self) -> &ObjectTable<ConfigMapSpec> {
-        &self.config_maps
-    }
-
-    /// Returns all Namespace objects.
-    pub const fn namespaces(&self) -> &ObjectTable<NamespaceSpec> {
-        &self.namespaces
-    }
-
     /// Returns the listeners of a Gateway or a ListenerSet, as they are written.
-    pub fn written_listeners(&self, owner: &ObjectKey) -> &[Listener] {
+    pub(crate) fn written_listeners(&self, owner: &ObjectKey) -> &[Listener] {
         let name = &owner.name;
         let found = match owner.kind() {
-            Kind::Gateway => (self.gateways.get(name)).map(|it| &it.object.spec.listeners),
-            Kind::ListenerSet => (self.listener_sets.get(name)).map(|it| &it.object.spec.listeners),
+            Kind::Gateway => (self.gateways().get(name)).map(|it| &it.object.spec.listeners),
+            Kind::ListenerSet => {
+                (self.listener_sets().get(name)).map(|it| &it.object.spec.listeners)
+            }
             _ => None,
         };
         found.map(Vec::as_slice).unwrap_or_default()
     }
 
     /// Returns why a route may not use a backend on Gateways, or `None` if it may.
-    pub fn gateway_backend_refusal(
+    pub(crate) fn gateway_backend_refusal(
         &self,
         route: &ObjectKey,
         backend: &BackendRef,
-    ) -> Option<BackendRefusal> {
-        if backend.refused == Some(BackendRefusal::InvalidKind) {
+    ) -> Option<BackendRejection> {
+        if backend.refused == Some(BackendRejection::InvalidKind) {
             return backend.refused;
         }
         let service = backend.service(&route.name);
@@ -81,14 +41,14 @@ impl Mesh {
                 service.namespace == route.name.namespace || service.namespace == SETTINGS_NAMESPACE
             }
         };
-        (!is_permitted).then_some(BackendRefusal::RefNotPermitted)
+        (!is_permitted).then_some(BackendRejection::RefNotPermitted)
     }
 
     /// Returns whether `target` is in the referrer's namespace, or a ReferenceGrant permits it.
     pub(super) fn may_refer(&self, referrer: &ObjectKey, target: &ObjectKey) -> bool {
         let (kind, namespace) = (referrer.kind(), &referrer.name.namespace);
         *namespace == target.name.namespace
-            || in_namespace(&self.reference_grants, &target.name.namespace)
+            || in_namespace(self.reference_grants(), &target.name.namespace)
                 .any(|(_, grant)| grant.object.spec.permits(kind, namespace, target))
     }
 
@@ -105,7 +65,7 @@ impl Mesh {
             FromNamespaces::Same => own == namespace,
             FromNamespaces::None => false,
             FromNamespaces::Selector => allowed.selector.as_ref().is_some_and(|selector| {
-                let entry = self.namespaces.get(&cluster_name(namespace));
+                let entry = self.namespaces().get(&cluster_name(namespace));
                 selector.matches(|key| match key {
                     NAME_LABEL => Some(namespace),
                     _ => entry?.object.metadata.labels.get(key).map(String::as_str),

@@ -7,12 +7,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Object, StringFormat, is_default, labels, ordered, policy_target::PolicyTarget,
-    route::ServiceKind,
+    StringFormat, is_default, labels, ordered, policy_target::PolicyTarget, route::ServiceKind,
 };
-
-/// An authorization policy.
-pub type AuthorizationPolicy = Object<AuthorizationPolicySpec>;
 
 /// Controls which clients may call which workloads. Deny policies are evaluated first, and any
 /// match denies the request. Then, if any Allow policy applies to the port, one of its rules must
@@ -75,7 +71,6 @@ pub struct TargetRef {
 
 /// The action for requests that match a policy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
-#[expect(missing_docs, reason = "the names are self-explanatory")]
 pub enum Action {
     #[default]
     Allow,

@@ -13,16 +13,16 @@ use super::external_service::EXTERNAL_GROUP;
 use super::{Kind, Object, StringFormat, is_default, ordered};
 
 /// The option that holds the trusted certificates, in PEM.
-pub const CA_OPTION: &str = "maille.dev/ca-certificates";
+pub(crate) const CA_OPTION: &str = "maille.dev/ca-certificates";
 
 /// The option that names the Secret with the client certificate. The Secret consents with a label
 /// of the same name, because workloads receive its key.
-pub const CLIENT_CERTIFICATE_OPTION: &str = "maille.dev/client-certificate";
+pub(crate) const CLIENT_CERTIFICATE_OPTION: &str = "maille.dev/client-certificate";
 /// The first feature level at which controllers and native proxies support that option.
-pub const CLIENT_CERTIFICATE_LEVEL: u32 = 3;
+pub(crate) const CLIENT_CERTIFICATE_LEVEL: u32 = 3;
 
 /// A `BackendTLSPolicy` object.
-pub type BackendTlsPolicy = Object<BackendTlsPolicySpec>;
+pub(crate) type BackendTlsPolicy = Object<BackendTlsPolicySpec>;
 
 /// Makes proxies send the HTTP requests for an ExternalService over TLS, and gateways those for a
 /// Service. The server's certificate is always verified.
@@ -149,7 +149,7 @@ pub struct SubjectAltName {
 
 /// The certificates that a policy trusts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum TrustedRoots {
+pub(crate) enum TrustedRoots {
     /// Those of the sidecar's operating system.
     System,
     /// Only these.
@@ -158,7 +158,7 @@ pub enum TrustedRoots {
 
 /// A problem of a policy.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TlsPolicyError {
+pub(crate) struct TlsPolicyError {
     /// Gateway API's reason.
     pub reason: &'static str,
     /// The field path.

@@ -6,13 +6,13 @@ use serde::{Deserialize, Serialize};
 use super::{AppProtocol, PortRef, ServicePort, ServiceSpec, StringFormat, is_default, ordered};
 
 /// The first feature level at which controllers and native proxies support egress policy.
-pub const EGRESS_LEVEL: u32 = 2;
+pub(crate) const EGRESS_LEVEL: u32 = super::Kind::ExternalService.level();
 /// The API group that every reference to an `ExternalService` must state. The feature level gates
 /// such references by this field.
-pub const EXTERNAL_GROUP: &str = "maille.dev";
+pub(crate) const EXTERNAL_GROUP: &str = "maille.dev";
 /// Follows the name of an `ExternalService` wherever it takes the place of a Service. The name of
 /// a Service has no dot, so the two cannot collide.
-pub const EXTERNAL_SUFFIX: &str = ".external";
+pub(crate) const EXTERNAL_SUFFIX: &str = ".external";
 
 /// Servers outside the mesh that the workloads of this namespace may reach, whatever their egress
 /// mode. An ExternalService in `maille-system` applies to all namespaces. Routes, a TrafficPolicy

@@ -4,17 +4,13 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Duration, Object, StringFormat,
-    http_route::ValueMatch,
-    is_default, ordered,
+    Duration, StringFormat, is_default, ordered,
     policy_target::{AttachedPolicy, PolicyTarget},
+    route::http::ValueMatch,
 };
 
 /// The first feature level at which controllers and native proxies support the kind.
-pub const FAULT_POLICY_LEVEL: u32 = 2;
-
-/// A fault policy.
-pub type FaultPolicy = Object<FaultPolicySpec>;
+pub(crate) const FAULT_POLICY_LEVEL: u32 = super::Kind::FaultPolicy.level();
 
 /// Injects delays and failures into HTTP and gRPC requests, to test how clients handle them. The
 /// client's proxy injects them. One policy applies to a request: that of its rule, or else of its
@@ -101,7 +97,6 @@ pub struct ResetFault {
 /// A gRPC status other than `OK`, with its number in `google.rpc.Code`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
-#[expect(missing_docs, reason = "the names come from gRPC")]
 pub enum GrpcStatus {
     Cancelled = 1,
     Unknown = 2,

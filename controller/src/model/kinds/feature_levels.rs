@@ -10,11 +10,12 @@ use super::backend_tls_policy::{CLIENT_CERTIFICATE_LEVEL, CLIENT_CERTIFICATE_OPT
 use super::external_service::EGRESS_LEVEL;
 use super::gateway::GATEWAY_LEVEL;
 use super::jwt_policy::{JWT_EXTENSIONS_LEVEL, JWT_POLICY_LEVEL, is_suffix};
-use super::{AnyObject, Kind, fault_policy::FAULT_POLICY_LEVEL};
+use super::{AnyObject, Kind};
 
+#[derive(Clone, Copy)]
 struct GatedField {
     kind: Kind,
-    /// The dotted path from the object's root, which passes through lists. A new kind uses `spec`.
+    /// The dotted path from the object's root, which passes through lists.
     path: &'static str,
     /// The first level at which every controller supports the field.
     level: u32,
@@ -22,16 +23,6 @@ struct GatedField {
 
 /// Each release adds its new fields, and removes those whose level has become the lowest supported.
 const FIELDS: &[GatedField] = &[
-    GatedField {
-        kind: Kind::FaultPolicy,
-        path: "spec",
-        level: FAULT_POLICY_LEVEL,
-    },
-    GatedField {
-        kind: Kind::RateLimitPolicy,
-        path: "spec",
-        level: super::rate_limit_policy::RATE_LIMIT_LEVEL,
-    },
     GatedField {
         kind: Kind::Service,
         path: "spec.exposure",
@@ -74,17 +65,10 @@ const FIELDS: &[GatedField] = &[
     authorization_field("spec.rules.to.headers", 2),
     authorization_field("spec.rules.from.claims", JWT_POLICY_LEVEL),
     GatedField {
-        kind: Kind::JwtPolicy,
-        path: "spec",
-        level: JWT_POLICY_LEVEL,
-    },
-    GatedField {
         kind: Kind::MeshSettings,
         path: "spec.jwt",
         level: JWT_POLICY_LEVEL,
     },
-    egress_field(Kind::ExternalService, "spec"),
-    egress_field(Kind::BackendTlsPolicy, "spec"),
     egress_field(Kind::MeshSettings, "spec.egress"),
     // Only a reference to an `ExternalService`, a Gateway or a route is stored with a group.
     authorization_field("spec.targetRef.group", GATEWAY_LEVEL),
@@ -101,14 +85,6 @@ const FIELDS: &[GatedField] = &[
     egress_field(Kind::TcpRoute, BACKEND_GROUP),
     gateway_field(Kind::HttpRoute, "spec.hostnames"),
     gateway_field(Kind::GrpcRoute, "spec.hostnames"),
-    gateway_field(Kind::Gateway, "spec"),
-    gateway_field(Kind::ListenerSet, "spec"),
-    gateway_field(Kind::GatewayClass, "spec"),
-    gateway_field(Kind::GatewayParameters, "spec"),
-    gateway_field(Kind::ReferenceGrant, "spec"),
-    gateway_field(Kind::Secret, "spec"),
-    gateway_field(Kind::ConfigMap, "spec"),
-    gateway_field(Kind::Namespace, "spec"),
     jwt_field("spec.issuers.audienceClaims"),
     jwt_field("spec.tokenSources"),
     jwt_field("spec.closeStreamsOnExpiry"),
@@ -155,7 +131,7 @@ const fn trace_field(kind: Kind, path: &'static str) -> GatedField {
     GatedField {
         kind,
         path,
-        level: super::trace::TRACE_EXPORT_LEVEL,
+        level: super::mesh_settings::trace::TRACE_EXPORT_LEVEL,
     }
 }
 
@@ -191,18 +167,26 @@ const fn authorization_field(path: &'static str, level: u32) -> GatedField {
     }
 }
 
-fn fields_after(kind: Kind, level: u32) -> impl Iterator<Item = &'static GatedField> {
-    let is_newer = move |field: &&GatedField| field.kind == kind && field.level > level;
-    let fields = FIELDS.iter();
+/// Returns the fields that `level` does not support. For a newer kind, the first is all of `spec`.
+fn fields_after(kind: Kind, level: u32) -> impl Iterator<Item = GatedField> {
+    let spec = GatedField {
+        kind,
+        path: "spec",
+        level: kind.level(),
+    };
+    let fields = [spec]
+        .into_iter()
+        .filter(|it| it.level > 1)
+        .chain(FIELDS.iter().copied());
     #[cfg(test)]
-    let fields = fields.chain(tests::FIELDS);
-    fields.filter(is_newer)
+    let fields = fields.chain(tests::FIELDS.iter().copied());
+    fields.filter(move |field| field.kind == kind && field.level > level)
 }
 
 /// Returns the path and level of a field in the object's JSON that `level` does not support.
-pub fn unsupported_field(kind: Kind, json: &str, level: u32) -> Option<(&'static str, u32)> {
+pub(crate) fn unsupported_field(kind: Kind, json: &str, level: u32) -> Option<(&'static str, u32)> {
     let any_value: ValueTest = |_| true;
-    let values = VALUES.iter().map(|(field, test)| (field, *test));
+    let values = VALUES.iter().copied();
     let values = values.filter(|(field, _)| field.kind == kind && field.level > level);
     let fields = fields_after(kind, level).map(|field| (field, any_value));
     let mut fields = fields.chain(values).peekable();
@@ -224,7 +208,7 @@ fn has_path(value: &Value, path: &str, test: ValueTest) -> bool {
 
 /// Returns the object's JSON without the fields that `level` does not support, or `None` if it has
 /// none.
-pub fn downgrade(kind: Kind, json: &str, level: u32) -> Option<String> {
+pub(crate) fn downgrade(kind: Kind, json: &str, level: u32) -> Option<String> {
     unsupported_field(kind, json, level)?;
     let mut object: Value = serde_json::from_str(json).ok()?;
     for field in fields_after(kind, level) {

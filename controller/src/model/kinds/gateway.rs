@@ -3,22 +3,30 @@
 //! The types accept every value that the CRDs admit. `model::gateway` reports the unsupported ones
 //! as conditions, because a Kubernetes object that failed to parse would have no status.
 
+pub(crate) mod class;
+pub(crate) mod parameters;
+pub(crate) mod tls;
+pub(crate) mod listener;
+pub(crate) mod listener_set;
+pub(crate) mod reference_grant;
+
 use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    gateway_tls::GatewayTls,
-    is_default,
-    listener::{AllowedNamespaces, Listener},
-    ordered,
+    gateway::{
+        listener::{AllowedNamespaces, Listener},
+        tls::GatewayTls,
+    },
+    is_default, ordered,
 };
 
 /// The first feature level at which controllers and native proxies support gateways.
-pub const GATEWAY_LEVEL: u32 = 2;
+pub(crate) const GATEWAY_LEVEL: u32 = super::Kind::Gateway.level();
 /// The API group of Gateway API.
-pub const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
+pub(crate) const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
 
 /// Accepts traffic from outside the mesh, and sends it to Services as its routes specify. This is
 /// Gateway API's Gateway. A Gateway whose class belongs to another controller has no effect.

@@ -5,20 +5,17 @@ use serde::{Deserialize, Serialize};
 use xds_api::jwt::{ClaimPattern, MAX_CLAIM_DOTS};
 
 use super::{
-    Duration, Object, StringFormat, is_default, ordered,
+    Duration, StringFormat, is_default, ordered,
     policy_target::{AttachedPolicy, PolicyTarget},
 };
 
 /// The first feature level at which controllers and native proxies support the kind.
-pub const JWT_POLICY_LEVEL: u32 = 2;
+pub(crate) const JWT_POLICY_LEVEL: u32 = super::Kind::JwtPolicy.level();
 /// The first level with `tokenSources`, `audienceClaims`, `closeStreamsOnExpiry`, nested claims and
 /// suffixes. From it on, the state also holds withdrawn, carried and prefetched keys.
-pub const JWT_EXTENSIONS_LEVEL: u32 = 3;
+pub(crate) const JWT_EXTENSIONS_LEVEL: u32 = 3;
 /// Bounds how long a key that the issuer has withdrawn stays valid.
-pub const DEFAULT_REFRESH_INTERVAL: Duration = Duration::from_secs(300);
-
-/// A JWT policy.
-pub type JwtPolicy = Object<JwtPolicySpec>;
+pub(crate) const DEFAULT_REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Requires a valid JSON Web Token in the requests to the workloads behind a Service, or to a
 /// Gateway. The proxy verifies the token before it applies authorization policies. Opaque
@@ -191,12 +188,12 @@ impl ClaimCondition {
 }
 
 /// Returns whether a claim's value in a rule matches by its end.
-pub fn is_suffix(value: &str) -> bool {
+pub(crate) fn is_suffix(value: &str) -> bool {
     matches!(ClaimPattern::parse(value), Some(ClaimPattern::Suffix(_)))
 }
 
 /// Returns whether a name presumably selects a member of an object. Dots in a URL or a URN do not.
-pub fn is_nested_claim(name: &str) -> bool {
+pub(crate) fn is_nested_claim(name: &str) -> bool {
     (1..=MAX_CLAIM_DOTS).contains(&name.matches('.').count()) && !name.contains(['/', ':'])
 }
 

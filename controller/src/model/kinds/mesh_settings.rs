@@ -1,5 +1,9 @@
 //! `MeshSettings`: mesh-wide settings. There is one such object, named `default`.
 
+pub(crate) mod access_log;
+pub(crate) mod tap;
+pub(crate) mod trace;
+
 use std::collections::BTreeMap;
 
 use ipnet::{Ipv4Net, Ipv6Net};
@@ -7,17 +11,14 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AccessLogs, Duration, Object, StringFormat, TracingSettings, TrafficPolicySpec, is_default,
-    labels, ordered, traffic_policy,
+    AccessLogs, Duration, StringFormat, TracingSettings, TrafficPolicySpec, is_default, labels,
+    ordered, traffic_policy,
 };
 
-/// The mesh's settings.
-pub type MeshSettings = Object<MeshSettingsSpec>;
-
 /// The only name that `MeshSettings` may have.
-pub const SETTINGS_NAME: &str = "default";
+pub(crate) const SETTINGS_NAME: &str = "default";
 /// The namespace in which `MeshSettings` is stored.
-pub const SETTINGS_NAMESPACE: &str = "maille-system";
+pub(crate) const SETTINGS_NAMESPACE: &str = "maille-system";
 
 /// Mesh-wide settings. A mesh has one MeshSettings, named `default`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -52,7 +53,7 @@ pub struct MeshSettingsSpec {
     pub jwt: super::jwt_policy::JwtSettings,
     /// The header and query values that `maille tap` may show. Default: a few common headers.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub tap: super::tap::TapSettings,
+    pub tap: super::mesh_settings::tap::TapSettings,
     /// Access logging. Sidecars log each inbound request and opaque connection to standard output.
     #[serde(default, skip_serializing_if = "is_default")]
     pub access_log: AccessLogs,
@@ -142,7 +143,6 @@ pub struct VipRange {
 /// [`TrafficPolicySpec`]. The fields are repeated because their stored order differs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-#[expect(missing_docs, reason = "`TrafficPolicySpec` describes the fields")]
 pub struct Defaults {
     #[serde(default, skip_serializing_if = "is_default")]
     pub timeout: Option<Duration>,

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::ordered;
 
 /// The label that holds the name of every namespace.
-pub const NAME_LABEL: &str = "kubernetes.io/metadata.name";
+pub(crate) const NAME_LABEL: &str = "kubernetes.io/metadata.name";
 
 /// Gives a namespace the labels in `metadata.labels`, for the selectors of Gateways and
 /// ListenerSets. A namespace exists without this object, and one without labels is skipped.

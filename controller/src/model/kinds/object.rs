@@ -2,47 +2,44 @@
 
 use std::{fmt, sync::Arc};
 
-use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{
     Deserialize, Deserializer, Serialize, Serializer,
     de::{DeserializeOwned, Error as _},
     ser::SerializeStruct,
 };
 
-use super::{Metadata, RouteSpec};
+use super::policy_target::{AttachedPolicy, PolicyTarget};
+use super::{Kind, KindRole, Metadata, RouteSpec};
 
-/// Declares `Kind` and `AnyObject`, and implements `Spec`, from the table of kinds.
-macro_rules! kinds {
-    ($($kind:ident = $number:tt, $name:literal, $plural:literal, $spec:ident;)*) => {
-        /// The resource kinds. The numbers are part of the Raft log's format.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Enumeration)]
-        #[repr(i32)]
-        pub enum Kind {
-            $(#[doc = $name] $kind = $number,)*
+/// Implements the methods of [`Spec`] that a role demands.
+macro_rules! role_methods {
+    (Route) => {
+        fn as_route(&self) -> Option<&dyn RouteSpec> {
+            Some(self)
         }
 
-        impl Kind {
-            /// Every kind, in display order.
-            pub const ALL: [Kind; [$($name),*].len()] = [$(Kind::$kind),*];
-
-            /// Returns the `kind` as written in manifests.
-            pub const fn name(self) -> &'static str {
-                match self { $(Kind::$kind => $name,)* }
-            }
-
-            /// Returns the plural resource name in the Kubernetes API.
-            pub const fn plural(self) -> &'static str {
-                match self { $(Kind::$kind => $plural,)* }
-            }
-
-            /// Returns the JSON Schema of the kind's `spec`.
-            pub(crate) fn json_schema(self, generator: &mut SchemaGenerator) -> Schema {
-                match self { $(Kind::$kind => super::$spec::json_schema(generator),)* }
-            }
+        fn as_route_mut(&mut self) -> Option<&mut dyn RouteSpec> {
+            Some(self)
         }
+    };
+    (ClientPolicy) => {
+        role_methods!(ServerPolicy);
+    };
+    (ServerPolicy) => {
+        fn attached_target(&self) -> Option<&PolicyTarget> {
+            Some(self.target())
+        }
+    };
+    ($other:ident) => {};
+}
 
+macro_rules! declare_objects {
+    ($($kind:ident = $number:tt, $spec:ident in $table:ident, $role:ident,
+        $name:literal, $plural:literal, $short:tt, $group:ident, level $level:literal;)*) => {
         $(impl Spec for super::$spec {
             const KIND: Kind = Kind::$kind;
+
+            role_methods!($role);
         })*
 
         /// An object whose kind is known only at run time.
@@ -73,102 +70,31 @@ macro_rules! kinds {
             pub fn metadata(&self) -> &Metadata {
                 match self { $(Self::$kind(object) => &object.metadata,)* }
             }
+
+            /// Returns the spec if the object is a route.
+            pub fn route(&self) -> Option<&dyn RouteSpec> {
+                match self { $(Self::$kind(object) => object.spec.as_route(),)* }
+            }
+
+            /// Returns the mutable spec if the object is a route.
+            pub fn route_mut(&mut self) -> Option<&mut dyn RouteSpec> {
+                match self { $(Self::$kind(object) => Arc::make_mut(object).spec.as_route_mut(),)* }
+            }
+
+            /// Returns the target if the object is an attached policy.
+            pub fn attached_target(&self) -> Option<&PolicyTarget> {
+                match self { $(Self::$kind(object) => object.spec.attached_target(),)* }
+            }
         }
     };
 }
+super::with_kinds!(declare_objects);
 
-// The kinds in display order. The numbers are part of the Raft log's format.
-kinds! {
-    Service = 0, "Service", "services", ServiceSpec;
-    HttpRoute = 1, "HTTPRoute", "httproutes", HttpRouteSpec;
-    GrpcRoute = 6, "GRPCRoute", "grpcroutes", GrpcRouteSpec;
-    TlsRoute = 8, "TLSRoute", "tlsroutes", TlsRouteSpec;
-    TcpRoute = 7, "TCPRoute", "tcproutes", TcpRouteSpec;
-    Workload = 2, "Workload", "workloads", WorkloadSpec;
-    AuthorizationPolicy = 3, "AuthorizationPolicy", "authorizationpolicies",
-        AuthorizationPolicySpec;
-    TrafficPolicy = 4, "TrafficPolicy", "trafficpolicies", TrafficPolicySpec;
-    FaultPolicy = 9, "FaultPolicy", "faultpolicies", FaultPolicySpec;
-    JwtPolicy = 11, "JWTPolicy", "jwtpolicies", JwtPolicySpec;
-    RateLimitPolicy = 10, "RateLimitPolicy", "ratelimitpolicies", RateLimitPolicySpec;
-    ExternalService = 12, "ExternalService", "externalservices", ExternalServiceSpec;
-    BackendTlsPolicy = 13, "BackendTLSPolicy", "backendtlspolicies", BackendTlsPolicySpec;
-    Gateway = 14, "Gateway", "gateways", GatewaySpec;
-    ListenerSet = 15, "ListenerSet", "listenersets", ListenerSetSpec;
-    GatewayClass = 16, "GatewayClass", "gatewayclasses", GatewayClassSpec;
-    GatewayParameters = 21, "GatewayParameters", "gatewayparameters", GatewayParametersSpec;
-    ReferenceGrant = 17, "ReferenceGrant", "referencegrants", ReferenceGrantSpec;
-    Secret = 18, "Secret", "secrets", SecretSpec;
-    ConfigMap = 19, "ConfigMap", "configmaps", ConfigMapSpec;
-    Namespace = 20, "Namespace", "namespaces", NamespaceSpec;
-    MeshSettings = 5, "MeshSettings", "meshsettings", MeshSettingsSpec;
-}
-
-impl Kind {
-    /// Returns the `apiVersion` as written in manifests.
-    pub const fn api_version(self) -> &'static str {
-        match self {
-            Kind::Service | Kind::Secret | Kind::ConfigMap | Kind::Namespace => "v1",
-            Kind::BackendTlsPolicy
-            | Kind::Gateway
-            | Kind::ListenerSet
-            | Kind::GatewayClass
-            | Kind::ReferenceGrant => "gateway.networking.k8s.io/v1",
-            kind if kind.is_route() => "gateway.networking.k8s.io/v1",
-            _ => "maille.dev/v1alpha1",
-        }
-    }
-
-    /// Returns whether objects of the kind have no namespace in Kubernetes. The mesh stores them
-    /// under [`crate::model::mesh::cluster_name`].
-    pub const fn is_cluster_scoped(self) -> bool {
-        matches!(
-            self,
-            Kind::MeshSettings | Kind::GatewayClass | Kind::Namespace
-        )
-    }
-
-    /// Returns whether the kind is one of those that the mesh stores for gateways.
-    pub const fn is_gateway_kind(self) -> bool {
-        self.is_general_purpose()
-            || matches!(
-                self,
-                Kind::Gateway
-                    | Kind::ListenerSet
-                    | Kind::GatewayClass
-                    | Kind::GatewayParameters
-                    | Kind::ReferenceGrant
-            )
-    }
-
-    /// Returns whether most objects of the kind do not concern the mesh. Their manifests have no
-    /// `spec` that the mesh uses.
-    pub const fn is_general_purpose(self) -> bool {
-        matches!(self, Kind::Secret | Kind::ConfigMap | Kind::Namespace)
-    }
-
-    /// Returns the field of a manifest that holds the values of the kind's `spec` type.
-    pub const fn body_field(self) -> &'static str {
-        match self {
-            Kind::Secret | Kind::ConfigMap => "data",
-            _ => "spec",
-        }
-    }
-
-    /// Returns whether the kind is a route, with parents and backends.
-    pub const fn is_route(self) -> bool {
-        matches!(self, Kind::HttpRoute | Kind::GrpcRoute) || self.routes_connections()
-    }
-
-    /// Returns whether the kind routes connections rather than requests.
-    pub const fn routes_connections(self) -> bool {
-        matches!(self, Kind::TlsRoute | Kind::TcpRoute)
-    }
-}
-
-impl fmt::Display for Kind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
+impl AnyObject {
+    /// Returns the target if the object is an attached policy that servers enforce.
+    pub fn server_target(&self) -> Option<&PolicyTarget> {
+        self.attached_target()
+            .filter(|_| self.kind().role() == KindRole::ServerPolicy)
     }
 }
 
@@ -178,6 +104,21 @@ pub trait Spec:
 {
     /// The kind that has this `spec`.
     const KIND: Kind;
+
+    /// Returns the spec if it is that of a route.
+    fn as_route(&self) -> Option<&dyn RouteSpec> {
+        None
+    }
+
+    /// Like [`Self::as_route`], for changes.
+    fn as_route_mut(&mut self) -> Option<&mut dyn RouteSpec> {
+        None
+    }
+
+    /// Returns the target if the spec is that of an attached policy.
+    fn attached_target(&self) -> Option<&PolicyTarget> {
+        None
+    }
 }
 
 /// A Kubernetes-shaped object. Its JSON has `apiVersion`, `kind`, `metadata` and `spec`, in this
@@ -249,28 +190,4 @@ struct RawObject<S> {
     kind: String,
     metadata: Metadata,
     spec: S,
-}
-
-impl AnyObject {
-    /// Returns the spec if the object is a route.
-    pub fn route(&self) -> Option<&dyn RouteSpec> {
-        Some(match self {
-            Self::HttpRoute(route) => &route.spec,
-            Self::GrpcRoute(route) => &route.spec,
-            Self::TlsRoute(route) => &route.spec,
-            Self::TcpRoute(route) => &route.spec,
-            _ => return None,
-        })
-    }
-
-    /// Returns the mutable spec if the object is a route.
-    pub fn route_mut(&mut self) -> Option<&mut dyn RouteSpec> {
-        Some(match self {
-            Self::HttpRoute(route) => &mut Arc::make_mut(route).spec,
-            Self::GrpcRoute(route) => &mut Arc::make_mut(route).spec,
-            Self::TlsRoute(route) => &mut Arc::make_mut(route).spec,
-            Self::TcpRoute(route) => &mut Arc::make_mut(route).spec,
-            _ => return None,
-        })
-    }
 }

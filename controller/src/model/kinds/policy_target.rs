@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{Kind, ObjectValidator, Spec, StringFormat, is_default, ordered};
 
 /// The `spec` of a kind that attaches by a [`PolicyTarget`].
-pub trait AttachedPolicy: Spec {
+pub(crate) trait AttachedPolicy: Spec {
     /// Returns the policy's `targetRef`.
     fn target(&self) -> &PolicyTarget;
 }

@@ -4,15 +4,12 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Object, StringFormat, is_default, ordered,
+    StringFormat, is_default, ordered,
     policy_target::{AttachedPolicy, PolicyTarget},
 };
 
 /// The first feature level at which controllers and native proxies support the kind.
-pub const RATE_LIMIT_LEVEL: u32 = 2;
-
-/// A rate limit policy.
-pub type RateLimitPolicy = Object<RateLimitPolicySpec>;
+pub(crate) const RATE_LIMIT_LEVEL: u32 = super::Kind::RateLimitPolicy.level();
 
 /// Limits the rate of HTTP and gRPC requests. The server's sidecar or the gateway enforces the
 /// limits after authorization, and rejects excess requests with status 429. A request must pass
@@ -111,7 +108,6 @@ pub enum RateLimitKey {
 
 /// The unit of time of a rate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[expect(missing_docs, reason = "the names are units")]
 pub enum RateUnit {
     #[default]
     Second,

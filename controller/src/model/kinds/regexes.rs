@@ -1,8 +1,8 @@
 //! The regular expressions in routes and policies.
 
 use super::AnyObject;
-use super::http_route::{PathMatchType, ValueMatch, ValueMatchType};
-use super::validator::items;
+use super::fields::validator::items;
+use super::route::http::{PathMatchType, ValueMatch, ValueMatchType};
 
 impl AnyObject {
     /// Returns every regular expression in the object, as (field path, expression).

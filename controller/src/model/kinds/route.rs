@@ -1,14 +1,19 @@
 //! The parts that all route kinds share: parents, and rules with backends.
 
+pub(crate) mod grpc;
+pub(crate) mod http;
+pub(crate) mod tcp;
+pub(crate) mod tls;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
     GrpcRouteSpec, HttpRouteSpec, Kind, ServicePort, StringFormat, TcpRouteSpec, TlsRouteSpec,
-    external_service::EXTERNAL_GROUP, gateway::GATEWAY_GROUP, http_route::Filter, is_default,
-    ordered,
+    external_service::EXTERNAL_GROUP, gateway::GATEWAY_GROUP, is_default, ordered,
+    route::http::Filter,
 };
-use crate::model::{Name, ObjectKey, egress};
+use crate::model::{Name, ObjectKey, policies::egress};
 
 /// A Service, a Gateway or a ListenerSet that the route attaches to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -176,12 +181,12 @@ pub struct BackendRef {
     /// Kubernetes routes.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(skip)]
-    pub refused: Option<BackendRefusal>,
+    pub refused: Option<BackendRejection>,
 }
 
 /// Gateway API's reason for rejecting a backend reference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum BackendRefusal {
+pub enum BackendRejection {
     /// The backend is not a `Service`.
     InvalidKind,
     /// The backend's namespace has no `ReferenceGrant` for the route.
@@ -220,7 +225,6 @@ pub trait RouteSpec {
 
 /// A view of a rule of any route kind.
 #[derive(Clone, Copy, Debug)]
-#[expect(missing_docs, reason = "the fields mirror those of each kind's rule")]
 pub struct AnyRule<'a> {
     pub name: Option<&'a str>,
     pub backend_refs: &'a [BackendRef],
@@ -230,7 +234,6 @@ pub struct AnyRule<'a> {
 
 /// A mutable view of a rule of any route kind.
 #[derive(Debug)]
-#[expect(missing_docs, reason = "the fields mirror those of each kind's rule")]
 pub struct AnyRuleMut<'a> {
     pub backend_refs: &'a mut [BackendRef],
     pub filters: &'a mut [Filter],

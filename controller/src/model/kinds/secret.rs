@@ -16,7 +16,7 @@ use super::{is_default, ordered};
 use crate::model::codec::sha256;
 
 /// The key of a Secret with the headers of span exports.
-pub const HEADERS_KEY: &str = "otlp-headers";
+pub(crate) const HEADERS_KEY: &str = "otlp-headers";
 
 /// A certificate and its private key for a Gateway, CA certificates, or headers for the trace
 /// collector. The values are in `data`, in base64, or in `stringData`. Other keys are not stored,
@@ -73,7 +73,8 @@ impl ConfigMapSpec {
     }
 }
 
-/// A plaintext private key in DER, or list of headers, on its way to being sealed. It is zeroized on drop.
+/// A plaintext private key in DER, or list of headers, on its way to being sealed. It is zeroized
+/// on drop.
 #[derive(Clone)]
 pub struct PrivateKey(Zeroizing<Vec<u8>>);
 

@@ -1,15 +1,14 @@
 //! Core v1 `Service`: a name, a selector and ports. It has a virtual IP, and its endpoints are the
 //! workloads that match the selector.
 
+pub(crate) mod exposure;
+
 use std::{collections::BTreeMap, net::IpAddr};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Exposure, Object, StringFormat, is_default, labels, ordered};
-
-/// A `Service` object.
-pub type Service = Object<ServiceSpec>;
+use super::{Exposure, StringFormat, is_default, labels, ordered};
 
 /// A named set of workloads. A Service has one virtual IP per address family and the DNS name
 /// `<service>.<namespace>.mesh`. Its endpoints are the workloads in its namespace that match its
@@ -78,6 +77,10 @@ pub enum SessionAffinity {
 
 /// A locality preference. Other endpoints get the traffic that the preferred ones cannot take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[expect(
+    clippy::enum_variant_names,
+    reason = "these are the values of Kubernetes"
+)]
 pub enum TrafficDistribution {
     /// The older name of `PreferSameZone`.
     PreferClose,
@@ -150,7 +153,6 @@ pub enum TransportProtocol {
 /// A port by number or by the name that the workload gives it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
-#[expect(missing_docs, reason = "the names are self-explanatory")]
 pub enum PortRef {
     Number(u16),
     Name(String),

@@ -4,10 +4,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Duration, Object, StringFormat, authorization_policy::TargetRef, is_default, ordered};
-
-/// A traffic policy.
-pub type TrafficPolicy = Object<TrafficPolicySpec>;
+use super::{Duration, StringFormat, authorization_policy::TargetRef, is_default, ordered};
 
 /// Configures how clients call a Service: load balancing, retries, timeouts, outlier detection and
 /// circuit breaking. Unset fields come from `MeshSettings.spec.defaults`. A policy for one port
@@ -59,7 +56,6 @@ pub struct Balancer {
 /// A load balancing algorithm.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-#[expect(missing_docs, reason = "these are the standard names")]
 pub enum Algorithm {
     #[default]
     PeakEwma,
@@ -104,7 +100,6 @@ pub struct Retries {
 /// A retry condition: a name from Envoy's `retry_on`, or a status code such as `503`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
-#[expect(missing_docs, reason = "the names come from Envoy")]
 pub enum RetryOn {
     #[serde(rename = "5xx")]
     ServerError,

@@ -6,10 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{AccessLog, AppProtocol, Object, StringFormat, is_default, ordered};
-
-/// A `Workload` object.
-pub type Workload = Object<WorkloadSpec>;
+use super::{AccessLog, AppProtocol, StringFormat, is_default, ordered};
 
 /// An application on a host. Its labels are merged with those of the sidecar that registers under
 /// the same name, and take precedence. A Workload that has addresses but no sidecar is a plaintext

@@ -10,7 +10,7 @@ use crate::model::{
 
 /// A Gateway API condition.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RouteCondition {
+pub(crate) struct Condition {
     /// `type`.
     pub kind: &'static str,
     /// `status`.
@@ -21,7 +21,7 @@ pub struct RouteCondition {
     pub message: String,
 }
 
-impl RouteCondition {
+impl Condition {
     pub(crate) fn ok(kind: &'static str) -> Self {
         Self {
             kind,
@@ -43,15 +43,16 @@ impl RouteCondition {
 
 /// Returns a route's conditions for each parent. A Gateway or a ListenerSet has none if it does not
 /// exist, or belongs to another controller.
-pub fn route_conditions(mesh: &Mesh, key: &ObjectKey) -> Vec<Vec<RouteCondition>> {
+#[cfg(test)]
+pub(crate) fn route_conditions(mesh: &Mesh, key: &ObjectKey) -> Vec<Vec<Condition>> {
     route_conditions_with(&mut Resolver::new(mesh), key)
 }
 
-/// Like [`route_conditions`], for callers that ask for many routes.
-pub fn route_conditions_with(
+/// Returns a route's conditions, for each of its parents.
+pub(crate) fn route_conditions_with(
     gateways: &mut Resolver<'_>,
     key: &ObjectKey,
-) -> Vec<Vec<RouteCondition>> {
+) -> Vec<Vec<Condition>> {
     let mesh = gateways.mesh();
     let (errors, mut gateway_errors) = (service_errors(mesh, key), None);
     let (rejected, rules) = (rejected_rules(mesh, key), mesh.rules_of(key).len());
@@ -128,25 +129,25 @@ fn unsupported(rejected: &[(usize, String)], rules: usize) -> Option<Failure> {
     })
 }
 
-fn resolved(errors: &[RouteError]) -> RouteCondition {
+fn resolved(errors: &[RouteError]) -> Condition {
     let kind = "ResolvedRefs";
     let backends = errors
         .iter()
         .filter(|error| error.path.contains("backendRef"));
     let backends: Vec<&RouteError> = backends.collect();
     let Some(first) = backends.first() else {
-        return RouteCondition::ok(kind);
+        return Condition::ok(kind);
     };
     let reason = first.kind.backend_reason();
     let messages = backends
         .iter()
         .map(|error| format!("{}: {}", error.path, error.message));
-    RouteCondition::failed(kind, reason, messages.collect::<Vec<_>>().join("; "))
+    Condition::failed(kind, reason, messages.collect::<Vec<_>>().join("; "))
 }
 
 /// Gateway API requires this message prefix.
-fn partially_invalid(rejected: &[(usize, String)]) -> RouteCondition {
-    RouteCondition {
+fn partially_invalid(rejected: &[(usize, String)]) -> Condition {
+    Condition {
         kind: "PartiallyInvalid",
         is_true: true,
         reason: "UnsupportedValue",

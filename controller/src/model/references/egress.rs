@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::conditions::RouteCondition;
+use super::conditions::Condition;
 use super::{ReferenceChecker, all_references, lookup};
 use crate::model::{
     Mesh, Name, ObjectKey,
-    egress::service_name,
     gateway::Resolver,
     in_namespace,
     kinds::backend_tls_policy::{BackendTlsPolicy, BackendTlsTarget, TlsPolicyError},
+    policies::egress::service_name,
 };
 
 /// Gateway API's limit on the ancestors in a policy's status.
@@ -32,7 +32,7 @@ impl ReferenceChecker<'_> {
                 referrers.push(format!("{referrer} ({})", reference.path));
             }
         }
-        for (name, entry) in &mesh.backend_tls_policies {
+        for (name, entry) in mesh.backend_tls_policies() {
             let mut targets = entry.object.spec.target_refs.iter();
             let is_detached = |target: &BackendTlsTarget| {
                 target.is_external()
@@ -54,7 +54,7 @@ impl ReferenceChecker<'_> {
 
     pub(super) fn check_tls_policy(&mut self, key: &ObjectKey) {
         let mesh = self.mesh;
-        let Some(entry) = mesh.backend_tls_policies.get(&key.name) else {
+        let Some(entry) = mesh.backend_tls_policies().get(&key.name) else {
             return;
         };
         let errors = tls_policy_errors(mesh, &key.name, &entry.object, &|_| true);
@@ -68,11 +68,11 @@ impl ReferenceChecker<'_> {
 
 /// Returns Gateway API's conditions of a `BackendTLSPolicy`, for the `ExternalService` with this
 /// name or else for all targets.
-pub fn tls_policy_conditions(
+pub(crate) fn tls_policy_conditions(
     mesh: &Mesh,
     policy: &Name,
     target: Option<&str>,
-) -> Vec<RouteCondition> {
+) -> Vec<Condition> {
     conditions_for(mesh, policy, &|candidate| {
         target.is_none_or(|name| candidate.is_external() && candidate.name == name)
     })
@@ -80,8 +80,8 @@ pub fn tls_policy_conditions(
 
 /// Returns the Gateways that send requests to a Service of a `BackendTLSPolicy`, each with the
 /// policy's conditions for those Services.
-pub fn tls_policy_ancestors(mesh: &Mesh, policy: &Name) -> Vec<(Name, Vec<RouteCondition>)> {
-    let Some(entry) = mesh.backend_tls_policies.get(policy) else {
+pub(crate) fn tls_policy_ancestors(mesh: &Mesh, policy: &Name) -> Vec<(Name, Vec<Condition>)> {
+    let Some(entry) = mesh.backend_tls_policies().get(policy) else {
         return Vec::new();
     };
     let mut gateways = Resolver::new(mesh);
@@ -112,17 +112,17 @@ fn conditions_for(
     mesh: &Mesh,
     name: &Name,
     is_selected: &dyn Fn(&BackendTlsTarget) -> bool,
-) -> Vec<RouteCondition> {
-    let policy = mesh.backend_tls_policies.get(name).map(|it| &it.object);
+) -> Vec<Condition> {
+    let policy = mesh.backend_tls_policies().get(name).map(|it| &it.object);
     let errors = policy.map(|policy| tls_policy_errors(mesh, name, policy, is_selected));
     let rejected = errors.into_iter().flatten().next();
     let unresolved = policy.and_then(|policy| unresolved_reference(mesh, policy));
     let condition = |kind: &'static str, error: Option<TlsPolicyError>| match error {
         Some(error) => {
             let message = format!("{}: {}", error.path, error.message);
-            RouteCondition::failed(kind, error.reason, message)
+            Condition::failed(kind, error.reason, message)
         }
-        None => RouteCondition::ok(kind),
+        None => Condition::ok(kind),
     };
     vec![
         condition("Accepted", rejected),
@@ -148,7 +148,7 @@ fn tls_policy_errors(
         if !(target.is_external() || target.is_service()) || !is_selected(target) {
             continue;
         }
-        let mut policies = in_namespace(&mesh.backend_tls_policies, &name.namespace);
+        let mut policies = in_namespace(mesh.backend_tls_policies(), &name.namespace);
         let rival = policies.find(|(other, entry)| {
             // `maille apply` sets no creation time, and rejects either of two rivals.
             let theirs = &entry.object.metadata.creation_timestamp;
@@ -184,12 +184,12 @@ fn is_attached(mesh: &Mesh, policy: &Name, target: &BackendTlsTarget) -> bool {
     let section = target.section_name.as_deref();
     let is_selected = |port: &str| section.is_none_or(|section| section == port);
     if target.is_service() {
-        return mesh.services.get(&name).is_some_and(|entry| {
+        return mesh.services().get(&name).is_some_and(|entry| {
             let mut ports = entry.object.spec.ports.iter();
             ports.any(|port| is_selected(&port.name))
         });
     }
-    mesh.external_services.get(&name).is_some_and(|entry| {
+    mesh.external_services().get(&name).is_some_and(|entry| {
         let mut ports = entry.object.spec.ports.iter();
         ports.any(|port| port.app_protocol.is_http() && is_selected(&port.name))
     })

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{ReferenceChecker, conditions::RouteCondition};
+use super::{ReferenceChecker, conditions::Condition};
 use crate::model::{
     Kind, Mesh, Name, ObjectKey,
     gateway::{ResolvedGateway, class_conditions, resolve},
@@ -32,7 +32,7 @@ impl ReferenceChecker<'_> {
         let Some(parent) = mesh.gateway_of(key) else {
             return;
         };
-        if !mesh.gateways.contains_key(&parent) {
+        if !mesh.gateways().contains_key(&parent) {
             let message =
                 format!("Gateway {parent} does not exist; apply it first, or in the same apply");
             return self.add(key, path, message);
@@ -95,7 +95,7 @@ impl ReferenceChecker<'_> {
     }
 
     /// Reports a false `Accepted` or `ResolvedRefs`. The other conditions follow from them.
-    fn check_condition(&mut self, key: &ObjectKey, path: &str, condition: &RouteCondition) {
+    fn check_condition(&mut self, key: &ObjectKey, path: &str, condition: &Condition) {
         if !condition.is_true && matches!(condition.kind, "Accepted" | "ResolvedRefs") {
             let message = format!("{}: {}", condition.reason, condition.message);
             self.add(key, path, message);

@@ -2,8 +2,11 @@
 
 use super::{ReferenceChecker, ServiceReference};
 use crate::model::{
-    Kind, Mesh, Name, ObjectKey, attachment::supports_route_kind, egress::external_name,
-    in_namespace, kinds::policy_target::PolicyTarget, policy_attachment::target_key,
+    Kind, Mesh, Name, ObjectKey,
+    attachment::supports_route_kind,
+    in_namespace,
+    kinds::policy_target::PolicyTarget,
+    policies::{egress::external_name, policy_attachment::target_key},
 };
 
 const TARGET: &str = "spec.targetRef";
@@ -52,7 +55,7 @@ impl ReferenceChecker<'_> {
     /// Reports the policies that a change of a route or a Gateway leaves without effect.
     pub(super) fn check_policies_of(&mut self, object: &ObjectKey, before: &Mesh) {
         let mesh = self.mesh;
-        let authorization = in_namespace(&mesh.authorization_policies, &object.name.namespace);
+        let authorization = in_namespace(mesh.authorization_policies(), &object.name.namespace);
         let authorization = authorization.filter_map(|(name, entry)| {
             let target = entry.object.spec.target_ref.as_ref();
             let target = target.filter(|target| target.object_kind() == object.kind())?;

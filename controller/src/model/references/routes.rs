@@ -7,13 +7,13 @@ use crate::model::{
     gateway::Resolver,
     kinds::{
         ServiceSpec,
-        route::{BackendRef, BackendRefusal, ParentRef},
+        route::{BackendRef, BackendRejection, ParentRef},
     },
 };
 
 /// The kind of a route error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RouteErrorKind {
+pub(crate) enum RouteErrorKind {
     /// The Service or port does not exist.
     Missing,
     /// The port's protocol does not suit the route.
@@ -21,7 +21,7 @@ pub enum RouteErrorKind {
     /// Another route on the port excludes this one.
     Conflict,
     /// A backend receives no traffic, although it may exist.
-    BackendRejected(BackendRefusal),
+    BackendRejected(BackendRejection),
     /// A rule uses an unsupported feature.
     Unsupported,
     /// The route attaches to no listener of a Gateway or a ListenerSet.
@@ -32,8 +32,8 @@ impl RouteErrorKind {
     /// Returns the reason of `ResolvedRefs` for this error in a backend.
     pub(super) const fn backend_reason(self) -> &'static str {
         match self {
-            Self::BackendRejected(BackendRefusal::InvalidKind) => "InvalidKind",
-            Self::BackendRejected(BackendRefusal::RefNotPermitted) => "RefNotPermitted",
+            Self::BackendRejected(BackendRejection::InvalidKind) => "InvalidKind",
+            Self::BackendRejected(BackendRejection::RefNotPermitted) => "RefNotPermitted",
             Self::Protocol => "UnsupportedProtocol",
             _ => "BackendNotFound",
         }
@@ -42,7 +42,7 @@ impl RouteErrorKind {
 
 /// An error in a route.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RouteError {
+pub(crate) struct RouteError {
     pub kind: RouteErrorKind,
     /// The field path.
     pub path: String,
@@ -51,12 +51,7 @@ pub struct RouteError {
 }
 
 /// Returns all errors of a route.
-pub fn route_errors(mesh: &Mesh, key: &ObjectKey) -> Vec<RouteError> {
-    route_errors_with(&mut Resolver::new(mesh), key)
-}
-
-/// Like [`route_errors`], for callers that check many routes.
-pub fn route_errors_with(gateways: &mut Resolver<'_>, key: &ObjectKey) -> Vec<RouteError> {
+pub(crate) fn route_errors(gateways: &mut Resolver<'_>, key: &ObjectKey) -> Vec<RouteError> {
     let mesh = gateways.mesh();
     let mut found = service_errors(mesh, key);
     for error in gateway_errors(gateways, key) {
@@ -137,13 +132,13 @@ fn backend_errors(
     mesh: &Mesh,
     key: &ObjectKey,
     suggest: &mut bool,
-    refusal: impl Fn(&BackendRef) -> Option<BackendRefusal>,
+    refusal: impl Fn(&BackendRef) -> Option<BackendRejection>,
 ) -> Vec<RouteError> {
     let positioned = mesh.backends_of(key);
     let rejections = positioned.iter().map(|(_, _, backend)| refusal(backend));
     let looked_up = backends(mesh, key).into_iter().zip(rejections);
     let to_error =
-        |(reference, rejected): (ServiceReference, Option<BackendRefusal>)| match rejected {
+        |(reference, rejected): (ServiceReference, Option<BackendRejection>)| match rejected {
             None => match lookup(mesh, &reference, suggest) {
                 Ok(service) => backend_protocol_error(key.kind(), &reference, service),
                 Err((path, message)) => Some(RouteError {
@@ -180,12 +175,12 @@ fn backend_protocol_error(
     })
 }
 
-fn rejection_message(rejection: BackendRefusal, reference: &ServiceReference) -> String {
+fn rejection_message(rejection: BackendRejection, reference: &ServiceReference) -> String {
     match rejection {
-        BackendRefusal::InvalidKind => {
+        BackendRejection::InvalidKind => {
             "a backend must be a Service in the core API group".to_owned()
         }
-        BackendRefusal::RefNotPermitted => format!(
+        BackendRejection::RefNotPermitted => format!(
             "no ReferenceGrant in the namespace `{}` allows this route to send other clients' requests to Service {}; create one there, or use a backend in the route's namespace",
             reference.service.namespace, reference.service
         ),
@@ -193,7 +188,7 @@ fn rejection_message(rejection: BackendRefusal, reference: &ServiceReference) ->
 }
 
 /// Returns the index and reason of each unsupported rule.
-pub fn rejected_rules(mesh: &Mesh, key: &ObjectKey) -> Vec<(usize, String)> {
+pub(crate) fn rejected_rules(mesh: &Mesh, key: &ObjectKey) -> Vec<(usize, String)> {
     let rules = mesh.rules_of(key).into_iter().enumerate();
     let rejected = rules.filter_map(|(index, rule)| Some((index, rule.refused?.to_owned())));
     rejected.collect()
@@ -262,7 +257,7 @@ fn conflict(
 }
 
 /// Returns the field path of a route's parent.
-pub fn parent_path(index: usize) -> String {
+pub(crate) fn parent_path(index: usize) -> String {
     format!("spec.parentRefs[{index}]")
 }
 

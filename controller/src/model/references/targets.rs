@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::model::{
     Kind, Mesh, Name, ObjectKey, in_namespace,
     kinds::{authorization_policy::TargetRef, policy_target::PolicyTarget},
-    policy_attachment::target_key,
+    policies::policy_attachment::target_key,
 };
 
 type TrafficPolicies<'a> = Vec<(&'a Name, &'a TargetRef)>;
@@ -26,7 +26,7 @@ impl<'a> TargetIndex<'a> {
             index.add_target(mesh, key);
         }
         for (namespace, targets) in &mut index.traffic {
-            for (name, entry) in in_namespace(&mesh.traffic_policies, namespace) {
+            for (name, entry) in in_namespace(mesh.traffic_policies(), namespace) {
                 let target = &entry.object.spec.target_ref;
                 if let Some(policies) = targets.get_mut(target.name.as_str()) {
                     policies.push((name, target));
@@ -50,7 +50,7 @@ impl<'a> TargetIndex<'a> {
             let target = target_key(&key.name, target);
             self.attached.insert(target, Vec::new());
         } else if key.kind() == Kind::TrafficPolicy
-            && let Some((name, entry)) = mesh.traffic_policies.get_key_value(&key.name)
+            && let Some((name, entry)) = mesh.traffic_policies().get_key_value(&key.name)
         {
             let targets = self.traffic.entry(&name.namespace).or_default();
             targets.insert(&entry.object.spec.target_ref.name, Vec::new());

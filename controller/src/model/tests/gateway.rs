@@ -6,7 +6,7 @@ use xds_api::gateway::shard_of;
 
 use super::{TestLog, puts, service, tls_secret};
 use crate::model::gateway::{self, GatewayIndex, hostnames_intersect, resolve};
-use crate::model::references::conditions::{RouteCondition, route_conditions};
+use crate::model::references::conditions::{Condition, route_conditions};
 use crate::model::{AnyObject, Command, Kind, Mesh, Name, ObjectKey};
 
 const HTTP: &str = "{name: http, port: 80, protocol: HTTP}";
@@ -76,7 +76,7 @@ fn check(yaml: &str, expected: &str) {
     assert!(found.contains(expected), "{yaml}{found}");
 }
 
-fn reasons(conditions: &[RouteCondition]) -> String {
+fn reasons(conditions: &[Condition]) -> String {
     let reasons: Vec<&str> = conditions.iter().map(|it| it.reason).collect();
     reasons.join(" ")
 }

@@ -16,7 +16,7 @@ const MAX_DRIFT_MILLIS: u64 = 5 * 60 * 1000;
 const QUORUM_TIME_TTL: Duration = Duration::from_secs(60);
 
 /// Returns this host's time in Unix milliseconds.
-pub fn system_clock() -> u64 {
+pub(crate) fn system_clock() -> u64 {
     let elapsed = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();

@@ -22,7 +22,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Raft {
     /// Returns the free space of the data directory, if it can be read.
-    pub fn disk_space(&self) -> Option<DiskUsage> {
+    pub(crate) fn disk_space(&self) -> Option<DiskUsage> {
         self.disk_monitor().usage().ok()
     }
 

@@ -19,7 +19,7 @@ pub(in crate::raft) const MAX_TARGET_SILENCE: Duration = Duration::from_secs(2);
 impl Raft {
     /// Transfers leadership to a member, by ID or name, or to the most up-to-date voter if `None`.
     /// Waits for the transfer and returns the new leader's name.
-    pub async fn transfer_leadership(
+    pub(crate) async fn transfer_leadership(
         &self,
         member: Option<&str>,
     ) -> Result<String, MembershipError> {

@@ -26,7 +26,7 @@ use crate::raft::transport::network::{ChannelKind, PeerConnections, with_timeout
 use crate::raft::types::{NodeId, Payload, Peer};
 use crate::raft::{Raft, RaftError, RaftSettings, propose, take};
 use crate::store::directory::{DataDirectory, DirectoryMembership};
-use crate::telemetry::error_chain;
+use crate::util::telemetry::error_chain;
 
 /// Interval between discovery rounds.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

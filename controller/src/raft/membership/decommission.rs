@@ -32,7 +32,10 @@ impl Raft {
     ///
     /// # Errors
     /// Fails, and stays a member, if the others would have no quorum or do not respond in time.
-    pub async fn leave(&self, remains: impl Fn(&str) -> bool) -> Result<(), MembershipError> {
+    pub(crate) async fn leave(
+        &self,
+        remains: impl Fn(&str) -> bool,
+    ) -> Result<(), MembershipError> {
         if self.0.directory.identity().membership.is_none() {
             return Ok(());
         }

@@ -24,7 +24,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Raft {
     /// Raises the feature level to that of this version. Returns the previous level.
-    pub async fn finalize_upgrade(&self, author: &str) -> Result<u32, FinalizeError> {
+    pub(crate) async fn finalize_upgrade(&self, author: &str) -> Result<u32, FinalizeError> {
         let core = self.require_core()?;
         let state = self.read(Consistency::Consistent).await?.state;
         let previous = state.mesh().level();
@@ -98,7 +98,7 @@ impl Raft {
     }
 
     /// Returns when the rollback window ends, in Unix seconds, if the upgrade can be finalized.
-    pub fn rollback_deadline(&self, state: &State) -> Option<i64> {
+    pub(crate) fn rollback_deadline(&self, state: &State) -> Option<i64> {
         let since = self.0.upgraded_at.borrow().filter(|_| state.can_finalize());
         since.map(|since| since.saturating_add(ROLLBACK_WINDOW_SECONDS))
     }

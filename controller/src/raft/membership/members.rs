@@ -12,7 +12,6 @@ use xds_api::join_token::JoinToken;
 use xds_api::maille::v1 as proto;
 use xds_api::maille::v1::join_response::Answer;
 
-use crate::backoff::ExponentialBackoff;
 use crate::consensus::ConsensusError;
 use crate::model::command::{RemoveMember, UseToken};
 use crate::model::{Command, Member, TokenPurpose};
@@ -22,6 +21,7 @@ use crate::raft::transport::network::with_timeout;
 use crate::raft::transport::wire::{self, LeaderRequest};
 use crate::raft::types::{NodeId, Peer};
 use crate::raft::{RETRY_DELAY, Raft};
+use xds_api::backoff::Backoff;
 
 /// Timeout for a membership change, which commits two entries.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,7 +36,7 @@ const NO_LONGER_LEADER: &str = "this controller is no longer the leader; try aga
 
 /// An error changing the membership.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum MembershipError {
+pub(crate) enum MembershipError {
     #[error("there is no member {name}; current members: {known}")]
     NotFound {
         /// The requested ID or name.
@@ -54,7 +54,7 @@ pub enum MembershipError {
 
 impl Raft {
     /// Removes a member by ID or name. Fails if the remaining voters would have no quorum.
-    pub async fn remove_member(&self, member: &str) -> Result<NodeId, MembershipError> {
+    pub(crate) async fn remove_member(&self, member: &str) -> Result<NodeId, MembershipError> {
         let node = self.find_member(member)?;
         self.send_to_leader(LeaderRequest::Remove(node)).await?;
         Ok(node)
@@ -376,7 +376,7 @@ pub(in crate::raft) async fn change_membership(
 ) -> Result<(), MembershipError> {
     let deadline = Instant::now() + CHANGE_TIMEOUT;
     // Back off: without a quorum the other change takes long, and openraft logs each rejection.
-    let mut backoff = ExponentialBackoff::new(RETRY_DELAY, MAX_BACKOFF);
+    let mut backoff = Backoff::new(RETRY_DELAY, MAX_BACKOFF);
     loop {
         let changing = core.engine.change_membership(change.clone(), retain);
         let error = match tokio::time::timeout_at(deadline, changing).await {

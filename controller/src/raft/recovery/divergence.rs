@@ -5,8 +5,9 @@
 //! diverged replicas would otherwise serve different configuration unnoticed. Divergence is only
 //! reported: neither side can know which one is wrong.
 
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use xds_api::maille::v1 as proto;
@@ -31,19 +32,15 @@ pub(in crate::raft) struct DivergenceCheck {
     diverged: AtomicBool,
 }
 
-fn lock<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
-    value.lock().expect("lock is only held to copy")
-}
-
 impl DivergenceCheck {
     /// Schedules a digest of `state`. Replaces a pending one, as log replay would queue hundreds.
     pub(in crate::raft) fn schedule(&self, state: Arc<State>) {
-        *lock(&self.pending) = Some(state);
+        *self.pending.lock() = Some(state);
     }
 
     /// Computes the pending digest on a blocking thread.
     pub(in crate::raft) async fn compute_digest(&self) {
-        let Some(state) = lock(&self.pending).take() else {
+        let Some(state) = self.pending.lock().take() else {
             return;
         };
         let task = tokio::task::spawn_blocking(move || proto::Digest {
@@ -51,13 +48,13 @@ impl DivergenceCheck {
             sha256: Bytes::copy_from_slice(&state.digest()),
         });
         if let Ok(digest) = task.await {
-            *lock(&self.digest) = Some(digest);
+            *self.digest.lock() = Some(digest);
         }
     }
 
     /// Returns the latest digest, if any.
     pub(in crate::raft) fn digest(&self) -> Option<proto::Digest> {
-        lock(&self.digest).clone()
+        self.digest.lock().clone()
     }
 
     /// Compares the latest digest with the leader's, if both are for the same entry.
@@ -84,12 +81,12 @@ impl DivergenceCheck {
 
 impl Raft {
     /// Returns this controller's latest digest.
-    pub fn state_digest(&self) -> Option<proto::Digest> {
+    pub(crate) fn state_digest(&self) -> Option<proto::Digest> {
         self.core()?.divergence.digest()
     }
 
     /// Returns whether this controller is a follower whose state differs from the leader's.
-    pub fn has_diverged(&self) -> bool {
+    pub(crate) fn has_diverged(&self) -> bool {
         let core = self.core();
         let diverged = core.is_some_and(|core| core.divergence.diverged.load(Ordering::Relaxed));
         diverged && !*self.0.is_leader.borrow()

@@ -15,8 +15,8 @@ use crate::raft::leadership::check_quorum::confirms;
 use crate::raft::status::time_since_contact;
 use crate::raft::types::NodeId;
 use crate::raft::{Raft, RaftError};
-use crate::rate_limit::{Rate, TokenBucket};
 use crate::store::log::Vote;
+use crate::util::rate_limit::{Rate, TokenBucket};
 
 /// Log entries per epoch: 30 years at 1,000 a second.
 const ENTRIES_PER_EPOCH: u64 = 1_000_000_000_000;

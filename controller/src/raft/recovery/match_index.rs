@@ -5,8 +5,8 @@
 //! collects it from all peers. It is kept only in memory, as a write per acknowledgement would cost
 //! too much. Only committed entries count, because they are never overwritten.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
 
 use xds_api::maille::v1 as proto;
 
@@ -23,9 +23,7 @@ pub(in crate::raft) struct MatchIndexes(Mutex<BTreeMap<NodeId, Position>>);
 
 impl MatchIndexes {
     fn entries(&self) -> MutexGuard<'_, BTreeMap<NodeId, Position>> {
-        self.0
-            .lock()
-            .expect("lock is only held for short, panic-free sections")
+        self.0.lock()
     }
 
     /// Merges the positions that another controller reports.

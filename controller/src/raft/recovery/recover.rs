@@ -10,7 +10,6 @@ use tokio::runtime::Handle;
 use super::fencing;
 use super::restore::{new_incarnation, vote_at, write_durably, write_single_member_snapshot};
 use crate::model::State;
-use crate::peer_ca::PeerTls;
 use crate::raft::core::Stores;
 use crate::raft::membership::bootstrap::broadcast_hello;
 use crate::raft::storage::payload;
@@ -18,6 +17,7 @@ use crate::raft::storage::state_machine::{replay, snapshot_meta};
 use crate::raft::transport::network::PeerConnections;
 use crate::raft::types::{Membership, Payload, Peer};
 use crate::raft::{RaftError, RaftSettings, RestoreSummary};
+use crate::security::peer_ca::PeerTls;
 use crate::store::directory::DataDirectory;
 use crate::store::log::Position;
 
@@ -27,7 +27,7 @@ const READ_BATCH_BYTES: usize = 4 << 20;
 
 /// The data directory of a stopped member, replayed to the end of its log.
 #[derive(Debug)]
-pub struct RecoverySource {
+pub(crate) struct RecoverySource {
     settings: RaftSettings,
     state: State,
     members: Membership,
@@ -39,7 +39,10 @@ pub struct RecoverySource {
 impl RecoverySource {
     /// Replays the whole log, including uncommitted entries, without modifying the disk. Fails if
     /// the data is unreadable or there is nothing to recover.
-    pub fn open(settings: RaftSettings, directory: Arc<DataDirectory>) -> Result<Self, RaftError> {
+    pub(crate) fn open(
+        settings: RaftSettings,
+        directory: Arc<DataDirectory>,
+    ) -> Result<Self, RaftError> {
         let reject = |reason: &str| {
             let text = format!("{} {reason}", directory.path().display());
             Err(RaftError::Rejected(text))
@@ -77,12 +80,12 @@ impl RecoverySource {
     }
 
     /// Returns the state according to this disk.
-    pub const fn state(&self) -> &State {
+    pub(crate) const fn state(&self) -> &State {
         &self.state
     }
 
     /// Returns the members that recovery drops, by name, or by address if they have no record.
-    pub fn other_members(&self) -> Vec<String> {
+    pub(crate) fn other_members(&self) -> Vec<String> {
         let others = self.members.nodes().filter(|(_, peer)| !self.is_self(peer));
         let labels = others.map(|(id, peer)| match self.state.members().get(id) {
             Some(member) => format!("{} ({})", member.name, peer.address),
@@ -95,7 +98,7 @@ impl RecoverySource {
 
     /// Fails if another member responds: a quorum may still exist, and recovery would cause split
     /// brain.
-    pub async fn ensure_no_live_peers(&self, tls: &PeerTls) -> Result<(), RaftError> {
+    pub(crate) async fn ensure_no_live_peers(&self, tls: &PeerTls) -> Result<(), RaftError> {
         let connections = PeerConnections::new(tls.client.clone(), Handle::current());
         let responses =
             broadcast_hello(&self.settings, &self.directory, &connections, HELLO_TIMEOUT).await;
@@ -115,7 +118,7 @@ impl RecoverySource {
     ///
     /// # Errors
     /// Fails on a disk error. Running it again completes the recovery.
-    pub fn recover(self) -> Result<RestoreSummary, RaftError> {
+    pub(crate) fn recover(self) -> Result<RestoreSummary, RaftError> {
         let log_state = self.stores.log.state();
         let vote_term = log_state.vote.map_or(0, |vote| vote.term);
         let last_term = log_state.last.map_or(0, |last| last.term);

@@ -30,7 +30,7 @@ const SAVE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The outcome of a restore or recovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RestoreSummary {
+pub(crate) struct RestoreSummary {
     /// The mesh index that the cluster continues from.
     pub index: u64,
     /// The mesh's new incarnation.
@@ -41,7 +41,7 @@ pub struct RestoreSummary {
 
 /// A verified snapshot for a backup.
 #[derive(Debug)]
-pub struct SavedSnapshot {
+pub(crate) struct SavedSnapshot {
     pub file: SnapshotFile,
     /// Whether it may lack acknowledged writes, because no quorum confirmed it.
     pub is_stale: bool,
@@ -50,7 +50,7 @@ pub struct SavedSnapshot {
 impl Raft {
     /// Saves every write that was acknowledged before the call or, without a quorum, the local
     /// state.
-    pub async fn save_snapshot(&self) -> Result<SavedSnapshot, ConsensusError> {
+    pub(crate) async fn save_snapshot(&self) -> Result<SavedSnapshot, ConsensusError> {
         let core = self.require_core()?;
         let confirmed = self.read(Consistency::Consistent).await;
         self.require_data()?;
@@ -101,7 +101,7 @@ impl Raft {
 }
 
 /// Streams a snapshot file in chunks of `size` bytes. A read error ends the stream with its text.
-pub fn read_snapshot_chunks(
+pub(crate) fn read_snapshot_chunks(
     file: SnapshotFile,
     size: usize,
 ) -> impl Stream<Item = Result<Bytes, String>> + Send + 'static {
@@ -120,7 +120,7 @@ pub fn read_snapshot_chunks(
 ///
 /// `cluster` is the new cluster ID (from new secrets), and `address` the member's peer address.
 /// `check` can reject the snapshot's contents.
-pub fn restore(
+pub(crate) fn restore(
     data_dir: &Path,
     snapshot: &Path,
     cluster: &str,

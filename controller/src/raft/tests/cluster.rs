@@ -1,23 +1,24 @@
 //! An in-process Raft cluster for tests.
 #![allow(clippy::unwrap_used)]
 
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
 use crate::model::command::{PutObject, WriteObjects};
 use crate::model::{ApplyResult, Command, Kind, Name, ObjectKey, Proposal, State};
-use crate::peer_ca::{AdminCertificateSpec, AdminGrant, ClusterSecrets, PeerTls, init};
 use crate::raft::{AdvertisedAddresses, NodeId, OpenLog, Raft, RaftSettings, Timing, system_clock};
+use crate::security::peer_ca::{AdminCertificateSpec, AdminGrant, ClusterSecrets, PeerTls, init};
 use crate::store::directory::DataDirectory;
 use crate::store::file_system::{Disk, FileSystem};
 use crate::store::log::OnFailure;
-use crate::supervise::Supervisor;
+use crate::util::supervise::Supervisor;
 
 /// Timeout for every wait. Generous, because test machines are shared.
 pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -99,11 +100,7 @@ impl Drop for TestCluster {
     /// Shuts down the runtimes. Their tasks keep the nodes alive, and would slow down other tests.
     fn drop(&mut self) {
         for raft in self.nodes.values().filter_map(|node| node.raft.as_ref()) {
-            let mut runtime = raft
-                .0
-                .runtime
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner);
+            let mut runtime = raft.0.runtime.lock();
             if let Some(runtime) = runtime.take() {
                 runtime.shutdown_background();
             }
@@ -164,7 +161,7 @@ impl TestCluster {
             let sink = sink.clone();
             settings.peers_are_members = true;
             settings.on_failure = OnFailure(Arc::new(move |error| {
-                *sink.0.lock().unwrap() = error.full_text();
+                *sink.0.lock() = error.full_text();
             }));
         });
         (cluster.await, failures)
@@ -241,7 +238,7 @@ impl TestCluster {
     /// Kills a controller like `kill -9`, which breaks its connections.
     pub(crate) fn crash(&mut self, name: &str) {
         let raft = self.nodes.get_mut(name).unwrap().raft.take().unwrap();
-        let runtime = raft.0.runtime.lock().unwrap().take();
+        let runtime = raft.0.runtime.lock().take();
         runtime.unwrap().shutdown_background();
     }
 
@@ -324,7 +321,7 @@ impl LastFailure {
     /// Waits for a failure that contains `expected`, then clears it.
     pub(super) async fn wait_for(&self, expected: &str) {
         wait_until("a controller to fail", || {
-            let mut text = self.0.lock().unwrap();
+            let mut text = self.0.lock();
             text.contains(expected).then(|| text.clear())
         })
         .await;

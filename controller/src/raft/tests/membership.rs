@@ -173,7 +173,7 @@ async fn controller_joins_by_token_becomes_voter_and_can_be_removed() {
         .client(&removed_address, ChannelKind::Control)
         .unwrap();
     wait_until("connections to the removed member to close", || {
-        let channels = connections.channels.lock().unwrap();
+        let channels = connections.channels.lock();
         let is_open = channels
             .keys()
             .any(|(address, _)| *address == removed_address);

@@ -12,11 +12,11 @@ use super::cluster::{
     write_until_compacted,
 };
 use crate::model::State;
-use crate::peer_ca::{AdminCertificateSpec, AdminGrant, ClusterSecrets, init};
 use crate::raft::leadership::check_quorum::current_vote;
 use crate::raft::restore;
 use crate::raft::transport::wire::encode_snapshot;
 use crate::raft::types::{SnapshotMeta, StoredMembership, from_stored_vote, log_id};
+use crate::security::peer_ca::{AdminCertificateSpec, AdminGrant, ClusterSecrets, init};
 use crate::store::file_system::tests::FullDiskFs;
 use crate::store::log::Position;
 use crate::store::snapshot::inspect;

@@ -18,18 +18,18 @@ use crate::raft::{NodeId, Raft};
 
 /// A client for one member, and the envelope that each request to that member must carry.
 #[derive(Debug)]
-pub struct PeerLink {
+pub(crate) struct PeerLink {
     pub client: PeerClient<Channel>,
     pub envelope: Envelope,
 }
 
 /// The responses of `TapHere`.
-pub type PeerTapStream = BoxStream<'static, Result<TapResponse, Status>>;
+pub(crate) type PeerTapStream = BoxStream<'static, Result<TapResponse, Status>>;
 
 /// The handler of the peer port's RPCs that do not concern Raft. The transport checks a request's
 /// envelope and passes it on.
 #[async_trait]
-pub trait PeerQueryHandler: Debug + Send + Sync + 'static {
+pub(crate) trait PeerQueryHandler: Debug + Send + Sync + 'static {
     /// Handles `Roster`.
     async fn roster(&self, request: RosterRequest) -> Result<RosterResponse, Status>;
     /// Handles `PreviewHere`.
@@ -44,12 +44,12 @@ pub trait PeerQueryHandler: Debug + Send + Sync + 'static {
 
 impl Raft {
     /// Returns the name of each other member, with a link for unary RPCs.
-    pub fn unary_links(&self) -> Vec<(String, Result<PeerLink, Status>)> {
+    pub(crate) fn unary_links(&self) -> Vec<(String, Result<PeerLink, Status>)> {
         self.links(ChannelKind::Control)
     }
 
     /// Like `unary_links`, on a separate connection, so that an unread stream cannot block votes.
-    pub fn streaming_links(&self) -> Vec<(String, Result<PeerLink, Status>)> {
+    pub(crate) fn streaming_links(&self) -> Vec<(String, Result<PeerLink, Status>)> {
         self.links(ChannelKind::Streams)
     }
 

@@ -1,8 +1,9 @@
 //! The Raft transport's client side. Entries, heartbeats, snapshots and other RPCs each use their
 //! own connection, to avoid head-of-line blocking.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::hash_map::{Entry, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,13 +27,13 @@ use xds_api::maille::v1::peer_client::PeerClient;
 use super::addresses::AddressBook;
 use super::piggyback::piggyback_commits;
 use super::wire::{self, WireError};
-use crate::backoff::ExponentialBackoff;
-use crate::peer_ca::SERVER_NAME;
 use crate::raft::read_snapshot_chunks;
 use crate::raft::storage::state_machine::SnapshotData;
 use crate::raft::types::{NodeId, Peer, Types, Vote};
+use crate::security::peer_ca::SERVER_NAME;
+use crate::security::tls::Connector;
 use crate::store::snapshot::SnapshotFile;
-use crate::tls::Connector;
+use xds_api::backoff::Backoff as ExponentialBackoff;
 
 /// Fits a batch of entries, or one entry of the maximum size, plus framing.
 pub(super) const MAX_MESSAGE_SIZE: usize = 24 << 20;
@@ -120,7 +121,7 @@ impl PeerConnections {
         kind: ChannelKind,
     ) -> Result<PeerClient<Channel>, String> {
         let key = (address.to_owned(), kind);
-        let mut channels = self.channels.lock().expect("lock is only held for lookups");
+        let mut channels = self.channels.lock();
         let channel = match channels.entry(key) {
             Entry::Occupied(entry) => entry.get().clone(),
             Entry::Vacant(entry) => entry.insert(self.connect(address, kind)?).clone(),
@@ -142,15 +143,13 @@ impl PeerConnections {
 
     /// Locks the members' addresses.
     pub(in crate::raft) fn addresses(&self) -> MutexGuard<'_, AddressBook> {
-        self.addresses
-            .lock()
-            .expect("lock is only held for lookups")
+        self.addresses.lock()
     }
 
     /// Closes the connections to addresses that no member has.
     pub(super) fn close_unused(&self) {
         let used = self.addresses().current();
-        let mut channels = self.channels.lock().expect("lock is only held for lookups");
+        let mut channels = self.channels.lock();
         channels.retain(|(address, _), _| used.contains(address));
     }
 

@@ -21,7 +21,6 @@ use super::link::PeerQueryHandler;
 use super::network::{MAX_MESSAGE_SIZE, VoteKind};
 use super::wire;
 use crate::model::Proposal;
-use crate::peer_ca::PeerIdentity;
 use crate::raft::Raft;
 use crate::raft::core::RaftNode;
 use crate::raft::leadership::check_quorum;
@@ -30,7 +29,8 @@ use crate::raft::status::require_quorum;
 use crate::raft::storage::issuance_archive;
 use crate::raft::storage::state_machine::SnapshotData;
 use crate::raft::types::{NodeId, Types};
-use crate::tls::Caller;
+use crate::security::peer_ca::PeerIdentity;
+use crate::security::tls::Caller;
 
 type RpcResult<T> = Result<Response<T>, Status>;
 

@@ -1,9 +1,9 @@
 //! The in-memory log index: the positions of all live entries, and a cache of recent payloads.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard};
 
 use bytes::Bytes;
 
@@ -42,8 +42,7 @@ impl LogIndex {
     }
 
     pub(super) fn lock(index: &Mutex<Self>) -> MutexGuard<'_, Self> {
-        let guard = index.lock();
-        guard.expect("the index is only held for short, panic-free sections")
+        index.lock()
     }
 
     pub(super) fn state(&self) -> LogState {

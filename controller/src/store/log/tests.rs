@@ -633,7 +633,7 @@ fn disk_full_and_recovery_are_each_logged_once() {
     let writer = LogWriter::new(options, tail, mark, index.clone(), queue, Arc::default());
     // More than fits in one segment.
     let entries = entries(0, 0..1_000);
-    index.lock().unwrap().append(&entries).unwrap();
+    index.lock().append(&entries).unwrap();
     jobs.send(LogJob::Append(entries, Box::new(|_| ())))
         .unwrap();
     drop(jobs);

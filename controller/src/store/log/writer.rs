@@ -1,12 +1,13 @@
 //! The log's writer thread. Group commit: writes all queued jobs, syncs once, and completes them in
 //! order.
 
+use parking_lot::Mutex;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -91,10 +92,7 @@ impl LogWriter {
         queue: Receiver<LogJob>,
         closing: Arc<AtomicBool>,
     ) -> Self {
-        let state = index
-            .lock()
-            .expect("nothing else has the index yet")
-            .state();
+        let state = index.lock().state();
         Self {
             path: segment::file_path(&options.path, tail.number),
             options,

@@ -172,8 +172,10 @@ fn unfinished_sled_snapshot_is_removed() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("tables");
     drop(open(&path).unwrap());
-    std::fs::write(path.join("snap.0000000000000A00.generating"), "half").unwrap();
+    let unfinished = path.join("snap.0000000000000A00.generating");
+    std::fs::write(&unfinished, "half").unwrap();
     drop(open(&path).unwrap());
+    assert!(!unfinished.exists());
 }
 
 #[test]

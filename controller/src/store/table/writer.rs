@@ -1,11 +1,12 @@
 //! The tables' writer thread. Group commit: applies all queued batches, syncs once, and completes
 //! them.
 
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -110,7 +111,7 @@ impl TableWriter {
         if self.failed.is_some() {
             return false;
         }
-        let hints = std::mem::take(&mut *self.hints.lock().unwrap_or_else(PoisonError::into_inner));
+        let hints = std::mem::take(&mut *self.hints.lock());
         let is_dirty = is_dirty || !hints.is_empty();
         self.pending.extend(hints);
         let result = if is_dirty { self.commit() } else { Ok(true) };

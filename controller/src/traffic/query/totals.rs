@@ -16,7 +16,7 @@ const MAX_ROWS: usize = 20_000;
 
 /// The result of a query so far.
 #[derive(Debug)]
-pub struct TrafficTotals {
+pub(crate) struct TrafficTotals {
     /// The position of each row in the response, by its encoded flow. A table of whole rows
     /// would take a kilobyte for each bucket.
     positions: HashMap<Vec<u8>, usize>,
@@ -26,7 +26,7 @@ pub struct TrafficTotals {
 
 impl TrafficTotals {
     /// Starts the result of a validated request.
-    pub fn new(request: &TrafficRequest, interval: Duration) -> Self {
+    pub(crate) fn new(request: &TrafficRequest, interval: Duration) -> Self {
         Self {
             positions: HashMap::new(),
             timeline: BTreeMap::new(),
@@ -39,7 +39,7 @@ impl TrafficTotals {
     }
 
     /// Adds the result of a controller.
-    pub fn add_response(&mut self, response: TrafficResponse) {
+    pub(crate) fn add_response(&mut self, response: TrafficResponse) {
         for mut row in response.rows {
             self.add_row(row.flow.take().unwrap_or_default(), &row);
         }
@@ -60,7 +60,7 @@ impl TrafficTotals {
     }
 
     /// Notes a controller that did not respond.
-    pub fn add_unreachable(&mut self, controller: String) {
+    pub(crate) fn add_unreachable(&mut self, controller: String) {
         self.response.silent_controllers.push(controller);
     }
 
@@ -131,7 +131,7 @@ impl TrafficTotals {
     }
 
     /// Adds a point without traffic for each step that has none, from the first point until `end`.
-    pub fn fill_timeline(&mut self, end: i64, step_seconds: u32) {
+    pub(crate) fn fill_timeline(&mut self, end: i64, step_seconds: u32) {
         if let Some(&first) = self.timeline.keys().next() {
             for time in (first..=end).step_by(step_seconds.max(1) as usize) {
                 self.timeline.entry(time).or_default().time = time;
@@ -140,7 +140,7 @@ impl TrafficTotals {
     }
 
     /// Builds the response. Fails if it has too many rows.
-    pub fn finish(mut self) -> Result<TrafficResponse, Status> {
+    pub(crate) fn finish(mut self) -> Result<TrafficResponse, Status> {
         if self.response.rows.len() > MAX_ROWS {
             return Err(Status::resource_exhausted(format!(
                 "the result has more than {MAX_ROWS} rows; select a namespace or a workload"

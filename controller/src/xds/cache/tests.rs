@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use std::net::SocketAddr;
+use std::sync::LazyLock;
 
 use proptest::prelude::*;
 
@@ -11,7 +12,7 @@ use crate::model::command::{
     ReportHealth, SetTrust, StageObjects,
 };
 use crate::model::tests::observe::source;
-use crate::model::tests::{TestLog, instance, puts};
+use crate::model::tests::{TestLog, instance, key_pair, puts, tls_secret};
 use crate::model::{
     Command, EnvoyListeners, Instance, Kind, Name, ObjectKey, Observe, ObservedObject, Root,
 };
@@ -148,11 +149,11 @@ fn step() -> impl Strategy<Value = Step> {
         2 => (workload(), 1..3u64, 0..3i32)
             .prop_map(|(workload, generation, health)| Step::Health { workload, generation, health }),
         1 => (workload(), 1..3u64).prop_map(|(workload, generation)| Step::End { workload, generation }),
-        3 => (0..19usize).prop_map(Step::Put),
-        2 => (0..19usize).prop_map(Step::Delete),
+        3 => (0..DOCUMENTS.len()).prop_map(Step::Put),
+        2 => (0..DOCUMENTS.len()).prop_map(Step::Delete),
         2 => (workload(), 0..3u8).prop_map(|(workload, app)| Step::Relabel { workload, app }),
         1 => (0..3u8).prop_map(Step::Trust),
-        2 => (0..19usize).prop_map(Step::Stage),
+        2 => (0..DOCUMENTS.len()).prop_map(Step::Stage),
         1 => (0..3i32).prop_map(Step::Roll),
         3 => (0..3u8, 0..2u8, any::<bool>())
             .prop_map(|(pod, address, serves)| Step::Pod { pod, address, serves }),
@@ -175,11 +176,127 @@ const EXTRA_MANIFESTS: [&str; 7] = [
     "apiVersion: maille.dev/v1alpha1\nkind: TrafficPolicy\nmetadata: {name: web, namespace: stall}\nspec: {targetRef: {kind: Service, name: web}, timeout: 7s}\n",
 ];
 
-fn documents() -> Vec<String> {
+/// The kind, name and spec of further objects in `shop`. Each refers only to earlier ones.
+const EXTRA_OBJECTS: [(Kind, &str, &str); 20] = [
+    (
+        Kind::GrpcRoute,
+        "api",
+        "parentRefs: [{kind: Service, name: api}], rules: [{backendRefs: [{name: api, port: 80}]}]",
+    ),
+    (
+        Kind::FaultPolicy,
+        "slow",
+        "targetRef: {name: web}, abort: {percent: 5, httpStatus: 503}",
+    ),
+    (
+        Kind::JwtPolicy,
+        "login",
+        "targetRef: {name: web}, issuers: [{issuer: a, audiences: [web], jwksUrl: 'https://a.example/keys'}]",
+    ),
+    (
+        Kind::RateLimitPolicy,
+        "total",
+        "targetRef: {name: web}, scope: Mesh, total: {requests: 5}",
+    ),
+    (
+        Kind::ExternalService,
+        "bank",
+        "hosts: [bank.example], ports: [{port: 443, appProtocol: http}]",
+    ),
+    (
+        Kind::BackendTlsPolicy,
+        "bank",
+        "targetRefs: [{group: maille.dev, kind: ExternalService, name: bank}], validation: {hostname: bank.example, caCertificateRefs: [{group: '', kind: ConfigMap, name: roots}]}",
+    ),
+    (
+        Kind::GatewayClass,
+        "public",
+        "controllerName: maille.dev/gateway",
+    ),
+    (Kind::GatewayParameters, "edge", "replicas: 2"),
+    (
+        Kind::Gateway,
+        "edge",
+        "gatewayClassName: maille, allowedListeners: {namespaces: {from: Same}}, infrastructure: {parametersRef: {group: maille.dev, kind: GatewayParameters, name: edge}}, listeners: [{name: https, port: 443, protocol: HTTPS, tls: {certificateRefs: [{name: site}]}}, {name: tls, port: 8443, protocol: TLS, tls: {mode: Passthrough}}]",
+    ),
+    (
+        Kind::TlsRoute,
+        "db",
+        "parentRefs: [{name: edge}], hostnames: [db.example], rules: [{backendRefs: [{name: db, port: 5432}]}]",
+    ),
+    (
+        Kind::ListenerSet,
+        "more",
+        "parentRef: {name: edge}, listeners: [{name: http, port: 80, protocol: HTTP}]",
+    ),
+    (
+        Kind::HttpRoute,
+        "site",
+        "parentRefs: [{name: edge}], hostnames: [a.example], rules: [{backendRefs: [{name: web, port: 80}]}]",
+    ),
+    (
+        Kind::HttpRoute,
+        "more",
+        "parentRefs: [{kind: ListenerSet, name: more}], rules: [{backendRefs: [{name: web-v2, port: 80}]}]",
+    ),
+    (
+        Kind::ReferenceGrant,
+        "desk",
+        "from: [{group: gateway.networking.k8s.io, kind: HTTPRoute, namespace: desk}], to: [{group: '', kind: Service}]",
+    ),
+    (
+        Kind::FaultPolicy,
+        "site",
+        "targetRef: {kind: HTTPRoute, name: site}, reset: {percent: 5}",
+    ),
+    (
+        Kind::RateLimitPolicy,
+        "edge",
+        "targetRef: {kind: Gateway, name: edge}, total: {requests: 9}",
+    ),
+    (
+        Kind::AuthorizationPolicy,
+        "site",
+        "targetRef: {kind: HTTPRoute, name: site}, rules: [{}]",
+    ),
+    (
+        Kind::JwtPolicy,
+        "edge",
+        "targetRef: {kind: Gateway, name: edge}, issuers: [{issuer: b, audiences: [web], jwksUrl: 'https://b.example/keys'}]",
+    ),
+    (
+        Kind::FaultPolicy,
+        "route",
+        "targetRef: {kind: HTTPRoute, name: web}, reset: {percent: 7}",
+    ),
+    (
+        Kind::RateLimitPolicy,
+        "route",
+        "targetRef: {kind: HTTPRoute, name: web}, total: {requests: 3}",
+    ),
+];
+
+/// The manifests that steps write and delete. They cover every kind.
+static DOCUMENTS: LazyLock<Vec<String>> = LazyLock::new(|| {
     let sample = sample_text();
-    let parts = sample.split("---\n").chain(EXTRA_MANIFESTS);
-    parts.map(str::to_owned).collect()
-}
+    let mut documents: Vec<String> = sample
+        .split("---\n")
+        .chain(EXTRA_MANIFESTS)
+        .map(str::to_owned)
+        .collect();
+    let roots = serde_json::json!({"ca.crt": key_pair().0});
+    documents.extend([
+        tls_secret("shop", "site"),
+        format!("apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: roots, namespace: shop}}\ndata: {roots}"),
+        "apiVersion: v1\nkind: Namespace\nmetadata: {name: shop, labels: {team: a}}".to_owned(),
+    ]);
+    documents.extend(EXTRA_OBJECTS.map(|(kind, name, spec)| {
+        let namespace = if kind.is_cluster_scoped() { "" } else { ", namespace: shop" };
+        let version = kind.api_version();
+        format!("apiVersion: {version}\nkind: {kind}\nmetadata: {{name: {name}{namespace}}}\nspec: {{{spec}}}")
+    }));
+    documents
+});
 
 fn key(document: &str) -> Option<(Kind, Name)> {
     let Command::WriteObjects(write) = puts(document) else {
@@ -255,12 +372,10 @@ fn apply_step(log: &mut TestLog, step: &Step) {
             }));
         }
         Step::Put(number) => {
-            let documents = documents();
-            log.put(&documents[number % documents.len()]);
+            log.put(&DOCUMENTS[*number]);
         }
         Step::Delete(number) => {
-            let documents = documents();
-            if let Some((kind, name)) = key(&documents[number % documents.len()]) {
+            if let Some((kind, name)) = key(&DOCUMENTS[*number]) {
                 log.delete(kind, &name.namespace, &name.name);
             }
         }
@@ -271,9 +386,7 @@ fn apply_step(log: &mut TestLog, step: &Step) {
             ));
         }
         Step::Stage(number) => {
-            let documents = documents();
-            let Command::WriteObjects(mut write) = puts(&documents[number % documents.len()])
-            else {
+            let Command::WriteObjects(mut write) = puts(&DOCUMENTS[*number]) else {
                 return;
             };
             if number % 2 == 1 {
@@ -367,8 +480,10 @@ fn apply_step(log: &mut TestLog, step: &Step) {
     }
 }
 
-fn check(steps: &[Step], dialects: &[Dialect]) -> Result<(), TestCaseError> {
+/// Returns the mesh after the steps.
+fn check(steps: &[Step], dialects: &[Dialect]) -> Result<Mesh, TestCaseError> {
     let mut log = sample();
+    log.set_level(xds_api::node::LEVEL);
     let cache = ResourceCache::new(&log.state);
     // Fill the cache before each step, so that any stale entry is detected.
     all_versions(&cache, &cache.published(), dialects);
@@ -398,7 +513,30 @@ fn check(steps: &[Step], dialects: &[Dialect]) -> Result<(), TestCaseError> {
             );
         }
     }
-    Ok(())
+    Ok(log.state.mesh().clone())
+}
+
+/// Random steps rarely build the longer chains of references.
+#[test]
+fn cache_follows_the_creation_and_deletion_of_every_kind() {
+    let numbers = || 0..DOCUMENTS.len();
+    let mut steps: Vec<Step> = numbers().map(Step::Put).collect();
+    let mesh = check(&steps, &[]).unwrap();
+    for kind in Kind::ALL {
+        assert!(
+            mesh.count(kind) > 0,
+            "add a valid {kind} to `EXTRA_OBJECTS`"
+        );
+    }
+    for (kind, name, _) in EXTRA_OBJECTS {
+        let mut stored = mesh.list_stored(kind).into_iter();
+        assert!(
+            stored.any(|(it, _)| it.name == name),
+            "{kind} {name} is rejected"
+        );
+    }
+    steps.extend(numbers().rev().map(Step::Delete));
+    check(&steps, &Dialect::ALL).unwrap();
 }
 
 // These are the slowest tests, so they are split in two to run in parallel.

@@ -7,7 +7,7 @@ use super::{InvalidationKey, Keys};
 use crate::model::gateway::resolve;
 use crate::model::kinds::policy_target::PolicyTarget;
 use crate::model::kinds::rate_limit_policy::RateLimitScope;
-use crate::model::policy_attachment::target_key;
+use crate::model::policies::policy_attachment::target_key;
 use crate::model::{Kind, Mesh, MeshChange, Name, ObjectKey};
 use crate::xds::translate::served_gateway;
 
@@ -51,12 +51,15 @@ pub(super) fn add_changes(meshes: &[&Mesh; 2], changes: &[MeshChange], keys: &mu
 
 fn add_object(mesh: &Mesh, key: &ObjectKey, keys: &mut Keys) {
     let name = &key.name;
+    if let Some(target) = mesh.any_policy_target(key) {
+        add_target(mesh, name, target, keys);
+    }
     match key.kind() {
-        kind if kind.is_route() => add_route(mesh, key, keys),
-        Kind::Service => add_routes_to(mesh, name, keys),
-        Kind::Gateway => {
-            keys.insert(InvalidationKey::GatewayRoutes(name.clone()));
+        Kind::HttpRoute | Kind::GrpcRoute | Kind::TlsRoute | Kind::TcpRoute => {
+            add_route(mesh, key, keys)
         }
+        Kind::Service => add_routes_to(mesh, name, keys),
+        Kind::Gateway => drop(keys.insert(InvalidationKey::GatewayRoutes(name.clone()))),
         Kind::ListenerSet => {
             let set = mesh.listener_sets().get(name);
             let parent = set.map(|entry| entry.object.spec.gateway(name));
@@ -69,11 +72,18 @@ fn add_object(mesh: &Mesh, key: &ObjectKey, keys: &mut Keys) {
                 add_routes_to(mesh, &service, keys);
             }
         }
-        _ => {
-            if let Some(target) = mesh.any_policy_target(key) {
-                add_target(mesh, name, target, keys);
-            }
+        // Their targets are added above.
+        Kind::AuthorizationPolicy | Kind::FaultPolicy | Kind::JwtPolicy | Kind::RateLimitPolicy => {
         }
+        // `add_changes` handles these.
+        Kind::GatewayClass
+        | Kind::GatewayParameters
+        | Kind::ReferenceGrant
+        | Kind::Secret
+        | Kind::ConfigMap
+        | Kind::Namespace => {}
+        // These affect only endpoints, or else everything.
+        Kind::Workload | Kind::ExternalService | Kind::BackendTlsPolicy | Kind::MeshSettings => {}
     }
 }
 

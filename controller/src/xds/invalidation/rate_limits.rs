@@ -2,7 +2,7 @@
 
 use super::{InvalidationKey, Keys};
 use crate::model::kinds::rate_limit_policy::RateLimitScope;
-use crate::model::policy_attachment::target_key;
+use crate::model::policies::policy_attachment::target_key;
 use crate::model::{Mesh, Name};
 
 /// Adds the workloads of each policy that changed, whose route changed, or whose number of replicas

@@ -1,6 +1,7 @@
 //! The LRS gRPC service: authenticates load reporting streams and serves queries on their data.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use parking_lot::{Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use prometheus_client::metrics::counter::Counter;
@@ -20,10 +21,10 @@ use super::stream::{LrsStream, draining_status, initial_response};
 use super::table::{LoadQuery, LoadTable};
 use super::{DEFAULT_WINDOW, MIN_WINDOW, RETENTION};
 use crate::model::State;
-use crate::supervise::Stage;
-use crate::telemetry::Metrics;
-use crate::tls::DrainHandle;
+use crate::security::tls::DrainHandle;
 use crate::traffic::Traffic;
+use crate::util::supervise::Stage;
+use crate::util::telemetry::Metrics;
 use crate::xds::server::auth::{authorize, client_certificate};
 use crate::xds::server::open::{first_request, time_until};
 
@@ -35,7 +36,7 @@ const RESPONSE_BUFFER: usize = 2;
 /// Implements `envoy.service.load_stats.v3.LoadReportingService` and stores the reports. Cheap to
 /// clone.
 #[derive(Debug, Clone)]
-pub struct LoadReportService {
+pub(crate) struct LoadReportService {
     shared: Arc<LrsShared>,
 }
 
@@ -77,7 +78,12 @@ impl LrsMetrics {
 
 impl LoadReportService {
     /// Creates the service. Clients are asked to report at the interval of `traffic`.
-    pub fn new(stage: &Stage, traffic: Traffic, controller: &str, metrics: &Metrics) -> Self {
+    pub(crate) fn new(
+        stage: &Stage,
+        traffic: Traffic,
+        controller: &str,
+        metrics: &Metrics,
+    ) -> Self {
         let interval = traffic.interval();
         let shared = LrsShared {
             stage: stage.clone(),
@@ -93,12 +99,12 @@ impl LoadReportService {
     }
 
     /// Builds the tonic service. Each request needs `tls::Caller` and [`DrainHandle`] extensions.
-    pub fn server(&self) -> LoadReportingServiceServer<Self> {
+    pub(crate) fn server(&self) -> LoadReportingServiceServer<Self> {
         LoadReportingServiceServer::new(self.clone()).max_decoding_message_size(MAX_REQUEST_BYTES)
     }
 
     /// Returns the loads reported to this controller. Fails if the window is out of range.
-    pub fn query(&self, request: &api::LoadsRequest) -> Result<api::LoadsResponse, Status> {
+    pub(crate) fn query(&self, request: &api::LoadsRequest) -> Result<api::LoadsResponse, Status> {
         let window = query_window(request)?;
         let query = LoadQuery { window, request };
         let (loads, reporters, full) = self.shared.table().query(&query, Instant::now());
@@ -129,7 +135,7 @@ fn query_window(request: &api::LoadsRequest) -> Result<Duration, Status> {
 
 impl LrsShared {
     pub(super) fn table(&self) -> MutexGuard<'_, LoadTable> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock()
     }
 
     pub(super) fn state(&self) -> Arc<State> {

@@ -8,8 +8,8 @@ use xds_api::spiffe::SpiffeId;
 
 use crate::capabilities::is_recent_envoy;
 use crate::model::{FIRST_LEVEL, LEVELS, Mesh, Name};
-use crate::pki::CertificateInfo;
-use crate::tls::Caller;
+use crate::security::pki::CertificateInfo;
+use crate::security::tls::Caller;
 use crate::xds::scope::{ClientIdentity, Dialect};
 use crate::xds::translate::identity;
 

@@ -21,7 +21,7 @@ use super::query::{StreamContext, StreamQuery};
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
 /// Selects clients by node (`<namespace>/<workload>`).
-pub type NodeFilter = Box<dyn Fn(&str) -> bool + Send + Sync>;
+pub(crate) type NodeFilter = Box<dyn Fn(&str) -> bool + Send + Sync>;
 
 struct ClientStatusQuery {
     filter: NodeFilter,

@@ -2,8 +2,9 @@
 //! a buffer the size of its largest request. The workload is identified by certificate, because a
 //! client chooses its own node ID.
 
+use parking_lot::{Mutex, MutexGuard};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
@@ -11,7 +12,7 @@ use http_body::Frame;
 use tonic::Status;
 use tonic::body::Body;
 
-use crate::quota::{Quota, QuotaExceeded, QuotaPermit};
+use crate::util::quota::{Quota, QuotaExceeded, QuotaPermit};
 
 /// The quota for all streams of one workload. An Envoy with 100,000 subscriptions uses a third of
 /// it when it reconnects before its old stream is detected as dead. A load generator's 10,000
@@ -91,7 +92,7 @@ impl StreamMemory {
     }
 
     fn usage(&self) -> MutexGuard<'_, MemoryUsage> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

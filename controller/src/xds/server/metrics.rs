@@ -6,7 +6,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use xds_api::type_url::TypeUrl;
 
-use crate::telemetry::Metrics;
+use crate::util::telemetry::Metrics;
 
 /// The resource type label.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]

@@ -19,7 +19,7 @@ use super::auth::{authorize, check_not_revoked, client_certificate};
 use super::memory_quota::StreamMemory;
 use super::request::{RequestDecoder, XdsRequest};
 use super::stream::{HEARTBEAT_INTERVAL, LoggedAnomalies, XdsStream};
-use crate::tls::DrainHandle;
+use crate::security::tls::DrainHandle;
 use crate::xds::cache::MeshSnapshot;
 use crate::xds::clients::ClientInfo;
 use crate::xds::scope::Dialect;

@@ -19,7 +19,7 @@ use super::open::open;
 
 /// Serves xDS, and passes other requests to the port's remaining services. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct DiscoveryService {
+pub(crate) struct DiscoveryService {
     pub(super) shared: Arc<XdsShared>,
     pub(super) fallback: Routes,
 }

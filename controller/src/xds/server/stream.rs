@@ -29,7 +29,7 @@ use super::metrics::TypeLabels;
 use super::partition::PartitionState;
 use super::query::{QueryReceiver, StreamContext};
 use super::request::XdsRequest;
-use crate::tls::DrainHandle;
+use crate::security::tls::DrainHandle;
 use crate::xds::cache::MeshSnapshot;
 use crate::xds::clients::StreamHandle;
 use crate::xds::scope::Dialect;

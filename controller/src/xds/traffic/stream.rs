@@ -12,8 +12,8 @@ use xds_api::maille::v1::{
 
 use super::report::validate;
 use crate::model::Mesh;
-use crate::rate_limit::{Rate, TokenBucket};
 use crate::traffic::{FlowResolver, Reporter, Series, TapSession, Traffic, workload_party};
+use crate::util::rate_limit::{Rate, TokenBucket};
 use crate::xds::scope::ClientIdentity;
 use crate::xds::server::auth::check_not_revoked;
 
@@ -167,7 +167,9 @@ impl TrafficStream {
         let length = report.period.as_ref().map_or(0, |it| it.duration_millis);
         let expected = self.traffic.interval().max(Duration::from_millis(length));
         if report.sequence != 0 && self.last_period.elapsed().saturating_sub(expected) > MAX_DELAY {
-            return Err(Status::aborted("the traffic report is late; reconnect and resend it"));
+            return Err(Status::aborted(
+                "the traffic report is late; reconnect and resend it",
+            ));
         }
         if report.period.is_some() {
             self.last_period = Instant::now();

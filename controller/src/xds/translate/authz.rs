@@ -20,7 +20,7 @@ use xds_api::envoy::r#type::matcher::v3::StringMatcher;
 
 use super::TranslatedResource;
 use crate::model::Mesh;
-use crate::pki;
+use crate::security::pki;
 
 /// Builds the SDS secret with the trust roots and the checks of `context`. Returns `None` until a
 /// root exists.

@@ -8,7 +8,7 @@ use super::rate_limits::limits_message;
 use super::workload::gateway::ready_replicas;
 use crate::model::gateway::GatewayPolicies;
 use crate::model::kinds::rate_limit_policy::RateLimitScope;
-use crate::model::policy_attachment::target_key;
+use crate::model::policies::policy_attachment::target_key;
 use crate::model::{Mesh, Name, ObjectKey, in_namespace};
 
 /// The Gateway and the port on which policies are enforced.

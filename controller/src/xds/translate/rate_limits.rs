@@ -10,7 +10,7 @@ use crate::model::kinds::RateLimitPolicySpec;
 use crate::model::kinds::rate_limit_policy::{
     KeyedLimit, RATE_LIMIT_LEVEL, RateLimitKey, RateLimitScope,
 };
-use crate::model::policy_attachment::target_key;
+use crate::model::policies::policy_attachment::target_key;
 use crate::model::{Health, Mesh, MeshMode, Name, in_namespace};
 
 /// The rate limit policies of one workload.

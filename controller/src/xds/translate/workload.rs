@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 use xds_api::maille::v1::Protocol;
 
 use super::upstream::protocol::protocol;
+use crate::model::kinds::fields::metadata::selects;
 use crate::model::kinds::mesh_settings::MtlsOverride;
-use crate::model::kinds::metadata::selects;
 use crate::model::kinds::{AccessLog, MtlsMode, WorkloadSpec};
 use crate::model::{self, Instance, Mesh, MeshMode, Name};
 

@@ -2,9 +2,8 @@
 //! certificates and so has them too.
 
 use super::keys::{LoadedKey, load_key};
-use crate::backoff::Backoff;
-use crate::control_plane::call_with_timeout;
-use crate::handover::Handover;
+use crate::control_plane::controllers::call_with_timeout;
+use crate::util::handover::Handover;
 use futures_util::future::BoxFuture;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,12 +11,13 @@ use tokio::time::{Instant, sleep};
 use tonic::Status;
 use tonic::transport::Channel;
 use tracing::debug;
+use xds_api::backoff::Backoff;
 use xds_api::envoy::config::core::v3::Node;
 use xds_api::maille::v1::FetchKeysRequest;
 use xds_api::maille::v1::gateway_keys_client::GatewayKeysClient;
 
 /// The backoff range after a request that returned no key. A new certificate waits for the retry.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
+const BACKOFF: Backoff = Backoff::jittered(Duration::from_millis(50), Duration::from_secs(2));
 /// The timeout of one request, which the controller serves from memory.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long requests may fail before the proxy moves to another controller.

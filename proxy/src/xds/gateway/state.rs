@@ -6,8 +6,8 @@
 //! version waits for them only during a grace period.
 
 use super::keys::{KeyStore, LoadedKey, load_key};
-use crate::handover::Handover;
-use crate::snapshot::{Gateway, GatewaySnapshot, ListenerProtocol, Shard, Snapshot};
+use crate::model::snapshot::{Gateway, GatewaySnapshot, ListenerProtocol, Shard, Snapshot};
+use crate::util::handover::Handover;
 use crate::xds::publish::{Key, SnapshotBuilder};
 use crate::xds::translate::ResourceValue;
 use std::collections::{BTreeMap, BTreeSet, HashSet};

@@ -7,8 +7,8 @@
 use super::GatewayState;
 use super::fetch::KeyFetcher;
 use super::keys::LoadedKey;
-use crate::handover::Handover;
-use crate::snapshot::{Gateway, GatewayPorts};
+use crate::model::snapshot::{Gateway, GatewayPorts};
+use crate::util::handover::Handover;
 use crate::xds::state::XdsState;
 use crate::xds::stream::{XdsStreamError, sleep_until};
 use std::future::pending;

@@ -4,9 +4,9 @@
 use super::fetch::KeyFetcher;
 use super::keys::load_key;
 use super::{GatewayState, GatewayStream};
-use crate::control_plane::connect;
-use crate::fakes::{TestCa, serve, spiffe};
-use crate::snapshot::GatewayPorts;
+use crate::control_plane::controllers::connect;
+use crate::model::snapshot::GatewayPorts;
+use crate::testing::fakes::{TestCa, serve, spiffe};
 use crate::xds::state::XdsState;
 use crate::xds::tests::{
     GATEWAY, any, cluster, endpoints, gateway_listener, gateway_resource, gateway_shard,

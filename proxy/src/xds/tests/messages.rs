@@ -216,7 +216,7 @@ pub(crate) fn native() -> v1::EndpointExtra {
         workload: "api-1".into(),
         mesh: v1::Mesh::Native.into(),
         mesh_port: 4743,
-        identity: crate::fakes::spiffe("shop", "api"),
+        identity: crate::testing::fakes::spiffe("shop", "api"),
         ..Default::default()
     }
 }

@@ -130,7 +130,11 @@ impl ReportHistory {
         };
         let (flows, length) = (sums.into_iter().map(with_stats).collect(), span(index));
         let later = self.periods.remove(index)?;
-        self.periods[index - 1] = SentPeriod { length, encoded: encode(flows, length), ..later };
+        self.periods[index - 1] = SentPeriod {
+            length,
+            encoded: encode(flows, length),
+            ..later
+        };
         Some(())
     }
 }
@@ -151,7 +155,10 @@ impl SentPeriod {
 
 fn encode(flows: Vec<ObservedFlow>, length: Duration) -> Box<[u8]> {
     let duration_millis = millis(length);
-    let period = TrafficPeriod { duration_millis, flows };
+    let period = TrafficPeriod {
+        duration_millis,
+        flows,
+    };
     period.encode_to_vec().into()
 }
 
@@ -247,6 +254,9 @@ mod tests {
         let period = history.resend(2, now).remove(0).period.unwrap_or_default();
         history.push(&period, now);
         let resent = history.resend(3, now).into_iter();
-        assert_eq!(Vec::from_iter(resent.map(|it| it.holders)), [vec![1], vec![]]);
+        assert_eq!(
+            Vec::from_iter(resent.map(|it| it.holders)),
+            [vec![1], vec![]]
+        );
     }
 }

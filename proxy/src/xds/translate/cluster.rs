@@ -5,7 +5,9 @@ use super::strict::{
     not_empty, optional_duration, port, required,
 };
 use super::unsupported;
-use crate::snapshot::{Balancing, Cluster, ClusterLimits, HashKey, OutlierConfig, RetryBudget};
+use crate::model::snapshot::{
+    Balancing, Cluster, ClusterLimits, HashKey, OutlierConfig, RetryBudget,
+};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;

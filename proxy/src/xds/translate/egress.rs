@@ -2,7 +2,7 @@
 
 use super::inbound::strings;
 use super::strict::{FieldContext, ValidationError, invalid, port};
-use crate::snapshot::{
+use crate::model::snapshot::{
     EgressMode, EgressPolicy, ExternalCluster, ExternalPort, HostPatterns, HostSource,
     OriginationCertificate, TlsOrigination,
 };

@@ -4,7 +4,9 @@ use super::strict::{
     FieldContext, ValidationError, check_name, decode, invalid, metadata, not_empty, port, required,
 };
 use super::unsupported;
-use crate::snapshot::{Endpoint, EndpointHealth, Endpoints, Locality, MeshAddress, MeshProtocol};
+use crate::model::snapshot::{
+    Endpoint, EndpointHealth, Endpoints, Locality, MeshAddress, MeshProtocol,
+};
 use bytes::Bytes;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;

@@ -9,7 +9,7 @@ use super::strict::{
     FieldContext, ValidationError, check_name, decode, invalid, metadata, required,
 };
 use super::{ResourceValue, unsupported};
-use crate::snapshot::{Gateway, GatewayEdge};
+use crate::model::snapshot::{Gateway, GatewayEdge};
 use bytes::Bytes;
 use listener::PortTranslator;
 use std::collections::HashSet;

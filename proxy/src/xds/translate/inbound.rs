@@ -6,11 +6,11 @@ use super::strict::{
     FieldContext, ValidationError, check_name, decode, invalid, metadata, not_empty, port,
 };
 use super::{jwt, unsupported};
-use crate::snapshot::{
+use crate::model::snapshot::{
     AccessLogFormat, ExplicitListener, HeaderRule, InboundPort, InboundResource, MtlsMode, Pattern,
     Protocol, Rule, RuleAction, RuleConditions, TracingConfig,
 };
-use crate::trace::MILLION;
+use crate::telemetry::trace::MILLION;
 use bytes::Bytes;
 use ipnet::IpNet;
 use std::collections::HashMap;

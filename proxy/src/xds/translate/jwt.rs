@@ -2,8 +2,8 @@
 
 use super::inbound::{patterns, strings};
 use super::strict::{FieldContext, ValidationError, invalid, not_empty};
-use crate::jwt::{ClaimHeader, JwtVerifier, TokenSource, TrustedIssuer};
-use crate::snapshot::{ClaimRule, MissingToken, TokenExemption};
+use crate::model::jwt::{ClaimHeader, JwtVerifier, TokenSource, TrustedIssuer};
+use crate::model::snapshot::{ClaimRule, MissingToken, TokenExemption};
 use http::HeaderName;
 use std::sync::Arc;
 use xds_api::jwt::{ClaimPattern, JwkSet};

@@ -5,8 +5,8 @@ use super::strict::{
     port, required, unpack,
 };
 use super::unsupported;
-use crate::filter::Filters;
-use crate::snapshot::{Backend, Backends, Host, Listener, Protocol, SniRoute};
+use crate::model::filter::Filters;
+use crate::model::snapshot::{Backend, Backends, Host, Listener, Protocol, SniRoute};
 use bytes::Bytes;
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -2,7 +2,7 @@
 
 use super::route::{header_name, matches};
 use super::strict::{FieldContext, ValidationError, invalid, not_empty, port, required};
-use crate::snapshot::{
+use crate::model::snapshot::{
     RateLimit, RateLimitKey, RateLimitMatch, RateLimitPolicy, RateLimitReplicas,
 };
 use prost::Message;

@@ -6,7 +6,7 @@ mod filters;
 mod matching;
 
 use super::strict::{FieldContext, ValidationError, check_name, decode, invalid, required};
-use crate::snapshot::{Route, RouteAction, Routes};
+use crate::model::snapshot::{Route, RouteAction, Routes};
 use action::{
     RETRY_EXTENSION, SESSION_EXTENSION, extend_retry, forward, redirect, respond, session,
 };
@@ -36,7 +36,6 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Routes, Validati
         .map(translate_route)
         .collect();
     Ok(Routes {
-        name: Arc::clone(name),
         routes: routes.within("virtual_hosts[0]")?,
     })
 }

@@ -4,7 +4,7 @@ use super::strict::{
     FieldContext, METADATA, ValidationError, check_name, decode, invalid, required, unpack,
 };
 use super::unsupported;
-use crate::snapshot::{Revocations, Roots};
+use crate::model::snapshot::{Revocations, Roots};
 use bytes::Bytes;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;

@@ -10,8 +10,8 @@ mod regular_expressions;
 mod route_tables;
 
 use super::{ResourceValue, translate};
-use crate::matcher::{PathMatch, StringMatch};
-use crate::snapshot::{
+use crate::model::matcher::{PathMatch, StringMatch};
+use crate::model::snapshot::{
     Balancing, EndpointHealth, HashKey, MtlsMode, Pattern, Protocol, RedirectPath, RouteAction,
     RuleAction,
 };
@@ -82,7 +82,7 @@ fn names_must_match_their_resource_type() {
 
 #[test]
 fn roots_are_read_from_pem() {
-    let root = crate::fakes::TestCa::new().root;
+    let root = crate::testing::fakes::TestCa::new().root;
     let pem = xds_api::runtime::pem::certificate(&root);
     let twice = format!("{pem}{pem}");
     let ResourceValue::Roots(found) =
@@ -102,7 +102,7 @@ fn roots_are_read_from_pem() {
 
 #[test]
 fn revocations_are_read_with_the_roots() {
-    let root = crate::fakes::TestCa::new().root;
+    let root = crate::testing::fakes::TestCa::new().root;
     let pem = xds_api::runtime::pem::certificate(&root);
     let with = |digest: &'static [u8], name: &str| {
         let mut secret = secret("roots/x", &pem);

@@ -37,10 +37,13 @@ pub(super) async fn check_no_request_fails(fixture: &mut Fixture) -> anyhow::Res
         "the applications received {received:?} of {counts:?}"
     );
     ensure!(counts.reconnects == 0, "connections closed: {counts:?}");
-    ensure!(
-        achieved >= tier::short_or_full(0.0, 0.9) * f64::from(rate),
-        "the load reached only {achieved:.0} requests a second"
-    );
+    // Only the full tier has the cores to itself.
+    if tier::short_or_full(false, true) {
+        ensure!(
+            achieved >= 0.9 * f64::from(rate),
+            "the load reached only {achieved:.0} requests a second"
+        );
+    }
     Ok(())
 }
 

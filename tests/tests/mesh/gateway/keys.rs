@@ -12,7 +12,7 @@ use xds_api::maille::v1::FetchKeysRequest;
 use xds_api::maille::v1::gateway_keys_client::GatewayKeysClient;
 
 use super::fixture::{Fixture, SECRET};
-use crate::secrets::{files_containing, scalar};
+use crate::security::secrets::{files_containing, scalar};
 
 /// A second Gateway in the same namespace, and the name of its Secret.
 const NEIGHBOR: &str = "neighbor";
@@ -145,7 +145,7 @@ async fn collect_command_output(
         outputs.push(text);
     }
     let cluster = &fixture.mesh.cluster;
-    let resources = crate::csds::client_config(cluster, &fixture.proxy.node()).await?;
+    let resources = crate::clients::csds::client_config(cluster, &fixture.proxy.node()).await?;
     let resources = serde_json::to_string(&resources)?;
     ensure!(resources.contains("gateway/shop/edge"), "CSDS: {resources}");
     outputs.push(resources);

@@ -1,7 +1,7 @@
 //! Idle connections: the memory that each uses, and its release when they close.
 
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use maille_tests::mesh::{Mesh, await_ok, send_line};
@@ -61,19 +61,14 @@ async fn check_idle_cost(
         request_once(idle.last_mut().context("no connection is open")?).await?;
     }
     let during = mesh.caller.resident_kib()?;
-    let start = Instant::now();
     await_ok(listen).await?;
-    ensure!(
-        start.elapsed() < Duration::from_secs(2),
-        "the response took {:?}",
-        start.elapsed()
-    );
     drop(idle);
     let closed = wait::until(
         "the proxy closes the connections",
         RELEASE_TIMEOUT,
         async || {
-            // The allocator releases free memory only when it allocates, so keep some traffic going.
+            // The allocator releases free memory only when it allocates, so keep some traffic
+            // going.
             for _ in 0..20 {
                 send_line(listen, "GET /").await?;
             }

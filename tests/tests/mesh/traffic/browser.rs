@@ -18,7 +18,7 @@ use tokio::net::TcpStream;
 use super::dashboard::Dashboard;
 use super::fixture::Fixture;
 use super::user::User;
-use crate::admin_roles::issue_certificate;
+use crate::security::admin_roles::issue_certificate;
 
 /// Chromium shares two cores with other tests.
 const BROWSER_TIMEOUT: Duration = Duration::from_secs(240);

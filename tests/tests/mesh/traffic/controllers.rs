@@ -100,10 +100,15 @@ async fn a_frozen_controller_neither_loses_nor_doubles_a_count() -> anyhow::Resu
     let admin = fixture.admin();
     let _tap = LiveCommand::start(&admin, "tap -o json", 2).await?;
     send(api, 3, "GET /", 200).await?;
-    admin.await_rows(&[("stat svc/api", json!({"requests": 3}))]).await?;
+    admin
+        .await_rows(&[("stat svc/api", json!({"requests": 3}))])
+        .await?;
 
     // The client's sidecar reports to c3, and gives up on it after 15 s.
-    let frozen = fixture.cluster.controllers[2].process.as_ref().context("c3 is not running")?;
+    let frozen = fixture.cluster.controllers[2]
+        .process
+        .as_ref()
+        .context("c3 is not running")?;
     frozen.signal(Signal::STOP)?;
     for _ in 0..20 {
         send(api, 1, "GET /", 200).await?;
@@ -111,5 +116,7 @@ async fn a_frozen_controller_neither_loses_nor_doubles_a_count() -> anyhow::Resu
     }
     frozen.signal(Signal::CONT)?;
     send(api, 1, "GET / x-reply-status=500", 500).await?;
-    admin.await_rows(&[("stat svc/api -t 15m", json!({"requests": 24, "failed": 1}))]).await
+    admin
+        .await_rows(&[("stat svc/api -t 15m", json!({"requests": 24, "failed": 1}))])
+        .await
 }

@@ -1,5 +1,5 @@
-//! Requests show in the commands, the dashboard and the metrics while they last, and with the status
-//! that their client saw.
+//! Requests show in the commands, the dashboard and the metrics while they last, and with the
+//! status that their client saw.
 
 use anyhow::ensure;
 use maille_tests::mesh::{NAMESPACE, send_line};

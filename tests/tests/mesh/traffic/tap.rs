@@ -12,7 +12,7 @@ use serde_json::json;
 use super::fixture::{Fixture, TIMEOUT, send};
 use super::live::LiveCommand;
 use super::user::User;
-use crate::csds::issue_viewer_certificate;
+use crate::clients::csds::issue_viewer_certificate;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tap_filters_hides_values_and_needs_its_own_permission() -> anyhow::Result<()> {
@@ -22,6 +22,7 @@ async fn a_tap_filters_hides_values_and_needs_its_own_permission() -> anyhow::Re
     let [other] = fixture.add_client("other", ["api"]).await?;
     fixture.deny_admin_path().await?;
     check_filters(&fixture.admin(), caller, other).await?;
+    check_service_ports(&fixture, caller).await?;
     check_hidden_values(&fixture, caller).await?;
     check_permission_and_audit(&fixture).await
 }
@@ -65,6 +66,27 @@ async fn check_filters(admin: &User, caller: SocketAddr, other: SocketAddr) -> a
             "{filter}: {events:?}"
         );
     }
+    Ok(())
+}
+
+/// A Service's tap omits the other ports of its workloads.
+async fn check_service_ports(fixture: &Fixture, caller: SocketAddr) -> anyhow::Result<()> {
+    let spec = json!({"selector": {"app": "api"}, "ports": [{"port": 9}]});
+    fixture
+        .apply(&maille_tests::mesh::object("Service", "other-port", &spec))
+        .await?;
+    let admin = fixture.admin();
+    let other = LiveCommand::start(&admin, "tap svc/other-port -o json", 1).await?;
+    let own = LiveCommand::start(&admin, "tap svc/api -o json", 1).await?;
+    for path in ["/first", "/second"] {
+        send(caller, 1, &format!("GET {path}"), 200).await?;
+        let has_event = async || {
+            ensure!(own.events().iter().any(|it| it["path"] == path));
+            anyhow::Ok(())
+        };
+        maille_tests::wait::until(path, super::fixture::TIMEOUT, has_event).await?;
+    }
+    ensure!(other.events().is_empty(), "{:?}", other.events());
     Ok(())
 }
 

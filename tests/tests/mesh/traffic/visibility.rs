@@ -8,7 +8,7 @@ use serde_json::json;
 use super::fixture::{Fixture, send};
 use super::live::LiveCommand;
 use super::user::User;
-use crate::admin_roles::issue_certificate;
+use crate::security::admin_roles::issue_certificate;
 
 /// The other namespace, its client and its server.
 const HIDDEN_NAMES: [&str; 3] = ["bank", "teller", "vault"];

@@ -13,7 +13,7 @@ const LOW_DISK_FACTOR: u64 = 2;
 
 pub(super) fn reachable(survey: &Survey) -> Finding {
     Finding::new(
-        CheckId::ControllersAnswer,
+        CheckId::ControllersRespond,
         survey.errors.is_empty(),
         format!("{0} of {0} reachable", survey.controllers.len()),
         format!(

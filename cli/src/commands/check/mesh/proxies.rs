@@ -17,7 +17,7 @@ const CHECKS: [CheckId; 6] = [
     CheckId::ProxiesConnected,
     CheckId::ProxiesCurrent,
     CheckId::ProxiesAccept,
-    CheckId::ProxiesRead,
+    CheckId::ProxyFeatureLevel,
     CheckId::CertificatesValid,
     CheckId::CertificatesRenew,
 ];
@@ -89,7 +89,7 @@ fn evaluate(response: &api::ProxiesResponse, lifetime: i64, now: i64) -> Vec<Fin
             "the proxy keeps its previous configuration; fix the object named in the error, or revert the change",
         ),
         Finding::from_offenders(
-            CheckId::ProxiesRead,
+            CheckId::ProxyFeatureLevel,
             &describe_all(&|proxy| proxy.older_level != 0, &|proxy| {
                 format!("{} at feature level {}", name(proxy), proxy.older_level)
             }),

@@ -8,7 +8,7 @@ use tonic::metadata::MetadataMap;
 use xds_api::generated::maille::v1 as api;
 
 use crate::cluster::Cluster;
-use crate::commands::status;
+use crate::commands::operate::status;
 
 /// How long a controller waits for a quorum to confirm the leader. Longer than an election.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);

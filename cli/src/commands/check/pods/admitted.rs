@@ -6,9 +6,9 @@ use serde_json::Value;
 use super::InjectionPolicy;
 use crate::commands::check::{CheckId, Finding};
 use crate::failure::Outcome;
-use crate::json::ValueExt;
 use crate::kubernetes::Kubernetes;
 use crate::kubernetes::pod;
+use crate::util::json::ValueExt;
 
 /// The kinds that create pods, as API group and resource. A Deployment does so by a ReplicaSet.
 const OWNERS: [(&str, &str); 4] = [

@@ -10,14 +10,15 @@ use crate::commands::check::network::{named_port, selects};
 use crate::commands::check::plaintext::{is_skipped, strict_ports};
 use crate::commands::check::{CheckId, Finding};
 use crate::failure::Outcome;
-use crate::json::ValueExt;
 use crate::kubernetes::Kubernetes;
+use crate::util::json::ValueExt;
+use xds_api::ports;
 
 const ID: CheckId = CheckId::ScrapePortsOpen;
 /// The API of the Prometheus Operator.
 const MONITORING: &str = "/apis/monitoring.coreos.com/v1";
 /// The sidecar's own metrics port, which accepts plaintext in every mode.
-const SIDECAR_METRICS_PORT: u64 = 4791;
+const SIDECAR_METRICS_PORT: u64 = ports::PROXY_METRICS as u64;
 
 /// The objects that declare scrape targets, besides the pods themselves.
 #[derive(Default)]

@@ -5,8 +5,8 @@ use serde_json::Value;
 use super::name;
 use crate::commands::check::{CheckId, Finding, network, pods};
 use crate::failure::Outcome;
-use crate::json::ValueExt;
 use crate::kubernetes::{Kubernetes, pod};
+use crate::util::json::ValueExt;
 
 /// Substrings of the injector webhook names of other meshes.
 const OTHER_MESHES: [(&str, &str); 4] = [

@@ -9,8 +9,8 @@ use crate::chart::Manifest;
 use crate::commands::check::{CheckId, Finding};
 use crate::commands::install;
 use crate::failure::Outcome;
-use crate::json::ValueExt;
 use crate::kubernetes::Kubernetes;
+use crate::util::json::ValueExt;
 
 /// Checks that the user may create every resource type of an installation.
 pub(super) async fn finding(kubernetes: &Kubernetes, namespace: &str) -> Outcome<Finding> {
@@ -28,7 +28,7 @@ pub(super) async fn finding(kubernetes: &Kubernetes, namespace: &str) -> Outcome
     let results: Outcome<Vec<Option<String>>> = join_all(reviews).await.into_iter().collect();
     let missing: Vec<String> = results?.into_iter().flatten().collect();
     Ok(Finding::from_offenders(
-        CheckId::Rights,
+        CheckId::Permissions,
         &missing,
         &format!(
             "you can create all {} resource types that the installation needs",

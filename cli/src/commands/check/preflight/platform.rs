@@ -9,9 +9,9 @@ use super::name;
 use crate::commands::check::finding::list_names;
 use crate::commands::check::{CheckId, Finding};
 use crate::failure::Outcome;
-use crate::json::ValueExt;
 use crate::kubernetes::Kubernetes;
 use crate::kubernetes::pod::is_ready;
+use crate::util::json::ValueExt;
 
 /// The first minor version that supports `preStop.sleep`.
 const MIN_MINOR: u64 = 30;

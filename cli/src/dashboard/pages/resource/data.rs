@@ -8,19 +8,11 @@ use xds_api::maille::v1::{
     WorkloadsResponse,
 };
 
+use crate::chart::Chart;
 use crate::cluster::Client;
 use crate::dashboard::pages::{inventory, query};
 use crate::dashboard::{calls, chart};
 use crate::traffic::{self, PartyView};
-
-/// The kinds of policy that the page lists.
-const POLICY_KINDS: [&str; 5] = [
-    "AuthorizationPolicy",
-    "JWTPolicy",
-    "TrafficPolicy",
-    "RateLimitPolicy",
-    "FaultPolicy",
-];
 
 /// The kinds of route that a policy can target.
 const ROUTE_KINDS: [&str; 2] = ["HTTPRoute", "GRPCRoute"];
@@ -84,6 +76,7 @@ impl ResourceData {
             group_by: vec![Dimension::Error.into()],
             ..TrafficRequest::default()
         };
+        let policy_kinds = Chart::crds().policy_kinds();
         let (
             inbound,
             outbound,
@@ -114,7 +107,7 @@ impl ResourceData {
             ),
             query(client, at_server(by_pod)),
             inventory(client, Some(selector.clone())),
-            list(client.clone(), &POLICY_KINDS, &selector.namespace),
+            list(client.clone(), &policy_kinds, &selector.namespace),
             list(client.clone(), &ROUTE_KINDS, &selector.namespace),
         )?;
         Ok(Self {

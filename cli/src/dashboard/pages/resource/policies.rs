@@ -6,8 +6,8 @@ use xds_api::maille::v1::{Object, WorkloadSummary};
 
 use super::data::ResourceData;
 use crate::dashboard::widgets;
-use crate::json::ValueExt;
 use crate::traffic::PartyView;
+use crate::util::json::ValueExt;
 
 pub(super) fn table(resource: &PartyView, data: &ResourceData) -> Markup {
     let rows = data.policies.iter().filter_map(|object| {

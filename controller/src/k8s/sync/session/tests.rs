@@ -102,7 +102,7 @@ async fn slow_list_does_not_block_writes() {
     let limit = Duration::from_secs(10);
     std::thread::scope(|scope| {
         // Holding this lock blocks the processing of a pod list.
-        let held = localities.lock().unwrap();
+        let held = localities.lock();
         scope.spawn(|| {
             let mut session = SyncSession::new(&syncer, 1, "mesh.local".to_owned());
             session.localities = Arc::clone(&localities);
@@ -227,7 +227,7 @@ async fn listed_pods_get_the_current_locality_of_their_node() {
         (None, "eu/b"),
     ] {
         let node = node.map(|at| ("n1".to_owned(), at.to_owned()));
-        *session.localities.lock().unwrap() = node.into_iter().collect();
+        *session.localities.lock() = node.into_iter().collect();
         let read = Instance {
             node: "n1".to_owned(),
             locality: String::new(),

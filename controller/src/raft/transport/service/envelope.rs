@@ -2,10 +2,10 @@
 
 use xds_api::maille::v1 as proto;
 
-use crate::peer_ca::PeerIdentity;
 use crate::raft::core::RaftNode;
 use crate::raft::transport::wire;
-use crate::tls::Caller;
+use crate::security::peer_ca::PeerIdentity;
+use crate::security::tls::Caller;
 
 /// Validates an envelope. An address may have been reassigned, and a wiped directory is a different
 /// voter from the one that it replaces.

@@ -19,9 +19,9 @@ use super::*;
 use crate::consensus::ConsensusError;
 use crate::model::tests::TestLog;
 use crate::model::{ApplyResult, Proposal};
-use crate::pki::{CertificateInfo, Validity};
-use crate::supervise::Supervisor;
-use crate::tls::{Caller, DrainHandle};
+use crate::security::pki::{CertificateInfo, Validity};
+use crate::security::tls::{Caller, DrainHandle};
+use crate::util::supervise::Supervisor;
 use crate::xds::LoadReportService;
 use crate::xds::translate::native::tests::sample;
 

@@ -23,7 +23,7 @@ use xds_api::testing::{RawStream, ScriptedClient};
 use xds_api::type_url::TypeUrl;
 
 use super::harness::{TestServer, WEB, caller, claim};
-use crate::tls::DrainHandle;
+use crate::security::tls::DrainHandle;
 
 const VARIANTS: [XdsVariant; 2] = [XdsVariant::Delta, XdsVariant::StateOfTheWorld];
 

@@ -6,7 +6,7 @@ use xds_api::maille::v1;
 use xds_api::maille::v1::authorization_rule::Action;
 
 use crate::model::kinds::policy_target::{PolicyTarget, TargetKind};
-use crate::model::policy_attachment::target_key;
+use crate::model::policies::policy_attachment::target_key;
 use crate::model::{Mesh, Name, in_namespace};
 use crate::xds::translate::route::server_side::{RequestPattern, request_patterns};
 

@@ -10,9 +10,9 @@ use super::route_scope::unenforceable_policies;
 use crate::model::kinds::authorization_policy::{
     Action, AuthorizationPolicySpec, AuthorizationRule, HeaderCondition, Operation, Source,
 };
+use crate::model::kinds::fields::metadata::selects;
 use crate::model::kinds::jwt_policy::{JWT_EXTENSIONS_LEVEL, is_nested_claim, is_suffix};
 use crate::model::kinds::mesh_settings::DefaultAuthorization;
-use crate::model::kinds::metadata::selects;
 use crate::model::kinds::policy_target::{PolicyTarget, TargetKind};
 use crate::model::kinds::{Kind, ServicePort};
 use crate::model::{Mesh, Name, in_namespace};

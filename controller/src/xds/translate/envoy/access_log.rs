@@ -1,5 +1,5 @@
 //! Envoy access log config. Fields have the same names and meanings as in the native proxy
-//! (`proxy/src/access_log`).
+//! (`proxy/src/telemetry/access_log`).
 
 use xds_api::envoy::config::accesslog::v3::{AccessLog, access_log};
 use xds_api::envoy::config::core::v3::data_source::Specifier;

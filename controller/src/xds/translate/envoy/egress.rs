@@ -15,8 +15,8 @@ use xds_api::envoy::extensions::filters::network::http_connection_manager::v3::H
 use xds_api::type_url::TypeUrl;
 
 use super::{BLACKHOLE, PASSTHROUGH, chain, envoy_instance, http, outbound};
-use crate::model::egress::{ExternalTarget, service_name};
 use crate::model::kinds::external_service::EgressMode;
+use crate::model::policies::egress::{ExternalTarget, service_name};
 use crate::model::{Mesh, Name};
 use crate::xds::translate::route::filter::envoy_filters;
 use crate::xds::translate::{ResourceRef, TranslatedResource};

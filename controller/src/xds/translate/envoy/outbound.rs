@@ -12,7 +12,7 @@ use xds_api::type_url::TypeUrl;
 
 use super::{BLACKHOLE, chain, egress, envoy_instance, http, opaque_cluster, split};
 use crate::model::references::upstream_service;
-use crate::model::vip::ranges;
+use crate::model::services::vip::ranges;
 use crate::model::{Mesh, Name};
 use crate::xds::names::{self, ServicePortRef};
 use crate::xds::translate::messages::{boolean, uint32};

@@ -20,7 +20,7 @@ use xds_api::envoy::extensions::transport_sockets::tls::v3::{
 };
 
 use super::*;
-use crate::model::kinds::http_route::Match;
+use crate::model::kinds::route::http::Match;
 use crate::model::tests::{TestLog, instance, puts};
 use crate::model::{Command, Instance, Name};
 use crate::xds::translate::native::tests::sample;

@@ -10,10 +10,10 @@ use xds_api::maille::v1::{self, Protocol, egress};
 
 use super::outbound::{self, OpaqueRouting};
 use crate::model::Mesh;
-use crate::model::egress::ExternalTarget;
 use crate::model::gateway::Certificate;
 use crate::model::kinds::backend_tls_policy::TrustedRoots;
 use crate::model::kinds::external_service::{EGRESS_LEVEL, EgressMode};
+use crate::model::policies::egress::ExternalTarget;
 use crate::xds::names::{ListenerName, ServicePortRef};
 use crate::xds::translate::TranslatedResource;
 use crate::xds::translate::messages::metadata;

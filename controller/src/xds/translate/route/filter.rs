@@ -21,7 +21,7 @@ use super::action::ActionBuilder;
 use super::fault::{FAULT_FILTER, envoy_fault_filters};
 use super::session;
 use crate::capabilities::Feature;
-use crate::model::kinds::http_route::{Match, Rule};
+use crate::model::kinds::route::http::{Match, Rule};
 use crate::model::{Mesh, Name};
 use crate::xds::translate::STABLE_POLICIES_LEVEL;
 use crate::xds::translate::messages::http_filter;

@@ -4,8 +4,8 @@
 use std::cmp::Reverse;
 
 use super::matching::Precedence;
-use crate::model::kinds::grpc_route::{GrpcMatch, MethodMatch};
-use crate::model::kinds::http_route::{Match, PathMatch, PathMatchType, ValueMatchType};
+use crate::model::kinds::route::grpc::{GrpcMatch, MethodMatch};
+use crate::model::kinds::route::http::{Match, PathMatch, PathMatchType, ValueMatchType};
 
 /// The HTTP method of every gRPC call.
 pub(crate) const POST: &str = "POST";

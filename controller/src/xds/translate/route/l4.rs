@@ -12,7 +12,7 @@ use xds_api::maille::v1::Protocol;
 
 use crate::model::attachment::supports_route_kind;
 use crate::model::kinds::route::BackendRef;
-use crate::model::kinds::tcp_route::TcpRule;
+use crate::model::kinds::route::tcp::TcpRule;
 use crate::model::{Kind, Mesh, Name};
 use crate::xds::names::ServicePortRef;
 use crate::xds::translate::upstream::protocol::protocol_of;

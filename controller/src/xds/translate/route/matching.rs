@@ -9,7 +9,7 @@ use xds_api::envoy::config::route::v3::route_match::PathSpecifier;
 use xds_api::envoy::config::route::v3::{HeaderMatcher, QueryParameterMatcher, Route, RouteMatch};
 use xds_api::envoy::r#type::matcher::v3::{RegexMatcher, StringMatcher};
 
-use crate::model::kinds::http_route::{
+use crate::model::kinds::route::http::{
     Match, PathMatch, PathMatchType, ValueMatch, ValueMatchType,
 };
 use crate::xds::translate::messages::{exact_matcher, regex_matcher};

@@ -10,7 +10,7 @@ use xds_api::google::protobuf::Any;
 use xds_api::maille::v1;
 
 use crate::model::kinds::Duration;
-use crate::model::kinds::http_route::RouteRetry;
+use crate::model::kinds::route::http::RouteRetry;
 use crate::model::kinds::traffic_policy::{Backoff, Retries, RetryOn};
 use crate::xds::scope::Dialect;
 use crate::xds::translate::messages::{duration, pack, uint32};

@@ -7,8 +7,8 @@ use xds_api::envoy::config::route::v3::RouteMatch;
 
 use super::matching::route_match;
 use super::{RouteCandidate, candidates};
-use crate::model::kinds::http_route::{Filter, Match, PathMatch, PathMatchType};
 use crate::model::kinds::jwt_policy::JwtExemption;
+use crate::model::kinds::route::http::{Filter, Match, PathMatch, PathMatchType};
 use crate::model::{Mesh, ObjectKey};
 
 /// The characters of a route's path that the path of an authorization rule cannot match literally.

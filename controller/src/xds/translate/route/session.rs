@@ -13,7 +13,7 @@ use xds_api::google::protobuf::Any;
 use xds_api::maille::v1::RouteSession;
 
 use crate::model::kinds::Duration;
-use crate::model::kinds::http_route::session::{SessionPersistence, SessionType};
+use crate::model::kinds::route::http::session::{SessionPersistence, SessionType};
 use crate::model::{Kind, Mesh, ObjectKey};
 use crate::xds::scope::Dialect;
 use crate::xds::translate::messages::{duration, extension, http_filter, pack};

@@ -4,7 +4,7 @@
 use serde_json::{Value, json};
 
 use super::*;
-use crate::model::slices::SERVICE_NAME_LABEL;
+use crate::model::services::slices::SERVICE_NAME_LABEL;
 use crate::model::{AnyObject, Health, InstancePort, MeshMode};
 use crate::xds::cache::ResourceCache;
 use crate::xds::scope::{ClientContext, Scope};

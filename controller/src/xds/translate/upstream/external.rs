@@ -1,11 +1,11 @@
 //! The cluster settings of an `ExternalService` that all dialects share, and TLS origination.
 
 use crate::model::Mesh;
-use crate::model::egress::{ExternalTarget, service_name};
 use crate::model::gateway::Certificate;
 use crate::model::kinds::backend_tls_policy::{
     BackendTlsPolicy, CLIENT_CERTIFICATE_LEVEL, TrustedRoots,
 };
+use crate::model::policies::egress::{ExternalTarget, service_name};
 use crate::xds::names::ServicePortRef;
 
 /// The TLS that a proxy originates.

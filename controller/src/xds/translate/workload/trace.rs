@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::model::kinds::TracingSettings;
-use crate::model::kinds::trace::TRACE_EXPORT_LEVEL;
+use crate::model::kinds::mesh_settings::trace::TRACE_EXPORT_LEVEL;
 use crate::model::{Mesh, Name};
 use crate::xds::names::ServicePortRef;
 

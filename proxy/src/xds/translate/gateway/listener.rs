@@ -2,8 +2,8 @@
 
 use super::policy::PolicyTranslator;
 use super::{check_hostname, each};
-use crate::filter::Filters;
-use crate::snapshot::{
+use crate::model::filter::Filters;
+use crate::model::snapshot::{
     Backend, Backends, ClientValidation, ConnectionRoute, GatewayCertificate, GatewayListener,
     GatewayPort, ListenerProtocol,
 };

@@ -1,6 +1,6 @@
 //! Translates the policies of a gateway's listeners and route rules.
 
-use crate::snapshot::{GatewayPolicy, InboundPort, MtlsMode, Protocol, RateLimitPolicy};
+use crate::model::snapshot::{GatewayPolicy, InboundPort, MtlsMode, Protocol, RateLimitPolicy};
 use crate::xds::translate::inbound::{audited_by, rules};
 use crate::xds::translate::strict::{FieldContext, ValidationError, invalid};
 use crate::xds::translate::{jwt, rate_limit};

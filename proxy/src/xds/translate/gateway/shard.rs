@@ -3,7 +3,7 @@
 
 use super::policy::PolicyTranslator;
 use super::{check_hostname, each};
-use crate::snapshot::{GatewayPolicy, Route, RouteAction, Routes, Shard, VirtualHost};
+use crate::model::snapshot::{GatewayPolicy, Route, RouteAction, Routes, Shard, VirtualHost};
 use crate::xds::translate::route::route;
 use crate::xds::translate::strict::{
     FieldContext, ValidationError, check_name, decode, invalid, unpack,
@@ -23,7 +23,6 @@ pub(super) fn translate(
     let configuration: envoy::RouteConfiguration = decode(body)?;
     check_name("name", &configuration.name, name)?;
     let mut translator = ShardTranslator {
-        name,
         number: name.rsplit('/').next().and_then(|it| it.parse().ok()),
         shard: Shard::default(),
         policies: PolicyTranslator::new(trust_domain),
@@ -42,7 +41,6 @@ pub(super) fn translate(
 }
 
 struct ShardTranslator<'a> {
-    name: &'a Arc<str>,
     /// The number at the end of the name.
     number: Option<u8>,
     shard: Shard,
@@ -62,8 +60,7 @@ impl ShardTranslator<'_> {
             policies.clear();
         }
         policies.shrink_to_fit();
-        let name = Arc::clone(self.name);
-        let routes = Arc::new(Routes { name, routes });
+        let routes = Arc::new(Routes { routes });
         let host = Arc::new(VirtualHost { routes, policies });
         if proto.domains.is_empty() {
             return invalid("domains", "is empty");

@@ -7,7 +7,7 @@ use super::super::strict::{
 };
 use super::super::unsupported;
 use super::filters;
-use crate::snapshot::{
+use crate::model::snapshot::{
     Backend, Backends, DirectResponse, Forward, Redirect, RedirectPath, RetryOn, RetryPolicy,
     SessionPersistence,
 };

@@ -1,6 +1,6 @@
 //! Translates the faults of a route.
 
-use crate::snapshot::{Faults, InjectedFailure, RouteAction};
+use crate::model::snapshot::{Faults, InjectedFailure, RouteAction};
 use crate::xds::translate::strict::{ValidationError, invalid, optional_duration, unpack};
 use http::StatusCode;
 use std::sync::Arc;

@@ -5,7 +5,7 @@ mod headers;
 mod mirror;
 mod rewrite;
 
-use crate::filter::{Filter, Filters};
+use crate::model::filter::{Filter, Filters};
 use crate::xds::translate::strict::{FieldContext, ValidationError, invalid, unpack};
 use std::collections::BTreeMap;
 use xds_api::envoy::config::route::v3::weighted_cluster::ClusterWeight;

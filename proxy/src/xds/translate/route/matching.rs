@@ -5,7 +5,7 @@ use super::super::strict::{
 };
 use super::super::unsupported;
 use super::header_name;
-use crate::matcher::{
+use crate::model::matcher::{
     HeaderCondition, HeaderMatch, PathMatch, QueryMatch, RouteMatch, StringMatch,
 };
 use xds_api::envoy::config::route::v3 as envoy;

@@ -1,7 +1,7 @@
 //! Tests of endpoint translation.
 
 use super::*;
-use crate::snapshot::MeshProtocol;
+use crate::model::snapshot::MeshProtocol;
 
 fn assignment(
     extra: &v1::EndpointExtra,

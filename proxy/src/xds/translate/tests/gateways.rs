@@ -1,7 +1,7 @@
 //! Tests of the translation of a Gateway and its shards, and of the lookups in the result.
 
 use super::*;
-use crate::snapshot::{GatewaySnapshot, Shard};
+use crate::model::snapshot::{GatewaySnapshot, Shard};
 use crate::xds::translate::translate_gateway;
 use v1::gateway_listener::Protocol as ProtoProtocol;
 use xds_api::gateway::{POLICY_KEY, SHARDS, shard_of};

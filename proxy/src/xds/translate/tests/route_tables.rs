@@ -1,13 +1,13 @@
 //! Tests of route table translation.
 
 use super::*;
-use crate::filter::Mirror;
-use crate::matcher::{HeaderCondition, HeaderMatch};
+use crate::model::filter::Mirror;
+use crate::model::matcher::{HeaderCondition, HeaderMatch};
 use rds::route::Action as ProtoAction;
 use rds::route_match::PathSpecifier;
 use serde_json::json;
 
-fn translate_route(proto: rds::Route) -> Result<crate::snapshot::Route, String> {
+fn translate_route(proto: rds::Route) -> Result<crate::model::snapshot::Route, String> {
     match read(PORT, &table(PORT, vec![proto]))? {
         ResourceValue::Routes(found) => Ok(found.routes[0].clone()),
         other => panic!("{other:?}"),

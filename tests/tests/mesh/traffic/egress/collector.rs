@@ -1,4 +1,5 @@
-//! Spans reach a real collector outside the mesh by OTLP/HTTP, with TLS and with headers from a Secret.
+//! Spans reach a real collector outside the mesh by OTLP/HTTP, with TLS and with headers from a
+//! Secret.
 
 use std::sync::{Arc, Mutex};
 
@@ -7,6 +8,7 @@ use maille_tests::mesh::send_line;
 use maille_tests::opaque;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use xds_api::otlp::HEADERS_ID_PREFIX;
 
 use super::*;
 
@@ -76,6 +78,7 @@ async fn check_export() -> anyhow::Result<()> {
                 shown.contains("otel") && !shown.contains("otlp-headers"),
                 "{shown}"
             );
+            await_stored_headers(&mesh, token).await?;
             mesh.cluster.kill(0).await?;
             mesh.caller.restart().await?;
             mesh.caller.ready().await?;
@@ -117,6 +120,24 @@ async fn check_export() -> anyhow::Result<()> {
         );
     }
     Ok(())
+}
+
+/// Waits until the caller's disk has the headers with `token`, and the config that names them.
+async fn await_stored_headers(mesh: &Mesh, token: &str) -> anyhow::Result<()> {
+    let directory = mesh.caller.config_path().with_file_name("data");
+    let read = |name: &str| {
+        let bytes = std::fs::read(directory.join(name))?;
+        anyhow::Ok(String::from_utf8_lossy(&bytes).into_owned())
+    };
+    wait::until("the headers are stored", TIMEOUT, async || {
+        let keys = read("client-keys")?;
+        let (_, digest) = keys.split_once(HEADERS_ID_PREFIX).unwrap_or_default();
+        let digest: String = digest.chars().take(64).collect();
+        ensure!(keys.contains(token), "the old headers");
+        ensure!(read("configuration")?.contains(&digest), "the old config");
+        anyhow::Ok(())
+    })
+    .await
 }
 
 fn secret(token: &str) -> String {

@@ -26,8 +26,8 @@ use xds_api::google::protobuf::{UInt32Value, UInt64Value};
 use xds_api::runtime::pem;
 
 use crate::model::Mesh;
-use crate::model::egress::ExternalTarget;
 use crate::model::kinds::backend_tls_policy::TrustedRoots;
+use crate::model::policies::egress::ExternalTarget;
 use crate::xds::names::ServicePortRef;
 use crate::xds::translate::envoy::cluster::{base_cluster, circuit_breakers, downstream_protocol};
 use crate::xds::translate::envoy::{OPAQUE_SUFFIX, opaque_cluster};

@@ -12,7 +12,7 @@ use xds_api::envoy::config::route::v3::{
 use super::cluster::{self, HTTP_PASSTHROUGH};
 use super::targets_at;
 use crate::model::Mesh;
-use crate::model::egress::ExternalTarget;
+use crate::model::policies::egress::ExternalTarget;
 use crate::xds::scope::Dialect;
 use crate::xds::translate::envoy::PASSTHROUGH;
 use crate::xds::translate::route::matching::catch_all_route;

@@ -8,7 +8,7 @@ use xds_api::google::protobuf::BoolValue;
 use super::headers::header_option;
 use super::{EnvoyFilter, RouteFilter, RuleRoutes};
 use crate::capabilities::Feature;
-use crate::model::kinds::http_route::cors::{Cors, WILDCARD, find_cors};
+use crate::model::kinds::route::http::cors::{Cors, WILDCARD, find_cors};
 use crate::xds::translate::messages::{boolean, exact_matcher, pack, regex_matcher};
 
 pub(super) const FILTER: RouteFilter = RouteFilter {

@@ -8,7 +8,7 @@ use xds_api::envoy::config::route::v3::weighted_cluster::ClusterWeight;
 
 use super::{RouteFilter, RuleRoutes};
 use crate::capabilities::Feature;
-use crate::model::kinds::http_route::{Filter, Header};
+use crate::model::kinds::route::http::{Filter, Header};
 use crate::xds::scope::Dialect;
 
 pub(super) const FILTER: RouteFilter = RouteFilter {

@@ -7,8 +7,8 @@ use xds_api::envoy::r#type::v3::fractional_percent::DenominatorType;
 
 use super::{RouteFilter, RuleRoutes};
 use crate::capabilities::Feature;
-use crate::model::kinds::http_route::Filter;
-use crate::model::kinds::http_route::mirror::RequestMirror;
+use crate::model::kinds::route::http::Filter;
+use crate::model::kinds::route::http::mirror::RequestMirror;
 use crate::xds::scope::Dialect;
 
 pub(super) const FILTER: RouteFilter = RouteFilter {

@@ -9,7 +9,7 @@ use xds_api::envoy::config::route::v3::route_match::PathSpecifier;
 
 use super::{RouteFilter, RuleRoutes};
 use crate::capabilities::Feature;
-use crate::model::kinds::http_route::{Filter, PathModifier, Redirect, Scheme};
+use crate::model::kinds::route::http::{Filter, PathModifier, Redirect, Scheme};
 use crate::xds::scope::Dialect;
 use crate::xds::translate::route::matching::matched_prefix;
 

@@ -9,7 +9,7 @@ use xds_api::envoy::r#type::matcher::v3::{RegexMatchAndSubstitute, RegexMatcher}
 
 use super::{RouteFilter, RuleRoutes};
 use crate::capabilities::Feature;
-use crate::model::kinds::http_route::{Filter, PathModifier};
+use crate::model::kinds::route::http::{Filter, PathModifier};
 use crate::xds::translate::route::matching::matched_prefix;
 
 pub(super) const FILTER: RouteFilter = RouteFilter {

@@ -2,7 +2,7 @@
 
 use super::super::header_value;
 use super::super::matching::string_match;
-use crate::filter::{Cors, Filter};
+use crate::model::filter::{Cors, Filter};
 use crate::xds::translate::strict::{FieldContext, ValidationError, invalid};
 use http::HeaderValue;
 use xds_api::envoy::extensions::filters::http::cors::v3::CorsPolicy;

@@ -1,7 +1,7 @@
 //! Translates header modifiers.
 
 use super::super::{header_name, header_value};
-use crate::filter::{Filter, HeaderChange, HeaderChanges};
+use crate::model::filter::{Filter, HeaderChange, HeaderChanges};
 use crate::xds::translate::strict::{FieldContext, ValidationError, invalid, required};
 use xds_api::envoy::config::core::v3::HeaderValueOption;
 use xds_api::envoy::config::core::v3::header_value_option::HeaderAppendAction;

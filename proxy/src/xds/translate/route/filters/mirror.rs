@@ -1,6 +1,6 @@
 //! Translates request mirrors.
 
-use crate::filter::{Filter, Mirror};
+use crate::model::filter::{Filter, Mirror};
 use crate::xds::translate::strict::{FieldContext, ValidationError, invalid, not_empty, required};
 use crate::xds::translate::unsupported;
 use xds_api::envoy::config::route::v3::RouteAction;

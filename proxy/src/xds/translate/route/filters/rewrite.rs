@@ -1,7 +1,7 @@
 //! Translates path and host rewrites.
 
 use super::super::header_value;
-use crate::filter::{Filter, HostRewrite, PathRewrite};
+use crate::model::filter::{Filter, HostRewrite, PathRewrite};
 use crate::xds::translate::strict::{FieldContext, ValidationError, invalid, regex, required};
 use xds_api::envoy::config::route::v3::RouteAction;
 use xds_api::envoy::config::route::v3::route_action::HostRewriteSpecifier;

@@ -1,0 +1,15 @@
+{{/* Generated from controller/src/model/kinds. Do not edit; run `UPDATE_DOCS=1 cargo test -p maille-controller definitions`. */}}
+{{- define "maille.policies" -}}
+- authorizationpolicies
+- trafficpolicies
+- faultpolicies
+- jwtpolicies
+- ratelimitpolicies
+{{- end }}
+{{- define "maille.policyStatuses" -}}
+- authorizationpolicies/status
+- trafficpolicies/status
+- faultpolicies/status
+- jwtpolicies/status
+- ratelimitpolicies/status
+{{- end }}

@@ -1,0 +1,8 @@
+//! The commands that operate the control plane.
+
+pub(super) mod ca;
+pub(super) mod finalize;
+pub(super) mod members;
+pub(super) mod snapshot;
+pub(super) mod status;
+pub(super) mod token;

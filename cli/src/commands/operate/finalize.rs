@@ -1,0 +1,170 @@
+//! `maille upgrade finalize`, and the state of an upgrade that `version` and `check` show.
+
+use serde::Serialize;
+use tonic::Code;
+use xds_api::generated::maille::v1 as api;
+use xds_api::node::HOLD_LABEL;
+
+use crate::cluster::{Client, Cluster};
+use crate::failure::{Failure, Outcome};
+use crate::printer::{Printer, format_time};
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct FinalizeOutput {
+    previous_level: u32,
+    feature_level: u32,
+}
+
+pub(in crate::commands) async fn run(cluster: &Cluster, printer: Printer) -> Outcome {
+    const CONTEXT: &str = "cannot finalize the upgrade";
+    let call = async |mut client: Client| {
+        client
+            .finalize_upgrade(api::FinalizeUpgradeRequest {})
+            .await
+    };
+    let response = cluster.call(call).await.map_err(|status| {
+        if status.code() == Code::Unimplemented {
+            Failure::failed(format!("{CONTEXT}: a controller runs an older version"))
+                .hint("upgrade all controllers first; `maille version` lists them")
+        } else {
+            Failure::from_status(CONTEXT, &status)
+        }
+    })?;
+    let api::FinalizeUpgradeResponse {
+        previous_level,
+        level,
+    } = response.into_inner();
+    let output = FinalizeOutput {
+        previous_level,
+        feature_level: level.max(previous_level),
+    };
+    printer.text(&output, || {
+        if previous_level < level {
+            format!(
+                "finalized the upgrade: the feature level rose from {previous_level} to {level}\n"
+            )
+        } else {
+            format!("nothing to finalize: the mesh is at feature level {previous_level}\n")
+        }
+    })
+}
+
+/// The phase of an upgrade.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(in crate::commands) enum UpgradePhase {
+    /// Some controllers are older.
+    InProgress,
+    /// All controllers are upgraded, and the operator holds the feature level.
+    Held,
+    /// All controllers are upgraded, and the rollback window is open.
+    Pending,
+    Finalized,
+}
+
+/// The state of an upgrade.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(in crate::commands) struct UpgradeView {
+    pub(in crate::commands) phase: UpgradePhase,
+    feature_level: u32,
+    target_level: u32,
+    older_controllers: Vec<String>,
+    held: bool,
+    /// RFC 3339.
+    finalizes_at: Option<String>,
+}
+
+impl UpgradeView {
+    /// Returns the view of the newest controller, preferring the leader, whose deadline counts.
+    /// Returns `None` if all controllers predate finalization.
+    pub(in crate::commands) fn new<'a>(
+        statuses: impl Iterator<Item = &'a api::StatusResponse>,
+    ) -> Option<Self> {
+        let upgrades = statuses.filter_map(|status| Some((status, status.upgrade.as_ref()?)));
+        let (status, upgrade) = upgrades.max_by_key(|(status, upgrade)| {
+            let is_leader = status
+                .state
+                .as_ref()
+                .is_some_and(|it| it.controller == status.leader);
+            (upgrade.target_level, status.feature_level, is_leader)
+        })?;
+        let phase = if status.feature_level >= upgrade.target_level {
+            UpgradePhase::Finalized
+        } else if !upgrade.older_controllers.is_empty() {
+            UpgradePhase::InProgress
+        } else if upgrade.held {
+            UpgradePhase::Held
+        } else {
+            UpgradePhase::Pending
+        };
+        Some(Self {
+            phase,
+            feature_level: status.feature_level,
+            target_level: upgrade.target_level,
+            older_controllers: upgrade.older_controllers.clone(),
+            held: upgrade.held,
+            finalizes_at: (upgrade.finalizes_at != 0).then(|| format_time(upgrade.finalizes_at)),
+        })
+    }
+
+    /// Says whether the controllers can be rolled back, and what ends that.
+    pub(in crate::commands) fn describe(&self) -> String {
+        let (level, target) = (self.feature_level, self.target_level);
+        match self.phase {
+            UpgradePhase::InProgress => format!(
+                "the upgrade to feature level {target} is in progress and can be rolled back; not upgraded yet: {}",
+                self.older_controllers.join(", ")
+            ),
+            UpgradePhase::Held => format!(
+                "feature level {level} is held by the label {HOLD_LABEL} of MeshSettings; the upgrade to level {target} can be rolled back while the label is set"
+            ),
+            UpgradePhase::Pending => format!(
+                "the upgrade to feature level {target} can be rolled back until you run `maille upgrade finalize`, an object needs that level, or {}",
+                self.finalizes_at.as_ref().map_or_else(
+                    || "seven days have passed".to_owned(),
+                    |time| format!("its seven days end at {time}")
+                )
+            ),
+            UpgradePhase::Finalized => format!(
+                "feature level {level} is finalized; controllers of an older level cannot start"
+            ),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn status(name: &str, level: u32, upgrade: api::UpgradeStatus) -> api::StatusResponse {
+        api::StatusResponse {
+            state: Some(api::ReadState {
+                controller: name.to_owned(),
+                ..Default::default()
+            }),
+            leader: "c1".to_owned(),
+            feature_level: level,
+            upgrade: Some(api::UpgradeStatus {
+                target_level: 3,
+                ..upgrade
+            }),
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn the_deadline_is_the_leaders() {
+        let at = |finalizes_at| api::UpgradeStatus {
+            finalizes_at,
+            ..Default::default()
+        };
+        let older = api::StatusResponse::default();
+        let statuses = [status("c1", 2, at(60)), status("c2", 2, at(120)), older];
+        let view = UpgradeView::new(statuses.iter()).expect("two controllers report it");
+        assert_eq!(view.phase, UpgradePhase::Pending);
+        assert_eq!(view.finalizes_at, Some(format_time(60)));
+        assert!(UpgradeView::new(statuses[2..].iter()).is_none());
+    }
+}

@@ -1,0 +1,220 @@
+//! Skips the parts of a file that are not meant for the mesh, and that it cannot store.
+//!
+//! Files that were written for Kubernetes often have Secrets, ConfigMaps, Namespaces and another
+//! controller's Gateways beside the mesh's objects. The rest of such a file must still apply. An
+//! object that is applied alone is meant for the mesh, so it is never skipped.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde_json::Value;
+use tonic::Status;
+
+use super::documents::{WritePlan, validation_status};
+use super::ownership::foreign_objects;
+use crate::admin::{Principal, permissions};
+use crate::consensus::Consensus;
+use crate::identity::KeySealer;
+use crate::manifest::ParsedObject;
+use crate::model::kinds::gateway::GATEWAY_LEVEL;
+use crate::model::{AnyObject, Kind, ManagedBy, Mesh, ObjectKey, State};
+
+const FOREIGN: &str = "no Gateway of Maille's uses it";
+
+impl WritePlan {
+    /// Completes the plan of an apply. Without this, its Secrets have no keys, and its invalid
+    /// objects are not reported.
+    pub(in crate::admin) async fn complete(
+        &mut self,
+        principal: &Principal,
+        consensus: &dyn Consensus,
+        sealer: Option<&KeySealer>,
+    ) -> Result<(), Status> {
+        if !self.concerns_gateways() {
+            return Ok(());
+        }
+        let mut state = consensus.read().await?;
+        if state.mesh().level() < GATEWAY_LEVEL {
+            let finalized = state.finalized();
+            if self.has_own_gateway(finalized.mesh()) {
+                state = Arc::new(finalized);
+            }
+        }
+        if state.mesh().level() < GATEWAY_LEVEL {
+            self.remove_gateway_parents();
+        }
+        if !self.is_mixed {
+            return self.seal_keys(principal, &state, sealer).await;
+        }
+        let foreign = foreign_objects(self, state.mesh());
+        self.skip_invalid(&foreign)?;
+        let mut reasons = BTreeMap::new();
+        for parsed in &self.objects {
+            let key = &parsed.key;
+            if (key.kind().is_general_purpose() || foreign.contains(key))
+                && let Some(reason) = why_unwritable(key, principal, &state).await
+            {
+                reasons.insert(key.clone(), reason);
+            }
+        }
+        self.skip(&reasons);
+        self.seal_keys(principal, &state, sealer).await?;
+        self.skip_rejected(&foreign, principal, &state);
+        Ok(())
+    }
+
+    /// Completes the plan of a delete by documents. Removes the objects that are not meant for the
+    /// mesh, unless they are stored and the caller's to delete.
+    pub(in crate::admin) async fn complete_deletes(
+        &mut self,
+        principal: &Principal,
+        consensus: &dyn Consensus,
+    ) -> Result<(), Status> {
+        let has_skipped = self.skipped.iter().any(|it| it.kind().is_general_purpose());
+        if !self.is_mixed || !(has_skipped || self.concerns_gateways()) {
+            return Ok(());
+        }
+        let state = consensus.read().await?;
+        let foreign = foreign_objects(self, state.mesh());
+        self.skip_invalid(&foreign)?;
+        for delete in std::mem::take(&mut self.write.deletes) {
+            let (key, permission) = (&delete.key, permissions::delete(delete.key.kind()));
+            let is_kept = !(key.kind().is_general_purpose() || foreign.contains(key))
+                || (state.mesh().stored(key).is_some()
+                    && state.manager_of(key) != Some(ManagedBy::Kubernetes)
+                    && principal.require_on_object(key, permission).await.is_ok());
+            if is_kept {
+                self.write.deletes.push(delete);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether the plan has a Gateway of Maille's. Only that justifies finalizing an
+    /// upgrade, or failing if it cannot be finalized: 0.1.0 skipped the other objects too.
+    fn has_own_gateway(&self, mesh: &Mesh) -> bool {
+        let foreign = foreign_objects(self, mesh);
+        let mut keys = self.objects.iter().map(|parsed| &parsed.key);
+        keys.any(|key| key.kind() == Kind::Gateway && !foreign.contains(key))
+    }
+
+    fn concerns_gateways(&self) -> bool {
+        let is_affected = |parsed: &ParsedObject| {
+            parsed.gateway_link().is_some() || gateway_parents(&parsed.object).contains(&true)
+        };
+        !self.invalid.is_empty() || self.objects.iter().any(is_affected)
+    }
+
+    /// Skips the invalid objects that are `foreign`, and fails if there are others.
+    fn skip_invalid(&mut self, foreign: &BTreeSet<ObjectKey>) -> Result<(), Status> {
+        let mut errors = Vec::new();
+        for invalid in std::mem::take(&mut self.invalid) {
+            let (key, problems) = (invalid.key, &self.problems[invalid.problems]);
+            if !foreign.contains(&key) {
+                errors.extend_from_slice(problems);
+            } else if let Some(first) = problems.first() {
+                let mut warning = first.clone();
+                warning.message = format!("skipped {key}: {FOREIGN}; {}", first.message);
+                self.warnings.push(warning.to_string());
+                self.skipped.push(key);
+            }
+        }
+        if errors.is_empty() {
+            Ok(())
+        } else {
+            Err(validation_status(errors))
+        }
+    }
+
+    /// Skips the `foreign` objects whose references the mesh would reject.
+    fn skip_rejected(
+        &mut self,
+        foreign: &BTreeSet<ObjectKey>,
+        principal: &Principal,
+        state: &State,
+    ) {
+        if foreign.is_empty() {
+            return;
+        }
+        let Err(rejection) = self.dry_run(state, principal.as_str()).into_result() else {
+            return;
+        };
+        let problems = rejection.problems.iter();
+        let problems = problems.filter(|it| foreign.contains(&it.key));
+        let reasons = problems.map(|it| (it.key.clone(), format!("{FOREIGN}; {}", it.message)));
+        self.skip(&reasons.collect::<BTreeMap<_, _>>());
+    }
+
+    fn skip(&mut self, reasons: &BTreeMap<ObjectKey, String>) {
+        for parsed in &self.objects {
+            if let Some(reason) = reasons.get(&parsed.key) {
+                let warning = parsed.problem("", format!("skipped {}: {reason}", parsed.key));
+                self.warnings.push(warning.to_string());
+            }
+        }
+        self.objects.retain(|it| !reasons.contains_key(&it.key));
+        self.write.puts.retain(|it| !reasons.contains_key(&it.key));
+    }
+
+    /// Reduces each route that has both kinds of parents to its Services.
+    fn remove_gateway_parents(&mut self) {
+        for (parsed, put) in self.objects.iter_mut().zip(&mut self.write.puts) {
+            if let Some(object) = without_gateway_parents(&parsed.object) {
+                put.json = object.to_json();
+                parsed.object = object;
+                let message = format!("Gateway parents have no effect: {}", below_level());
+                let warning = parsed.problem("spec.parentRefs", message);
+                self.warnings.push(warning.to_string());
+            }
+        }
+    }
+}
+
+fn below_level() -> String {
+    format!(
+        "gateways need feature level {GATEWAY_LEVEL}; upgrade all controllers, run `maille upgrade finalize`, and apply it again"
+    )
+}
+
+async fn why_unwritable(key: &ObjectKey, principal: &Principal, state: &State) -> Option<String> {
+    let [_, update] = permissions::put(key.kind());
+    if state.mesh().level() < GATEWAY_LEVEL {
+        Some(below_level())
+    } else if state.manager_of(key) == Some(ManagedBy::Kubernetes) {
+        Some("it is managed by Kubernetes; change it with kubectl".to_owned())
+    } else if matches!(key.kind(), Kind::Secret | Kind::ConfigMap)
+        || principal.require_on_object(key, update).await.is_ok()
+    {
+        None
+    } else if key.kind() == Kind::Namespace {
+        Some("changing its labels needs permissions for the whole mesh".to_owned())
+    } else {
+        Some(format!("{FOREIGN}, and you may not write it"))
+    }
+}
+
+/// Returns for each parent of a route whether it is a Gateway or a ListenerSet.
+fn gateway_parents(object: &AnyObject) -> Vec<bool> {
+    let Some(route) = object.route() else {
+        return Vec::new();
+    };
+    let parents = route.parents().iter();
+    parents.map(|parent| parent.kind.has_listeners()).collect()
+}
+
+/// Returns `None` unless the object is a route with both kinds of parents.
+fn without_gateway_parents(object: &AnyObject) -> Option<AnyObject> {
+    let is_gateway = gateway_parents(object);
+    if !is_gateway.contains(&true) || !is_gateway.contains(&false) {
+        return None;
+    }
+    let mut json: Value = serde_json::from_str(&object.to_json()).ok()?;
+    let spec = json.get_mut("spec")?.as_object_mut()?;
+    if object.kind() != Kind::TlsRoute {
+        spec.remove("hostnames");
+    }
+    let mut is_gateway = is_gateway.into_iter();
+    let parents = spec.get_mut("parentRefs")?.as_array_mut()?;
+    parents.retain(|_| is_gateway.next() == Some(false));
+    AnyObject::from_json(object.kind(), &json.to_string()).ok()
+}

@@ -1,0 +1,8 @@
+//! The policies that apply to some traffic, and the state that they need.
+
+pub(super) mod backend_tls;
+pub(crate) mod egress;
+pub(super) mod fault_expiry;
+pub(crate) mod key_sets;
+pub(crate) mod policy_attachment;
+pub(super) mod rate_limits;

@@ -1,0 +1,108 @@
+//! The workloads and ports on which a `RateLimitPolicy` or a `JWTPolicy` is enforced.
+//!
+//! These are the endpoints of the targeted Service, or of the backends of the targeted route. A
+//! policy never restricts a workload in another namespace. For gateways, see `gateway`.
+
+use std::collections::BTreeSet;
+
+use super::policy_attachment::target_key;
+use crate::model::kinds::{
+    RateLimitPolicySpec, fields::metadata::selects, policy_target::PolicyTarget,
+};
+use crate::model::{Kind, Mesh, Name};
+
+/// The feature level from which a server that cannot limit rates serves its traffic without a
+/// limit. Below it, the server denies the traffic: replicas of 0.2.0 must translate the same bytes.
+const FAIL_OPEN_LEVEL: u32 = 3;
+
+impl Mesh {
+    /// Returns whether a server that cannot enforce a rate limit denies all requests to the port.
+    pub(crate) fn rate_limits_fail_closed(&self) -> bool {
+        self.cluster_level() < FAIL_OPEN_LEVEL
+    }
+
+    /// Returns the Service ports whose endpoints enforce a policy.
+    pub(crate) fn rate_limited_services(
+        &self,
+        policy: &Name,
+        spec: &RateLimitPolicySpec,
+    ) -> BTreeSet<(Name, u16)> {
+        self.enforcing_services(policy, &spec.target_ref)
+    }
+
+    /// Returns the Service ports whose endpoints enforce a policy with this target.
+    pub(crate) fn enforcing_services(
+        &self,
+        policy: &Name,
+        target: &PolicyTarget,
+    ) -> BTreeSet<(Name, u16)> {
+        let mut services = self.target_backends(policy, target);
+        services.retain(|(service, _)| service.namespace == policy.namespace);
+        services
+    }
+
+    /// Returns the Service ports, in any namespace, that serve the requests of a policy's target.
+    /// A Gateway has none, and neither has a route without a Service parent.
+    pub(crate) fn target_backends(
+        &self,
+        policy: &Name,
+        target: &PolicyTarget,
+    ) -> BTreeSet<(Name, u16)> {
+        let key = target_key(policy, target);
+        if key.kind() == Kind::Service {
+            let ports = self.service(&key.name).into_iter();
+            return ports
+                .flat_map(|service| &service.ports)
+                .filter(|port| target.port.is_none_or(|number| number == port.port))
+                .map(|port| (key.name.clone(), port.port))
+                .collect();
+        }
+        if !self.has_service_parent(&key) {
+            return BTreeSet::new();
+        }
+        let section = target.section_name.as_deref();
+        self.rules_of(&key)
+            .into_iter()
+            .filter(|rule| section.is_none() || rule.name == section)
+            .flat_map(|rule| rule.backend_refs)
+            .filter(|backend| backend.refused.is_none())
+            .map(|backend| (backend.service(&key.name), backend.port))
+            .collect()
+    }
+
+    /// Returns the ports of a workload on which a policy is enforced.
+    pub(crate) fn rate_limited_ports(
+        &self,
+        policy: &Name,
+        spec: &RateLimitPolicySpec,
+        workload: &Name,
+    ) -> BTreeSet<u16> {
+        self.enforcing_ports(policy, &spec.target_ref, workload)
+    }
+
+    /// Returns the ports of a workload on which a policy with this target is enforced.
+    pub(crate) fn enforcing_ports(
+        &self,
+        policy: &Name,
+        target: &PolicyTarget,
+        workload: &Name,
+    ) -> BTreeSet<u16> {
+        let mut ports = BTreeSet::new();
+        if workload.namespace != policy.namespace {
+            return ports;
+        }
+        let (labels, listed) = (self.merged_labels(workload), self.slice_ports(workload));
+        for (name, number) in self.enforcing_services(policy, target) {
+            if let Some(service) = self.service(&name)
+                && let Some(port) = service.port(number)
+                && selects(&service.selector, &labels)
+            {
+                ports.extend(self.target_port(workload, port));
+            }
+            let slices = listed.iter();
+            let slices = slices.filter(|slice| *slice.service == name && slice.port.port == number);
+            ports.extend(slices.map(|slice| slice.target));
+        }
+        ports
+    }
+}

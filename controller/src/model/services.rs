@@ -1,0 +1,8 @@
+//! The endpoints and addresses of Services.
+
+pub(crate) mod endpoint;
+pub(crate) mod exposure;
+pub(crate) mod instance;
+pub(crate) mod pod;
+pub(crate) mod slices;
+pub(crate) mod vip;

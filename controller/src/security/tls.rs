@@ -1,0 +1,34 @@
+//! TLS for the controller: TLS 1.3 only, hot certificate rotation, and caller identification.
+
+mod accept;
+mod config;
+mod connect;
+mod rotating;
+mod serve;
+mod handshake_limit;
+
+use std::sync::Arc;
+
+use rustls::crypto::CryptoProvider;
+
+pub(crate) use accept::{AcceptLimits, Caller, TlsConnection, accept};
+pub(crate) use config::{
+    ALGORITHMS, client_builder, client_verifier, root_store, server_config, signature_methods,
+};
+pub use connect::Connector;
+pub(crate) use rotating::RotatingCertificate;
+pub(crate) use serve::{DrainHandle, Http2Limits, serve};
+
+/// The ALPN protocol of the controller's ports.
+pub const ALPN_H2: &[u8] = b"h2";
+
+/// The ALPN protocol that the Kubernetes API server uses for webhooks.
+pub(crate) const ALPN_HTTP1: &[u8] = b"http/1.1";
+
+/// Returns the aws-lc crypto provider, which prefers X25519MLKEM768.
+pub fn provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::aws_lc_rs::default_provider())
+}
+
+/// The only TLS version in use.
+pub const VERSIONS: &[&rustls::SupportedProtocolVersion] = &[&rustls::version::TLS13];

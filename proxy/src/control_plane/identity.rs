@@ -1,0 +1,28 @@
+//! Workload identity: the private key, which never leaves the host, the certificate and the trust
+//! roots.
+
+mod credentials;
+mod issue;
+mod bootstrap;
+mod key;
+mod pod;
+mod renewal;
+mod store;
+#[cfg(test)]
+mod tests;
+mod verify;
+mod requested_id;
+
+pub(crate) use bootstrap::{JoinMethod, TokenSource};
+pub(crate) use credentials::Credentials;
+pub(crate) use pod::PodIdentity;
+pub(crate) use renewal::now;
+pub(crate) use renewal::{Identity, IdentitySettings, start};
+pub(crate) use verify::{SpiffeVerifier, tls13_signature_methods};
+#[cfg(test)]
+pub(crate) use {key::PrivateKey, store::IdentityStore, verify::spiffe_id_of};
+
+/// Returns the SPIFFE ID of the trust domain's controllers.
+pub(crate) fn controller_id(trust_domain: &str) -> String {
+    format!("spiffe://{trust_domain}/ns/maille-system/sa/maille-controller")
+}

@@ -1,0 +1,109 @@
+//! The ingress gateway: serves clients outside the mesh on a Gateway's ports, and passes their
+//! requests or bytes to the router.
+//!
+//! `ports` accepts a connection. `opening` reads its PROXY header, selects a listener by SNI and
+//! terminates TLS. `opaque` then relays bytes, or `connection` serves HTTP. `request` normalizes
+//! each request, and applies the listener's policies, the routes and the route's policies.
+
+mod host;
+mod path;
+mod headers;
+mod forwarded;
+mod proxy_protocol;
+mod flood;
+mod limits;
+mod termination;
+mod access;
+mod admission;
+mod bindings;
+mod client;
+mod opaque;
+mod opening;
+mod request;
+mod route_selection;
+mod connection;
+mod ports;
+#[cfg(test)]
+mod tests;
+
+use crate::data_path::router::Router;
+use crate::data_path::shared::WorkerContext;
+use crate::model::jwt::KeyRefreshQueue;
+use crate::model::snapshot::{Gateway, Locality, Snapshot};
+use crate::telemetry::metrics::Direction;
+use crate::util::dns_client::HostResolver;
+use crate::util::handover::Handover;
+use bindings::BindingCache;
+use limits::ConnectionLimiter;
+use parking_lot::Mutex;
+use std::net::IpAddr;
+use std::sync::Arc;
+use termination::TicketKeys;
+use xds_api::gateway::service_account;
+
+/// The settings of a gateway's public ports.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct GatewaySettings {
+    /// The addresses to listen on, unless the Gateway has its own. Empty means all addresses.
+    pub listen: Vec<IpAddr>,
+    /// The number that is added to each listener's port.
+    pub port_offset: u16,
+    /// The number of workers. Each has its own socket on the same address.
+    pub workers: usize,
+    /// The source of the listening sockets.
+    pub handover: Handover,
+    /// This workload's locality.
+    pub locality: Locality,
+    /// The resolver of external hosts.
+    pub dns: Arc<HostResolver>,
+    /// Receives the issuers of tokens with an unknown key.
+    pub key_refresh: KeyRefreshQueue,
+    /// The state that all workers share.
+    pub shared: Arc<GatewayShared>,
+}
+
+/// The process-wide state of a gateway.
+#[derive(Debug, Default)]
+pub(crate) struct GatewayShared {
+    connections: Arc<ConnectionLimiter>,
+    tickets: TicketKeys,
+}
+
+/// The public side of one worker.
+#[derive(Debug)]
+pub(crate) struct GatewayServer {
+    shared: WorkerContext,
+    settings: GatewaySettings,
+    router: Router,
+    bindings: Mutex<BindingCache>,
+}
+
+impl GatewayServer {
+    /// Creates the server without opening any port.
+    pub(crate) fn new(shared: WorkerContext, settings: GatewaySettings) -> Arc<Self> {
+        let locality = settings.locality.clone();
+        let router = Router::new(shared.clone(), Direction::Outbound, locality);
+        Arc::new(Self {
+            router: router.with_dns(settings.dns.clone()).for_gateway(),
+            bindings: Mutex::default(),
+            shared,
+            settings,
+        })
+    }
+
+    /// Returns the current Gateway.
+    fn gateway(&self) -> Option<Arc<Gateway>> {
+        self.shared.snapshot(|snapshot| gateway_in(snapshot))
+    }
+}
+
+fn gateway_in(snapshot: &Snapshot) -> Option<Arc<Gateway>> {
+    snapshot.gateway.as_ref().map(|it| it.gateway.clone())
+}
+
+/// Returns the `service` of a port in metrics and records. On Kubernetes, that is the port of the
+/// Gateway's Service.
+fn service_label(gateway: &Gateway, port: u16) -> Arc<str> {
+    let (namespace, name) = (&gateway.namespace, service_account(&gateway.name));
+    format!("{namespace}/{name}:{port}").into()
+}

@@ -1,0 +1,87 @@
+//! Keeps the claims of outside clients from backends, and the mesh's details from those clients.
+
+use crate::protocol::h1_syntax::Verbatim;
+use crate::protocol::http::{Body, ERROR_HEADER, is_grpc};
+use bytes::Bytes;
+use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE};
+use http::{HeaderMap, HeaderName, HeaderValue, Response};
+use http_body::Body as _;
+
+/// The prefixes of the headers that proxies inside a mesh send to each other.
+const INTERNAL: [&str; 3] = ["maille-", "l5d-", "x-envoy-"];
+/// The prefixes of the headers by which applications learn the client or the original URL.
+const CLAIMS: [&str; 5] = [
+    FORWARDED_PREFIX,
+    "forwarded",
+    "x-real-ip",
+    "x-original-url",
+    "x-rewrite-url",
+];
+const FORWARDED_PREFIX: &str = "x-forwarded-";
+const CLIENT_CERT: &str = "x-forwarded-client-cert";
+
+/// Strips the headers that only proxies may set. With `is_trusted`, the request comes from a proxy
+/// whose `X-Forwarded-*` headers stay, but which still cannot assert an identity in the mesh.
+pub(super) fn strip_request_headers(headers: &mut HeaderMap, is_trusted: bool) {
+    strip(headers, |name| {
+        if !CLAIMS.iter().any(|prefix| has_prefix(name, prefix)) {
+            return is_internal(name);
+        }
+        let is_canonical = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
+        let is_forwarded = name.starts_with(FORWARDED_PREFIX) && name.bytes().all(is_canonical);
+        !is_trusted || !is_forwarded || name == CLIENT_CERT
+    });
+}
+
+/// Strips the mesh's headers, and replaces a proxy's explanation of a failure with the status text.
+/// The record and the access log have the reason.
+pub(super) fn sanitize_response(response: &mut Response<Body>) {
+    let verbatim = response.extensions().get::<Verbatim>();
+    // The client's connection then persists, whatever version and framing the backend has used.
+    if verbatim.is_some_and(|it| !it.has_transfer_coding()) {
+        response.extensions_mut().remove::<Verbatim>();
+    }
+    if !response.headers().keys().any(|it| is_internal(it.as_str())) {
+        return;
+    }
+    let is_failure = response.headers().contains_key(ERROR_HEADER);
+    strip(response.headers_mut(), is_internal);
+    if !is_failure {
+        return;
+    }
+    if is_grpc(response.headers()) {
+        response.headers_mut().remove("grpc-message");
+        return;
+    }
+    let reason = response.status().canonical_reason().unwrap_or("Error");
+    let text = Bytes::from(format!("{reason}\n"));
+    let headers = response.headers_mut();
+    headers.remove(CONTENT_ENCODING);
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
+    headers.insert(CONTENT_LENGTH, HeaderValue::from(text.len()));
+    // The response to HEAD has no body.
+    if !response.body().is_end_stream() {
+        response.body_mut().replace_content(text);
+    }
+}
+
+fn strip(headers: &mut HeaderMap, is_stripped: impl Fn(&str) -> bool) {
+    let names = headers.keys().filter(|name| is_stripped(name.as_str()));
+    let names: Vec<HeaderName> = names.cloned().collect();
+    for name in names {
+        headers.remove(name);
+    }
+}
+
+fn is_internal(name: &str) -> bool {
+    INTERNAL.iter().any(|prefix| has_prefix(name, prefix))
+}
+
+/// Matches every spelling of a prefix. CGI-style servers (WSGI, Rack) treat `_` in a name as `-`,
+/// and lighttpd does so for every non-alphanumeric character.
+fn has_prefix(name: &str, prefix: &str) -> bool {
+    let is_same = |(actual, expected): (u8, u8)| {
+        actual == expected || (expected == b'-' && !actual.is_ascii_alphanumeric())
+    };
+    name.len() >= prefix.len() && name.bytes().zip(prefix.bytes()).all(is_same)
+}

@@ -1,0 +1,169 @@
+//! The TLS server config of a listener: certificate selection, ALPN, session resumption and the
+//! validation of client certificates.
+
+use crate::model::snapshot::{ClientValidation, GatewayListener, ListenerProtocol};
+use rustls::client::danger::HandshakeSignatureValid;
+use rustls::client::verify_server_name;
+use rustls::crypto::CryptoProvider;
+use rustls::crypto::aws_lc_rs::{Ticketer, default_provider};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{
+    ClientHello, NoServerSessionStorage, ParsedCertificate, ProducesTickets, ResolvesServerCert,
+    WebPkiClientVerifier,
+};
+use rustls::sign::CertifiedKey;
+use rustls::{
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, ServerConfig,
+    SignatureScheme,
+};
+use std::sync::{Arc, LazyLock, OnceLock};
+
+pub(super) const HTTP2_ALPN: &[u8] = b"h2";
+/// The protocols of an HTTPS listener, in order of preference.
+const HTTP_ALPN: [&[u8]; 3] = [HTTP2_ALPN, b"http/1.1", b"http/1.0"];
+
+static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| Arc::new(default_provider()));
+
+/// The keys of session tickets, which rustls rotates. A ticket is valid on every worker and across
+/// config changes, but only for its SNI.
+#[derive(Debug, Default)]
+pub(super) struct TicketKeys(OnceLock<Option<Arc<dyn ProducesTickets>>>);
+
+/// Builds the config of a listener that terminates TLS. `validation` is that of its port.
+pub(super) fn server_config(
+    listener: &GatewayListener,
+    validation: Option<&ClientValidation>,
+    tickets: &TicketKeys,
+) -> Result<Arc<ServerConfig>, Error> {
+    let is_https = listener.protocol == ListenerProtocol::Https;
+    let validation = validation.filter(|_| is_https);
+    let builder = ServerConfig::builder_with_provider(Arc::clone(&PROVIDER));
+    let builder = builder.with_safe_default_protocol_versions()?;
+    let builder = match validation {
+        Some(it) => builder.with_client_cert_verifier(Arc::new(ClientValidator::new(it))),
+        None => builder.with_no_client_auth(),
+    };
+    let keys = listener.certificates.iter();
+    let keys = keys.filter_map(|it| it.certified_key().cloned()).collect();
+    let mut config = builder.with_cert_resolver(Arc::new(CertificateSelector(keys)));
+    if is_https {
+        config.alpn_protocols = HTTP_ALPN.map(<[u8]>::to_vec).into();
+    }
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    // A resumed session would skip the validation of the client's certificate.
+    match tickets.0.get_or_init(|| Ticketer::new().ok()) {
+        Some(ticketer) if validation.is_none() => config.ticketer = ticketer.clone(),
+        _ => config.send_tls13_tickets = 0,
+    }
+    Ok(Arc::new(config))
+}
+
+/// The certificates of a listener, in order of preference.
+#[derive(Debug)]
+struct CertificateSelector(Vec<Arc<CertifiedKey>>);
+
+impl ResolvesServerCert for CertificateSelector {
+    /// Returns the first certificate that the client supports, and prefers one that has its SNI.
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        if let [only] = self.0.as_slice() {
+            return Some(only.clone());
+        }
+        let schemes = hello.signature_schemes();
+        let all = self.0.iter();
+        let mut supported = all.filter(|it| it.key.choose_scheme(schemes).is_some());
+        let name = hello.server_name().unwrap_or_default();
+        let named = supported.clone().find(|it| has_name(it, name));
+        named.or_else(|| supported.next()).cloned()
+    }
+}
+
+fn has_name(certificate: &CertifiedKey, name: &str) -> bool {
+    let leaf = certificate.cert.first().map(ParsedCertificate::try_from);
+    match (leaf, ServerName::try_from(name)) {
+        (Some(Ok(leaf)), Ok(name)) => verify_server_name(&leaf, &name).is_ok(),
+        _ => false,
+    }
+}
+
+/// The verifier of the client certificates on one port.
+#[derive(Debug)]
+pub(super) struct ClientValidator {
+    /// `None` if there is no usable root.
+    verifier: Option<Arc<dyn ClientCertVerifier>>,
+    is_optional: bool,
+}
+
+impl ClientValidator {
+    pub(super) fn new(validation: &ClientValidation) -> Self {
+        let mut roots = RootCertStore::empty();
+        let listed = validation.roots.iter();
+        roots.add_parsable_certificates(listed.map(|der| CertificateDer::from(der.as_slice())));
+        let provider = Arc::clone(&PROVIDER);
+        let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
+        Self {
+            verifier: builder.build().ok(),
+            is_optional: validation.allow_insecure_fallback,
+        }
+    }
+
+    /// Returns whether a client that presented `chain` in an earlier handshake is accepted now.
+    pub(super) fn accepts(&self, chain: &[CertificateDer<'_>]) -> bool {
+        match chain.split_first() {
+            Some((leaf, rest)) => self.verify_client_cert(leaf, rest, UnixTime::now()).is_ok(),
+            None => self.is_optional,
+        }
+    }
+}
+
+impl ClientCertVerifier for ClientValidator {
+    fn client_auth_mandatory(&self) -> bool {
+        !self.is_optional
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        match &self.verifier {
+            Some(verifier) => verifier.root_hint_subjects(),
+            None => &[],
+        }
+    }
+
+    fn verify_client_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        match &self.verifier {
+            // Nothing derives an identity from the certificate, so any will do.
+            _ if self.is_optional => Ok(ClientCertVerified::assertion()),
+            Some(verifier) => verifier.verify_client_cert(leaf, intermediates, now),
+            None => Err(CertificateError::UnknownIssuer.into()),
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let algorithms = &PROVIDER.signature_verification_algorithms;
+        rustls::crypto::verify_tls12_signature(message, leaf, signature, algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let algorithms = &PROVIDER.signature_verification_algorithms;
+        rustls::crypto::verify_tls13_signature(message, leaf, signature, algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        let algorithms = &PROVIDER.signature_verification_algorithms;
+        algorithms.supported_schemes()
+    }
+}

@@ -1,0 +1,7 @@
+//! The configuration from the control plane, and the rules that evaluate a request by it. No IO.
+
+pub(crate) mod matcher;
+pub(crate) mod filter;
+pub(crate) mod jwt;
+pub(crate) mod snapshot;
+pub(crate) mod policy;

@@ -1,0 +1,94 @@
+//! Config snapshots from the control plane: immutable values in the proxy's own types, published
+//! atomically and read without locks. Their serialized form is the config dump at `/config`.
+
+mod cluster;
+mod egress;
+mod fault;
+mod gateway;
+mod resolver;
+mod inbound;
+mod listener;
+mod rate_limit;
+mod route;
+#[cfg(test)]
+mod tests;
+mod token;
+mod upstreams;
+
+pub(crate) use cluster::{
+    Balancing, Cluster, ClusterLimits, Endpoint, EndpointHealth, Endpoints, HashKey, Locality,
+    MeshAddress, MeshProtocol, OutlierConfig, RetryBudget,
+};
+pub(crate) use egress::{
+    EXTERNAL_SUFFIX, EgressMode, EgressPolicy, ExternalCluster, ExternalPort, HostPatterns,
+    HostSource, OriginationCertificate, TlsOrigination, normalize_host,
+};
+pub(crate) use fault::{Faults, InjectedFailure};
+pub(crate) use gateway::{
+    ClientValidation, ConnectionRoute, Gateway, GatewayCertificate, GatewayEdge, GatewayListener,
+    GatewayPolicy, GatewayPort, GatewaySnapshot, ListenerProtocol, Shard, VirtualHost,
+};
+pub(crate) use inbound::{
+    AccessLogFormat, ExplicitListener, HeaderRule, InboundPort, InboundResource, MtlsMode, Pattern,
+    Rule, RuleAction, RuleConditions, TracingConfig,
+};
+pub(crate) use listener::{Host, Listener, Protocol, Revocations, Roots, SniRoute};
+pub(crate) use rate_limit::{
+    RateLimit, RateLimitKey, RateLimitMatch, RateLimitPolicy, RateLimitReplicas,
+};
+pub(crate) use resolver::{
+    DestinationResolver, InUse, Resolution, ResolveFuture, RevalidateFuture,
+};
+pub(crate) use route::{
+    Backend, Backends, DirectResponse, Forward, Redirect, RedirectPath, RetryOn, RetryPolicy,
+    Route, RouteAction, Routes, SessionPersistence,
+};
+pub(crate) use token::{ClaimRule, MissingToken, TokenExemption};
+pub(crate) use upstreams::{GatewayPorts, Upstreams};
+
+use crate::util::serialize::sorted;
+use serde::Serialize;
+use std::sync::Arc;
+
+/// Resources of one kind, by name. Clones share structure, so an update costs only what it changes.
+pub(crate) type ResourceMap<T> = imbl::HashMap<Arc<str>, Arc<T>>;
+
+/// The config at one mesh index. An update shares the unchanged parts, so readers can detect
+/// changes by comparing pointers.
+#[derive(Debug, Clone, Default, Serialize)]
+pub(crate) struct Snapshot {
+    /// The number of control plane restores. Indexes of different incarnations are not comparable.
+    pub incarnation: u64,
+    /// The mesh index that the snapshot was built from, or a later one at which it was unchanged.
+    pub index: u64,
+    /// `in/<namespace>/<workload>`. While this is `None`, no inbound traffic is accepted.
+    pub inbound: Option<Arc<InboundResource>>,
+    /// The `out/…` listeners. Each appears only once all its dependencies have arrived.
+    #[serde(serialize_with = "sorted")]
+    pub listeners: ResourceMap<Listener>,
+    /// Routes of `<namespace>/<service>:<port>`.
+    #[serde(serialize_with = "sorted")]
+    pub routes: ResourceMap<Routes>,
+    /// Clusters, by `<namespace>/<service>:<port>`.
+    #[serde(serialize_with = "sorted")]
+    pub clusters: ResourceMap<Cluster>,
+    /// Endpoints, by `<namespace>/<service>:<port>`.
+    #[serde(serialize_with = "sorted")]
+    pub endpoints: ResourceMap<Endpoints>,
+    /// DNS records, by `host/<service>.<namespace>`.
+    #[serde(serialize_with = "sorted")]
+    pub hosts: ResourceMap<Host>,
+    /// Trust roots by trust domain.
+    #[serde(serialize_with = "sorted")]
+    pub roots: ResourceMap<Roots>,
+    /// The served Gateway. `None` in a sidecar, and while the Gateway is absent or incomplete.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gateway: Option<Arc<GatewaySnapshot>>,
+}
+
+impl Snapshot {
+    /// Returns the workload's tracing config, or `None` if tracing is off.
+    pub(crate) fn tracing(&self) -> Option<&Arc<TracingConfig>> {
+        self.inbound.as_ref()?.tracing.as_ref()
+    }
+}

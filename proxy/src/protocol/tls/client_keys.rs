@@ -1,0 +1,53 @@
+//! The private keys of the client certificates that the proxy presents to external services, and
+//! the headers with which it authenticates to the trace collector.
+
+use crate::model::snapshot::OriginationCertificate;
+use http::HeaderMap;
+use rustls::pki_types::CertificateDer;
+use rustls::sign::{CertifiedKey, SigningKey};
+use std::collections::HashMap;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// A secret of the proxy as a client. Its `Debug` output has only an algorithm, or header names.
+#[derive(Debug, Clone)]
+pub(crate) enum ClientKey {
+    /// The key of a certificate.
+    Private(Arc<dyn SigningKey>),
+    /// The headers of span exports.
+    Headers(HeaderMap),
+}
+
+/// A workload's keys, by key ID. Cheap to clone.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ClientKeys(watch::Sender<HashMap<String, ClientKey>>);
+
+impl ClientKeys {
+    /// Replaces all keys.
+    pub(crate) fn replace(&self, keys: HashMap<String, ClientKey>) {
+        self.0.send_replace(keys);
+    }
+
+    /// Returns the headers with this ID, once they have arrived.
+    pub(crate) fn headers(&self, id: &str) -> Option<HeaderMap> {
+        match self.0.borrow().get(id)? {
+            ClientKey::Headers(headers) => Some(headers.clone()),
+            ClientKey::Private(_) => None,
+        }
+    }
+
+    /// Waits for the key of a certificate, which arrives just after the certificate.
+    pub(super) async fn certify(&self, certificate: &OriginationCertificate) -> CertifiedKey {
+        let mut keys = self.0.subscribe();
+        loop {
+            if let Some(ClientKey::Private(key)) =
+                keys.borrow_and_update().get(&*certificate.key_id)
+            {
+                let chain = certificate.chain.iter().cloned().map(CertificateDer::from);
+                return CertifiedKey::new(chain.collect(), key.clone());
+            }
+            // `self` is the sender, so the channel stays open.
+            keys.changed().await.ok();
+        }
+    }
+}

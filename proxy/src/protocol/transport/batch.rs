@@ -1,0 +1,236 @@
+//! Write batching: the small frames of one poll of an HTTP/2 connection share one system call.
+//!
+//! `h2` flushes after every DATA frame of 256 bytes or more, which would cost a system call and a
+//! TLS record for each message. [`BatchedIo`] ignores those flushes. The connection's task calls
+//! [`BatchFlusher::flush`] before it yields, so no frame waits for a later event.
+//!
+//! `h2` also reads until the socket is empty, which may be a whole flow control window.
+//! [`BatchedIo`] makes the task yield earlier, so that streams consume the data while it is still
+//! in the CPU's cache.
+
+use parking_lot::Mutex;
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// The size of a batch: one TLS record. A write that does not fit is not copied.
+const MAX_BATCH: usize = 16 * 1024;
+/// The bytes after which one poll stops reading.
+const READ_BUDGET: usize = 128 * 1024;
+
+/// A connection whose writes are complete only after [`BatchFlusher::flush`] or a shutdown.
+pub(super) struct BatchedIo<I>(Arc<Mutex<Batch<I>>>);
+
+/// The handle that flushes a [`BatchedIo`] while `h2` owns it.
+pub(super) struct BatchFlusher<I>(Arc<Mutex<Batch<I>>>);
+
+struct Batch<I> {
+    io: I,
+    /// Has no capacity after a flush, so that an idle connection holds no buffer.
+    unwritten: Vec<u8>,
+    needs_flush: bool,
+    /// The error of a flush, until `h2` has received it.
+    failure: Option<io::Error>,
+    /// The bytes read since the last flush.
+    received: usize,
+}
+
+/// Batches the writes to `io`. One task must use both results.
+pub(super) fn batch_writes<I>(io: I) -> (BatchedIo<I>, BatchFlusher<I>) {
+    let batch = Arc::new(Mutex::new(Batch {
+        io,
+        unwritten: Vec::new(),
+        needs_flush: false,
+        failure: None,
+        received: 0,
+    }));
+    (BatchedIo(batch.clone()), BatchFlusher(batch))
+}
+
+impl<I: AsyncWrite + Unpin> BatchFlusher<I> {
+    /// Writes the batch. Wakes the task when the rest can be written, or if writing has failed.
+    pub(super) fn flush(&self, context: &mut Context<'_>) {
+        let mut batch = self.0.lock();
+        batch.received = 0;
+        if let Poll::Ready(Err(error)) = batch.poll_flush(context) {
+            (batch.failure, batch.needs_flush) = (Some(error), false);
+            context.waker().wake_by_ref();
+        }
+    }
+}
+
+impl<I: AsyncWrite + Unpin> Batch<I> {
+    fn take_failure(&mut self) -> io::Result<()> {
+        self.failure.take().map_or(Ok(()), Err)
+    }
+
+    fn poll_write(
+        &mut self,
+        context: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.take_failure()?;
+        self.needs_flush = true;
+        let size = parts.iter().map(|part| part.len()).sum();
+        while self.unwritten.len() + size > MAX_BATCH {
+            let count = ready!(self.poll_write_through(context, parts))?;
+            if count > 0 {
+                return Poll::Ready(Ok(count));
+            }
+        }
+        self.unwritten
+            .reserve_exact(MAX_BATCH - self.unwritten.len());
+        for part in parts {
+            self.unwritten.extend_from_slice(part);
+        }
+        Poll::Ready(Ok(size))
+    }
+
+    /// Writes the batch and `parts` in one call. Returns the number of bytes written from `parts`.
+    fn poll_write_through(
+        &mut self,
+        context: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let io = Pin::new(&mut self.io);
+        let count = ready!(match (&self.unwritten[..], parts) {
+            (batch, []) => io.poll_write(context, batch),
+            ([], parts) => io.poll_write_vectored(context, parts),
+            (batch, parts) =>
+                io.poll_write_vectored(context, &[&[IoSlice::new(batch)], parts].concat()),
+        })?;
+        if count == 0 {
+            return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
+        }
+        let from_batch = count.min(self.unwritten.len());
+        self.unwritten.drain(..from_batch);
+        Poll::Ready(Ok(count - from_batch))
+    }
+
+    fn poll_flush(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.needs_flush {
+            while !self.unwritten.is_empty() {
+                ready!(self.poll_write_through(context, &[]))?;
+            }
+            self.unwritten = Vec::new();
+            ready!(Pin::new(&mut self.io).poll_flush(context))?;
+            self.needs_flush = false;
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<I: AsyncRead + Unpin> AsyncRead for BatchedIo<I> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let mut batch = self.0.lock();
+        if batch.received >= READ_BUDGET {
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        let before = buffer.filled().len();
+        ready!(Pin::new(&mut batch.io).poll_read(context, buffer))?;
+        batch.received += buffer.filled().len() - before;
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<I: AsyncWrite + Unpin> AsyncWrite for BatchedIo<I> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(context, &[IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.0.lock().poll_write(context, parts)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(self.0.lock().take_failure())
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut batch = self.0.lock();
+        batch.take_failure()?;
+        ready!(batch.poll_flush(context))?;
+        Pin::new(&mut batch.io).poll_shutdown(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use futures_util::FutureExt;
+    use std::task::Waker;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex, repeat, sink};
+
+    #[tokio::test]
+    async fn small_writes_leave_together_at_the_flush() {
+        let (io, mut peer) = duplex(MAX_BATCH);
+        let (mut io, flusher) = batch_writes(io);
+        for frame in [b"one", b"two"] {
+            io.write_all(frame).await.unwrap();
+            io.flush().await.unwrap();
+        }
+        assert!(peer.read_u8().now_or_never().is_none());
+        flusher.flush(&mut Context::from_waker(Waker::noop()));
+        let mut received = Vec::new();
+        peer.read_buf(&mut received).await.unwrap();
+        assert_eq!(received, b"onetwo");
+    }
+
+    #[tokio::test]
+    async fn partial_writes_and_a_shutdown_deliver_all_bytes_in_order() {
+        let sizes = [9, MAX_BATCH - 9, 1, 3 * MAX_BATCH, 300, MAX_BATCH, 7];
+        let frames = Vec::from_iter((0..).zip(sizes).map(|(byte, size)| vec![byte; size]));
+        for capacity in [5, 1_000, MAX_BATCH + 1, 10 * MAX_BATCH] {
+            let (io, mut peer) = duplex(capacity);
+            let (mut io, _flusher) = batch_writes(io);
+            let writing = async {
+                for frame in &frames {
+                    io.write_all(frame).await.unwrap();
+                }
+                io.shutdown().await.unwrap();
+            };
+            let mut received = Vec::<u8>::new();
+            let (read, ()) = tokio::join!(peer.read_to_end(&mut received), writing);
+            read.unwrap();
+            assert!(received == frames.concat(), "with capacity {capacity}");
+        }
+    }
+
+    #[tokio::test]
+    async fn reading_pauses_after_its_budget_until_the_flush() {
+        let (mut io, flusher) = batch_writes(tokio::io::join(repeat(7), sink()));
+        io.read_exact(&mut vec![0; READ_BUDGET]).await.unwrap();
+        assert!(io.read_u8().now_or_never().is_none());
+        flusher.flush(&mut Context::from_waker(Waker::noop()));
+        assert_eq!(io.read_u8().await.unwrap(), 7);
+    }
+
+    #[tokio::test]
+    async fn the_writer_receives_the_error_of_a_flush() {
+        let (mut io, flusher) = batch_writes(duplex(MAX_BATCH).0);
+        io.write_all(b"frame").await.unwrap();
+        flusher.flush(&mut Context::from_waker(Waker::noop()));
+        let error = io.flush().await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::BrokenPipe);
+    }
+}

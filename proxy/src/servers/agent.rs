@@ -1,0 +1,31 @@
+//! The agent for an Envoy or a proxyless gRPC app. It maintains the workload's certificate and
+//! relays xDS to the control plane. It handles no application traffic.
+//!
+//! It listens on a Unix socket, and on a loopback port for libraries that cannot use that. It
+//! serves SDS itself, so that the private key never leaves the host or its user. ADS and load
+//! reports are relayed to a controller over the agent's mutual TLS connection.
+//!
+//! The agent also has an xDS stream of its own, for DNS and the trust roots. That stream is
+//! independent of the relayed ones, and does not show what the Envoy or gRPC app subscribes to.
+
+mod certificate;
+mod executor;
+mod files;
+mod loopback;
+mod failover;
+mod relay;
+mod response;
+mod replay;
+mod secrets;
+mod serve;
+mod socket;
+#[cfg(test)]
+mod tests;
+mod upstream;
+mod sotw;
+
+pub(crate) use files::CertificateFiles;
+pub(crate) use loopback::LoopbackListener;
+pub(crate) use relay::Relay;
+pub(crate) use serve::{AgentSettings, start};
+pub(crate) use socket::AgentSocket;

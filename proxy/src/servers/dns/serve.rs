@@ -1,0 +1,381 @@
+//! The DNS server: UDP and TCP listeners, concurrency limits, mesh lookups and forwarding.
+
+use super::message::{DnsLookup, DnsQuery, QueryTarget, parse_query};
+use super::{DnsMetrics, QueryOutcome};
+use crate::config::BindAddress;
+use crate::model::snapshot::{DestinationResolver, Host};
+use crate::telemetry::metrics::Metrics;
+use crate::util::dns_client::DnsUpstreams;
+use crate::util::net;
+use crate::util::net::FdStore;
+use crate::util::supervise::Tasks;
+use crate::xds::{XdsHandle, XdsLookup};
+use futures_util::StreamExt;
+use futures_util::stream::{self, FuturesUnordered};
+use ipnet::IpNet;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::OwnedReadHalf;
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout};
+use tracing::{info, warn};
+
+/// Limit on concurrent queries over both transports. A host sends few; more indicates a loop or
+/// flood.
+const MAX_QUERIES: usize = 1_024;
+/// Limit on forwarded queries, so that unresponsive upstreams cannot starve mesh names.
+const MAX_FORWARDED: usize = 768;
+/// Limit on concurrent TCP connections.
+const MAX_CONNECTIONS: usize = 128;
+/// Limit on concurrent queries per connection. A resolver may send all its queries over one.
+const MAX_PIPELINED: usize = 32;
+/// A TCP connection without a query for this long is closed.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for the control plane to resolve a name. The C library retries after 5 s.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Packet size limit, as thousands may be buffered at once. It fits 100-record updates and Kerberos
+/// tickets. A larger packet is truncated over UDP, and closes a TCP connection.
+const MAX_PACKET_LEN: usize = 8_192;
+
+/// A failure to listen on a DNS address.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "cannot listen on {address} for DNS ({transport}); check whether another process uses the address, or set listen.dns to a free one, or to [] to disable DNS"
+)]
+pub(crate) struct DnsBindError {
+    address: SocketAddr,
+    transport: &'static str,
+    source: io::Error,
+}
+
+/// Binds every address and serves names from the config of any of the host's workloads. A default
+/// IPv6 address that cannot be bound is skipped.
+///
+/// Addresses of an IP family without `virtual_ranges` are omitted. That family is not redirected,
+/// so an application that tried it first would hang.
+pub(crate) async fn start(
+    binds: &[BindAddress],
+    fd_store: &FdStore,
+    clients: Vec<XdsHandle>,
+    resolvers: DnsUpstreams,
+    virtual_ranges: &[IpNet],
+    metrics: &Metrics,
+    tasks: &Tasks,
+) -> Result<(), DnsBindError> {
+    let server = DnsServer {
+        clients: clients.into(),
+        resolvers,
+        virtual_ranges: virtual_ranges.into(),
+        counters: DnsMetrics::new(metrics),
+        queries: Arc::new(Semaphore::new(MAX_QUERIES)),
+        forwarded: Arc::new(Semaphore::new(MAX_FORWARDED)),
+        connections: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
+        tasks: tasks.clone(),
+    };
+    for bind in binds {
+        match bind_sockets(bind.address, fd_store).await {
+            Ok((udp, tcp)) => {
+                info!(address = %bind.address, "listening for DNS queries");
+                tasks.spawn_vital_until_stopped("dns over udp", server.clone().serve_udp(udp));
+                tasks.spawn_vital_until_stopped("dns over tcp", server.clone().serve_tcp(tcp));
+            }
+            Err(error) if !bind.required => {
+                warn!(address = %bind.address, error = %error.source, "cannot listen on an optional DNS address; skipping it");
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
+
+async fn bind_sockets(
+    address: SocketAddr,
+    fd_store: &FdStore,
+) -> Result<(UdpSocket, TcpListener), DnsBindError> {
+    let bind_error = |transport| {
+        move |source| DnsBindError {
+            address,
+            transport,
+            source,
+        }
+    };
+    let udp = fd_store.bind_udp(address).await;
+    let udp = udp.map_err(bind_error("UDP"))?;
+    let tcp = fd_store.listen(address, false).map_err(bind_error("TCP"))?;
+    Ok((udp, tcp))
+}
+
+#[derive(Clone)]
+struct DnsServer {
+    clients: Arc<[XdsHandle]>,
+    resolvers: DnsUpstreams,
+    virtual_ranges: Arc<[IpNet]>,
+    counters: DnsMetrics,
+    queries: Arc<Semaphore>,
+    forwarded: Arc<Semaphore>,
+    connections: Arc<Semaphore>,
+    tasks: Tasks,
+}
+
+impl DnsServer {
+    async fn serve_udp(self, socket: UdpSocket) {
+        let socket = Arc::new(socket);
+        let mut buffer = vec![0; MAX_PACKET_LEN];
+        loop {
+            let received = socket.recv_from(&mut buffer).await;
+            // An error is an ICMP message about an earlier response, unrelated to any new query.
+            let Ok((length, client)) = received else {
+                continue;
+            };
+            let Ok(permit) = Arc::clone(&self.queries).try_acquire_owned() else {
+                self.counters.count(QueryOutcome::Dropped);
+                continue;
+            };
+            let packet = buffer[..length].to_vec();
+            let (server, socket) = (self.clone(), Arc::clone(&socket));
+            self.tasks.spawn(async move {
+                if let Some(response) = server.respond(&packet, true).await {
+                    // A client that has gone needs no response.
+                    socket.send_to(&response, client).await.ok();
+                }
+                drop(permit);
+            });
+        }
+    }
+
+    async fn serve_tcp(self, listener: TcpListener) {
+        loop {
+            let (stream, _) = net::accept(&listener).await;
+            let Ok(permit) = Arc::clone(&self.connections).try_acquire_owned() else {
+                self.counters.count(QueryOutcome::Dropped);
+                continue;
+            };
+            let server = self.clone();
+            self.tasks.spawn_until_stopped(async move {
+                // Ignore errors: any disconnect just ends the task.
+                server.serve_connection(stream).await.ok();
+                drop(permit);
+            });
+        }
+    }
+
+    /// Serves a TCP connection. Responses go out as they are ready, to avoid head-of-line blocking
+    /// (RFC 7766 §6.2.1.1).
+    async fn serve_connection(self, connection: TcpStream) -> io::Result<()> {
+        let (reader, mut writer) = connection.into_split();
+        let packets = stream::unfold(reader, |mut reader| async move {
+            let packet = read_framed(&mut reader).await.ok()?;
+            Some((packet, reader))
+        });
+        let responses = packets.map(move |packet| self.clone().respond_framed(packet));
+        let mut responses = pin!(responses.buffer_unordered(MAX_PIPELINED));
+        while let Some(Some(response)) = responses.next().await {
+            let length = u16::try_from(response.len()).map_err(io::Error::other)?;
+            let framed = [&length.to_be_bytes()[..], &response].concat();
+            timeout(IDLE_TIMEOUT, writer.write_all(&framed)).await??;
+        }
+        Ok(())
+    }
+
+    async fn respond_framed(self, packet: Vec<u8>) -> Option<Vec<u8>> {
+        let _permit = self.queries.acquire().await.ok()?;
+        self.respond(&packet, false).await
+    }
+
+    /// Returns the response to a packet, or `None` if none should be sent.
+    async fn respond(&self, packet: &[u8], udp: bool) -> Option<Vec<u8>> {
+        let query = match parse_query(packet) {
+            Ok(query) => query,
+            Err(response) => {
+                self.counters.count(QueryOutcome::Refused);
+                return response;
+            }
+        };
+        let (outcome, response) = match query.target() {
+            QueryTarget::Service(name) => self.resolve_service(&query, &name, udp).await,
+            QueryTarget::EmptyNode => answer(&query, DnsLookup::NoData, udp),
+            QueryTarget::Nonexistent => answer(&query, DnsLookup::NxDomain, udp),
+            QueryTarget::Reverse(address) => match self.reverse_lookup(address) {
+                Some(host) => answer(&query, DnsLookup::Pointer(&host), udp),
+                None => self.forward(&query, packet, udp).await,
+            },
+            QueryTarget::Upstream => self.forward(&query, packet, udp).await,
+        };
+        self.counters.count(outcome);
+        response
+    }
+
+    async fn forward(&self, query: &DnsQuery, packet: &[u8], udp: bool) -> Answer {
+        let Ok(_permit) = self.forwarded.try_acquire() else {
+            return (QueryOutcome::Dropped, None);
+        };
+        match self.resolvers.query(packet, udp).await {
+            Some(response) => (QueryOutcome::Forwarded, Some(response)),
+            None => answer(query, DnsLookup::Unavailable, udp),
+        }
+    }
+
+    async fn resolve_service(&self, query: &DnsQuery, name: &str, udp: bool) -> Answer {
+        match self.lookup_host(name).await {
+            XdsLookup::Found(host) => {
+                let host = self.filter_redirected(host);
+                answer(query, DnsLookup::Host(&host), udp)
+            }
+            XdsLookup::Missing => answer(query, DnsLookup::NxDomain, udp),
+            XdsLookup::Unavailable => answer(query, DnsLookup::Unavailable, udp),
+        }
+    }
+
+    /// Removes a service's addresses of IP families that are not redirected.
+    fn filter_redirected(&self, mut host: Arc<Host>) -> Arc<Host> {
+        let is_redirected = |address: &IpAddr| {
+            let mut ranges = self.virtual_ranges.iter();
+            ranges.any(|range| range.addr().is_ipv4() == address.is_ipv4())
+        };
+        if !host.addresses.iter().all(is_redirected) {
+            Arc::make_mut(&mut host).addresses.retain(is_redirected);
+        }
+        host
+    }
+
+    /// Finds the service with a virtual IP, among the names already resolved here. Java and
+    /// Kerberos use reverse lookups to get a server's full name.
+    fn reverse_lookup(&self, address: IpAddr) -> Option<Arc<Host>> {
+        self.clients.iter().find_map(|xds| {
+            let snapshot = xds.current();
+            let mut hosts = snapshot.hosts.values();
+            let found = hosts.find(|host| host.addresses.contains(&address));
+            found.cloned()
+        })
+    }
+
+    /// Resolves a name through the workloads' xDS clients. A client that lost its controllers long
+    /// ago, for example after a revocation, has stale data and is used only as a fallback.
+    async fn lookup_host(&self, name: &str) -> XdsLookup<Arc<Host>> {
+        // Skip clients without any config, such as those with no certificate, which would delay the
+        // lookup.
+        let clients = |xds: &&XdsHandle| xds.snapshots().borrow().inbound.is_some();
+        let clients = self.clients.iter().filter(clients);
+        let (stale, current): (Vec<_>, Vec<_>) = clients.partition(|xds| xds.is_disconnected());
+        if current.is_empty() {
+            let all = self.clients.iter().collect();
+            return resolve_any(if stale.is_empty() { all } else { stale }, name).await;
+        }
+        let response = resolve_any(current, name).await;
+        if matches!(response, XdsLookup::Found(_)) {
+            return response;
+        }
+        let name = format!("host/{name}");
+        let mut cached = stale.into_iter().map(XdsHandle::current);
+        let cached = cached.find_map(|clients| clients.hosts.get(name.as_str()).cloned());
+        cached.map_or(response, XdsLookup::Found)
+    }
+}
+
+/// The outcome to count, and the response to send, if any.
+type Answer = (QueryOutcome, Option<Vec<u8>>);
+
+fn answer(query: &DnsQuery, lookup: DnsLookup<'_>, udp: bool) -> Answer {
+    let outcome = match lookup {
+        DnsLookup::Host(_) | DnsLookup::Pointer(_) | DnsLookup::NoData => QueryOutcome::Answered,
+        DnsLookup::NxDomain => QueryOutcome::Missing,
+        DnsLookup::Unavailable => QueryOutcome::Unavailable,
+    };
+    (outcome, query.encode_response(lookup, udp))
+}
+
+/// Reads a length-prefixed packet from a TCP connection.
+async fn read_framed(reader: &mut OwnedReadHalf) -> io::Result<Vec<u8>> {
+    let length = usize::from(timeout(IDLE_TIMEOUT, reader.read_u16()).await??);
+    if length > MAX_PACKET_LEN {
+        return Err(io::ErrorKind::InvalidData.into());
+    }
+    let mut packet = vec![0; length];
+    timeout(IDLE_TIMEOUT, reader.read_exact(&mut packet)).await??;
+    Ok(packet)
+}
+
+/// Returns the first result that finds the name, as all clients see the same addresses. The name is
+/// missing only if all report so.
+async fn resolve_any(clients: Vec<&XdsHandle>, name: &str) -> XdsLookup<Arc<Host>> {
+    let deadline = Instant::now() + RESOLVE_TIMEOUT;
+    let lookups = clients.into_iter().map(|xds| xds.host(name, deadline));
+    let mut responses: FuturesUnordered<_> = lookups.collect();
+    let mut all_missing = true;
+    while let Some(response) = responses.next().await {
+        match response {
+            XdsLookup::Found(host) => return XdsLookup::Found(host),
+            XdsLookup::Missing => {}
+            XdsLookup::Unavailable => all_missing = false,
+        }
+    }
+    if all_missing {
+        XdsLookup::Missing
+    } else {
+        XdsLookup::Unavailable
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::DnsLabels;
+    use super::*;
+    use crate::testing::fakes::eventually;
+    use crate::util::supervise::tasks;
+
+    /// An A query for `a`.
+    const EXTERNAL_QUERY: &[u8] = b"\0\x01\x01\0\0\x01\0\0\0\0\0\0\x01a\0\0\x01\0\x01";
+    /// An A query for `mesh`.
+    const MESH_QUERY: &[u8] = b"\0\x02\x01\0\0\x01\0\0\0\0\0\0\x04mesh\0\0\x01\0\x01";
+
+    async fn socket() -> (UdpSocket, SocketAddr) {
+        let socket = UdpSocket::bind("127.0.0.1:0").await.expect("a free port");
+        let address = socket.local_addr().expect("an address");
+        (socket, address)
+    }
+
+    #[tokio::test]
+    async fn unresponsive_upstreams_do_not_starve_mesh_names() {
+        let (_silent, resolver) = socket().await;
+        let (listener, address) = socket().await;
+        let (tasks, _endings) = tasks();
+        let counters = DnsMetrics::default();
+        let server = DnsServer {
+            clients: Arc::new([]),
+            resolvers: DnsUpstreams::from_addresses(vec![resolver]),
+            virtual_ranges: Arc::new([]),
+            counters: counters.clone(),
+            queries: Arc::new(Semaphore::new(2)),
+            forwarded: Arc::new(Semaphore::new(1)),
+            connections: Arc::new(Semaphore::new(0)),
+            tasks: tasks.clone(),
+        };
+        tasks.spawn(server.serve_udp(listener));
+        let (client, _) = socket().await;
+        for _ in 0..2 {
+            client
+                .send_to(EXTERNAL_QUERY, address)
+                .await
+                .expect("the query is sent");
+        }
+        let outcome = QueryOutcome::Dropped;
+        let dropped = || counters.queries.get(&DnsLabels { outcome }).map(|_| ());
+        eventually("a dropped query", dropped).await;
+        client
+            .send_to(MESH_QUERY, address)
+            .await
+            .expect("the query is sent");
+        let mut response = [0; 512];
+        let received = timeout(Duration::from_secs(10), client.recv(&mut response));
+        received
+            .await
+            .expect("a response arrives in time")
+            .expect("the response is received");
+        assert_eq!(response[..2], MESH_QUERY[..2]);
+    }
+}

@@ -1,0 +1,116 @@
+//! Access log line formats. Client input is escaped, so it cannot leave its field or line.
+
+use crate::telemetry::record::{EndReason, Record, RecordDetails, RequestHead};
+use serde::Serialize;
+use std::io::Write;
+
+/// A buffer size that fits most lines.
+const LINE_CAPACITY: usize = 512;
+/// The placeholder for a missing value, as in Apache's logs.
+const MISSING: &str = "-";
+
+/// An incrementally written JSON object.
+struct JsonObject(Vec<u8>);
+
+impl JsonObject {
+    fn put(&mut self, name: &str, value: impl Serialize) {
+        self.0.push(if self.0.is_empty() { b'{' } else { b',' });
+        // Serializing strings and numbers to memory cannot fail.
+        serde_json::to_writer(&mut self.0, name).ok();
+        self.0.push(b':');
+        serde_json::to_writer(&mut self.0, &value).ok();
+    }
+
+    fn put_optional(&mut self, name: &str, value: Option<impl Serialize>) {
+        if let Some(value) = value {
+            self.put(name, value);
+        }
+    }
+}
+
+/// Formats a record as one JSON object.
+pub(super) fn json(record: &Record, details: &RecordDetails) -> Vec<u8> {
+    let (client, request) = (&record.client, details.head.as_ref());
+    let request_field =
+        |field: fn(&RequestHead) -> &Option<Box<str>>| request.and_then(|r| field(r).as_ref());
+    let mut line = JsonObject(Vec::with_capacity(LINE_CAPACITY));
+    line.put("time", format_args!("{:.3}", details.time));
+    line.put("service", &record.service);
+    line.put("protocol", request.map_or("tcp", |r| r.protocol));
+    line.put_optional("method", request.map(|r| &r.method));
+    line.put_optional("path", request_field(|r| &r.path));
+    line.put_optional("host", request_field(|r| &r.host));
+    line.put_optional("status", record.status.map(u16::from));
+    line.put_optional("grpc_status", record.grpc_status);
+    line.put_optional("reason", record.reason.map(EndReason::name));
+    line.put_optional("route", record.route.as_ref());
+    line.put_optional("backend", record.backend.as_ref());
+    line.put_optional("policy", record.policy.as_ref());
+    line.put_optional("audit", record.audit.as_ref());
+    line.put_optional("client", client.address);
+    line.put_optional("peer", client.identity.as_ref());
+    line.put("tls", client.identity.as_ref().map_or("none", |_| "mesh"));
+    line.put("bytes_in", details.received.get());
+    line.put("bytes_out", details.sent.get());
+    line.put("duration_ms", record.duration.as_millis());
+    line.put_optional(
+        "first_byte_ms",
+        record.first_byte.map(|time| time.as_millis()),
+    );
+    line.put_optional("user_agent", request_field(|r| &r.user_agent));
+    line.put_optional("request_id", request_field(|r| &r.request_id));
+    line.put_optional("traceparent", request_field(|r| &r.traceparent));
+    line.0.extend(b"}\n");
+    line.0
+}
+
+/// Formats a record in Apache's combined log format, with the client's identity as the user.
+pub(super) fn apache(record: &Record, details: &RecordDetails) -> Vec<u8> {
+    let (client, request) = (&record.client, details.head.as_ref());
+    let mut line = Vec::with_capacity(LINE_CAPACITY);
+    let peer = client.identity.as_deref().unwrap_or(MISSING);
+    let time = details.time.strftime("%d/%b/%Y:%H:%M:%S +0000");
+    // Writing to memory cannot fail.
+    match client.address {
+        Some(address) => write!(line, "{}", address.ip()).unwrap_or_default(),
+        None => line.extend(MISSING.bytes()),
+    }
+    write!(line, " - {peer} [{time}] \"").ok();
+    match request {
+        Some(request) => {
+            let path = request.path.as_deref().unwrap_or(MISSING);
+            write!(line, "{} ", request.method).ok();
+            push_escaped(&mut line, path);
+            write!(line, " {}\" ", request.protocol).ok();
+        }
+        None => write!(line, "CONNECT {} TCP\" ", record.service).unwrap_or_default(),
+    }
+    match record.status.map(u16::from) {
+        Some(status) => write!(line, "{status} ").unwrap_or_default(),
+        None => line.extend(b"- "),
+    }
+    write!(line, "{}", details.sent.get()).ok();
+    for field in [
+        request.and_then(|r| r.referer.as_ref()),
+        request.and_then(|r| r.user_agent.as_ref()),
+    ] {
+        line.extend(b" \"");
+        push_escaped(&mut line, field.map_or(MISSING, |text| text));
+        line.push(b'"');
+    }
+    line.push(b'\n');
+    line
+}
+
+/// Appends text, escaped for use inside double quotes.
+fn push_escaped(line: &mut Vec<u8>, text: &str) {
+    for byte in text.bytes() {
+        match byte {
+            b'"' | b'\\' => line.extend([b'\\', byte]),
+            b'\t' => line.extend(b"\\t"),
+            // Valid headers contain no other control characters, but do not rely on that.
+            0..0x20 | 0x7f => write!(line, "\\x{byte:02x}").unwrap_or_default(),
+            _ => line.push(byte),
+        }
+    }
+}

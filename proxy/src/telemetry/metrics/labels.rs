@@ -1,0 +1,142 @@
+//! Metric label sets, and their folded form for a family that has reached its cardinality limit.
+
+use prometheus_client::encoding::{
+    EncodeLabel, EncodeLabelSet, EncodeLabelValue, LabelSetEncoder, LabelValueEncoder,
+};
+use std::fmt::Write as _;
+use std::hash::Hash;
+use std::sync::Arc;
+
+/// A label set that can be folded into an overflow series.
+pub(super) trait Folded:
+    Clone + Hash + Eq + EncodeLabelSet + Send + Sync + std::fmt::Debug + 'static
+{
+    /// Replaces the labels of unbounded cardinality with `other`.
+    fn fold(&mut self);
+}
+
+/// A label set plus, on a multi-workload host, the `workload` label (`<namespace>/<name>`).
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(super) struct WorkloadLabels<L> {
+    pub(super) labels: L,
+    pub(super) workload: Option<Arc<str>>,
+}
+
+impl<L: EncodeLabelSet> EncodeLabelSet for WorkloadLabels<L> {
+    fn encode(&self, encoder: &mut LabelSetEncoder<'_>) -> Result<(), std::fmt::Error> {
+        self.labels.encode(encoder)?;
+        match &self.workload {
+            Some(workload) => ("workload", &**workload).encode(encoder.encode_label()),
+            None => Ok(()),
+        }
+    }
+}
+
+/// The direction of a connection, relative to the workload.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Direction {
+    /// Towards the workload.
+    Inbound,
+    /// From the workload.
+    Outbound,
+}
+
+impl EncodeLabelValue for Direction {
+    fn encode(&self, encoder: &mut LabelValueEncoder<'_>) -> Result<(), std::fmt::Error> {
+        encoder.write_str(match self {
+            Self::Inbound => "inbound",
+            Self::Outbound => "outbound",
+        })
+    }
+}
+
+fn other() -> String {
+    "other".to_owned()
+}
+
+macro_rules! label_sets {
+    ($($(#[$doc:meta])* $visibility:vis $name:ident { $($field:ident: $kind:ty),* } folds { $($folded:ident),* })*) => {$(
+        $(#[$doc])*
+        #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+        #[allow(missing_docs)] // Each field is the label of the same name.
+        $visibility struct $name { $(pub $field: $kind),* }
+
+        impl Folded for $name {
+            fn fold(&mut self) {
+                $(self.$folded = other();)*
+            }
+        }
+    )*};
+}
+
+label_sets! {
+    /// Labels of a request. Outbound, `service` is the requested `<namespace>/<service>:<port>` and
+    /// `backend` the selected one. Inbound, `service` is `<namespace>/<workload>:<port>` and `peer`
+    /// the verified identity, or empty for plaintext.
+    pub RequestLabels {
+        direction: Direction, service: String, route: String, backend: String, peer: String
+    } folds { service, route, backend, peer }
+
+    pub(super) StatusLabels {
+        direction: Direction, service: String, route: String, backend: String, peer: String, status: &'static str
+    } folds { service, route, backend, peer }
+
+    pub(super) ErrorStatusLabels { direction: Direction, service: String, route: String, http_status: u16 }
+        folds { service, route }
+
+    pub(super) ServiceLabels { direction: Direction, service: String } folds { service }
+
+    pub(super) GrpcLabels {
+        direction: Direction, service: String, route: String, backend: String, peer: String, grpc_status: u32
+    } folds { service, route, backend, peer }
+
+    pub(super) LatencyLabels { direction: Direction, service: String, route: String, backend: String }
+        folds { service, route, backend }
+
+    /// Labels of a failure that the proxy generated.
+    pub(crate) ErrorLabels { direction: Direction, service: String, reason: &'static str } folds { service }
+
+    /// Labels of a connection. `protocol` is the detected one, and `tls` is mesh or none.
+    pub ConnectionLabels {
+        direction: Direction, service: String, protocol: &'static str, tls: &'static str, peer: String
+    } folds { service, peer }
+
+    /// Labels of a retry. `outcome` is sent, succeeded, refused_by_budget or body_too_large.
+    pub(crate) RetryLabels { service: String, outcome: &'static str } folds { service }
+
+    /// Labels of a mirrored request to `service`. `outcome` is answered, failed, timed_out,
+    /// overloaded, body_too_large or broken_off.
+    pub(crate) MirrorLabels { service: String, backend: String, outcome: &'static str } folds { service, backend }
+
+    /// Labels of an injected fault. `fault` is delay, abort or reset.
+    pub(super) FaultLabels { service: String, policy: String, fault: &'static str } folds { service, policy }
+
+    /// Labels of a request over a rate limit. `mode` is enforce or audit.
+    pub(super) RateLimitLabels { policy: String, mode: &'static str } folds { policy }
+
+    /// Labels of a policy.
+    pub(super) PolicyLabels { policy: String } folds { policy }
+
+    /// Labels of a cluster.
+    pub(crate) ClusterLabels { cluster: String } folds { cluster }
+
+    /// Labels of an authorization decision. `decision` is allow, deny, or audit if a policy in
+    /// audit mode would have denied. `policy` is `<namespace>/<policy>`, or the reason why none
+    /// applied.
+    pub AuthorizationLabels { decision: &'static str, port: u16, policy: String, peer: String } folds { policy, peer }
+
+    /// Labels of a TLS handshake.
+    pub(crate) HandshakeLabels { role: &'static str, outcome: &'static str } folds {}
+
+    /// Labels of a span. `outcome` is exported, failed or dropped.
+    pub(super) SpanLabels { outcome: &'static str } folds {}
+
+    /// Labels of a protocol detection result.
+    pub(crate) DetectLabels { direction: Direction, protocol: &'static str } folds {}
+}
+
+/// Labels of a family that overflowed.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub(super) struct OverflowLabels {
+    pub family: &'static str,
+}

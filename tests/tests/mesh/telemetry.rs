@@ -1,0 +1,7 @@
+//! Logs, metrics, load reports and traces.
+
+pub(crate) mod access_log;
+pub(crate) mod load_reports;
+pub(crate) mod logs;
+pub(crate) mod metrics;
+pub(crate) mod tracing;

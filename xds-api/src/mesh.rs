@@ -1,0 +1,14 @@
+//! The formats, names and limits of Maille's own protocols.
+
+pub mod ports;
+pub mod expired_renewal;
+pub mod gateway;
+pub mod issuance;
+pub mod join_token;
+pub mod jwt;
+pub mod load_metrics;
+pub mod otlp;
+pub mod rate_limit;
+pub mod spiffe;
+pub mod traffic;
+pub(crate) mod convergence;

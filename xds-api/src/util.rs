@@ -1,0 +1,10 @@
+//! Utilities that Maille's binaries share. They are part of no protocol.
+
+pub mod runtime;
+pub mod backoff;
+pub mod duration;
+pub mod histogram;
+pub mod log_filter;
+pub mod pod_templates;
+pub mod re2;
+pub mod yaml;

@@ -1,0 +1,10 @@
+//! The xDS protocol, as pure state machines.
+
+pub mod mesh_version;
+pub mod node;
+pub mod type_url;
+pub mod resource;
+pub mod server;
+pub mod delta;
+pub mod services;
+pub mod sotw;
