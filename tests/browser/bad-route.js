@@ -44,8 +44,10 @@ async function theFirstPageNamesTheChange(page) {
 async function theListComesFirstOnAPhone(page) {
   const size = page.viewportSize();
   await page.setViewportSize({ width: 400, height: 800 });
-  const top = async (selector) => (await page.locator(selector).boundingBox()).y;
-  assert.ok((await top(".problems")) < Math.min(await top(".tiles"), await top(".canvas")));
+  // One script measures all three, because a refresh replaces the elements.
+  const tops = (selectors) => selectors.map((it) => document.querySelector(it).getBoundingClientRect().top);
+  const [problems, ...others] = await page.evaluate(tops, [".problems", ".tiles", ".canvas"]);
+  assert.ok(problems < Math.min(...others));
   await inspect(page, "failing-graph-phone");
   await page.setViewportSize(size);
 }

@@ -41,14 +41,19 @@ async fn browse(script: &str, urls: &[&str]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Sends the requests over and over, and a hostile one to `api`. Returns only an error.
-async fn keep_sending(requests: &[(SocketAddr, &str)], api: SocketAddr) -> anyhow::Result<()> {
+/// Sends the requests over and over, and a hostile one to `hostile`. Returns only an error.
+async fn keep_sending(
+    requests: &[(SocketAddr, &str)],
+    hostile: Option<SocketAddr>,
+) -> anyhow::Result<()> {
     let mut rounds = tokio::time::interval(REQUEST_INTERVAL);
     loop {
         rounds.tick().await;
-        let mut connection = TcpStream::connect(api).await?;
-        connection.write_all(HOSTILE_REQUEST.as_bytes()).await?;
-        connection.read_to_end(&mut Vec::new()).await?;
+        if let Some(address) = hostile {
+            let mut connection = TcpStream::connect(address).await?;
+            connection.write_all(HOSTILE_REQUEST.as_bytes()).await?;
+            connection.read_to_end(&mut Vec::new()).await?;
+        }
         for (listen, line) in requests {
             send_line(*listen, line).await?;
         }
@@ -92,7 +97,7 @@ async fn clicks_lead_from_the_graph_to_a_failing_request() -> anyhow::Result<()>
     let urls = [&*admin.url, &viewer.url];
     tokio::select! {
         result = browse("small-mesh.js", &urls) => result,
-        result = keep_sending(&requests, api) => result,
+        result = keep_sending(&requests, Some(api)) => result,
     }
 }
 
@@ -135,7 +140,8 @@ async fn the_first_page_names_the_route_that_broke_a_service() -> anyhow::Result
     ];
     tokio::select! {
         result = browse("bad-route.js", &arguments) => result,
-        result = keep_sending(&requests, api) => result,
+        // The hostile request is rejected, and the split could give the canary mostly those.
+        result = keep_sending(&requests, None) => result,
     }
 }
 
