@@ -6,7 +6,6 @@
 //! `prefetch`.
 
 mod guard;
-mod http_proxy;
 mod download;
 mod refresh;
 mod prefetch;

@@ -16,12 +16,14 @@ mod security;
 mod raft;
 mod identity;
 mod registration;
+mod http_client;
 mod jwks;
 mod k8s;
 mod admission;
 mod traffic;
 mod xds;
 mod fleet;
+mod acme;
 mod admin;
 pub mod app;
 

@@ -29,4 +29,4 @@ pub(crate) use server::{DiscoveryService, NodeFilter, ResourceHashes, XdsServer}
 pub(crate) use shares::ShareService;
 pub(crate) use traffic::TrafficReportService;
 pub(crate) use translate::native::DEFAULT_TTL_SECONDS;
-pub(crate) use translate::{CONNECT_TIMEOUT, mtls_at};
+pub(crate) use translate::{CONNECT_TIMEOUT, gateway_identity, mtls_at};

@@ -5,6 +5,10 @@ mod certificates;
 
 mod client;
 
+mod acme_front;
+
+mod pebble;
+
 mod restart;
 
 mod steady_load;
@@ -13,8 +17,10 @@ use std::net::SocketAddr;
 
 use serde_json::{Value, json};
 
+pub use acme_front::{AcmeFault, AcmeFront};
 pub use certificates::{TestAuthority, TestCertificate};
 pub use client::{EdgeClient, EdgeConnection, HttpVersion};
+pub use pebble::{Pebble, PebbleSettings};
 pub use steady_load::{LoadCounts, SteadyLoad};
 
 use crate::mesh::{NAMESPACE, object, object_in};

@@ -47,6 +47,25 @@ spec:
             type: object
           spec:
             properties:
+              acme:
+                description: "The ACME server that issues certificates to the listeners without `certificateRefs`, on hosts. Default: none."
+                properties:
+                  agreeToTerms:
+                    description: Whether you agree to the server's terms of service. Must be `true`.
+                    type: boolean
+                  caCertificates:
+                    description: "The certificates in PEM that verify the server, in addition to the system's roots. Default: none."
+                    type: string
+                  directory:
+                    description: The `https` URL of the server's directory.
+                    type: string
+                  email:
+                    description: "The contact address of the account. Default: none."
+                    type: string
+                required:
+                - directory
+                - agreeToTerms
+                type: object
               bodyTimeout:
                 description: "The timeout for a client that neither sends the rest of a request body nor reads the response. Default: `60s`."
                 pattern: ^\+?(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+$

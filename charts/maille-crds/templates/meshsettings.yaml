@@ -82,6 +82,15 @@ spec:
                       type: object
                     type: array
                 type: object
+              acme:
+                description: "The addresses at which ACME servers may be reached. Default: the defaults of its fields."
+                properties:
+                  allowedNetworks:
+                    description: "Exceptions to the rule that the leader never connects to a loopback, link-local or cloud metadata address. Default: none."
+                    items:
+                      type: string
+                    type: array
+                type: object
               defaultAuthorization:
                 description: "The action for ports to which no `Allow` AuthorizationPolicy applies. `Audit` allows the traffic and counts what `Deny` would reject. Default: `Allow`."
                 enum:

@@ -15,6 +15,7 @@ use super::start::consensus;
 use super::start::ports::Ports;
 use super::start::{hardening, mesh_port, secrets, webhook};
 use super::{AppError, RaftOptions, signals};
+use crate::acme::AcmeManager;
 use crate::config::Config;
 use crate::fleet::{self, LocalClients};
 use crate::identity::{IdentityService, ServerTls};
@@ -184,6 +185,15 @@ async fn start(
     let services = xds.service(others.add_service(registration));
     mesh_port::serve(&stage, ports.xds, tls.config(), &context, &audit, services);
     authority.start_rotation(&stage, Arc::clone(&clients) as _);
+
+    AcmeManager::start(
+        &supervisor.stage("acme"),
+        Arc::new(context.node.raft.clone()),
+        Arc::clone(&clients) as _,
+        authority.key_sealer(),
+        &config.name,
+        &context.metrics,
+    );
 
     if let Some(client) = &context.kubernetes {
         let stage = supervisor.stage("kubernetes");

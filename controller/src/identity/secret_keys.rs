@@ -7,6 +7,7 @@ use zeroize::Zeroizing;
 
 use super::seal::{Keyring, SealError};
 use crate::model::kinds::{SecretSpec, secret::PrivateKey};
+use crate::model::security::acme::SealedKey;
 use crate::model::{Name, State};
 
 /// Encrypts and decrypts the keys of Secrets with the cluster's data key. Cheap to clone.
@@ -65,7 +66,42 @@ impl KeySealer {
     }
 }
 
+/// The keys that the controllers generate. They are sealed as those of a Secret named `owner`.
+impl KeySealer {
+    /// Seals a key in DER. `id` identifies its public key.
+    pub(crate) fn seal_key(
+        &self,
+        state: &State,
+        owner: &Name,
+        id: String,
+        der: &[u8],
+    ) -> Result<SealedKey, SealError> {
+        let data_key = self.keyring.data_key(state)?;
+        let ciphertext = STANDARD.encode(data_key.seal_inline(&key_label(owner, &id), der)?);
+        Ok(SealedKey { id, ciphertext })
+    }
+
+    /// Returns a key in DER.
+    pub(crate) fn unseal_key(
+        &self,
+        state: &State,
+        owner: &Name,
+        key: &SealedKey,
+    ) -> Result<Zeroizing<Vec<u8>>, SealError> {
+        let label = key_label(owner, &key.id);
+        let Ok(blob) = STANDARD.decode(&key.ciphertext) else {
+            return Err(SealError::Decrypt(label));
+        };
+        let data_key = self.keyring.data_key(state)?;
+        data_key.unseal_inline(label, blob.into())
+    }
+}
+
 /// Returns the authenticated name of a key, so that it decrypts only in its own Secret.
 fn label(secret: &Name, spec: &SecretSpec) -> String {
-    format!("secret/{secret}/{}", spec.key_id)
+    key_label(secret, &spec.key_id)
+}
+
+fn key_label(secret: &Name, key_id: &str) -> String {
+    format!("secret/{secret}/{key_id}")
 }

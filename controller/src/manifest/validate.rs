@@ -2,6 +2,7 @@
 //!
 //! There is one file per kind. Each route filter validates itself, in `model::kinds::http_route`.
 
+mod acme;
 mod authorization_policy;
 mod egress;
 mod fault_policy;

@@ -1,6 +1,7 @@
 //! Applies proposals: the only place where the state changes. Pure; every branch depends only on
 //! the log.
 
+mod acme;
 mod cluster;
 mod instances;
 mod issuance;
@@ -103,6 +104,7 @@ impl State {
             Command::Revoke(revocation) => self.revoke(revocation, &author),
             Command::Unrevoke(command) => self.unrevoke(command),
             Command::UpdateKeySet(command) => Ok(self.update_key_set(command)),
+            Command::UpdateAcme(command) => Ok(self.update_acme(command)),
             Command::Tick => Ok(ApplyResult::default()),
         }
     }

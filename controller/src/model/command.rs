@@ -12,6 +12,7 @@ use super::{
     codec::{DecodeError, check_enum, decode_strict, expect_version, take, take_u16, take_u32},
     kinds::AccessLog,
     policies::key_sets::UpdateKeySet,
+    security::acme::UpdateAcme,
 };
 
 /// A command with its author and deduplication data.
@@ -73,6 +74,8 @@ pub(crate) enum Command {
     Unrevoke(Unrevoke),
     /// Records the fetched keys of a JWT issuer. From feature level 2, as the policies are.
     UpdateKeySet(UpdateKeySet),
+    /// Records ACME accounts, orders and certificates. From feature level 3, as their settings are.
+    UpdateAcme(UpdateAcme),
 }
 
 /// Initializes the cluster.
@@ -370,6 +373,7 @@ impl Command {
             Self::Revoke(payload) => (19, payload.encode_to_vec()),
             Self::Unrevoke(payload) => (20, payload.encode_to_vec()),
             Self::UpdateKeySet(payload) => (21, payload.encode_to_vec()),
+            Self::UpdateAcme(payload) => (22, payload.encode_to_vec()),
         };
         let mut bytes = BytesMut::with_capacity(payload.len() + 4);
         bytes.put_u16(number);
@@ -381,7 +385,7 @@ impl Command {
     /// Decodes a command. Fails on an unknown command or version, or a malformed payload.
     pub(crate) fn decode(mut bytes: Bytes) -> Result<Self, DecodeError> {
         let number = take_u16(&mut bytes, "a command")?;
-        if !(1..=21).contains(&number) {
+        if !(1..=22).contains(&number) {
             return Err(DecodeError::Unknown {
                 what: "command",
                 number: number.into(),
@@ -413,6 +417,7 @@ impl Command {
             19 => Self::Revoke(decode_strict(bytes, "Revoke")?),
             20 => Self::Unrevoke(decode_strict(bytes, "Unrevoke")?),
             21 => Self::UpdateKeySet(decode_strict(bytes, "UpdateKeySet")?),
+            22 => Self::UpdateAcme(decode_strict(bytes, "UpdateAcme")?),
             _ => Self::Tick,
         };
         command.check_enums()?;

@@ -3,6 +3,7 @@
 //! Everything here is a pure function of the [`Mesh`]. [`resolve`] reads no routes, and the index
 //! of routes reads no Gateways, so a change of one route costs nothing for the others.
 
+mod acme;
 mod certificates;
 mod class;
 mod conflicts;
@@ -82,6 +83,8 @@ pub(crate) struct ResolvedListener {
     pub is_served: bool,
     /// The usable certificates, if the listener terminates TLS.
     pub certificates: Vec<Certificate>,
+    /// Present if the listener is valid, and gets its certificate by ACME.
+    acme: Option<acme::AcmeListener>,
     allowed_namespaces: AllowedNamespaces,
 }
 

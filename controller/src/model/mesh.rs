@@ -21,6 +21,7 @@ use super::{
         key_sets::{KeySet, KeySource},
     },
     rollout::Rollout,
+    security::acme::AcmeEntry,
     services::{
         endpoint::{LabelIndex, selector_key},
         exposure::ExposureIndex,
@@ -57,6 +58,8 @@ pub(crate) struct Mesh {
     pub(super) tables: ObjectTables,
     /// The keys that the leader has fetched for the JWT policies.
     pub(super) key_sets: OrdMap<KeySource, Arc<KeySet>>,
+    /// The certificates that the leader has ordered for listeners, and its orders in progress.
+    pub(super) acme_records: OrdMap<Name, Arc<AcmeEntry>>,
     /// Derived from the fault policies and the state's time: the latest `expiresAt` that has
     /// passed, in Unix seconds.
     pub(super) faults_expired_until: Option<i64>,

@@ -1,5 +1,6 @@
 //! Keys and certificates, and the records and authentication that rest on them.
 
+pub(crate) mod acme;
 pub(crate) mod issuance;
 pub(crate) mod revocation;
 pub(crate) mod token;

@@ -56,6 +56,8 @@ mod table {
     pub(super) const OBSERVED: u16 = 14;
     pub(super) const REVOCATION: u16 = 15;
     pub(super) const KEY_SET: u16 = 16;
+    pub(super) const ACME_RECORD: u16 = 17;
+    pub(super) const ACME_ACCOUNT: u16 = 18;
     pub(super) const END: u16 = 0xffff;
 }
 
@@ -199,6 +201,13 @@ impl State {
             table::KEY_SET => {
                 let set: KeySet = decode_strict(payload, "a key set")?;
                 self.mesh.key_sets.insert(set.source.clone(), Arc::new(set));
+            }
+            table::ACME_RECORD => {
+                let record = decode_strict(payload, "an ACME record")?;
+                self.mesh.put_acme_record(record);
+            }
+            table::ACME_ACCOUNT => {
+                self.put_acme_account(decode_strict(payload, "an ACME account")?)
             }
             table::ROLLOUT => {
                 let rollout = Rollout::new(decode_strict(payload, "a rollout")?, &self.mesh)?;
@@ -360,6 +369,7 @@ fn mesh_rows(mesh: &Mesh) -> impl Iterator<Item = EncodedRow> + '_ {
         instance: entry.instance.clone(),
         changed_at: entry.changed_at,
     });
+    let acme = mesh.acme_records.values();
     // Must come last, because it is decoded on top of the other rows.
     let rollout = mesh.rollout.iter();
     let rollout = rollout.map(|rollout| row(table::ROLLOUT, &rollout.row));
@@ -369,6 +379,7 @@ fn mesh_rows(mesh: &Mesh) -> impl Iterator<Item = EncodedRow> + '_ {
         .chain(instances.map(|instance| row(table::INSTANCE, &instance)))
         .chain(rows_of(table::REVOCATION, &mesh.revocations))
         .chain(rows_of(table::KEY_SET, &mesh.key_sets))
+        .chain(acme.map(|entry| row(table::ACME_RECORD, &entry.record)))
         .chain(rollout)
 }
 
@@ -405,6 +416,7 @@ fn state_rows(state: &State) -> impl Iterator<Item = EncodedRow> + '_ {
         .chain(quarantined.map(|vip| row(table::QUARANTINED_VIP, &vip)))
         .chain(rows_of(table::TOKEN, &state.tokens))
         .chain(rows_of(table::SEALED, &state.sealed))
+        .chain(rows_of(table::ACME_ACCOUNT, &state.acme_accounts))
         .chain(rows_of(table::ISSUER, &state.issuers))
         .chain(rows_of(table::ISSUANCE_RECORD, &state.issuance.records))
         .chain(rows_of(table::MEMBER, &state.members))

@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
+use super::security::acme::AcmeAccount;
 use super::{
-    ApplyResult, FIRST_LEVEL, IssuanceRecord, Issuer, K8sSource, Mesh, ObjectKey, SealedSecret,
-    TokenRecord, change_log::ChangeLog, security::issuance::IssuanceLog, services::vip::VipPool,
+    ApplyResult, FIRST_LEVEL, IssuanceRecord, Issuer, K8sSource, Mesh, Name, ObjectKey,
+    SealedSecret, TokenRecord, change_log::ChangeLog, security::issuance::IssuanceLog,
+    services::vip::VipPool,
 };
 
 /// The state after one log entry. Cheap to clone.
@@ -24,6 +26,7 @@ pub(crate) struct State {
     pub(super) revocations_by_expiry: OrdSet<(i64, String)>,
     pub(super) trust_revision: u64,
     pub(super) sealed: OrdMap<String, Arc<SealedSecret>>,
+    pub(super) acme_accounts: OrdMap<Name, Arc<AcmeAccount>>,
     pub(super) issuers: OrdMap<String, Arc<Issuer>>,
     pub(super) issuance: IssuanceLog,
     pub(super) members: OrdMap<u64, Arc<Member>>,
@@ -93,6 +96,7 @@ impl Default for State {
             revocations_by_expiry: OrdSet::new(),
             trust_revision: 0,
             sealed: OrdMap::new(),
+            acme_accounts: OrdMap::new(),
             issuers: OrdMap::new(),
             issuance: IssuanceLog::default(),
             members: OrdMap::new(),

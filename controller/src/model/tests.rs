@@ -2,6 +2,7 @@
 //! snapshot.
 #![allow(clippy::unwrap_used)]
 
+pub(crate) mod acme;
 mod apply;
 mod faults;
 mod gateway;

@@ -13,6 +13,7 @@ mod proxy_protocol;
 mod flood;
 mod limits;
 mod termination;
+mod acme;
 mod access;
 mod admission;
 mod bindings;

@@ -25,8 +25,9 @@ pub(crate) use egress::{
 };
 pub(crate) use fault::{Faults, InjectedFailure};
 pub(crate) use gateway::{
-    ClientValidation, ConnectionRoute, Gateway, GatewayCertificate, GatewayEdge, GatewayListener,
-    GatewayPolicy, GatewayPort, GatewaySnapshot, ListenerProtocol, Shard, VirtualHost,
+    AcmeChallenge, ClientValidation, ConnectionRoute, Gateway, GatewayCertificate, GatewayEdge,
+    GatewayListener, GatewayPolicy, GatewayPort, GatewaySnapshot, ListenerProtocol, Shard,
+    VirtualHost,
 };
 pub(crate) use inbound::{
     AccessLogFormat, ExplicitListener, HeaderRule, InboundPort, InboundResource, MtlsMode, Pattern,

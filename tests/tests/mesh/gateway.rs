@@ -1,6 +1,7 @@
 //! Ingress gateways on hosts. Each test runs several checks on one mesh, because starting a mesh
 //! takes longer than most checks.
 
+mod acme;
 mod changes;
 mod connections;
 mod fixture;

@@ -71,6 +71,7 @@ fn collect_faults(kind: Kind, status: &Value, found: &mut Vec<(bool, String)>) {
         // Another controller's object.
         ("Accepted", "False", "Pending") => None,
         ("KeysReady", "False", reason) => Some(reason != "RefreshFailed"),
+        ("CertificateReady", "False", reason) => Some(reason == "OrderFailed"),
         ("ResolvedRefs", "False", _) => Some(kind == Kind::BackendTlsPolicy),
         ("Accepted", "False", _) | ("PartiallyInvalid", "True", _) => Some(false),
         _ => None,

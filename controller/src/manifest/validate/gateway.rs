@@ -50,6 +50,7 @@ fn check_listeners(listeners: &[Listener], validator: &mut ObjectValidator<'_>) 
 }
 
 pub(super) fn check_parameters(spec: &GatewayParametersSpec, validator: &mut ObjectValidator<'_>) {
+    super::acme::check(spec.acme.as_ref(), validator);
     for (field, timeout) in [
         ("headerTimeout", spec.header_timeout()),
         ("bodyTimeout", spec.body_timeout()),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::acme::AcmeGateway;
 use super::{
     ClientValidation, Failure, ListenerProtocol, ResolvedListener, certificates, condition,
     conflicts::PortClaims,
@@ -28,6 +29,7 @@ pub(super) struct ListenerResolver<'a> {
     mesh: &'a Mesh,
     gateway: &'a ObjectKey,
     tls: &'a GatewayTls,
+    acme: Option<AcmeGateway<'a>>,
     claims: PortClaims,
     /// The validation of each HTTPS port that has one, with its first invalid reference.
     validations: BTreeMap<u16, (ClientValidation, Option<Failure>)>,
@@ -48,6 +50,7 @@ impl<'a> ListenerResolver<'a> {
             mesh,
             gateway,
             tls,
+            acme: AcmeGateway::new(mesh, &gateway.name),
             claims: PortClaims::default(),
             validations: BTreeMap::new(),
         }
@@ -93,6 +96,7 @@ impl<'a> ListenerResolver<'a> {
                 conditions: Vec::new(),
                 is_served: false,
                 certificates: Vec::new(),
+                acme: None,
                 allowed_namespaces: spec.allowed_routes.namespaces.clone(),
             },
             rejected,
@@ -116,6 +120,16 @@ impl<'a> ListenerResolver<'a> {
     }
 
     fn add_certificates(&self, spec: &Listener, draft: &mut ListenerDraft) {
+        match self.acme.as_ref().and_then(|acme| acme.listener(spec)) {
+            Some(Ok(acme)) => {
+                let issued = acme.entry.as_ref().and_then(|it| it.certificate.clone());
+                draft.listener.certificates.extend(issued);
+                draft.listener.acme = Some(acme);
+                return;
+            }
+            Some(Err(failure)) => draft.note_unresolved(Some(failure)),
+            None => {}
+        }
         let invalid = "InvalidCertificateRef";
         for reference in spec.tls.iter().flat_map(|tls| &tls.certificate_refs) {
             match certificates::certificate(self.mesh, &draft.listener.owner, reference, invalid) {
@@ -190,11 +204,13 @@ impl ListenerDraft {
             conflicted,
             condition("Programmed", unprogrammed.as_ref()),
         ];
-        ResolvedListener {
+        let mut listener = ResolvedListener {
             conditions,
             is_served,
             ..self.listener
-        }
+        };
+        listener.apply_acme_state();
+        listener
     }
 }
 

@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::backend_tls_policy::{CLIENT_CERTIFICATE_LEVEL, CLIENT_CERTIFICATE_OPTION};
 use super::external_service::EGRESS_LEVEL;
 use super::gateway::GATEWAY_LEVEL;
+use super::gateway::acme::ACME_LEVEL;
 use super::jwt_policy::{JWT_EXTENSIONS_LEVEL, JWT_POLICY_LEVEL, is_suffix};
 use super::{AnyObject, Kind};
 
@@ -85,6 +86,8 @@ const FIELDS: &[GatedField] = &[
     egress_field(Kind::TcpRoute, BACKEND_GROUP),
     gateway_field(Kind::HttpRoute, "spec.hostnames"),
     gateway_field(Kind::GrpcRoute, "spec.hostnames"),
+    acme_field(Kind::GatewayParameters),
+    acme_field(Kind::MeshSettings),
     jwt_field("spec.issuers.audienceClaims"),
     jwt_field("spec.tokenSources"),
     jwt_field("spec.closeStreamsOnExpiry"),
@@ -132,6 +135,14 @@ const fn trace_field(kind: Kind, path: &'static str) -> GatedField {
         kind,
         path,
         level: super::mesh_settings::trace::TRACE_EXPORT_LEVEL,
+    }
+}
+
+const fn acme_field(kind: Kind) -> GatedField {
+    GatedField {
+        kind,
+        path: "spec.acme",
+        level: ACME_LEVEL,
     }
 }
 

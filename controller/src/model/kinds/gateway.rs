@@ -3,6 +3,7 @@
 //! The types accept every value that the CRDs admit. `model::gateway` reports the unsupported ones
 //! as conditions, because a Kubernetes object that failed to parse would have no status.
 
+pub(crate) mod acme;
 pub(crate) mod class;
 pub(crate) mod parameters;
 pub(crate) mod tls;

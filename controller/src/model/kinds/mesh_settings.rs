@@ -51,6 +51,9 @@ pub struct MeshSettingsSpec {
     /// fields.
     #[serde(default, skip_serializing_if = "is_default")]
     pub jwt: super::jwt_policy::JwtSettings,
+    /// The addresses at which ACME servers may be reached. Default: the defaults of its fields.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub acme: super::gateway::acme::AcmeSettings,
     /// The header and query values that `maille tap` may show. Default: a few common headers.
     #[serde(default, skip_serializing_if = "is_default")]
     pub tap: super::mesh_settings::tap::TapSettings,

@@ -8,7 +8,8 @@ use crate::model::{Kind, Name, ObjectKey};
 /// One difference between two meshes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum MeshChange {
-    /// An object was added, removed or changed, has expired, or has new fetched keys.
+    /// An object was added, removed or changed, has expired, or has new fetched keys. An ACME
+    /// record counts as a Secret.
     Object(ObjectKey),
     /// An instance was added, removed or changed.
     Instance(Name),
@@ -48,6 +49,9 @@ impl Mesh {
         diff_expired_faults(self, newer, &mut changes);
         for name in self.policies_with_changed_keys(newer) {
             changes.push(MeshChange::Object(ObjectKey::new(Kind::JwtPolicy, name)));
+        }
+        for name in changed_names(&self.acme_records, &newer.acme_records) {
+            changes.push(MeshChange::Object(ObjectKey::new(Kind::Secret, name)));
         }
         changes.extend(changed_names(&self.vips, &newer.vips).map(MeshChange::Vip));
         changes.extend(changed_names(&self.instances, &newer.instances).map(MeshChange::Instance));

@@ -9,8 +9,8 @@ use super::termination::server_config;
 use super::{GatewayServer, gateway_in, service_label};
 use crate::data_path::router::{Destination, ListenerOrigin};
 use crate::model::snapshot::{
-    AccessLogFormat, Gateway, GatewayListener, GatewayPolicy, GatewayPort, ListenerProtocol,
-    Snapshot, TracingConfig, VirtualHost,
+    AccessLogFormat, AcmeChallenge, Gateway, GatewayListener, GatewayPolicy, GatewayPort,
+    ListenerProtocol, Snapshot, TracingConfig, VirtualHost,
 };
 use crate::telemetry::metrics::{Direction, RequestLabels, RequestMetrics};
 use parking_lot::MutexGuard;
@@ -37,6 +37,8 @@ pub(super) struct HostView {
     pub(super) policy: Option<BoundPolicy>,
     /// The listener's virtual hosts that match, in order of precedence.
     pub(super) virtual_hosts: Vec<Arc<BoundVirtualHost>>,
+    /// The open challenge for the host, which precedes policies and routes.
+    pub(super) acme_challenge: Option<Arc<AcmeChallenge>>,
     pub(super) service: Arc<str>,
     /// The metrics of requests that reach no backend.
     pub(super) unrouted: Arc<RequestMetrics>,
@@ -161,6 +163,9 @@ impl GatewayServer {
         Some(HostView {
             snapshot: Arc::downgrade(snapshot),
             requested: requested.into(),
+            acme_challenge: host
+                .as_ref()
+                .and_then(|it| served.gateway.acme_challenge(&it.name)),
             host,
             port: port.clone(),
             listener: listener.cloned(),

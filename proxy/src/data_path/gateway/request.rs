@@ -1,6 +1,7 @@
 //! Handles one request of a gateway's client: normalizes it, applies the listener's policies,
 //! selects a route, applies the route's policies, and passes the request to the router.
 
+use super::acme::answer_challenge;
 use super::admission::{AdmittedRequest, EdgeAdmission};
 use super::bindings::{HostView, origin};
 use super::client::{EdgeClient, client_info};
@@ -198,6 +199,9 @@ impl EdgeHandler {
             record.start_trace(role, config, &shared.spans, &mut head);
         }
         self.watch_body(&mut head, &mut body, style);
+        if let Some(response) = answer_challenge(view.acme_challenge.as_deref(), &head, style) {
+            return ControlFlow::Break(ResponseGuard::new(recorder).attach(response));
+        }
         let selected = match normalize(view, &mut head) {
             Ok(()) if host.is_misdirected => Err(Failure::Misdirected),
             Ok(()) => {

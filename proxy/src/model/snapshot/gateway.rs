@@ -5,7 +5,7 @@ mod policy;
 mod listener;
 mod shard;
 
-pub(crate) use certificate::{ClientValidation, GatewayCertificate};
+pub(crate) use certificate::{AcmeChallenge, ClientValidation, GatewayCertificate};
 pub(crate) use listener::{ConnectionRoute, GatewayListener, GatewayPort, ListenerProtocol};
 pub(crate) use policy::GatewayPolicy;
 pub(crate) use shard::{Shard, VirtualHost};
@@ -90,6 +90,9 @@ pub(crate) struct Gateway {
     pub is_backend_certificate_invalid: bool,
     /// The addresses to listen on. Empty means those of the proxy's configuration.
     pub addresses: Vec<IpAddr>,
+    /// The open HTTP-01 challenges.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub acme_challenges: Vec<Arc<AcmeChallenge>>,
     /// Whether this is the result of [`Gateway::without_keys`].
     #[serde(skip)]
     pub is_partial: bool,
@@ -110,6 +113,7 @@ impl Gateway {
             is_backend_certificate_invalid: self.is_backend_certificate_invalid
                 || self.backend_certificate.is_some(),
             addresses: self.addresses.clone(),
+            acme_challenges: self.acme_challenges.clone(),
             is_partial: true,
         }
     }
@@ -117,6 +121,12 @@ impl Gateway {
     /// Returns the port with this number, which excludes `portOffset`.
     pub(crate) fn port(&self, number: u16) -> Option<&Arc<GatewayPort>> {
         self.ports.iter().find(|port| port.port == number)
+    }
+
+    /// Returns the open challenge for a host in lower case.
+    pub(crate) fn acme_challenge(&self, host: &str) -> Option<Arc<AcmeChallenge>> {
+        let mut challenges = self.acme_challenges.iter();
+        challenges.find(|it| it.hostname == host).cloned()
     }
 
     /// Returns the listeners of all ports.

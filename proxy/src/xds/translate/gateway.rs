@@ -6,10 +6,10 @@ mod shard;
 
 use super::listener::check_no_chains;
 use super::strict::{
-    FieldContext, ValidationError, check_name, decode, invalid, metadata, required,
+    FieldContext, ValidationError, check_name, decode, invalid, metadata, not_empty, required,
 };
 use super::{ResourceValue, unsupported};
-use crate::model::snapshot::{Gateway, GatewayEdge};
+use crate::model::snapshot::{AcmeChallenge, Gateway, GatewayEdge};
 use bytes::Bytes;
 use listener::PortTranslator;
 use std::collections::HashSet;
@@ -61,6 +61,7 @@ fn gateway(name: &str, body: Bytes, trust_domain: &str) -> Result<Gateway, Valid
         edge: edge(&required("edge", proto.edge)?).within("edge")?,
         backend_certificate: backend_certificate.within("backend_certificate")?,
         is_backend_certificate_invalid: proto.is_backend_certificate_invalid,
+        acme_challenges: each("acme_challenges", &proto.acme_challenges, acme_challenge)?,
         is_partial: false,
         addresses: each("addresses", &proto.addresses, |text| address(text))?,
     })
@@ -78,6 +79,17 @@ fn edge(proto: &v1::GatewayEdge) -> Result<GatewayEdge, ValidationError> {
         body_timeout: timeout("body_timeout_millis", proto.body_timeout_millis)?,
         idle_timeout: timeout("idle_timeout_millis", proto.idle_timeout_millis)?,
     })
+}
+
+fn acme_challenge(proto: &v1::AcmeChallenge) -> Result<Arc<AcmeChallenge>, ValidationError> {
+    check_hostname(&proto.hostname).within("hostname")?;
+    not_empty("token", &proto.token)?;
+    not_empty("key_authorization", &proto.key_authorization)?;
+    Ok(Arc::new(AcmeChallenge {
+        hostname: proto.hostname.clone(),
+        token: proto.token.clone(),
+        key_authorization: proto.key_authorization.clone(),
+    }))
 }
 
 fn positive<T: Default + PartialEq>(field: &str, number: T) -> Result<T, ValidationError> {

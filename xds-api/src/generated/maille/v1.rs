@@ -8488,6 +8488,9 @@ pub struct Gateway {
     /// IP addresses to listen on. Empty: those of the proxy's own configuration.
     #[prost(string, repeated, tag = "7")]
     pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// At most one for each hostname. From feature level 3.
+    #[prost(message, repeated, tag = "50")]
+    pub acme_challenges: ::prost::alloc::vec::Vec<AcmeChallenge>,
 }
 impl ::prost::Name for Gateway {
     const NAME: &'static str = "Gateway";
@@ -8497,6 +8500,30 @@ impl ::prost::Name for Gateway {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "type.googleapis.com/maille.v1.Gateway".into()
+    }
+}
+/// An HTTP-01 challenge (RFC 8555, section 8.3). The proxy answers it on every HTTP and HTTPS port,
+/// before policies and routes.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AcmeChallenge {
+    /// In lower case.
+    #[prost(string, tag = "1")]
+    pub hostname: ::prost::alloc::string::String,
+    /// The last segment of the path.
+    #[prost(string, tag = "2")]
+    pub token: ::prost::alloc::string::String,
+    /// The body of the response.
+    #[prost(string, tag = "3")]
+    pub key_authorization: ::prost::alloc::string::String,
+}
+impl ::prost::Name for AcmeChallenge {
+    const NAME: &'static str = "AcmeChallenge";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.AcmeChallenge".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.AcmeChallenge".into()
     }
 }
 /// The treatment of clients outside the mesh. The controller applies the defaults, so all limits are

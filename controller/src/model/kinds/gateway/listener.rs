@@ -41,6 +41,7 @@ pub struct ListenerTls {
     #[serde(default, skip_serializing_if = "is_default")]
     pub mode: TlsMode,
     /// The Secrets with the server's certificates. The first that suits a client is used.
+    /// Default: a certificate from the `acme` server of the GatewayParameters.
     #[serde(default, skip_serializing_if = "is_default")]
     pub certificate_refs: Vec<CertificateRef>,
     /// Has no effect.

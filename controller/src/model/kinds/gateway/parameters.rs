@@ -51,6 +51,10 @@ pub struct GatewayParametersSpec {
     /// The time after which an HTTP connection without requests is closed. Default: `75s`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub idle_timeout: Option<Duration>,
+    /// The ACME server that issues certificates to the listeners without `certificateRefs`, on
+    /// hosts.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub acme: Option<super::acme::AcmeIssuer>,
     /// The number of pods, on Kubernetes. Default: 1.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(range(max = 1_000))]

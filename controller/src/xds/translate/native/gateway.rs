@@ -18,6 +18,7 @@ use crate::model::gateway::{
 };
 use crate::model::kinds::GatewayParametersSpec;
 use crate::model::kinds::gateway::GATEWAY_LEVEL;
+use crate::model::kinds::gateway::acme::ACME_LEVEL;
 use crate::xds::names::GatewayResource;
 use crate::xds::translate::gateway_policy::PolicySite;
 use crate::xds::translate::messages::metadata;
@@ -68,6 +69,7 @@ fn gateway_listener(mesh: &Mesh, name: Arc<str>, gateway: &ResolvedGateway) -> T
         },
         is_backend_certificate_invalid: matches!(backend, BackendCertificate::Invalid),
         addresses: addresses.map(ToString::to_string).collect(),
+        acme_challenges: acme_challenges(mesh, gateway),
     };
     let listener = Listener {
         name: name.to_string(),
@@ -112,6 +114,21 @@ fn listener_message(
         routes,
         policy: site.translate(&listener_policies(mesh, gateway, listener)),
     })
+}
+
+/// Translates the open challenges, one for each hostname. Older proxies would reject them.
+fn acme_challenges(mesh: &Mesh, gateway: &ResolvedGateway) -> Vec<v1::AcmeChallenge> {
+    if mesh.level() < ACME_LEVEL {
+        return Vec::new();
+    }
+    let by_hostname: BTreeMap<_, _> = gateway.acme_challenges().collect();
+    let challenges = by_hostname.into_iter();
+    let messages = challenges.map(|(hostname, challenge)| v1::AcmeChallenge {
+        hostname: hostname.to_owned(),
+        token: challenge.token.clone(),
+        key_authorization: challenge.key_authorization.clone(),
+    });
+    messages.collect()
 }
 
 fn certificate(certificate: &Certificate) -> v1::GatewayCertificate {

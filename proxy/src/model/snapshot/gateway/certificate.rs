@@ -38,3 +38,15 @@ pub(crate) struct ClientValidation {
     /// Whether clients without a valid certificate are accepted too.
     pub allow_insecure_fallback: bool,
 }
+
+/// An HTTP-01 challenge, by which an ACME server validates a hostname.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct AcmeChallenge {
+    /// In lower case.
+    pub hostname: String,
+    /// The last segment of the path.
+    pub token: String,
+    /// The body of the response.
+    pub key_authorization: String,
+}

@@ -1,0 +1,86 @@
+//! Finds or creates a Gateway's account at its ACME server.
+
+use instant_acme::{Account, Error, Key, NewAccount};
+use rustls_pki_types::PrivatePkcs8KeyDer;
+use tracing::info;
+
+use super::error::{AttemptError, problem_type};
+use super::plan::CertificatePlan;
+use super::store::AcmeStore;
+use super::transport::Transport;
+use crate::model::Name;
+use crate::model::security::acme::{AcmeAccount, UpdateAcme, record_name};
+use crate::security::pki::P256Key;
+
+/// Returns the stored account. Creates another if the settings have changed, or if the server has
+/// lost or deactivated it. Calls for one Gateway must not overlap.
+pub(super) async fn open(
+    store: &AcmeStore,
+    plan: &CertificatePlan,
+    transport: &Transport,
+) -> Result<Account, AttemptError> {
+    let email = plan.issuer.email.as_deref().unwrap_or_default();
+    let stored = store
+        .read()
+        .await?
+        .acme_accounts()
+        .get(&plan.gateway)
+        .cloned();
+    let stored = stored.filter(|it| it.directory == plan.issuer.directory && it.email == email);
+    if let Some(stored) = stored {
+        let key = store.unseal(&key_owner(plan), &stored.key)?;
+        let der = key.to_pkcs8().map_err(AttemptError::internal)?;
+        let der = PrivatePkcs8KeyDer::from(der.to_vec());
+        let key = (Key::from_pkcs8_der(der.clone_key())?, der.into());
+        let builder = transport.account_builder();
+        match builder.from_key(key, stored.directory.clone()).await {
+            Ok((account, _)) => return Ok(account),
+            // RFC 8555 §7.3.1 and §7.3.6.
+            Err(Error::Api(problem))
+                if matches!(
+                    problem_type(&problem),
+                    Some("accountDoesNotExist" | "unauthorized")
+                ) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    create(store, plan, transport).await
+}
+
+async fn create(
+    store: &AcmeStore,
+    plan: &CertificatePlan,
+    transport: &Transport,
+) -> Result<Account, AttemptError> {
+    let issuer = &plan.issuer;
+    let mailto = issuer.email.as_ref().map(|it| format!("mailto:{it}"));
+    let contact = mailto.as_deref();
+    let request = NewAccount {
+        contact: contact.as_slice(),
+        terms_of_service_agreed: issuer.agree_to_terms,
+        only_return_existing: false,
+    };
+    let builder = transport.account_builder();
+    let (account, credentials) = builder
+        .create(&request, issuer.directory.clone(), None)
+        .await?;
+    let key = P256Key::from_pkcs8(credentials.private_key().secret_pkcs8_der());
+    let stored = AcmeAccount {
+        gateway: plan.gateway.clone(),
+        directory: issuer.directory.clone(),
+        email: issuer.email.clone().unwrap_or_default(),
+        key: store.seal(&key_owner(plan), &key.map_err(AttemptError::internal)?)?,
+    };
+    let update = UpdateAcme {
+        accounts: vec![stored],
+        ..UpdateAcme::default()
+    };
+    store.commit(update).await?;
+    info!(gateway = %plan.gateway, account = account.id(), "created an ACME account");
+    Ok(account)
+}
+
+/// Returns the name for which the account's key is sealed. No listener's certificate has it.
+fn key_owner(plan: &CertificatePlan) -> Name {
+    record_name(&plan.gateway, "")
+}

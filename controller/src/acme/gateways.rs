@@ -1,0 +1,115 @@
+//! Checks that all proxies of a Gateway can answer a challenge. The server may reach any of them,
+//! and each failed validation counts against its rate limits.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep};
+use xds_api::maille::v1::Proxy;
+
+use super::error::AttemptError;
+use crate::fleet::ClientsBackend;
+use crate::model::kinds::gateway::acme::ACME_LEVEL;
+
+/// The interval between two queries of all controllers, however many orders wait.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Covers a proxy's reconnection after its controller has died.
+const ACK_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// A recent list of the proxies of all controllers.
+#[derive(Debug)]
+pub(super) struct GatewayProxies {
+    clients: Arc<dyn ClientsBackend>,
+    cached: Mutex<Option<(Instant, Vec<Proxy>)>>,
+}
+
+impl GatewayProxies {
+    pub(super) fn new(clients: Arc<dyn ClientsBackend>) -> Self {
+        Self {
+            clients,
+            cached: Mutex::default(),
+        }
+    }
+
+    /// Fails unless a proxy with a Gateway's identity is connected, and all support challenges.
+    pub(super) async fn check(&self, identity: &str) -> Result<(), AttemptError> {
+        self.check_at(identity, None).await
+    }
+
+    /// Waits until the proxies have also ACKed a mesh index.
+    pub(super) async fn await_ack(&self, identity: &str, index: u64) -> Result<(), AttemptError> {
+        let deadline = Instant::now() + ACK_TIMEOUT;
+        loop {
+            let result = self.check_at(identity, Some(index)).await;
+            if result.is_ok() || Instant::now() >= deadline {
+                return result;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn check_at(&self, identity: &str, index: Option<u64>) -> Result<(), AttemptError> {
+        let mut cached = self.cached.lock().await;
+        cached.take_if(|(since, _)| since.elapsed() >= POLL_INTERVAL);
+        if cached.is_none() {
+            let listed = self.clients.proxies().await;
+            let listed = listed.map_err(|status| AttemptError::internal(status.message()))?;
+            *cached = Some((Instant::now(), listed.proxies));
+        }
+        let proxies = cached.iter().flat_map(|(_, proxies)| proxies);
+        let own: Vec<&Proxy> = proxies.filter(|it| it.spiffe_id == identity).collect();
+        blocker(&own, index).map_or(Ok(()), |text| Err(AttemptError::Waiting(text)))
+    }
+}
+
+/// Returns why the server must not validate a challenge yet. A registered proxy without a stream
+/// has no controller, and counts as lagging.
+fn blocker(proxies: &[&Proxy], index: Option<u64>) -> Option<String> {
+    let connected = || proxies.iter().filter(|it| !it.controller.is_empty());
+    if connected().next().is_none() {
+        let text = "no proxy of the Gateway is connected; start `maille-proxy gateway`";
+        return Some(text.to_owned());
+    }
+    if let Some(old) = connected().find(|it| it.max_level < ACME_LEVEL) {
+        let (node, version) = (&old.node, &old.version);
+        return Some(format!(
+            "the proxy {node} has version {version}, which cannot answer ACME challenges; upgrade it"
+        ));
+    }
+    let index = index?;
+    let node = &proxies.iter().find(|it| !it.has_acked(index))?.node;
+    Some(format!(
+        "the proxy {node} has not accepted the challenge; see `maille proxies`"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_proxy_must_support_and_have_the_challenge() {
+        let proxy = |node: &str, max_level: u32, clean_through: u64| Proxy {
+            node: node.to_owned(),
+            controller: if max_level == 0 { "" } else { "c1" }.to_owned(),
+            max_level,
+            clean_through,
+            ..Proxy::default()
+        };
+        let check = |proxies: &[&Proxy], index: Option<u64>, expected: &str| {
+            let found = blocker(proxies, index).unwrap_or_default();
+            assert_eq!(found.is_empty(), expected.is_empty(), "{found}");
+            assert!(found.contains(expected), "{found}");
+        };
+        let (ready, lagging) = (proxy("ready", 3, 9), proxy("lagging", 3, 8));
+        let (old, absent) = (proxy("old", 2, 9), proxy("absent", 0, 0));
+        check(&[&ready], Some(9), "");
+        check(&[&ready, &lagging, &absent], None, "");
+        check(&[], None, "no proxy");
+        check(&[&absent], None, "no proxy");
+        check(&[&ready, &old], None, "the proxy old has version");
+        check(&[&ready, &lagging], Some(9), "lagging has not accepted");
+        check(&[&ready, &absent], Some(9), "absent has not accepted");
+    }
+}

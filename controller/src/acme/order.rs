@@ -1,0 +1,180 @@
+//! Drives one order from any of its states to the certificate (RFC 8555 §7.4).
+
+use std::time::Duration;
+
+use instant_acme::{
+    Account, AuthorizationStatus, ChallengeStatus, ChallengeType, Identifier, NewOrder, Order,
+    OrderStatus,
+};
+use tokio::time::{Instant, sleep};
+use xds_api::backoff::Backoff;
+
+use super::certificate::{signing_request, validate};
+use super::error::{AttemptError, describe};
+use super::gateways::GatewayProxies;
+use super::plan::CertificatePlan;
+use super::store::AcmeStore;
+use super::transport::Transport;
+use crate::identity::now;
+use crate::model::security::acme::{AcmeCertificate, AcmeChallenge, AcmeOrder};
+use crate::security::pki::P256Key;
+
+/// The delays between two polls of an order, unless the server asks for longer ones.
+const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(3));
+/// How long one attempt polls. A later one resumes the order, and other hostnames go first.
+const POLL_TIMEOUT: Duration = Duration::from_secs(30);
+/// The age in seconds at which an order that the server does not complete is abandoned.
+const MAX_ORDER_AGE: i64 = 24 * 3600;
+/// Tokens have about 43 bytes.
+const MAX_TOKEN_BYTES: usize = 512;
+
+/// One attempt to get a certificate.
+pub(super) struct OrderAttempt<'a> {
+    pub store: &'a AcmeStore,
+    pub proxies: &'a GatewayProxies,
+    pub plan: &'a CertificatePlan,
+    /// The SPIFFE ID of the Gateway's proxies.
+    pub identity: &'a str,
+    pub transport: &'a Transport,
+    pub account: Account,
+}
+
+impl OrderAttempt<'_> {
+    /// Resumes the stored order or places one, and returns its certificate.
+    pub(super) async fn run(&self) -> Result<AcmeCertificate, AttemptError> {
+        let (mut order, stored) = match self.resume().await? {
+            Some(resumed) => resumed,
+            None => self.place().await?,
+        };
+        if order.state().status == OrderStatus::Pending {
+            self.answer_challenge(&mut order).await?;
+        }
+        self.poll_while(&mut order, OrderStatus::Pending).await?;
+        if order.state().status == OrderStatus::Ready {
+            let key = self.store.unseal(&self.plan.name(), &stored.key)?;
+            let csr = signing_request(&self.plan.hostname, &key).map_err(AttemptError::internal)?;
+            order.finalize_csr(&csr).await?;
+        }
+        self.poll_while(&mut order, OrderStatus::Processing).await?;
+        if order.state().status == OrderStatus::Invalid {
+            return Err(explain_invalid(&self.account, &mut order).await);
+        }
+        let pem = order.certificate().await?.unwrap_or_default();
+        validate(self.plan, &pem, stored.key, now())
+    }
+
+    /// Fetches the stored order. Returns `None` if it belongs to another account, or is lost.
+    async fn resume(&self) -> Result<Option<(Order, AcmeOrder)>, AttemptError> {
+        let stored = self.plan.record(&*self.store.read().await?).order;
+        let Some(stored) = stored.filter(|it| {
+            it.account == self.account.key_thumbprint() && now() - it.created_at < MAX_ORDER_AGE
+        }) else {
+            return Ok(None);
+        };
+        let fetched = self.account.order(stored.url.clone()).await;
+        match fetched.map_err(AttemptError::from) {
+            Ok(order) => Ok(Some((order, stored))),
+            Err(AttemptError::Rejected(_)) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Places an order, and commits it with a new key.
+    async fn place(&self) -> Result<(Order, AcmeOrder), AttemptError> {
+        let key = P256Key::generate().map_err(AttemptError::internal)?;
+        let key = self.store.seal(&self.plan.name(), &key)?;
+        let identifiers = [Identifier::Dns(self.plan.hostname.clone())];
+        let order = self.account.new_order(&NewOrder::new(&identifiers)).await?;
+        let stored = AcmeOrder {
+            url: order.url().to_owned(),
+            account: self.account.key_thumbprint().to_owned(),
+            key,
+            created_at: now(),
+            challenge: None,
+        };
+        let committed = Some(stored.clone());
+        self.store
+            .update(self.plan, |it| it.order = committed)
+            .await?;
+        Ok((order, stored))
+    }
+
+    /// Gives the challenge to the gateways, and then asks the server to validate it. Does nothing
+    /// if the server reuses an authorization, or has been asked before.
+    async fn answer_challenge(&self, order: &mut Order) -> Result<(), AttemptError> {
+        // An order for one hostname has one authorization.
+        let mut authorizations = order.authorizations();
+        let Some(mut authorization) = authorizations.next().await.transpose()? else {
+            return Ok(());
+        };
+        if authorization.status != AuthorizationStatus::Pending {
+            return Ok(());
+        }
+        let challenge = authorization.challenge(ChallengeType::Http01);
+        let Some(mut challenge) = challenge.filter(|it| is_token(&it.token)) else {
+            let text = "the ACME server offers no valid HTTP-01 challenge for this hostname";
+            return Err(AttemptError::Rejected(text.to_owned()));
+        };
+        let answer = AcmeChallenge {
+            token: challenge.token.clone(),
+            key_authorization: challenge.key_authorization().as_str().to_owned(),
+        };
+        let committing = self.store.update(self.plan, |record| {
+            if let Some(order) = &mut record.order {
+                order.challenge = Some(answer);
+            }
+        });
+        let index = committing.await?;
+        if challenge.status == ChallengeStatus::Pending {
+            self.proxies.await_ack(self.identity, index).await?;
+            challenge.set_ready().await?;
+        }
+        Ok(())
+    }
+
+    async fn poll_while(&self, order: &mut Order, status: OrderStatus) -> Result<(), AttemptError> {
+        let (started, mut backoff) = (Instant::now(), POLL_BACKOFF);
+        while order.state().status == status {
+            let asked = self
+                .transport
+                .retry_after()
+                .map_or(0, |at| at.saturating_sub(now()));
+            let asked = Duration::from_secs(u64::try_from(asked).unwrap_or(0));
+            let delay = backoff.next_delay().max(asked);
+            if started.elapsed().saturating_add(delay) > POLL_TIMEOUT {
+                let status = format!("{status:?}").to_lowercase();
+                let text = format!("the order is still `{status}` at the ACME server");
+                return Err(AttemptError::Interrupted(text));
+            }
+            sleep(delay).await;
+            order.refresh().await?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns why an order is invalid. If the validation has failed, only the challenge has the cause.
+async fn explain_invalid(account: &Account, order: &mut Order) -> AttemptError {
+    if let Some(problem) = challenge_error(account, order.url()).await {
+        return AttemptError::Rejected(format!(
+            "{problem}; check that the hostname resolves to the gateways, and that port 80 is open"
+        ));
+    }
+    let problem = order.state().error.as_ref().map(describe);
+    AttemptError::Rejected(problem.unwrap_or_else(|| "the order has become invalid".to_owned()))
+}
+
+async fn challenge_error(account: &Account, order_url: &str) -> Option<String> {
+    // Fetched again, because an `Order` caches its authorizations.
+    let mut order = account.order(order_url.to_owned()).await.ok()?;
+    let mut authorizations = order.authorizations();
+    let authorization = authorizations.next().await?.ok()?;
+    let mut challenges = authorization.challenges.iter();
+    challenges.find_map(|it| it.error.as_ref().map(describe))
+}
+
+/// Returns whether a token has only the base64url alphabet (RFC 8555 §8.3).
+fn is_token(text: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
+    (1..=MAX_TOKEN_BYTES).contains(&text.len()) && text.bytes().all(is_allowed)
+}

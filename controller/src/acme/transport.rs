@@ -1,0 +1,117 @@
+//! Carries the requests of `instant_acme` over the controller's guarded HTTP client.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http::header::RETRY_AFTER;
+use http::{Request, Response};
+use http_body_util::{BodyExt, Full};
+use instant_acme::{Account, AccountBuilder, BodyWrapper, BytesResponse, Error, Problem};
+use parking_lot::Mutex;
+
+use super::error::problem_type;
+use super::plan::CertificatePlan;
+use crate::http_client::{Dialer, HttpClient, RequestError};
+use crate::identity::now;
+
+/// Some servers sign the certificate before they respond to the finalization.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The connections of one attempt. Clones share their state.
+#[derive(Clone, Debug)]
+pub(super) struct Transport {
+    client: Arc<HttpClient>,
+    /// The library does not report this header with its errors.
+    retry_after: Arc<Mutex<Option<i64>>>,
+}
+
+impl Transport {
+    pub(super) fn new(plan: &CertificatePlan) -> Self {
+        let client = HttpClient {
+            dialer: Dialer {
+                allowed_networks: plan.allowed_networks.clone(),
+                networks_field: "acme.allowedNetworks",
+                ca_certificates: plan.issuer.ca_certificates.clone(),
+            },
+            timeout: REQUEST_TIMEOUT,
+            requires_ok: false,
+        };
+        Self {
+            client: Arc::new(client),
+            retry_after: Arc::default(),
+        }
+    }
+
+    /// Returns a builder of an account that uses this transport.
+    pub(super) fn account_builder(&self) -> AccountBuilder {
+        Account::builder_with_http(Box::new(self.clone()))
+    }
+
+    /// Returns the `Retry-After` of the last response, in Unix seconds.
+    pub(super) fn retry_after(&self) -> Option<i64> {
+        *self.retry_after.lock()
+    }
+
+    async fn send(self, request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, Error> {
+        let (head, body) = request.into_parts();
+        let Ok(body) = body.collect().await;
+        let (url, is_post) = (head.uri.to_string(), head.method == http::Method::POST);
+        let failed = |error| Error::Other(format!("the request to {url} failed: {error}").into());
+        // The server chooses every URL but the first.
+        if !url.starts_with("https://") {
+            return Err(failed(RequestError::InvalidUrl("ACME requires `https`")));
+        }
+        let request = Request::from_parts(head, body.to_bytes());
+        let response = self.client.send(&url, request).await.map_err(failed)?;
+        let header = response.headers().get(RETRY_AFTER);
+        *self.retry_after.lock() =
+            header.and_then(|it| parse_retry_after(it.to_str().ok()?, now()));
+        if !response.status().is_success() {
+            let problem = acme_problem(&response);
+            let problem = problem.ok_or_else(|| failed(RequestError::Status(response.status())))?;
+            // The library reads the errors of signed requests only, and repeats some of those.
+            if !is_post {
+                return Err(problem.into());
+            }
+        }
+        Ok(response.map(Full::new).into())
+    }
+}
+
+impl instant_acme::HttpClient for Transport {
+    fn request(
+        &self,
+        request: Request<BodyWrapper<Bytes>>,
+    ) -> BoxFuture<'static, Result<BytesResponse, Error>> {
+        Box::pin(self.clone().send(request))
+    }
+}
+
+fn acme_problem(response: &Response<Bytes>) -> Option<Problem> {
+    let problem = serde_json::from_slice(response.body()).ok();
+    problem.filter(|it| problem_type(it).is_some())
+}
+
+/// Parses a number of seconds or a date (RFC 9110 §10.2.3).
+fn parse_retry_after(text: &str, now: i64) -> Option<i64> {
+    if let Ok(seconds) = text.parse::<i64>() {
+        return Some(now.saturating_add(seconds));
+    }
+    let date = jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(text);
+    date.ok().map(|date| date.as_second())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retry_after_is_a_delay_or_a_date() {
+        assert_eq!(parse_retry_after("120", 1_000), Some(1_120));
+        let date = "Sun, 06 Nov 1994 08:49:37 GMT";
+        assert_eq!(parse_retry_after(date, 1_000), Some(784_111_777));
+        assert_eq!(parse_retry_after("soon", 1_000), None);
+    }
+}
