@@ -24,6 +24,7 @@ mod gaps;
 mod enforcement;
 mod trace_collector;
 mod egress;
+mod shadowed;
 mod unenforced;
 mod untargeted;
 
@@ -80,6 +81,7 @@ pub(crate) struct Audience<'a> {
     modes: OnceCell<BTreeSet<MeshMode>>,
     /// `None` if the connected proxies were not queried.
     proxies: Option<&'a LimitedProxies>,
+    shadows: shadowed::ShadowFinder<'a>,
 }
 
 impl<'a> Audience<'a> {
@@ -88,11 +90,12 @@ impl<'a> Audience<'a> {
             mesh,
             modes: OnceCell::new(),
             proxies: None,
+            shadows: shadowed::ShadowFinder::new(mesh),
         }
     }
 
     /// Also reports the connected proxies that cannot enforce an object.
-    pub(crate) const fn with_proxies(mut self, proxies: &'a LimitedProxies) -> Self {
+    pub(crate) fn with_proxies(mut self, proxies: &'a LimitedProxies) -> Self {
         self.proxies = Some(proxies);
         self
     }
@@ -154,6 +157,7 @@ impl<'a> Audience<'a> {
             found.extend(gateways::unserved(mesh, object));
         }
         found.extend(gateways::http1_grpc_backend(mesh, object));
+        found.extend(self.shadows.find(object));
         found.extend(trace_collector::unusable(mesh, object));
         found.extend(faults::headless_target(mesh, object));
         found.extend(rate_limits::foreign_backend(mesh, object));

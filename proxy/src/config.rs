@@ -19,7 +19,7 @@ mod workload;
 
 pub use agent::{AgentConfig, AgentKind};
 pub use errors::{FieldError, InvalidConfig};
-pub use gateway::GatewayConfig;
+pub use gateway::{GatewayConfig, KeyStorage};
 pub use health::{HealthCheck, HealthProbe};
 pub use listen::{BindAddress, ListenConfig};
 pub use pod::PodConfig;

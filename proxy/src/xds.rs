@@ -12,6 +12,7 @@ mod disk;
 mod subscriptions;
 mod deferred_ack;
 mod publish;
+mod key_file;
 mod gateway;
 mod client_keys;
 mod lrs;
@@ -29,6 +30,7 @@ mod workload;
 
 pub(crate) use client::{XdsSettings, start};
 pub(crate) use client_keys::ClientKeyFetcher;
+pub(crate) use gateway::KeyBackup;
 pub(crate) use key_refresh::start_key_refresh;
 pub(crate) use reporting::{ReportSources, start_reporting};
 pub(crate) use resolver::{XdsHandle, XdsLookup};

@@ -15,6 +15,7 @@ mod steady_load;
 
 use std::net::SocketAddr;
 
+use anyhow::Context;
 use serde_json::{Value, json};
 
 pub use acme_front::{AcmeFault, AcmeFront};
@@ -23,6 +24,7 @@ pub use client::{EdgeClient, EdgeConnection, HttpVersion};
 pub use pebble::{Pebble, PebbleSettings};
 pub use steady_load::{LoadCounts, SteadyLoad};
 
+use crate::binaries::repository;
 use crate::mesh::{NAMESPACE, object, object_in};
 
 /// The name of the tests' Gateway.
@@ -83,4 +85,12 @@ pub fn unmeshed_service(name: &str, protocol: &str, server: SocketAddr) -> Strin
     let port = json!({"name": "main", "port": 80, "targetPort": "main", "appProtocol": protocol});
     let service = json!({"selector": {"app": name}, "ports": [port]});
     format!("{workload:#}\n---\n{}", object("Service", name, &service))
+}
+
+/// Returns the first code block in a language of the gateway guide.
+pub fn guide_block(language: &str) -> anyhow::Result<String> {
+    let guide = std::fs::read_to_string(repository("docs/guides/gateway.md"))?;
+    let block = guide.split(&format!("```{language}\n")).nth(1);
+    let block = block.and_then(|rest| rest.split("```").next());
+    Ok(block.context("the guide has no such block")?.to_owned())
 }

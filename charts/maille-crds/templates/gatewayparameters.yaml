@@ -65,6 +65,27 @@ spec:
                 required:
                 - directory
                 - agreeToTerms
+              autoscaling:
+                description: "Scales the pods by their CPU use, instead of `replicas`. Default: none."
+                properties:
+                  maxReplicas:
+                    description: The most pods.
+                    maximum: 1000
+                    minimum: 1
+                    type: integer
+                  minReplicas:
+                    description: The fewest pods.
+                    maximum: 1000
+                    minimum: 1
+                    type: integer
+                  targetMillicores:
+                    description: "The average CPU use of a pod to aim for, in thousandths of a core. Default: 400."
+                    maximum: 256000
+                    minimum: 1
+                    type: integer
+                required:
+                - minReplicas
+                - maxReplicas
                 type: object
               bodyTimeout:
                 description: "The timeout for a client that neither sends the rest of a request body nor reads the response. Default: `60s`."
@@ -84,6 +105,34 @@ spec:
                 description: "The time after which an HTTP connection without requests is closed. Default: `75s`."
                 pattern: ^\+?(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+$
                 type: string
+              imagePullSecrets:
+                description: "The credentials for the proxy's image. Default: none."
+                items:
+                  properties:
+                    name:
+                      description: The name of the Secret, in the Gateway's namespace.
+                      maxLength: 253
+                      pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                      type: string
+                  required:
+                  - name
+                  type: object
+                type: array
+              ipFamilies:
+                description: "Its IP families, the primary one first. Default: those of the cluster."
+                items:
+                  enum:
+                  - IPv4
+                  - IPv6
+                  type: string
+                type: array
+              ipFamilyPolicy:
+                description: "Whether that Service has both IP families. Default: `SingleStack`."
+                enum:
+                - SingleStack
+                - PreferDualStack
+                - RequireDualStack
+                type: string
               maxConnections:
                 description: "The limit on open client connections, for each proxy. Default: 20000."
                 maximum: 10000000
@@ -94,11 +143,19 @@ spec:
                 maximum: 10000000
                 minimum: 1
                 type: integer
+              nodeSelector:
+                additionalProperties:
+                  type: string
+                description: "The labels of the nodes that may run the pods. Default: none."
+                type: object
+              preservePaths:
+                description: "Whether backends get the repeated slashes and the escapes of a path as the client sent them. Routes and policies still see the normalized path. Default: `false`."
+                type: boolean
               proxyProtocol:
                 description: "Whether every connection must start with a PROXY protocol header, of version 1 or 2. Default: `false`."
                 type: boolean
               replicas:
-                description: "The number of pods, on Kubernetes. Default: 1."
+                description: "The number of pods, on Kubernetes. Default: the current number, or 1."
                 maximum: 1000
                 minimum: 0
                 type: integer
@@ -123,11 +180,68 @@ spec:
                 - NodePort
                 - ClusterIP
                 type: string
+              tolerations:
+                description: "The taints that the pods tolerate. Default: none."
+                items:
+                  properties:
+                    effect:
+                      description: "The taint's effect. Default: any."
+                      enum:
+                      - NoSchedule
+                      - PreferNoSchedule
+                      - NoExecute
+                      type: string
+                    key:
+                      description: "The taint's key. Default: any, which needs the operator `Exists`."
+                      type: string
+                    operator:
+                      description: "Whether the taint's value must equal `value`. Default: `Equal`."
+                      enum:
+                      - Equal
+                      - Exists
+                      type: string
+                    tolerationSeconds:
+                      description: "The time for which a pod stays on a node with a `NoExecute` taint. Default: forever."
+                      maximum: 31536000
+                      minimum: 0
+                      type: integer
+                    value:
+                      description: "The taint's value. Default: none."
+                      type: string
+                  type: object
+                type: array
+              topologySpreadConstraints:
+                description: "The spread of the pods. Default: over nodes, where possible."
+                items:
+                  properties:
+                    maxSkew:
+                      description: "The largest difference between the numbers of pods. Default: 1."
+                      maximum: 1000
+                      minimum: 1
+                      type: integer
+                    topologyKey:
+                      description: The label, such as `topology.kubernetes.io/zone`.
+                      type: string
+                    whenUnsatisfiable:
+                      description: "The treatment of a pod that would exceed that difference. Default: `ScheduleAnyway`."
+                      enum:
+                      - ScheduleAnyway
+                      - DoNotSchedule
+                      type: string
+                  required:
+                  - topologyKey
+                  type: object
+                type: array
               trustedHops:
                 description: "The number of proxies in front of the gateway whose `X-Forwarded-*` headers are trusted. Default: 0."
                 maximum: 16
                 minimum: 0
                 type: integer
+              trustedNetworks:
+                description: "The networks of the proxies whose `X-Forwarded-*` headers are trusted. With `trustedHops`, only the nearest proxy must be in one. Default: none."
+                items:
+                  type: string
+                type: array
             type: object
           status:
             description: The observed state of the resource, written by the controller.

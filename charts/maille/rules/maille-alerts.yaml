@@ -99,6 +99,24 @@ groups:
             The workload cannot get a new certificate, and has no mesh connectivity without a valid
             one. Read the reason in the sidecar's log, and run `maille check`. See
             docs/guides/certificates.md.
+      - alert: MailleGatewayCertificateExpiring
+        expr: max(maille_controller_gateway_expiring_listeners) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A certificate of a Gateway's listener has expired, or expires soon.
+          description: >-
+            Clients reject an expired certificate. `maille check` names the listener and the Secret
+            to renew. See docs/guides/gateway-tls.md.
+      - alert: MailleGatewayListenerDown
+        expr: max(maille_controller_gateway_unserved_listeners) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: A Gateway's listener is not served.
+          description: >-
+            Its hosts are unreachable, for example because its Secret was deleted. `maille check`
+            names the Gateway and the reason. See docs/reference/gateway.md.
 
   - name: maille-configuration
     rules:

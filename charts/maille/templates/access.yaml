@@ -108,6 +108,9 @@ rules:
   - apiGroups: [policy]
     resources: [poddisruptionbudgets]
     verbs: [get, list, watch, create, patch, delete]
+  - apiGroups: [autoscaling]
+    resources: [horizontalpodautoscalers]
+    verbs: [get, list, watch, create, patch, delete]
   {{- end }}
   {{- if .Values.injector.enabled }}
   # Maintain the injector's caBundle, copy a namespace's inject annotation to its label, and record

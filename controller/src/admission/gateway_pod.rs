@@ -10,8 +10,10 @@ use super::annotations::{ACCESS_LOG, INJECT, INJECTED, SETTING_PREFIX};
 use super::containers::{data_volume, identity_volume, proxy_container};
 use super::inject::Injector;
 use super::proxy_config;
+use super::resources::gateway_resources;
 use super::settings::{SidecarKind, SidecarSettings};
-use crate::k8s::GatewayPods;
+use crate::k8s::{GatewayPods, ResourcePolicy};
+use crate::model::kinds::gateway::parameters::ContainerResources;
 
 /// The settings that a Gateway's annotations may change. Images and user IDs are not among them,
 /// because the permission to create a Gateway must not include running arbitrary pods.
@@ -70,6 +72,10 @@ impl GatewayPods for Injector {
                 "volumes": [identity_volume(), data_volume()],
             },
         }))
+    }
+
+    fn resources(&self, configured: &ContainerResources, policy: &ResourcePolicy) -> Value {
+        gateway_resources(configured, policy)
     }
 }
 

@@ -5,6 +5,7 @@
 //! only if one of these needs it.
 
 mod constraints;
+mod gateway;
 mod pod;
 mod profile;
 mod resource;
@@ -14,6 +15,7 @@ use serde_json::{Value, json};
 use super::settings::{SidecarKind, SidecarSettings};
 use crate::k8s::ResourcePolicy;
 use constraints::Constraints;
+pub(super) use gateway::gateway_resources;
 use pod::{PodResources, QosClass};
 use profile::ContainerRole;
 use resource::{Resource, ResourceField, parse};

@@ -21,6 +21,7 @@ use crate::fleet::{self, LocalClients};
 use crate::identity::{IdentityService, ServerTls};
 use crate::jwks::KeyRefresher;
 use crate::k8s;
+use crate::k8s::ResourcePolicies;
 use crate::security::audit::Audit;
 use crate::security::peer_ca::ClusterSecrets;
 use crate::util::health;
@@ -197,15 +198,18 @@ async fn start(
 
     if let Some(client) = &context.kubernetes {
         let stage = supervisor.stage("kubernetes");
-        let gateways = context.gateway_support(injector.as_ref(), &authority);
+        let injection = injector.map(|it| (it, ResourcePolicies::start(&stage, client)));
+        let gateways = injection
+            .as_ref()
+            .and_then(|it| context.gateway_support(it, &authority));
         let observer = context.observer(client, Arc::clone(&clients));
         observer.with_gateways(gateways).start(&stage);
-        if let (Some(listener), Some(injector)) = (ports.webhook, injector) {
+        if let (Some(listener), Some(injection)) = (ports.webhook, injection) {
             context.webhook(
                 &stage,
                 client,
                 listener,
-                injector,
+                injection,
                 &tls,
                 Arc::clone(&clients) as _,
             );

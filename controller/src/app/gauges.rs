@@ -8,7 +8,8 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
-use crate::identity::{Authority, CaState};
+use crate::identity::{Authority, CaState, now};
+use crate::model::gateway::resolve;
 use crate::model::{Kind, Mesh};
 use crate::raft::Raft;
 use crate::security::pki;
@@ -105,8 +106,24 @@ impl Collector for AlertGauges {
             let help = "Expiry of this controller's issuing certificate, in Unix seconds";
             gauge(out, "issuer_end_seconds", help, expiry)?;
         }
-        Ok(())
+        encode_listeners(out, state.mesh())
     }
+}
+
+fn encode_listeners(out: &mut DescriptorEncoder, mesh: &Mesh) -> fmt::Result {
+    let gateways = mesh
+        .gateways()
+        .keys()
+        .filter_map(|name| resolve(mesh, name));
+    let (mut unserved, mut expiring) = (0, 0);
+    for listener in gateways.flat_map(|gateway| gateway.listeners) {
+        unserved += u64::from(!listener.is_served);
+        expiring += u64::from(listener.certificate_problem(now()).is_some());
+    }
+    let help = "Gateway listeners that are not served, for example for lack of a certificate";
+    gauge(out, "gateway_unserved_listeners", help, unserved)?;
+    let help = "Gateway listeners with a certificate that is invalid now or expires soon";
+    gauge(out, "gateway_expiring_listeners", help, expiring)
 }
 
 fn root_expiry(mesh: &Mesh) -> Option<i64> {

@@ -54,7 +54,7 @@ impl LimitedProxies {
     /// Returns the gaps of an object. `mesh` must contain the objects that it refers to.
     pub(crate) fn gaps(&self, mesh: &Mesh, object: &AnyObject) -> Vec<EnforcementGap<'_>> {
         let mut gaps = Vec::new();
-        for rule in &GAP_RULES {
+        for rule in GAP_RULES {
             let Some(path) = (rule.detect)(object) else {
                 continue;
             };

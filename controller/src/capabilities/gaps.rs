@@ -2,7 +2,7 @@
 //! ignores, because it cannot enforce them. Each row also selects the workloads that are affected,
 //! so that warnings can name them.
 
-use super::gateways::{is_only_for_gateways, name_of};
+use super::gateways::{is_configured_gateway, is_only_for_gateways, name_of, parameter, serves};
 use super::limited::LimitedClient::{self, Envoy, Grpc, Level2Proxy, OldEnvoy, OldSidecar};
 use super::{detect, jwt, rate_limits};
 use crate::model::kinds::authorization_policy::AuthorizationRule;
@@ -33,7 +33,7 @@ pub(super) struct GapRule {
     pub(super) affects: fn(&Mesh, &AnyObject, &Name) -> bool,
 }
 
-pub(super) static GAP_RULES: [GapRule; 24] = [
+pub(super) static GAP_RULES: &[GapRule] = &[
     GapRule {
         label: "`JWTPolicy`",
         clients: &[OldSidecar],
@@ -217,6 +217,26 @@ pub(super) static GAP_RULES: [GapRule; 24] = [
         },
     },
     GapRule {
+        label: "`GatewayParameters`: `trustedNetworks`",
+        clients: &[Level2Proxy],
+        denies: false,
+        consequence: "trust no load balancer, so policies and backends see its address as the client's",
+        detect: |object| {
+            parameter(object, "trustedNetworks", |it| {
+                !it.trusted_networks.is_empty()
+            })
+        },
+        affects: is_configured_gateway,
+    },
+    GapRule {
+        label: "`GatewayParameters`: `preservePaths`",
+        clients: &[Level2Proxy],
+        denies: false,
+        consequence: "forward the normalized path",
+        detect: |object| parameter(object, "preservePaths", |it| it.preserve_paths),
+        affects: is_configured_gateway,
+    },
+    GapRule {
         label: "`BackendTLSPolicy` for an `ExternalService`",
         clients: &[OldSidecar],
         denies: false,
@@ -279,19 +299,16 @@ pub(crate) fn may_have_gaps(mesh: &Mesh, kind: Kind) -> bool {
             kind,
             Kind::ExternalService | Kind::BackendTlsPolicy | Kind::MeshSettings
         );
-    mesh.count(kind) > 0 && (is_policy || (is_for_egress && !mesh.external_services().is_empty()))
+    mesh.count(kind) > 0
+        && (is_policy
+            || kind == Kind::GatewayParameters
+            || (is_for_egress && !mesh.external_services().is_empty()))
 }
 
 /// Returns whether a workload enforces a policy, as a server or as a proxy of a Gateway.
 fn is_server_or_gateway(mesh: &Mesh, object: &AnyObject, workload: &Name) -> bool {
-    let serves = |gateway: &Name| {
-        let account = format!("/sa/{}", xds_api::gateway::service_account(&gateway.name));
-        let instance = mesh.instance(workload);
-        gateway.namespace == workload.namespace
-            && instance.is_some_and(|instance| instance.identity.ends_with(&account))
-    };
     let gateways = mesh.gateways_targeted_by(&ObjectKey::new(object.kind(), name_of(object)));
-    is_server(mesh, object, workload) || gateways.iter().any(serves)
+    is_server(mesh, object, workload) || gateways.iter().any(|it| serves(mesh, workload, it))
 }
 
 /// Returns whether a workload enforces a policy on its inbound traffic.

@@ -1,5 +1,8 @@
 //! Detection of the objects that only gateways use, and of those that no gateway serves.
 
+use crate::model::gateway::resolve;
+use crate::model::kinds::GatewayParametersSpec;
+use crate::model::kinds::gateway::GATEWAY_EXTENSIONS_LEVEL;
 use crate::model::kinds::service::AppProtocol;
 use crate::model::policies::policy_attachment::target_key;
 use crate::model::{AnyObject, Kind, Mesh, Name};
@@ -51,11 +54,11 @@ pub(super) fn unserved(mesh: &Mesh, object: &AnyObject) -> Option<(String, Strin
 }
 
 /// Returns the field path and a warning for a GRPCRoute's backend that a gateway would call over
-/// HTTP/1.1.
+/// HTTP/1.1, which it does only below `GATEWAY_EXTENSIONS_LEVEL`.
 pub(super) fn http1_grpc_backend(mesh: &Mesh, object: &AnyObject) -> Option<(String, String)> {
     let route = object
         .route()
-        .filter(|_| object.kind() == Kind::GrpcRoute)?;
+        .filter(|_| object.kind() == Kind::GrpcRoute && mesh.level() < GATEWAY_EXTENSIONS_LEVEL)?;
     if !route.parents().iter().any(|it| it.kind.has_listeners()) {
         return None;
     }
@@ -78,6 +81,34 @@ pub(super) fn http1_grpc_backend(mesh: &Mesh, object: &AnyObject) -> Option<(Str
         }
     }
     None
+}
+
+/// Returns the path of a field of `GatewayParameters`, if the object has it.
+pub(super) fn parameter(
+    object: &AnyObject,
+    field: &str,
+    is_set: fn(&GatewayParametersSpec) -> bool,
+) -> Option<String> {
+    let has_field = matches!(object, AnyObject::GatewayParameters(it) if is_set(&it.spec));
+    has_field.then(|| format!("spec.{field}"))
+}
+
+/// Returns whether a workload is a proxy of a Gateway that has these parameters.
+pub(super) fn is_configured_gateway(mesh: &Mesh, object: &AnyObject, workload: &Name) -> bool {
+    let AnyObject::GatewayParameters(parameters) = object else {
+        return false;
+    };
+    let served = mesh.gateways().keys().find(|it| serves(mesh, workload, it));
+    let resolved = served.and_then(|name| resolve(mesh, name));
+    resolved.is_some_and(|it| it.parameters == parameters.spec)
+}
+
+/// Returns whether a workload is a proxy of a Gateway.
+pub(super) fn serves(mesh: &Mesh, workload: &Name, gateway: &Name) -> bool {
+    let account = || format!("/sa/{}", xds_api::gateway::service_account(&gateway.name));
+    let instance = mesh.instance(workload);
+    gateway.namespace == workload.namespace
+        && instance.is_some_and(|instance| instance.identity.ends_with(&account()))
 }
 
 pub(super) fn name_of(object: &AnyObject) -> Name {

@@ -50,7 +50,7 @@ fn page() -> String {
         writeln!(page, "| {} | {native} | {envoy} | {grpc} |", row.label).unwrap();
     }
     page.push_str(GAPS_HEADER);
-    for rule in &gaps::GAP_RULES {
+    for rule in gaps::GAP_RULES {
         let clients = rule.clients.iter().filter(|client| {
             **client != LimitedClient::OldEnvoy || !rule.clients.contains(&LimitedClient::Envoy)
         });

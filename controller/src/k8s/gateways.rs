@@ -1,8 +1,8 @@
 //! The Kubernetes objects that run ingress gateways.
 //!
-//! `objects` (pure) derives a ServiceAccount, a Deployment, a Service and a PodDisruptionBudget
-//! from a Gateway. `provisioner` applies them, and `deployed` (pure) reads from them what the
-//! Gateway's status reports. `class` creates the default GatewayClass.
+//! `objects` (pure) derives a ServiceAccount, a Deployment, a Service, a PodDisruptionBudget and
+//! an autoscaler from a Gateway. `provisioner` applies them, and `deployed` (pure) reads from them
+//! what the Gateway's status reports. `class` creates the default GatewayClass.
 
 mod class;
 pub(super) mod deployed;
@@ -18,7 +18,9 @@ use serde_json::Value;
 
 use crate::config::GatewaysConfig;
 use crate::identity::KeySealer;
+use crate::k8s::client::resource_policy::{ResourcePolicies, ResourcePolicy};
 use crate::model::Mesh;
+use crate::model::kinds::gateway::parameters::ContainerResources;
 
 /// The field manager for server-side apply, and the value of `MANAGED_BY_LABEL`.
 const MANAGER: &str = "maille-controller";
@@ -33,6 +35,9 @@ pub(crate) trait GatewayPods: Debug + Send + Sync {
         gateway: &str,
         annotations: &BTreeMap<String, String>,
     ) -> Result<Value, String>;
+
+    /// Returns the container's `resources` in a namespace with this policy.
+    fn resources(&self, configured: &ContainerResources, policy: &ResourcePolicy) -> Value;
 }
 
 /// The dependencies of the sync that only gateways need.
@@ -42,6 +47,8 @@ pub(crate) struct GatewaySupport {
     pub config: GatewaysConfig,
     /// Builds the pods.
     pub pods: Arc<dyn GatewayPods>,
+    /// The quotas and limit ranges that the pods must satisfy.
+    pub resource_policies: ResourcePolicies,
     /// Seals the private keys of Secrets before they are proposed.
     pub sealer: KeySealer,
 }

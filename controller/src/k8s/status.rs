@@ -29,13 +29,14 @@ use gateway::GatewayContext;
 const MAX_MESSAGE_CHARS: usize = 32_768;
 
 /// The condition types that the mesh sets on a route.
-const ROUTE_CONDITIONS: [&str; 6] = [
+const ROUTE_CONDITIONS: [&str; 7] = [
     "Accepted",
     "ResolvedRefs",
     "PartiallyInvalid",
     "PartiallyKept",
     "PartiallySupported",
     "Enforced",
+    "Effective",
 ];
 
 /// The inputs for computing statuses.
@@ -140,6 +141,8 @@ fn parent_conditions<'a>(
             for (parent, conditions) in &mut all {
                 if !routes::is_gateway_parent(parent) {
                     conditions.extend(partial_support(key, context));
+                } else if let Some(route) = context.state.mesh().parsed(key) {
+                    conditions.extend(context.audience.effective(&route, false));
                 }
             }
             all

@@ -153,7 +153,6 @@ fn grpc_routes_are_checked() {
         "  - matches: [{method: {}}, {method: {service: shop/Cart, method: a.b}}, {method: {type: RegularExpression, service: '('}}]\n    backendRefs: [{name: a, port: 80}]\n",
         &[
             "error mesh.yaml:7:",
-            "spec.rules[0].matches[0].method: the method match is empty",
             "`shop/Cart` is not a valid gRPC service name",
             "`a.b` is not a valid gRPC method name",
             "`(` is not a valid regular expression",

@@ -159,10 +159,13 @@ impl Mesh {
             })
     }
 
-    /// Returns a route's Kubernetes creation time. Routes from `maille apply` have none and sort
-    /// first.
-    pub(crate) fn created_at(&self, route: &ObjectKey) -> Option<&str> {
-        self.route(route)?.0.creation_timestamp.as_deref()
+    /// Returns a route's creation time in Kubernetes and its creation index, of which it has at most
+    /// one. Routes from `maille apply` sort first.
+    pub(crate) fn created_at(&self, route: &ObjectKey) -> (Option<&str>, u64) {
+        let time = self
+            .route(route)
+            .and_then(|it| it.0.creation_timestamp.as_deref());
+        (time, self.stored(route).map_or(0, |it| it.created_at))
     }
 
     /// Whether a namespace has consumer routes for another namespace's Service. For its clients,

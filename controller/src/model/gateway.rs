@@ -7,6 +7,7 @@ mod acme;
 mod certificates;
 mod class;
 mod conflicts;
+mod expiry;
 mod index;
 mod listeners;
 mod policies;

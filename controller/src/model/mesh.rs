@@ -7,6 +7,7 @@ use std::{net::IpAddr, sync::Arc};
 
 use imbl::{OrdMap, OrdSet};
 
+use super::kinds::gateway::GATEWAY_EXTENSIONS_LEVEL;
 use super::{
     AnyObject, Instance, Kind, Name, ObjectKey, Revocations, Root, RootPhase,
     attachment::AttachmentIndex,
@@ -254,15 +255,29 @@ impl Mesh {
         changed_at: u64,
         author: &Arc<str>,
     ) -> bool {
-        let metadata = object.metadata();
+        let (kind, metadata) = (object.kind(), object.metadata());
         let name = Name::new(metadata.namespace.as_str(), metadata.name.as_str());
-        let key = ObjectKey::new(object.kind(), name);
-        let json = &json.into();
+        let has_age = (kind.is_route() || kind == Kind::ListenerSet)
+            && metadata.creation_timestamp.is_none()
+            && self.level >= GATEWAY_EXTENSIONS_LEVEL;
+        let key = ObjectKey::new(kind, name);
+        let previous = self.stored(&key).map(|it| it.created_at);
         let stored = StoredObject {
-            json,
+            json: &json.into(),
             changed_at,
+            created_at: previous.unwrap_or(if has_age { changed_at } else { 0 }),
             author,
         };
+        self.put_stored(key, object, stored)
+    }
+
+    /// Like [`Mesh::put`], with all that a snapshot has recorded.
+    pub(super) fn put_stored(
+        &mut self,
+        key: ObjectKey,
+        object: AnyObject,
+        stored: StoredObject<'_>,
+    ) -> bool {
         if let AnyObject::JwtPolicy(policy) = &object {
             self.carry_keys(&key.name, Some(&policy.spec));
         }

@@ -15,6 +15,7 @@ use bytes::{BufMut, Bytes};
 use imbl::OrdMap;
 use prost::Message;
 
+use super::mesh::StoredObject;
 use super::{
     AnyObject, ApplyResult, IssuanceRecord, Issuer, Kind, LEVELS, Member, Mesh, ObjectKey,
     Revocation, RootPhase, SealedSecret, State, TokenPurpose, TokenRecord,
@@ -248,8 +249,13 @@ impl State {
         check_enum::<Kind>(row.key.kind, "kind")?;
         let object = AnyObject::from_json(row.key.kind(), &row.json)
             .map_err(|error| DecodeError::malformed("an object", error))?;
-        self.mesh
-            .put(object, &row.json, row.changed_at, &row.author.into());
+        let stored = StoredObject {
+            json: &row.json.into(),
+            changed_at: row.changed_at,
+            created_at: row.created_at,
+            author: &row.author.into(),
+        };
+        self.mesh.put_stored(row.key, object, stored);
         Ok(())
     }
 
@@ -357,6 +363,7 @@ fn mesh_rows(mesh: &Mesh) -> impl Iterator<Item = EncodedRow> + '_ {
             key: ObjectKey::new(kind, name.clone()),
             json: stored.json.to_string(),
             changed_at: stored.changed_at,
+            created_at: stored.created_at,
             author: stored.author.to_string(),
         })
     });

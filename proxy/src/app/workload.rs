@@ -103,7 +103,9 @@ impl RunningWorkload {
             workload: xds_workload(&config),
             directory: config.data_directory.clone(),
             gateway: config.gateway.as_ref().map(|it| it.name.to_string()),
-            handover: handover.clone(),
+            key_backup: config.gateway.as_ref().map_or_else(Default::default, |it| {
+                xds::KeyBackup::open(handover.clone(), &config.data_directory, it.key_storage)
+            }),
         };
         let xds = xds::start(settings, identity.clone(), publish, tasks);
         let traffic = TrafficMonitor::default();
@@ -187,6 +189,12 @@ impl RunningWorkload {
             workload: xds_workload(&self.config),
             identity: self.identity.clone(),
             directory: self.config.data_directory.clone(),
+            storage: self
+                .config
+                .gateway
+                .as_ref()
+                .map(|it| it.key_storage)
+                .unwrap_or_default(),
             keys: keys.clone(),
         };
         let snapshots = self.xds.snapshots().clone();

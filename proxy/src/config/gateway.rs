@@ -3,7 +3,7 @@
 use super::fields::FieldReader;
 use super::values::DnsSubdomain;
 use super::{ClientAddress, Config, InvalidConfig, ProxyConfig, Redirection, WorkloadConfig};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 use std::time::Duration;
 use xds_api::gateway::service_account;
@@ -24,6 +24,19 @@ pub struct GatewayConfig {
     pub listen: Vec<IpAddr>,
     /// The number that is added to each listener's port.
     pub port_offset: u16,
+    /// Where the private keys of the Gateway's Secrets are held.
+    pub key_storage: KeyStorage,
+}
+
+/// The place of the private keys that a gateway has fetched.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum KeyStorage {
+    /// Also in `dataDir`, so that HTTPS survives a restart while the controllers are down.
+    #[default]
+    Disk,
+    /// Only in memory.
+    Memory,
 }
 
 impl GatewayConfig {
@@ -32,11 +45,13 @@ impl GatewayConfig {
         let name = fields.string("name");
         let listen: Vec<IpAddr> = fields.strings("listen").unwrap_or_default();
         let port_offset = fields.number("portOffset", 0..=u16::MAX - 1);
+        let key_storage = fields.keyword("keyStorage");
         fields.finish();
         Some(Self {
             name: name?,
             listen,
             port_offset: port_offset.unwrap_or(0),
+            key_storage: key_storage.unwrap_or_default(),
         })
     }
 

@@ -26,7 +26,8 @@ mod tests;
 pub(crate) use connect::UpstreamConnection;
 pub(crate) use destination::{BoundBackends, Destination};
 pub(crate) use endpoint::OpaqueError;
-pub(crate) use redirect::ListenerOrigin;
+pub(crate) use gateway::PreservedTarget;
+pub(crate) use redirect::{ForwardedOrigin, ListenerOrigin};
 pub(crate) use request::RecordedRequest;
 
 use crate::data_path::shared::WorkerContext;

@@ -115,9 +115,13 @@ const SMALL_FRAME_BUDGET: usize = 32 * 1024 * 1024;
 const SEND_BUFFER: usize = 256 * 1024;
 /// Streams per connection from a gateway's client, as in nginx.
 const EDGE_STREAMS: u32 = 128;
-/// The stream and connection window of a gateway's client, which never grows. It bounds the request
-/// bodies that one connection can make the gateway hold, and allows 20 MB/s at a 50 ms round trip.
+/// The stream and connection window of a gateway's client: 20 MB/s at a 50 ms round trip.
 const EDGE_WINDOW: u32 = 1024 * 1024;
+/// The stream window of a gateway's client while several of its uploads are stalled, as in nginx.
+const EDGE_REDUCED_WINDOW: u32 = 64 * 1024;
+/// The process-wide limit on the growth of those clients' connection windows: enough for 32
+/// connections with a stalled upload. Beyond that, a stalled upload delays only its own client.
+const EDGE_WINDOW_BUDGET: u32 = 32 * 1024 * 1024;
 /// The bytes that a stream may buffer for a gateway's client that does not read.
 const EDGE_SEND_BUFFER: usize = 64 * 1024;
 /// The idle timeout of a connection, slightly longer than that of typical clients.

@@ -2,7 +2,7 @@
 
 use super::deferred_ack::DeferredAck;
 use super::disk::ConfigCache;
-use super::gateway::{GatewayEvent, GatewayState, GatewayStream};
+use super::gateway::{GatewayEvent, GatewayState, GatewayStream, KeyBackup};
 use super::persist::{Persister, SAVE_DELAY, SAVE_INDEX_DELAY};
 use super::resolver::{XdsHandle, XdsStatus};
 use super::state::XdsState;
@@ -13,7 +13,6 @@ use crate::control_plane::controllers::{Controllers, connect};
 use crate::control_plane::identity::{Credentials, Identity, now};
 use crate::model::snapshot::{DestinationResolver, Snapshot};
 use crate::telemetry::logging::describe;
-use crate::util::handover::Handover;
 use crate::util::log_throttle::LogThrottle;
 use crate::util::supervise::Tasks;
 use std::path::PathBuf;
@@ -61,7 +60,7 @@ pub(crate) struct XdsSettings {
     /// The name of the Gateway to serve, in the workload's namespace.
     pub gateway: Option<String>,
     /// The source of the previous process's private keys, and the receiver of fetched ones.
-    pub handover: Handover,
+    pub key_backup: KeyBackup,
 }
 
 /// Starts the client, which waits for the first certificate and sends snapshots to `publish`. If a
@@ -76,7 +75,7 @@ pub(crate) fn start(
     let restored = identity.current().map(|credentials| {
         let mut state = new_state(&settings, &credentials);
         restore(&mut state, &disk, &credentials);
-        state.update_gateway(|gateway| gateway.inherit_keys(&settings.handover));
+        state.update_gateway(|gateway| gateway.inherit_keys(&settings.key_backup));
         state
     });
     if let Some(state) = &restored {
@@ -241,8 +240,8 @@ impl ClientTask {
         self.state.subscribe(&changes.added);
         let claim = self.settings.workload.claim(credentials);
         let gateway = self.settings.gateway.clone().map(|name| {
-            let (node, handover) = (claim.to_node(), self.settings.handover.clone());
-            Box::new(GatewayStream::new(channel.clone(), node, name, handover))
+            let (node, key_backup) = (claim.to_node(), self.settings.key_backup.clone());
+            Box::new(GatewayStream::new(channel.clone(), node, name, key_backup))
         });
         for request in self.state.connect(claim) {
             if requests.try_send(request).is_err() {
@@ -474,7 +473,7 @@ impl ClientTask {
     fn begin_save(&mut self) {
         // The next process needs the keys of the Gateway that is on disk.
         if let Some(gateway) = self.state.gateway() {
-            gateway.retain_used_keys(&self.settings.handover);
+            gateway.retain_used_keys(&self.settings.key_backup);
         }
         let credentials = self.credentials.borrow().clone();
         self.persister.begin(&self.state, credentials.as_deref());

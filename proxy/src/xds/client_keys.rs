@@ -3,41 +3,32 @@
 //! while the controllers are down.
 
 use super::gateway::load_key;
+use super::key_file::{EncodedKeys, StoredKeys};
 use super::workload::WorkloadInfo;
+use crate::config::KeyStorage;
 use crate::control_plane::controllers::{Controllers, call_with_timeout, connect};
 use crate::control_plane::identity::Identity;
 use crate::model::snapshot::Snapshot;
 use crate::protocol::tls::{ClientKey, ClientKeys};
-use crate::telemetry::logging::describe;
-use crate::util::files;
-use crate::util::files::{FileError, FileFormat};
 use bytes::Bytes;
-use prost::Message;
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
-use tracing::{debug, warn};
+use tracing::debug;
 use xds_api::backoff::Backoff;
+use xds_api::maille::v1::FetchKeysRequest;
 use xds_api::maille::v1::gateway_keys_client::GatewayKeysClient;
-use xds_api::maille::v1::{FetchKeysRequest, FetchKeysResponse};
 use xds_api::otlp::{HEADERS_ID_PREFIX, parse_headers};
 
-/// The file in the data directory. Its body is a `FetchKeysResponse`.
+/// The file in the data directory.
 const FILE_NAME: &str = "client-keys";
-const FORMAT: FileFormat = FileFormat {
-    magic: *b"MAILLECK",
-    version: 1,
-};
 /// The backoff range after a round that left keys missing.
 const BACKOFF: Backoff = Backoff::jittered(Duration::from_millis(50), Duration::from_secs(30));
 /// The timeout of one request, which the controller serves from memory.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Private keys in DER, by key ID.
-type EncodedKeys = BTreeMap<String, Bytes>;
 
 /// The task that keeps a workload's [`ClientKeys`] current.
 #[derive(Debug)]
@@ -50,6 +41,8 @@ pub(crate) struct ClientKeyFetcher {
     pub identity: Identity,
     /// Its data directory.
     pub directory: PathBuf,
+    /// Whether the keys may be stored there.
+    pub storage: KeyStorage,
     /// The receiver of the keys.
     pub keys: ClientKeys,
 }
@@ -57,7 +50,7 @@ pub(crate) struct ClientKeyFetcher {
 impl ClientKeyFetcher {
     /// Follows the config until the xDS client stops.
     pub(crate) async fn run(self, mut snapshots: watch::Receiver<Arc<Snapshot>>) {
-        let mut held = read(&self.directory.join(FILE_NAME));
+        let mut held = self.file().read();
         if !held.is_empty() {
             self.publish(held.clone()).await;
         }
@@ -139,13 +132,14 @@ impl ClientKeyFetcher {
     }
 
     async fn store(&self, keys: EncodedKeys) {
-        let path = self.directory.join(FILE_NAME);
-        if let Ok(Err(error)) = spawn_blocking(move || write(&path, keys)).await {
-            let error = describe(&error);
-            warn!(
-                error,
-                "cannot store client keys, so a restart needs a controller"
-            );
+        let file = self.file();
+        spawn_blocking(move || file.write(keys)).await.ok();
+    }
+
+    fn file(&self) -> StoredKeys {
+        StoredKeys {
+            path: self.directory.join(FILE_NAME),
+            storage: self.storage,
         }
     }
 }
@@ -163,23 +157,4 @@ fn key_ids(snapshot: &Snapshot) -> Option<BTreeSet<String>> {
             .chain(headers)
             .collect(),
     )
-}
-
-fn read(path: &Path) -> EncodedKeys {
-    let body = files::read(path, FORMAT).unwrap_or_else(|error| {
-        warn!(
-            error = describe(&error),
-            "cannot read the stored client keys"
-        );
-        None
-    });
-    let stored = body.and_then(|body| FetchKeysResponse::decode(&body[..]).ok());
-    stored.unwrap_or_default().keys
-}
-
-fn write(path: &Path, keys: EncodedKeys) -> Result<(), FileError> {
-    if keys.is_empty() {
-        return files::remove(path);
-    }
-    files::write(path, FORMAT, &FetchKeysResponse { keys }.encode_to_vec())
 }

@@ -113,7 +113,7 @@ impl Fixture {
             },
             directory: self.directory.path().to_owned(),
             gateway: None,
-            handover: Default::default(),
+            key_backup: Default::default(),
         };
         let identity = identity(snapshots, &tasks);
         let xds = start(settings, identity.clone(), publish, &tasks);
@@ -631,7 +631,7 @@ async fn a_corrupt_cached_config_is_ignored() {
         },
         directory: fixture.directory.path().to_owned(),
         gateway: None,
-        handover: Default::default(),
+        key_backup: Default::default(),
     };
     let identity = identity::start(
         identity::IdentitySettings {

@@ -56,6 +56,15 @@ impl TestAuthority {
         self.sign(host, KeyPair::generate_for(&PKCS_RSA_SHA256)?)
     }
 
+    /// Issues a certificate for a new P-256 key that expired in 2020.
+    pub fn issue_expired(&self, host: &str) -> anyhow::Result<TestCertificate> {
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
+        let mut parameters = CertificateParams::new(vec![host.to_owned()])?;
+        parameters.not_after = rcgen::date_time_ymd(2020, 1, 1);
+        let der = parameters.signed_by(&key, &self.issuer)?.der().clone();
+        Ok(TestCertificate { der, key })
+    }
+
     fn sign(&self, host: &str, key: KeyPair) -> anyhow::Result<TestCertificate> {
         let parameters = CertificateParams::new(vec![host.to_owned()])?;
         let der = parameters.signed_by(&key, &self.issuer)?.der().clone();

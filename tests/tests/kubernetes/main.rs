@@ -10,6 +10,7 @@ mod cli;
 mod cni;
 mod demo;
 mod endpoints;
+mod gateway_pods;
 mod smoke;
 mod hosts;
 mod identity;

@@ -2,16 +2,19 @@
 //! takes longer than most checks.
 
 mod acme;
+mod certificates;
 mod changes;
 mod connections;
 mod fixture;
 mod floods;
 mod frameworks;
+mod guide;
 mod headers;
 mod keys;
 mod openid;
 mod policies;
 mod references;
+mod requests;
 mod restarts;
 mod tls;
 mod traffic;
@@ -31,7 +34,11 @@ async fn no_request_fails_during_changes_or_without_controllers() -> anyhow::Res
 #[tokio::test(flavor = "multi_thread")]
 async fn no_request_fails_while_the_gateway_restarts() -> anyhow::Result<()> {
     // A request must outlast two takeovers on a busy machine.
-    let patient = |config: &mut Value| config["drainTimeout"] = json!("30s");
+    let patient = |config: &mut Value| {
+        config["drainTimeout"] = json!("30s");
+        // The keys must pass from one process to the next.
+        config["gateway"]["keyStorage"] = json!("memory");
+    };
     let mut fixture = Fixture::start_with(Cluster::bootstrap(1).await?, &["one"], patient).await?;
     restarts::check_no_request_fails(&mut fixture).await
 }
@@ -56,7 +63,10 @@ async fn outside_requests_follow_routes_and_policies_and_are_reported() -> anyho
 async fn certificates_and_references_are_enforced_and_keys_stay_secret() -> anyhow::Result<()> {
     let verbose = |config: &mut Value| config["log"] = json!({"level": "debug"});
     let cluster = Cluster::bootstrap_with(1, verbose).await?;
-    let verbose = |config: &mut Value| config["log"] = json!("debug");
+    let verbose = |config: &mut Value| {
+        config["log"] = json!("debug");
+        config["gateway"]["keyStorage"] = json!("memory");
+    };
     let mut fixture = Fixture::start_with(cluster, &["one"], verbose).await?;
     tls::check_versions_and_key_types(&mut fixture).await?;
     tls::check_client_certificates(&mut fixture).await?;

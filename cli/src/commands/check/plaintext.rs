@@ -24,6 +24,8 @@ const API_SERVER_CALLOUTS: [&str; 4] = [
 const DEFAULT_PORT: u64 = 443;
 /// The pod annotation that holds the redirect arguments for the CNI plugin.
 const REDIRECT_ANNOTATION: &str = "maille.dev/redirection";
+/// The label of a gateway's pods.
+const GATEWAY_LABEL: &str = "maille.dev/gateway";
 /// The flag that lists the inbound ports that bypass the sidecar.
 const SKIP_INBOUND_FLAG: &str = "--skip-inbound-ports=";
 /// Ports of each kind in one `StrictPorts` call, which accepts 1,000 in total.
@@ -152,11 +154,14 @@ fn api_server_ports(object: &Value) -> Vec<CalledPort> {
     calls.collect()
 }
 
-/// Returns the ports of a LoadBalancer or NodePort Service.
+/// Returns the ports of a LoadBalancer or NodePort Service. A gateway's listeners are exempt from
+/// strict mTLS.
 fn external_ports(service: &Value) -> Vec<CalledPort> {
     let spec = &service["spec"];
     let is_exposed = matches!(spec["type"].as_str(), Some("LoadBalancer" | "NodePort"));
-    let ports = spec["ports"].as_array().filter(|_| is_exposed);
+    let ports = spec["ports"]
+        .as_array()
+        .filter(|_| is_exposed && spec["selector"][GATEWAY_LABEL].is_null());
     let calls = ports.into_iter().flatten().filter_map(|port| {
         let port = port["port"].as_u64()?;
         CalledPort::new(&service["metadata"], port, "from outside")
@@ -214,6 +219,9 @@ mod tests {
         check(external_ports(&with_type("LoadBalancer")), &[("a", 80)]);
         check(external_ports(&with_type("NodePort")), &[("a", 80)]);
         check(external_ports(&with_type("ClusterIP")), &[]);
+        let mut gateway = with_type("LoadBalancer");
+        gateway["spec"]["selector"] = json!({GATEWAY_LABEL: "edge-maille"});
+        check(external_ports(&gateway), &[]);
     }
 
     #[test]

@@ -33,6 +33,13 @@ pub(in crate::admin) fn object_faults(
             if let Some(AnyObject::BackendTlsPolicy(policy)) = object.as_ref() {
                 found.extend(expired_certificate(mesh, policy).map(|text| (true, text.to_owned())));
             }
+            if matches!(kind, Kind::Gateway | Kind::ListenerSet)
+                && let Some(gateway) = gateways.gateway_of(&key)
+            {
+                let listeners = gateway.listeners_of(&key).iter();
+                let problems = listeners.filter_map(|it| it.certificate_problem(now()));
+                found.extend(problems.map(|it| (it.fails_traffic, it.message)));
+            }
             let effective = object.and_then(|it| audience.effective(&it, true));
             found.extend(effective.map(|condition| (false, condition.message)));
             let worst = found.into_iter().min_by_key(|(fails, _)| !fails);

@@ -120,7 +120,7 @@ pub(super) fn parameters_view(mesh: &Mesh, name: &Name) -> Option<ObjectView> {
         ("trusted hops", spec.trusted_hops.to_string()),
         ("proxy protocol", proxy_protocol.to_owned()),
         ("max connections", spec.max_connections().to_string()),
-        ("replicas", spec.replicas().to_string()),
+        ("replicas", spec.min_replicas().to_string()),
     ]))
 }
 

@@ -25,6 +25,7 @@ impl ImplicitObject {
         StoredObject {
             json: &self.json,
             changed_at: self.changed_at,
+            created_at: 0,
             author: &self.author,
         }
     }

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{InjectOutcome, SkipReason};
 use super::{inject, injector};
-use crate::k8s::GatewayPods;
+use crate::k8s::{GatewayPods, ResourcePolicy};
 
 fn template(setting: &str, value: &str) -> Result<Value, String> {
     let annotation = (format!("config.maille.dev/{setting}"), value.to_owned());
@@ -36,4 +36,36 @@ fn gateway_pod_is_meshed_and_never_injected() {
 fn gateway_cannot_choose_its_image() {
     let error = template("proxy-image", "other:1").unwrap_err();
     assert!(error.contains("supports only these settings"), "{error}");
+}
+
+#[test]
+fn gateway_resources_satisfy_the_namespace() {
+    let check = |configured: Value, quota: &[&str], ranges: Value, expected: Value| {
+        let policy = ResourcePolicy {
+            limit_ranges: serde_json::from_value(ranges).unwrap(),
+            quota_resources: quota.iter().map(|name| (*name).to_owned()).collect(),
+        };
+        let configured = serde_json::from_value(configured).unwrap();
+        assert_eq!(injector(|_| ()).resources(&configured, &policy), expected);
+    };
+    let idle = json!({"cpu": "20m", "memory": "32Mi"});
+    check(
+        json!({}),
+        &[],
+        json!([]),
+        json!({"requests": idle, "limits": {}}),
+    );
+    let limited = json!({"requests": idle, "limits": {"cpu": "500m", "memory": "512Mi"}});
+    check(
+        json!({}),
+        &["limits.cpu", "limits.memory"],
+        json!([]),
+        limited,
+    );
+    check(
+        json!({"requests": {"cpu": "2"}}),
+        &["limits.cpu"],
+        json!([{"type": "Container", "min": {"memory": "64Mi"}, "default": {"memory": "2Gi"}}]),
+        json!({"requests": {"cpu": "2", "memory": "64Mi"}, "limits": {"cpu": "2", "memory": "2Gi"}}),
+    );
 }

@@ -21,6 +21,7 @@ use crate::fleet::{self, ClusterClients, LocalClients};
 use crate::identity::{Authority, AuthoritySettings, Keyring, ServerTls, TokenReviewer};
 use crate::k8s::{
     AccessReviewer, Client, GatewaySupport, K8sSyncMetrics, K8sSyncer, K8sTokenReviewer,
+    ResourcePolicies,
 };
 use crate::registration::{Leases, RegistrationService};
 use crate::security::audit::Audit;
@@ -130,12 +131,13 @@ impl AppContext {
     /// Returns the sync's dependencies for Gateways, or `None` unless they are enabled.
     pub(in crate::app) fn gateway_support(
         &self,
-        injector: Option<&Injector>,
+        (injector, resource_policies): &(Injector, ResourcePolicies),
         authority: &Authority,
     ) -> Option<GatewaySupport> {
         Some(GatewaySupport {
             config: self.config.gateways()?.clone(),
-            pods: Arc::new(injector?.clone()),
+            pods: Arc::new(injector.clone()),
+            resource_policies: resource_policies.clone(),
             sealer: authority.key_sealer(),
         })
     }

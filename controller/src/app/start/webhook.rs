@@ -47,7 +47,7 @@ impl AppContext {
         stage: &Stage,
         client: &Client,
         listener: TcpListener,
-        injector: Injector,
+        (injector, resource_policies): (Injector, ResourcePolicies),
         tls: &ServerTls,
         proxies: Arc<dyn AckSource>,
     ) {
@@ -65,7 +65,7 @@ impl AppContext {
             client.clone(),
             injector,
             namespaces,
-            ResourcePolicies::start(stage, client),
+            resource_policies,
             MeshView {
                 state: self.consensus.state(),
                 proxies,

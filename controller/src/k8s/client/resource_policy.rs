@@ -23,7 +23,7 @@ pub(crate) struct ResourcePolicy {
 }
 
 /// The resource policies of all namespaces, kept current by watches.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct ResourcePolicies {
     limit_ranges: WatchCache<LimitRange>,
     quotas: WatchCache<ResourceQuota>,

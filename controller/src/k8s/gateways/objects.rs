@@ -9,10 +9,12 @@ use xds_api::gateway::service_account;
 
 use super::{GatewayPods, MANAGED_BY_LABEL, MANAGER};
 use crate::config::GatewaysConfig;
+use crate::k8s::client::resource_policy::ResourcePolicy;
 use crate::model::Kind;
 use crate::model::gateway::{ListenerProtocol, ResolvedGateway, ResolvedListener};
 use crate::model::kinds::gateway::parameters::GatewayServiceType;
-use crate::model::kinds::{GatewayParametersSpec, GatewaySpec, StringFormat};
+use crate::model::kinds::gateway::pods::{SpreadConstraint, UnsatisfiableAction};
+use crate::model::kinds::{GatewaySpec, StringFormat};
 use xds_api::ports;
 
 /// The label that selects a Gateway's objects and pods. Its value is their name, because the
@@ -24,8 +26,6 @@ const GATEWAY_NAME_LABEL: &str = "gateway.networking.k8s.io/gateway-name";
 const RESERVED_PREFIX: &str = "maille.dev/";
 /// The proxy's mesh, admin and metrics ports, which a load balancer must never expose.
 const PROXY_PORTS: [u16; 3] = [ports::MESH, ports::PROXY_ADMIN, ports::PROXY_METRICS];
-/// What an idle gateway needs, so that many fit on a small node.
-const DEFAULT_REQUESTS: [(&str, &str); 2] = [("cpu", "20m"), ("memory", "32Mi")];
 
 /// A kind of object that is created for a Gateway.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,25 +34,28 @@ pub(super) enum OwnedKind {
     Service,
     Deployment,
     PodDisruptionBudget,
+    HorizontalPodAutoscaler,
 }
 
 impl OwnedKind {
     /// In apply order. The account is first, so that no pod runs as an account of somebody else.
-    pub(super) const ALL: [Self; 4] = [
+    pub(super) const ALL: [Self; 5] = [
         Self::ServiceAccount,
         Self::Service,
         Self::Deployment,
         Self::PodDisruptionBudget,
+        Self::HorizontalPodAutoscaler,
     ];
 
     pub(super) fn resource(self) -> ApiResource {
-        let (group, kind) = match self {
-            Self::ServiceAccount => ("", "ServiceAccount"),
-            Self::Service => ("", "Service"),
-            Self::Deployment => ("apps", "Deployment"),
-            Self::PodDisruptionBudget => ("policy", "PodDisruptionBudget"),
+        let (group, version, kind) = match self {
+            Self::ServiceAccount => ("", "v1", "ServiceAccount"),
+            Self::Service => ("", "v1", "Service"),
+            Self::Deployment => ("apps", "v1", "Deployment"),
+            Self::PodDisruptionBudget => ("policy", "v1", "PodDisruptionBudget"),
+            Self::HorizontalPodAutoscaler => ("autoscaling", "v2", "HorizontalPodAutoscaler"),
         };
-        ApiResource::from_gvk(&GroupVersionKind::gvk(group, "v1", kind))
+        ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, kind))
     }
 }
 
@@ -63,6 +66,18 @@ pub(super) struct GatewayPlan<'a> {
     /// The Gateway's `metadata.uid`.
     pub(super) uid: &'a str,
     pub(super) config: &'a GatewaysConfig,
+    /// The policy of the Gateway's namespace.
+    pub(super) resource_policy: ResourcePolicy,
+    /// `None` if there is no Deployment yet.
+    pub(super) live: Option<LiveReplicas>,
+}
+
+/// The `spec.replicas` of an existing Deployment.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LiveReplicas {
+    pub(super) count: u32,
+    /// Whether the controllers have set the field, and no autoscaler has changed it since.
+    pub(super) is_ours: bool,
 }
 
 impl GatewayPlan<'_> {
@@ -73,7 +88,9 @@ impl GatewayPlan<'_> {
         pods: &dyn GatewayPods,
     ) -> Result<Vec<(OwnedKind, Option<Value>)>, String> {
         let annotations = &self.spec.infrastructure.annotations;
-        let template = pods.template(&self.gateway.name.name, annotations)?;
+        let mut template = pods.template(&self.gateway.name.name, annotations)?;
+        template["spec"]["containers"][0]["resources"] =
+            pods.resources(&self.gateway.parameters.resources, &self.resource_policy);
         let mut account = self.object(OwnedKind::ServiceAccount);
         account["automountServiceAccountToken"] = json!(false);
         let mut objects = vec![(OwnedKind::ServiceAccount, Some(account))];
@@ -82,6 +99,7 @@ impl GatewayPlan<'_> {
         }
         objects.push((OwnedKind::Deployment, Some(self.deployment(template))));
         objects.push((OwnedKind::PodDisruptionBudget, self.disruption_budget()));
+        objects.push((OwnedKind::HorizontalPodAutoscaler, self.autoscaler()));
         Ok(objects)
     }
 
@@ -131,14 +149,7 @@ impl GatewayPlan<'_> {
             metadata["annotations"][key] = value.clone();
         }
         template["metadata"] = metadata;
-        let parameters = &self.gateway.parameters;
-        template["spec"]["containers"][0]["resources"] = resources(parameters);
-        template["spec"]["topologySpreadConstraints"] = json!([{
-            "topologyKey": "kubernetes.io/hostname",
-            "maxSkew": 1,
-            "whenUnsatisfiable": "ScheduleAnyway",
-            "labelSelector": {"matchLabels": self.selector()},
-        }]);
+        self.place(&mut template["spec"]);
         let mut deployment = self.object(OwnedKind::Deployment);
         deployment["spec"] = json!({
             "selector": {"matchLabels": self.selector()},
@@ -148,11 +159,62 @@ impl GatewayPlan<'_> {
             },
             "template": template,
         });
-        // If unset, the field defaults to 1 and is left to a HorizontalPodAutoscaler.
-        if let Some(replicas) = parameters.replicas {
+        // Without `replicas`, the field is left to an autoscaler. Until that has changed it, it must
+        // stay: the API server resets a field to its default when its only manager drops it.
+        let kept = self.live.filter(|it| it.is_ours).map(|it| it.count);
+        if let Some(replicas) = self.gateway.parameters.replicas.or(kept) {
             deployment["spec"]["replicas"] = json!(replicas);
         }
         deployment
+    }
+
+    /// Adds the fields that determine the nodes of a pod, and its pull secrets.
+    fn place(&self, pod: &mut Value) {
+        let parameters = &self.gateway.parameters;
+        for (key, value) in &parameters.node_selector {
+            pod["nodeSelector"][key] = json!(value);
+        }
+        if !parameters.tolerations.is_empty() {
+            pod["tolerations"] = json!(parameters.tolerations);
+        }
+        if !parameters.image_pull_secrets.is_empty() {
+            pod["imagePullSecrets"] = json!(parameters.image_pull_secrets);
+        }
+        let over_nodes = SpreadConstraint {
+            topology_key: "kubernetes.io/hostname".to_owned(),
+            max_skew: None,
+            when_unsatisfiable: UnsatisfiableAction::ScheduleAnyway,
+        };
+        let listed = &parameters.topology_spread_constraints;
+        let constraints = listed
+            .iter()
+            .chain(listed.is_empty().then_some(&over_nodes));
+        let constraints = constraints.map(|it| {
+            json!({
+                "topologyKey": it.topology_key,
+                "maxSkew": it.max_skew.unwrap_or(1),
+                "whenUnsatisfiable": it.when_unsatisfiable,
+                "labelSelector": {"matchLabels": self.selector()},
+            })
+        });
+        pod["topologySpreadConstraints"] = constraints.collect();
+    }
+
+    /// Returns the autoscaler. Its target is an amount, because a share of the small default request
+    /// would scale an idle gateway.
+    fn autoscaler(&self) -> Option<Value> {
+        let settings = self.gateway.parameters.autoscaling.as_ref()?;
+        let name = service_account(&self.gateway.name.name);
+        let amount = format!("{}m", settings.target_millicores());
+        let target = json!({"type": "AverageValue", "averageValue": amount});
+        let mut autoscaler = self.object(OwnedKind::HorizontalPodAutoscaler);
+        autoscaler["spec"] = json!({
+            "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": name},
+            "minReplicas": settings.min_replicas,
+            "maxReplicas": settings.max_replicas,
+            "metrics": [{"type": "Resource", "resource": {"name": "cpu", "target": target}}],
+        });
+        Some(autoscaler)
     }
 
     fn service(&self) -> Option<Value> {
@@ -175,6 +237,12 @@ impl GatewayPlan<'_> {
         {
             spec["externalTrafficPolicy"] = json!(policy);
         }
+        if let Some(policy) = parameters.ip_family_policy {
+            spec["ipFamilyPolicy"] = json!(policy);
+        }
+        if !parameters.ip_families.is_empty() {
+            spec["ipFamilies"] = json!(parameters.ip_families);
+        }
         let ranges = &self.config.external_ip_ranges;
         let requested = self.gateway.addresses.iter().copied();
         let (external, others): (Vec<IpAddr>, Vec<IpAddr>) =
@@ -194,7 +262,12 @@ impl GatewayPlan<'_> {
 
     /// Returns the budget. With one replica, it could only block node drains or have no effect.
     fn disruption_budget(&self) -> Option<Value> {
-        (self.gateway.parameters.replicas() > 1).then(|| {
+        let parameters = &self.gateway.parameters;
+        let scaled = self.live.filter(|_| parameters.replicas.is_none());
+        let replicas = parameters
+            .min_replicas()
+            .max(scaled.map_or(0, |it| it.count));
+        (replicas > 1).then(|| {
             let mut budget = self.object(OwnedKind::PodDisruptionBudget);
             let selector = json!({"matchLabels": self.selector()});
             budget["spec"] = json!({"maxUnavailable": 1, "selector": selector});
@@ -219,19 +292,4 @@ fn service_port(listener: &ResolvedListener) -> Value {
         entry["appProtocol"] = json!("tcp");
     }
     entry
-}
-
-/// Returns the container's resources. A limit without a request is also the request in Kubernetes,
-/// so only a resource with neither gets the default.
-fn resources(parameters: &GatewayParametersSpec) -> Value {
-    let (mut requests, limits) = (
-        parameters.resources.requests.clone(),
-        &parameters.resources.limits,
-    );
-    for (name, amount) in DEFAULT_REQUESTS {
-        if !limits.contains_key(name) && !requests.contains_key(name) {
-            requests.insert(name.to_owned(), amount.to_owned());
-        }
-    }
-    json!({"requests": requests, "limits": limits})
 }

@@ -12,7 +12,7 @@ use serde_json::Value;
 use tracing::warn;
 
 use super::MANAGER;
-use super::objects::{GATEWAY_LABEL, OwnedKind};
+use super::objects::{GATEWAY_LABEL, LiveReplicas, OwnedKind};
 use crate::k8s::client::timeout::with_request_timeout;
 use crate::k8s::client::watch::list_and_watch;
 use crate::k8s::translate;
@@ -101,7 +101,13 @@ impl OwnedObjects {
         let key = (kind, name);
         let cached = self.live.get(&key);
         if cached.is_none_or(|cached| version(cached) <= version(&object)) {
-            object.metadata.managed_fields = None;
+            // The entries are large, and only the manager of `replicas` is of interest.
+            if let Some(entries) = &mut object.metadata.managed_fields {
+                entries.retain_mut(|entry| {
+                    let fields = entry.fields_v1.take();
+                    fields.is_some_and(|it| it.0["f:spec"].get("f:replicas").is_some())
+                });
+            }
             self.live.insert(key, object);
         }
     }
@@ -115,6 +121,16 @@ impl OwnedObjects {
     pub(super) fn get(&self, kind: OwnedKind, name: &Name, owner: &str) -> Option<&DynamicObject> {
         let object = self.live.get(&(kind, name.clone()));
         object.filter(|object| is_owned_by(object, owner))
+    }
+
+    /// Returns the size of a Gateway's Deployment.
+    pub(super) fn replicas(&self, name: &Name, owner: &str) -> Option<LiveReplicas> {
+        let deployment = self.get(OwnedKind::Deployment, name, owner)?;
+        let mut managers = deployment.managed_fields().iter();
+        Some(LiveReplicas {
+            count: u32::try_from(deployment.data["spec"]["replicas"].as_u64()?).ok()?,
+            is_ours: managers.any(|entry| entry.manager.as_deref() == Some(MANAGER)),
+        })
     }
 
     /// Applies an object, unless neither it nor the live object has changed since the last time.

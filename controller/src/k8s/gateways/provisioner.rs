@@ -111,15 +111,19 @@ impl Provisioner {
                 continue;
             };
             let (spec, uid) = (&entry.object.spec, source.uid.as_str());
+            let object_name = Name::new(name.namespace.as_str(), service_account(&name.name));
             let resolved = resolve(mesh, &name);
             let objects = match &resolved {
                 Some(gateway) if gateway.is_accepted => {
-                    let config = &self.support.config;
+                    let (config, policies) =
+                        (&self.support.config, &self.support.resource_policies);
                     let plan = GatewayPlan {
                         gateway,
                         spec,
                         uid,
                         config,
+                        resource_policy: policies.for_namespace(&name.namespace),
+                        live: self.owned.replicas(&object_name, uid),
                     };
                     plan.objects(&*self.support.pods)
                 }
@@ -129,7 +133,6 @@ impl Provisioner {
                 // A mistake in the Gateway or a deleted class must not release its load balancer.
                 _ => Ok(Vec::new()),
             };
-            let object_name = Name::new(name.namespace.as_str(), service_account(&name.name));
             let failure = self.write_all(&object_name, uid, objects).await.err();
             if let Some(error) = &failure {
                 if previous_failures.get(&name) != Some(error) {

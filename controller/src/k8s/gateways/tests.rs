@@ -7,7 +7,7 @@ use http::StatusCode;
 use serde_json::json;
 
 use super::deployed::DeployedGateway;
-use super::objects::{GatewayPlan, OwnedKind};
+use super::objects::{GatewayPlan, LiveReplicas, OwnedKind};
 use super::owned::OwnedObjects;
 use super::*;
 use crate::k8s::stub;
@@ -25,10 +25,24 @@ impl GatewayPods for BarePods {
     fn template(&self, _: &str, _: &BTreeMap<String, String>) -> Result<Value, String> {
         Ok(json!({"spec": {"containers": [{"name": "maille-proxy"}]}}))
     }
+
+    fn resources(&self, configured: &ContainerResources, _: &ResourcePolicy) -> Value {
+        json!(configured)
+    }
 }
 
 /// Returns the desired objects of a Gateway with HTTP listeners on `ports`.
-fn desired(ports: &[u16], mut spec: Value) -> BTreeMap<OwnedKind, Option<Value>> {
+fn desired(ports: &[u16], spec: Value) -> BTreeMap<OwnedKind, Option<Value>> {
+    desired_with(ports, spec, json!({}), None)
+}
+
+/// Like [`desired`], with `GatewayParameters` and an existing Deployment.
+fn desired_with(
+    ports: &[u16],
+    mut spec: Value,
+    parameters: Value,
+    live: Option<LiveReplicas>,
+) -> BTreeMap<OwnedKind, Option<Value>> {
     let listener =
         |port: &u16| json!({"name": format!("l{port}"), "port": port, "protocol": "HTTP"});
     spec["listeners"] = ports.iter().map(listener).collect();
@@ -47,7 +61,8 @@ fn desired(ports: &[u16], mut spec: Value) -> BTreeMap<OwnedKind, Option<Value>>
         ..Observe::default()
     }));
     let (mesh, name) = (log.state.mesh(), Name::new("shop", "edge"));
-    let gateway = resolve(mesh, &name).unwrap();
+    let mut gateway = resolve(mesh, &name).unwrap();
+    gateway.parameters = serde_json::from_value(parameters).unwrap();
     let config = GatewaysConfig {
         external_ip_ranges: vec!["203.0.113.0/24".parse().unwrap()],
     };
@@ -56,6 +71,8 @@ fn desired(ports: &[u16], mut spec: Value) -> BTreeMap<OwnedKind, Option<Value>>
         spec: &mesh.gateways().get(&name).unwrap().object.spec,
         uid: "u",
         config: &config,
+        resource_policy: ResourcePolicy::default(),
+        live,
     };
     plan.objects(&BarePods).unwrap().into_iter().collect()
 }
@@ -67,6 +84,27 @@ fn listeners_change_only_the_service() {
     let service = two.remove(&OwnedKind::Service).flatten().unwrap();
     assert_eq!(service["spec"]["ports"][1]["targetPort"], 8080);
     assert_eq!(one, two);
+}
+
+#[test]
+fn an_autoscaler_takes_over_without_losing_pods_or_the_budget() {
+    let check = |parameters: Value, live: (u32, bool), replicas: Value, has_budget: bool| {
+        let (count, is_ours) = live;
+        let live = Some(LiveReplicas { count, is_ours });
+        let objects = desired_with(&[80], json!({}), parameters, live);
+        let deployment = objects[&OwnedKind::Deployment].as_ref().unwrap();
+        let budget = &objects[&OwnedKind::PodDisruptionBudget];
+        assert_eq!(
+            (&deployment["spec"]["replicas"], budget.is_some()),
+            (&replicas, has_budget)
+        );
+    };
+    check(json!({}), (3, true), json!(3), true);
+    check(json!({}), (5, false), Value::Null, true);
+    check(json!({}), (1, false), Value::Null, false);
+    check(json!({"replicas": 1}), (5, false), json!(1), false);
+    let scaled = json!({"autoscaling": {"minReplicas": 2, "maxReplicas": 4}});
+    check(scaled, (1, false), Value::Null, true);
 }
 
 #[test]

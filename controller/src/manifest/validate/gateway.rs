@@ -6,7 +6,7 @@
 use super::{ObjectValidator, items};
 use crate::model::kinds::{
     GatewayParametersSpec, GatewaySpec, ListenerSetSpec,
-    gateway::{listener::Listener, parameters::GatewayServiceType},
+    gateway::{listener::Listener, parameters::GatewayServiceType, pods::TolerationOperator},
 };
 
 /// Gateway API's limit on the listeners of one object. It bounds the search for conflicts.
@@ -65,5 +65,38 @@ pub(super) fn check_parameters(spec: &GatewayParametersSpec, validator: &mut Obj
     {
         let message = "a `ClusterIP` Service has no external traffic; remove this field";
         validator.error("spec.externalTrafficPolicy", message);
+    }
+    check_pods(spec, validator);
+}
+
+/// Checks what the API server would reject in the Gateway's Deployment or autoscaler.
+fn check_pods(spec: &GatewayParametersSpec, validator: &mut ObjectValidator<'_>) {
+    if let Some(autoscaling) = &spec.autoscaling {
+        if spec.replicas.is_some() {
+            validator.error(
+                "spec.replicas",
+                "`autoscaling` sets the number of pods; remove one of them",
+            );
+        }
+        if autoscaling.max_replicas < autoscaling.min_replicas {
+            validator.error(
+                "spec.autoscaling.maxReplicas",
+                "must be at least `minReplicas`",
+            );
+        }
+    }
+    for (at, toleration) in items("spec", "tolerations", &spec.tolerations) {
+        let is_exists = toleration.operator == TolerationOperator::Exists;
+        if is_exists && toleration.value.as_ref().is_some_and(|it| !it.is_empty()) {
+            validator.error(
+                format!("{at}.value"),
+                "`Exists` matches any value; remove this field",
+            );
+        } else if !is_exists && toleration.key.is_none() {
+            validator.error(
+                at,
+                "set `key`, or use the operator `Exists` to tolerate every taint",
+            );
+        }
     }
 }

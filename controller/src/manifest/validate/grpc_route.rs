@@ -29,10 +29,6 @@ pub(super) fn check(spec: &GrpcRouteSpec, validator: &mut ObjectValidator<'_>) {
 }
 
 fn check_method(method: &MethodMatch, at: &str, validator: &mut ObjectValidator<'_>) {
-    if method.service.is_none() && method.method.is_none() {
-        let message = "the method match is empty; set `service`, `method` or both, or remove `method` from the match";
-        validator.error(at, message);
-    }
     let parts = [
         ("service", &method.service, is_service as fn(&str) -> bool),
         ("method", &method.method, is_identifier),

@@ -79,7 +79,12 @@ impl ResolvedGateway {
         let mut sets: Vec<&Name> = mesh.listener_sets_of(&self.name).collect();
         sets.sort_by_cached_key(|name| {
             let entry = mesh.listener_sets().get(*name);
-            entry.and_then(|entry| entry.object.metadata.creation_timestamp.as_deref())
+            entry.map(|it| {
+                (
+                    it.object.metadata.creation_timestamp.as_deref(),
+                    it.created_at,
+                )
+            })
         });
         for name in sets {
             let failure = if allows_listener_set(mesh, &self.name, spec, name) {

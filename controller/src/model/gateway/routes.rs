@@ -68,6 +68,14 @@ impl ResolvedGateway {
         by_precedence(mesh, routes.collect())
     }
 
+    /// Returns the TLS and TCP routes that name the Gateway or one of its ListenerSets, oldest first.
+    pub(crate) fn all_connection_routes<'m>(&self, mesh: &'m Mesh) -> Vec<&'m ObjectKey> {
+        let routes = self
+            .parents()
+            .flat_map(|parent| mesh.connection_routes_of(parent));
+        by_precedence(mesh, routes.collect())
+    }
+
     /// Returns the TLS routes of a listener, oldest first, or its one effective TCP route.
     pub(crate) fn connection_routes<'m>(
         &self,

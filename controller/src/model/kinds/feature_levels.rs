@@ -8,8 +8,8 @@ use serde_json::Value;
 
 use super::backend_tls_policy::{CLIENT_CERTIFICATE_LEVEL, CLIENT_CERTIFICATE_OPTION};
 use super::external_service::EGRESS_LEVEL;
-use super::gateway::GATEWAY_LEVEL;
 use super::gateway::acme::ACME_LEVEL;
+use super::gateway::{GATEWAY_EXTENSIONS_LEVEL, GATEWAY_LEVEL};
 use super::jwt_policy::{JWT_EXTENSIONS_LEVEL, JWT_POLICY_LEVEL, is_suffix};
 use super::{AnyObject, Kind};
 
@@ -88,6 +88,15 @@ const FIELDS: &[GatedField] = &[
     gateway_field(Kind::GrpcRoute, "spec.hostnames"),
     acme_field(Kind::GatewayParameters),
     acme_field(Kind::MeshSettings),
+    gateway_parameter("spec.trustedNetworks"),
+    gateway_parameter("spec.preservePaths"),
+    gateway_parameter("spec.autoscaling"),
+    gateway_parameter("spec.ipFamilyPolicy"),
+    gateway_parameter("spec.ipFamilies"),
+    gateway_parameter("spec.nodeSelector"),
+    gateway_parameter("spec.tolerations"),
+    gateway_parameter("spec.topologySpreadConstraints"),
+    gateway_parameter("spec.imagePullSecrets"),
     jwt_field("spec.issuers.audienceClaims"),
     jwt_field("spec.tokenSources"),
     jwt_field("spec.closeStreamsOnExpiry"),
@@ -167,6 +176,14 @@ const fn gateway_field(kind: Kind, path: &'static str) -> GatedField {
         kind,
         path,
         level: GATEWAY_LEVEL,
+    }
+}
+
+const fn gateway_parameter(path: &'static str) -> GatedField {
+    GatedField {
+        kind: Kind::GatewayParameters,
+        path,
+        level: GATEWAY_EXTENSIONS_LEVEL,
     }
 }
 

@@ -5,6 +5,7 @@
 
 pub(crate) mod acme;
 pub(crate) mod class;
+pub(crate) mod pods;
 pub(crate) mod parameters;
 pub(crate) mod tls;
 pub(crate) mod listener;
@@ -26,6 +27,8 @@ use super::{
 
 /// The first feature level at which controllers and native proxies support gateways.
 pub(crate) const GATEWAY_LEVEL: u32 = super::Kind::Gateway.level();
+/// The first level with trusted networks, preserved paths, pod placement and the age of routes.
+pub(crate) const GATEWAY_EXTENSIONS_LEVEL: u32 = 3;
 /// The API group of Gateway API.
 pub(crate) const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
 

@@ -136,7 +136,7 @@ impl SecretSpec {
         certificate: &[u8],
         key: Option<&[u8]>,
     ) -> Result<Option<PrivateKey>, &'static str> {
-        let invalid = "`tls.crt` must hold X.509 v3 certificates in PEM, leaf first";
+        let invalid = "`tls.crt` must hold X.509 v3 certificates in PEM, leaf first, each with intact BEGIN and END lines";
         let chain = parse_pem(certificate).ok_or(invalid)?;
         let leaf = webpki::EndEntityCert::try_from(&chain[0]).map_err(|_| invalid)?;
         let public_key = leaf.subject_public_key_info();
@@ -146,7 +146,8 @@ impl SecretSpec {
         let Some(key) = key else {
             return Ok(None);
         };
-        let key = PrivateKeyDer::from_pem_slice(key)
+        let key = Zeroizing::new(pem::normalize(key).unwrap_or_default());
+        let key = PrivateKeyDer::from_pem_slice(&key)
             .map_err(|_| "`tls.key` must hold an unencrypted private key in PEM")?;
         let signer = rustls::crypto::aws_lc_rs::sign::any_supported_type(&key).map_err(
             |_| "`tls.key` is not supported; use RSA with at least 2048 bits, ECDSA or Ed25519",
@@ -180,7 +181,9 @@ pub(crate) fn parse_roots(text: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
 
 /// Parses the certificates of a PEM text. The result is never empty.
 fn parse_pem(text: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
-    let parsed = CertificateDer::pem_slice_iter(text);
+    // `tls.crt` sometimes holds the key too.
+    let text = Zeroizing::new(pem::normalize(text)?);
+    let parsed = CertificateDer::pem_slice_iter(&text);
     let parsed: Vec<CertificateDer<'static>> = parsed.collect::<Result<_, _>>().ok()?;
     (!parsed.is_empty()).then_some(parsed)
 }

@@ -18,6 +18,8 @@ pub(crate) struct ObjectEntry<S> {
     pub json: Arc<str>,
     /// The mesh index of its last change.
     pub changed_at: u64,
+    /// See [`StoredObject::created_at`].
+    pub created_at: u64,
     /// The author of its last change.
     pub author: Arc<str>,
 }
@@ -25,6 +27,7 @@ pub(crate) struct ObjectEntry<S> {
 impl<S> PartialEq for ObjectEntry<S> {
     fn eq(&self, other: &Self) -> bool {
         self.changed_at == other.changed_at
+            && self.created_at == other.created_at
             && self.json == other.json
             && self.author == other.author
     }
@@ -42,6 +45,9 @@ pub(crate) struct StoredObject<'a> {
     pub json: &'a Arc<str>,
     /// The mesh index of its last change.
     pub changed_at: u64,
+    /// The mesh index of the creation of a route or ListenerSet from `maille apply`, which orders
+    /// them. 0 for other objects, and for those from before feature level 3.
+    pub created_at: u64,
     /// The author of its last change.
     pub author: &'a Arc<str>,
 }
@@ -175,6 +181,7 @@ fn stored<S>(entry: &ObjectEntry<S>) -> StoredObject<'_> {
     StoredObject {
         json: &entry.json,
         changed_at: entry.changed_at,
+        created_at: entry.created_at,
         author: &entry.author,
     }
 }
@@ -189,6 +196,7 @@ fn put<S: Spec>(
         object: Arc::unwrap_or_clone(object),
         json: stored.json.clone(),
         changed_at: stored.changed_at,
+        created_at: stored.created_at,
         author: stored.author.clone(),
     };
     table.insert(name, Arc::new(entry)).is_some()

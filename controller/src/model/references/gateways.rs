@@ -64,8 +64,7 @@ impl ReferenceChecker<'_> {
         }
     }
 
-    /// Reports the listeners of other ListenerSets that a changed one would displace. Objects from
-    /// `maille apply` have no age, so their precedence is by name.
+    /// Reports the listeners of other ListenerSets that a changed one would displace.
     pub(super) fn check_displaced_listeners(&mut self, changed: &[ObjectKey], before: &Mesh) {
         let mesh = self.mesh;
         let sets = changed.iter().filter(|key| key.kind() == Kind::ListenerSet);

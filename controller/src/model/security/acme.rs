@@ -174,6 +174,7 @@ impl AcmeCertificate {
             // Entries are compared by this field, and each certificate has a new key.
             json: self.key.id.as_str().into(),
             changed_at: 0,
+            created_at: 0,
             author: Arc::default(),
         });
         Certificate { name, secret }

@@ -34,6 +34,8 @@ pub(super) struct ObjectRow {
     pub(super) changed_at: u64,
     #[prost(string, tag = "4")]
     pub(super) author: String,
+    #[prost(uint64, tag = "5")]
+    pub(super) created_at: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -199,8 +199,13 @@ fn earlier_listeners_win_conflicts() {
     let mut log = log();
     let stored = gateway + &listener_set("two", &host("b"));
     log.put(&stored).into_result().unwrap();
-    let rejection = log.put(&listener_set("one", &host("b"))).into_result();
-    assert!(format!("{rejection:?}").contains("would displace"));
+    let newer = log.put(&listener_set("one", &host("b"))).into_result();
+    assert!(format!("{newer:?}").contains("HostnameConflict"));
+    log.put(&listener_set("one", &host("c")))
+        .into_result()
+        .unwrap();
+    let older = log.put(&listener_set("two", &host("c"))).into_result();
+    assert!(format!("{older:?}").contains("would displace"));
 }
 
 #[test]
@@ -281,4 +286,44 @@ fn gateways_need_the_feature_level() {
     for yaml in [edge(HTTP, ""), route("r", "", ""), policy] {
         assert!(log.state.check_level(&puts(&yaml)).is_err(), "{yaml}");
     }
+}
+
+#[test]
+fn the_older_route_wins_and_the_other_is_named() {
+    let check = |level: u32, order: [&str; 2]| {
+        let mut log = TestLog::new();
+        log.set_level(level);
+        log.put(&(service("web") + &edge(HTTP, "")))
+            .into_result()
+            .unwrap();
+        let hosts = [
+            ", hostnames: [a.example]",
+            ", hostnames: [a.example, b.example]",
+        ];
+        // An edit does not make a route younger.
+        for (name, hosts) in [("site", hosts[0]), ("a-new", hosts[0]), ("site", hosts[1])] {
+            log.put(&route(name, "", hosts)).into_result().unwrap();
+        }
+        log.set_level(xds_api::node::LEVEL);
+        let mesh = log.state.mesh();
+        let gateway = resolve(mesh, &Name::new("default", "edge")).unwrap();
+        let routes = gateway.shard_routes(mesh, shard_of("a.example"));
+        assert_eq!(
+            routes.iter().map(|it| &it.name.name).collect::<Vec<_>>(),
+            order
+        );
+        let [winner, loser] = order.map(|name| {
+            let route = mesh.parsed(&key(Kind::HttpRoute, name)).unwrap();
+            crate::capabilities::join_messages(&crate::capabilities::warnings(mesh, &route))
+        });
+        assert_eq!(winner, "");
+        let expected = format!(
+            "spec.rules[0]: is shadowed for `a.example` at Gateway default/edge: HTTPRoute default/{}",
+            order[0]
+        );
+        assert!(loser.starts_with(&expected), "{loser}");
+    };
+    check(xds_api::node::LEVEL, ["site", "a-new"]);
+    // Routes from before an upgrade keep their order.
+    check(2, ["a-new", "site"]);
 }

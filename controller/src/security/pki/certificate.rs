@@ -325,7 +325,9 @@ pub(crate) fn parse(der: &[u8]) -> Result<CertificateInfo, CertificateError> {
 
 /// Parses all certificates in `pem`. Fails if there are none.
 pub(crate) fn parse_pem(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
-    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
+    let damaged = || CertificateError::Pem("a BEGIN or END line is damaged or missing".to_owned());
+    let pem = zeroize::Zeroizing::new(xds_api::runtime::pem::normalize(pem).ok_or_else(damaged)?);
+    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
     match parsed {
         Ok(certificates) if !certificates.is_empty() => Ok(certificates),
         Ok(_) => Err(CertificateError::Pem("no certificates found".to_owned())),

@@ -42,7 +42,7 @@ pub(super) struct HostView {
     pub(super) service: Arc<str>,
     /// The metrics of requests that reach no backend.
     pub(super) unrouted: Arc<RequestMetrics>,
-    pub(super) trusted_hops: u32,
+    pub(super) gateway: Arc<Gateway>,
     pub(super) access_log: Option<AccessLogFormat>,
     pub(super) tracing: Option<Arc<TracingConfig>>,
 }
@@ -179,7 +179,7 @@ impl GatewayServer {
                 peer: String::new(),
             }),
             service,
-            trusted_hops: served.gateway.edge.trusted_hops,
+            gateway: served.gateway.clone(),
             access_log: snapshot.inbound.as_ref().and_then(|it| it.access_log),
             tracing: snapshot.tracing().cloned(),
         })

@@ -3,9 +3,12 @@
 use crate::protocol::h1_syntax::Verbatim;
 use crate::protocol::http::{Body, ERROR_HEADER, is_grpc};
 use bytes::Bytes;
-use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE};
+use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, DATE};
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
 use http_body::Body as _;
+use jiff::Timestamp;
+use jiff::fmt::rfc2822::DateTimePrinter;
+use std::cell::RefCell;
 
 /// The prefixes of the headers that proxies inside a mesh send to each other.
 const INTERNAL: [&str; 3] = ["maille-", "l5d-", "x-envoy-"];
@@ -19,13 +22,16 @@ const CLAIMS: [&str; 5] = [
 ];
 const FORWARDED_PREFIX: &str = "x-forwarded-";
 const CLIENT_CERT: &str = "x-forwarded-client-cert";
+/// CGI-style servers turn this header into `HTTP_PROXY`, which redirects their own requests
+/// (CVE-2016-5385).
+const PROXY: &str = "proxy";
 
 /// Strips the headers that only proxies may set. With `is_trusted`, the request comes from a proxy
 /// whose `X-Forwarded-*` headers stay, but which still cannot assert an identity in the mesh.
 pub(super) fn strip_request_headers(headers: &mut HeaderMap, is_trusted: bool) {
     strip(headers, |name| {
         if !CLAIMS.iter().any(|prefix| has_prefix(name, prefix)) {
-            return is_internal(name);
+            return is_internal(name) || name == PROXY;
         }
         let is_canonical = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
         let is_forwarded = name.starts_with(FORWARDED_PREFIX) && name.bytes().all(is_canonical);
@@ -34,8 +40,9 @@ pub(super) fn strip_request_headers(headers: &mut HeaderMap, is_trusted: bool) {
 }
 
 /// Strips the mesh's headers, and replaces a proxy's explanation of a failure with the status text.
-/// The record and the access log have the reason.
+/// The record and the access log have the reason. Adds `Date` if it is absent (RFC 9110 §6.6.1).
 pub(super) fn sanitize_response(response: &mut Response<Body>) {
+    response.headers_mut().entry(DATE).or_insert_with(date);
     let verbatim = response.extensions().get::<Verbatim>();
     // The client's connection then persists, whatever version and framing the backend has used.
     if verbatim.is_some_and(|it| !it.has_transfer_coding()) {
@@ -63,6 +70,24 @@ pub(super) fn sanitize_response(response: &mut Response<Body>) {
     if !response.body().is_end_stream() {
         response.body_mut().replace_content(text);
     }
+}
+
+/// Returns the current time, which each thread formats once a second.
+fn date() -> HeaderValue {
+    thread_local! {
+        static LAST: RefCell<(i64, HeaderValue)> =
+            const { RefCell::new((0, HeaderValue::from_static(""))) };
+    }
+    let now = Timestamp::now();
+    LAST.with_borrow_mut(|(second, value)| {
+        if *second != now.as_second()
+            && let Ok(text) = DateTimePrinter::new().timestamp_to_rfc9110_string(&now)
+            && let Ok(formatted) = HeaderValue::try_from(text)
+        {
+            (*second, *value) = (now.as_second(), formatted);
+        }
+        value.clone()
+    })
 }
 
 fn strip(headers: &mut HeaderMap, is_stripped: impl Fn(&str) -> bool) {

@@ -1,11 +1,14 @@
 //! Validates and normalizes the host of a request. No IO.
 
 use http::header::HOST;
-use http::{HeaderValue, Request};
+use http::{HeaderValue, Request, Version};
 use std::net::Ipv6Addr;
 
 /// The longest DNS name with a final dot and a port.
 const MAX_AUTHORITY_BYTES: usize = 253 + ".:65535".len();
+/// The host of an HTTP/1.0 request that names none. Only routes without hostnames match it
+/// (RFC 6761 §6.4), and unlike the listener's address, it reveals nothing in a redirect.
+pub(super) const DEFAULT_HOST: &[u8] = b"gateway.invalid";
 
 /// A host in lower case and without a final dot.
 #[derive(Debug)]
@@ -14,6 +17,13 @@ pub(super) struct NormalizedHost {
     pub(super) name: String,
     /// The `Host` header for the backend, which has the port that the client sent.
     pub(super) header: HeaderValue,
+}
+
+/// Returns whether a request names no host and does not have to. Health checks send these.
+pub(super) fn may_omit_host<B>(request: &Request<B>) -> bool {
+    request.version() == Version::HTTP_10
+        && request.uri().authority().is_none()
+        && !request.headers().contains_key(HOST)
 }
 
 /// Returns the host and port as the client sent them. The target's authority overrides `Host` (RFC

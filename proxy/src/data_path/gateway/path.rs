@@ -1,6 +1,7 @@
 //! Normalizes a request's path (RFC 3986 §6.2.2), so that routes, policies and the backend all see
 //! the same one. No IO.
 
+use crate::data_path::router::PreservedTarget;
 use http::Uri;
 use http::uri::PathAndQuery;
 use std::borrow::Cow;
@@ -21,6 +22,23 @@ pub(super) fn normalize_target(uri: &Uri) -> Option<Cow<'_, Uri>> {
         None => path.into_owned(),
     };
     Some(Cow::Owned(PathAndQuery::try_from(target).ok()?.into()))
+}
+
+/// Returns the client's spelling of a normalized target, if a backend may get it. That excludes dot
+/// segments and a leading `//`: a server that does not resolve the first, or that takes the second
+/// for a host, would run another handler than the one that the policies have allowed.
+pub(super) fn preserved_target(original: &Uri, normalized: &Uri) -> Option<PreservedTarget> {
+    let (target, decoded) = (
+        original.path_and_query()?,
+        decode_unreserved(original.path())?,
+    );
+    let is_safe = target.as_str().starts_with('/')
+        && !decoded.starts_with("//")
+        && !decoded.split('/').any(|it| matches!(it, "." | ".."));
+    is_safe.then(|| PreservedTarget {
+        original: Uri::from(target.clone()),
+        normalized: normalized.clone(),
+    })
 }
 
 /// Decodes unreserved characters, merges slashes and resolves dot segments. Returns `None` for a

@@ -5,11 +5,11 @@ use super::acme::answer_challenge;
 use super::admission::{AdmittedRequest, EdgeAdmission};
 use super::bindings::{HostView, origin};
 use super::client::{EdgeClient, client_info};
-use super::forwarded::ForwardedHeaders;
+use super::forwarded::{ForwardedHeaders, TrustedProxies};
 use super::headers::sanitize_response;
-use super::host::requested_authority;
+use super::host::{DEFAULT_HOST, may_omit_host, requested_authority};
 use super::opening::TlsSession;
-use super::path::normalize_target;
+use super::path::{normalize_target, preserved_target};
 use super::termination::ClientValidator;
 use crate::data_path::inbound::wait_for_tokens;
 use crate::data_path::router::{ClientInfo, RecordedRequest};
@@ -70,7 +70,7 @@ type Admitted<'a> = (AdmittedRequest<'a>, ClientInfo, RecordedRequest);
 impl Handler for EdgeHandler {
     async fn handle(&self, request: Request<Body>) -> Result<Response<Body>, Reason> {
         let watch = BodyWatch::new(&self.watch, BodyRole::Response);
-        let Some((view, host)) = self.resolve(requested_authority(&request)) else {
+        let Some((view, host)) = self.resolve(self.authority(&request)) else {
             self.count_rejection(Failure::Misdirected);
             let style = ResponseStyle::from_request(&request);
             let mut response = self.rejection_response(Failure::Misdirected, style);
@@ -122,6 +122,15 @@ impl Handler for EdgeHandler {
 }
 
 impl EdgeHandler {
+    /// Returns the authority of a request. For HTTP/1.0 without `Host`, that is the SNI, if any.
+    fn authority<'a>(&'a self, request: &'a Request<Body>) -> &'a [u8] {
+        if !may_omit_host(request) {
+            return requested_authority(request);
+        }
+        let name = self.tls.as_ref().map(|tls| tls.server_name.as_bytes());
+        name.filter(|it| !it.is_empty()).unwrap_or(DEFAULT_HOST)
+    }
+
     /// Returns the current state of a host, or `None` if the config no longer admits the
     /// connection.
     fn resolve(&self, requested: &[u8]) -> Option<(Arc<HostView>, Arc<ConnectionHost>)> {
@@ -186,16 +195,21 @@ impl EdgeHandler {
         let (mut head, mut body) = request.into_parts();
         // First, so that `Connection` cannot name a header that the gateway sets.
         strip_hop_by_hop(&mut head.headers);
+        let mut is_tls = self.tls.is_some();
+        let trusted = TrustedProxies {
+            hops: view.gateway.edge.trusted_hops,
+            networks: &view.gateway.trusted_networks,
+        };
         let forwarded = host.forwarded.as_ref();
-        if let Some(ip) = forwarded.and_then(|it| it.apply(&mut head.headers, view.trusted_hops)) {
-            client = client_info(SocketAddr::new(ip, 0));
+        if let Some(reported) = forwarded.and_then(|it| it.apply(&mut head.headers, trusted)) {
+            client = client_info(SocketAddr::new(reported.address, 0));
+            is_tls = reported.origin.listener.is_https();
+            head.extensions.insert(reported.origin);
         }
         let record = &mut recorder.record;
         (record.client, record.is_ingress) = (client.party.clone(), true);
         if let Some(config) = &view.tracing {
-            let role = SpanRole::Gateway {
-                is_tls: self.tls.is_some(),
-            };
+            let role = SpanRole::Gateway { is_tls };
             record.start_trace(role, config, &shared.spans, &mut head);
         }
         self.watch_body(&mut head, &mut body, style);
@@ -256,6 +270,11 @@ fn normalize(view: &HostView, head: &mut Parts) -> Result<(), Failure> {
         return Err(Failure::BadRequest);
     }
     if let Cow::Owned(uri) = normalize_target(&head.uri).ok_or(Failure::BadRequest)? {
+        if view.gateway.edge.preserve_paths
+            && let Some(preserved) = preserved_target(&head.uri, &uri)
+        {
+            head.extensions.insert(preserved);
+        }
         head.uri = uri;
     }
     head.headers.insert(HOST, host.header.clone());

@@ -17,6 +17,7 @@ use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, ServerConfig,
     SignatureScheme,
 };
+use std::ops::RangeInclusive;
 use std::sync::{Arc, LazyLock, OnceLock};
 
 pub(super) const HTTP2_ALPN: &[u8] = b"h2";
@@ -45,7 +46,8 @@ pub(super) fn server_config(
         None => builder.with_no_client_auth(),
     };
     let keys = listener.certificates.iter();
-    let keys = keys.filter_map(|it| it.certified_key().cloned()).collect();
+    let keys = keys.filter_map(|it| it.certified_key().cloned());
+    let keys = keys.map(ServedCertificate::new).collect();
     let mut config = builder.with_cert_resolver(Arc::new(CertificateSelector(keys)));
     if is_https {
         config.alpn_protocols = HTTP_ALPN.map(<[u8]>::to_vec).into();
@@ -61,20 +63,45 @@ pub(super) fn server_config(
 
 /// The certificates of a listener, in order of preference.
 #[derive(Debug)]
-struct CertificateSelector(Vec<Arc<CertifiedKey>>);
+struct CertificateSelector(Vec<ServedCertificate>);
+
+#[derive(Debug)]
+struct ServedCertificate {
+    certified: Arc<CertifiedKey>,
+    /// In seconds since the Unix epoch. `None` if the certificate cannot be parsed.
+    validity: Option<RangeInclusive<i64>>,
+}
+
+impl ServedCertificate {
+    fn new(certified: Arc<CertifiedKey>) -> Self {
+        let leaf = certified.cert.first();
+        let parsed = leaf.and_then(|der| x509_parser::parse_x509_certificate(der).ok());
+        let validity = parsed.map(|(_, it)| {
+            it.validity().not_before.timestamp()..=it.validity().not_after.timestamp()
+        });
+        Self {
+            certified,
+            validity,
+        }
+    }
+}
 
 impl ResolvesServerCert for CertificateSelector {
-    /// Returns the first certificate that the client supports, and prefers one that has its SNI.
+    /// Returns the first certificate that the client supports. Prefers one that has its SNI, and
+    /// then one that is valid now.
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         if let [only] = self.0.as_slice() {
-            return Some(only.clone());
+            return Some(only.certified.clone());
         }
-        let schemes = hello.signature_schemes();
-        let all = self.0.iter();
-        let mut supported = all.filter(|it| it.key.choose_scheme(schemes).is_some());
+        let (schemes, all) = (hello.signature_schemes(), self.0.iter());
+        let supported = all.filter(|it| it.certified.key.choose_scheme(schemes).is_some());
         let name = hello.server_name().unwrap_or_default();
-        let named = supported.clone().find(|it| has_name(it, name));
-        named.or_else(|| supported.next()).cloned()
+        let now = jiff::Timestamp::now().as_second();
+        let best = supported.min_by_key(|it| {
+            let is_valid = it.validity.as_ref().is_some_and(|it| it.contains(&now));
+            (!has_name(&it.certified, name), !is_valid)
+        });
+        best.map(|it| it.certified.clone())
     }
 }
 

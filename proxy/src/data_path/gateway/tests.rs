@@ -3,10 +3,10 @@
 
 use super::bindings::origin;
 use super::flood::FloodDetector;
-use super::forwarded::ForwardedHeaders;
+use super::forwarded::{ForwardedHeaders, TrustedProxies};
 use super::headers::sanitize_response;
 use super::limits::ConnectionLimiter;
-use super::path::{LenientPath, normalize_target};
+use super::path::{LenientPath, normalize_target, preserved_target};
 use super::proxy_protocol::{self, ProxyHeader};
 use crate::protocol::http::{Failure, ResponseStyle};
 use http::{HeaderMap, HeaderName, HeaderValue, Uri};
@@ -75,7 +75,7 @@ fn hosts_are_normalized_or_rejected() {
 
 /// Checks the headers that a backend gets, as sorted `name: value` lines.
 #[track_caller]
-fn check_forwarded(trusted_hops: u32, expected: &[&str]) {
+fn check_forwarded(hops: u32, networks: &[&str], expected: &[&str]) {
     let mut headers = HeaderMap::new();
     for (name, value) in [
         ("x-forwarded-for", "192.0.2.66, 192.0.2.7"),
@@ -85,13 +85,21 @@ fn check_forwarded(trusted_hops: u32, expected: &[&str]) {
         ("x-forwarded-client-cert", "URI=spiffe://forged"),
         ("l5d-dst-override", "vault"),
         ("maille_port", "22"),
+        ("proxy", "http://192.0.2.66"),
     ] {
         let name = HeaderName::from_static(name);
         headers.insert(name, HeaderValue::from_static(value));
     }
     let host = HeaderValue::from_static("a.example");
     let forwarded = ForwardedHeaders::new([10, 0, 0, 1].into(), origin(80, false), &host);
-    forwarded.apply(&mut headers, trusted_hops);
+    let networks: Vec<_> = networks.iter().map(|it| it.parse().unwrap()).collect();
+    forwarded.apply(
+        &mut headers,
+        TrustedProxies {
+            hops,
+            networks: &networks,
+        },
+    );
     let lines = headers.iter();
     let lines = lines.map(|(name, value)| format!("{name}: {}", value.to_str().unwrap()));
     let mut lines: Vec<String> = lines.collect();
@@ -100,7 +108,7 @@ fn check_forwarded(trusted_hops: u32, expected: &[&str]) {
 }
 
 #[test]
-fn only_trusted_hops_can_name_the_client() {
+fn only_trusted_proxies_can_name_the_client() {
     let untrusted = [
         "forwarded: for=10.0.0.1;host=\"a.example\";proto=http",
         "x-forwarded-for: 10.0.0.1",
@@ -112,12 +120,35 @@ fn only_trusted_hops_can_name_the_client() {
         "forwarded: for=192.0.2.7;host=\"a.example\";proto=https",
         "x-forwarded-for: 192.0.2.7, 10.0.0.1",
         "x-forwarded-host: a.example",
-        "x-forwarded-port: 80",
+        "x-forwarded-port: 443",
         "x-forwarded-proto: https",
     ];
-    check_forwarded(0, &untrusted);
-    check_forwarded(1, &trusted);
-    check_forwarded(3, &untrusted);
+    check_forwarded(0, &[], &untrusted);
+    check_forwarded(1, &[], &trusted);
+    check_forwarded(3, &[], &untrusted);
+    check_forwarded(0, &["10.0.0.0/8"], &trusted);
+    check_forwarded(1, &["10.0.0.0/8", "192.0.2.7/32"], &trusted);
+    check_forwarded(1, &["192.0.2.0/24"], &untrusted);
+    let mut two_proxies = trusted;
+    two_proxies[0] = "forwarded: for=192.0.2.66;host=\"a.example\";proto=https";
+    two_proxies[1] = "x-forwarded-for: 192.0.2.66, 192.0.2.7, 10.0.0.1";
+    check_forwarded(0, &["10.0.0.0/8", "192.0.2.7/32"], &two_proxies);
+}
+
+#[test]
+fn only_a_path_that_selects_the_same_handler_is_preserved() {
+    for (target, is_preserved) in [
+        ("/bucket//key?q", true),
+        ("/bucket/a%7eb%2f", true),
+        ("/admin/../public", false),
+        ("/admin/%2e%2E/public", false),
+        ("//public/admin", false),
+    ] {
+        let uri = Uri::try_from(target).unwrap();
+        let preserved = preserved_target(&uri, &normalize_target(&uri).unwrap());
+        let original = preserved.map(|it| it.original.to_string());
+        assert_eq!(original.as_deref(), is_preserved.then_some(target));
+    }
 }
 
 #[tokio::test]

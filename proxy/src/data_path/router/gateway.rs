@@ -5,13 +5,31 @@ use super::backend_tls::BackendTls;
 use super::endpoint::EndpointClient;
 use crate::data_path::shared::WorkerContext;
 use crate::model::snapshot::{Cluster, Endpoint};
-use crate::protocol::http::{Body, ConnectionAuth, Upgrade};
+use crate::protocol::http::{Body, ConnectionAuth, Upgrade, is_grpc};
 use crate::telemetry::metrics::LocalityLoad;
 use http::header::{CONTENT_LENGTH, HOST};
 use http::uri::Scheme;
-use http::{HeaderValue, Method, Request, Uri, Version};
+use http::{HeaderName, HeaderValue, Method, Request, Uri, Version};
 use http_body::Body as _;
 use std::sync::Arc;
+use xds_api::gateway::GRPC_ROUTE_HEADER;
+
+static GRPC_ROUTE: HeaderName = HeaderName::from_static(GRPC_ROUTE_HEADER);
+
+/// A request extension for a call that needs HTTP/2, whatever its backend declares. Unlike the
+/// route's header, it is still there when an unsent request goes to another endpoint.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct GrpcCall;
+
+/// A request extension with the client's spelling of a target. Routes and policies see the
+/// normalized one, and the backend gets the original unless a filter has rewritten the path.
+#[derive(Debug, Clone)]
+pub(crate) struct PreservedTarget {
+    /// The target that the client sent, in origin form.
+    pub original: Uri,
+    /// The target that replaced it.
+    pub normalized: Uri,
+}
 
 /// The protocol that one endpoint requires of a gateway.
 #[derive(Debug)]
@@ -45,13 +63,21 @@ impl GatewayBackend {
 
     /// Converts a request that has its target in origin form, and a `Host` header.
     pub(super) fn convert(&self, mut request: Request<Body>) -> Request<Body> {
+        if let Some(target) = request.extensions_mut().remove::<PreservedTarget>()
+            && *request.uri() == target.normalized
+        {
+            *request.uri_mut() = target.original;
+        }
+        if request.headers_mut().remove(&GRPC_ROUTE).is_some() && is_grpc(request.headers()) {
+            request.extensions_mut().insert(GrpcCall);
+        }
         let upgrade = request.extensions().get::<Upgrade>();
         // Few servers accept WebSockets over HTTP/2, and none connection-based authentication.
         let needs_http1 = upgrade.is_some_and(|upgrade| !upgrade.is_optional())
             || request.extensions().get::<ConnectionAuth>().is_some();
         let was_http2 = request.version() == Version::HTTP_2;
         // The client has no say: it could make requests fail, and so get endpoints ejected.
-        if !needs_http1 && self.is_http2 {
+        if !needs_http1 && (self.is_http2 || request.extensions().get::<GrpcCall>().is_some()) {
             *request.version_mut() = Version::HTTP_2;
             if self.is_https
                 && let Some(uri) = https_uri(&request)

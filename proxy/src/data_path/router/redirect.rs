@@ -17,6 +17,27 @@ pub(crate) struct ListenerOrigin {
     pub port: u16,
 }
 
+impl ListenerOrigin {
+    /// Returns the origin that the client of a request at `listener` has used.
+    pub(super) fn of(request: &Parts, listener: Option<Self>) -> Option<Self> {
+        let forwarded = request.extensions.get::<ForwardedOrigin>();
+        forwarded.map(|it| it.listener).or(listener)
+    }
+
+    pub(crate) fn is_https(self) -> bool {
+        self.scheme == "https"
+    }
+}
+
+/// A request extension with the origin that a trusted load balancer has reported.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ForwardedOrigin {
+    /// The load balancer's scheme and port.
+    pub listener: ListenerOrigin,
+    /// The normalized host, with the port if the client has sent one.
+    pub host: HeaderValue,
+}
+
 /// Builds a redirect response. Without an `origin`, the defaults are `http` and the request's port.
 pub(super) fn redirect(
     request: &Parts,
@@ -24,7 +45,10 @@ pub(super) fn redirect(
     config: &Redirect,
     origin: Option<ListenerOrigin>,
 ) -> Response<Body> {
-    let host = request.uri.authority().map(http::uri::Authority::as_str);
+    let origin = ListenerOrigin::of(request, origin);
+    let forwarded = request.extensions.get::<ForwardedOrigin>();
+    let host = forwarded.and_then(|it| it.host.to_str().ok());
+    let host = host.or(request.uri.authority().map(http::uri::Authority::as_str));
     let host = host.or_else(|| {
         request
             .headers

@@ -2,7 +2,7 @@
 
 use super::attempt::{Attempt, ReplayableRequest};
 use super::destination::{BoundBackend, BoundRoute, Destination};
-use super::redirect::redirect;
+use super::redirect::{ListenerOrigin, redirect};
 use super::retry::RequestSender;
 use super::{ClientInfo, Router, session};
 use crate::data_path::balance::CircuitPermit;
@@ -32,6 +32,8 @@ struct Forwarding<'a> {
     context: FilterContext<'a>,
     sender: RequestSender<'a>,
     permit: CircuitPermit,
+    /// Whether a session's cookie is only for HTTPS.
+    is_cookie_secure: bool,
 }
 
 /// A request whose record has started and whose route has been selected.
@@ -188,12 +190,16 @@ impl Router {
                         session,
                         deadline,
                     };
+                    let is_cookie_secure = forward.session.is_some()
+                        && ListenerOrigin::of(head, destination.origin)
+                            .is_some_and(ListenerOrigin::is_https);
                     return Ok(Decision::Forward(Forwarding {
                         route,
                         bound,
                         context,
                         sender,
                         permit,
+                        is_cookie_secure,
                     }));
                 }
             }
@@ -225,7 +231,8 @@ impl Forwarding<'_> {
         for filters in [&backend.filters, &forward.filters, &self.route.filters] {
             filters.on_response(response.headers_mut(), &self.context);
         }
-        session::establish(&self.sender, &attempt.lease.state, response.headers_mut());
+        let (endpoint, headers) = (&attempt.lease.state, response.headers_mut());
+        session::establish(&self.sender, endpoint, self.is_cookie_secure, headers);
         recorder.set_load(attempt.load);
         ResponseGuard::new(recorder)
             .with_deadline(deadline.filter(|_| !is_upgraded))

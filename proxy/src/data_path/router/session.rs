@@ -40,6 +40,7 @@ pub(super) fn resume<'a>(
 pub(super) fn establish(
     sender: &RequestSender<'_>,
     endpoint: &SessionEndpoint,
+    is_secure: bool,
     headers: &mut HeaderMap,
 ) {
     let Some(config) = &sender.forward.session else {
@@ -48,7 +49,7 @@ pub(super) fn establish(
     let resumed = sender.session.as_ref();
     if resumed.is_none_or(|resumed| !Arc::ptr_eq(&resumed.data, &endpoint.data)) {
         let id = endpoint_id(&sender.backend.name, &endpoint.endpoint);
-        write_token(config, id, unix_millis(), headers);
+        write_token(config, (id, unix_millis()), is_secure, headers);
     }
 }
 
@@ -96,7 +97,12 @@ fn read_token(config: &SessionPersistence, headers: &HeaderMap, now: u64) -> Opt
     })
 }
 
-fn write_token(config: &SessionPersistence, id: u64, now: u64, headers: &mut HeaderMap) {
+fn write_token(
+    config: &SessionPersistence,
+    (id, now): (u64, u64),
+    is_secure: bool,
+    headers: &mut HeaderMap,
+) {
     let token = format!("{id:016x}-{now}");
     if config.in_header {
         let name = HeaderName::from_bytes(config.name.as_bytes());
@@ -109,7 +115,8 @@ fn write_token(config: &SessionPersistence, id: u64, now: u64, headers: &mut Hea
         Some(timeout) if config.permanent => format!("; Max-Age={}", timeout.as_secs()),
         _ => String::new(),
     };
-    let cookie = format!("{}={token}{max_age}; Path=/; HttpOnly", config.name);
+    let secure = if is_secure { "; Secure" } else { "" };
+    let cookie = format!("{}={token}{max_age}; Path=/; HttpOnly{secure}", config.name);
     if let Ok(value) = HeaderValue::try_from(cookie) {
         headers.append(SET_COOKIE, value);
     }
@@ -150,7 +157,7 @@ mod tests {
         let check = |config: SessionPersistence, name: &str, expected: &[&str]| {
             let mut headers = HeaderMap::new();
             headers.insert(SET_COOKIE, HeaderValue::from_static("a=b"));
-            write_token(&config, 255, 7, &mut headers);
+            write_token(&config, (255, 7), false, &mut headers);
             let values = headers.get_all(name).into_iter();
             let found: Vec<&str> = values.filter_map(|value| value.to_str().ok()).collect();
             assert_eq!(found, expected);

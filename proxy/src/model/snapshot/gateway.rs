@@ -12,6 +12,7 @@ pub(crate) use shard::{Shard, VirtualHost};
 
 use super::RateLimitPolicy;
 use crate::util::serialize::readable;
+use ipnet::IpNet;
 use serde::Serialize;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -84,6 +85,9 @@ pub(crate) struct Gateway {
     pub ports: Vec<Arc<GatewayPort>>,
     /// The treatment of clients outside the mesh.
     pub edge: GatewayEdge,
+    /// The networks of the proxies whose `X-Forwarded-*` headers are trusted.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub trusted_networks: Vec<IpNet>,
     /// The certificate for backends that have a `BackendTLSPolicy`.
     pub backend_certificate: Option<Arc<GatewayCertificate>>,
     /// Whether the Gateway names a backend certificate that cannot be used.
@@ -109,6 +113,7 @@ impl Gateway {
             name: Arc::clone(&self.name),
             ports,
             edge: self.edge,
+            trusted_networks: self.trusted_networks.clone(),
             backend_certificate: None,
             is_backend_certificate_invalid: self.is_backend_certificate_invalid
                 || self.backend_certificate.is_some(),
@@ -156,6 +161,8 @@ pub(crate) struct GatewayEdge {
     pub trusted_hops: u32,
     /// Whether every connection starts with a PROXY protocol header.
     pub proxy_protocol: bool,
+    /// Whether backends get the client's spelling of a path.
+    pub preserve_paths: bool,
     /// The limit for the process.
     pub max_connections: u32,
     /// The limit for the process and one client address.

@@ -2,7 +2,7 @@
 
 use super::batch::batch_writes;
 use super::driver::Driver;
-use super::flow_control::{UnreadBytes, WindowTuner};
+use super::flow_control::{MESH_WINDOWS, UnreadBytes, WindowTuner};
 use super::keepalive::{ClientPings, PingWatch};
 use super::liveness::Activity;
 use super::receive::RecvBody;
@@ -110,7 +110,7 @@ impl Connection {
             .enable_push(false)
             .handshake(io)
             .await?;
-        let windows = WindowTuner::new(unread.clone());
+        let windows = WindowTuner::new(&MESH_WINDOWS, unread.clone());
         let connection = Arc::new(Self {
             send,
             server,

@@ -1,7 +1,10 @@
 //! HTTP/2 flow control. Grows the connection window by the bytes received but not yet consumed, so
 //! that stalled streams cannot block the others.
 
-use super::{CONNECTION_WINDOW, REDUCED_WINDOW, STREAM_WINDOW, WINDOW_BUDGET};
+use super::{
+    CONNECTION_WINDOW, EDGE_REDUCED_WINDOW, EDGE_WINDOW, EDGE_WINDOW_BUDGET, REDUCED_WINDOW,
+    STREAM_WINDOW, WINDOW_BUDGET,
+};
 use bytes::Buf;
 use foldhash::fast::RandomState;
 use h2::{FlowControl, StreamId};
@@ -15,14 +18,36 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 use tokio_util::io::InspectReader;
 
-/// The bytes received between two checks of a connection: well below its window.
-const CHECK_BYTES: usize = CONNECTION_WINDOW as usize / 4;
 /// The delay before a connection with a backlog is checked again. By then its readers may have
 /// resumed, or other connections may have released budget.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The bytes that all connections of the process may still add to their windows.
-static BUDGET: WindowBudget = WindowBudget(AtomicU32::new(WINDOW_BUDGET));
+/// The windows between workloads, and to backends.
+pub(super) static MESH_WINDOWS: WindowLimits = WindowLimits {
+    connection: CONNECTION_WINDOW,
+    stream: STREAM_WINDOW,
+    reduced_stream: REDUCED_WINDOW,
+    budget: WindowBudget(AtomicU32::new(WINDOW_BUDGET)),
+};
+/// The windows of a gateway's clients. With their own budget, they cannot starve the others.
+pub(super) static EDGE_WINDOWS: WindowLimits = WindowLimits {
+    connection: EDGE_WINDOW,
+    stream: EDGE_WINDOW,
+    reduced_stream: EDGE_REDUCED_WINDOW,
+    budget: WindowBudget(AtomicU32::new(EDGE_WINDOW_BUDGET)),
+};
+
+/// The window sizes of one class of connections, in bytes.
+#[derive(Debug)]
+pub(super) struct WindowLimits {
+    /// Excludes the unconsumed bytes.
+    connection: u32,
+    stream: u32,
+    /// The stream window while the connection has much unconsumed data.
+    reduced_stream: u32,
+    /// The bytes that all such connections of the process may still add to their windows.
+    budget: WindowBudget,
+}
 
 /// The streams of one connection that may hold unconsumed bytes.
 #[derive(Debug, Default)]
@@ -138,6 +163,7 @@ where
 /// Adjusts a connection's windows to its unconsumed bytes.
 #[derive(Debug)]
 pub(super) struct WindowTuner {
+    limits: &'static WindowLimits,
     unread: Arc<UnreadBytes>,
     /// The time of the last check, and the unconsumed bytes at that time.
     checked_at: Instant,
@@ -150,8 +176,9 @@ pub(super) struct WindowTuner {
 }
 
 impl WindowTuner {
-    pub(super) fn new(unread: Arc<UnreadBytes>) -> Self {
+    pub(super) fn new(limits: &'static WindowLimits, unread: Arc<UnreadBytes>) -> Self {
         Self {
+            limits,
             unread,
             checked_at: Instant::now(),
             backlog: 0,
@@ -169,7 +196,9 @@ impl WindowTuner {
             self.unread.flush_window_updates();
             context.waker().wake_by_ref();
         }
-        let is_due = self.unread.received.load(Ordering::Relaxed) >= CHECK_BYTES;
+        // Check again well before the window is used up.
+        let window = self.limits.connection;
+        let is_due = self.unread.received.load(Ordering::Relaxed) >= window as usize / 4;
         if !is_due && (self.backlog == 0 || self.checked_at.elapsed() < RECHECK_INTERVAL) {
             return;
         }
@@ -177,10 +206,10 @@ impl WindowTuner {
         self.checked_at = Instant::now();
         self.backlog = self.unread.bytes();
         if self.reserve(self.backlog) {
-            connection.set_connection_window(CONNECTION_WINDOW + self.added);
+            connection.set_connection_window(window + self.added);
         }
         // Hysteresis, to avoid flapping when the backlog is close to the window size.
-        let threshold = CONNECTION_WINDOW / if self.reduced { 2 } else { 1 };
+        let threshold = window / if self.reduced { 2 } else { 1 };
         let before = self.reduced;
         self.reduced = self.backlog > threshold;
         if self.reduced == before {
@@ -204,9 +233,9 @@ impl WindowTuner {
 
     fn stream_window(&self) -> u32 {
         if self.reduced {
-            REDUCED_WINDOW
+            self.limits.reduced_stream
         } else {
-            STREAM_WINDOW
+            self.limits.stream
         }
     }
 
@@ -214,10 +243,10 @@ impl WindowTuner {
     fn reserve(&mut self, wanted: u32) -> bool {
         let before = self.added;
         if wanted > before {
-            self.added += BUDGET.take(wanted - before);
+            self.added += self.limits.budget.take(wanted - before);
         } else {
             self.added = wanted;
-            BUDGET.release(before - wanted);
+            self.limits.budget.release(before - wanted);
         }
         self.added != before
     }
@@ -225,7 +254,7 @@ impl WindowTuner {
 
 impl Drop for WindowTuner {
     fn drop(&mut self) {
-        BUDGET.release(self.added);
+        self.limits.budget.release(self.added);
     }
 }
 

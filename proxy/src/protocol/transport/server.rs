@@ -2,7 +2,7 @@
 //! writes share one flush and they stop when the connection closes.
 
 use super::batch::batch_writes;
-use super::flow_control::{UnreadBytes, WindowTuner};
+use super::flow_control::{EDGE_WINDOWS, MESH_WINDOWS, UnreadBytes, WindowTuner};
 use super::keepalive::ClientPings;
 use super::receive::RecvBody;
 use super::{
@@ -128,7 +128,12 @@ where
     F: Future<Output = ()>,
 {
     let unread = Arc::new(UnreadBytes::default());
-    let mut windows = WindowTuner::new(unread.clone());
+    let sizes = if client == ClientKind::Edge {
+        &EDGE_WINDOWS
+    } else {
+        &MESH_WINDOWS
+    };
+    let mut windows = WindowTuner::new(sizes, unread.clone());
     let pings = ClientPings::default();
     let io = unread.count_reads(pings.observe(io, client), |_| ());
     let mut connection = builder(client, &limits).handshake::<_, Bytes>(io).await?;
@@ -146,9 +151,7 @@ where
     loop {
         let accepting = poll_fn(|context| {
             let accepted = connection.poll_accept(context);
-            if client != ClientKind::Edge {
-                windows.adjust(&mut connection, context);
-            }
+            windows.adjust(&mut connection, context);
             accepted
         });
         tokio::select! {

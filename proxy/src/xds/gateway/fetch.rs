@@ -1,9 +1,9 @@
 //! Fetches a Gateway's private keys from the controller of the xDS stream, which has sent their
 //! certificates and so has them too.
 
+use super::backup::KeyBackup;
 use super::keys::{LoadedKey, load_key};
 use crate::control_plane::controllers::call_with_timeout;
-use crate::util::handover::Handover;
 use futures_util::future::BoxFuture;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -35,7 +35,7 @@ pub(super) struct KeyFetcher {
     channel: Channel,
     node: Node,
     gateway: String,
-    handover: Handover,
+    backup: KeyBackup,
     backoff: Backoff,
     /// The delay before the next request.
     delay: Duration,
@@ -44,12 +44,12 @@ pub(super) struct KeyFetcher {
 }
 
 impl KeyFetcher {
-    pub(super) fn new(channel: Channel, node: Node, gateway: String, handover: Handover) -> Self {
+    pub(super) fn new(channel: Channel, node: Node, gateway: String, backup: KeyBackup) -> Self {
         Self {
             channel,
             node,
             gateway,
-            handover,
+            backup,
             backoff: BACKOFF,
             delay: Duration::ZERO,
             failing_since: None,
@@ -76,7 +76,7 @@ impl KeyFetcher {
             self.channel.clone(),
             request,
             self.delay,
-            self.handover.clone(),
+            self.backup.clone(),
         );
         self.in_flight = Some(Box::pin(fetching));
     }
@@ -119,7 +119,7 @@ async fn fetch(
     channel: Channel,
     request: FetchKeysRequest,
     delay: Duration,
-    handover: Handover,
+    backup: KeyBackup,
 ) -> FetchResult {
     if !delay.is_zero() {
         sleep(delay).await;
@@ -131,7 +131,7 @@ async fn fetch(
     let loading = tokio::task::spawn_blocking(move || {
         let keys = requested.iter();
         let keys = keys.filter_map(|id| Some((id.as_str(), &response.keys.get(id)?[..])));
-        handover.add_keys(keys.clone());
+        backup.add(keys.clone());
         keys.map(|(id, der)| load_key(id, der)).collect::<Vec<_>>()
     });
     let loaded = loading.await;

@@ -1,4 +1,4 @@
-//! The private keys of a Gateway's certificates. They are held in memory only.
+//! The private keys of a Gateway's certificates.
 
 use crate::model::snapshot::{Gateway, GatewayCertificate};
 use rustls::InconsistentKeys;

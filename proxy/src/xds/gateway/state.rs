@@ -5,9 +5,9 @@
 //! arrive just before a cluster or the routes of a new listener. Those may not exist at all, so the
 //! version waits for them only during a grace period.
 
-use super::keys::{KeyStore, LoadedKey, load_key};
+use super::backup::KeyBackup;
+use super::keys::{KeyStore, LoadedKey};
 use crate::model::snapshot::{Gateway, GatewaySnapshot, ListenerProtocol, Shard, Snapshot};
-use crate::util::handover::Handover;
 use crate::xds::publish::{Key, SnapshotBuilder};
 use crate::xds::translate::ResourceValue;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -127,15 +127,15 @@ impl GatewayState {
     }
 
     /// Adds the keys that the previous process has left.
-    pub(in crate::xds) fn inherit_keys(&mut self, handover: &Handover) {
-        self.add_keys(handover.map_keys(load_key));
+    pub(in crate::xds) fn inherit_keys(&mut self, backup: &KeyBackup) {
+        self.add_keys(backup.load());
     }
 
-    /// Removes the keys that the newest version of the Gateway does not use from `handover`.
-    pub(in crate::xds) fn retain_used_keys(&self, handover: &Handover) {
+    /// Removes the keys that the newest version of the Gateway does not use from `backup`.
+    pub(in crate::xds) fn retain_used_keys(&self, backup: &KeyBackup) {
         let certificates = self.latest().into_iter().flat_map(|it| it.certificates());
         let used: HashSet<&str> = certificates.map(|it| &*it.key_id).collect();
-        handover.retain_keys(|id| used.contains(id));
+        backup.retain(|id| used.contains(id));
     }
 
     /// Returns whether the end of the grace period may let a version be published.

@@ -5,10 +5,10 @@
 //! previous version still uses.
 
 use super::GatewayState;
+use super::backup::KeyBackup;
 use super::fetch::KeyFetcher;
 use super::keys::LoadedKey;
 use crate::model::snapshot::{Gateway, GatewayPorts};
-use crate::util::handover::Handover;
 use crate::xds::state::XdsState;
 use crate::xds::stream::{XdsStreamError, sleep_until};
 use std::future::pending;
@@ -64,10 +64,10 @@ impl GatewayStream {
         channel: Channel,
         node: Node,
         gateway: String,
-        handover: Handover,
+        backup: KeyBackup,
     ) -> Self {
         Self {
-            fetcher: KeyFetcher::new(channel, node, gateway, handover),
+            fetcher: KeyFetcher::new(channel, node, gateway, backup),
             latest: (None, Instant::now()),
             grace_deadline: None,
             listener_ack: ListenerAck::Sent,

@@ -4,6 +4,7 @@ mod policy;
 mod listener;
 mod shard;
 
+use super::inbound::networks;
 use super::listener::check_no_chains;
 use super::strict::{
     FieldContext, ValidationError, check_name, decode, invalid, metadata, not_empty, required,
@@ -54,11 +55,14 @@ fn gateway(name: &str, body: Bytes, trust_domain: &str) -> Result<Gateway, Valid
     let backend_certificate = proto.backend_certificate.as_ref();
     let backend_certificate = backend_certificate.map(|it| translator.certificate(it));
     let backend_certificate = backend_certificate.transpose();
+    let settings = required("edge", proto.edge)?;
+    let trusted_networks = networks("trusted_networks", &settings.trusted_networks);
     Ok(Gateway {
         namespace: proto.namespace.as_str().into(),
         name: proto.name.as_str().into(),
         ports,
-        edge: edge(&required("edge", proto.edge)?).within("edge")?,
+        edge: edge(&settings).within("edge")?,
+        trusted_networks: trusted_networks.within("edge")?,
         backend_certificate: backend_certificate.within("backend_certificate")?,
         is_backend_certificate_invalid: proto.is_backend_certificate_invalid,
         acme_challenges: each("acme_challenges", &proto.acme_challenges, acme_challenge)?,
@@ -73,6 +77,7 @@ fn edge(proto: &v1::GatewayEdge) -> Result<GatewayEdge, ValidationError> {
     Ok(GatewayEdge {
         trusted_hops: proto.trusted_hops,
         proxy_protocol: proto.proxy_protocol,
+        preserve_paths: proto.preserve_paths,
         max_connections: positive("max_connections", proto.max_connections)?,
         max_connections_per_client: positive("max_connections_per_client", per_client)?,
         header_timeout: timeout("header_timeout_millis", proto.header_timeout_millis)?,

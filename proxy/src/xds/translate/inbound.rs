@@ -195,7 +195,7 @@ fn header(proto: &v1::AuthorizationHeader) -> Result<HeaderRule, ValidationError
     })
 }
 
-fn networks(field: &str, list: &[String]) -> Result<Vec<IpNet>, ValidationError> {
+pub(super) fn networks(field: &str, list: &[String]) -> Result<Vec<IpNet>, ValidationError> {
     let network = |(index, text): (usize, &String)| {
         let error = |_| ValidationError::new(format!("{text:?} is not a valid CIDR"));
         text.parse::<IpNet>()

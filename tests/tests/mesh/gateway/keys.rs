@@ -1,4 +1,5 @@
-//! A listener's private key goes only to its gateway, and appears in no output and no file.
+//! A listener's private key goes only to its gateway, and appears in no output. With
+//! `keyStorage: memory`, it appears in no file.
 
 use std::path::Path;
 

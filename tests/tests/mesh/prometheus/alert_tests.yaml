@@ -98,6 +98,32 @@ tests:
             labels: 'ALERTS{alertname="MailleCASealed", alertstate="firing",
               severity="warning", pod="c1"}'
 
+  - name: a listener's certificate expires soon
+    interval: 1m
+    input_series:
+      - {series: 'maille_controller_gateway_expiring_listeners{pod="c1"}', values: '0x5 1x5'}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="MailleGatewayCertificateExpiring"}', eval_time: 5m, exp_samples: []}
+      - expr: ALERTS{alertname="MailleGatewayCertificateExpiring"}
+        eval_time: 11m
+        exp_samples:
+          - value: 1
+            labels: 'ALERTS{alertname="MailleGatewayCertificateExpiring", alertstate="firing",
+              severity="warning"}'
+
+  - name: a listener is not served
+    interval: 1m
+    input_series:
+      - {series: 'maille_controller_gateway_unserved_listeners{pod="c1"}', values: '0x5 1x5'}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="MailleGatewayListenerDown"}', eval_time: 5m, exp_samples: []}
+      - expr: ALERTS{alertname="MailleGatewayListenerDown"}
+        eval_time: 11m
+        exp_samples:
+          - value: 1
+            labels: 'ALERTS{alertname="MailleGatewayListenerDown", alertstate="firing",
+              severity="critical"}'
+
   - name: the root expires in 30 days and 5 minutes
     interval: 1m
     input_series:

@@ -8528,7 +8528,7 @@ impl ::prost::Name for AcmeChallenge {
 }
 /// The treatment of clients outside the mesh. The controller applies the defaults, so all limits are
 /// positive.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GatewayEdge {
     /// The number of proxies in front of the gateway whose `X-Forwarded-*` headers are trusted.
     #[prost(uint32, tag = "1")]
@@ -8551,6 +8551,12 @@ pub struct GatewayEdge {
     /// For an HTTP connection without requests.
     #[prost(uint64, tag = "7")]
     pub idle_timeout_millis: u64,
+    /// The networks of the trusted proxies, in CIDR notation. From feature level 3.
+    #[prost(string, repeated, tag = "8")]
+    pub trusted_networks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether backends get the client's spelling of a path. From feature level 3.
+    #[prost(bool, tag = "9")]
+    pub preserve_paths: bool,
 }
 impl ::prost::Name for GatewayEdge {
     const NAME: &'static str = "GatewayEdge";

@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::model::kinds::{Duration, is_default, ordered};
+use super::pods::{
+    Autoscaling, IpFamilyPolicy, PullSecret, ServiceIpFamily, SpreadConstraint, Toleration,
+};
+use crate::model::kinds::{Duration, StringFormat, is_default, labels, ordered};
 
 /// Fits the memory of a small proxy, and a usual limit on open files.
 const DEFAULT_MAX_CONNECTIONS: u32 = 20_000;
@@ -27,10 +30,19 @@ pub struct GatewayParametersSpec {
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(range(max = 16))]
     pub trusted_hops: u32,
+    /// The networks of the proxies whose `X-Forwarded-*` headers are trusted. With `trustedHops`,
+    /// only the nearest proxy must be in one.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("format" = StringFormat::Network))]
+    pub trusted_networks: Vec<String>,
     /// Whether every connection must start with a PROXY protocol header, of version 1 or 2.
     /// Default: `false`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub proxy_protocol: bool,
+    /// Whether backends get the repeated slashes and the escapes of a path as the client sent them.
+    /// Routes and policies still see the normalized path. Default: `false`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub preserve_paths: bool,
     /// The limit on open client connections, for each proxy. Default: 20000.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(range(min = 1, max = 10_000_000))]
@@ -55,19 +67,41 @@ pub struct GatewayParametersSpec {
     /// hosts.
     #[serde(default, skip_serializing_if = "is_default")]
     pub acme: Option<super::acme::AcmeIssuer>,
-    /// The number of pods, on Kubernetes. Default: 1.
+    /// The number of pods, on Kubernetes. Default: the current number, or 1.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(range(max = 1_000))]
     pub replicas: Option<u32>,
+    /// Scales the pods by their CPU use, instead of `replicas`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub autoscaling: Option<Autoscaling>,
     /// The type of the Gateway's Kubernetes Service. Default: `LoadBalancer`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub service_type: GatewayServiceType,
     /// The policy of that Service. `Local` preserves the client's address. Default: `Cluster`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub external_traffic_policy: Option<ExternalTrafficPolicy>,
+    /// Whether that Service has both IP families. Default: `SingleStack`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub ip_family_policy: Option<IpFamilyPolicy>,
+    /// Its IP families, the primary one first. Default: those of the cluster.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub ip_families: Vec<ServiceIpFamily>,
     /// The resources of the proxy's container, on Kubernetes.
     #[serde(default, skip_serializing_if = "is_default")]
     pub resources: ContainerResources,
+    /// The labels of the nodes that may run the pods.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(transform = labels)]
+    pub node_selector: BTreeMap<String, String>,
+    /// The taints that the pods tolerate.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub tolerations: Vec<Toleration>,
+    /// The spread of the pods. Default: over nodes, where possible.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub topology_spread_constraints: Vec<SpreadConstraint>,
+    /// The credentials for the proxy's image.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub image_pull_secrets: Vec<PullSecret>,
 }
 
 impl GatewayParametersSpec {
@@ -97,9 +131,10 @@ impl GatewayParametersSpec {
         self.idle_timeout.unwrap_or(DEFAULT_IDLE_TIMEOUT)
     }
 
-    /// Returns `replicas`, or its default.
-    pub fn replicas(&self) -> u32 {
-        self.replicas.unwrap_or(1)
+    /// Returns the fewest pods that the parameters ask for.
+    pub fn min_replicas(&self) -> u32 {
+        let scaled = self.autoscaling.as_ref().map(|it| it.min_replicas);
+        self.replicas.or(scaled).unwrap_or(1)
     }
 }
 

@@ -93,7 +93,7 @@ pub struct GrpcMatch {
     pub headers: Vec<ValueMatch>,
 }
 
-/// A condition on the gRPC service and method. At least one of them must be set.
+/// A condition on the gRPC service and method.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schemars(transform = ordered::<Self>)]

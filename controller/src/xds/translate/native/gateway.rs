@@ -17,8 +17,8 @@ use crate::model::gateway::{
     ResolvedListener, listener_policies, resolve,
 };
 use crate::model::kinds::GatewayParametersSpec;
-use crate::model::kinds::gateway::GATEWAY_LEVEL;
 use crate::model::kinds::gateway::acme::ACME_LEVEL;
+use crate::model::kinds::gateway::{GATEWAY_EXTENSIONS_LEVEL, GATEWAY_LEVEL};
 use crate::xds::names::GatewayResource;
 use crate::xds::translate::gateway_policy::PolicySite;
 use crate::xds::translate::messages::metadata;
@@ -62,7 +62,7 @@ fn gateway_listener(mesh: &Mesh, name: Arc<str>, gateway: &ResolvedGateway) -> T
         namespace: gateway.name.namespace.clone(),
         name: gateway.name.name.clone(),
         ports: ports.collect(),
-        edge: Some(edge(&gateway.parameters)),
+        edge: Some(edge(&gateway.parameters, mesh.level())),
         backend_certificate: match backend {
             BackendCertificate::Valid(valid) => Some(certificate(valid)),
             BackendCertificate::None | BackendCertificate::Invalid => None,
@@ -149,9 +149,19 @@ fn client_validation(validation: &ClientValidation) -> v1::ClientValidation {
     }
 }
 
-fn edge(parameters: &GatewayParametersSpec) -> v1::GatewayEdge {
+fn edge(parameters: &GatewayParametersSpec, level: u32) -> v1::GatewayEdge {
+    let is_extended = level >= GATEWAY_EXTENSIONS_LEVEL;
+    let networks = parameters.trusted_networks.iter().filter(|_| is_extended);
+    // An older proxy would trust the hops from every network.
+    let is_restriction_lost = !is_extended && !parameters.trusted_networks.is_empty();
     v1::GatewayEdge {
-        trusted_hops: parameters.trusted_hops,
+        trusted_networks: networks.cloned().collect(),
+        preserve_paths: is_extended && parameters.preserve_paths,
+        trusted_hops: if is_restriction_lost {
+            0
+        } else {
+            parameters.trusted_hops
+        },
         proxy_protocol: parameters.proxy_protocol,
         max_connections: parameters.max_connections(),
         max_connections_per_client: parameters.max_connections_per_client(),

@@ -4,12 +4,15 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use xds_api::envoy::config::core::v3::header_value_option::HeaderAppendAction;
+use xds_api::envoy::config::core::v3::{HeaderValue, HeaderValueOption};
 use xds_api::envoy::config::route::v3::Route;
-use xds_api::gateway::POLICY_KEY;
+use xds_api::gateway::{GRPC_ROUTE_HEADER, POLICY_KEY};
 
 use super::action::ActionBuilder;
 use super::{RouteCandidate, candidates, drop_unsupported, fault};
 use crate::model::gateway::rule_policies;
+use crate::model::kinds::gateway::GATEWAY_EXTENSIONS_LEVEL;
 use crate::model::kinds::route::http::mirror::all_backends;
 use crate::model::kinds::route::http::{Filter, Rule};
 use crate::model::{Kind, Mesh, ObjectKey};
@@ -46,10 +49,21 @@ pub(crate) fn host_routes(
                 let condition = translated.r#match.get_or_insert_default();
                 condition.headers.push(fault::grpc_content_type());
             }
+            if is_grpc(route) && site.mesh.level() >= GATEWAY_EXTENSIONS_LEVEL {
+                translated.request_headers_to_add.push(grpc_route_header());
+            }
             out.push(translated);
         }
     }
     out
+}
+
+fn grpc_route_header() -> HeaderValueOption {
+    let (key, value) = (GRPC_ROUTE_HEADER.to_owned(), "1".to_owned());
+    HeaderValueOption {
+        header: Some(HeaderValue { key, value }),
+        append_action: HeaderAppendAction::OverwriteIfExistsOrAdd as i32,
+    }
 }
 
 /// Translates one match of a rule, with the rule's policies.

@@ -1,0 +1,64 @@
+//! A file of private keys in the data directory. Like the workload's own key, only the proxy's user
+//! can read it.
+
+use crate::config::KeyStorage;
+use crate::telemetry::logging::describe;
+use crate::util::files::{self, FileFormat};
+use bytes::Bytes;
+use prost::Message;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use tracing::warn;
+use xds_api::maille::v1::FetchKeysResponse;
+
+/// The body is a `FetchKeysResponse`.
+const FORMAT: FileFormat = FileFormat {
+    magic: *b"MAILLECK",
+    version: 1,
+};
+
+/// Private keys in DER, by key ID.
+pub(super) type EncodedKeys = BTreeMap<String, Bytes>;
+
+/// Blocking access to the file. Failures are logged, because the keys can be fetched again.
+#[derive(Debug, Clone)]
+pub(super) struct StoredKeys {
+    pub(super) path: PathBuf,
+    pub(super) storage: KeyStorage,
+}
+
+impl StoredKeys {
+    /// Returns the stored keys. If keys must stay in memory, removes the file instead.
+    pub(super) fn read(&self) -> EncodedKeys {
+        if self.storage == KeyStorage::Memory {
+            self.write(EncodedKeys::new());
+            return EncodedKeys::new();
+        }
+        let body = files::read(&self.path, FORMAT).unwrap_or_else(|error| {
+            warn!(error = describe(&error), "cannot read the stored keys");
+            None
+        });
+        let stored = body.and_then(|body| FetchKeysResponse::decode(&body[..]).ok());
+        stored.unwrap_or_default().keys
+    }
+
+    /// Replaces the stored keys.
+    pub(super) fn write(&self, keys: EncodedKeys) {
+        let result = if keys.is_empty() || self.storage == KeyStorage::Memory {
+            files::remove(&self.path)
+        } else {
+            files::write(
+                &self.path,
+                FORMAT,
+                &FetchKeysResponse { keys }.encode_to_vec(),
+            )
+        };
+        if let Err(error) = result {
+            let error = describe(&error);
+            warn!(
+                error,
+                "cannot update the stored keys, so a restart may need a controller"
+            );
+        }
+    }
+}
