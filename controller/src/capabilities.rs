@@ -16,6 +16,7 @@ mod detect;
 mod faults;
 mod foreign_identities;
 mod gateways;
+mod auth;
 mod jwt;
 mod rate_limits;
 mod table;
@@ -151,6 +152,7 @@ impl<'a> Audience<'a> {
         }
         found.extend(unenforced::unverified_claims(mesh, object, knows_workloads));
         found.extend(jwt::shared_verification(mesh, object));
+        found.extend(auth::unusable(mesh, object));
         found.extend(egress::duplicate_host(mesh, object));
         // On Kubernetes, another controller may serve the Gateway.
         if !mesh.is_k8s_namespace(&object.metadata().namespace) {

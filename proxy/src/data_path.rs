@@ -5,6 +5,7 @@ pub(crate) mod balance;
 pub(crate) mod shared;
 pub(crate) mod router;
 pub(crate) mod span_export;
+pub(crate) mod auth;
 pub(crate) mod inbound;
 pub(crate) mod outbound;
 pub(crate) mod gateway;

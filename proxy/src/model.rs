@@ -3,5 +3,6 @@
 pub(crate) mod matcher;
 pub(crate) mod filter;
 pub(crate) mod jwt;
+pub(crate) mod password;
 pub(crate) mod snapshot;
 pub(crate) mod policy;

@@ -7,3 +7,4 @@ pub mod application;
 pub mod opaque;
 pub mod collector;
 pub mod issuer;
+pub mod authorizer;

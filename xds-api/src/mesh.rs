@@ -1,8 +1,10 @@
 //! The formats, names and limits of Maille's own protocols.
 
 pub mod ports;
+pub mod auth;
 pub mod expired_renewal;
 pub mod gateway;
+pub mod htpasswd;
 pub mod issuance;
 pub mod join_token;
 pub mod jwt;

@@ -4,6 +4,8 @@
 - trafficpolicies
 - faultpolicies
 - jwtpolicies
+- externalauthpolicies
+- basicauthpolicies
 - ratelimitpolicies
 {{- end }}
 {{- define "maille.policyStatuses" -}}
@@ -11,5 +13,7 @@
 - trafficpolicies/status
 - faultpolicies/status
 - jwtpolicies/status
+- externalauthpolicies/status
+- basicauthpolicies/status
 - ratelimitpolicies/status
 {{- end }}

@@ -19,7 +19,8 @@ const REJECTION_REASONS: [&str; 5] = [
     "uri_too_long",
 ];
 /// The other reasons for which a request reaches no server.
-const UNSENT_REASONS: [&str; 7] = [
+const UNSENT_REASONS: [&str; 8] = [
+    "auth_unavailable",
     "fault",
     "invalid_route",
     "no_backend",

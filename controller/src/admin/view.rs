@@ -1,5 +1,6 @@
 //! Renders objects for `maille get`: their stored JSON with a status, and table cells. No I/O.
 
+mod auth_policies;
 mod egress;
 mod explain;
 mod fault_policy;
@@ -100,6 +101,8 @@ fn object_view(
             .get(name)
             .map(|entry| authorization_policy_view(mesh, name, entry)),
         Kind::JwtPolicy => jwt_policy::jwt_policy_view(mesh, name),
+        Kind::ExternalAuthPolicy => auth_policies::external_view(mesh, name),
+        Kind::BasicAuthPolicy => auth_policies::basic_view(mesh, name),
         Kind::TrafficPolicy => mesh
             .traffic_policies()
             .get(name)

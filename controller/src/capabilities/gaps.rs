@@ -4,7 +4,8 @@
 
 use super::gateways::{is_configured_gateway, is_only_for_gateways, name_of, parameter, serves};
 use super::limited::LimitedClient::{self, Envoy, Grpc, Level2Proxy, OldEnvoy, OldSidecar};
-use super::{detect, jwt, rate_limits};
+use super::table::Feature;
+use super::{auth, detect, jwt, rate_limits};
 use crate::model::kinds::authorization_policy::AuthorizationRule;
 use crate::model::kinds::external_service::EgressMode;
 use crate::model::kinds::fields::metadata::selects;
@@ -49,6 +50,46 @@ pub(super) static GAP_RULES: &[GapRule] = &[
         consequence: "cannot verify tokens, so they deny every call that is not exempt",
         detect: |object| detect::kind(object, Kind::JwtPolicy),
         affects: is_server,
+    },
+    GapRule {
+        label: "`ExternalAuthPolicy`",
+        clients: &[OldSidecar, Level2Proxy, OldEnvoy, Grpc],
+        denies: true,
+        consequence: "cannot send checks, so they deny all requests to the target",
+        detect: |object| detect::kind(object, Kind::ExternalAuthPolicy),
+        affects: is_server_or_gateway,
+    },
+    GapRule {
+        label: "`ExternalAuthPolicy`: `http.method`, `http.host`, an `ExternalService`",
+        clients: &[Envoy],
+        denies: true,
+        consequence: "cannot send this check, so they deny all requests to the port",
+        detect: auth::native_only_field,
+        affects: is_server,
+    },
+    GapRule {
+        label: "`ExternalAuthPolicy`: `exempt`, a route as the target",
+        clients: &[Envoy],
+        denies: true,
+        consequence: "check every request to the port, and deny all if its policies have different checks",
+        detect: auth::request_scope,
+        affects: is_server,
+    },
+    GapRule {
+        label: "`BasicAuthPolicy`",
+        clients: &[Level2Proxy],
+        denies: true,
+        consequence: "cannot verify passwords, so they deny all requests to the target",
+        detect: |object| detect::kind(object, Kind::BasicAuthPolicy),
+        affects: is_server_or_gateway,
+    },
+    GapRule {
+        label: "`HTTPRoute`: the `ExternalAuth` filter",
+        clients: &[Level2Proxy],
+        denies: true,
+        consequence: "cannot send checks, so they deny all requests of the rule",
+        detect: |object| detect::filter(object, Feature::GatewayAuth),
+        affects: is_server_or_gateway,
     },
     GapRule {
         label: "`JWTPolicy`: `audienceClaims`, `tokenSources`, a `.` in `claimHeaders`",
@@ -301,13 +342,18 @@ pub(crate) fn may_have_gaps(mesh: &Mesh, kind: Kind) -> bool {
         );
     mesh.count(kind) > 0
         && (is_policy
+            || (kind == Kind::HttpRoute && !mesh.gateways().is_empty())
             || kind == Kind::GatewayParameters
             || (is_for_egress && !mesh.external_services().is_empty()))
 }
 
 /// Returns whether a workload enforces a policy, as a server or as a proxy of a Gateway.
 fn is_server_or_gateway(mesh: &Mesh, object: &AnyObject, workload: &Name) -> bool {
-    let gateways = mesh.gateways_targeted_by(&ObjectKey::new(object.kind(), name_of(object)));
+    let key = ObjectKey::new(object.kind(), name_of(object));
+    let gateways = match object.route() {
+        Some(_) => mesh.gateways_of(&key),
+        None => mesh.gateways_targeted_by(&key),
+    };
     is_server(mesh, object, workload) || gateways.iter().any(|it| serves(mesh, workload, it))
 }
 

@@ -18,6 +18,7 @@ impl Feature {
             Filter::UrlRewrite { .. } => Self::Rewrites,
             Filter::RequestMirror { .. } => Self::Mirrors,
             Filter::Cors { .. } => Self::Cors,
+            Filter::ExternalAuth { .. } => Self::GatewayAuth,
         }
     }
 }
@@ -175,6 +176,19 @@ features! {
         ),
         grpc: Partial("tokens cannot be verified, so every call that is not exempt is denied"),
         detect: |object| detect::kind(object, Kind::JwtPolicy),
+    }
+    ExternalAuth {
+        label: "`ExternalAuthPolicy`",
+        envoy: Partial(
+            "only status 200 allows; the check has the request's method; `signInUrl` is ignored; a request that already has one of `allowedResponseHeaders` gets 403",
+        ),
+        grpc: Partial("no check can be sent, so every call to the port is denied"),
+        detect: |object| detect::kind(object, Kind::ExternalAuthPolicy),
+    }
+    GatewayAuth {
+        label: "`BasicAuthPolicy`, and the `ExternalAuth` filter",
+        envoy: Rejected("only gateways support these"),
+        grpc: Rejected("only gateways support these"),
     }
     JwtKeyRefresh {
         label: "`JWTPolicy`: refreshing the keys on an unknown `kid`",

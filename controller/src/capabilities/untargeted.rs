@@ -8,6 +8,7 @@ pub(super) fn empty_target(mesh: &Mesh, object: &AnyObject) -> Option<(String, S
     let namespace = &*object.metadata().namespace;
     let target = match object {
         AnyObject::RateLimitPolicy(policy) => Some(&policy.spec.target_ref),
+        AnyObject::ExternalAuthPolicy(policy) => Some(&policy.spec.target_ref),
         AnyObject::AuthorizationPolicy(policy) => match &policy.spec.selector {
             Some(selector) if mesh.select(namespace, &selector.match_labels).is_empty() => {
                 let text =

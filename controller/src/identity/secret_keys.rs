@@ -1,4 +1,4 @@
-//! Sealing of the private keys and headers of Secrets, which are stored within their objects.
+//! Sealing of the private keys and other secret values of Secrets, which are stored in their objects.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ impl KeySealer {
         }
     }
 
-    /// Seals a key into its Secret's spec, or headers if that has no certificate. The same input
+    /// Seals a key, headers or an htpasswd file into its Secret's spec. The same input
     /// always gives the same spec. Fails until the CA has created the data key.
     pub(crate) fn seal(
         &self,
@@ -36,16 +36,11 @@ impl KeySealer {
     ) -> Result<(), SealError> {
         let data_key = self.keyring.data_key(state)?;
         let blob = data_key.seal_inline(&label(secret, spec), key.der())?;
-        let field = if spec.certificate.is_empty() {
-            &mut spec.sealed_headers
-        } else {
-            &mut spec.sealed_key
-        };
-        *field = STANDARD.encode(blob);
+        spec.set_sealed(key, STANDARD.encode(blob));
         Ok(())
     }
 
-    /// Returns the key of a Secret in DER, or its headers.
+    /// Returns the key of a Secret in DER, its headers or its htpasswd file.
     pub(crate) fn unseal(
         &self,
         state: &State,
@@ -53,12 +48,7 @@ impl KeySealer {
         spec: &SecretSpec,
     ) -> Result<Zeroizing<Vec<u8>>, SealError> {
         let label = label(secret, spec);
-        let sealed = if spec.certificate.is_empty() {
-            &spec.sealed_headers
-        } else {
-            &spec.sealed_key
-        };
-        let Ok(blob) = STANDARD.decode(sealed) else {
+        let Ok(blob) = STANDARD.decode(spec.sealed()) else {
             return Err(SealError::Decrypt(label));
         };
         let data_key = self.keyring.data_key(state)?;

@@ -128,6 +128,14 @@ fn columns(kind: Kind) -> &'static [Column] {
                 ".status.conditions[?(@.type==\"KeysReady\")].reason",
             ),
         ],
+        Kind::ExternalAuthPolicy => &[
+            ("Target", "string", ".spec.targetRef.name"),
+            ("Authorizer", "string", ".spec.backendRef.name"),
+        ],
+        Kind::BasicAuthPolicy => &[
+            ("Target", "string", ".spec.targetRef.name"),
+            ("Secret", "string", ".spec.secretRef.name"),
+        ],
         Kind::RateLimitPolicy => &[
             ("Target", "string", ".spec.targetRef.name"),
             ("Scope", "string", ".spec.scope"),

@@ -37,7 +37,11 @@ pub(super) fn object(node: &mut Node, kind: Kind, findings: &mut Findings) -> Re
         // An absent `selector`, `from`, `to` or `headers` matches everything.
         if matches!(
             kind,
-            Kind::AuthorizationPolicy | Kind::FaultPolicy | Kind::JwtPolicy
+            Kind::AuthorizationPolicy
+                | Kind::FaultPolicy
+                | Kind::JwtPolicy
+                | Kind::ExternalAuthPolicy
+                | Kind::BasicAuthPolicy
         ) {
             let message = "the value is empty, so it counts as unset; set it, or remove the field";
             findings.warning(position, path, message);

@@ -25,6 +25,7 @@ const SHARED: &[(&str, Kind, &str)] = &[
     ("RequestMirror", HttpRoute, "rules.filters.requestMirror"),
     ("Fraction", HttpRoute, "rules.filters.requestMirror.fraction"),
     ("CORS", HttpRoute, "rules.filters.cors"),
+    ("ExternalAuth", HttpRoute, "rules.filters.externalAuth"),
     ("Listener", Gateway, "listeners"),
     ("CertificateRef", Gateway, "listeners.tls.certificateRefs"),
     ("AllowedNamespaces", Gateway, "allowedListeners.namespaces"),

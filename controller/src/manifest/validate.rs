@@ -3,6 +3,7 @@
 //! There is one file per kind. Each route filter validates itself, in `model::kinds::http_route`.
 
 mod acme;
+mod auth_policies;
 mod authorization_policy;
 mod egress;
 mod fault_policy;
@@ -53,6 +54,8 @@ pub(super) fn object(object: &AnyObject, node: &Node, findings: &mut Findings) {
             authorization_policy::check(&object.spec, validator)
         }
         AnyObject::JwtPolicy(object) => jwt_policy::check(&object.spec, validator),
+        AnyObject::ExternalAuthPolicy(object) => auth_policies::check_external(object, validator),
+        AnyObject::BasicAuthPolicy(object) => auth_policies::check_basic(&object.spec, validator),
         AnyObject::TrafficPolicy(object) => traffic_policy::check(&object.spec, validator),
         AnyObject::FaultPolicy(policy) => fault_policy::check(object, &policy.spec, validator),
         AnyObject::RateLimitPolicy(object) => rate_limit_policy::check(&object.spec, validator),

@@ -30,7 +30,9 @@
 
 pub(crate) mod authorization_policy;
 pub(crate) mod backend_tls_policy;
+pub(crate) mod basic_auth_policy;
 pub(crate) mod fields;
+pub(crate) mod external_auth_policy;
 pub(crate) mod external_service;
 pub(crate) mod fault_policy;
 pub(crate) mod gateway;
@@ -51,6 +53,8 @@ pub(crate) mod workload;
 
 pub(crate) use authorization_policy::{Action, AuthorizationPolicySpec};
 pub(crate) use backend_tls_policy::{BackendTlsPolicy, BackendTlsPolicySpec};
+pub(crate) use basic_auth_policy::BasicAuthPolicySpec;
+pub(crate) use external_auth_policy::ExternalAuthPolicySpec;
 pub(crate) use external_service::ExternalServiceSpec;
 pub(crate) use fault_policy::FaultPolicySpec;
 pub(crate) use fields::duration::Duration;
@@ -114,6 +118,10 @@ macro_rules! with_kinds {
                 "FaultPolicy", "faultpolicies", ["fault", "faults"], Maille, level 2;
             JwtPolicy = 11, JwtPolicySpec in jwt_policies, ServerPolicy,
                 "JWTPolicy", "jwtpolicies", ["jwt"], Maille, level 2;
+            ExternalAuthPolicy = 23, ExternalAuthPolicySpec in external_auth_policies, ServerPolicy,
+                "ExternalAuthPolicy", "externalauthpolicies", ["extauth"], Maille, level 3;
+            BasicAuthPolicy = 24, BasicAuthPolicySpec in basic_auth_policies, ServerPolicy,
+                "BasicAuthPolicy", "basicauthpolicies", ["basicauth"], Maille, level 3;
             RateLimitPolicy = 10, RateLimitPolicySpec in rate_limit_policies, ServerPolicy,
                 "RateLimitPolicy", "ratelimitpolicies", ["ratelimit", "ratelimits"], Maille, level 2;
             ExternalService = 12, ExternalServiceSpec in external_services, Other,

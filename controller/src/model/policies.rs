@@ -2,6 +2,7 @@
 
 pub(super) mod backend_tls;
 pub(crate) mod egress;
+pub(crate) mod auth;
 pub(super) mod fault_expiry;
 pub(crate) mod key_sets;
 pub(crate) mod policy_attachment;

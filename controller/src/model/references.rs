@@ -2,6 +2,7 @@
 //!
 //! Deleting a Gateway, or an object that a Gateway uses, is allowed and only changes a status.
 
+mod authorizers;
 pub(crate) mod conditions;
 pub(crate) mod egress;
 mod gateways;
@@ -49,6 +50,8 @@ pub(crate) fn check(before: &Mesh, after: &Mesh, changed: &[ObjectKey]) -> Vec<O
             Kind::FaultPolicy | Kind::JwtPolicy | Kind::RateLimitPolicy => {
                 checker.check_attached_policy(key)
             }
+            Kind::BasicAuthPolicy => checker.check_attached_policy(key),
+            Kind::ExternalAuthPolicy => checker.check_external_auth_policy(key),
             // `check_services` has covered Services. The others refer to no object that must exist.
             Kind::Service
             | Kind::GatewayParameters
@@ -294,6 +297,7 @@ fn all_references(mesh: &Mesh) -> impl Iterator<Item = (ObjectKey, ServiceRefere
         workloads.flat_map(move |name| keyed(Kind::Workload, name, upstreams(mesh, name)));
     let policies = policies
         .chain(traffic)
+        .chain(authorizers::references(mesh))
         .chain(policies::service_references(mesh));
     routes.chain(policies).chain(workloads)
 }

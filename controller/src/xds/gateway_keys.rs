@@ -1,6 +1,7 @@
 //! The `GatewayKeys` service, from which proxies fetch the private keys of their Gateway, those of
-//! the client certificates for their external services, and the headers for the trace collector. It
-//! authenticates as xDS does, and decrypts a key only for the duration of a response.
+//! the client certificates for their external services, the headers for the trace collector, and
+//! htpasswd files. It authenticates as xDS does, and decrypts a key only for the duration of a
+//! response.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use super::translate::served_gateway;
 use crate::identity::KeySealer;
 use crate::model::gateway::{Certificate, resolve};
 use crate::model::policies::egress::{ExternalTarget, service_name};
-use crate::model::{Mesh, Name, State};
+use crate::model::{Kind, Mesh, Name, ObjectKey, State};
 use crate::util::rate_limit::RateLimiter;
 use crate::util::telemetry::Metrics;
 
@@ -119,6 +120,7 @@ pub(super) fn requested_certificates(
         if request.gateway.is_empty() {
             found.extend(client_certificates(mesh, client));
             found.extend(trace_headers(mesh));
+            found.extend(htpasswd_files(mesh, client));
         } else if let Some(resolved) = resolve(mesh, &gateway) {
             found.extend(resolved.certificates().cloned());
         }
@@ -130,7 +132,26 @@ pub(super) fn requested_certificates(
 /// Returns the ID under which proxies ask for the sealed part of a Secret.
 fn fetch_id(secret: &Certificate) -> String {
     let spec = secret.spec();
-    spec.headers_id().unwrap_or_else(|| spec.key_id.clone())
+    let id = spec.headers_id().or_else(|| spec.users_id());
+    id.unwrap_or_else(|| spec.key_id.clone())
+}
+
+/// Returns the Secrets of the `BasicAuthPolicy`s that the client's Gateway enforces. One with a
+/// private key is never returned.
+fn htpasswd_files(mesh: &Mesh, client: &ClientIdentity) -> Vec<Certificate> {
+    let Some(gateway) = served_gateway(mesh, &client.workload.namespace, &client.identity) else {
+        return Vec::new();
+    };
+    let policies = mesh.basic_auth_policies().iter();
+    let files = policies.filter_map(|(policy, entry)| {
+        let key = ObjectKey::new(Kind::BasicAuthPolicy, policy.clone());
+        let name = entry.object.spec.secret(policy);
+        let secret = mesh.secrets().get(&name)?.clone();
+        secret.object.spec.users_id()?;
+        let is_enforced = mesh.gateways_targeted_by(&key).contains(gateway);
+        is_enforced.then_some(Certificate { name, secret })
+    });
+    files.collect()
 }
 
 /// Returns the Secret with the headers of span exports. One with a private key is never returned.

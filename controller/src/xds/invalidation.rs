@@ -297,19 +297,24 @@ fn diff_keys(older: &Mesh, newer: &Mesh) -> Invalidation {
                     }
                 }
                 Kind::Workload => add_workload(&meshes, &key.name, &mut keys),
-                Kind::AuthorizationPolicy | Kind::JwtPolicy => {
+                Kind::AuthorizationPolicy
+                | Kind::JwtPolicy
+                | Kind::ExternalAuthPolicy
+                | Kind::BasicAuthPolicy => {
                     namespaces.insert(key.name.namespace);
                 }
                 Kind::TrafficPolicy => add_traffic_policy(&meshes, &key.name, &mut keys),
                 Kind::FaultPolicy => add_client_policy(&meshes, &key, &mut keys),
                 // `rate_limits::add_workloads` compares these, because they depend on replicas too.
                 Kind::RateLimitPolicy => {}
+                Kind::ReferenceGrant => {
+                    namespaces.extend(meshes.iter().flat_map(|it| authorizer_users(it, &key.name)));
+                }
                 // Only gateways use these.
                 Kind::Gateway
                 | Kind::ListenerSet
                 | Kind::GatewayClass
                 | Kind::GatewayParameters
-                | Kind::ReferenceGrant
                 | Kind::Secret
                 | Kind::ConfigMap
                 | Kind::Namespace => {}
@@ -347,6 +352,16 @@ fn is_for_origination(mesh: &Mesh, key: &ObjectKey) -> bool {
         || policies.any(|it| it.client_secret().as_ref() == Some(name))
 }
 
+/// Returns the namespaces of the policies whose authorizer is in the namespace of `grant`.
+fn authorizer_users(mesh: &Mesh, grant: &Name) -> Vec<String> {
+    let policies = mesh.external_auth_policies().iter();
+    let users = policies.filter(|(_, entry)| {
+        let mut backends = entry.object.spec.backend_ref.iter();
+        backends.any(|it| it.namespace.as_ref() == Some(&grant.namespace))
+    });
+    users.map(|(name, _)| name.namespace.clone()).collect()
+}
+
 /// Returns whether the sidecars of a route's backends have deny rules for its requests.
 fn is_guarded_by_sidecars(mesh: &Mesh, route: &ObjectKey) -> bool {
     let namespace = route.name.namespace.as_str();
@@ -354,7 +369,11 @@ fn is_guarded_by_sidecars(mesh: &Mesh, route: &ObjectKey) -> bool {
         .map(|(name, entry)| (name, &entry.object.spec.target_ref));
     let authorization = in_namespace(mesh.authorization_policies(), namespace)
         .filter_map(|(name, entry)| Some((name, entry.object.spec.target_ref.as_ref()?)));
-    let mut targets = jwt.chain(authorization);
+    let external = in_namespace(mesh.external_auth_policies(), namespace)
+        .map(|(name, entry)| (name, &entry.object.spec.target_ref));
+    let basic = in_namespace(mesh.basic_auth_policies(), namespace)
+        .map(|(name, entry)| (name, &entry.object.spec.target_ref));
+    let mut targets = jwt.chain(authorization).chain(external).chain(basic);
     mesh.has_service_parent(route)
         && targets.any(|(name, target)| target_key(name, target) == *route)
 }

@@ -187,6 +187,7 @@ pub(crate) fn owner(kind: TypeUrl, name: &str) -> Option<Name> {
         TypeUrl::Extension => JwtFilterName::parse(name)
             .map(|filter| filter.workload)
             .or_else(|| Some(RateLimitName::parse(name)?.workload))
+            .or_else(|| Some(AuthFilterName::parse(name)?.workload))
             .or_else(|| Some(AuthzName::parse(name)?.workload)),
         TypeUrl::Secret => AllowedPeersName::parse(name).map(|callers| callers.workload),
         TypeUrl::Endpoints | TypeUrl::Route => None,
@@ -275,6 +276,33 @@ impl JwtFilterName {
 impl fmt::Display for JwtFilterName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "authz/{}:{}/http/jwt", self.workload, self.port)
+    }
+}
+
+/// `authz/<namespace>/<workload>:<port>/http/external`: the external authorization filter of an
+/// Envoy's port.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct AuthFilterName {
+    pub(crate) workload: Name,
+    pub(crate) port: u16,
+}
+
+impl AuthFilterName {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let port = text
+            .strip_prefix("authz/")?
+            .strip_suffix("/http/external")?;
+        let port = ServicePortRef::parse(port)?;
+        Some(Self {
+            workload: port.service,
+            port: port.port,
+        })
+    }
+}
+
+impl fmt::Display for AuthFilterName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "authz/{}:{}/http/external", self.workload, self.port)
     }
 }
 

@@ -5,6 +5,7 @@ use super::gateway::GatewayWorkers;
 use super::workload::RunningWorkload;
 use crate::config::{BindAddress, Config, Egress};
 use crate::control_plane::identity::{Credentials, Identity};
+use crate::data_path::auth::subscribe_to_authorizers;
 use crate::data_path::inbound;
 use crate::data_path::inbound::{Inbound, InboundDemux};
 use crate::data_path::outbound;
@@ -217,7 +218,8 @@ impl DataPath {
         self.start_worker(drain, listeners)
     }
 
-    /// Starts each workload's span exporter on the main thread, whose runtime outlives shutdown.
+    /// Starts each workload's span exporter, and its subscriptions to authorizers. They run on the
+    /// main thread, whose runtime outlives shutdown.
     fn start_exporters(&self, drain: &Drain) {
         let workloads = match &*self.workloads {
             ServedWorkloads::Single(workload) => std::slice::from_ref(&**workload),
@@ -231,6 +233,8 @@ impl DataPath {
             let dns = Arc::new(HostResolver::new(dns_upstreams(&self.config)));
             let exporting = SpanExporter::new(shared, workload.locality(), dns).run(receiver);
             workload.tasks.spawn_vital("span export", exporting);
+            let subscribing = subscribe_to_authorizers(workload.resolver.clone());
+            workload.tasks.spawn_until_stopped(subscribing);
         }
     }
 
@@ -344,6 +348,7 @@ impl DataPath {
         source: Option<(Arc<SourceResolver>, usize)>,
     ) -> (Arc<Inbound>, Arc<Outbound>) {
         let shared = || self.worker_context(workload, drain);
+        let dns = Arc::new(HostResolver::new(dns_upstreams(&self.config)));
         let ports = workload.config.workload.ports.iter();
         let inbound = inbound::InboundSettings {
             applications: ports.map(|port| (port.port, port.application)).collect(),
@@ -351,13 +356,15 @@ impl DataPath {
             listen_addresses: self.own_addresses(),
             multi_workload: source.is_some(),
             key_refresh: workload.key_refresh.clone(),
+            locality: workload.locality(),
+            dns: dns.clone(),
             client_address: self.config.client_address.clone(),
             log_throttle: workload.rejection_log.clone(),
         };
         let metrics = self.config.listen.metrics.iter();
         let outbound = outbound::OutboundSettings {
             egress: self.config.egress == Egress::Allow,
-            dns: Arc::new(HostResolver::new(dns_upstreams(&self.config))),
+            dns,
             virtual_ranges: self.config.virtual_ranges.clone(),
             metrics_ports: metrics.map(|bind| bind.address.port()).collect(),
             locality: workload.locality(),

@@ -16,6 +16,7 @@ mod termination;
 mod acme;
 mod access;
 mod admission;
+mod auth;
 mod bindings;
 mod client;
 mod opaque;
@@ -27,6 +28,7 @@ mod ports;
 #[cfg(test)]
 mod tests;
 
+use crate::data_path::auth::{Authenticator, AuthorizerClient};
 use crate::data_path::router::Router;
 use crate::data_path::shared::WorkerContext;
 use crate::model::jwt::KeyRefreshQueue;
@@ -76,6 +78,7 @@ pub(crate) struct GatewayServer {
     shared: WorkerContext,
     settings: GatewaySettings,
     router: Router,
+    authenticator: Authenticator,
     bindings: Mutex<BindingCache>,
 }
 
@@ -83,8 +86,10 @@ impl GatewayServer {
     /// Creates the server without opening any port.
     pub(crate) fn new(shared: WorkerContext, settings: GatewaySettings) -> Arc<Self> {
         let locality = settings.locality.clone();
+        let client = AuthorizerClient::new(shared.clone(), locality.clone(), settings.dns.clone());
         let router = Router::new(shared.clone(), Direction::Outbound, locality);
         Arc::new(Self {
+            authenticator: Authenticator::new(shared.clone(), client.for_gateway()),
             router: router.with_dns(settings.dns.clone()).for_gateway(),
             bindings: Mutex::default(),
             shared,

@@ -23,10 +23,13 @@ pub(crate) use open_request::{Admission, OpenRequest, ReceivedHead};
 pub(crate) use rate_limit::{acquire_tokens, wait_for_tokens};
 
 use crate::config::ClientAddress;
+use crate::data_path::auth::{Authenticator, AuthorizerClient};
 use crate::data_path::shared::{WorkerContext, accept_all};
 use crate::model::jwt::KeyRefreshQueue;
 use crate::model::policy::PeerIdentity;
+use crate::model::snapshot::Locality;
 use crate::protocol::http::HttpClient;
+use crate::util::dns_client::HostResolver;
 use crate::util::log_throttle::LogThrottle;
 use crate::util::net;
 use crate::util::net::Dialer;
@@ -63,6 +66,10 @@ pub(crate) struct InboundSettings {
     pub log_throttle: Arc<LogThrottle<String>>,
     /// Receives the issuers of tokens with an unknown key.
     pub key_refresh: KeyRefreshQueue,
+    /// This workload's locality, for checks by an authorizer.
+    pub locality: Locality,
+    /// The resolver of an external authorizer's host.
+    pub dns: Arc<HostResolver>,
 }
 
 /// How a connection reached the mesh port.
@@ -122,12 +129,16 @@ pub(crate) struct Inbound {
     shared: WorkerContext,
     settings: InboundSettings,
     applications: ClientCache,
+    authenticator: Authenticator,
 }
 
 impl Inbound {
     /// Creates the inbound path without starting it.
     pub(crate) fn new(shared: WorkerContext, settings: InboundSettings) -> Arc<Self> {
+        let (locality, dns) = (settings.locality.clone(), settings.dns.clone());
+        let client = AuthorizerClient::new(shared.clone(), locality, dns);
         Arc::new(Self {
+            authenticator: Authenticator::new(shared.clone(), client),
             applications: ClientCache::new(CONNECT_TIMEOUT, shared.limits, shared.tasks.clone()),
             shared,
             settings,

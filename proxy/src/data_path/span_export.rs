@@ -7,6 +7,8 @@ mod otlp;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use otlp::{PREFIX_BYTES, frame};
+
 use crate::data_path::router::{ClientInfo, Destination, RESOLVE_TIMEOUT, Router};
 use crate::data_path::shared::WorkerContext;
 use crate::model::snapshot::{Locality, Resolution, Snapshot, TracingConfig};

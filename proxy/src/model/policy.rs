@@ -7,7 +7,7 @@ mod token;
 
 use crate::model::jwt::Claims;
 use crate::model::matcher::RequestPath;
-use crate::model::snapshot::{InboundPort, MtlsMode, RuleAction};
+use crate::model::snapshot::{AuthCheck, InboundPort, MtlsMode, RuleAction};
 use http::HeaderMap;
 use http::request::Parts;
 use http::uri::Authority;
@@ -132,6 +132,9 @@ pub(crate) fn authorize<'a>(
         return Verdict::Deny(Denial::Plaintext);
     }
     let request = request.as_ref();
+    if let (None, Some(check)) = (request, port.auth_checks.first()) {
+        return Verdict::Deny(Denial::Denied(&check.policy));
+    }
     let rules = |action: RuleAction| port.rules.iter().filter(move |rule| rule.action == action);
     let denied_by = |action| rules(action).find(|rule| denies(rule, client, request));
     let allowed_by = |action| rules(action).find(|rule| allows(rule, client, request));
@@ -158,6 +161,13 @@ pub(crate) fn authorize<'a>(
     }
 }
 
+/// Returns whether a request must pass a check.
+pub(crate) fn needs_check(check: &AuthCheck, client: ClientAttributes<'_>, head: &Parts) -> bool {
+    let request = RequestAttributes::new(head, None);
+    let mut rules = check.requests.iter();
+    rules.any(|rule| denies(rule, client, Some(&request)))
+}
+
 /// Returns whether any request of the peer may be allowed, regardless of its opaque connections.
 pub(crate) fn may_allow_requests(port: &InboundPort, client: ClientAttributes<'_>) -> bool {
     if client.peer.is_none() && port.mtls == MtlsMode::Strict {
@@ -178,13 +188,17 @@ pub(crate) fn may_allow_requests(port: &InboundPort, client: ClientAttributes<'_
 
 /// Returns whether a request can gain access by having one of the paths that a rule lists.
 pub(crate) fn has_path_allow_rules(port: &InboundPort) -> bool {
-    port.rules.iter().any(|rule| match rule.action {
-        RuleAction::Allow => !rule.paths.is_empty(),
-        RuleAction::Deny => {
-            !rule.conditions.not_paths.is_empty() || rule.conditions.missing_token.is_some()
-        }
-        RuleAction::WouldAllow | RuleAction::WouldDeny => false,
-    })
+    let of_checks = port.auth_checks.iter().flat_map(|check| &check.requests);
+    port.rules
+        .iter()
+        .chain(of_checks)
+        .any(|rule| match rule.action {
+            RuleAction::Allow => !rule.paths.is_empty(),
+            RuleAction::Deny => {
+                !rule.conditions.not_paths.is_empty() || rule.conditions.missing_token.is_some()
+            }
+            RuleAction::WouldAllow | RuleAction::WouldDeny => false,
+        })
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Config snapshots from the control plane: immutable values in the proxy's own types, published
 //! atomically and read without locks. Their serialized form is the config dump at `/config`.
 
+mod auth;
 mod cluster;
 mod egress;
 mod fault;
@@ -15,6 +16,7 @@ mod tests;
 mod token;
 mod upstreams;
 
+pub(crate) use auth::{AuthCheck, AuthMethod, Authorizer, BasicAuth, ExternalAuth, HeaderList};
 pub(crate) use cluster::{
     Balancing, Cluster, ClusterLimits, Endpoint, EndpointHealth, Endpoints, HashKey, Locality,
     MeshAddress, MeshProtocol, OutlierConfig, RetryBudget,
@@ -91,5 +93,12 @@ impl Snapshot {
     /// Returns the workload's tracing config, or `None` if tracing is off.
     pub(crate) fn tracing(&self) -> Option<&Arc<TracingConfig>> {
         self.inbound.as_ref()?.tracing.as_ref()
+    }
+
+    /// Returns the checks of all inbound ports, listeners and routes. A check may be repeated.
+    pub(crate) fn auth_checks(&self) -> impl Iterator<Item = &Arc<AuthCheck>> {
+        let ports = self.inbound.iter().flat_map(|it| it.ports.values());
+        let of_gateway = self.gateway.iter().flat_map(|it| it.auth_checks());
+        ports.flat_map(|port| &port.auth_checks).chain(of_gateway)
     }
 }

@@ -277,12 +277,9 @@ impl ProxyPair {
             TestProxy::new(&authority, "api", server_snapshot(protocol)).with_limits(limits);
         let settings = inbound::InboundSettings {
             applications: HashMap::from([(application.port(), None)]),
-            addresses: Vec::new(),
             listen_addresses: vec![address],
-            key_refresh: Default::default(),
-            multi_workload: false,
             client_address,
-            log_throttle: Arc::default(),
+            ..Default::default()
         };
         let inbound = inbound::Inbound::new(server.shared.clone(), settings);
         server.tasks.spawn(inbound.clone().run(mesh));
@@ -414,6 +411,7 @@ pub(crate) fn server_snapshot(protocol: Protocol) -> Snapshot {
         default_deny: false,
         audited_by: None,
         jwt: None,
+        auth_checks: Vec::new(),
     };
     let inbound = InboundResource {
         namespace: "demo".into(),

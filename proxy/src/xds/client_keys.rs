@@ -1,6 +1,6 @@
-//! Fetches the private keys of the client certificates that external clusters name, and the headers
-//! of span exports. They are stored beside the workload's own key, so that a sidecar can restart
-//! while the controllers are down.
+//! Fetches the private keys of the client certificates that external clusters name, the headers of
+//! span exports, and htpasswd files. They are stored beside the workload's own key, so that a proxy
+//! can restart while the controllers are down.
 
 use super::gateway::load_key;
 use super::key_file::{EncodedKeys, StoredKeys};
@@ -8,6 +8,7 @@ use super::workload::WorkloadInfo;
 use crate::config::KeyStorage;
 use crate::control_plane::controllers::{Controllers, call_with_timeout, connect};
 use crate::control_plane::identity::Identity;
+use crate::model::password::Users;
 use crate::model::snapshot::Snapshot;
 use crate::protocol::tls::{ClientKey, ClientKeys};
 use bytes::Bytes;
@@ -19,6 +20,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tracing::debug;
 use xds_api::backoff::Backoff;
+use xds_api::htpasswd::USERS_ID_PREFIX;
 use xds_api::maille::v1::FetchKeysRequest;
 use xds_api::maille::v1::gateway_keys_client::GatewayKeysClient;
 use xds_api::otlp::{HEADERS_ID_PREFIX, parse_headers};
@@ -56,7 +58,7 @@ impl ClientKeyFetcher {
         }
         let mut backoff = BACKOFF;
         loop {
-            let wanted = key_ids(&snapshots.borrow_and_update());
+            let wanted = key_ids(&snapshots.borrow_and_update(), &held);
             let wanted = wanted.unwrap_or_else(|| held.keys().cloned().collect());
             let mut current = held.clone();
             current.retain(|id, _| wanted.contains(id));
@@ -67,7 +69,7 @@ impl ClientKeyFetcher {
                 self.store(held.clone()).await;
             }
             if held.len() < wanted.len() {
-                let is_changed = |it: &Arc<Snapshot>| key_ids(it).as_ref() != Some(&wanted);
+                let is_changed = |it: &Arc<Snapshot>| key_ids(it, &held).as_ref() != Some(&wanted);
                 let changed = async { snapshots.wait_for(is_changed).await.is_ok() };
                 if tokio::time::timeout(backoff.next_delay(), changed).await == Ok(false) {
                     return;
@@ -119,6 +121,8 @@ impl ClientKeyFetcher {
             let parse = |(id, bytes): (String, Bytes)| {
                 let key = if id.starts_with(HEADERS_ID_PREFIX) {
                     ClientKey::Headers(parse_headers(&bytes).ok()?)
+                } else if id.starts_with(USERS_ID_PREFIX) {
+                    ClientKey::Users(Users::parse(&bytes)?.into())
                 } else {
                     ClientKey::Private(load_key(&id, &bytes).1?)
                 };
@@ -145,16 +149,22 @@ impl ClientKeyFetcher {
 }
 
 /// Returns the IDs of the keys that a snapshot needs, or `None` before the first config.
-fn key_ids(snapshot: &Snapshot) -> Option<BTreeSet<String>> {
+fn key_ids(snapshot: &Snapshot, held: &EncodedKeys) -> Option<BTreeSet<String>> {
     snapshot.inbound.as_ref()?;
     let clusters = snapshot.clusters.values();
     let settings = clusters.filter_map(|cluster| cluster.external.as_ref()?.tls.as_ref());
     let certificates = settings.filter_map(|tls| tls.client_certificate.as_ref());
     let headers = snapshot.tracing().and_then(|it| it.headers_id.clone());
+    let users = snapshot.auth_checks().filter_map(|it| it.users_id());
+    // After a start, the Gateway is absent or partial for a while, and its files must stay.
+    let is_starting = snapshot.gateway.iter().all(|it| it.gateway.is_partial);
+    let retained = held.keys().map(String::as_str);
+    let retained = retained.filter(|id| is_starting && id.starts_with(USERS_ID_PREFIX));
     Some(
         certificates
             .map(|it| it.key_id.to_string())
             .chain(headers)
+            .chain(users.chain(retained).map(str::to_owned))
             .collect(),
     )
 }

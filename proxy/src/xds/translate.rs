@@ -1,6 +1,7 @@
 //! Translates native dialect xDS resources into snapshot types. Validation is strict: an
 //! unsupported field is rejected by name, so that the NACK identifies it.
 
+mod auth;
 mod cluster;
 mod egress;
 mod endpoints;

@@ -2,6 +2,7 @@
 //! takes longer than most checks.
 
 mod acme;
+mod auth;
 mod certificates;
 mod changes;
 mod connections;

@@ -83,6 +83,11 @@ pub mod envoy {
                         include!("envoy/extensions/filters/http/cors/v3.rs");
                     }
                 }
+                pub mod ext_authz {
+                    pub mod v3 {
+                        include!("envoy/extensions/filters/http/ext_authz/v3.rs");
+                    }
+                }
                 pub mod fault {
                     pub mod v3 {
                         include!("envoy/extensions/filters/http/fault/v3.rs");
@@ -274,6 +279,11 @@ pub mod envoy {
         }
     }
     pub mod service {
+        pub mod auth {
+            pub mod v3 {
+                include!("envoy/service/auth/v3.rs");
+            }
+        }
         pub mod discovery {
             pub mod v3 {
                 include!("envoy/service/discovery/v3.rs");

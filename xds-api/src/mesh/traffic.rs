@@ -23,7 +23,8 @@ pub const ID_PLACEHOLDER: &str = "{id}";
 pub const REST_PLACEHOLDER: &str = "{...}";
 
 /// The reasons for which a proxy fails or denies traffic.
-pub const ERROR_REASONS: [&str; 24] = [
+pub const ERROR_REASONS: [&str; 25] = [
+    "auth_unavailable",
     "bad_request",
     "bad_response",
     "cancelled",

@@ -20,8 +20,9 @@ use crate::k8s::client::timeout::with_request_timeout;
 use crate::k8s::gateways::same_gateways;
 use crate::k8s::translate;
 use crate::model::kinds::backend_tls_policy::CLIENT_CERTIFICATE_OPTION;
+use crate::model::kinds::external_auth_policy::AUTH_LEVEL;
 use crate::model::kinds::mesh_settings::trace::TRACE_EXPORT_LEVEL;
-use crate::model::kinds::secret::HEADERS_KEY;
+use crate::model::kinds::secret::{HEADERS_KEY, USERS_KEY};
 use crate::model::kinds::{ConfigMapSpec, Metadata, Object, SecretSpec, StringFormat};
 use crate::model::limits::MAX_OBJECT_BYTES;
 use crate::model::{Command, Kind, Mesh, Name, ObjectKey, Observe, ObservedObject, State};
@@ -174,8 +175,10 @@ fn may_change_references(batch: &Observe) -> bool {
     let changed = batch.objects.iter().map(|object| &object.key);
     let mut kinds = changed.chain(&batch.deleted_objects).map(|key| key.kind());
     kinds.any(|kind| {
-        matches!(kind, Kind::BackendTlsPolicy | Kind::MeshSettings)
-            || (kind.is_gateway_kind() && !holds_certificates(kind))
+        matches!(
+            kind,
+            Kind::BackendTlsPolicy | Kind::BasicAuthPolicy | Kind::MeshSettings
+        ) || (kind.is_gateway_kind() && !holds_certificates(kind))
     })
 }
 
@@ -218,14 +221,16 @@ fn translate_secret(
     sealer: &KeySealer,
     state: &State,
 ) -> Result<Option<ObservedObject>, String> {
-    let [certificate, private_key, roots, headers] = ["tls.crt", "tls.key", "ca.crt", HEADERS_KEY]
-        .map(|field| {
+    let [certificate, private_key, roots, headers, users] =
+        ["tls.crt", "tls.key", "ca.crt", HEADERS_KEY, USERS_KEY].map(|field| {
             let value = secret.data.as_ref().and_then(|data| data.get(field));
             value.map(|bytes| bytes.0.as_slice())
         });
     let (mut spec, private_key) = SecretSpec::read(certificate, private_key, roots);
     let headers = headers.filter(|_| state.mesh().level() >= TRACE_EXPORT_LEVEL);
-    if let Some(private_key) = private_key.or_else(|| spec.read_headers(headers?)) {
+    let users = users.filter(|_| state.mesh().level() >= AUTH_LEVEL);
+    let private_key = private_key.or_else(|| spec.read_headers(headers?));
+    if let Some(private_key) = private_key.or_else(|| spec.read_users(users?)) {
         let sealed = sealer.seal(state, &key.name, &mut spec, &private_key);
         sealed.map_err(|error| error.to_string())?;
     }

@@ -271,6 +271,10 @@ fn backends(rule: &mut Value) -> Vec<(BackendPosition, &mut Value)> {
                 found.extend(items.map(|(index, item)| (BackendPosition::Backend(index), item)))
             }
             "filters" => found.extend(items.filter_map(|(index, filter)| {
+                if filter["type"] == "ExternalAuth" {
+                    let backend = filter.get_mut("externalAuth")?.get_mut("backendRef")?;
+                    return Some((BackendPosition::Authorizer(index), backend));
+                }
                 let backend = filter.get_mut("requestMirror")?.get_mut("backendRef")?;
                 Some((BackendPosition::Mirror(index), backend))
             })),

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use serde_json::json;
+use xds_api::htpasswd::{self, HtpasswdError};
 use zeroize::Zeroizing;
 
 use super::{Skip, values};
@@ -20,7 +21,7 @@ use crate::{
         kinds::{
             ConfigMapSpec, SecretSpec,
             namespace::NAME_LABEL,
-            secret::{HEADERS_KEY, PrivateKey},
+            secret::{HEADERS_KEY, PrivateKey, USERS_KEY},
         },
     },
 };
@@ -87,9 +88,18 @@ pub(in crate::manifest) fn take_body(
 fn secret(node: &Node, findings: &mut Findings) -> Result<ManifestBody, Skip> {
     let values = [CERTIFICATE, KEY, CA, HEADERS_KEY]
         .map(|name| value(node, "stringData", "data", name, findings));
-    if values.iter().all(Option::is_none) && findings.errors.is_empty() {
+    // Other programs use this key too, so only an htpasswd file counts.
+    let users = value(
+        node,
+        "stringData",
+        "data",
+        USERS_KEY,
+        &mut Findings::default(),
+    );
+    let users = users.filter(|file| htpasswd::parse(file).err() != Some(HtpasswdError::NoUsers));
+    if values.iter().all(Option::is_none) && users.is_none() && findings.errors.is_empty() {
         return Err(Skip(
-            "not a mesh resource unless it has tls.crt or ca.crt, or otlp-headers",
+            "not a mesh resource unless it has tls.crt or ca.crt, or otlp-headers, or an htpasswd file with bcrypt, apr1 or SHA-1 hashes as auth",
         ));
     }
     let [certificate, key, ca, headers] = values.each_ref().map(|it| it.as_deref().map(|it| &**it));
@@ -100,6 +110,7 @@ fn secret(node: &Node, findings: &mut Findings) -> Result<ManifestBody, Skip> {
         ""
     };
     let key = key.or_else(|| spec.read_headers(headers?));
+    let key = key.or_else(|| spec.read_users(&users?));
     let field = if node.get("data").is_some() {
         "data"
     } else {

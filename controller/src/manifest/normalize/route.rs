@@ -94,7 +94,13 @@ fn drop_refused(node: &mut Node, path: &str, findings: &mut Findings) {
         return;
     }
     ignore(node, path, "refused", "the controller writes it", findings);
-    for name in ["backendRefs", "filters", "requestMirror", "backendRef"] {
+    for name in [
+        "backendRefs",
+        "filters",
+        "requestMirror",
+        "externalAuth",
+        "backendRef",
+    ] {
         if let Some(child) = node.get_mut(name) {
             drop_refused(child, &join(path, name), findings);
         }

@@ -5,6 +5,7 @@ use crate::model::AnyObject;
 use crate::model::kinds::backend_tls_policy::{CA_OPTION, CLIENT_CERTIFICATE_OPTION};
 use crate::model::kinds::external_service::EXTERNAL_GROUP;
 use crate::model::kinds::mesh_settings::SETTINGS_NAMESPACE;
+use crate::model::kinds::route::BackendRef;
 use crate::model::kinds::route::http::mirror::all_backends;
 use crate::model::kinds::route::{ParentKind, ServiceKind};
 use crate::model::kinds::{AppProtocol, BackendTlsPolicySpec, ExternalServiceSpec};
@@ -93,22 +94,32 @@ pub(super) fn check_references(object: &AnyObject, validator: &mut ObjectValidat
             );
         }
     }
-    let allowed = [object.metadata().namespace.as_str(), SETTINGS_NAMESPACE];
     for (index, rule) in route.rules().into_iter().enumerate() {
         for (position, backend) in all_backends(rule.backend_refs, rule.filters) {
             let at = format!("spec.rules[{index}].{position}");
-            check_group(&at, &backend.group, backend.kind, validator);
-            // Otherwise a route would give its namespace the egress of another.
-            let namespace = backend.namespace.as_deref();
-            if backend.kind == ServiceKind::ExternalService
-                && namespace.is_some_and(|namespace| !allowed.contains(&namespace))
-            {
-                let message = format!(
-                    "a route may use only the ExternalServices of its own namespace and of `{SETTINGS_NAMESPACE}`"
-                );
-                validator.error(format!("{at}.namespace"), message);
-            }
+            let namespace = &object.metadata().namespace;
+            check_backend(backend, &at, ("route", namespace), validator);
         }
+    }
+}
+
+/// Checks a backend of an object, which is given as a noun and its namespace.
+pub(super) fn check_backend(
+    backend: &BackendRef,
+    at: &str,
+    (noun, own): (&str, &str),
+    validator: &mut ObjectValidator<'_>,
+) {
+    check_group(at, &backend.group, backend.kind, validator);
+    // Otherwise the object would give its namespace the egress of another.
+    let namespace = backend.namespace.as_deref();
+    if backend.kind == ServiceKind::ExternalService
+        && namespace.is_some_and(|namespace| ![own, SETTINGS_NAMESPACE].contains(&namespace))
+    {
+        let message = format!(
+            "a {noun} may use only the ExternalServices of its own namespace and of `{SETTINGS_NAMESPACE}`"
+        );
+        validator.error(format!("{at}.namespace"), message);
     }
 }
 

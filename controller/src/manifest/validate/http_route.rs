@@ -14,6 +14,7 @@ pub(super) fn check(spec: &HttpRouteSpec, validator: &mut ObjectValidator<'_>) {
     check_counts(spec.rules.iter().map(|rule| rule.matches.len()), validator);
     let sessions = spec.rules.iter().map(|rule| &rule.session_persistence);
     check_sessions(sessions, validator);
+    super::auth_policies::check_filter_parents(spec, validator);
     for (at, rule) in items("spec", "rules", &spec.rules) {
         check_rule(rule, &at, validator);
     }

@@ -164,7 +164,7 @@ fn check_issuer(issuer: &JwtIssuer, at: &str, validator: &mut ObjectValidator<'_
     }
 }
 
-fn check_exemptions(exempt: &[JwtExemption], validator: &mut ObjectValidator<'_>) {
+pub(super) fn check_exemptions(exempt: &[JwtExemption], validator: &mut ObjectValidator<'_>) {
     let mut has_negation = false;
     for (at, exemption) in items("spec", "exempt", exempt) {
         if is_default(exemption) {

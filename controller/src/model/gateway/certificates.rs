@@ -124,6 +124,10 @@ impl Mesh {
             let secret = entry.object.client_secret();
             wanted.extend(secret.map(|name| ObjectKey::new(Kind::Secret, name)));
         }
+        for (policy, entry) in self.basic_auth_policies() {
+            let secret = entry.object.spec.secret(policy);
+            wanted.insert(ObjectKey::new(Kind::Secret, secret));
+        }
         let headers = self.trace_headers_secret();
         wanted.extend(headers.map(|name| ObjectKey::new(Kind::Secret, name)));
         wanted

@@ -6,8 +6,9 @@ use super::{ResolvedGateway, ResolvedListener};
 use crate::model::{
     Kind, Mesh, Name, ObjectKey, ObjectTable, in_namespace,
     kinds::{
-        AuthorizationPolicySpec, FaultPolicySpec, JwtPolicySpec, RateLimitPolicySpec,
-        policy_target::PolicyTarget,
+        AuthorizationPolicySpec, BasicAuthPolicySpec, ExternalAuthPolicySpec, FaultPolicySpec,
+        JwtPolicySpec, RateLimitPolicySpec, policy_target::PolicyTarget,
+        route::http::external_auth::ExternalAuth,
     },
     policies::policy_attachment::target_key,
 };
@@ -19,6 +20,12 @@ pub(crate) struct GatewayPolicies<'a> {
     pub authorization: Vec<(&'a Name, &'a AuthorizationPolicySpec)>,
     /// The most specific JWT policy.
     pub jwt: Option<(&'a Name, &'a JwtPolicySpec)>,
+    /// The most specific basic authentication policy.
+    pub basic_auth: Option<(&'a Name, &'a BasicAuthPolicySpec)>,
+    /// The most specific external authorization policy.
+    pub external_auth: Option<(&'a Name, &'a ExternalAuthPolicySpec)>,
+    /// The rule's `ExternalAuth` filter, with its route.
+    pub auth_filter: Option<(&'a ObjectKey, &'a ExternalAuth)>,
     /// All rate limit policies.
     pub rate_limits: Vec<(&'a Name, &'a RateLimitPolicySpec)>,
     /// The most specific fault policy that has not expired.
@@ -49,11 +56,16 @@ pub(crate) fn rule_policies<'a>(
 fn policies<'a>(mesh: &'a Mesh, object: &ObjectKey, section: Option<&str>) -> GatewayPolicies<'a> {
     let scope = TargetScope { object, section };
     let tokens = scope.select(mesh.jwt_policies(), |spec| Some(&spec.target_ref));
+    let basic = scope.select(mesh.basic_auth_policies(), |spec| Some(&spec.target_ref));
+    let external = scope.select(mesh.external_auth_policies(), |spec| Some(&spec.target_ref));
     let mut faults = scope.select(mesh.fault_policies(), |spec| Some(&spec.target_ref));
     faults.retain(|(_, spec)| !mesh.is_fault_expired(spec));
     GatewayPolicies {
         authorization: scope.select(mesh.authorization_policies(), |it| it.target_ref.as_ref()),
         jwt: tokens.first().copied(),
+        basic_auth: basic.first().copied(),
+        external_auth: external.first().copied(),
+        auth_filter: None,
         rate_limits: scope.select(mesh.rate_limit_policies(), |spec| Some(&spec.target_ref)),
         fault: faults.first().copied(),
     }

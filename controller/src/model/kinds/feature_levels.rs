@@ -100,6 +100,8 @@ const FIELDS: &[GatedField] = &[
     jwt_field("spec.issuers.audienceClaims"),
     jwt_field("spec.tokenSources"),
     jwt_field("spec.closeStreamsOnExpiry"),
+    auth_field(Kind::HttpRoute, "spec.rules.filters.externalAuth"),
+    auth_field(Kind::Secret, "spec.auth"),
     trace_field(Kind::MeshSettings, "spec.tracing.collector.kind"),
     trace_field(Kind::MeshSettings, "spec.tracing.protocol"),
     trace_field(Kind::MeshSettings, "spec.tracing.path"),
@@ -152,6 +154,14 @@ const fn acme_field(kind: Kind) -> GatedField {
         kind,
         path: "spec.acme",
         level: ACME_LEVEL,
+    }
+}
+
+const fn auth_field(kind: Kind, path: &'static str) -> GatedField {
+    GatedField {
+        kind,
+        path,
+        level: super::external_auth_policy::AUTH_LEVEL,
     }
 }
 

@@ -130,7 +130,7 @@ pub struct JwtIssuer {
     pub refresh_interval: Option<Duration>,
 }
 
-/// Requests that need no token. Every non-empty list must match.
+/// Requests that need no authentication. Every non-empty list must match.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schemars(transform = ordered::<Self>)]

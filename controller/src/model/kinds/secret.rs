@@ -1,5 +1,5 @@
-//! Core v1 `Secret` and `ConfigMap`, of which the mesh stores only certificates, a sealed key
-//! and sealed headers.
+//! Core v1 `Secret` and `ConfigMap`, of which the mesh stores only certificates, and a sealed
+//! key, list of headers or htpasswd file.
 //!
 //! A manifest has these values in `data`. The stored JSON has them in `spec`, like every kind. No
 //! type here that can be serialized holds a plaintext key.
@@ -9,6 +9,7 @@ use std::fmt;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use xds_api::htpasswd::{self, HtpasswdError, USERS_ID_PREFIX};
 use xds_api::runtime::pem;
 use zeroize::Zeroizing;
 
@@ -17,10 +18,12 @@ use crate::model::codec::sha256;
 
 /// The key of a Secret with the headers of span exports.
 pub(crate) const HEADERS_KEY: &str = "otlp-headers";
+/// The key of a Secret with an htpasswd file, as in ingress-nginx.
+pub(crate) const USERS_KEY: &str = "auth";
 
-/// A certificate and its private key for a Gateway, CA certificates, or headers for the trace
-/// collector. The values are in `data`, in base64, or in `stringData`. Other keys are not stored,
-/// and a Secret with none of these keys is skipped.
+/// A certificate and its private key for a Gateway, CA certificates, headers for the trace
+/// collector, or an htpasswd file. The values are in `data`, in base64, or in `stringData`. Other
+/// keys are not stored, and a Secret with none of these keys is skipped.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schemars(transform = ordered::<Self>)]
@@ -41,6 +44,11 @@ pub struct SecretSpec {
     // This field holds only the output of `identity::KeySealer`.
     #[serde(rename = "otlp-headers", default, skip_serializing_if = "is_default")]
     pub sealed_headers: String,
+    /// An htpasswd file for a BasicAuthPolicy, with bcrypt, apr1 or SHA-1 hashes. It is stored
+    /// encrypted, and never shown. Ignored beside `tls.crt` or `otlp-headers`.
+    // This field holds only the output of `identity::KeySealer`.
+    #[serde(rename = "auth", default, skip_serializing_if = "is_default")]
+    pub sealed_users: String,
     /// The SHA-256 of the leaf's SubjectPublicKeyInfo, in hex.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(skip)]
@@ -73,13 +81,21 @@ impl ConfigMapSpec {
     }
 }
 
-/// A plaintext private key in DER, or list of headers, on its way to being sealed. It is zeroized
-/// on drop.
+/// A plaintext private key in DER, list of headers or htpasswd file, on its way to being sealed. It
+/// is zeroized on drop.
 #[derive(Clone)]
-pub struct PrivateKey(Zeroizing<Vec<u8>>);
+pub struct PrivateKey(Zeroizing<Vec<u8>>, SealedField);
+
+/// The field of a [`SecretSpec`] that receives a sealed value.
+#[derive(Clone, Copy)]
+enum SealedField {
+    Key,
+    Headers,
+    Users,
+}
 
 impl PrivateKey {
-    /// Returns the key in PKCS #8, PKCS #1 or SEC1, or the text of the headers.
+    /// Returns the key in PKCS #8, PKCS #1 or SEC1, or the text of the other values.
     pub fn der(&self) -> &[u8] {
         &self.0
     }
@@ -120,7 +136,44 @@ impl SecretSpec {
         self.problem = xds_api::otlp::parse_headers(text).err().map(str::to_owned);
         self.problem
             .is_none()
-            .then(|| PrivateKey(Zeroizing::new(text.to_vec())))
+            .then(|| PrivateKey(Zeroizing::new(text.to_vec()), SealedField::Headers))
+    }
+
+    /// Checks the value of [`USERS_KEY`], and returns it for the caller to seal into the spec.
+    /// Ignores a value without any hash, because other programs use this key too.
+    pub fn read_users(&mut self, file: &[u8]) -> Option<PrivateKey> {
+        if !self.certificate.is_empty() || self.problem.is_some() {
+            return None;
+        }
+        let Err(error) = htpasswd::parse(file) else {
+            return Some(PrivateKey(
+                Zeroizing::new(file.to_vec()),
+                SealedField::Users,
+            ));
+        };
+        self.problem = (error != HtpasswdError::NoUsers).then(|| error.to_string());
+        None
+    }
+
+    /// Returns the ID of the htpasswd file, if there is one. It reveals nothing about the text.
+    pub fn users_id(&self) -> Option<String> {
+        let digest = || hex::encode(sha256(self.sealed_users.as_bytes()));
+        (!self.sealed_users.is_empty()).then(|| format!("{USERS_ID_PREFIX}{}", digest()))
+    }
+
+    /// Stores the sealed form of `value` in its field.
+    pub fn set_sealed(&mut self, value: &PrivateKey, sealed: String) {
+        match value.1 {
+            SealedField::Key => self.sealed_key = sealed,
+            SealedField::Headers => self.sealed_headers = sealed,
+            SealedField::Users => self.sealed_users = sealed,
+        }
+    }
+
+    /// Returns the sealed value, of which a Secret has at most one.
+    pub fn sealed(&self) -> &str {
+        let mut fields = [&self.sealed_key, &self.sealed_headers, &self.sealed_users].into_iter();
+        fields.find(|it| !it.is_empty()).map_or("", String::as_str)
     }
 
     /// Returns the ID of the headers, if there are any. It reveals nothing about their text.
@@ -155,7 +208,10 @@ impl SecretSpec {
         if signer.public_key().as_deref() != Some(public_key.as_ref()) {
             return Err("`tls.key` does not belong to the first certificate in `tls.crt`");
         }
-        Ok(Some(PrivateKey(Zeroizing::new(key.secret_der().to_vec()))))
+        Ok(Some(PrivateKey(
+            Zeroizing::new(key.secret_der().to_vec()),
+            SealedField::Key,
+        )))
     }
 
     /// Returns the certificate chain, leaf first.

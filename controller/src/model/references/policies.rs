@@ -159,15 +159,35 @@ fn unenforceable_reason(
         Kind::AuthorizationPolicy if mesh.has_service_parent(route) => Some(format!(
             "{route} has a Service as a parent, and only gateways authorize by route; target the backend's Service, or use a separate route for the Gateway"
         )),
+        Kind::BasicAuthPolicy if mesh.has_service_parent(route) => Some(format!(
+            "{route} has a Service as a parent, and only gateways verify passwords; use a separate route for the Gateway"
+        )),
+        Kind::ExternalAuthPolicy if mesh.has_service_parent(route) => {
+            let entry = mesh.external_auth_policies().get(&policy.name)?;
+            if entry.object.spec.backend_ref.is_none() {
+                return Some(format!(
+                    "{route} has a Service as a parent, and sidecars need to know the authorizer; set `backendRef`"
+                ));
+            }
+            let backend = foreign_backend(mesh, policy, target)?;
+            Some(format!(
+                "the backends' sidecars check the requests of a Service's route, but {backend} is not a Service in this namespace; target it with an ExternalAuthPolicy in its own namespace"
+            ))
+        }
         Kind::JwtPolicy => {
-            let mut backends = mesh.target_backends(&policy.name, target).into_iter();
-            let (backend, _) = backends.find(|(backend, _)| {
-                backend.namespace != policy.name.namespace || external_name(backend).is_some()
-            })?;
+            let backend = foreign_backend(mesh, policy, target)?;
             Some(format!(
                 "the backends' sidecars verify the tokens of a Service's route, but {backend} is not a Service in this namespace; target it with a JWTPolicy in its own namespace"
             ))
         }
         _ => None,
     }
+}
+
+/// Returns a backend of a policy's target that has no sidecars in the policy's namespace.
+fn foreign_backend(mesh: &Mesh, policy: &ObjectKey, target: &PolicyTarget) -> Option<Name> {
+    let backends = mesh.target_backends(&policy.name, target).into_iter();
+    backends.map(|(backend, _)| backend).find(|backend| {
+        backend.namespace != policy.name.namespace || external_name(backend).is_some()
+    })
 }

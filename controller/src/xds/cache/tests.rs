@@ -177,7 +177,7 @@ const EXTRA_MANIFESTS: [&str; 7] = [
 ];
 
 /// The kind, name and spec of further objects in `shop`. Each refers only to earlier ones.
-const EXTRA_OBJECTS: [(Kind, &str, &str); 20] = [
+const EXTRA_OBJECTS: [(Kind, &str, &str); 22] = [
     (
         Kind::GrpcRoute,
         "api",
@@ -273,6 +273,16 @@ const EXTRA_OBJECTS: [(Kind, &str, &str); 20] = [
         Kind::RateLimitPolicy,
         "route",
         "targetRef: {kind: HTTPRoute, name: web}, total: {requests: 3}",
+    ),
+    (
+        Kind::ExternalAuthPolicy,
+        "login",
+        "targetRef: {name: web}, backendRef: {name: api, port: 80}",
+    ),
+    (
+        Kind::BasicAuthPolicy,
+        "staff",
+        "targetRef: {kind: Gateway, name: edge}, secretRef: {name: site}",
     ),
 ];
 

@@ -8,7 +8,7 @@ use crate::model::gateway::resolve;
 use crate::model::kinds::policy_target::PolicyTarget;
 use crate::model::kinds::rate_limit_policy::RateLimitScope;
 use crate::model::policies::policy_attachment::target_key;
-use crate::model::{Kind, Mesh, MeshChange, Name, ObjectKey};
+use crate::model::{Kind, Mesh, MeshChange, Name, ObjectKey, in_namespace};
 use crate::xds::translate::served_gateway;
 
 /// Adds the Gateway resources that `changes` may affect.
@@ -75,11 +75,18 @@ fn add_object(mesh: &Mesh, key: &ObjectKey, keys: &mut Keys) {
         // Their targets are added above.
         Kind::AuthorizationPolicy | Kind::FaultPolicy | Kind::JwtPolicy | Kind::RateLimitPolicy => {
         }
+        Kind::ExternalAuthPolicy | Kind::BasicAuthPolicy => {}
+        Kind::Secret => {
+            for (policy, entry) in in_namespace(mesh.basic_auth_policies(), &name.namespace) {
+                if entry.object.spec.secret(policy) == *name {
+                    add_target(mesh, policy, &entry.object.spec.target_ref, keys);
+                }
+            }
+        }
         // `add_changes` handles these.
         Kind::GatewayClass
         | Kind::GatewayParameters
         | Kind::ReferenceGrant
-        | Kind::Secret
         | Kind::ConfigMap
         | Kind::Namespace => {}
         // These affect only endpoints, or else everything.

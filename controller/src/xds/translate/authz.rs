@@ -2,6 +2,8 @@
 
 pub(super) mod rules;
 pub(super) mod jwt;
+pub(super) mod checks;
+pub(super) mod external;
 mod route_scope;
 pub(super) mod revoked;
 pub(super) mod rbac;

@@ -13,6 +13,7 @@ mod chain;
 mod cluster;
 mod egress;
 pub(super) mod endpoints;
+mod external_auth;
 mod http;
 mod inbound;
 pub(crate) mod jwt;
@@ -41,11 +42,11 @@ use super::upstream::{assignment, locality, pods};
 use super::workload::trace::collector;
 use super::{ResourceRef, TranslatedResource, route};
 use crate::model::{Instance, Mesh, Name};
-use crate::xds::names::JwtFilterName;
 use crate::xds::names::{
     AllowedPeersName, AppClusterName, AuthzName, ListenerName, PodPort, RateLimitName,
     ServicePortRef, SplitName,
 };
+use crate::xds::names::{AuthFilterName, JwtFilterName};
 use crate::xds::scope::Dialect;
 
 /// The original-destination cluster for connections that leave the mesh.
@@ -54,6 +55,9 @@ const PASSTHROUGH: &str = "passthrough";
 pub(crate) const OPAQUE_SUFFIX: &str = "/tcp";
 /// The name suffix of the cluster through which spans are exported.
 const COLLECTOR_SUFFIX: &str = "/otlp";
+/// The name suffixes of the clusters through which checks are sent, by HTTP/1 and by gRPC.
+const HTTP_CHECK_SUFFIX: &str = "/http-check";
+const GRPC_CHECK_SUFFIX: &str = "/grpc-check";
 /// The ALPN protocol of an opaque connection carried in a dedicated TLS connection.
 const OPAQUE_ALPN: &str = "maille-tcp";
 /// Listeners for node ports in one Envoy. Each pair of node address and port needs its own, at
@@ -93,6 +97,9 @@ pub(crate) fn translate(
         },
         TypeUrl::Extension if RateLimitName::parse(&name).is_some() => {
             rate_limit::translate(mesh, name)
+        }
+        TypeUrl::Extension if AuthFilterName::parse(&name).is_some() => {
+            external_auth::translate(mesh, name)
         }
         TypeUrl::Extension => match SplitName::parse(&name) {
             Some(split) => split::translate(mesh, name, &split, client),
@@ -198,7 +205,9 @@ pub(crate) fn placeholder(kind: TypeUrl, name: &Arc<str>) -> Option<Arc<Resource
         // The port no longer exists, so its authorization filters deny everything.
         TypeUrl::Extension if RateLimitName::parse(&name).is_some() => rate_limit::unlimited(name),
         TypeUrl::Extension => {
-            let deny_all = authorization::deny_all(AuthzName::parse(&name)?.is_http);
+            let is_http =
+                AuthFilterName::parse(&name).is_some() || AuthzName::parse(&name)?.is_http;
+            let deny_all = authorization::deny_all(is_http);
             TranslatedResource::leaf(name.clone(), &extension(&name, deny_all))
         }
         _ => return None,

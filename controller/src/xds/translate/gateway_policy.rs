@@ -1,7 +1,8 @@
-//! The authorization, JWT and rate limit policies of a Gateway's listener or of a route's rule.
+//! The access and rate limit policies of a Gateway's listener or of a route's rule.
 
 use xds_api::maille::v1;
 
+use super::authz::checks::{checks_at_level, gateway_checks};
 use super::authz::jwt::{deny_rule, verification};
 use super::authz::rules::{WorkloadRules, at_level};
 use super::rate_limits::limits_message;
@@ -27,6 +28,8 @@ impl PolicySite<'_> {
         // The JWT rule is first, so that a missing token is reported as such.
         let mut rules = Vec::from_iter(policies.jwt.map(|(name, spec)| deny_rule(name, spec)));
         rules.extend(at_level(authorization.for_port(self.port), self.mesh));
+        let checks = gateway_checks(self.mesh, policies);
+        let auth_checks = checks_at_level(self.mesh, checks, &mut rules);
         let mut rate_limits = Vec::new();
         for &(name, spec) in &policies.rate_limits {
             rate_limits.push(v1::RateLimitPolicy {
@@ -46,6 +49,7 @@ impl PolicySite<'_> {
                 .jwt
                 .and_then(|(name, spec)| verification(self.mesh, name, spec)),
             rate_limits,
+            auth_checks,
         };
         (message != v1::GatewayPolicy::default()).then_some(message)
     }

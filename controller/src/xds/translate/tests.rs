@@ -19,6 +19,7 @@ use crate::model::tests::observe::{pod, shop, source, too_many_services, user_se
 use crate::model::tests::{TestLog, puts};
 use crate::model::{Command, Instance, Kind, ObjectKey, Observe, ObservedObject};
 
+mod auth;
 mod cached;
 mod declared;
 mod egress;

@@ -315,6 +315,7 @@ async fn no_port_is_healthy_before_the_policy_arrives() {
                 default_deny: false,
                 audited_by: None,
                 jwt: None,
+                auth_checks: Vec::new(),
             }),
             upstreams: Vec::new(),
             access_log: None,

@@ -2,13 +2,14 @@
 
 use super::GatewayServer;
 use super::access::{BoundPolicy, outside_client};
+use super::auth::checks_of;
 use super::bindings::HostView;
 use super::route_selection::SelectedRoute;
 use crate::data_path::inbound::{Admission, OpenRequest, ReceivedHead, acquire_tokens};
 use crate::data_path::rate_limit::{LimitedRequest, PendingTokens, PolicyLimiter};
 use crate::data_path::shared::WorkerContext;
 use crate::model::policy::ClientAttributes;
-use crate::model::snapshot::InboundPort;
+use crate::model::snapshot::{AuthCheck, InboundPort};
 use crate::protocol::http::{Body, Failure};
 use crate::telemetry::record::Record;
 use http::header::HOST;
@@ -32,6 +33,8 @@ pub(super) struct AdmittedRequest<'a> {
     pub(super) open: Arc<OpenRequest<EdgeAdmission>>,
     /// The request may proceed once it has these.
     pub(super) pending: Vec<PendingTokens>,
+    /// The request must then pass these.
+    pub(super) checks: Vec<Arc<AuthCheck>>,
 }
 
 impl EdgeAdmission {
@@ -58,6 +61,7 @@ impl EdgeAdmission {
             route,
             open,
             pending,
+            checks: checks_of(view.policy.iter().chain(policies)),
         })
     }
 

@@ -3,6 +3,7 @@
 
 use super::acme::answer_challenge;
 use super::admission::{AdmittedRequest, EdgeAdmission};
+use super::auth::RoutedRequest;
 use super::bindings::{HostView, origin};
 use super::client::{EdgeClient, client_info};
 use super::forwarded::{ForwardedHeaders, TrustedProxies};
@@ -88,10 +89,27 @@ impl Handler for EdgeHandler {
                         break 'routing guard.fail(failure, request.style);
                     }
                 }
+                let mut granted = None;
+                if !admitted.checks.is_empty() {
+                    let routed = RoutedRequest {
+                        server: &self.client.server,
+                        view: &view,
+                        route: &admitted.route,
+                    };
+                    match Box::pin(routed.enforce(&admitted.checks, &mut request)).await {
+                        ControlFlow::Continue(headers) => granted = Some(headers),
+                        ControlFlow::Break(response) => {
+                            break 'routing ResponseGuard::new(request.recorder).attach(response);
+                        }
+                    }
+                }
                 let (router, destination) =
                     (&self.client.server.router, admitted.route.destination());
                 let mut response = router.route_recorded(destination, &client, request).await;
                 response.body_mut().fail_when_revoked(&admitted.open);
+                if let Some(headers) = granted {
+                    headers.add_to(&mut response);
+                }
                 response
             }
             ControlFlow::Break(response) => response,

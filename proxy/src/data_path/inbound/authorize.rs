@@ -47,7 +47,7 @@ pub(super) fn authorize(
         let normalized = PathRewrite::Prefix("/".into()).apply(&head.uri, &slashes);
         head.uri = normalized.ok_or(Failure::BadRequest)?;
     }
-    if !view.policy.rules.is_empty()
+    if !(view.policy.rules.is_empty() && view.policy.auth_checks.is_empty())
         && let Some(verbatim) = head.extensions.get_mut::<Verbatim>()
     {
         verbatim.require_path(head.uri.path());

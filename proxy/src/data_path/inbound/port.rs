@@ -188,7 +188,7 @@ impl PortView {
         }
     }
 
-    fn client(&self) -> ClientAttributes<'_> {
+    pub(super) fn client(&self) -> ClientAttributes<'_> {
         ClientAttributes {
             peer: self.peer.as_ref(),
             address: self.source,

@@ -6,6 +6,7 @@ use super::open_request::ReceivedHead;
 use super::port::{PortAdmission, PortView};
 use super::rate_limit::{enforce_rate_limits, wait_for_tokens};
 use super::{ConnectionAddrs, Inbound};
+use crate::data_path::auth::CheckedRequest;
 use crate::model::filter::{
     Filter, FilterContext, Filters, ForwardedForFilter, HeaderChange, HeaderChanges,
 };
@@ -23,6 +24,7 @@ use crate::telemetry::trace::SpanRole;
 use h2::Reason;
 use http::{HeaderValue, Request, Response, Version};
 use parking_lot::Mutex;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -197,8 +199,24 @@ impl InboundCaller {
         strip_hop_by_hop(&mut head.headers);
         strip_xfcc(&mut head.headers);
         let mut context = FilterContext::default();
+        let mut granted = None;
         let mut response = match self.filters.on_request(&mut head, &mut context) {
             Ok(()) => {
+                if !view.policy.auth_checks.is_empty() {
+                    let request = CheckedRequest {
+                        head: &mut head,
+                        body: &mut body,
+                        client: view.client(),
+                        routes: None,
+                    };
+                    let (authenticator, checks) =
+                        (&self.inbound.authenticator, &view.policy.auth_checks);
+                    // Boxed, because few requests are checked.
+                    match Box::pin(authenticator.enforce(checks, request, record)).await {
+                        ControlFlow::Continue(headers) => granted = Some(headers),
+                        ControlFlow::Break(response) => return Ok(response),
+                    }
+                }
                 record.attempts = 1;
                 body.track(record, &self.inbound.shared.traffic);
                 let application = application(view, &mut head.version).ok_or(Failure::Connect)?;
@@ -210,6 +228,9 @@ impl InboundCaller {
         };
         strip_response_hop_by_hop(&mut response);
         self.filters.on_response(response.headers_mut(), &context);
+        if let Some(headers) = granted {
+            headers.add_to(&mut response);
+        }
         response.body_mut().fail_when_revoked(&open);
         Ok(response)
     }

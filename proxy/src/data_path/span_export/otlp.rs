@@ -23,7 +23,7 @@ const EXPORT_PATH: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/
 /// The name of the instrumentation scope, and the user agent.
 const PRODUCER: &str = "maille-proxy";
 /// The compression flag and the length that precede a gRPC message.
-pub(super) const PREFIX_BYTES: usize = 5;
+pub(crate) const PREFIX_BYTES: usize = 5;
 /// A response has at most a count and an error message. The rest of a longer one is ignored.
 const MAX_RESPONSE_BYTES: usize = 16 * 1024;
 
@@ -143,7 +143,7 @@ pub(super) fn request(
 }
 
 /// Encodes an uncompressed gRPC message.
-pub(super) fn frame(message: &impl Message) -> Bytes {
+pub(crate) fn frame(message: &impl Message) -> Bytes {
     let encoded = message.encode_to_vec();
     let mut framed = Vec::with_capacity(PREFIX_BYTES + encoded.len());
     framed.put_u8(0);

@@ -38,6 +38,7 @@ fn port(mtls: MtlsMode, rules: Vec<Rule>) -> InboundPort {
         default_deny: false,
         audited_by: None,
         jwt: None,
+        auth_checks: Vec::new(),
     }
 }
 
@@ -67,6 +68,26 @@ fn check(
     expected: Verdict<'_>,
 ) {
     assert_eq!(authorize(port, client(peer.as_ref()), request), expected);
+}
+
+#[test]
+fn port_with_a_check_denies_opaque_connections() {
+    use crate::model::snapshot::{AuthMethod, BasicAuth};
+    let mut port = port(MtlsMode::Permissive, Vec::new());
+    port.auth_checks.push(Arc::new(AuthCheck {
+        policy: "shop/login".into(),
+        requests: Vec::new(),
+        method: AuthMethod::Basic(BasicAuth {
+            challenge: http::HeaderValue::from_static("Basic"),
+            users_id: None,
+        }),
+    }));
+    let client = ClientAttributes {
+        peer: None,
+        address: [127, 0, 0, 1].into(),
+    };
+    let denial = Verdict::Deny(Denial::Denied("shop/login"));
+    assert_eq!(authorize(&port, client, None), denial);
 }
 
 #[test]

@@ -10,7 +10,7 @@ pub(crate) use listener::{ConnectionRoute, GatewayListener, GatewayPort, Listene
 pub(crate) use policy::GatewayPolicy;
 pub(crate) use shard::{Shard, VirtualHost};
 
-use super::RateLimitPolicy;
+use super::{AuthCheck, RateLimitPolicy};
 use crate::util::serialize::readable;
 use ipnet::IpNet;
 use serde::Serialize;
@@ -64,6 +64,15 @@ impl GatewaySnapshot {
             }
         }
         visit(ANY_HOST.as_bytes())
+    }
+
+    /// Returns the checks of all listeners and routes. A check may be repeated.
+    pub(crate) fn auth_checks(&self) -> impl Iterator<Item = &Arc<AuthCheck>> {
+        let own = self
+            .gateway
+            .policies()
+            .flat_map(|it| &it.access.auth_checks);
+        own.chain(self.shards.iter().flat_map(|shard| &shard.auth_checks))
     }
 
     /// Returns the rate limit policies of all listeners and routes. A policy may be repeated.

@@ -163,6 +163,9 @@ pub(crate) struct InboundPort {
     /// The verifier of tokens, if a JWT policy applies.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub jwt: Option<Arc<JwtVerifier>>,
+    /// The checks that follow authorization. Opaque connections cannot pass them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub auth_checks: Vec<Arc<super::AuthCheck>>,
 }
 
 /// The format of access log lines.

@@ -50,6 +50,8 @@ pub enum Failure {
     Denied,
     /// This workload's JWT policy requires a token, and the request has no valid one.
     Unauthenticated(TokenError),
+    /// An external or basic authentication check could not be completed.
+    AuthUnavailable,
     /// The destination is outside the mesh, and the egress policy does not list it.
     EgressDenied,
     /// The request is invalid and cannot be forwarded.
@@ -195,6 +197,10 @@ impl Failure {
             ),
             Self::Denied => (DENIED, "the request is denied by the destination's policy"),
             Self::Unauthenticated(error) => (UNAUTHENTICATED, error.message()),
+            Self::AuthUnavailable => (
+                "auth_unavailable",
+                "the request's authorization cannot be checked; the proxy's log has the cause",
+            ),
             Self::EgressDenied => (
                 "egress_denied",
                 "egress is denied, and no ExternalService lists this host and port",
@@ -237,6 +243,7 @@ impl Failure {
                 InjectedFailure::Timeout => Self::Timeout.codes(),
             },
             Self::NoEndpoint
+            | Self::AuthUnavailable
             | Self::NoDestination
             | Self::Connect
             | Self::Tls
@@ -259,6 +266,7 @@ impl Failure {
         let inbound = [
             Self::Denied,
             Self::Unauthenticated(TokenError::Missing),
+            Self::AuthUnavailable,
             Self::RateLimited(0),
             Self::OutOfCapacity,
             Self::BadRequest,

@@ -1,6 +1,7 @@
-//! The private keys of the client certificates that the proxy presents to external services, and
-//! the headers with which it authenticates to the trace collector.
+//! The private keys of the client certificates that the proxy presents to external services, the
+//! headers with which it authenticates to the trace collector, and a gateway's htpasswd files.
 
+use crate::model::password::Users;
 use crate::model::snapshot::OriginationCertificate;
 use http::HeaderMap;
 use rustls::pki_types::CertificateDer;
@@ -9,13 +10,15 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// A secret of the proxy as a client. Its `Debug` output has only an algorithm, or header names.
+/// A secret of the proxy. Its `Debug` output has only an algorithm, header names or a count.
 #[derive(Debug, Clone)]
 pub(crate) enum ClientKey {
     /// The key of a certificate.
     Private(Arc<dyn SigningKey>),
     /// The headers of span exports.
     Headers(HeaderMap),
+    /// The users of a `BasicAuthPolicy`.
+    Users(Arc<Users>),
 }
 
 /// A workload's keys, by key ID. Cheap to clone.
@@ -32,7 +35,18 @@ impl ClientKeys {
     pub(crate) fn headers(&self, id: &str) -> Option<HeaderMap> {
         match self.0.borrow().get(id)? {
             ClientKey::Headers(headers) => Some(headers.clone()),
-            ClientKey::Private(_) => None,
+            ClientKey::Private(_) | ClientKey::Users(_) => None,
+        }
+    }
+
+    /// Waits for an htpasswd file, which arrives just after its policy.
+    pub(crate) async fn users(&self, id: &str) -> Arc<Users> {
+        let mut keys = self.0.subscribe();
+        loop {
+            if let Some(ClientKey::Users(users)) = keys.borrow_and_update().get(id) {
+                return users.clone();
+            }
+            keys.changed().await.ok();
         }
     }
 

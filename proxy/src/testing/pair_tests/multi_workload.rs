@@ -57,7 +57,7 @@ impl Host {
                 listen_addresses: vec![mesh],
                 key_refresh: Default::default(),
                 multi_workload: true,
-                log_throttle: Arc::default(),
+                ..Default::default()
             };
             let shared: WorkerContext = proxy.shared.clone();
             inbounds.push(Inbound::new(shared, settings));

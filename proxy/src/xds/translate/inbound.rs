@@ -37,6 +37,7 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<InboundResource,
         default_deny: inbound.default_deny,
         audited_by: audited_by(&inbound.default_audited_by),
         jwt: None,
+        auth_checks: Vec::new(),
     };
     let mut ports = HashMap::new();
     for (index, proto) in inbound.ports.iter().enumerate() {
@@ -84,6 +85,7 @@ fn inbound_port(
             .map(jwt::verifier)
             .transpose()
             .within("jwt")?,
+        auth_checks: super::auth::checks(&proto.auth_checks, trust_domain)?,
     };
     Ok((number, port))
 }

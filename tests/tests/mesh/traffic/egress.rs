@@ -2,6 +2,7 @@
 //! with its own DNS server. In this file, the client always dials the unlisted server's address.
 
 mod addresses;
+mod authorizer;
 mod collector;
 
 use std::net::{Ipv4Addr, SocketAddr};

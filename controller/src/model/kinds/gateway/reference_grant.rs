@@ -3,12 +3,11 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::GATEWAY_GROUP;
 use crate::model::ObjectKey;
 use crate::model::kinds::{Kind, StringFormat, is_default, ordered};
 
-/// Lets Gateways, ListenerSets and their routes in other namespaces refer to Services, Secrets or
-/// ConfigMaps in this namespace. This is Gateway API's ReferenceGrant.
+/// Lets Gateways, ListenerSets, their routes and ExternalAuthPolicies in other namespaces refer to
+/// Services, Secrets or ConfigMaps in this namespace. This is Gateway API's ReferenceGrant.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schemars(transform = ordered::<Self>)]
@@ -22,11 +21,12 @@ pub struct ReferenceGrantSpec {
 }
 
 impl ReferenceGrantSpec {
-    /// Returns whether a Gateway API `kind` in `namespace` may refer to an object of the core group
-    /// in the grant's namespace.
+    /// Returns whether a `kind` in `namespace` may refer to an object of the core group in the
+    /// grant's namespace.
     pub fn permits(&self, kind: Kind, namespace: &str, target: &ObjectKey) -> bool {
+        let (group, _) = kind.api_version().split_once('/').unwrap_or_default();
         let is_referrer = |from: &GrantFrom| {
-            from.group == GATEWAY_GROUP && from.kind == kind.name() && from.namespace == namespace
+            from.group == group && from.kind == kind.name() && from.namespace == namespace
         };
         let is_target = |to: &GrantTo| {
             let name = to.name.as_ref();

@@ -1,6 +1,7 @@
 //! Gateway API v1 `HTTPRoute`: matches, modifies and splits HTTP requests.
 
 pub(crate) mod cors;
+pub(crate) mod external_auth;
 mod headers;
 pub(crate) mod mirror;
 mod redirect;
@@ -14,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::{BackendRef, ParentRef};
 use crate::model::kinds::{Duration, ObjectValidator, StringFormat, is_default, ordered};
 use cors::Cors;
+use external_auth::ExternalAuth;
 pub(crate) use headers::{Header, HeaderModifier};
 use mirror::RequestMirror;
 pub(crate) use redirect::{Redirect, Scheme};
@@ -197,6 +199,8 @@ pub enum Filter {
     /// Configures cross-origin resource sharing (CORS). The sidecar responds to preflight requests.
     #[serde(rename = "CORS")]
     Cors { cors: Cors },
+    /// Forwards a request only if an authorizer allows it. Only gateways support this filter.
+    ExternalAuth { external_auth: Box<ExternalAuth> },
 }
 
 impl Filter {
@@ -209,6 +213,7 @@ impl Filter {
             Self::UrlRewrite { .. } => "URLRewrite",
             Self::RequestMirror { .. } => "RequestMirror",
             Self::Cors { .. } => "CORS",
+            Self::ExternalAuth { .. } => "ExternalAuth",
         }
     }
 
@@ -232,6 +237,9 @@ impl Filter {
                 request_mirror.validate(&at("requestMirror"), validator)
             }
             Self::Cors { cors } => cors.validate(rule, &at("cors"), validator),
+            Self::ExternalAuth { external_auth } => {
+                external_auth.validate(&at("externalAuth"), validator)
+            }
         }
     }
 }

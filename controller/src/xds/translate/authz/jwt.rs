@@ -125,7 +125,7 @@ pub(crate) fn deny_rule(name: &Name, spec: &JwtPolicySpec) -> v1::AuthorizationR
     }
 }
 
-fn missing_token<'a>(
+pub(super) fn missing_token<'a>(
     exempt: impl Iterator<Item = &'a JwtExemption>,
 ) -> v1::AuthorizationConditions {
     let exemption = |exemption: &JwtExemption| v1::JwtExemption {

@@ -34,6 +34,10 @@ pub(crate) fn enforced_rules(mesh: &Mesh, filter: &AuthzName, dialect: Dialect) 
             let client = RbacClient::new(mesh, dialect);
             policies.extend(conditions::forgery::policies(jwt.spec, client));
         }
+        if filter.is_http {
+            let applied = rules.auth.for_port(filter.port);
+            policies.extend(conditions::forgery::authorizer_headers(&applied));
+        }
         policies
     } else {
         policies(mesh, filter, &rules, Action::Allow, dialect)
@@ -71,7 +75,11 @@ fn policies(
     action: Action,
     dialect: Dialect,
 ) -> BTreeMap<String, Policy> {
-    let mut applied = rules.for_port(filter.port);
+    let mut applied = if filter.is_http {
+        rules.for_port(filter.port)
+    } else {
+        rules.for_connections(filter.port)
+    };
     applied.retain(|rule| rule.action() == action);
     let client = RbacClient::new(mesh, dialect);
     let translate = |rule: &AuthorizationRule| policy(mesh.trust_domain(), rule, filter, client);

@@ -52,19 +52,21 @@ impl RequestPattern {
     }
 }
 
-/// Returns the deny rules, each with its port, for the `AuthorizationPolicy`s of routes with a
-/// Service parent. A sidecar cannot limit such a policy to the route. `maille apply` rejects it,
-/// but Kubernetes stores it, and the route's requests then fail closed.
+/// Returns the deny rules, each with its port, for the authorization and basic authentication
+/// policies of routes with a Service parent. A sidecar cannot enforce such a policy. `maille apply`
+/// rejects it, but Kubernetes stores it, and the route's requests then fail closed.
 pub(super) fn unenforceable_policies(
     mesh: &Mesh,
     workload: &Name,
 ) -> Vec<(u16, v1::AuthorizationRule)> {
     let mut rules = Vec::new();
-    for (name, entry) in in_namespace(mesh.authorization_policies(), &workload.namespace) {
-        let spec = &entry.object.spec;
-        if let Some(target) = spec.target_ref.as_ref().filter(|_| !spec.audit)
-            && let Some(scope) = RouteScope::new(mesh, name, target, workload)
-        {
+    let authorization = in_namespace(mesh.authorization_policies(), &workload.namespace)
+        .filter(|(_, entry)| !entry.object.spec.audit)
+        .filter_map(|(name, entry)| Some((name, entry.object.spec.target_ref.as_ref()?)));
+    let basic = in_namespace(mesh.basic_auth_policies(), &workload.namespace)
+        .map(|(name, entry)| (name, &entry.object.spec.target_ref));
+    for (name, target) in authorization.chain(basic) {
+        if let Some(scope) = RouteScope::new(mesh, name, target, workload) {
             for &port in &scope.ports {
                 rules.extend(scope.requests.iter().map(|it| (port, it.deny_rule(name))));
             }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use xds_api::maille::v1;
 use xds_api::maille::v1::authorization_rule::Action as RuleAction;
 
+use super::external::WorkloadAuthPolicies;
 use super::jwt::{WorkloadJwtPolicies, claim_condition};
 use super::route_scope::unenforceable_policies;
 use crate::model::kinds::authorization_policy::{
@@ -44,6 +45,8 @@ pub(crate) struct WorkloadRules<'a> {
     default: DefaultAuthorization,
     /// The JWT policies, each of which adds a deny rule to its ports.
     pub(crate) jwt: WorkloadJwtPolicies<'a>,
+    /// The external authorization policies, which are not rules.
+    pub(crate) auth: WorkloadAuthPolicies<'a>,
     /// The deny rules that replace the policies of routes, each with its port.
     unenforceable: Vec<(u16, v1::AuthorizationRule)>,
 }
@@ -69,6 +72,7 @@ impl<'a> WorkloadRules<'a> {
             policies,
             default: default.unwrap_or_default(),
             jwt: WorkloadJwtPolicies::new(mesh, workload, labels),
+            auth: WorkloadAuthPolicies::new(mesh, workload, labels),
             unenforceable: unenforceable_policies(mesh, workload),
         }
     }
@@ -87,6 +91,7 @@ impl<'a> WorkloadRules<'a> {
             policies,
             default: DefaultAuthorization::Allow,
             jwt: WorkloadJwtPolicies::default(),
+            auth: WorkloadAuthPolicies::default(),
             unenforceable: Vec::new(),
         }
     }
@@ -103,12 +108,22 @@ impl<'a> WorkloadRules<'a> {
             targeted.into_iter().chain(named.copied())
         });
         let denied = self.unenforceable.iter().map(|(port, _)| *port);
-        named.chain(self.jwt.ports()).chain(denied)
+        named
+            .chain(self.jwt.ports())
+            .chain(self.auth.ports())
+            .chain(denied)
     }
 
     /// Returns the rules for a port.
     pub(crate) fn for_port(&self, port: u16) -> Vec<v1::AuthorizationRule> {
         self.rules(Some(port))
+    }
+
+    /// Returns the rules for a port's opaque connections, which no authorizer can check.
+    pub(crate) fn for_connections(&self, port: u16) -> Vec<v1::AuthorizationRule> {
+        let mut rules = self.for_port(port);
+        rules.extend(self.auth.connection_rule(port));
+        rules
     }
 
     /// Returns the rules for the ports that no policy mentions.

@@ -60,7 +60,7 @@ impl<'a> OpaqueRules<'a> {
         let rules = WorkloadRules::new(mesh, workload, &labels);
         let is_deny = |rule: &AuthorizationRule| rule.action() == Action::Deny;
         let (deny_rules, mut allow_rules): (Vec<_>, Vec<_>) =
-            rules.for_port(port).into_iter().partition(is_deny);
+            rules.for_connections(port).into_iter().partition(is_deny);
         let allows = |rule: &AuthorizationRule| rule.action() == Action::Allow;
         allow_rules.retain(|rule| allows(rule) && !rbac::has_http_conditions(rule));
         allow_rules.retain(|rule| !conditions::has_networks(rule));

@@ -27,8 +27,8 @@ use xds_api::maille::v1::Protocol;
 use super::endpoints::mtls_match;
 use super::tls::{raw_buffer, upstream};
 use super::{
-    BLACKHOLE, COLLECTOR_SUFFIX, OPAQUE_ALPN, OPAQUE_SUFFIX, PASSTHROUGH, application_address,
-    chain, envoy_instance, opaque_cluster, pod,
+    BLACKHOLE, COLLECTOR_SUFFIX, GRPC_CHECK_SUFFIX, HTTP_CHECK_SUFFIX, OPAQUE_ALPN, OPAQUE_SUFFIX,
+    PASSTHROUGH, application_address, chain, envoy_instance, opaque_cluster, pod,
 };
 use crate::model::Mesh;
 use crate::model::kinds::traffic_policy::RetryBudget;
@@ -66,6 +66,11 @@ pub(super) fn translate(mesh: &Mesh, name: Arc<str>) -> Option<TranslatedResourc
             }
             if let Some(port) = text.strip_suffix(COLLECTOR_SUFFIX) {
                 return collector(mesh, name.clone(), &ServicePortRef::parse(port)?);
+            }
+            for (suffix, is_grpc) in [(HTTP_CHECK_SUFFIX, false), (GRPC_CHECK_SUFFIX, true)] {
+                if let Some(port) = text.strip_suffix(suffix) {
+                    return internal(mesh, name.clone(), &ServicePortRef::parse(port)?, is_grpc);
+                }
             }
             let (port, opaque) = match text.strip_suffix(OPAQUE_SUFFIX) {
                 Some(port) => (port, true),
@@ -123,18 +128,32 @@ fn service(
     Some(eds_cluster(name, port, port.resource(), &policy, opaque))
 }
 
-/// Translates the trace collector's cluster. The port's ordinary cluster would send Envoy's own
-/// requests as HTTP/1, and count them as the workload's traffic.
+/// Translates the trace collector's cluster.
 fn collector(mesh: &Mesh, name: Arc<str>, port: &ServicePortRef) -> Option<TranslatedResource> {
     if trace::collector(mesh).as_ref() != Some(port) {
         return None;
     }
+    internal(mesh, name, port, true)
+}
+
+/// Translates a cluster for Envoy's own requests. The port's ordinary cluster would send them as
+/// HTTP/1, and count them as the workload's traffic.
+fn internal(
+    mesh: &Mesh,
+    name: Arc<str>,
+    port: &ServicePortRef,
+    is_grpc: bool,
+) -> Option<TranslatedResource> {
     mesh.service_port(&port.service, port.port)?;
     let endpoints = port.resource();
-    let http2 = ProtocolConfig::Http2ProtocolOptions(Http2ProtocolOptions::default());
+    let protocol = if is_grpc {
+        ProtocolConfig::Http2ProtocolOptions(Http2ProtocolOptions::default())
+    } else {
+        ProtocolConfig::HttpProtocolOptions(Http1ProtocolOptions {})
+    };
     let cluster = Cluster {
         alt_stat_name: String::new(),
-        typed_extension_protocol_options: protocol_options(explicit_protocol(http2)),
+        typed_extension_protocol_options: protocol_options(explicit_protocol(protocol)),
         ..eds_cluster_config(&name, port, &endpoints, &policy(mesh, port), false)
     };
     let peers = names::peers_secret(&port.service);

@@ -16,11 +16,11 @@ use super::access_log::AccessLogBuilder;
 use super::tls::{accept_allowed_peers, accept_trust_domain};
 use super::{
     BLACKHOLE, OPAQUE_ALPN, allowed_peers, application_cluster, authorization, chain,
-    envoy_instance, http, jwt, rate_limit,
+    envoy_instance, external_auth, http, jwt, rate_limit,
 };
 use crate::model::kinds::{AccessLog, MtlsMode};
 use crate::model::{Mesh, Name};
-use crate::xds::names::{self, AllowedPeersName, JwtFilterName};
+use crate::xds::names::{self, AllowedPeersName, AuthFilterName, JwtFilterName};
 use crate::xds::translate::authz::revoked;
 use crate::xds::translate::authz::rules::WorkloadRules;
 use crate::xds::translate::messages::uint32;
@@ -52,6 +52,10 @@ struct InboundPort<'a> {
     accepts_mesh_http: bool,
     /// The name of the JWT filter, if the port has one.
     jwt_filter: Option<JwtFilterName>,
+    /// The name of the external authorization filter, if the port has one.
+    auth_filter: Option<AuthFilterName>,
+    /// Whether the port has an `ExternalAuthPolicy` that this Envoy is too old for.
+    lacks_auth_filter: bool,
     /// Whether the port's HTTP chains get another name, so that Envoy closes their open streams. No
     /// other change closes them, and this one closes no stream that is still allowed.
     closes_streams: bool,
@@ -97,6 +101,11 @@ pub(super) fn translate(
                     port: number,
                 }
             }),
+            auth_filter: (is_stable && modern).then(|| AuthFilterName {
+                workload: workload.clone(),
+                port: number,
+            }),
+            lacks_auth_filter: !modern && !rules.auth.for_port(number).is_empty(),
             closes_streams: is_stable && rules.denies_everything(number),
             access_log,
             modern,
@@ -238,6 +247,8 @@ impl InboundPort<'_> {
             self.number,
             self.modern,
         ));
+        rules.extend(self.auth_filter.as_ref().map(external_auth::http_filter));
+        rules.extend(self.lacks_auth_filter.then(external_auth::deny_filter));
         let log = self.log(tls).requests();
         http::inbound_filter(&self.cluster(), rules, log, self.modern)
     }
@@ -284,6 +295,9 @@ fn links(mesh: &Mesh, ports: &[InboundPort]) -> Vec<ResourceRef> {
         if port.accepts_mesh_http {
             rules.extend(authorization::names(port.workload, port.number, true));
             if let Some(name) = &port.jwt_filter {
+                links.push((TypeUrl::Extension, name.to_string().into()));
+            }
+            if let Some(name) = &port.auth_filter {
                 links.push((TypeUrl::Extension, name.to_string().into()));
             }
             if port.modern {

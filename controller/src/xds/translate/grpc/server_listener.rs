@@ -18,6 +18,7 @@ use super::tls::downstream;
 use crate::model::{Mesh, MeshMode, Name};
 use crate::xds::names::AuthzName;
 use crate::xds::scope::Dialect;
+use crate::xds::translate::authz::external::WorkloadAuthPolicies;
 use crate::xds::translate::authz::rbac;
 use crate::xds::translate::messages::{
     HTTP_CONNECTION_MANAGER, http_filter, network_filter, pack, route_configuration,
@@ -41,13 +42,17 @@ pub(super) fn translate(
     let route = catch_all_route(Action::NonForwardingAction(NonForwardingAction {}));
     let routes = RouteSpecifier::RouteConfig(route_configuration(&name, vec![route]));
     let mut filters = rbac_filters(mesh, workload, addr.port());
-    // gRPC has no rate limit filter.
+    let deny_all = HttpRbac {
+        rules: Some(rbac::deny_all()),
+        ..HttpRbac::default()
+    };
+    // gRPC has no filters for rate limits or external authorization.
     if WorkloadLimits::new(mesh, workload).must_deny(addr.port()) {
-        let deny_all = HttpRbac {
-            rules: Some(rbac::deny_all()),
-            ..HttpRbac::default()
-        };
         filters.push(http_filter("rate-limit", pack(&deny_all)));
+    }
+    let auth = WorkloadAuthPolicies::new(mesh, workload, &mesh.merged_labels(workload));
+    if !auth.for_port(addr.port()).is_empty() {
+        filters.push(http_filter("external-auth", pack(&deny_all)));
     }
     let manager = connection_manager(routes, filters);
     let listener = Listener {

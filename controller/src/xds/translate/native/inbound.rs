@@ -9,6 +9,7 @@ use xds_api::maille::v1::{self, Inbound, InboundPort, Protocol};
 use crate::model::kinds::{AccessLog, MtlsMode, WorkloadSpec};
 use crate::model::references::upstream_service;
 use crate::model::{Mesh, Name};
+use crate::xds::translate::authz::checks::checks_at_level;
 use crate::xds::translate::authz::jwt::verification;
 use crate::xds::translate::authz::rules::{WorkloadRules, at_level};
 use crate::xds::translate::messages::metadata;
@@ -41,17 +42,21 @@ pub(super) fn translate(
     for port in limits.ports() {
         protocols.entry(port).or_insert(Protocol::Detect);
     }
-    let ports = protocols.into_iter().map(|(port, protocol)| InboundPort {
-        port: u32::from(port),
-        protocol: protocol as i32,
-        mtls: mtls(Some(port)),
-        rules: at_level(rules.for_port(port), mesh),
-        default_deny: rules.denies_by_default(Some(port)),
-        audited_by: rules.audited_by(Some(port)),
-        jwt: rules
-            .jwt
-            .for_port(port)
-            .and_then(|policy| verification(mesh, policy.name, policy.spec)),
+    let ports = protocols.into_iter().map(|(port, protocol)| {
+        let mut port_rules = at_level(rules.for_port(port), mesh);
+        InboundPort {
+            port: u32::from(port),
+            protocol: protocol as i32,
+            mtls: mtls(Some(port)),
+            auth_checks: checks_at_level(mesh, rules.auth.checks(mesh, port), &mut port_rules),
+            rules: port_rules,
+            default_deny: rules.denies_by_default(Some(port)),
+            audited_by: rules.audited_by(Some(port)),
+            jwt: rules
+                .jwt
+                .for_port(port)
+                .and_then(|policy| verification(mesh, policy.name, policy.spec)),
+        }
     });
     let mut inbound = Inbound {
         namespace: workload.namespace.clone(),

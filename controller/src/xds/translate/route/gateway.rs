@@ -13,6 +13,7 @@ use super::action::ActionBuilder;
 use super::{RouteCandidate, candidates, drop_unsupported, fault};
 use crate::model::gateway::rule_policies;
 use crate::model::kinds::gateway::GATEWAY_EXTENSIONS_LEVEL;
+use crate::model::kinds::route::http::external_auth::find_external_auth;
 use crate::model::kinds::route::http::mirror::all_backends;
 use crate::model::kinds::route::http::{Filter, Rule};
 use crate::model::{Kind, Mesh, ObjectKey};
@@ -84,7 +85,8 @@ fn rule_routes(
     let translated = candidate.translate(&actions);
     clusters.extend(translated.clusters);
     let mut routes = translated.routes;
-    let policies = rule_policies(site.mesh, route, candidate.rule.name.as_deref());
+    let mut policies = rule_policies(site.mesh, route, candidate.rule.name.as_deref());
+    policies.auth_filter = find_external_auth(&candidate.rule.filters).map(|it| (route, it));
     if let Some(message) = site.translate(&policies) {
         let packed = pack(&message);
         for item in &mut routes {

@@ -20,7 +20,7 @@ spec: {selector: {app: web}, ports: [{name: http, port: 80, targetPort: 8080, ap
 const GUEST: &str = "spiffe://test.mesh/ns/shop/sa/guest";
 
 /// Returns a mesh with the service `web` and one of its workloads for each dialect.
-fn mesh() -> TestLog {
+pub(super) fn mesh() -> TestLog {
     let mut log = TestLog::new();
     log.set_level(xds_api::node::LEVEL);
     let trust = SetTrust {
@@ -55,7 +55,7 @@ fn client(dialect: Dialect, locality: &str) -> Instance {
     }
 }
 
-fn manifest(kind: Kind, (namespace, name): (&str, &str), spec: &str) -> String {
+pub(super) fn manifest(kind: Kind, (namespace, name): (&str, &str), spec: &str) -> String {
     let (version, kind) = (kind.api_version(), kind.name());
     format!(
         "---\napiVersion: {version}\nkind: {kind}\nmetadata: {{name: {name}, namespace: {namespace}}}\nspec: {{{spec}}}\n"
@@ -195,6 +195,13 @@ fn example(feature: Feature) -> Option<[Command; 2]> {
             added(manifest(Kind::JwtPolicy, ("shop", "web"), spec))
         }
         Feature::JwtKeyRefresh => return None,
+        Feature::ExternalAuth => {
+            let spec = "targetRef: {name: web, port: 80}, backendRef: {name: authz, port: 80}";
+            let service = manifest(Kind::Service, ("shop", "authz"), "ports: [{port: 80}]");
+            let policy = manifest(Kind::ExternalAuthPolicy, ("shop", "web"), spec);
+            [puts(&service), puts(&(service.clone() + &policy))]
+        }
+        Feature::GatewayAuth => return None,
         Feature::JwtClaims => {
             let spec = "rules: [{from: [{claims: [{name: sub, values: [ann]}]}]}]";
             added(manifest(Kind::AuthorizationPolicy, ("shop", "web"), spec))

@@ -45,7 +45,7 @@ impl WorkloadTracing {
         let secret = settings.headers_secret();
         let secret = secret.and_then(|name| mesh.secrets().get(&name));
         Some(Self {
-            authority: external_authority(mesh, &collector),
+            authority: mesh.external_authority(&collector.service, collector.port),
             collector,
             sampled_per_million: settings.sampling.per_million(),
             resource: resource(mesh, workload),
@@ -62,15 +62,6 @@ pub(crate) fn collector(mesh: &Mesh) -> Option<ServicePortRef> {
     Some(ServicePortRef {
         service: collector.service(),
         port: collector.port,
-    })
-}
-
-fn external_authority(mesh: &Mesh, collector: &ServicePortRef) -> Option<String> {
-    let target = mesh.external_target(&collector.service, collector.port)?;
-    let host = target.spec.exact_hosts().next()?;
-    Some(match target.port.target_port.unwrap_or(collector.port) {
-        80 | 443 => host.to_owned(),
-        port => format!("{host}:{port}"),
     })
 }
 

@@ -1,7 +1,7 @@
 //! The HTTP routes of a Gateway, grouped into virtual hosts and spread over shards by hostname.
 
 use super::GatewayPolicy;
-use crate::model::snapshot::{RateLimitPolicy, Routes};
+use crate::model::snapshot::{AuthCheck, RateLimitPolicy, Routes};
 use serde::{Serialize, Serializer};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -38,6 +38,8 @@ pub(crate) struct Shard {
     pub listeners: Vec<Arc<str>>,
     /// The rate limit policies of the routes, each once.
     pub rate_limits: Vec<Arc<RateLimitPolicy>>,
+    /// The external and basic authentication of the routes.
+    pub auth_checks: Vec<Arc<AuthCheck>>,
 }
 
 impl Shard {

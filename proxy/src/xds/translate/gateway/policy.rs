@@ -1,9 +1,11 @@
 //! Translates the policies of a gateway's listeners and route rules.
 
-use crate::model::snapshot::{GatewayPolicy, InboundPort, MtlsMode, Protocol, RateLimitPolicy};
+use crate::model::snapshot::{
+    AuthCheck, GatewayPolicy, InboundPort, MtlsMode, Protocol, RateLimitPolicy,
+};
 use crate::xds::translate::inbound::{audited_by, rules};
 use crate::xds::translate::strict::{FieldContext, ValidationError, invalid};
-use crate::xds::translate::{jwt, rate_limit};
+use crate::xds::translate::{auth, jwt, rate_limit};
 use prost::Message;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -40,6 +42,12 @@ impl<'a> PolicyTranslator<'a> {
         Ok(Some(policy))
     }
 
+    /// Returns the checks of all translated policies.
+    pub(super) fn auth_checks(&self) -> Vec<Arc<AuthCheck>> {
+        let all = self.translated.values();
+        all.flat_map(|it| &it.access.auth_checks).cloned().collect()
+    }
+
     /// Returns the rate limit policies of all translated policies, each name once.
     pub(super) fn rate_limits(&self) -> Vec<Arc<RateLimitPolicy>> {
         let used = self.translated.values().flat_map(|it| &it.rate_limits);
@@ -66,6 +74,7 @@ fn translate(
         default_deny: proto.default_deny,
         audited_by: audited_by(&proto.audited_by),
         jwt: verifier.within("jwt")?,
+        auth_checks: auth::checks(&proto.auth_checks, trust_domain)?,
     };
     Ok(GatewayPolicy {
         access: Arc::new(access),

@@ -37,6 +37,7 @@ pub(super) fn translate(
     shard.clusters = translator.clusters.into_iter().collect();
     shard.listeners = translator.listeners.into_iter().collect();
     shard.rate_limits = translator.policies.rate_limits();
+    shard.auth_checks = translator.policies.auth_checks();
     Ok(shard)
 }
 

@@ -103,6 +103,8 @@ pub(crate) enum BackendPosition {
     Backend(usize),
     /// The index of a mirror in `filters`.
     Mirror(usize),
+    /// The index of an `ExternalAuth` filter in `filters`.
+    Authorizer(usize),
 }
 
 impl fmt::Display for BackendPosition {
@@ -110,11 +112,12 @@ impl fmt::Display for BackendPosition {
         match self {
             Self::Backend(index) => write!(f, "backendRefs[{index}]"),
             Self::Mirror(index) => write!(f, "filters[{index}].requestMirror.backendRef"),
+            Self::Authorizer(index) => write!(f, "filters[{index}].externalAuth.backendRef"),
         }
     }
 }
 
-/// Returns every backend reference of a rule, including mirrors, with its position.
+/// Returns every backend reference of a rule, including those of filters, with its position.
 pub(crate) fn all_backends<'a>(
     backends: &'a [BackendRef],
     filters: &'a [Filter],
@@ -126,6 +129,10 @@ pub(crate) fn all_backends<'a>(
         Filter::RequestMirror { request_mirror } => {
             Some((BackendPosition::Mirror(index), &request_mirror.backend_ref))
         }
+        Filter::ExternalAuth { external_auth } => Some((
+            BackendPosition::Authorizer(index),
+            &external_auth.backend_ref,
+        )),
         _ => None,
     }))
 }
@@ -142,6 +149,10 @@ pub(crate) fn all_backends_mut<'a>(
         Filter::RequestMirror { request_mirror } => Some((
             BackendPosition::Mirror(index),
             &mut request_mirror.backend_ref,
+        )),
+        Filter::ExternalAuth { external_auth } => Some((
+            BackendPosition::Authorizer(index),
+            &mut external_auth.backend_ref,
         )),
         _ => None,
     }))

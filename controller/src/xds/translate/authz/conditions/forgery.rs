@@ -1,4 +1,4 @@
-//! The deny policies that keep an application from trusting what Envoy's JWT filter did not verify.
+//! The deny policies that keep an application from trusting what Envoy's filters did not verify.
 
 use xds_api::envoy::config::rbac::v3::Policy;
 use xds_api::envoy::config::rbac::v3::permission::Rule;
@@ -12,6 +12,7 @@ use super::{RbacClient, all_of, any_of, header_matches, is_present, not, other_s
 use crate::model::kinds::JwtPolicySpec;
 use crate::model::kinds::jwt_policy::JwtIssuer;
 use crate::xds::scope::Dialect;
+use crate::xds::translate::authz::external::AppliedAuthPolicy;
 use crate::xds::translate::authz::repeated_headers::{call, has_comma, request_headers};
 use crate::xds::translate::authz::revoked::{expression, string_literal};
 use crate::xds::translate::authz::{any_peer, rbac_policy};
@@ -62,6 +63,25 @@ pub(in crate::xds::translate::authz) fn policies(
         policies.push((format!("jwt/oversized{suffix}"), oversized));
     }
     policies
+}
+
+/// Builds the policy for requests with a header that only the authorizer may set. Envoy keeps such
+/// a header if the authorizer does not set it. Credentials are the client's to send.
+pub(in crate::xds::translate::authz) fn authorizer_headers(
+    policies: &[&AppliedAuthPolicy<'_>],
+) -> Option<(String, Policy)> {
+    let mut forged = Vec::new();
+    for policy in policies {
+        for name in &policy.spec.http.allowed_response_headers {
+            let name = name.to_ascii_lowercase();
+            if name != "authorization" && name != "cookie" {
+                forged.push(is_present(&name));
+                forged.extend(other_spellings(&name).iter().map(|other| is_present(other)));
+            }
+        }
+    }
+    let policy = rbac_policy(any_of(forged)?, vec![any_peer()]);
+    Some(("auth/forged-headers".to_owned(), policy))
 }
 
 /// Matches the tokens of an issuer whose audience the filter cannot check, if it is wrong.

@@ -1,0 +1,132 @@
+//! External and basic authentication, for sidecars and gateways.
+//!
+//! Every check sees the request as it arrived. The changes that they grant are applied once all
+//! have passed. A check that cannot be completed fails the request.
+
+mod decision;
+mod request;
+mod basic;
+mod client;
+mod grpc;
+mod plain;
+mod subscription;
+
+pub(crate) use client::{AuthorizerClient, HostRoutes};
+pub(crate) use decision::ResponseHeaders;
+pub(crate) use request::CheckedRequest;
+pub(crate) use subscription::subscribe_to_authorizers;
+
+use crate::data_path::shared::WorkerContext;
+use crate::model::policy::needs_check;
+use crate::model::snapshot::{AuthCheck, AuthMethod, ExternalAuth};
+use crate::protocol::http::Body;
+use crate::telemetry::record::Record;
+use crate::util::log_throttle::LogThrottle;
+use decision::{CheckError, Grant, Rejection};
+use http::{Method, Response, StatusCode};
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use tokio::time::{Instant, timeout};
+
+/// Runs the checks of one worker.
+#[derive(Debug)]
+pub(crate) struct Authenticator {
+    shared: WorkerContext,
+    client: AuthorizerClient,
+    /// By policy.
+    log_throttle: LogThrottle<Arc<str>>,
+}
+
+impl Authenticator {
+    /// Creates an authenticator that sends its checks with `client`.
+    pub(crate) fn new(shared: WorkerContext, client: AuthorizerClient) -> Self {
+        Self {
+            shared,
+            client,
+            log_throttle: LogThrottle::default(),
+        }
+    }
+
+    /// Runs the checks that a request needs. Returns the headers to add to its response, or else
+    /// the response that rejects it, whose reason is then in `record`.
+    pub(crate) async fn enforce(
+        &self,
+        checks: &[Arc<AuthCheck>],
+        mut request: CheckedRequest<'_>,
+        record: &mut Record,
+    ) -> ControlFlow<Response<Body>, ResponseHeaders> {
+        let mut grant = Grant::default();
+        for check in checks {
+            if let AuthMethod::External(config) = &check.method {
+                // The application cannot tell that a request was exempt.
+                grant
+                    .removed
+                    .extend_from_slice(config.response_headers.names());
+            }
+            if needs_check(check, request.client, request.head)
+                && let Err(rejection) = self.run(check, &mut request, &mut grant).await
+            {
+                if let Rejection::Unavailable(error) = &rejection {
+                    self.log(check, error);
+                }
+                record.policy = Some((*check.policy).into());
+                return ControlFlow::Break(rejection.respond(request.head, record));
+            }
+        }
+        ControlFlow::Continue(grant.apply(request.head, request.body))
+    }
+
+    async fn run(
+        &self,
+        check: &AuthCheck,
+        request: &mut CheckedRequest<'_>,
+        grant: &mut Grant,
+    ) -> Result<(), Rejection> {
+        // The requests inside a tunnel would not be checked.
+        if request.head.method == Method::CONNECT {
+            return Err(Rejection::status(StatusCode::FORBIDDEN));
+        }
+        match &check.method {
+            AuthMethod::Basic(config) => {
+                basic::verify(
+                    config,
+                    &self.shared.client_keys,
+                    &request.head.headers,
+                    grant,
+                )
+                .await
+            }
+            AuthMethod::External(config) => self.ask_authorizer(config, request, grant).await,
+        }
+    }
+
+    async fn ask_authorizer(
+        &self,
+        config: &ExternalAuth,
+        request: &mut CheckedRequest<'_>,
+        grant: &mut Grant,
+    ) -> Result<(), Rejection> {
+        let body = request.buffer_body(config.max_body_bytes).await?;
+        let check = if config.is_grpc {
+            grpc::check(config, request, body, self.shared.identity())?
+        } else {
+            plain::check(config, request, body)?
+        };
+        let sending = self.client.send(&config.authorizer, check, request.routes);
+        let response = timeout(config.timeout, sending).await;
+        let response = response.map_err(|_| CheckError::Timeout)??;
+        if config.is_grpc {
+            grpc::decide(&response, grant)
+        } else {
+            plain::decide(config, request, response, grant)
+        }
+    }
+
+    fn log(&self, check: &AuthCheck, error: &CheckError) {
+        let policy = &check.policy;
+        if self.log_throttle.should_log(policy.clone(), Instant::now()) {
+            let authorizer = check.listener().map(|it| it.trim_start_matches("out/"));
+            tracing::warn!(%policy, authorizer, %error, "cannot check the authorization of requests, so they fail");
+        }
+    }
+}

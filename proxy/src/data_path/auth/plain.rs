@@ -1,0 +1,138 @@
+//! The check of an HTTP authorizer, as ingress-nginx and Envoy send it, and its response. No IO.
+
+use super::decision::{CheckError, Grant, Rejection, is_spelling};
+use super::request::CheckedRequest;
+use crate::model::snapshot::{ExternalAuth, HeaderList};
+use crate::protocol::http::{Body, grpc_status};
+use bytes::Bytes;
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HOST, LOCATION, SET_COOKIE};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
+use xds_api::auth::{DEFAULT_HEADERS, IDENTITY_HEADER, expand_sign_in_url, is_reserved_header};
+
+/// Builds the check. `body` is the part of the request's that is sent.
+pub(super) fn check(
+    config: &ExternalAuth,
+    request: &CheckedRequest<'_>,
+    body: Bytes,
+) -> Result<Request<Body>, Rejection> {
+    let (url, method) = (request.original_url(), request.head.method.as_str());
+    let target = if config.is_fixed_path {
+        config.path.clone()
+    } else if may_leave_prefix(request.uri().path()) {
+        return Err(Rejection::Invalid(StatusCode::BAD_REQUEST));
+    } else {
+        format!("{}{}", config.path, url.target)
+    };
+    let mut check = Request::builder()
+        .method(config.method.as_deref().unwrap_or(method))
+        .uri(target)
+        .header(HOST, config.host.as_deref().unwrap_or(request.host()))
+        .header(CONTENT_LENGTH, body.len());
+    let address = request.client.address.to_string();
+    let full_url = format!("{}://{}{}", url.scheme, url.authority, url.target);
+    let original = [
+        ("x-original-url", full_url.as_str()),
+        ("x-original-uri", url.target),
+        ("x-original-method", method),
+        ("x-forwarded-proto", url.scheme),
+        ("x-forwarded-host", url.authority),
+        ("x-forwarded-uri", url.target),
+        ("x-forwarded-method", method),
+        (
+            "x-forwarded-for",
+            request.forwarded("x-forwarded-for").unwrap_or(&address),
+        ),
+        ("x-real-ip", &address),
+        ("x-auth-request-redirect", url.target),
+        (IDENTITY_HEADER, request.client.peer.map_or("", |it| &it.id)),
+    ];
+    for (name, value) in original.iter().filter(|(_, value)| !value.is_empty()) {
+        check = check.header(*name, *value);
+    }
+    for (name, value) in &request.head.headers {
+        let text = name.as_str();
+        let is_listed = DEFAULT_HEADERS.contains(&text) || config.allowed_headers.contains(text);
+        let is_forged = || original.iter().any(|(it, _)| is_spelling(it, text));
+        let describes_body = name == CONTENT_TYPE && !body.is_empty();
+        if describes_body || (is_listed && !is_reserved_header(text) && !is_forged()) {
+            check = check.header(name, value);
+        }
+    }
+    Ok(check.body(Body::full(body))?)
+}
+
+/// Returns whether an authorizer may resolve a path to one outside its prefix, such as that of its
+/// health check.
+fn may_leave_prefix(path: &str) -> bool {
+    let mut decoded = path.to_ascii_lowercase();
+    for (encoded, plain) in [("%2e", "."), ("%2f", "/"), ("%5c", "/"), ("%3b", ";")] {
+        decoded = decoded.replace(encoded, plain);
+    }
+    let mut segments = decoded.split(['/', '\\']);
+    !path.starts_with('/') || segments.any(|it| it.split(';').next() == Some(".."))
+}
+
+/// Applies the authorizer's response.
+pub(super) fn decide(
+    config: &ExternalAuth,
+    request: &CheckedRequest<'_>,
+    response: Response<Bytes>,
+    grant: &mut Grant,
+) -> Result<(), Rejection> {
+    let (head, body) = response.into_parts();
+    // A proxy fails a request that looks like gRPC with HTTP status 200.
+    if let Some(status @ 1..) = grpc_status(&head.headers) {
+        return Err(CheckError::GrpcStatus(status).into());
+    }
+    let cookies = head.headers.get_all(SET_COOKIE).iter();
+    let cookies = cookies.map(|value| (SET_COOKIE, value.clone()));
+    match (head.status.as_u16(), &config.sign_in_url) {
+        (200..300, _) => {
+            for (name, value) in cookies {
+                grant.response.append(name, value);
+            }
+            let copied = head.headers.iter();
+            for (name, value) in copied.filter(|(it, _)| is_copied(config, it.as_str())) {
+                grant.request.append(name, value.clone());
+            }
+            Ok(())
+        }
+        (401, Some(template)) => {
+            let url = expand_sign_in_url(template, request.original_url());
+            let url = url.map_err(|error| CheckError::Config(error.to_string()))?;
+            let mut headers = HeaderMap::from_iter(cookies);
+            headers.insert(
+                LOCATION,
+                HeaderValue::try_from(url).map_err(http::Error::from)?,
+            );
+            Err(Rejection::denied(StatusCode::FOUND, headers, Bytes::new()))
+        }
+        (300..500, _) => Err(Rejection::denied(head.status, head.headers, body)),
+        _ => Err(CheckError::HttpStatus(head.status).into()),
+    }
+}
+
+/// Returns whether a header of the authorizer's response is copied to the request.
+fn is_copied(config: &ExternalAuth, name: &str) -> bool {
+    let describes_response = name.starts_with("content-")
+        || matches!(name, "cache-control" | "date" | "server" | "set-cookie");
+    let list = &config.response_headers;
+    list.contains(name)
+        && !is_reserved_header(name)
+        && !(describes_response && *list == HeaderList::All)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_spelling_of_a_parent_segment_reaches_the_authorizer() {
+        for path in ["/../a", "/a/..", "/%2E%2e%2Fa", "/a\\..\\b", "/..;x/a", "*"] {
+            assert!(may_leave_prefix(path), "{path}");
+        }
+        for path in ["/", "/a..b/..c", "/a%2Fb;c"] {
+            assert!(!may_leave_prefix(path), "{path}");
+        }
+    }
+}

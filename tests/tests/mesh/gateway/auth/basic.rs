@@ -1,0 +1,88 @@
+//! `BasicAuthPolicy`.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use maille_tests::check::Checker;
+use maille_tests::mesh::request;
+
+use super::*;
+
+/// Every user has the password `secret`. The file is saved as on Windows.
+pub(super) const FILE: &str = "\u{feff}# staff\r\n\
+    ann:$apr1$yv/0qjY7$.MgODy0ZonhCByRL15NE3/\r\n\r\n\
+    bob:$2y$05$abcdefghijklmnopqrstuuOQiyCxlgf/oeuTqixKmWdcYUh4Hjl0a\r\n\
+    eve:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=";
+
+pub(super) fn secret(file: &str) -> String {
+    let metadata = json!({"name": "users", "namespace": NAMESPACE});
+    let data = json!({"auth": STANDARD.encode(file)});
+    json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data}).to_string()
+}
+
+pub(super) fn policy() -> String {
+    let spec = json!({
+        "targetRef": {"kind": "HTTPRoute", "name": "web"}, "secretRef": {"name": "users"},
+        "realm": "The \"staff\"", "exempt": [{"paths": ["/healthz"]}],
+    });
+    object("BasicAuthPolicy", "staff", &spec)
+}
+
+/// Sends a request with `credentials`, which are `user:password`.
+pub(super) async fn send(
+    client: &EdgeClient,
+    line: &str,
+    credentials: &str,
+) -> anyhow::Result<HttpResponse> {
+    let mut request = request(line)?;
+    let value = format!("Basic {}", STANDARD.encode(credentials));
+    request
+        .headers_mut()
+        .insert("authorization", value.parse()?);
+    client.connect().await?.send(request).await
+}
+
+pub(super) async fn check_passwords(fixture: &Fixture) -> anyhow::Result<()> {
+    let (cluster, client) = (&fixture.mesh.cluster, &fixture.https);
+    let path = Path(client, fixture.mesh.application("one"));
+    let check = async |credentials: &str, status: u16| {
+        let response = send(client, "GET /", credentials).await?;
+        ensure!(response.status == status, "{credentials}: {response:?}");
+        ensure!(!response.body.contains("Basic"), "{response:?}");
+        Ok(())
+    };
+    fixture.apply(&[policy()]).await?;
+    check("ann:secret", 503).await?;
+    let checker = Checker::for_hosts(cluster);
+    checker
+        .warns("objects-work", &["Secret shop/users"])
+        .await?;
+    let error = cluster.apply(&secret(&format!("{FILE}\nmax:plain"))).await;
+    let error = format!("{:?}", error.err());
+    ensure!(
+        error.contains("line 6") && !error.contains("plain"),
+        "{error}"
+    );
+
+    fixture.apply(&[secret(FILE)]).await?;
+    for user in ["ann", "bob", "eve", "bob"] {
+        check(&format!("{user}:secret"), 200).await?;
+        check(&format!("{user}:wrong"), 401).await?;
+    }
+    check("max:secret", 401).await?;
+    let challenge = path.check("GET /", 401).await?.header("www-authenticate");
+    ensure!(challenge == r#"Basic realm="The \"staff\"""#, "{challenge}");
+    path.check("GET /healthz", 200).await?;
+    let shown = cluster.cli(&["get", "secrets", "-A", "-o", "yaml"]).await?;
+    ensure!(
+        shown.stdout.contains("users") && !shown.stdout.contains("auth:"),
+        "{shown:?}"
+    );
+
+    // The gateway remembers verified passwords, but not across a change of the file.
+    fixture
+        .apply(&[secret(&FILE.replace("bob:", "max:"))])
+        .await?;
+    check("bob:secret", 401).await?;
+    check("max:secret", 200).await?;
+    fixture.delete("BasicAuthPolicy", NAMESPACE, "staff").await
+}
