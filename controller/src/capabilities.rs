@@ -17,6 +17,7 @@ mod faults;
 mod foreign_identities;
 mod gateways;
 mod auth;
+mod gateway_settings;
 mod jwt;
 mod rate_limits;
 mod table;
@@ -160,6 +161,8 @@ impl<'a> Audience<'a> {
         }
         found.extend(gateways::http1_grpc_backend(mesh, object));
         found.extend(self.shadows.find(object));
+        found.extend(gateway_settings::ineffective_http_policy(mesh, object));
+        found.extend(gateway_settings::unverified_certificate(mesh, object));
         found.extend(trace_collector::unusable(mesh, object));
         found.extend(faults::headless_target(mesh, object));
         found.extend(rate_limits::foreign_backend(mesh, object));

@@ -95,6 +95,25 @@ spec:
                               - name
                               type: object
                             type: array
+                          clientCertificate:
+                            description: "Requires a client certificate that a gateway has verified. `{}` matches any such certificate. Only for a policy on a Gateway or its routes. Default: none."
+                            properties:
+                              dnsNames:
+                                description: "DNS names among the subject alternative names. `*.example.com` matches subdomains at any depth. Default: any."
+                                items:
+                                  type: string
+                                type: array
+                              subjects:
+                                description: "Subjects as in RFC 4514, such as `CN=till,O=Shop`, exact or with one trailing `*`. Default: any."
+                                items:
+                                  type: string
+                                type: array
+                              uris:
+                                description: "URIs among the subject alternative names, exact or with one trailing `*`. Default: any."
+                                items:
+                                  type: string
+                                type: array
+                            type: object
                           identities:
                             description: "Client SPIFFE IDs, exact or with one trailing `*`. Default: any."
                             items:

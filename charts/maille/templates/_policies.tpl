@@ -7,6 +7,7 @@
 - externalauthpolicies
 - basicauthpolicies
 - ratelimitpolicies
+- httppolicies
 {{- end }}
 {{- define "maille.policyStatuses" -}}
 - authorizationpolicies/status
@@ -16,4 +17,5 @@
 - externalauthpolicies/status
 - basicauthpolicies/status
 - ratelimitpolicies/status
+- httppolicies/status
 {{- end }}

@@ -6,6 +6,7 @@ mod explain;
 mod fault_policy;
 mod faults;
 mod gateway;
+mod http_policy;
 mod implicit;
 mod jwt_policy;
 mod rate_limit_policy;
@@ -109,6 +110,7 @@ fn object_view(
             .map(|entry| traffic_policy_view(mesh, name, entry)),
         Kind::FaultPolicy => fault_policy::fault_policy_view(mesh, name),
         Kind::RateLimitPolicy => rate_limit_policy::rate_limit_policy_view(mesh, name),
+        Kind::HttpPolicy => http_policy::http_policy_view(mesh, name),
         Kind::ExternalService => egress::external_service_view(mesh, name),
         Kind::BackendTlsPolicy => egress::tls_policy_view(mesh, name),
         Kind::Gateway => gateway::gateway_view(gateways, name),

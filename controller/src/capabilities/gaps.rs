@@ -5,7 +5,7 @@
 use super::gateways::{is_configured_gateway, is_only_for_gateways, name_of, parameter, serves};
 use super::limited::LimitedClient::{self, Envoy, Grpc, Level2Proxy, OldEnvoy, OldSidecar};
 use super::table::Feature;
-use super::{auth, detect, jwt, rate_limits};
+use super::{auth, detect, gateway_settings, jwt, rate_limits};
 use crate::model::kinds::authorization_policy::AuthorizationRule;
 use crate::model::kinds::external_service::EgressMode;
 use crate::model::kinds::fields::metadata::selects;
@@ -212,6 +212,46 @@ pub(super) static GAP_RULES: &[GapRule] = &[
         affects: is_server,
     },
     GapRule {
+        label: "`HTTPPolicy`",
+        clients: &[Level2Proxy],
+        denies: false,
+        consequence: "know no HTTPPolicy, so they serve requests without its limits and changes",
+        detect: |object| detect::kind(object, Kind::HttpPolicy),
+        affects: gateway_settings::is_applied_by,
+    },
+    GapRule {
+        label: "`HTTPPolicy`: `clientCertificateHeaders`",
+        clients: &[Level2Proxy],
+        denies: true,
+        consequence: "would forward forged certificate headers, so they deny all requests to the target",
+        detect: gateway_settings::certificate_headers,
+        affects: gateway_settings::is_applied_by,
+    },
+    GapRule {
+        label: "`AuthorizationPolicy`: `clientCertificate`",
+        clients: &[Level2Proxy],
+        denies: true,
+        consequence: "cannot check client certificates, so they deny requests that the policy allows",
+        detect: gateway_settings::certificate_condition,
+        affects: gateway_settings::is_applied_by,
+    },
+    GapRule {
+        label: "a listener's option `maille.dev/min-tls-version`",
+        clients: &[Level2Proxy],
+        denies: false,
+        consequence: "still accept TLS 1.2",
+        detect: gateway_settings::min_tls_version,
+        affects: gateway_settings::is_applied_by,
+    },
+    GapRule {
+        label: "`BackendTLSPolicy`: the option `maille.dev/insecure-skip-verify`",
+        clients: &[Level2Proxy],
+        denies: true,
+        consequence: "still verify the backend's certificate, so their requests may fail",
+        detect: gateway_settings::skipped_verification,
+        affects: gateway_settings::is_applied_by,
+    },
+    GapRule {
         label: "`FaultPolicy`",
         clients: &[OldSidecar],
         denies: false,
@@ -332,9 +372,12 @@ pub(crate) fn can_have_gaps(object: &AnyObject) -> bool {
     GAP_RULES.iter().any(|rule| (rule.detect)(object).is_some())
 }
 
-/// Returns whether a stored object of a kind may have a gap, without looking at the objects.
+/// Returns whether a stored object of a kind may have a gap, without parsing the objects.
 pub(crate) fn may_have_gaps(mesh: &Mesh, kind: Kind) -> bool {
     let is_policy = kind.is_attached_policy() || kind == Kind::AuthorizationPolicy;
+    if gateway_settings::has_tls_options(mesh, kind) {
+        return true;
+    }
     let is_for_egress = kind.is_route()
         || matches!(
             kind,

@@ -120,6 +120,7 @@ fn columns(kind: Kind) -> &'static [Column] {
             ("Target", "string", ".spec.targetRef.name"),
             ("Expires", "string", ".spec.expiresAt"),
         ],
+        Kind::HttpPolicy => &[("Target", "string", ".spec.targetRef.name")],
         Kind::JwtPolicy => &[
             ("Target", "string", ".spec.targetRef.name"),
             (

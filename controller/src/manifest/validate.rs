@@ -9,6 +9,7 @@ mod egress;
 mod fault_policy;
 mod gateway;
 mod grpc_route;
+mod http_policy;
 mod http_route;
 mod jwt_policy;
 mod mesh_settings;
@@ -56,6 +57,7 @@ pub(super) fn object(object: &AnyObject, node: &Node, findings: &mut Findings) {
         AnyObject::JwtPolicy(object) => jwt_policy::check(&object.spec, validator),
         AnyObject::ExternalAuthPolicy(object) => auth_policies::check_external(object, validator),
         AnyObject::BasicAuthPolicy(object) => auth_policies::check_basic(&object.spec, validator),
+        AnyObject::HttpPolicy(policy) => http_policy::check(object, &policy.spec, validator),
         AnyObject::TrafficPolicy(object) => traffic_policy::check(&object.spec, validator),
         AnyObject::FaultPolicy(policy) => fault_policy::check(object, &policy.spec, validator),
         AnyObject::RateLimitPolicy(object) => rate_limit_policy::check(&object.spec, validator),

@@ -76,6 +76,8 @@ pub(crate) struct ResolvedListener {
     pub protocol: Option<ListenerProtocol>,
     /// The hostname, which is empty if the listener matches every host.
     pub hostname: String,
+    /// Whether clients of TLS 1.2 are rejected.
+    pub requires_tls13: bool,
     /// The kinds of routes that may attach.
     pub supported_kinds: Vec<Kind>,
     /// `Accepted`, `ResolvedRefs`, `Conflicted` and `Programmed`.

@@ -37,6 +37,7 @@ pub(crate) mod external_service;
 pub(crate) mod fault_policy;
 pub(crate) mod gateway;
 pub(crate) mod feature_levels;
+pub(crate) mod http_policy;
 pub(crate) mod jwt_policy;
 mod kind;
 pub(crate) mod mesh_settings;
@@ -67,6 +68,7 @@ pub(crate) use gateway::class::GatewayClassSpec;
 pub(crate) use gateway::listener_set::ListenerSetSpec;
 pub(crate) use gateway::parameters::GatewayParametersSpec;
 pub(crate) use gateway::reference_grant::ReferenceGrantSpec;
+pub(crate) use http_policy::HttpPolicySpec;
 pub(crate) use jwt_policy::JwtPolicySpec;
 #[cfg(test)]
 pub(crate) use kind::ApiGroup;
@@ -124,6 +126,8 @@ macro_rules! with_kinds {
                 "BasicAuthPolicy", "basicauthpolicies", ["basicauth"], Maille, level 3;
             RateLimitPolicy = 10, RateLimitPolicySpec in rate_limit_policies, ServerPolicy,
                 "RateLimitPolicy", "ratelimitpolicies", ["ratelimit", "ratelimits"], Maille, level 2;
+            HttpPolicy = 22, HttpPolicySpec in http_policies, ClientPolicy,
+                "HTTPPolicy", "httppolicies", [], Maille, level 3;
             ExternalService = 12, ExternalServiceSpec in external_services, Other,
                 "ExternalService", "externalservices", ["external"], Maille, level 2;
             BackendTlsPolicy = 13, BackendTlsPolicySpec in backend_tls_policies, Other,

@@ -44,6 +44,7 @@ pub(crate) fn check(before: &Mesh, after: &Mesh, changed: &[ObjectKey]) -> Vec<O
             Kind::GatewayClass => checker.check_gateway_class(key),
             Kind::Workload => checker.check_workload(key),
             Kind::AuthorizationPolicy => checker.check_authorization_policy(key),
+            Kind::HttpPolicy => checker.check_http_policy(key),
             Kind::TrafficPolicy => checker.check_traffic_policy(key),
             Kind::ExternalService => checker.check_external_service(key, before),
             Kind::BackendTlsPolicy => checker.check_tls_policy(key),

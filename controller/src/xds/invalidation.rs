@@ -312,6 +312,7 @@ fn diff_keys(older: &Mesh, newer: &Mesh) -> Invalidation {
                 }
                 // Only gateways use these.
                 Kind::Gateway
+                | Kind::HttpPolicy
                 | Kind::ListenerSet
                 | Kind::GatewayClass
                 | Kind::GatewayParameters

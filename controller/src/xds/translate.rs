@@ -9,6 +9,7 @@ mod authz;
 mod workload;
 mod route;
 mod rate_limits;
+mod http_policy;
 mod gateway_policy;
 
 pub(crate) mod envoy;

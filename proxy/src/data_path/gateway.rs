@@ -14,6 +14,7 @@ mod flood;
 mod limits;
 mod termination;
 mod acme;
+mod client_certificate;
 mod access;
 mod admission;
 mod auth;
@@ -21,6 +22,7 @@ mod bindings;
 mod client;
 mod opaque;
 mod opening;
+mod http_policy;
 mod request;
 mod route_selection;
 mod connection;
@@ -70,6 +72,7 @@ pub(crate) struct GatewaySettings {
 pub(crate) struct GatewayShared {
     connections: Arc<ConnectionLimiter>,
     tickets: TicketKeys,
+    encoders: http_policy::EncoderPermits,
 }
 
 /// The public side of one worker.

@@ -1,9 +1,12 @@
 //! Authorization policy evaluation. Deny rules come first. Then, if there are allow rules, one must
 //! match. Audit-mode rules come last, and apply only to allowed traffic. No IO.
 
+mod certificate;
 mod headers;
 mod matching;
 mod token;
+
+pub(crate) use certificate::CertificateNames;
 
 use crate::model::jwt::Claims;
 use crate::model::matcher::RequestPath;
@@ -33,6 +36,8 @@ pub(crate) struct ClientAttributes<'a> {
     pub peer: Option<&'a PeerIdentity>,
     /// The source address of the connection.
     pub address: IpAddr,
+    /// The verified certificate of a gateway's client.
+    pub certificate: Option<&'a CertificateNames>,
 }
 
 /// The attributes of a request that rules can match.

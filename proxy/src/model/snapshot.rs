@@ -27,13 +27,14 @@ pub(crate) use egress::{
 };
 pub(crate) use fault::{Faults, InjectedFailure};
 pub(crate) use gateway::{
-    AcmeChallenge, ClientValidation, ConnectionRoute, Gateway, GatewayCertificate, GatewayEdge,
-    GatewayListener, GatewayPolicy, GatewayPort, GatewaySnapshot, ListenerProtocol, Shard,
+    AcmeChallenge, CertificateHeaders, ClientValidation, Compression, ConnectionRoute,
+    ContentCoding, ErrorPages, Gateway, GatewayCertificate, GatewayEdge, GatewayListener,
+    GatewayPolicy, GatewayPort, GatewaySnapshot, GroupRewrite, HttpPolicy, ListenerProtocol, Shard,
     VirtualHost,
 };
 pub(crate) use inbound::{
-    AccessLogFormat, ExplicitListener, HeaderRule, InboundPort, InboundResource, MtlsMode, Pattern,
-    Rule, RuleAction, RuleConditions, TracingConfig,
+    AccessLogFormat, CertificateRule, ExplicitListener, HeaderRule, InboundPort, InboundResource,
+    MtlsMode, Pattern, Rule, RuleAction, RuleConditions, TracingConfig,
 };
 pub(crate) use listener::{Host, Listener, Protocol, Revocations, Roots, SniRoute};
 pub(crate) use rate_limit::{

@@ -22,7 +22,9 @@ mod serve;
 mod upgrade;
 
 pub(crate) use admission::SharedSlots;
+pub(crate) use body::compress::{CompressedBody, Encoder};
 pub(crate) use body::guard::ResponseGuard;
+pub(crate) use body::limits::{PauseLimitedBody, RequestLimits};
 pub(crate) use body::replay::RetryBody;
 pub(crate) use body::revocation::Revocable;
 pub(crate) use body::tee::{BodyCopy, CopyError};

@@ -5,6 +5,7 @@ mod client_keys;
 mod deny;
 mod external;
 mod socket;
+mod unverified;
 mod verify;
 
 pub(crate) use client_keys::{ClientKey, ClientKeys};

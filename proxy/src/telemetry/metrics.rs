@@ -25,7 +25,7 @@ use activity::ActivityMetrics;
 use bounded::BoundedFamily;
 use labels::{
     ErrorStatusLabels, FaultLabels, GrpcLabels, LatencyLabels, OverflowLabels, PolicyLabels,
-    RateLimitLabels, SpanLabels, StatusLabels,
+    RateLimitLabels, ServiceLabels, SpanLabels, StatusLabels,
 };
 use latency::LatencyHistogram;
 use parking_lot::Mutex;
@@ -74,6 +74,7 @@ struct Families {
     retries: BoundedFamily<RetryLabels, Counter>,
     mirrored: BoundedFamily<MirrorLabels, Counter>,
     spans: BoundedFamily<SpanLabels, Counter>,
+    uncompressed: BoundedFamily<ServiceLabels, Counter>,
     faults: BoundedFamily<FaultLabels, Counter>,
     rate_limited: BoundedFamily<RateLimitLabels, Counter>,
     rate_limit_evictions: BoundedFamily<PolicyLabels, Counter>,
@@ -186,6 +187,10 @@ impl Metrics {
             retries: builder.family("retries", "Request retries, by outcome"),
             mirrored: builder.family("mirrored", "Mirrored requests, by outcome"),
             spans: builder.family("trace_spans", "Spans of sampled requests, by outcome"),
+            uncompressed: builder.family(
+                "compressions_skipped",
+                "Responses left uncompressed because all encoders were in use",
+            ),
             faults: builder.family("faults_injected", "Faults that a FaultPolicy injected"),
             rate_limited: builder.family("rate_limited", "Requests over a rate limit"),
             rate_limit_evictions: builder.family(
@@ -302,6 +307,18 @@ impl Metrics {
             outcome,
         };
         self.families.mirrored.get(&labels, self.workload()).inc();
+    }
+
+    /// Counts a response that was not compressed because all encoders were in use.
+    pub fn compression_skipped(&self, service: &str) {
+        let labels = ServiceLabels {
+            direction: Direction::Outbound,
+            service: service.to_owned(),
+        };
+        self.families
+            .uncompressed
+            .get(&labels, self.workload())
+            .inc();
     }
 
     /// Counts spans with this outcome.

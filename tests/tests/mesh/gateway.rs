@@ -11,6 +11,7 @@ mod floods;
 mod frameworks;
 mod guide;
 mod headers;
+mod http_policy;
 mod keys;
 mod openid;
 mod policies;

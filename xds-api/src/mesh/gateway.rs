@@ -18,6 +18,9 @@ pub const POLICY_KEY: &str = "maille.policy";
 /// call over HTTP/2 even if the backend's port declares no protocol.
 pub const GRPC_ROUTE_HEADER: &str = "maille-grpc-route";
 
+/// The key of an `HttpPolicy` in a route's `typed_per_filter_config`.
+pub const HTTP_POLICY_KEY: &str = "maille.http";
+
 const ACCOUNT_SUFFIX: &str = "-maille";
 /// The longest name of a Kubernetes Service.
 const MAX_LABEL_BYTES: usize = 63;

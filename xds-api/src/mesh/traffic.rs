@@ -23,10 +23,11 @@ pub const ID_PLACEHOLDER: &str = "{id}";
 pub const REST_PLACEHOLDER: &str = "{...}";
 
 /// The reasons for which a proxy fails or denies traffic.
-pub const ERROR_REASONS: [&str; 25] = [
+pub const ERROR_REASONS: [&str; 26] = [
     "auth_unavailable",
     "bad_request",
     "bad_response",
+    "body_too_large",
     "cancelled",
     "connect",
     "denied",

@@ -1,7 +1,7 @@
 //! Cross-field validation of `AuthorizationPolicy`.
 
 use super::{ObjectValidator, items};
-use crate::model::kinds::authorization_policy::HeaderCondition;
+use crate::model::kinds::authorization_policy::{CertificateCondition, HeaderCondition};
 use crate::model::kinds::policy_target::TargetKind;
 use crate::model::kinds::{Action, AuthorizationPolicySpec, StringFormat, is_default};
 
@@ -58,6 +58,14 @@ pub(super) fn check(spec: &AuthorizationPolicySpec, validator: &mut ObjectValida
             for (at, claim) in items(&at, "claims", &source.claims) {
                 super::jwt_policy::check_claim(claim, &at, validator);
             }
+            if let Some(certificate) = &source.client_certificate {
+                check_certificate(
+                    spec,
+                    certificate,
+                    &format!("{at}.clientCertificate"),
+                    validator,
+                );
+            }
             if is_default(source) {
                 let message = "an empty source would match every client; specify identities, namespaces or networks, or remove `from`";
                 validator.error(at, message);
@@ -110,6 +118,35 @@ pub(super) fn check_guarded_paths(
                 "`{path}` does not cover `{parent}`, which many servers treat as `{parent}/`; list `{parent}` too"
             );
             validator.warning(at, message);
+        }
+    }
+}
+
+fn check_certificate(
+    spec: &AuthorizationPolicySpec,
+    condition: &CertificateCondition,
+    at: &str,
+    validator: &mut ObjectValidator<'_>,
+) {
+    let target = spec.target_ref.as_ref().map(|it| it.kind);
+    if !matches!(
+        target,
+        Some(TargetKind::Gateway | TargetKind::HttpRoute | TargetKind::GrpcRoute)
+    ) {
+        let message = "only HTTPS listeners verify client certificates; target a Gateway, an HTTPRoute or a GRPCRoute, or use `identities` in the mesh";
+        validator.error(at, message);
+    }
+    let subjects = || items(at, "subjects", &condition.subjects);
+    for (at, pattern) in subjects().chain(items(at, "uris", &condition.uris)) {
+        if pattern.strip_suffix('*').unwrap_or(pattern).contains('*') {
+            validator.error(at, "`*` is allowed only at the end; list each name");
+        }
+    }
+    for (at, subject) in subjects() {
+        let has_spaces = subject.replace("\\,", "").contains(", ") || subject.contains(" = ");
+        if has_spaces || subject.starts_with('/') || !subject.contains('=') || !subject.is_ascii() {
+            let message = "no subject has this form; write it as `openssl x509 -noout -subject -nameopt RFC2253` prints it, such as `CN=till,O=Shop`";
+            validator.error(at, message);
         }
     }
 }

@@ -2,7 +2,9 @@
 
 use super::{ObjectValidator, items};
 use crate::model::AnyObject;
-use crate::model::kinds::backend_tls_policy::{CA_OPTION, CLIENT_CERTIFICATE_OPTION};
+use crate::model::kinds::backend_tls_policy::{
+    CA_OPTION, CLIENT_CERTIFICATE_OPTION, SKIP_VERIFY_OPTION,
+};
 use crate::model::kinds::external_service::EXTERNAL_GROUP;
 use crate::model::kinds::mesh_settings::SETTINGS_NAMESPACE;
 use crate::model::kinds::route::BackendRef;
@@ -64,7 +66,19 @@ pub(super) fn check_tls_policy(spec: &BackendTlsPolicySpec, validator: &mut Obje
         );
         validator.warning("spec.options", message);
     }
-    let known = [CA_OPTION, CLIENT_CERTIFICATE_OPTION];
+    let skip_verify = spec.options.get(SKIP_VERIFY_OPTION);
+    if skip_verify.is_some_and(|value| value != "true" && value != "false") {
+        let message =
+            format!("`{SKIP_VERIFY_OPTION}` has no effect; set it to \"true\" or \"false\"");
+        validator.warning("spec.options", message);
+    }
+    if spec.skips_verification() && spec.target_refs.iter().any(|it| it.is_external()) {
+        let message = format!(
+            "`{SKIP_VERIFY_OPTION}` applies only to a Service; for an ExternalService, put its certificate in `{CA_OPTION}`"
+        );
+        validator.warning("spec.options", message);
+    }
+    let known = [CA_OPTION, CLIENT_CERTIFICATE_OPTION, SKIP_VERIFY_OPTION];
     let is_unknown = |key: &&String| key.starts_with("maille.dev/") && !known.contains(&&***key);
     for key in spec.options.keys().filter(is_unknown) {
         let message = format!("`{key}` has no effect; use `{}`", known.join("` or `"));

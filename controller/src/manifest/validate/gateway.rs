@@ -6,7 +6,11 @@
 use super::{ObjectValidator, items};
 use crate::model::kinds::{
     GatewayParametersSpec, GatewaySpec, ListenerSetSpec,
-    gateway::{listener::Listener, parameters::GatewayServiceType, pods::TolerationOperator},
+    gateway::{
+        listener::{Listener, MIN_TLS_VERSION_OPTION},
+        parameters::GatewayServiceType,
+        pods::TolerationOperator,
+    },
 };
 
 /// Gateway API's limit on the listeners of one object. It bounds the search for conflicts.
@@ -41,9 +45,10 @@ fn check_listeners(listeners: &[Listener], validator: &mut ObjectValidator<'_>) 
     let names = items("spec", "listeners", listeners).map(|(at, it)| (at + ".name", &it.name));
     validator.reject_duplicates(names, "listener name");
     for (at, listener) in items("spec", "listeners", listeners) {
-        let tls = listener.tls.as_ref();
-        if tls.is_some_and(|tls| !tls.options.is_empty()) {
-            let message = "has no effect: Maille has no TLS options";
+        let options = listener.tls.iter().flat_map(|tls| tls.options.keys());
+        for key in options.filter(|key| *key != MIN_TLS_VERSION_OPTION) {
+            let message =
+                format!("`{key}` has no effect; the only option is `{MIN_TLS_VERSION_OPTION}`");
             validator.warning(format!("{at}.tls.options"), message);
         }
     }

@@ -13,7 +13,7 @@ use crate::model::{
         StringFormat,
         gateway::{
             GATEWAY_GROUP,
-            listener::{Listener, TlsMode},
+            listener::{Listener, MIN_TLS_VERSION_OPTION, TlsMode},
             tls::GatewayTls,
         },
     },
@@ -92,6 +92,7 @@ impl<'a> ListenerResolver<'a> {
                 port: spec.port,
                 protocol,
                 hostname: spec.hostname.clone(),
+                requires_tls13: spec.requires_tls13(),
                 supported_kinds,
                 conditions: Vec::new(),
                 is_served: false,
@@ -238,6 +239,17 @@ fn protocol(spec: &Listener) -> Result<ListenerProtocol, Failure> {
             return Err(Failure::new("UnsupportedProtocol", message));
         }
     };
+    if let Some(version) = spec.min_tls_version() {
+        if protocol == ListenerProtocol::TlsPassthrough {
+            return unsupported(&format!(
+                "with `Passthrough`, the backend chooses the TLS version; remove `{MIN_TLS_VERSION_OPTION}`"
+            ));
+        } else if !matches!(version, "1.2" | "1.3") {
+            return unsupported(&format!(
+                "`{MIN_TLS_VERSION_OPTION}` cannot be `{version}`; use \"1.2\" or \"1.3\""
+            ));
+        }
+    }
     match StringFormat::HostPattern.check(&spec.hostname) {
         Err(message) if !spec.hostname.is_empty() => unsupported(&message),
         _ => Ok(protocol),

@@ -7,7 +7,7 @@ use crate::model::{
     Kind, Mesh, Name, ObjectKey, ObjectTable, in_namespace,
     kinds::{
         AuthorizationPolicySpec, BasicAuthPolicySpec, ExternalAuthPolicySpec, FaultPolicySpec,
-        JwtPolicySpec, RateLimitPolicySpec, policy_target::PolicyTarget,
+        HttpPolicySpec, JwtPolicySpec, RateLimitPolicySpec, policy_target::PolicyTarget,
         route::http::external_auth::ExternalAuth,
     },
     policies::policy_attachment::target_key,
@@ -18,6 +18,8 @@ use crate::model::{
 pub(crate) struct GatewayPolicies<'a> {
     /// All authorization policies.
     pub authorization: Vec<(&'a Name, &'a AuthorizationPolicySpec)>,
+    /// All HTTP policies.
+    pub http: Vec<(&'a Name, &'a HttpPolicySpec)>,
     /// The most specific JWT policy.
     pub jwt: Option<(&'a Name, &'a JwtPolicySpec)>,
     /// The most specific basic authentication policy.
@@ -62,6 +64,7 @@ fn policies<'a>(mesh: &'a Mesh, object: &ObjectKey, section: Option<&str>) -> Ga
     faults.retain(|(_, spec)| !mesh.is_fault_expired(spec));
     GatewayPolicies {
         authorization: scope.select(mesh.authorization_policies(), |it| it.target_ref.as_ref()),
+        http: scope.select(mesh.http_policies(), |spec| Some(&spec.target_ref)),
         jwt: tokens.first().copied(),
         basic_auth: basic.first().copied(),
         external_auth: external.first().copied(),

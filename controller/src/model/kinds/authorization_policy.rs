@@ -10,6 +10,9 @@ use super::{
     StringFormat, is_default, labels, ordered, policy_target::PolicyTarget, route::ServiceKind,
 };
 
+/// The first feature level at which controllers and gateways support `clientCertificate`.
+pub(crate) const CERTIFICATE_CONDITION_LEVEL: u32 = 3;
+
 /// Controls which clients may call which workloads. Deny policies are evaluated first, and any
 /// match denies the request. Then, if any Allow policy applies to the port, one of its rules must
 /// match. Plaintext clients have no identity and match no rule that names one.
@@ -127,6 +130,29 @@ pub struct Source {
     /// opaque connection, a rule with claims matches only in a `Deny` policy.
     #[serde(default, skip_serializing_if = "is_default")]
     pub claims: Vec<super::jwt_policy::ClaimCondition>,
+    /// Requires a client certificate that a gateway has verified. `{}` matches any such
+    /// certificate. Only for a policy on a Gateway or its routes.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub client_certificate: Option<CertificateCondition>,
+}
+
+/// Conditions on the certificate of a gateway's client. Every non-empty list must match.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[schemars(transform = ordered::<Self>)]
+pub struct CertificateCondition {
+    /// Subjects as in RFC 4514, such as `CN=till,O=Shop`, exact or with one trailing `*`.
+    /// Default: any.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub subjects: Vec<String>,
+    /// DNS names among the subject alternative names. `*.example.com` matches subdomains at any
+    /// depth. Default: any.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("format" = StringFormat::HostPattern))]
+    pub dns_names: Vec<String>,
+    /// URIs among the subject alternative names, exact or with one trailing `*`. Default: any.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub uris: Vec<String>,
 }
 
 /// Conditions on the request. Every non-empty list must match.

@@ -21,11 +21,16 @@ pub(crate) const CLIENT_CERTIFICATE_OPTION: &str = "maille.dev/client-certificat
 /// The first feature level at which controllers and native proxies support that option.
 pub(crate) const CLIENT_CERTIFICATE_LEVEL: u32 = 3;
 
+/// The option that makes gateways accept any certificate of a Service, if its value is `true`.
+pub(crate) const SKIP_VERIFY_OPTION: &str = "maille.dev/insecure-skip-verify";
+/// The first feature level at which controllers and gateways support that option.
+pub(crate) const SKIP_VERIFY_LEVEL: u32 = 3;
+
 /// A `BackendTLSPolicy` object.
 pub(crate) type BackendTlsPolicy = Object<BackendTlsPolicySpec>;
 
 /// Makes proxies send the HTTP requests for an ExternalService over TLS, and gateways those for a
-/// Service. The server's certificate is always verified.
+/// Service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schemars(transform = ordered::<Self>)]
@@ -38,10 +43,19 @@ pub struct BackendTlsPolicySpec {
     /// `maille.dev/ca-certificates` holds PEM certificates, which are trusted instead of the
     /// system's. `maille.dev/client-certificate` names a TLS Secret in the policy's namespace,
     /// whose certificate proxies present to an ExternalService. The Secret needs a label of that
-    /// name with the value `true`. Other options are ignored.
+    /// name with the value `true`. `maille.dev/insecure-skip-verify: "true"` makes gateways accept
+    /// any certificate of a Service. Other options are ignored.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(extend("keyFormat" = StringFormat::AnnotationKey))]
     pub options: BTreeMap<String, String>,
+}
+
+impl BackendTlsPolicySpec {
+    /// Returns whether gateways accept any certificate of the targeted Services.
+    pub fn skips_verification(&self) -> bool {
+        let value = self.options.get(SKIP_VERIFY_OPTION);
+        value.is_some_and(|value| value == "true")
+    }
 }
 
 /// A reference to the target of a policy.

@@ -6,9 +6,13 @@
 
 use serde_json::Value;
 
-use super::backend_tls_policy::{CLIENT_CERTIFICATE_LEVEL, CLIENT_CERTIFICATE_OPTION};
+use super::authorization_policy::CERTIFICATE_CONDITION_LEVEL;
+use super::backend_tls_policy::{
+    CLIENT_CERTIFICATE_LEVEL, CLIENT_CERTIFICATE_OPTION, SKIP_VERIFY_LEVEL, SKIP_VERIFY_OPTION,
+};
 use super::external_service::EGRESS_LEVEL;
 use super::gateway::acme::ACME_LEVEL;
+use super::gateway::listener::{MIN_TLS_VERSION_LEVEL, MIN_TLS_VERSION_OPTION};
 use super::gateway::{GATEWAY_EXTENSIONS_LEVEL, GATEWAY_LEVEL};
 use super::jwt_policy::{JWT_EXTENSIONS_LEVEL, JWT_POLICY_LEVEL, is_suffix};
 use super::{AnyObject, Kind};
@@ -65,6 +69,10 @@ const FIELDS: &[GatedField] = &[
     authorization_field("spec.rules.to.notHosts", 2),
     authorization_field("spec.rules.to.headers", 2),
     authorization_field("spec.rules.from.claims", JWT_POLICY_LEVEL),
+    authorization_field(
+        "spec.rules.from.clientCertificate",
+        CERTIFICATE_CONDITION_LEVEL,
+    ),
     GatedField {
         kind: Kind::MeshSettings,
         path: "spec.jwt",
@@ -116,6 +124,16 @@ const VALUES: &[(GatedField, ValueTest)] = &[
     }),
     (claim_field("spec.rules.from.claims.values"), has_suffix),
     (claim_field("spec.rules.from.claims.notValues"), has_suffix),
+    min_tls_version(Kind::Gateway),
+    min_tls_version(Kind::ListenerSet),
+    (
+        GatedField {
+            kind: Kind::BackendTlsPolicy,
+            path: "spec.options",
+            level: SKIP_VERIFY_LEVEL,
+        },
+        |options| options.get(SKIP_VERIFY_OPTION).is_some(),
+    ),
     (
         GatedField {
             kind: Kind::BackendTlsPolicy,
@@ -131,6 +149,15 @@ type ValueTest = fn(&Value) -> bool;
 fn has_suffix(values: &Value) -> bool {
     let values = values.as_array().into_iter().flatten();
     values.filter_map(Value::as_str).any(is_suffix)
+}
+
+const fn min_tls_version(kind: Kind) -> (GatedField, ValueTest) {
+    let field = GatedField {
+        kind,
+        path: "spec.listeners.tls.options",
+        level: MIN_TLS_VERSION_LEVEL,
+    };
+    (field, |it| it.get(MIN_TLS_VERSION_OPTION).is_some())
 }
 
 const fn jwt_field(path: &'static str) -> GatedField {
@@ -305,6 +332,9 @@ mod tests {
         check(Kind::JwtPolicy, header("act.sub"), true);
         let options = |key: &str| json!({"options": {key: "a"}});
         check(Kind::BackendTlsPolicy, options("other"), false);
+        check(Kind::BackendTlsPolicy, options(SKIP_VERIFY_OPTION), true);
+        let listener = json!({"listeners": [{"tls": options(MIN_TLS_VERSION_OPTION)}]});
+        check(Kind::ListenerSet, listener, true);
         check(
             Kind::BackendTlsPolicy,
             options(CLIENT_CERTIFICATE_OPTION),

@@ -40,6 +40,10 @@ impl AnyObject {
             Self::FaultPolicy(policy) => {
                 regexes.extend(in_values("spec", "headers", &policy.spec.headers));
             }
+            Self::HttpPolicy(policy) => {
+                let patterns = policy.spec.rewrite.iter().flat_map(|it| &it.pattern);
+                regexes.extend(patterns.map(|it| ("spec.rewrite.pattern".to_owned(), it.as_str())));
+            }
             _ => {}
         }
         regexes

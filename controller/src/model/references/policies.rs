@@ -39,6 +39,14 @@ impl ReferenceChecker<'_> {
         }
     }
 
+    /// Also reports a Service for error pages that does not resolve.
+    pub(super) fn check_http_policy(&mut self, key: &ObjectKey) {
+        self.check_attached_policy(key);
+        if let Some(reference) = error_backend(self.mesh, &key.name) {
+            self.check_reference(key, &reference);
+        }
+    }
+
     /// Reports a target that does not resolve. Several such policies may have the same target.
     pub(super) fn check_authorization_policy(&mut self, key: &ObjectKey) {
         let mesh = self.mesh;
@@ -103,8 +111,21 @@ pub(super) fn service_references(
     mesh: &Mesh,
 ) -> impl Iterator<Item = (ObjectKey, ServiceReference)> {
     mesh.attached_policies().filter_map(|(key, target)| {
-        let reference = service_reference(&key.name, target)?;
+        let reference = match key.kind() {
+            // Its target is never a Service.
+            Kind::HttpPolicy => error_backend(mesh, &key.name)?,
+            _ => service_reference(&key.name, target)?,
+        };
         Some((key, reference))
+    })
+}
+
+fn error_backend(mesh: &Mesh, policy: &Name) -> Option<ServiceReference> {
+    let spec = &mesh.http_policies().get(policy)?.object.spec;
+    spec.error_backend().map(|backend| ServiceReference {
+        service: Name::new(policy.namespace.as_str(), backend.name.as_str()),
+        port: Some(backend.port),
+        path: "spec.errorPages.backendRef".to_owned(),
     })
 }
 

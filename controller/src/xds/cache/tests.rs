@@ -250,6 +250,16 @@ const EXTRA_OBJECTS: [(Kind, &str, &str); 22] = [
         "targetRef: {kind: HTTPRoute, name: site}, reset: {percent: 5}",
     ),
     (
+        Kind::HttpPolicy,
+        "edge",
+        "targetRef: {kind: Gateway, name: edge}, compression: {}",
+    ),
+    (
+        Kind::HttpPolicy,
+        "site",
+        "targetRef: {kind: HTTPRoute, name: site}, errorPages: {statuses: [404], backendRef: {name: web, port: 80}}",
+    ),
+    (
         Kind::RateLimitPolicy,
         "edge",
         "targetRef: {kind: Gateway, name: edge}, total: {requests: 9}",

@@ -75,7 +75,7 @@ fn add_object(mesh: &Mesh, key: &ObjectKey, keys: &mut Keys) {
         // Their targets are added above.
         Kind::AuthorizationPolicy | Kind::FaultPolicy | Kind::JwtPolicy | Kind::RateLimitPolicy => {
         }
-        Kind::ExternalAuthPolicy | Kind::BasicAuthPolicy => {}
+        Kind::ExternalAuthPolicy | Kind::BasicAuthPolicy | Kind::HttpPolicy => {}
         Kind::Secret => {
             for (policy, entry) in in_namespace(mesh.basic_auth_policies(), &name.namespace) {
                 if entry.object.spec.secret(policy) == *name {

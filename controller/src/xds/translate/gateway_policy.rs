@@ -30,6 +30,10 @@ impl PolicySite<'_> {
         rules.extend(at_level(authorization.for_port(self.port), self.mesh));
         let checks = gateway_checks(self.mesh, policies);
         let auth_checks = checks_at_level(self.mesh, checks, &mut rules);
+        rules.extend(super::http_policy::unenforceable_rule(
+            self.mesh,
+            &policies.http,
+        ));
         let mut rate_limits = Vec::new();
         for &(name, spec) in &policies.rate_limits {
             rate_limits.push(v1::RateLimitPolicy {

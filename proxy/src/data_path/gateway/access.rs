@@ -41,12 +41,12 @@ impl BoundPolicy {
         }
     }
 
-    /// Fails unless a request from `address` is authenticated and allowed. Records the policy that
+    /// Fails unless a request from `client` is authenticated and allowed. Records the policy that
     /// decides.
     pub(super) fn authorize_request(
         &self,
         server: &GatewayServer,
-        address: IpAddr,
+        client: ClientAttributes<'_>,
         (head, body): (&mut Parts, &mut Body),
         record: &mut Record,
     ) -> Result<(), Failure> {
@@ -57,7 +57,7 @@ impl BoundPolicy {
         }
         if self.allowed.is_some() {
             let request = RequestAttributes::new(head, head.extensions.get::<Claims>());
-            match self.authorize(&server.shared.metrics, address, Some(request), record) {
+            match self.authorize(&server.shared.metrics, client, Some(request), record) {
                 Verdict::Allow(_) | Verdict::Audit(_) => {}
                 Verdict::Deny(Denial::Unauthenticated(_)) => {
                     let error = head.extensions.get::<TokenError>().copied();
@@ -74,11 +74,11 @@ impl BoundPolicy {
     pub(super) fn authorize(
         &self,
         metrics: &Metrics,
-        address: IpAddr,
+        client: ClientAttributes<'_>,
         request: Option<RequestAttributes<'_>>,
         record: &mut Record,
     ) -> Verdict<'_> {
-        let verdict = authorize(&self.access, outside_client(address), request);
+        let verdict = authorize(&self.access, client, request);
         let Some(allowed) = &self.allowed else {
             return verdict;
         };
@@ -100,6 +100,7 @@ impl BoundPolicy {
 pub(super) fn outside_client(address: IpAddr) -> ClientAttributes<'static> {
     ClientAttributes {
         peer: None,
+        certificate: None,
         address,
     }
 }

@@ -4,6 +4,7 @@ use super::GatewayServer;
 use super::access::{BoundPolicy, outside_client};
 use super::auth::checks_of;
 use super::bindings::HostView;
+use super::client_certificate::ClientCertificate;
 use super::route_selection::SelectedRoute;
 use crate::data_path::inbound::{Admission, OpenRequest, ReceivedHead, acquire_tokens};
 use crate::data_path::rate_limit::{LimitedRequest, PendingTokens, PolicyLimiter};
@@ -23,6 +24,7 @@ pub(super) struct EdgeAdmission {
     pub(super) port: u16,
     /// The client's address, after the trusted hops.
     pub(super) address: IpAddr,
+    pub(super) certificate: Option<Arc<ClientCertificate>>,
     /// Weak, so that an open request does not retain old routes.
     pub(super) view: Weak<HostView>,
 }
@@ -74,7 +76,7 @@ impl EdgeAdmission {
     ) -> Result<Vec<PendingTokens>, Failure> {
         let mut limiters: Vec<&PolicyLimiter> = Vec::new();
         for policy in policies {
-            policy.authorize_request(&self.server, self.address, (head, body), record)?;
+            policy.authorize_request(&self.server, self.client(), (head, body), record)?;
             for limiter in &policy.limiters {
                 // The rules of one route each have its limits, but a request takes one token.
                 let name = &limiter.policy.name;
@@ -98,7 +100,10 @@ impl Admission for EdgeAdmission {
     }
 
     fn client(&self) -> ClientAttributes<'_> {
-        outside_client(self.address)
+        ClientAttributes {
+            certificate: self.certificate.as_ref().and_then(|it| it.names.as_ref()),
+            ..outside_client(self.address)
+        }
     }
 
     fn is_current(&self) -> bool {

@@ -10,7 +10,7 @@ use super::{GatewayServer, gateway_in, service_label};
 use crate::data_path::router::{Destination, ListenerOrigin};
 use crate::model::snapshot::{
     AccessLogFormat, AcmeChallenge, Gateway, GatewayListener, GatewayPolicy, GatewayPort,
-    ListenerProtocol, Snapshot, TracingConfig, VirtualHost,
+    HttpPolicy, ListenerProtocol, Snapshot, TracingConfig, VirtualHost,
 };
 use crate::telemetry::metrics::{Direction, RequestLabels, RequestMetrics};
 use parking_lot::MutexGuard;
@@ -66,6 +66,8 @@ pub(super) struct BoundVirtualHost {
     pub(super) destination: Destination,
     /// By the index of the route. Empty if no route has a policy.
     pub(super) policies: Vec<Option<BoundPolicy>>,
+    /// Likewise.
+    pub(super) http_policies: Vec<Option<Arc<HttpPolicy>>>,
 }
 
 #[derive(Debug, Default)]
@@ -207,6 +209,7 @@ impl GatewayServer {
         let policies = config.policies.iter();
         let bound = Arc::new(BoundVirtualHost {
             config: Arc::downgrade(config),
+            http_policies: config.http_policies.clone(),
             destination,
             policies: policies.map(|policy| policy.as_ref().map(bind)).collect(),
         });

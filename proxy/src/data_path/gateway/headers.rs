@@ -90,7 +90,7 @@ fn date() -> HeaderValue {
     })
 }
 
-fn strip(headers: &mut HeaderMap, is_stripped: impl Fn(&str) -> bool) {
+pub(super) fn strip(headers: &mut HeaderMap, is_stripped: impl Fn(&str) -> bool) {
     let names = headers.keys().filter(|name| is_stripped(name.as_str()));
     let names: Vec<HeaderName> = names.cloned().collect();
     for name in names {
@@ -104,7 +104,7 @@ fn is_internal(name: &str) -> bool {
 
 /// Matches every spelling of a prefix. CGI-style servers (WSGI, Rack) treat `_` in a name as `-`,
 /// and lighttpd does so for every non-alphanumeric character.
-fn has_prefix(name: &str, prefix: &str) -> bool {
+pub(super) fn has_prefix(name: &str, prefix: &str) -> bool {
     let is_same = |(actual, expected): (u8, u8)| {
         actual == expected || (expected == b'-' && !actual.is_ascii_alphanumeric())
     };

@@ -84,7 +84,12 @@ fn bind(
     record.route = Some(route.name.clone());
     for policy in listener.policy.iter().chain(&route.policy) {
         let policy = BoundPolicy::new(policy, client.port, shared);
-        let verdict = policy.authorize(&shared.metrics, client.address.ip(), None, record);
+        let verdict = policy.authorize(
+            &shared.metrics,
+            outside_client(client.address.ip()),
+            None,
+            record,
+        );
         if !verdict.is_allowed() {
             return Err(Failure::Denied);
         }

@@ -2,6 +2,7 @@
 //! HTTP version. The caller applies the header timeout to all of that.
 
 use super::client::EdgeClient;
+use super::client_certificate::{CertificateCache, ClientCertificate};
 use super::limits::ConnectionPermit;
 use super::opaque::OpaqueRoute;
 use super::proxy_protocol::{self, ProxyHeader};
@@ -42,6 +43,15 @@ pub(super) struct TlsSession {
     /// The validation that the client has passed.
     pub(super) validation: Option<Arc<ClientValidation>>,
     pub(super) client_chain: Vec<CertificateDer<'static>>,
+    certificate: CertificateCache,
+}
+
+impl TlsSession {
+    /// Returns the client's certificate, if it has one and `port` still asks for it.
+    pub(super) fn client_certificate(&self, port: &GatewayPort) -> Option<Arc<ClientCertificate>> {
+        let validation = port.client_validation.as_ref()?;
+        self.certificate.get(&self.client_chain, validation)
+    }
 }
 
 /// The reason why a connection was not opened.
@@ -139,6 +149,7 @@ async fn open_tls(
         server_name,
         validation: port.client_validation.clone(),
         client_chain,
+        certificate: CertificateCache::default(),
     };
     Ok(http(stream, is_http2, Some(Box::new(session))))
 }

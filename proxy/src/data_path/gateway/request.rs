@@ -9,6 +9,7 @@ use super::client::{EdgeClient, client_info};
 use super::forwarded::{ForwardedHeaders, TrustedProxies};
 use super::headers::sanitize_response;
 use super::host::{DEFAULT_HOST, may_omit_host, requested_authority};
+use super::http_policy::PolicyExchange;
 use super::opening::TlsSession;
 use super::path::{normalize_target, preserved_target};
 use super::termination::ClientValidator;
@@ -79,7 +80,8 @@ impl Handler for EdgeHandler {
             headers.insert(CONNECTION, HeaderValue::from_static("close"));
             return Ok(response);
         };
-        let mut response = match self.admit(&view, &host, request) {
+        let mut exchange = None;
+        let mut response = match self.admit(&view, &host, request, &mut exchange) {
             ControlFlow::Continue((admitted, client, mut request)) => 'routing: {
                 if !admitted.pending.is_empty() {
                     // Boxed, because few requests wait.
@@ -103,6 +105,12 @@ impl Handler for EdgeHandler {
                         }
                     }
                 }
+                if let Some(exchange) = &exchange
+                    && let Err(failure) = exchange.prepare_request(&mut request)
+                {
+                    break 'routing ResponseGuard::new(request.recorder)
+                        .fail(failure, request.style);
+                }
                 let (router, destination) =
                     (&self.client.server.router, admitted.route.destination());
                 let mut response = router.route_recorded(destination, &client, request).await;
@@ -114,6 +122,10 @@ impl Handler for EdgeHandler {
             }
             ControlFlow::Break(response) => response,
         };
+        if let Some(exchange) = exchange {
+            // Boxed, so that it takes no space in the tasks of other requests.
+            Box::pin(exchange.finish(&self.client.server, &mut response)).await;
+        }
         sanitize_response(&mut response);
         watch.on_head();
         response.body_mut().set_watch(watch);
@@ -192,12 +204,14 @@ impl EdgeHandler {
         (is_valid && listener.protocol == ListenerProtocol::Https).then_some(is_other)
     }
 
-    /// Starts the request's record, and either selects its route or responds with a failure.
+    /// Starts the request's record, and either selects its route or responds with a failure. Sets
+    /// `exchange` if an `HTTPPolicy` applies.
     fn admit<'a>(
         &self,
         view: &'a HostView,
         host: &ConnectionHost,
         mut request: Request<Body>,
+        exchange: &mut Option<Box<PolicyExchange<'a>>>,
     ) -> ControlFlow<Response<Body>, Admitted<'a>> {
         let (shared, mut client) = (&self.client.server.shared, host.client.clone());
         let style = ResponseStyle::from_request(&request);
@@ -234,19 +248,31 @@ impl EdgeHandler {
         if let Some(response) = answer_challenge(view.acme_challenge.as_deref(), &head, style) {
             return ControlFlow::Break(ResponseGuard::new(recorder).attach(response));
         }
-        let selected = match normalize(view, &mut head) {
+        let address = record.client.address.unwrap_or(self.client.address).ip();
+        let certificate = self
+            .tls
+            .as_ref()
+            .and_then(|it| it.client_certificate(&view.port));
+        let mut selected = match normalize(view, &mut head) {
             Ok(()) if host.is_misdirected => Err(Failure::Misdirected),
             Ok(()) => {
                 let admission = EdgeAdmission {
                     server: self.client.server.clone(),
                     port: self.client.port,
-                    address: record.client.address.unwrap_or(self.client.address).ip(),
+                    address,
+                    certificate: certificate.clone(),
                     view: host.view.clone(),
                 };
                 admission.admit(view, (&mut head, &mut body), record)
             }
             Err(failure) => Err(failure),
         };
+        let route = selected.as_ref().ok().map(|it| &it.route);
+        *exchange = PolicyExchange::select(view, route, &head, style);
+        if let Some(exchange) = exchange {
+            let started = exchange.start(&mut head, address, certificate.as_deref());
+            selected = selected.and_then(|admitted| started.map(|()| admitted));
+        }
         match selected {
             Ok(admitted) => {
                 let request = RecordedRequest {

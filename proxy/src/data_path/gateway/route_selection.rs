@@ -5,6 +5,7 @@ use super::bindings::BoundVirtualHost;
 use super::path::LenientPath;
 use crate::data_path::router::Destination;
 use crate::model::matcher::RequestPath;
+use crate::model::snapshot::{HttpPolicy, Route};
 use crate::protocol::http::Failure;
 use http::request::Parts;
 use std::sync::Arc;
@@ -49,6 +50,15 @@ impl<'a> SelectedRoute<'a> {
 
     pub(super) fn destination(&self) -> &'a Destination {
         &self.virtual_hosts[self.position].destination
+    }
+
+    pub(super) fn route(&self) -> Option<&'a Route> {
+        self.destination().routes.as_ref()?.routes.get(self.index)
+    }
+
+    pub(super) fn http_policy(&self) -> Option<&'a HttpPolicy> {
+        let policies = &self.virtual_hosts[self.position].http_policies;
+        policies.get(self.index)?.as_deref()
     }
 
     /// Returns the route's policy, and then those of the other routes to the same backend whose

@@ -40,7 +40,11 @@ pub(super) fn server_config(
     let is_https = listener.protocol == ListenerProtocol::Https;
     let validation = validation.filter(|_| is_https);
     let builder = ServerConfig::builder_with_provider(Arc::clone(&PROVIDER));
-    let builder = builder.with_safe_default_protocol_versions()?;
+    let builder = if listener.requires_tls13 {
+        builder.with_protocol_versions(&[&rustls::version::TLS13])?
+    } else {
+        builder.with_safe_default_protocol_versions()?
+    };
     let builder = match validation {
         Some(it) => builder.with_client_cert_verifier(Arc::new(ClientValidator::new(it))),
         None => builder.with_no_client_auth(),
@@ -134,6 +138,15 @@ impl ClientValidator {
         }
     }
 
+    /// Returns whether `chain` leads to a root, even if the port accepts any client.
+    pub(super) fn verifies(self, chain: &[CertificateDer<'_>]) -> bool {
+        let strict = Self {
+            is_optional: false,
+            ..self
+        };
+        strict.accepts(chain)
+    }
+
     /// Returns whether a client that presented `chain` in an earlier handshake is accepted now.
     pub(super) fn accepts(&self, chain: &[CertificateDer<'_>]) -> bool {
         match chain.split_first() {
@@ -162,7 +175,7 @@ impl ClientCertVerifier for ClientValidator {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         match &self.verifier {
-            // Nothing derives an identity from the certificate, so any will do.
+            // Policies and backends get the certificate only if it also passes `verifies`.
             _ if self.is_optional => Ok(ClientCertVerified::assertion()),
             Some(verifier) => verifier.verify_client_cert(leaf, intermediates, now),
             None => Err(CertificateError::UnknownIssuer.into()),

@@ -192,6 +192,7 @@ impl PortView {
         ClientAttributes {
             peer: self.peer.as_ref(),
             address: self.source,
+            certificate: None,
         }
     }
 

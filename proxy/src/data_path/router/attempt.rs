@@ -5,9 +5,10 @@ use super::endpoint::EndpointClient;
 use super::retry_policy::is_gateway_error;
 use crate::data_path::balance::{AttemptOutcome, CircuitPermit, EndpointLease};
 use crate::protocol::http::{
-    Body, ConnectionAuth, ExchangeError, Failure, RetryBody, Upgrade, grpc_status,
+    Body, ConnectionAuth, ExchangeError, Failure, RequestLimits, RetryBody, Upgrade, grpc_status,
 };
 use crate::telemetry::metrics::{InFlightGuard, is_grpc_server_error};
+use futures_util::future::Either;
 use http::request::Parts;
 use http::{Request, Response};
 use http_body::Body as _;
@@ -99,6 +100,11 @@ pub(super) async fn send_attempt(
     let result = {
         // Pinned, so that the large future is not copied.
         let sending = pin!(target.exchange(request, auth, connect_timeout, queue, may_fail_over));
+        let sending = match original.and_then(|it| it.parts.extensions.get::<RequestLimits>()) {
+            None => Either::Left(sending),
+            // Boxed, so that it takes no space in the tasks of other requests.
+            Some(limits) => Either::Right(Box::pin(limits.enforce(sending))),
+        };
         match limits.timeout {
             None => sending.await,
             Some(timeout) => match tokio::time::timeout(timeout, sending).await {

@@ -64,6 +64,10 @@ pub(super) fn matches_client(rule: &Rule, client: ClientAttributes<'_>) -> bool 
     (conditions.networks.is_empty() || in_networks(&conditions.networks))
         && !in_networks(&conditions.not_networks)
         && matches_identity(rule, client)
+        && conditions
+            .client_certificate
+            .as_ref()
+            .is_none_or(|required| client.certificate.is_some_and(|it| it.matches(required)))
 }
 
 fn matches_identity(rule: &Rule, client: ClientAttributes<'_>) -> bool {

@@ -14,6 +14,7 @@ fn client(peer: Option<&PeerIdentity>) -> ClientAttributes<'_> {
     ClientAttributes {
         peer,
         address: IpAddr::from([10, 0, 0, 1]),
+        certificate: None,
     }
 }
 

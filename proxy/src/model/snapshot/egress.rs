@@ -163,6 +163,9 @@ pub(crate) struct TlsOrigination {
     /// The certificate to present if the server asks for one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client_certificate: Option<OriginationCertificate>,
+    /// Whether any certificate is accepted.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub skip_verification: bool,
 }
 
 /// A client certificate from a Secret.

@@ -1,11 +1,15 @@
 //! The config of an ingress gateway: its ports and listeners, and the shards of its HTTP routes.
 
 mod certificate;
+mod http_policy;
 mod policy;
 mod listener;
 mod shard;
 
 pub(crate) use certificate::{AcmeChallenge, ClientValidation, GatewayCertificate};
+pub(crate) use http_policy::{
+    CertificateHeaders, Compression, ContentCoding, ErrorPages, GroupRewrite, HttpPolicy,
+};
 pub(crate) use listener::{ConnectionRoute, GatewayListener, GatewayPort, ListenerProtocol};
 pub(crate) use policy::GatewayPolicy;
 pub(crate) use shard::{Shard, VirtualHost};

@@ -132,6 +132,21 @@ pub(crate) struct RuleConditions {
     /// The condition with which a JWT policy's deny rule requires a token.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub missing_token: Option<MissingToken>,
+    /// The condition on the certificate of a gateway's client.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub client_certificate: Option<CertificateRule>,
+}
+
+/// A rule's condition on a verified client certificate. Every non-empty list must match.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct CertificateRule {
+    /// Subjects, as in RFC 4514.
+    pub subjects: Vec<Pattern>,
+    /// DNS names in lower case, optionally starting with `*.`.
+    pub dns_names: Vec<Arc<str>>,
+    /// URIs.
+    pub uris: Vec<Pattern>,
 }
 
 /// A rule's condition on one request header.

@@ -1,5 +1,8 @@
 //! The body type of all proxied messages. A single type avoids boxing.
 
+pub(super) mod adapter;
+pub(super) mod compress;
+pub(super) mod limits;
 pub(super) mod replay;
 pub(super) mod tee;
 mod embedded_status;
@@ -15,6 +18,7 @@ use crate::protocol::h1_syntax::FIELD_NAMES;
 use crate::protocol::transport::{RecvBody, StreamLease, strip_mesh_headers};
 use crate::telemetry::record::Record;
 use crate::telemetry::traffic::TrafficMonitor;
+use adapter::BodyAdapter;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use guard::{ResponseGuard, data_len};
@@ -43,9 +47,15 @@ pub enum BodyError {
     /// A retry has taken over the request body.
     #[error("the request is being retried")]
     Superseded,
-    /// The route timeout expired.
+    /// The route timeout, or the timeout for a pause, expired.
     #[error("the route timeout expired during the response")]
     TimedOut,
+    /// The request body exceeds its limit.
+    #[error("the request body is too large")]
+    TooLarge,
+    /// The response cannot be compressed.
+    #[error("the compression of the response failed")]
+    Compression(#[source] std::io::Error),
     /// A policy denies the open request, or its token has expired.
     #[error("the request is no longer allowed")]
     Revoked,
@@ -111,6 +121,7 @@ enum Source {
     /// A completely buffered body.
     Buffered(mpsc::UnboundedReceiver<Frame<Bytes>>),
     Peeked(Box<Peeked>),
+    Adapted(Box<dyn BodyAdapter>),
 }
 
 /// A body whose first frame has been read ahead.
@@ -325,6 +336,7 @@ impl Body {
             }
             Source::Replay(replay) => ready!(replay.poll_frame(context)),
             Source::Tee(tee) => ready!(tee.poll_frame(context)),
+            Source::Adapted(adapter) => ready!(Pin::new(&mut **adapter).poll_frame(context)),
             Source::Buffered(frames) => frames.try_recv().ok().map(Ok),
             Source::Peeked(peeked) => match peeked.first.take() {
                 Some(first) => Some(first),
@@ -410,6 +422,7 @@ impl http_body::Body for Body {
             Source::Deferred(_) => false,
             Source::Replay(replay) => replay.is_end_stream(),
             Source::Tee(tee) => tee.is_end_stream(),
+            Source::Adapted(adapter) => adapter.is_end_stream(),
             Source::Buffered(frames) => frames.is_empty(),
             Source::Peeked(peeked) => peeked.first.is_none() && peeked.rest.is_end_stream(),
         }
@@ -422,6 +435,7 @@ impl http_body::Body for Body {
             Source::Http1(incoming) => incoming.size_hint(),
             Source::Http2 { receive, .. } => receive.size_hint(),
             Source::Tee(tee) => tee.size_hint(),
+            Source::Adapted(adapter) => adapter.size_hint(),
             Source::Deferred(_) | Source::Replay(_) | Source::Buffered(_) | Source::Peeked(_) => {
                 SizeHint::default()
             }

@@ -58,6 +58,8 @@ pub enum Failure {
     BadRequest,
     /// The request's head exceeds the configured limits.
     HeadersTooLarge,
+    /// The request's body exceeds the limit of an `HTTPPolicy`.
+    BodyTooLarge,
     /// The request's target is longer than a URI can be.
     UriTooLong,
     /// The server's response is invalid, or its head exceeds the configured limits.
@@ -173,6 +175,7 @@ impl Failure {
                 "headers_too_large",
                 "the request headers exceed the sidecar's http.maxHeaderBytes or http.maxHeaders",
             ),
+            Self::BodyTooLarge => ("body_too_large", "the request body is too large"),
             Self::UriTooLong => ("uri_too_long", "the request target is too long"),
             Self::BadResponse => (
                 "bad_response",
@@ -230,6 +233,7 @@ impl Failure {
             Self::Overloaded | Self::OutOfCapacity => (StatusCode::SERVICE_UNAVAILABLE, 8),
             Self::HeadersTooLarge => (StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, 8),
             Self::Misdirected => (StatusCode::MISDIRECTED_REQUEST, 14),
+            Self::BodyTooLarge => (StatusCode::PAYLOAD_TOO_LARGE, 8),
             Self::UriTooLong => (StatusCode::URI_TOO_LONG, 3),
             Self::BadResponse => (StatusCode::BAD_GATEWAY, 14),
             Self::Denied | Self::EgressDenied => (StatusCode::FORBIDDEN, 7),

@@ -1,9 +1,12 @@
 //! TLS origination to external services and to a gateway's backends. The server's certificate is
-//! always verified, and the workload's own is never presented.
+//! verified unless the policy says otherwise. The workload's own is never presented.
 
+use super::unverified::AnyServer;
 use super::{AbortableSocket, ClientKeys, TLS_BUFFER, TlsError, with_timeout};
 use crate::model::snapshot::{OriginationCertificate, Snapshot, TlsOrigination};
 use rustls::client::Resumption;
+use rustls::client::danger::ServerCertVerifier;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore};
@@ -142,21 +145,29 @@ fn missing_key(certificate: &OriginationCertificate) -> TlsError {
     ))
 }
 
-fn client_config(settings: &TlsOrigination, alpn: &[u8]) -> Result<Arc<ClientConfig>, TlsError> {
+fn verifier(settings: &TlsOrigination, provider: &CryptoProvider) -> Arc<dyn ServerCertVerifier> {
+    if settings.skip_verification {
+        let algorithms = &provider.signature_verification_algorithms;
+        return Arc::new(AnyServer(algorithms.supported_schemes()));
+    }
     let roots = if settings.system_roots {
         Arc::clone(&SYSTEM_ROOTS)
     } else {
         Arc::new(RootCertStore::empty())
     };
     let listed = settings.roots.iter().cloned().map(CertificateDer::from);
+    let verifier = ServerVerifier::new(roots, listed.collect(), provider);
+    Arc::new(verifier.with_names(settings.dns_names.clone(), settings.uris.clone()))
+}
+
+fn client_config(settings: &TlsOrigination, alpn: &[u8]) -> Result<Arc<ClientConfig>, TlsError> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let verifier = ServerVerifier::new(roots, listed.collect(), &provider)
-        .with_names(settings.dns_names.clone(), settings.uris.clone());
+    let verifier = verifier(settings, &provider);
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(TlsError::Certificate)?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verifier))
+        .with_custom_certificate_verifier(verifier)
         .with_no_client_auth();
     config.alpn_protocols = vec![alpn.to_vec()];
     Ok(Arc::new(config))

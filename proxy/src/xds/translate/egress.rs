@@ -67,6 +67,7 @@ pub(super) fn tls_origination(proto: &v1::TlsOrigination) -> TlsOrigination {
         dns_names: strings(&proto.dns_names),
         uris: strings(&proto.uris),
         client_certificate: proto.client_certificate.as_ref().map(client_certificate),
+        skip_verification: proto.skip_verification,
     }
 }
 

@@ -1,5 +1,6 @@
 //! Translates a Gateway's listener `gateway/<namespace>/<name>`, and the shards of its routes.
 
+mod http_policy;
 mod policy;
 mod listener;
 mod shard;

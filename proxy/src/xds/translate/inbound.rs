@@ -7,8 +7,8 @@ use super::strict::{
 };
 use super::{jwt, unsupported};
 use crate::model::snapshot::{
-    AccessLogFormat, ExplicitListener, HeaderRule, InboundPort, InboundResource, MtlsMode, Pattern,
-    Protocol, Rule, RuleAction, RuleConditions, TracingConfig,
+    AccessLogFormat, CertificateRule, ExplicitListener, HeaderRule, InboundPort, InboundResource,
+    MtlsMode, Pattern, Protocol, Rule, RuleAction, RuleConditions, TracingConfig,
 };
 use crate::telemetry::trace::MILLION;
 use bytes::Bytes;
@@ -169,6 +169,7 @@ fn rule(proto: &v1::AuthorizationRule, trust_domain: &str) -> Result<Rule, Valid
 fn conditions(proto: &v1::AuthorizationConditions) -> Result<RuleConditions, ValidationError> {
     let headers = proto.headers.iter().enumerate();
     let headers = headers.map(|(index, proto)| header(proto).within_item("headers", index));
+    let certificate = proto.client_certificate.as_ref().map(certificate_rule);
     Ok(RuleConditions {
         not_identities: patterns("not_identities", &proto.not_identities)?,
         not_namespaces: strings(&proto.not_namespaces),
@@ -180,11 +181,22 @@ fn conditions(proto: &v1::AuthorizationConditions) -> Result<RuleConditions, Val
         not_hosts: strings(&proto.not_hosts),
         headers: headers.collect::<Result<_, _>>()?,
         claims: jwt::claims(&proto.claims)?,
+        client_certificate: certificate.transpose().within("client_certificate")?,
         missing_token: proto
             .missing_token
             .as_ref()
             .map(jwt::missing_token)
             .transpose()?,
+    })
+}
+
+fn certificate_rule(
+    proto: &v1::ClientCertificateCondition,
+) -> Result<CertificateRule, ValidationError> {
+    Ok(CertificateRule {
+        subjects: patterns("subjects", &proto.subjects)?,
+        dns_names: strings(&proto.dns_names),
+        uris: patterns("uris", &proto.uris)?,
     })
 }
 

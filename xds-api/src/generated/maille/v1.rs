@@ -1321,6 +1321,9 @@ pub struct TlsOrigination {
     /// Only for an ExternalService. From feature level 3.
     #[prost(message, optional, tag = "6")]
     pub client_certificate: ::core::option::Option<OriginationCertificate>,
+    /// Accepts any certificate. Only for a gateway's backends. From feature level 3.
+    #[prost(bool, tag = "40")]
+    pub skip_verification: bool,
 }
 impl ::prost::Name for TlsOrigination {
     const NAME: &'static str = "TlsOrigination";
@@ -1674,6 +1677,9 @@ pub struct AuthorizationConditions {
     pub claims: ::prost::alloc::vec::Vec<JwtClaimCondition>,
     #[prost(message, optional, tag = "11")]
     pub missing_token: ::core::option::Option<MissingToken>,
+    /// Only at gateways. From feature level 3.
+    #[prost(message, optional, tag = "40")]
+    pub client_certificate: ::core::option::Option<ClientCertificateCondition>,
 }
 impl ::prost::Name for AuthorizationConditions {
     const NAME: &'static str = "AuthorizationConditions";
@@ -1683,6 +1689,29 @@ impl ::prost::Name for AuthorizationConditions {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "type.googleapis.com/maille.v1.AuthorizationConditions".into()
+    }
+}
+/// Requires a client certificate that the gateway has verified. Every non-empty list must match.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClientCertificateCondition {
+    /// RFC 4514 names, exact or with one `*` at the end.
+    #[prost(string, repeated, tag = "1")]
+    pub subjects: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// In lower case, optionally starting with `*.`.
+    #[prost(string, repeated, tag = "2")]
+    pub dns_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Exact, or with one `*` at the end.
+    #[prost(string, repeated, tag = "3")]
+    pub uris: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for ClientCertificateCondition {
+    const NAME: &'static str = "ClientCertificateCondition";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.ClientCertificateCondition".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.ClientCertificateCondition".into()
     }
 }
 /// A condition on one request header.
@@ -8539,6 +8568,146 @@ pub mod admin_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// The HTTPPolicies of a listener, or of a route rule. For a rule, it is in the Route's
+/// `typed_per_filter_config` under the key "maille.http". A field that a rule lacks is the
+/// listener's.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HttpPolicy {
+    /// For these three, 0 means no limit.
+    #[prost(uint64, optional, tag = "1")]
+    pub max_request_body_bytes: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "2")]
+    pub read_timeout_millis: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "3")]
+    pub send_timeout_millis: ::core::option::Option<u64>,
+    #[prost(bool, optional, tag = "4")]
+    pub request_id: ::core::option::Option<bool>,
+    #[prost(bool, optional, tag = "5")]
+    pub real_ip: ::core::option::Option<bool>,
+    #[prost(enumeration = "http_policy::CertificateHeaders", tag = "6")]
+    pub certificate_headers: i32,
+    #[prost(message, optional, tag = "7")]
+    pub rewrite: ::core::option::Option<HttpRewrite>,
+    #[prost(message, optional, tag = "8")]
+    pub compression: ::core::option::Option<HttpCompression>,
+    #[prost(message, optional, tag = "9")]
+    pub error_pages: ::core::option::Option<HttpErrorPages>,
+}
+/// Nested message and enum types in `HttpPolicy`.
+pub mod http_policy {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum CertificateHeaders {
+        /// The field is absent.
+        Unspecified = 0,
+        None = 1,
+        Names = 2,
+        Certificate = 3,
+    }
+    impl CertificateHeaders {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "CERTIFICATE_HEADERS_UNSPECIFIED",
+                Self::None => "CERTIFICATE_HEADERS_NONE",
+                Self::Names => "CERTIFICATE_HEADERS_NAMES",
+                Self::Certificate => "CERTIFICATE_HEADERS_CERTIFICATE",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "CERTIFICATE_HEADERS_UNSPECIFIED" => Some(Self::Unspecified),
+                "CERTIFICATE_HEADERS_NONE" => Some(Self::None),
+                "CERTIFICATE_HEADERS_NAMES" => Some(Self::Names),
+                "CERTIFICATE_HEADERS_CERTIFICATE" => Some(Self::Certificate),
+                _ => None,
+            }
+        }
+    }
+}
+impl ::prost::Name for HttpPolicy {
+    const NAME: &'static str = "HttpPolicy";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.HttpPolicy".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.HttpPolicy".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HttpRewrite {
+    /// In RE2 syntax, and not anchored. Empty means the route's path match.
+    #[prost(string, tag = "1")]
+    pub pattern: ::prost::alloc::string::String,
+    /// The new path and an optional query, with `$1` to `$9` for the groups.
+    #[prost(string, tag = "2")]
+    pub substitution: ::prost::alloc::string::String,
+}
+impl ::prost::Name for HttpRewrite {
+    const NAME: &'static str = "HttpRewrite";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.HttpRewrite".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.HttpRewrite".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HttpCompression {
+    /// `zstd`, `br` or `gzip`, in order of preference. Empty disables compression.
+    #[prost(string, repeated, tag = "1")]
+    pub codings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, tag = "2")]
+    pub min_bytes: u64,
+    /// In lower case, exact or with one `*` at the end.
+    #[prost(string, repeated, tag = "3")]
+    pub content_types: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for HttpCompression {
+    const NAME: &'static str = "HttpCompression";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.HttpCompression".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.HttpCompression".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HttpErrorPages {
+    /// Empty disables error pages.
+    #[prost(uint32, repeated, tag = "1")]
+    pub statuses: ::prost::alloc::vec::Vec<u32>,
+    /// Set if there are statuses.
+    #[prost(string, tag = "2")]
+    pub cluster: ::prost::alloc::string::String,
+}
+impl ::prost::Name for HttpErrorPages {
+    const NAME: &'static str = "HttpErrorPages";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.HttpErrorPages".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.HttpErrorPages".into()
+    }
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FetchKeysRequest {
     #[prost(message, optional, tag = "1")]
@@ -8724,6 +8893,12 @@ pub struct GatewayListener {
     /// The policies of the Gateway and of the listener. They are evaluated before a route's.
     #[prost(message, optional, tag = "6")]
     pub policy: ::core::option::Option<GatewayPolicy>,
+    /// The HTTPPolicies of the Gateway and of the listener. From feature level 3.
+    #[prost(message, optional, tag = "40")]
+    pub http_policy: ::core::option::Option<HttpPolicy>,
+    /// Whether clients of TLS 1.2 are rejected. From feature level 3.
+    #[prost(bool, tag = "41")]
+    pub requires_tls13: bool,
 }
 /// Nested message and enum types in `GatewayListener`.
 pub mod gateway_listener {

@@ -8,6 +8,11 @@ use serde::{Deserialize, Serialize};
 use super::tls::CertificateRef;
 use crate::model::kinds::{StringFormat, is_default, ordered};
 
+/// The TLS option with the lowest version that a listener accepts: `1.2` or `1.3`.
+pub(crate) const MIN_TLS_VERSION_OPTION: &str = "maille.dev/min-tls-version";
+/// The first feature level at which controllers and gateways support that option.
+pub(crate) const MIN_TLS_VERSION_LEVEL: u32 = 3;
+
 /// A port, a protocol and a hostname on which a Gateway accepts traffic.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -32,6 +37,19 @@ pub struct Listener {
     pub allowed_routes: AllowedRoutes,
 }
 
+impl Listener {
+    /// Returns the value of [`MIN_TLS_VERSION_OPTION`].
+    pub fn min_tls_version(&self) -> Option<&str> {
+        let value = self.tls.as_ref()?.options.get(MIN_TLS_VERSION_OPTION);
+        value.map(String::as_str)
+    }
+
+    /// Returns whether the listener rejects clients of TLS 1.2.
+    pub fn requires_tls13(&self) -> bool {
+        self.min_tls_version() == Some("1.3")
+    }
+}
+
 /// The TLS settings of a listener.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -44,7 +62,7 @@ pub struct ListenerTls {
     /// Default: a certificate from the `acme` server of the GatewayParameters.
     #[serde(default, skip_serializing_if = "is_default")]
     pub certificate_refs: Vec<CertificateRef>,
-    /// Has no effect.
+    /// `maille.dev/min-tls-version: "1.3"` rejects clients of TLS 1.2. Other options are ignored.
     #[serde(default, skip_serializing_if = "is_default")]
     pub options: BTreeMap<String, String>,
 }

@@ -9,7 +9,8 @@ use super::external::WorkloadAuthPolicies;
 use super::jwt::{WorkloadJwtPolicies, claim_condition};
 use super::route_scope::unenforceable_policies;
 use crate::model::kinds::authorization_policy::{
-    Action, AuthorizationPolicySpec, AuthorizationRule, HeaderCondition, Operation, Source,
+    Action, AuthorizationPolicySpec, AuthorizationRule, CERTIFICATE_CONDITION_LEVEL,
+    HeaderCondition, Operation, Source,
 };
 use crate::model::kinds::fields::metadata::selects;
 use crate::model::kinds::jwt_policy::{JWT_EXTENSIONS_LEVEL, is_nested_claim, is_suffix};
@@ -235,6 +236,7 @@ fn conditions(source: &Source, operation: &Operation) -> Option<v1::Authorizatio
         values: header.values.clone(),
         not_values: header.not_values.clone(),
     };
+    let certificate = source.client_certificate.clone();
     let conditions = v1::AuthorizationConditions {
         not_identities: source.not_identities.clone(),
         not_namespaces: source.not_namespaces.clone(),
@@ -247,6 +249,11 @@ fn conditions(source: &Source, operation: &Operation) -> Option<v1::Authorizatio
         headers: operation.headers.iter().map(header).collect(),
         claims: source.claims.iter().map(claim_condition).collect(),
         missing_token: None,
+        client_certificate: certificate.map(|it| v1::ClientCertificateCondition {
+            subjects: it.subjects,
+            dns_names: it.dns_names,
+            uris: it.uris,
+        }),
     };
     (conditions != v1::AuthorizationConditions::default()).then_some(conditions)
 }
@@ -265,6 +272,13 @@ pub(crate) fn at_level(
         let denies = matches!(rule.action(), RuleAction::Deny | RuleAction::WouldDeny);
         if mesh.level() < CONDITIONS_LEVEL {
             return rule.conditions.take().is_none() || denies;
+        }
+        if mesh.level() < CERTIFICATE_CONDITION_LEVEL
+            && let Some(conditions) = &mut rule.conditions
+            && conditions.client_certificate.take().is_some()
+            && !denies
+        {
+            return false;
         }
         let Some(conditions) = rule.conditions.as_mut().filter(|_| lacks_extensions) else {
             return true;

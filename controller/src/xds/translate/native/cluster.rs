@@ -7,6 +7,7 @@ use xds_api::maille::v1::{self, Destination, Protocol};
 
 use super::egress::tls_message;
 use crate::model::Mesh;
+use crate::model::kinds::backend_tls_policy::{BackendTlsPolicy, SKIP_VERIFY_LEVEL};
 use crate::model::kinds::gateway::GATEWAY_LEVEL;
 use crate::model::kinds::traffic_policy::{Algorithm, Balancer};
 use crate::xds::names::ServicePortRef;
@@ -34,11 +35,21 @@ pub(super) fn translate(
     };
     if mesh.level() >= GATEWAY_LEVEL {
         let tls = mesh.service_tls_policy(&port.service, port.port);
-        extras.gateway_tls = tls.map(|tls| tls_message(OriginatedTls::new(mesh, tls)));
+        extras.gateway_tls = tls.map(|tls| gateway_tls(mesh, tls));
         let protocol = protocol_of(mesh, port);
         extras.is_http2 = matches!(protocol, Some(Protocol::Http2 | Protocol::Grpc));
     }
     Some(eds_cluster(name, port, &policy, extras))
+}
+
+/// Translates a Service's TLS policy. An unusable one fails requests, even without verification.
+fn gateway_tls(mesh: &Mesh, policy: &BackendTlsPolicy) -> v1::TlsOrigination {
+    let tls = OriginatedTls::new(mesh, policy);
+    let may_skip = tls.roots.is_some() && mesh.level() >= SKIP_VERIFY_LEVEL;
+    v1::TlsOrigination {
+        skip_verification: may_skip && policy.spec.skips_verification(),
+        ..tls_message(tls)
+    }
 }
 
 /// Builds an EDS cluster that follows `policy` and reports metrics under `port`. `extras` has the

@@ -79,6 +79,7 @@ pub(super) fn tls_message(tls: OriginatedTls) -> v1::TlsOrigination {
         dns_names: tls.dns_names,
         uris: tls.uris,
         client_certificate: tls.client_certificate.as_ref().map(certificate_message),
+        skip_verification: false,
     }
 }
 

@@ -18,11 +18,12 @@ use crate::model::gateway::{
 };
 use crate::model::kinds::GatewayParametersSpec;
 use crate::model::kinds::gateway::acme::ACME_LEVEL;
+use crate::model::kinds::gateway::listener::MIN_TLS_VERSION_LEVEL;
 use crate::model::kinds::gateway::{GATEWAY_EXTENSIONS_LEVEL, GATEWAY_LEVEL};
 use crate::xds::names::GatewayResource;
 use crate::xds::translate::gateway_policy::PolicySite;
 use crate::xds::translate::messages::metadata;
-use crate::xds::translate::{TranslatedResource, cluster_links};
+use crate::xds::translate::{TranslatedResource, cluster_links, http_policy};
 
 /// Translates the listener or a shard. Both exist even if the Gateway serves no listener.
 pub(super) fn translate(
@@ -81,7 +82,7 @@ fn gateway_listener(mesh: &Mesh, name: Arc<str>, gateway: &ResolvedGateway) -> T
     TranslatedResource::new(name, &listener, links)
 }
 
-/// Translates a listener, and adds the clusters of its connection routes to `clusters`.
+/// Translates a listener, and adds the clusters of its connection routes and error pages to `clusters`.
 fn listener_message(
     mesh: &Mesh,
     gateway: &ResolvedGateway,
@@ -106,13 +107,16 @@ fn listener_message(
             routes.push(connections::translate(site, listener, route, clusters));
         }
     }
+    let policies = listener_policies(mesh, gateway, listener);
     Some(v1::GatewayListener {
         id: listener.id.clone(),
         protocol: protocol as i32,
         hostname: listener.hostname.clone(),
         certificates: listener.certificates.iter().map(certificate).collect(),
         routes,
-        policy: site.translate(&listener_policies(mesh, gateway, listener)),
+        policy: site.translate(&policies),
+        http_policy: http_policy::merge(mesh, &policies.http, clusters),
+        requires_tls13: listener.requires_tls13 && mesh.level() >= MIN_TLS_VERSION_LEVEL,
     })
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use xds_api::envoy::config::core::v3::header_value_option::HeaderAppendAction;
 use xds_api::envoy::config::core::v3::{HeaderValue, HeaderValueOption};
 use xds_api::envoy::config::route::v3::Route;
-use xds_api::gateway::{GRPC_ROUTE_HEADER, POLICY_KEY};
+use xds_api::gateway::{GRPC_ROUTE_HEADER, HTTP_POLICY_KEY, POLICY_KEY};
 
 use super::action::ActionBuilder;
 use super::{RouteCandidate, candidates, drop_unsupported, fault};
@@ -20,6 +20,7 @@ use crate::model::{Kind, Mesh, ObjectKey};
 use crate::xds::names::ServicePortRef;
 use crate::xds::scope::Dialect;
 use crate::xds::translate::gateway_policy::PolicySite;
+use crate::xds::translate::http_policy;
 use crate::xds::translate::messages::pack;
 use crate::xds::translate::upstream::policy::{PortPolicy, policy};
 
@@ -92,6 +93,12 @@ fn rule_routes(
         for item in &mut routes {
             let configs = &mut item.typed_per_filter_config;
             configs.insert(POLICY_KEY.to_owned(), packed.clone());
+        }
+    }
+    if let Some(message) = http_policy::merge(site.mesh, &policies.http, clusters) {
+        for item in &mut routes {
+            let configs = &mut item.typed_per_filter_config;
+            configs.insert(HTTP_POLICY_KEY.to_owned(), pack(&message));
         }
     }
     let Some((name, spec)) = policies.fault else {

@@ -44,7 +44,15 @@ fn check_rule(change: fn(&mut Rule), cases: &[(&str, Outcome)]) {
                 headers: &headers,
                 claims: None,
             });
-            let verdict = authorize(&port, ClientAttributes { peer, address }, request);
+            let verdict = authorize(
+                &port,
+                ClientAttributes {
+                    peer,
+                    address,
+                    certificate: None,
+                },
+                request,
+            );
             verdict.policy().is_some()
         });
         assert_eq!(found, *expected, "{line}");

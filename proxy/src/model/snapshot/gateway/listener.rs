@@ -1,6 +1,6 @@
 //! The ports and listeners of a Gateway, and their TLS and TCP routes.
 
-use super::{ClientValidation, GatewayCertificate, GatewayPolicy};
+use super::{ClientValidation, GatewayCertificate, GatewayPolicy, HttpPolicy};
 use crate::model::snapshot::Backends;
 use serde::Serialize;
 use std::sync::Arc;
@@ -74,6 +74,12 @@ pub(crate) struct GatewayListener {
     pub routes: Vec<ConnectionRoute>,
     /// The policies of the Gateway and of the listener, which are evaluated before a route's.
     pub policy: Option<Arc<GatewayPolicy>>,
+    /// The HTTP settings of the Gateway and of the listener.
+    #[serde(rename = "httpPolicy", skip_serializing_if = "Option::is_none")]
+    pub http_policy: Option<Arc<HttpPolicy>>,
+    /// Whether clients of TLS 1.2 are rejected.
+    #[serde(rename = "requiresTls13", skip_serializing_if = "std::ops::Not::not")]
+    pub requires_tls13: bool,
 }
 
 impl GatewayListener {

@@ -1,6 +1,6 @@
 //! The HTTP routes of a Gateway, grouped into virtual hosts and spread over shards by hostname.
 
-use super::GatewayPolicy;
+use super::{GatewayPolicy, HttpPolicy};
 use crate::model::snapshot::{AuthCheck, RateLimitPolicy, Routes};
 use serde::{Serialize, Serializer};
 use std::collections::{BTreeMap, HashMap};
@@ -17,6 +17,9 @@ pub(crate) struct VirtualHost {
     /// The policy of each route, by index. Empty if no route has one.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub policies: Vec<Option<Arc<GatewayPolicy>>>,
+    /// The HTTP settings of each route, by index. Empty if no route has any.
+    #[serde(rename = "httpPolicies", skip_serializing_if = "Vec::is_empty")]
+    pub http_policies: Vec<Option<Arc<HttpPolicy>>>,
 }
 
 impl VirtualHost {

@@ -1,5 +1,6 @@
 //! Translates a Gateway's ports, with their listeners, certificates and connection routes.
 
+use super::http_policy::HttpPolicyTranslator;
 use super::policy::PolicyTranslator;
 use super::{check_hostname, each};
 use crate::model::filter::Filters;
@@ -16,6 +17,7 @@ use xds_api::maille::v1::gateway_listener::Protocol;
 /// The translator for the ports of one Gateway. Listeners share equal certificates and policies.
 pub(super) struct PortTranslator<'a> {
     policies: PolicyTranslator<'a>,
+    http_policies: HttpPolicyTranslator,
     certificates: HashMap<Vec<u8>, Arc<GatewayCertificate>>,
     listener_ids: HashSet<String>,
 }
@@ -24,6 +26,7 @@ impl<'a> PortTranslator<'a> {
     pub(super) fn new(trust_domain: &'a str) -> Self {
         Self {
             policies: PolicyTranslator::new(trust_domain),
+            http_policies: HttpPolicyTranslator::default(),
             certificates: HashMap::new(),
             listener_ids: HashSet::new(),
         }
@@ -87,6 +90,7 @@ impl<'a> PortTranslator<'a> {
         })?;
         let routes = each("routes", &proto.routes, |it| self.route(it))?;
         let policy = self.policies.policy(proto.policy.as_ref());
+        let http_policy = self.http_policies.policy(proto.http_policy.as_ref());
         Ok(Arc::new(GatewayListener {
             id: proto.id.as_str().into(),
             protocol,
@@ -94,6 +98,8 @@ impl<'a> PortTranslator<'a> {
             certificates,
             routes,
             policy: policy.within("policy")?,
+            http_policy: http_policy.within("http_policy")?,
+            requires_tls13: proto.requires_tls13,
         }))
     }
 

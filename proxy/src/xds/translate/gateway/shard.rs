@@ -1,9 +1,12 @@
 //! Translates one shard of a Gateway's HTTP routes. A Gateway may have thousands of routes, so they
 //! share their names and policies, and have no spare capacity.
 
+use super::http_policy::HttpPolicyTranslator;
 use super::policy::PolicyTranslator;
 use super::{check_hostname, each};
-use crate::model::snapshot::{GatewayPolicy, Route, RouteAction, Routes, Shard, VirtualHost};
+use crate::model::snapshot::{
+    GatewayPolicy, HttpPolicy, Route, RouteAction, Routes, Shard, VirtualHost,
+};
 use crate::xds::translate::route::route;
 use crate::xds::translate::strict::{
     FieldContext, ValidationError, check_name, decode, invalid, unpack,
@@ -12,7 +15,7 @@ use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use xds_api::envoy::config::route::v3 as envoy;
-use xds_api::gateway::{ANY_HOST, POLICY_KEY, shard_of};
+use xds_api::gateway::{ANY_HOST, HTTP_POLICY_KEY, POLICY_KEY, shard_of};
 use xds_api::maille::v1;
 
 pub(super) fn translate(
@@ -26,6 +29,7 @@ pub(super) fn translate(
         number: name.rsplit('/').next().and_then(|it| it.parse().ok()),
         shard: Shard::default(),
         policies: PolicyTranslator::new(trust_domain),
+        http_policies: HttpPolicyTranslator::default(),
         clusters: BTreeSet::new(),
         listeners: BTreeSet::new(),
     };
@@ -46,23 +50,24 @@ struct ShardTranslator<'a> {
     number: Option<u8>,
     shard: Shard,
     policies: PolicyTranslator<'a>,
+    http_policies: HttpPolicyTranslator,
     clusters: BTreeSet<Arc<str>>,
     listeners: BTreeSet<Arc<str>>,
 }
 
 impl ShardTranslator<'_> {
     fn add_virtual_host(&mut self, proto: envoy::VirtualHost) -> Result<(), ValidationError> {
-        let mut policies = Vec::new();
+        let (mut policies, mut http_policies) = (Vec::new(), Vec::new());
         let routes = each("routes", proto.routes, |mut rule: envoy::Route| {
             policies.push(self.take_policy(&mut rule)?);
+            http_policies.push(self.take_http_policy(&mut rule)?);
             route(rule).map(|translated| self.compact(translated))
         })?;
-        if policies.iter().all(Option::is_none) {
-            policies.clear();
-        }
-        policies.shrink_to_fit();
-        let routes = Arc::new(Routes { routes });
-        let host = Arc::new(VirtualHost { routes, policies });
+        let host = Arc::new(VirtualHost {
+            routes: Arc::new(Routes { routes }),
+            policies: empty_unless_used(policies),
+            http_policies: empty_unless_used(http_policies),
+        });
         if proto.domains.is_empty() {
             return invalid("domains", "is empty");
         }
@@ -98,6 +103,18 @@ impl ShardTranslator<'_> {
         policy.within(POLICY_KEY).within("typed_per_filter_config")
     }
 
+    fn take_http_policy(
+        &mut self,
+        rule: &mut envoy::Route,
+    ) -> Result<Option<Arc<HttpPolicy>>, ValidationError> {
+        let any = rule.typed_per_filter_config.remove(HTTP_POLICY_KEY);
+        let proto = any.map(unpack::<v1::HttpPolicy>).transpose();
+        let policy = proto.and_then(|proto| self.http_policies.policy(proto.as_ref()));
+        policy
+            .within(HTTP_POLICY_KEY)
+            .within("typed_per_filter_config")
+    }
+
     /// Records a route's clusters, and frees what its translation has left over.
     fn compact(&mut self, mut translated: Route) -> Route {
         translated.matches.headers.shrink_to_fit();
@@ -114,6 +131,14 @@ impl ShardTranslator<'_> {
         }
         translated
     }
+}
+
+fn empty_unless_used<T>(mut policies: Vec<Option<T>>) -> Vec<Option<T>> {
+    if policies.iter().all(Option::is_none) {
+        policies.clear();
+    }
+    policies.shrink_to_fit();
+    policies
 }
 
 fn intern(names: &mut BTreeSet<Arc<str>>, name: &str) -> Arc<str> {
