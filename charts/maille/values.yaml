@@ -75,6 +75,9 @@ gateways:
   # Networks that are routed to the nodes, such as 192.0.2.0/24. A Gateway's static address in one
   # of them becomes an external IP of its Service. Others are requested from the load balancer.
   externalIPRanges: []
+  # Serve the Ingresses of IngressClasses with the controller `maille.dev/ingress`. Needs `enabled`.
+  # See docs/guides/ingress-nginx.md.
+  ingresses: false
 
 # Set on OpenShift. Grants the `nonroot-v2` SCC (and `privileged` with `hostNetwork`), so that the
 # controllers can run with their fixed UID.

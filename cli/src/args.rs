@@ -8,6 +8,7 @@ pub mod foreign_commands;
 pub mod inject;
 pub mod install;
 pub mod line;
+pub mod migrate;
 pub mod objects;
 pub mod operate;
 pub mod resource;
@@ -173,6 +174,8 @@ pub enum Command {
     /// Remove injection annotations, and sidecars added by `maille inject --manual`, from
     /// manifests.
     Uninject(inject::Uninject),
+    /// Check whether the objects of another product work with Maille, and translate them.
+    Migrate(migrate::Migrate),
     /// Check the health of the mesh: controllers, leader, certificates and proxies.
     Check(operate::Check),
     /// Show the status of every controller: leader, indices, objects, xDS streams and disk usage.

@@ -10,6 +10,7 @@ mod grpc;
 mod inject;
 mod install;
 mod man;
+mod migrate;
 mod proxies;
 mod proxy;
 mod version;
@@ -66,6 +67,7 @@ pub async fn run(mut arguments: Arguments) -> Outcome {
 
         Command::Inject(args) => inject::inject(args, kubernetes).await,
         Command::Uninject(args) => inject::uninject(args).await,
+        Command::Migrate(args) => migrate::run(args, kubernetes, printer).await,
 
         Command::Check(args) if args.list => check::list(printer),
         Command::Check(args) if args.pre => check::preflight(args, kubernetes, printer).await,

@@ -6,6 +6,7 @@
 //! - `sync` runs the sync loop, on the leader only.
 //! - `status` computes and writes the status of custom resources.
 //! - `gateways` provisions the Deployments and Services of ingress gateways.
+//! - `ingresses` serves `Ingress` objects, by committing their translation.
 //! - `auth` does token review (TokenReview) and access review (SubjectAccessReview).
 //! - `reconcile` maintains the objects that the controllers own.
 //! - `validate` and `injection_events` serve the admission webhook.
@@ -17,6 +18,7 @@
 mod auth;
 mod client;
 mod gateways;
+mod ingresses;
 mod injection_events;
 mod reconcile;
 mod status;

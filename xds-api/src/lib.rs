@@ -10,6 +10,8 @@ mod util;
 mod mesh;
 mod xds;
 
+pub mod ingress;
+
 #[cfg(feature = "testing")]
 pub mod testing;
 

@@ -65,6 +65,7 @@ spec:
                 required:
                 - directory
                 - agreeToTerms
+                type: object
               autoscaling:
                 description: "Scales the pods by their CPU use, instead of `replicas`. Default: none."
                 properties:

@@ -40,6 +40,9 @@ kubernetes:
   {{- if .Values.gateways.enabled }}
   gateways:
     enabled: true
+    {{- if .Values.gateways.ingresses }}
+    ingresses: true
+    {{- end }}
     {{- with .Values.gateways.externalIPRanges }}
     externalIPRanges:
       {{- toYaml . | nindent 6 }}

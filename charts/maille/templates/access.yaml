@@ -111,6 +111,18 @@ rules:
   - apiGroups: [autoscaling]
     resources: [horizontalpodautoscalers]
     verbs: [get, list, watch, create, patch, delete]
+  {{- if .Values.gateways.ingresses }}
+  # Watch Ingresses, and report their addresses and problems.
+  - apiGroups: [networking.k8s.io]
+    resources: [ingresses, ingressclasses]
+    verbs: [get, list, watch]
+  - apiGroups: [networking.k8s.io]
+    resources: [ingresses/status]
+    verbs: [patch]
+  - apiGroups: [events.k8s.io]
+    resources: [events]
+    verbs: [create, patch]
+  {{- end }}
   {{- end }}
   {{- if .Values.injector.enabled }}
   # Maintain the injector's caBundle, copy a namespace's inject annotation to its label, and record

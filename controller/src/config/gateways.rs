@@ -12,6 +12,8 @@ pub(crate) struct GatewaysConfig {
     /// a Service captures all traffic in the cluster to that address (CVE-2020-8554).
     #[serde(rename = "externalIPRanges")]
     pub external_ip_ranges: Vec<IpNet>,
+    /// Whether Gateways serve the Ingresses of Maille's IngressClasses.
+    pub ingresses: bool,
 }
 
 /// Reads the section from `kubernetes`. Returns `None` unless gateways are enabled.
@@ -22,8 +24,10 @@ pub(super) fn read_gateways(kubernetes: &mut FieldReader) -> Option<GatewaysConf
     let ranges = fields.strings("externalIPRanges");
     let ranges =
         ranges.map(|list| list.parse_each(|text| text.parse::<IpNet>().map_err(|_| invalid(text))));
+    let ingresses = fields.boolean("ingresses").unwrap_or(false);
     fields.finish();
     is_enabled.then(|| GatewaysConfig {
         external_ip_ranges: ranges.unwrap_or_default(),
+        ingresses,
     })
 }

@@ -25,6 +25,7 @@ use tracing::{debug, info};
 use super::gateways::GatewaySupport;
 use super::gateways::deployed::DeployedGateways;
 use super::gateways::provisioner::Provisioner;
+use super::ingresses::IngressSync;
 use super::status::limited_proxies;
 use super::status::writer::{AckSource, StatusWriter};
 use crate::consensus::LeaderConsensus;
@@ -137,12 +138,20 @@ impl K8sSyncer {
                 deployed: deployed.subscribe(),
                 limited: limited.subscribe(),
             };
+            let ingresses = IngressSync {
+                client: self.client.clone(),
+                is_enabled: self.gateways.as_ref().is_some_and(|it| it.config.ingresses),
+                states: self.log.state(),
+                deployed: deployed.subscribe(),
+            };
+            let commit = |batch| Box::pin(self.propose(Observe { term, ..batch }));
             let restored = etcd_restore::wait_for_restore(&self.client, version);
             let restored = tokio::select! {
                 restored = session.run(&mut states, restored) => restored,
                 () = status_writer.run() => None,
                 () = limited_proxies::poll(&*self.acks, self.log.state(), limited) => None,
                 () = self.provision(deployed) => None,
+                () = Box::pin(ingresses.run(commit)) => None,
                 () = finalize::run(&*self.log, entries) => None,
             };
             let Some(restored) = restored else { return };

@@ -28,7 +28,7 @@ use super::{
 pub(crate) use class::class_conditions;
 pub(super) use index::GatewayIndex;
 pub(crate) use policies::{GatewayPolicies, listener_policies, rule_policies};
-pub(crate) use resolution::resolve;
+pub(crate) use resolution::{allows_listener_set, resolve};
 pub(crate) use routes::hostnames_intersect;
 
 /// The `controllerName` of Maille's GatewayClasses.

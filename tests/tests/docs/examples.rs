@@ -25,9 +25,10 @@ const SERVICES: [(&str, u16); 6] = [
     ("db-next", 5432),
 ];
 /// Kinds that examples show and Maille does not read.
-const FOREIGN_KINDS: [&str; 5] = [
+const FOREIGN_KINDS: [&str; 6] = [
     "Certificate",
     "Deployment",
+    "IngressClass",
     "NetworkPolicy",
     "RoleBinding",
     "ServiceAccount",

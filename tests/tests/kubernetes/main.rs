@@ -14,6 +14,7 @@ mod gateway_pods;
 mod smoke;
 mod hosts;
 mod identity;
+mod ingress;
 mod injection;
 mod install;
 mod members;

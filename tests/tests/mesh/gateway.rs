@@ -13,6 +13,7 @@ mod guide;
 mod headers;
 mod http_policy;
 mod keys;
+mod nginx;
 mod openid;
 mod policies;
 mod references;

@@ -60,7 +60,8 @@ where
     }
 }
 
-async fn reflect<K>(
+/// Publishes the objects after each complete list and each change, until the future is dropped.
+pub(crate) async fn reflect<K>(
     api: Api<K>,
     config: watcher::Config,
     key_fn: fn(&K) -> Option<String>,

@@ -65,6 +65,7 @@ fn desired_with(
     gateway.parameters = serde_json::from_value(parameters).unwrap();
     let config = GatewaysConfig {
         external_ip_ranges: vec!["203.0.113.0/24".parse().unwrap()],
+        ..GatewaysConfig::default()
     };
     let plan = GatewayPlan {
         gateway: &gateway,

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use prost::Message;
 
 use crate::k8s::client::watch::WatchedKind;
+use crate::k8s::ingresses::is_generated;
 use crate::k8s::translate::endpoint_slices::is_from_slice;
 use crate::k8s::translate::topology::{self, ZoneCapacity};
 use crate::model::k8s_sync::MANAGER_LEVEL;
@@ -288,9 +289,13 @@ fn committed_keys(kind: WatchedKind, state: &State) -> BTreeSet<ItemKey> {
             .map(ItemKey::Namespace)
             .collect(),
         WatchedKind::Objects(kind) => {
-            let entries = state.observed().keys();
-            let of_kind = entries.filter(|key| key.kind() == kind);
-            of_kind.cloned().map(ItemKey::Object).collect()
+            // No list contains the objects that are generated from Ingresses.
+            let entries = state.observed().iter();
+            let listed =
+                entries.filter(|(key, source)| key.kind() == kind && !is_generated(source));
+            listed
+                .map(|(key, _)| ItemKey::Object(key.clone()))
+                .collect()
         }
         WatchedKind::Pods | WatchedKind::Slices => {
             let is_slice = kind == WatchedKind::Slices;

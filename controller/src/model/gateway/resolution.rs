@@ -120,7 +120,7 @@ impl ResolvedGateway {
     }
 }
 
-pub(super) fn allows_listener_set(
+pub(crate) fn allows_listener_set(
     mesh: &Mesh,
     gateway: &Name,
     spec: &GatewaySpec,

@@ -26,7 +26,8 @@ impl ResolvedListener {
             && section.is_none_or(|section| *section == self.name)
     }
 
-    fn allows(&self, mesh: &Mesh, route: &ObjectKey) -> bool {
+    /// Returns whether `allowedRoutes` admits a route's kind and namespace.
+    pub(crate) fn allows(&self, mesh: &Mesh, route: &ObjectKey) -> bool {
         let (own, theirs) = (&self.owner.name.namespace, &route.name.namespace);
         self.supported_kinds.contains(&route.kind())
             && mesh.allows_namespace(&self.allowed_namespaces, FromNamespaces::Same, own, theirs)

@@ -71,6 +71,11 @@ macro_rules! declare_objects {
                 match self { $(Self::$kind(object) => &object.metadata,)* }
             }
 
+            /// Returns the object's metadata, to change it.
+            pub fn metadata_mut(&mut self) -> &mut Metadata {
+                match self { $(Self::$kind(object) => &mut Arc::make_mut(object).metadata,)* }
+            }
+
             /// Returns the spec if the object is a route.
             pub fn route(&self) -> Option<&dyn RouteSpec> {
                 match self { $(Self::$kind(object) => object.spec.as_route(),)* }

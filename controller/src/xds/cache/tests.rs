@@ -177,7 +177,7 @@ const EXTRA_MANIFESTS: [&str; 7] = [
 ];
 
 /// The kind, name and spec of further objects in `shop`. Each refers only to earlier ones.
-const EXTRA_OBJECTS: [(Kind, &str, &str); 22] = [
+const EXTRA_OBJECTS: [(Kind, &str, &str); 24] = [
     (
         Kind::GrpcRoute,
         "api",

@@ -84,6 +84,7 @@ fn port_with_a_check_denies_opaque_connections() {
         }),
     }));
     let client = ClientAttributes {
+        certificate: None,
         peer: None,
         address: [127, 0, 0, 1].into(),
     };

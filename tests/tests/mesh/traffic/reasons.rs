@@ -1,6 +1,6 @@
 //! Each value of `maille-error` is caused at a Service of its own name. The commands and the
-//! dashboard must name that reason, and no other. `egress.rs` has `egress_denied`, and
-//! `gateway/traffic.rs` has `no_backend`.
+//! dashboard must name that reason, and no other. `egress.rs` has `egress_denied`,
+//! `gateway/traffic.rs` has `no_backend`, and `gateway/auth/servers.rs` has `auth_unavailable`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -53,7 +53,7 @@ fn every_documented_reason_has_a_service() -> anyhow::Result<()> {
     let documented: BTreeSet<String> = rows.skip(1).map(str::to_owned).collect();
     let tested = SERVICES
         .into_iter()
-        .chain(["egress-denied", "no-backend"])
+        .chain(["egress-denied", "no-backend", "auth-unavailable"])
         .map(reason)
         .collect();
     ensure!(documented == tested, "{documented:?}");

@@ -99,6 +99,10 @@ fn config(mesh: &Mesh, policies: &[&AppliedAuthPolicy<'_>]) -> Option<(ExtAuthz,
     let mut allowed = Vec::from_iter(check.allowed_headers.iter().map(String::as_str));
     let mut disallowed = Vec::new();
     let (service, cluster) = if check.is_grpc {
+        // Without a list, Envoy also sends the pseudo-headers, which authorizers read.
+        if allowed.contains(&ALL_HEADERS) {
+            allowed.clear();
+        }
         let cluster = format!("{port}{GRPC_CHECK_SUFFIX}");
         (grpc_service(&check, cluster.clone(), timeout), cluster)
     } else {

@@ -1,0 +1,60 @@
+//! The arguments of `maille migrate`.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+
+/// `maille migrate`
+#[derive(Args, Debug)]
+pub struct Migrate {
+    #[command(subcommand)]
+    pub source: MigrateSource,
+}
+
+/// The kinds of object that can be migrated.
+#[derive(Debug, Subcommand)]
+pub enum MigrateSource {
+    /// Report for each Ingress whether Maille serves it as ingress-nginx does.
+    ///
+    /// Reads the files of -f, or else the Kubernetes cluster, and changes nothing. Exits with 1 if
+    /// an Ingress would be refused. Example: `maille migrate ingress -A`
+    #[command(alias = "ingresses")]
+    Ingress(MigrateIngress),
+}
+
+/// `maille migrate ingress`
+#[derive(Args, Debug)]
+pub struct MigrateIngress {
+    /// A file, a directory (its *.yaml, *.yml and *.json files), or `-` for standard input. Can be
+    /// repeated. Services, Gateways and IngressClasses in the input are used too.
+    #[arg(short, long = "filename", value_name = "FILE")]
+    pub files: Vec<PathBuf>,
+    /// Also read the subdirectories of the directories given with -f.
+    #[arg(short = 'R', long, requires = "files")]
+    pub recursive: bool,
+    /// The namespace to read from the cluster [default: that of the kubeconfig context]. With -f,
+    /// the namespace of objects that specify none [default: `default`]
+    #[arg(short, long, value_name = "NAME")]
+    pub namespace: Option<String>,
+    /// Read all namespaces of the cluster.
+    #[arg(short = 'A', long, conflicts_with = "files")]
+    pub all_namespaces: bool,
+    /// Skip the Ingresses of other classes than this one, such as `nginx`.
+    #[arg(long, value_name = "NAME")]
+    pub class: Option<String>,
+    /// Print the equivalent routes and policies, and send the report to standard error.
+    #[arg(long)]
+    pub gateway_api: bool,
+    /// The Gateway of the routes [default: that of Maille's IngressClass]
+    #[arg(long, value_name = "NAMESPACE/NAME", value_parser = gateway)]
+    pub gateway: Option<(String, String)>,
+}
+
+fn gateway(text: &str) -> Result<(String, String), String> {
+    match text.split('/').collect::<Vec<_>>()[..] {
+        [namespace, name] if !namespace.is_empty() && !name.is_empty() => {
+            Ok((namespace.to_owned(), name.to_owned()))
+        }
+        _ => Err("write the Gateway with its namespace, such as ingress/edge".to_owned()),
+    }
+}

@@ -1,0 +1,229 @@
+//! The Ingresses and the objects around them, from files or from a cluster.
+
+use std::collections::BTreeMap;
+
+use regex::Regex;
+use serde_json::{Value, json};
+use xds_api::ingress::{Environment, ServiceLookup};
+use xds_api::re2;
+use xds_api::yaml::{self, Budget};
+
+use crate::args::KubernetesArgs;
+use crate::args::migrate::MigrateIngress;
+use crate::failure::{Exit, Failure, Outcome};
+use crate::kubernetes::Kubernetes;
+use crate::objects::manifests;
+use crate::printer::eprint;
+
+/// The kinds that are read, each with its API path and its plural.
+const KINDS: [(&str, &str, &str); 6] = [
+    ("Ingress", "/apis/networking.k8s.io/v1", "ingresses"),
+    ("Service", "/api/v1", "services"),
+    (
+        "TrafficPolicy",
+        "/apis/maille.dev/v1alpha1",
+        "trafficpolicies",
+    ),
+    (
+        "IngressClass",
+        "/apis/networking.k8s.io/v1",
+        "ingressclasses",
+    ),
+    ("Gateway", "/apis/gateway.networking.k8s.io/v1", "gateways"),
+    (
+        "ConfigMap",
+        "/api/v1",
+        "configmaps?labelSelector=app.kubernetes.io/name=ingress-nginx",
+    ),
+];
+
+#[derive(Debug, Default)]
+pub(super) struct Inventory {
+    /// By kind, namespace and name.
+    objects: BTreeMap<(&'static str, String, String), Value>,
+    /// Whether all Services are known: those of one namespace, or of all if that is `None`.
+    service_scope: Option<Option<String>>,
+}
+
+/// Returns the namespace and the name of an object.
+pub(super) fn name_of(object: &Value) -> (&str, &str) {
+    let field = |name: &str| object["metadata"][name].as_str().unwrap_or_default();
+    (field("namespace"), field("name"))
+}
+
+impl Inventory {
+    pub(super) async fn from_cluster(
+        args: &MigrateIngress,
+        target: &KubernetesArgs,
+    ) -> Outcome<Self> {
+        let namespace = match &args.namespace {
+            _ if args.all_namespaces => None,
+            Some(namespace) => Some(namespace.clone()),
+            None => Some(Kubernetes::namespace(target).await?),
+        };
+        let cluster = Kubernetes::open(target).await?;
+        let scope = namespace.as_ref().map(|name| format!("/namespaces/{name}"));
+        let mut inventory = Self {
+            service_scope: Some(namespace),
+            ..Self::default()
+        };
+        for (kind, api, plural) in KINDS {
+            let is_scoped = matches!(kind, "Ingress" | "Service" | "TrafficPolicy");
+            let scope = scope.as_deref().filter(|_| is_scoped).unwrap_or_default();
+            match cluster.list(&format!("{api}{scope}/{plural}")).await {
+                Ok(objects) => objects
+                    .into_iter()
+                    .for_each(|it| drop(inventory.insert(kind, it))),
+                Err(failure) if matches!(kind, "Ingress" | "Service") => return Err(failure),
+                // The user of one namespace may not read the others.
+                Err(failure) => eprint(&format!("warning: {failure}; the report ignores them")),
+            }
+        }
+        Ok(inventory)
+    }
+
+    pub(super) fn from_files(args: &MigrateIngress) -> Outcome<Self> {
+        let namespace = args.namespace.as_deref().unwrap_or("default");
+        let mut inventory = Self::default();
+        let files = manifests::read(&args.files, args.recursive)?;
+        let mut budget = Budget::for_input(files.iter().map(|it| it.text.len()).sum());
+        for file in &files {
+            let invalid = |problem: String| {
+                Failure::new(
+                    Exit::Refused,
+                    format!("cannot read {}: {problem}", file.file),
+                )
+            };
+            for document in yaml::parse(&file.text, &mut budget) {
+                let node = document.and_then(yaml::Document::into_node);
+                let node = node.and_then(|node| node.reject_duplicate_keys().map(|()| node));
+                let node = node.map_err(|error| {
+                    invalid(error.to_string())
+                        .hint("render a Helm chart first, with `helm template`")
+                })?;
+                let added = inventory.add_document(node.to_json(), "", namespace);
+                added.map_err(|problem| {
+                    invalid(format!("line {}: {problem}", node.position.line))
+                })?;
+            }
+        }
+        Ok(inventory)
+    }
+
+    /// Adds an object or a list. The items of a list such as `IngressList` need no kind.
+    fn add_document(
+        &mut self,
+        mut document: Value,
+        item_kind: &str,
+        namespace: &str,
+    ) -> Result<(), String> {
+        let kind = document["kind"]
+            .as_str()
+            .unwrap_or(item_kind)
+            .trim()
+            .to_owned();
+        let items = if kind.ends_with("List") {
+            document.get("items")
+        } else {
+            Some(&document)
+        };
+        if let Some(items) = items.and_then(Value::as_array) {
+            let kind = kind.strip_suffix("List").unwrap_or_default();
+            return items
+                .iter()
+                .try_for_each(|it| self.add_document(it.clone(), kind, namespace));
+        }
+        if kind.is_empty() || !document.is_object() {
+            return Err("the document has no `kind`; pass only Kubernetes manifests".to_owned());
+        }
+        let Some((kind, ..)) = KINDS
+            .into_iter()
+            .find(|(it, ..)| it.eq_ignore_ascii_case(&kind))
+        else {
+            return Ok(());
+        };
+        if !document["metadata"]["name"].is_string() {
+            return Err(format!("the {kind} has no `metadata.name`"));
+        }
+        if name_of(&document).0.is_empty() {
+            document["metadata"]["namespace"] = json!(namespace);
+        }
+        match self.insert(kind, document) {
+            Some(earlier) if kind == "Ingress" => {
+                let (namespace, name) = name_of(&earlier);
+                Err(format!(
+                    "Ingress {namespace}/{name} appears twice; remove one"
+                ))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn insert(&mut self, kind: &'static str, object: Value) -> Option<Value> {
+        let (namespace, name) = name_of(&object);
+        self.objects
+            .insert((kind, namespace.to_owned(), name.to_owned()), object)
+    }
+
+    pub(super) fn get(&self, kind: &'static str, namespace: &str, name: &str) -> Option<&Value> {
+        self.objects
+            .get(&(kind, namespace.to_owned(), name.to_owned()))
+    }
+
+    pub(super) fn of_kind(&self, kind: &'static str) -> impl Iterator<Item = &Value> {
+        let rest = self.objects.range((kind, String::new(), String::new())..);
+        rest.take_while(move |(key, _)| key.0 == kind)
+            .map(|(_, object)| object)
+    }
+}
+
+impl Environment for Inventory {
+    fn service(&self, namespace: &str, name: &str) -> ServiceLookup {
+        let Some(service) = self.get("Service", namespace, name) else {
+            return match &self.service_scope {
+                Some(scope) if scope.as_ref().is_none_or(|it| it == namespace) => {
+                    ServiceLookup::Missing
+                }
+                _ => ServiceLookup::Unknown,
+            };
+        };
+        if service["spec"]["type"] == "ExternalName" {
+            return ServiceLookup::ExternalName;
+        }
+        let ports = service["spec"]["ports"].as_array().into_iter().flatten();
+        let ports = ports.filter_map(|port| {
+            let name = port["name"].as_str().unwrap_or_default().to_owned();
+            Some((name, u16::try_from(port["port"].as_u64()?).ok()?))
+        });
+        let is_target =
+            |it: &Value| name_of(it).0 == namespace && it["spec"]["targetRef"]["name"] == name;
+        ServiceLookup::Found {
+            ports: ports.collect(),
+            has_traffic_policy: self.of_kind("TrafficPolicy").any(is_target),
+        }
+    }
+
+    /// Checks the regular expressions, because nginx has a larger syntax than RE2.
+    fn validate(&self, object: &Value) -> Result<(), String> {
+        match object {
+            Value::Array(items) => items.iter().try_for_each(|item| self.validate(item)),
+            Value::Object(_) if object["type"] == "RegularExpression" => {
+                let text = object["value"].as_str().unwrap_or_default();
+                Regex::new(&re2::translate(text))
+                    .map(drop)
+                    .map_err(|error| {
+                        // The last line of the parser's message has the reason.
+                        let error = error.to_string();
+                        let reason = error
+                            .lines()
+                            .last()
+                            .unwrap_or_default()
+                            .trim_start_matches("error: ");
+                        format!("`{text}` is not a valid regular expression: {reason}")
+                    })
+            }
+            Value::Object(fields) => fields.values().try_for_each(|value| self.validate(value)),
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,280 @@
+//! Decides which Ingresses are served, and with which objects. Pure.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use kube::ResourceExt;
+use serde_json::{Value, json};
+use xds_api::ingress::{self, Environment, Finding, Input, ServiceLookup, Severity};
+
+use super::changes::is_generated;
+use crate::k8s::client::cache::CachedObjects;
+use crate::k8s::sync::resource_index::{managed_elsewhere, messages, too_large};
+use crate::manifest::value;
+use crate::model::gateway::{ResolvedGateway, allows_listener_set, resolve};
+use crate::model::kinds::Metadata;
+use crate::model::limits::MAX_OBJECT_BYTES;
+use crate::model::{AnyObject, Kind, Mesh, Name, ObjectKey, State, in_namespace};
+
+/// The age of a generated BackendTLSPolicy, which must lose against any that a user has written.
+const NEWEST: &str = "9999-01-01T00:00:00Z";
+
+/// The Ingresses of Maille's classes.
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    pub(super) ingresses: Vec<PlannedIngress>,
+}
+
+#[derive(Debug)]
+pub(super) struct PlannedIngress {
+    pub(super) ingress: Arc<Ingress>,
+    /// Whether another controller owns its status.
+    pub(super) is_shared: bool,
+    pub(super) gateway: Option<Name>,
+    pub(super) findings: Vec<Finding>,
+    /// With their canonical JSON.
+    pub(super) objects: Vec<(ObjectKey, String)>,
+}
+
+/// The results of parsing generated manifests, by their text.
+type ParseCache = HashMap<String, Result<AnyObject, String>>;
+
+/// Retains the previous round's results, because parsing compiles regular expressions.
+#[derive(Debug, Default)]
+pub(super) struct Planner {
+    parsed: ParseCache,
+}
+
+impl Planner {
+    pub(super) fn plan(
+        &mut self,
+        ingresses: &CachedObjects<Ingress>,
+        classes: &CachedObjects<IngressClass>,
+        state: &State,
+    ) -> Plan {
+        let classes: Vec<Value> = classes.values().map(|class| json!(**class)).collect();
+        let classes: Vec<&Value> = classes.iter().collect();
+        let environment = MeshEnvironment {
+            state,
+            previous: std::mem::take(&mut self.parsed),
+            parsed: RefCell::default(),
+        };
+        let (mut plan, mut resolved) = (Plan::default(), BTreeMap::new());
+        let mut admitted = BTreeMap::<Name, Vec<(usize, Value, &Value)>>::new();
+        for ingress in ingresses.values() {
+            let manifest = json!(**ingress);
+            let Some(found) = ingress::class_of(&manifest, &classes) else {
+                continue;
+            };
+            let mut planned = PlannedIngress {
+                ingress: Arc::clone(ingress),
+                is_shared: found.is_shared,
+                gateway: None,
+                findings: Vec::new(),
+                objects: Vec::new(),
+            };
+            let result = ingress::gateway_of(found.class).and_then(|(namespace, name)| {
+                let name = Name::new(namespace, name);
+                planned.gateway = Some(name.clone());
+                let gateway = resolved.entry(name.clone());
+                let gateway = gateway.or_insert_with(|| resolve(state.mesh(), &name));
+                admit(ingress, &name, gateway.as_ref(), state.mesh()).map(|()| name)
+            });
+            match result {
+                Ok(name) => admitted.entry(name).or_default().push((
+                    plan.ingresses.len(),
+                    manifest,
+                    found.class,
+                )),
+                Err(message) => planned.findings.push(Finding {
+                    severity: Severity::Refusal,
+                    subject: "ingressClassName".to_owned(),
+                    message,
+                }),
+            }
+            plan.ingresses.push(planned);
+        }
+        for (gateway, members) in &admitted {
+            environment.translate(gateway, members, &mut plan);
+        }
+        drop_duplicates(&mut plan);
+        self.parsed = environment.parsed.into_inner();
+        plan
+    }
+}
+
+/// Checks that the routes of an Ingress would attach. Otherwise it must not claim paths or hosts,
+/// which an admitted Ingress would lose.
+fn admit(
+    ingress: &Ingress,
+    name: &Name,
+    gateway: Option<&ResolvedGateway>,
+    mesh: &Mesh,
+) -> Result<(), String> {
+    let gateway = gateway
+        .ok_or_else(|| format!("Gateway {name} does not exist, or its class is not Maille's"))?;
+    let namespace = ingress.namespace().unwrap_or_default();
+    let route = ObjectKey::new(
+        Kind::HttpRoute,
+        Name::new(namespace.as_str(), ingress.name_any()),
+    );
+    let own = gateway.listeners_of(&ObjectKey::new(Kind::Gateway, name.clone()));
+    if own.iter().any(|listener| listener.allows(mesh, &route)) {
+        Ok(())
+    } else {
+        Err(format!(
+            "Gateway {name} allows no HTTPRoutes from `{namespace}`; set its `allowedRoutes`"
+        ))
+    }
+}
+
+/// Checks that the Gateway of a generated ListenerSet allows it.
+fn admit_listeners(manifest: &Value, set: &Name, mesh: &Mesh) -> Result<(), String> {
+    let field = |name: &str| {
+        manifest["spec"]["parentRef"][name]
+            .as_str()
+            .unwrap_or_default()
+    };
+    let name = Name::new(field("namespace"), field("name"));
+    match mesh.gateways().get(&name) {
+        Some(entry) if !allows_listener_set(mesh, &name, &entry.object.spec, set) => Err(format!(
+            "TLS needs a listener on Gateway {name}; allow `{}` in its `allowedListeners`",
+            set.namespace
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// Ingresses of several Gateways may need the same object for a Service. The first one gets it.
+fn drop_duplicates(plan: &mut Plan) {
+    let mut keys = BTreeSet::new();
+    for ingress in &mut plan.ingresses {
+        ingress.objects.retain(|(key, _)| keys.insert(key.clone()));
+    }
+}
+
+struct MeshEnvironment<'a> {
+    state: &'a State,
+    previous: ParseCache,
+    parsed: RefCell<ParseCache>,
+}
+
+impl MeshEnvironment<'_> {
+    fn translate(&self, gateway: &Name, members: &[(usize, Value, &Value)], plan: &mut Plan) {
+        let stored = self.state.mesh().gateways().get(gateway);
+        let gateway = stored.and_then(|entry| serde_json::from_str(&entry.json).ok());
+        let inputs = members.iter().map(|(_, ingress, class)| Input {
+            ingress,
+            class: Some(class),
+        });
+        let inputs: Vec<_> = inputs.collect();
+        let translations = ingress::translate(&gateway.unwrap_or(Value::Null), &inputs, self);
+        for ((index, manifest, _), translation) in members.iter().zip(translations) {
+            let planned = &mut plan.ingresses[*index];
+            planned.findings = translation.findings;
+            let created = manifest["metadata"]["creationTimestamp"].as_str();
+            let objects = translation
+                .objects
+                .iter()
+                .filter_map(|it| self.parse(it).ok());
+            planned.objects = objects.map(|object| with_age(object, created)).collect();
+        }
+    }
+
+    fn parse(&self, manifest: &Value) -> Result<AnyObject, String> {
+        let mut parsed = self.parsed.borrow_mut();
+        let entry = parsed.entry(manifest.to_string());
+        let known = |text: &String| self.previous.get(text).cloned();
+        entry
+            .or_insert_with_key(|text| known(text).unwrap_or_else(|| parse(manifest)))
+            .clone()
+    }
+}
+
+fn parse(manifest: &Value) -> Result<AnyObject, String> {
+    let kind = Kind::ALL
+        .into_iter()
+        .find(|kind| manifest["kind"] == kind.name());
+    let kind = kind.ok_or_else(|| format!("the kind {} is unknown", manifest["kind"]))?;
+    let metadata: Metadata =
+        serde_json::from_value(manifest["metadata"].clone()).map_err(|error| error.to_string())?;
+    let mut result = value::read(kind, &metadata, &manifest["spec"]);
+    let object = result.objects.pop().map(|parsed| parsed.object);
+    object.ok_or_else(|| {
+        format!(
+            "its {kind} is invalid: {}",
+            messages(&result.problems).join("; ")
+        )
+    })
+}
+
+fn key_of(object: &AnyObject) -> ObjectKey {
+    let metadata = object.metadata();
+    ObjectKey::new(
+        object.kind(),
+        Name::new(metadata.namespace.as_str(), metadata.name.as_str()),
+    )
+}
+
+/// Gives an object the age of its Ingress, which decides conflicts with users' routes.
+fn with_age(mut object: AnyObject, created: Option<&str>) -> (ObjectKey, String) {
+    let created = match object.kind() {
+        Kind::BackendTlsPolicy => Some(NEWEST),
+        kind => created.filter(|_| kind.is_route() || kind == Kind::ListenerSet),
+    };
+    object.metadata_mut().creation_timestamp = created.map(str::to_owned);
+    (key_of(&object), object.to_json())
+}
+
+impl Environment for MeshEnvironment<'_> {
+    fn service(&self, namespace: &str, name: &str) -> ServiceLookup {
+        let mesh = self.state.mesh();
+        let Some(service) = mesh.service(&Name::new(namespace, name)) else {
+            return ServiceLookup::Missing;
+        };
+        let mut policies = in_namespace(mesh.traffic_policies(), namespace);
+        let has_traffic_policy = policies.any(|(policy, entry)| {
+            let source = || {
+                self.state
+                    .observed()
+                    .get(&ObjectKey::new(Kind::TrafficPolicy, policy.clone()))
+            };
+            entry.object.spec.target_ref.name == name && !source().is_some_and(is_generated)
+        });
+        ServiceLookup::Found {
+            ports: service
+                .ports
+                .iter()
+                .map(|it| (it.name.clone(), it.port))
+                .collect(),
+            has_traffic_policy,
+        }
+    }
+
+    /// Includes every check by which applying a batch would skip an object.
+    fn validate(&self, manifest: &Value) -> Result<(), String> {
+        let (key, json) = with_age(self.parse(manifest)?, Some(NEWEST));
+        if json.len() > MAX_OBJECT_BYTES {
+            Err(too_large(json.len()))
+        } else if let Some((_, message)) = self.state.too_new(key.kind(), &json) {
+            Err(format!("{}: {message}", key.kind()))
+        } else if !self.state.may_sync(&key) {
+            Err(managed_elsewhere(key.kind()))
+        } else if self
+            .state
+            .observed()
+            .get(&key)
+            .is_some_and(|source| !is_generated(source))
+        {
+            Err(format!(
+                "{key} already exists; delete it, or the Ingress that it replaces"
+            ))
+        } else if key.kind() == Kind::ListenerSet {
+            admit_listeners(manifest, &key.name, self.state.mesh())
+        } else {
+            Ok(())
+        }
+    }
+}

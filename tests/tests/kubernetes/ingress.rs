@@ -1,0 +1,182 @@
+//! The life of an Ingress: it moves from another class, is served, is refused and is deleted.
+
+use std::net::SocketAddr;
+
+use anyhow::{Context, ensure};
+use maille_tests::gateway::{EdgeClient, TestAuthority};
+use maille_tests::kubernetes::{Crds, Kubernetes, server};
+use maille_tests::mesh::{HOST, NAMESPACE};
+use maille_tests::wait;
+use serde_json::{Value, json};
+
+use crate::sync::SETTLE_TIMEOUT;
+
+const VALUES: &str = "--set=image.tag=dev,image.pullPolicy=Never,storage.memory=true,replicas=1,\
+                      gateways.enabled=true,gateways.ingresses=true";
+/// Its first YAML block has the Gateway and the IngressClass.
+const GUIDE: &str = include_str!("../../../docs/guides/ingress-nginx.md");
+const PREFIX: &str = "nginx.ingress.kubernetes.io/";
+/// The user `ann` with the password `secret`.
+const USERS: &str = "ann:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=";
+
+#[test]
+fn an_ingress_is_served_after_its_class_changes_unless_it_is_refused() -> anyhow::Result<()> {
+    Kubernetes::shared(async |cluster| {
+        let cluster = &*cluster;
+        tokio::try_join!(
+            cluster.load_product(),
+            cluster.install_crds(Crds::GatewayApi)
+        )?;
+        cluster
+            .apply(&cluster.maille(&["install", VALUES]).await?)
+            .await?;
+        for namespace in [NAMESPACE, "ingress"] {
+            cluster.kubectl(&["create", "namespace", namespace]).await?;
+        }
+        cluster.maille(&["check"]).await?;
+        let setup = GUIDE
+            .split("```yaml")
+            .nth(1)
+            .and_then(|it| it.split("```").next());
+        cluster
+            .apply(setup.context("the guide has no YAML")?)
+            .await?;
+        let mut objects = server("api", 1);
+        objects.extend([
+            ingress("site", "nginx", "/"),
+            ingress("foreign", "nginx", "/foreign"),
+        ]);
+        cluster.apply_in(NAMESPACE, objects).await?;
+        let report = cluster.maille(&["migrate", "ingress", "-A"]).await?;
+        ensure!(report.matches("Works").count() == 2, "{report}");
+
+        let https = check_class_change(cluster).await?;
+        check_refusal(cluster, &https).await?;
+        let foreign = get(cluster, "ingress/foreign").await?;
+        ensure!(
+            foreign["status"] == json!({"loadBalancer": {}}),
+            "{foreign}"
+        );
+        ensure!(events(cluster, "foreign").await?.is_empty());
+
+        cluster
+            .kubectl(&["-n", NAMESPACE, "delete", "ingress", "--all"])
+            .await?;
+        let http = EdgeClient::http(SocketAddr::new(https.address.ip(), 80));
+        http.await_status("GET /", 404).await.map(drop)
+    })
+}
+
+fn ingress(name: &str, class: &str, path: &str) -> Value {
+    let backend = json!({"service": {"name": "api", "port": {"name": "http"}}});
+    let paths = [json!({"path": path, "pathType": "Prefix", "backend": backend})];
+    json!({
+        "apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": name},
+        "spec": {
+            "ingressClassName": class,
+            "tls": [{"hosts": [HOST], "secretName": "site"}],
+            "rules": [{"host": HOST, "http": {"paths": paths}}],
+        },
+    })
+}
+
+async fn get(cluster: &Kubernetes, what: &str) -> anyhow::Result<Value> {
+    let arguments = ["-n", NAMESPACE, "get", what, "-o", "json"];
+    Ok(serde_json::from_str(&cluster.kubectl(&arguments).await?)?)
+}
+
+/// Returns the events of an Ingress, each as `Reason: message`.
+async fn events(cluster: &Kubernetes, name: &str) -> anyhow::Result<Vec<String>> {
+    let list = get(cluster, "events").await?;
+    let events = list["items"].as_array().into_iter().flatten();
+    let events = events.filter(|event| event["involvedObject"]["name"] == name);
+    let text = |event: &Value| {
+        ["reason", "message"]
+            .map(|it| event[it].as_str().unwrap_or_default())
+            .join(": ")
+    };
+    Ok(events.map(text).collect())
+}
+
+async fn await_event(
+    cluster: &Kubernetes,
+    name: &str,
+    [reason, text]: [&str; 2],
+) -> anyhow::Result<()> {
+    wait::until_slow("the Ingress has the event", SETTLE_TIMEOUT, async || {
+        let events = events(cluster, name).await?;
+        ensure!(
+            events
+                .iter()
+                .any(|it| it.starts_with(reason) && it.contains(text)),
+            "{events:?}"
+        );
+        anyhow::Ok(())
+    })
+    .await
+}
+
+/// Moves the Ingress `site` to Maille before its Secret exists. Returns a client for its host.
+async fn check_class_change(cluster: &Kubernetes) -> anyhow::Result<EdgeClient> {
+    cluster
+        .apply_in(NAMESPACE, vec![ingress("site", "maille", "/")])
+        .await?;
+    await_event(cluster, "site", ["Degraded", "shop/site does not exist"]).await?;
+    let authority = TestAuthority::new("public root")?;
+    cluster
+        .apply(&authority.issue(HOST)?.secret(NAMESPACE, "site"))
+        .await?;
+    await_event(cluster, "site", ["Served", ""]).await?;
+    let address = wait::until_slow("the Ingress has an address", SETTLE_TIMEOUT, async || {
+        let site = get(cluster, "ingress/site").await?;
+        let address = site["status"]["loadBalancer"]["ingress"][0]["ip"].as_str();
+        anyhow::Ok(address.context("it has none")?.parse()?)
+    })
+    .await?;
+    cluster.await_rollout(NAMESPACE, "deployment/api").await?;
+    cluster
+        .await_rollout("ingress", "deployment/edge-maille")
+        .await?;
+    let https = EdgeClient::https(
+        SocketAddr::new(address, 443),
+        authority.client_config(None)?,
+    );
+    https.await_status("GET /admin", 200).await?;
+    let redirect = EdgeClient::http(SocketAddr::new(address, 80))
+        .await_status("GET /a", 308)
+        .await?;
+    ensure!(
+        redirect.header("location") == format!("https://{HOST}/a"),
+        "{redirect:?}"
+    );
+    Ok(https)
+}
+
+/// A refused path must not fall through to `/`, which has the same backend.
+async fn check_refusal(cluster: &Kubernetes, https: &EdgeClient) -> anyhow::Result<()> {
+    let users = json!({
+        "apiVersion": "v1", "kind": "Secret", "metadata": {"name": "users"},
+        "stringData": {"auth": USERS},
+    });
+    let mut admin = ingress("admin", "maille", "/admin");
+    let annotate = |admin: &mut Value, name: &str, value: &str| {
+        admin["metadata"]["annotations"][format!("{PREFIX}{name}")] = json!(value);
+    };
+    annotate(&mut admin, "auth-type", "basic");
+    annotate(&mut admin, "auth-secret", "users");
+    cluster
+        .apply_in(NAMESPACE, vec![users, admin.clone()])
+        .await?;
+    https.await_status("GET /admin", 401).await?;
+
+    annotate(&mut admin, "auth-type", "digest");
+    cluster.apply_in(NAMESPACE, vec![admin]).await?;
+    await_event(
+        cluster,
+        "admin",
+        ["Refused", "auth-type: only `basic` is supported"],
+    )
+    .await?;
+    https.await_status("GET /admin", 500).await?;
+    https.await_status("GET /", 200).await.map(drop)
+}

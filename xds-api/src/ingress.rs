@@ -1,0 +1,137 @@
+//! Translation of Kubernetes `Ingress` objects into Gateway API routes and Maille's policies, with
+//! the behaviour of ingress-nginx. Pure. The controller serves the result, and the CLI prints it.
+//!
+//! `source` parses an Ingress, and `settings` its annotations. `hosts` merges the paths of all
+//! Ingresses by host, and `paths` orders them. `rules`, `routes`, `listeners` and `backends` build
+//! the manifests.
+//!
+//! A refused Ingress keeps its paths, whose requests get 500. Otherwise a shorter path of another
+//! Ingress could serve them without the refused one's authentication.
+
+mod class;
+mod findings;
+mod syntax;
+mod source;
+mod context;
+mod annotations;
+mod settings;
+mod paths;
+mod manifest;
+mod member;
+mod hosts;
+mod listeners;
+mod backends;
+mod rules;
+mod routes;
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+pub use class::{CONTROLLER_NAME, ClassMatch, class_name, class_of, gateway_of};
+pub use context::{Environment, ServiceLookup};
+pub use findings::{Finding, Severity};
+pub use source::Input;
+
+use context::Context;
+use findings::Findings;
+use hosts::Hosts;
+use manifest::GatewayTarget;
+use member::Member;
+use source::Source;
+
+/// The size of the objects of one Ingress. The controller commits them in one write of up to 8 MiB,
+/// together with those of others.
+const MAX_BYTES: usize = 2 << 20;
+
+/// The result for one Ingress.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Translation {
+    /// The reasons for a refusal, the differences from ingress-nginx, and notes, in that order.
+    pub findings: Vec<Finding>,
+    /// The manifests. Those of a refused Ingress reach no backend.
+    pub objects: Vec<Value>,
+    /// Whether the manifests lack a port, because a Service is [`ServiceLookup::Unknown`].
+    pub lacks_services: bool,
+}
+
+impl Translation {
+    /// Returns the highest severity of the findings.
+    pub fn severity(&self) -> Severity {
+        let first = self.findings.first();
+        first.map_or(Severity::Note, |finding| finding.severity)
+    }
+}
+
+/// Translates all Ingresses of one Gateway, and returns their results in the same order. `gateway`
+/// is its manifest, in which `spec` is optional.
+///
+/// If several Ingresses have the same host and path, the oldest wins.
+pub fn translate(
+    gateway: &Value,
+    inputs: &[Input<'_>],
+    environment: &dyn Environment,
+) -> Vec<Translation> {
+    let gateway = GatewayTarget::read(gateway);
+    let mut sources: Vec<_> = inputs.iter().map(Source::read).enumerate().collect();
+    sources.sort_by(|(_, one), (_, other)| one.age().cmp(&other.age()));
+    let (positions, sources): (Vec<usize>, Vec<Source>) = sources.into_iter().unzip();
+    let context = Context {
+        environment,
+        sources: &sources,
+    };
+    let read = |source| Member::read(source, &context);
+    let mut members: Vec<Member<'_>> = sources.iter().map(read).collect();
+    member::spread_refusals(&mut members);
+    // Each round demotes an Ingress, and one that is demoted three times has no objects.
+    let translations = loop {
+        let translations = generate(&gateway, &members, &context);
+        let mut is_valid = true;
+        for (member, translation) in members.iter_mut().zip(&translations) {
+            if let Err(error) = validate(&translation.objects, environment) {
+                member.demote(error);
+                is_valid = false;
+            }
+        }
+        if is_valid {
+            break translations;
+        }
+    };
+    let by_position: BTreeMap<_, _> = positions.into_iter().zip(translations).collect();
+    by_position.into_values().collect()
+}
+
+fn validate(objects: &[Value], environment: &dyn Environment) -> Result<(), String> {
+    let bytes: usize = objects.iter().map(|object| object.to_string().len()).sum();
+    if bytes > MAX_BYTES {
+        return Err(format!(
+            "its objects exceed {MAX_BYTES} bytes; split the Ingress"
+        ));
+    }
+    objects
+        .iter()
+        .try_for_each(|object| environment.validate(object))
+}
+
+fn generate(
+    gateway: &GatewayTarget,
+    members: &[Member<'_>],
+    context: &Context<'_>,
+) -> Vec<Translation> {
+    let mut findings: Vec<Findings> = members.iter().map(|it| it.findings.clone()).collect();
+    let mut objects = vec![Vec::new(); members.len()];
+    let hosts = Hosts::merge(members, context, &mut findings);
+    let listeners = listeners::generate(gateway, &hosts, members, &mut objects, &mut findings);
+    routes::generate(&hosts, members, &listeners, &mut objects);
+    backends::generate(&hosts, members, context, &mut objects, &mut findings);
+    let translation = |(findings, objects): (Findings, _)| Translation {
+        lacks_services: findings.lacks_services,
+        findings: findings.into_sorted(),
+        objects,
+    };
+    findings.into_iter().zip(objects).map(translation).collect()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,126 @@
+//! The objects that concern a Service instead of a route. Ingresses that need the same one share
+//! it, and the first of them owns it.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+
+use super::context::{Context, ServiceLookup};
+use super::findings::Findings;
+use super::hosts::Hosts;
+use super::manifest::{hashed_name, object};
+use super::member::{Action, Member, MemberStatus};
+use super::settings::Authorizer;
+use super::source::Source;
+
+pub(super) fn generate(
+    hosts: &Hosts,
+    members: &[Member<'_>],
+    context: &Context<'_>,
+    objects: &mut [Vec<Value>],
+    findings: &mut [Findings],
+) {
+    let mut names = BTreeSet::new();
+    let mut add = |owner: usize, object: Value| {
+        let metadata = &object["metadata"];
+        if names
+            .insert(json!([object["kind"], metadata["namespace"], metadata["name"]]).to_string())
+        {
+            objects[owner].push(object);
+        }
+    };
+    for location in hosts.0.values().flat_map(|host| &host.locations) {
+        let (owner, member) = (location.owner, &members[location.owner]);
+        let Action::Forward(Some(backend)) = &location.action else {
+            continue;
+        };
+        let canary = location.canary.as_ref().map(|(_, backend)| backend);
+        for backend in [backend].into_iter().chain(canary) {
+            let policies = service_policies(member, backend, context, &mut findings[owner]);
+            policies.into_iter().for_each(|policy| add(owner, policy));
+        }
+    }
+    for (owner, member) in members.iter().enumerate() {
+        if let Some(authorizer) = &member.settings.foreign_authorizer
+            && member.status == MemberStatus::Served
+        {
+            add(owner, grant(member.source, authorizer));
+        }
+    }
+}
+
+fn service_policies(
+    member: &Member<'_>,
+    backend: &Value,
+    context: &Context<'_>,
+    findings: &mut Findings,
+) -> Vec<Value> {
+    let (source, proxying) = (member.source, &member.settings.proxying);
+    if !proxying.uses_tls && proxying.balancer.is_none() {
+        return Vec::new();
+    }
+    let service = backend["name"].as_str().unwrap_or_default();
+    let name = hashed_name(service, &backend["port"]);
+    let (ports, has_traffic_policy) = match context.environment.service(&source.namespace, service)
+    {
+        ServiceLookup::Found {
+            ports,
+            has_traffic_policy,
+        } => (ports, has_traffic_policy),
+        ServiceLookup::Unknown => {
+            findings.lacks_services |= proxying.uses_tls;
+            (Vec::new(), false)
+        }
+        ServiceLookup::ExternalName | ServiceLookup::Missing => return Vec::new(),
+    };
+    let mut policies = Vec::new();
+    if proxying.uses_tls {
+        let mut target = json!({"group": "", "kind": "Service", "name": service});
+        let port = ports.iter().find(|(_, number)| backend["port"] == *number);
+        if let Some((name, _)) = port.filter(|(name, _)| !name.is_empty()) {
+            target["sectionName"] = json!(name);
+        }
+        let own_name = format!("{service}.{}.svc", source.namespace);
+        let hostname = proxying.server_name.as_ref().unwrap_or(&own_name);
+        // ingress-nginx does not verify a backend's certificate either.
+        let spec = json!({
+            "targetRefs": [target],
+            "validation": {"hostname": hostname, "wellKnownCACertificates": "System"},
+            "options": {"maille.dev/insecure-skip-verify": "true"},
+        });
+        policies.push(object(source, "BackendTLSPolicy", &name, spec));
+    }
+    match &proxying.balancer {
+        Some(_) if has_traffic_policy => {
+            let message =
+                format!("has no effect; set `balancer` in the TrafficPolicy of `{service}`");
+            findings.differ("upstream-hash-by", message);
+        }
+        Some(balancer) => {
+            findings.note(
+                "upstream-hash-by",
+                "also applies to the Service's meshed clients",
+            );
+            let spec = json!({"targetRef": backend, "balancer": balancer});
+            policies.push(object(source, "TrafficPolicy", &name, spec));
+        }
+        None => {}
+    }
+    policies
+}
+
+/// Lets the policies of an Ingress's namespace call an authorizer.
+fn grant(source: &Source, authorizer: &Authorizer) -> Value {
+    let from =
+        json!({"group": "maille.dev", "kind": "ExternalAuthPolicy", "namespace": source.namespace});
+    let to = json!({"group": "", "kind": "Service", "name": authorizer.name});
+    let name = hashed_name(&authorizer.name, &from);
+    let mut grant = object(
+        source,
+        "ReferenceGrant",
+        &name,
+        json!({"from": [from], "to": [to]}),
+    );
+    grant["metadata"]["namespace"] = json!(authorizer.namespace);
+    grant
+}

@@ -1,0 +1,84 @@
+//! The objects around an Ingress: Services, and the other Ingresses.
+
+use serde_json::{Value, json};
+
+use super::findings::Findings;
+use super::source::{Backend, Port, Source};
+
+/// The caller's knowledge of one Service.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ServiceLookup {
+    /// The Service exists.
+    Found {
+        /// The name, which may be empty, and the number of each port.
+        ports: Vec<(String, u16)>,
+        /// Whether a user has written a `TrafficPolicy` for it.
+        has_traffic_policy: bool,
+    },
+    /// The Service has the type `ExternalName`.
+    ExternalName,
+    /// The Service does not exist.
+    Missing,
+    /// The Service may exist, but the caller's files do not contain it.
+    Unknown,
+}
+
+/// The cluster or the files that the Ingresses come from.
+pub trait Environment {
+    /// Looks up a Service.
+    fn service(&self, namespace: &str, name: &str) -> ServiceLookup;
+
+    /// Validates a generated manifest.
+    ///
+    /// # Errors
+    /// The manifest cannot take effect. Its Ingress is then refused with this message.
+    fn validate(&self, object: &Value) -> Result<(), String>;
+}
+
+pub(super) struct Context<'a> {
+    pub(super) environment: &'a dyn Environment,
+    /// All Ingresses, oldest first.
+    pub(super) sources: &'a [Source],
+}
+
+impl Context<'_> {
+    /// Returns a backend's name and port number as a `backendRef`, or `None` if the number is
+    /// unknown.
+    pub(super) fn resolve(
+        &self,
+        namespace: &str,
+        backend: &Backend,
+        findings: &mut Findings,
+    ) -> Option<Value> {
+        let subject = format!("Service {namespace}/{}", backend.service);
+        let mut number = match backend.port {
+            Port::Number(number) => Some(number),
+            Port::Name(_) | Port::First => None,
+        };
+        match self.environment.service(namespace, &backend.service) {
+            ServiceLookup::Found { ports, .. } => {
+                let found = ports.iter().find(|(name, number)| match &backend.port {
+                    Port::Number(wanted) => wanted == number,
+                    Port::Name(wanted) => wanted == name,
+                    Port::First => true,
+                });
+                number = found.map(|(_, number)| *number);
+                if number.is_none() {
+                    let message =
+                        "has no such port, so its requests get 500; name one of its ports";
+                    findings.differ(&subject, message);
+                }
+            }
+            ServiceLookup::ExternalName => findings.refuse(
+                &subject,
+                "the type ExternalName is not supported; use an HTTPRoute with an ExternalService",
+            ),
+            ServiceLookup::Missing => findings.differ(
+                &subject,
+                "does not exist or has the unsupported type ExternalName, so its requests get 500",
+            ),
+            ServiceLookup::Unknown => findings.lacks_services |= number.is_none(),
+        }
+        Some(json!({"name": backend.service, "port": number?}))
+    }
+}

@@ -1,0 +1,153 @@
+//! One Ingress with its settings, and whether it is served.
+
+use serde_json::{Value, json};
+
+use super::annotations::PREFIX;
+use super::context::Context;
+use super::findings::Findings;
+use super::manifest::{hashed_name, object};
+use super::settings::Settings;
+use super::source::{Backend, Source};
+
+/// Annotations that restrict a whole host in ingress-nginx, including other Ingresses' paths.
+const HOST_RESTRICTIONS: [&str; 2] = ["auth-tls-secret", "server-snippet"];
+
+/// The treatment of the requests for one path.
+#[derive(Clone, Debug)]
+pub(super) enum Action {
+    /// Forward to this `backendRef`. Without one, requests get 500.
+    Forward(Option<Value>),
+    /// Respond with this `requestRedirect`.
+    Redirect(Value),
+    /// Respond with 500, because the Ingress is refused.
+    Block,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum MemberStatus {
+    Served,
+    /// Refused. Its paths are blocked.
+    Blocked,
+    /// Refused, and a path or a listener is invalid. Only the paths' literal starts are blocked.
+    BlockedByPrefix,
+    /// Refused, and no object can be generated for it.
+    Absent,
+}
+
+#[derive(Debug)]
+pub(super) struct Member<'a> {
+    pub(super) source: &'a Source,
+    pub(super) settings: Settings,
+    /// The findings that do not depend on other Ingresses' paths.
+    pub(super) findings: Findings,
+    pub(super) status: MemberStatus,
+}
+
+impl<'a> Member<'a> {
+    pub(super) fn read(source: &'a Source, context: &Context<'_>) -> Self {
+        let mut findings = Findings::default();
+        let settings = Settings::read(source, context, &mut findings);
+        let paths = source.rules.values().flatten();
+        let backends = paths.filter_map(|path| path.backend.as_ref());
+        for backend in backends.chain(&source.default_backend) {
+            context.resolve(&source.namespace, backend, &mut findings);
+        }
+        // A canary's matches become part of another Ingress's route, which they must not break.
+        for (header, _) in settings.canary.iter().flat_map(|it| &it.selectors) {
+            let rules = [json!({"matches": [{"headers": [header]}]})];
+            let spec = json!({"parentRefs": [{"name": "any"}], "rules": rules});
+            let route = object(
+                source,
+                "HTTPRoute",
+                &hashed_name(&source.name, header),
+                spec,
+            );
+            if let Err(error) = context.environment.validate(&route) {
+                findings.refuse("canary", error);
+            }
+        }
+        let status = if findings.is_refused() {
+            MemberStatus::Blocked
+        } else {
+            MemberStatus::Served
+        };
+        Self {
+            source,
+            settings,
+            findings,
+            status,
+        }
+    }
+
+    pub(super) fn name(&self) -> String {
+        format!("{}/{}", self.source.namespace, self.source.name)
+    }
+
+    /// Lowers the status, because a generated object is invalid.
+    pub(super) fn demote(&mut self, error: String) {
+        self.findings.refuse("translation", error);
+        self.status = match self.status {
+            MemberStatus::Served => MemberStatus::Blocked,
+            MemberStatus::Blocked => MemberStatus::BlockedByPrefix,
+            MemberStatus::BlockedByPrefix | MemberStatus::Absent => MemberStatus::Absent,
+        };
+    }
+
+    /// Returns the hosts on which one of its paths is a regular expression.
+    pub(super) fn regex_hosts(&self) -> impl Iterator<Item = &str> {
+        let settings = &self.settings;
+        let rules = self.source.rules.iter().filter(|(_, paths)| {
+            settings.use_regex
+                || paths
+                    .iter()
+                    .any(|it| settings.rewrite_of(&it.text).is_some())
+        });
+        rules.map(|(host, _)| host.as_str())
+    }
+
+    pub(super) fn action(&self, backend: Option<&Backend>, context: &Context<'_>) -> Action {
+        if self.status != MemberStatus::Served {
+            return Action::Block;
+        }
+        if let Some(redirect) = &self.settings.redirects.all {
+            return Action::Redirect(redirect.clone());
+        }
+        // `read` has recorded the findings.
+        let resolve = |it| context.resolve(&self.source.namespace, it, &mut Findings::default());
+        Action::Forward(backend.and_then(resolve))
+    }
+
+    /// Returns why this canary must not get requests of another Ingress, whose policies apply.
+    pub(super) fn conflict_with_primary(&self, primary: &Member<'_>) -> Option<&'static str> {
+        let mut own = self.settings.policies.iter().filter(|it| it.restricts());
+        if primary.source.namespace != self.source.namespace {
+            Some("the main Ingress is in another namespace")
+        } else if !own.all(|policy| primary.settings.policies.contains(policy)) {
+            Some("the main Ingress lacks the canary's authentication or allow-list")
+        } else {
+            None
+        }
+    }
+}
+
+/// Refuses the Ingresses that rely on another's restriction of their host. A newer Ingress in
+/// another namespace has no such effect, so that it cannot disable a site.
+pub(super) fn spread_refusals(members: &mut [Member<'_>]) {
+    for index in 0..members.len() {
+        let (source, name) = (members[index].source, members[index].name());
+        let is_set = |name: &&&str| source.annotations.contains_key(&format!("{PREFIX}{name}"));
+        let Some(annotation) = HOST_RESTRICTIONS.iter().find(is_set) else {
+            continue;
+        };
+        for (position, other) in members.iter_mut().enumerate() {
+            let is_affected = position > index
+                || (position < index && other.source.namespace == source.namespace);
+            let mut hosts = other.source.rules.keys();
+            if is_affected && hosts.any(|host| source.rules.contains_key(host)) {
+                let message = format!("Ingress {name} has it for the same host, and is refused");
+                other.findings.refuse(annotation, message);
+                other.status = MemberStatus::Blocked;
+            }
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! Packs the rules of each Ingress and host into HTTPRoutes, and attaches the policies to them.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use super::hosts::Hosts;
+use super::listeners::Listeners;
+use super::manifest::{GATEWAY_API, hashed_name, object};
+use super::member::Member;
+use super::paths;
+use super::rules::RuleBuilder;
+
+/// Gateway API's limit on the rules of a route.
+const MAX_RULES: usize = 16;
+/// Matches in a route. Each has at most four of the 128 regular expressions that a route may have.
+const MAX_MATCHES: usize = 32;
+
+/// The property that decides which rules can share a route: their policies.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Protection {
+    /// No policy applies.
+    Open,
+    /// The policies of the Ingress apply, and its `HTTPPolicy` has this rewrite.
+    Policies {
+        authenticates: bool,
+        rewrite: Option<Value>,
+    },
+}
+
+struct RouteDraft {
+    protection: Protection,
+    rules: Vec<Value>,
+}
+
+impl RouteDraft {
+    fn has_capacity(&self, more: &[Value]) -> bool {
+        let all = || self.rules.iter().chain(more);
+        let matches = all().filter_map(|rule| rule["matches"].as_array());
+        // Two rules of a route cannot have the same cookie.
+        let sessions = all().filter_map(|rule| rule.get("sessionPersistence"));
+        all().count() <= MAX_RULES
+            && matches.map(Vec::len).sum::<usize>() <= MAX_MATCHES
+            && sessions.count() <= 1
+    }
+}
+
+/// Adds rules to one route, in which their order breaks ties.
+fn pack(drafts: &mut Vec<RouteDraft>, protection: Protection, rules: Vec<Value>) {
+    let fits =
+        |draft: &&mut RouteDraft| draft.protection == protection && draft.has_capacity(&rules);
+    match drafts.iter_mut().find(fits) {
+        Some(draft) => draft.rules.extend(rules),
+        None if rules.is_empty() => {}
+        None => drafts.push(RouteDraft { protection, rules }),
+    }
+}
+
+pub(super) fn generate(
+    hosts: &Hosts,
+    members: &[Member<'_>],
+    listeners: &Listeners<'_>,
+    objects: &mut [Vec<Value>],
+) {
+    for (name, host) in &hosts.0 {
+        let patterns: Vec<_> = host.locations.iter().map(|it| &it.pattern).collect();
+        let mut drafts = BTreeMap::<usize, Vec<RouteDraft>>::new();
+        let mut cookies = BTreeMap::new();
+        for (location, paths) in host.locations.iter().zip(paths::matches(&patterns)) {
+            let builder = RuleBuilder {
+                host: name,
+                has_tls: host.tls.is_some(),
+                location,
+                paths: &paths,
+                members,
+            };
+            let mut rules = builder.build();
+            for rule in &mut rules.forwarding {
+                separate_cookie(rule, &mut cookies);
+            }
+            let protection = Protection::Policies {
+                authenticates: !location.pattern.is_acme_challenge(),
+                rewrite: rules.rewrite,
+            };
+            let drafts = drafts.entry(location.owner).or_default();
+            pack(drafts, Protection::Open, rules.open);
+            pack(drafts, protection, rules.forwarding);
+        }
+        let parents = listeners.parents(name);
+        for (owner, drafts) in drafts {
+            objects[owner].extend(manifests(&members[owner], name, &parents, &drafts));
+        }
+    }
+}
+
+/// Renames a session cookie that a rule with other backends has on the same host. A cookie is
+/// valid for all paths, so the two rules would overwrite each other's.
+fn separate_cookie(rule: &mut Value, cookies: &mut BTreeMap<String, Value>) {
+    let Some(name) = rule["sessionPersistence"]["sessionName"].as_str() else {
+        return;
+    };
+    let backend = &rule["backendRefs"][0];
+    let backend = json!([backend["name"], backend["port"]]);
+    if *cookies
+        .entry(name.to_owned())
+        .or_insert_with(|| backend.clone())
+        != backend
+    {
+        rule["sessionPersistence"]["sessionName"] = json!(hashed_name(name, &backend));
+    }
+}
+
+fn manifests(
+    member: &Member<'_>,
+    host: &str,
+    parents: &[Value],
+    drafts: &[RouteDraft],
+) -> Vec<Value> {
+    let (source, mut out) = (member.source, Vec::new());
+    for (index, draft) in drafts.iter().enumerate() {
+        let earlier = drafts[..index]
+            .iter()
+            .filter(|it| it.protection == draft.protection);
+        let variant = match &draft.protection {
+            Protection::Open => Value::Null,
+            Protection::Policies {
+                authenticates,
+                rewrite,
+            } => json!([authenticates, rewrite]),
+        };
+        let name = hashed_name(&source.name, &json!([host, variant, earlier.count()]));
+        let mut spec = json!({"parentRefs": parents, "rules": draft.rules});
+        if !host.is_empty() {
+            spec["hostnames"] = json!([host]);
+        }
+        // The policies come first, because `kubectl` applies a file's objects in order.
+        if let Protection::Policies {
+            authenticates,
+            rewrite,
+        } = &draft.protection
+        {
+            let mut attach = |kind: &str, suffix: &str, mut spec: Value| {
+                spec["targetRef"] =
+                    json!({"group": GATEWAY_API, "kind": "HTTPRoute", "name": name});
+                out.push(object(source, kind, &format!("{name}{suffix}"), spec));
+            };
+            let policies = member.settings.policies.iter();
+            for policy in policies.filter(|policy| *authenticates || !policy.authenticates()) {
+                attach(policy.kind, policy.suffix, policy.spec.clone());
+            }
+            let mut policy = member.settings.proxying.policy.clone();
+            if let Some(rewrite) = rewrite {
+                policy["rewrite"] = rewrite.clone();
+            }
+            attach("HTTPPolicy", "", policy);
+        }
+        out.push(object(source, "HTTPRoute", &name, spec));
+    }
+    out
+}

@@ -1,0 +1,235 @@
+//! The route rules of one location.
+//!
+//! The gateway sets `X-Forwarded-Proto` to the client's scheme before it routes, also behind a load
+//! balancer that terminates TLS. With an HTTPS redirect, the rules that forward match `https` in
+//! that header, and a rule with one header match less redirects all other requests.
+
+use serde_json::{Value, json};
+
+use super::hosts::Location;
+use super::member::{Action, Member};
+use super::settings::{AccessPolicy, Settings};
+use super::syntax::escape_regex;
+use crate::gateway::GRPC_ROUTE_HEADER;
+
+/// The methods that nginx retries, apart from OPTIONS, which CORS may need for itself.
+const IDEMPOTENT_METHODS: [&str; 4] = ["GET", "HEAD", "PUT", "DELETE"];
+
+/// The rules of a location.
+#[derive(Debug, Default)]
+pub(super) struct LocationRules {
+    /// The rules to which no policy applies, because nginx responds before it checks access.
+    pub(super) open: Vec<Value>,
+    /// The rules that reach a backend.
+    pub(super) forwarding: Vec<Value>,
+    /// The `rewrite` that these need in their `HTTPPolicy`.
+    pub(super) rewrite: Option<Value>,
+}
+
+pub(super) struct RuleBuilder<'a> {
+    pub(super) host: &'a str,
+    pub(super) has_tls: bool,
+    pub(super) location: &'a Location,
+    /// The `path`s of its matches.
+    pub(super) paths: &'a [Value],
+    pub(super) members: &'a [Member<'a>],
+}
+
+impl RuleBuilder<'_> {
+    pub(super) fn build(&self) -> LocationRules {
+        let mut rules = LocationRules::default();
+        let redirect = |redirect: &Value| {
+            let filter = json!({"type": "RequestRedirect", "requestRedirect": redirect});
+            json!({"matches": self.matches(&[], &[]), "filters": [filter]})
+        };
+        let backend = match &self.location.action {
+            Action::Forward(backend) => backend,
+            Action::Redirect(target) => {
+                rules.open.push(redirect(target));
+                return rules;
+            }
+            Action::Block => {
+                rules.open.push(json!({"matches": self.matches(&[], &[])}));
+                return rules;
+            }
+        };
+        let mut headers = Vec::new();
+        if self.redirects_to_https() {
+            rules
+                .open
+                .push(redirect(&json!({"scheme": "https", "statusCode": 308})));
+            headers.push(json!({"name": "x-forwarded-proto", "value": "https"}));
+        }
+        rules.open.extend(self.preflight(&headers));
+        let (filters, rewrite) = self.filters();
+        rules.rewrite = rewrite;
+        rules.forwarding = match backend {
+            Some(backend) => self.forwarding(backend, &headers, &filters),
+            None => vec![json!({"matches": self.matches(&headers, &[])})],
+        };
+        rules
+    }
+
+    fn settings(&self) -> &Settings {
+        &self.members[self.location.owner].settings
+    }
+
+    fn redirects_to_https(&self) -> bool {
+        let redirects = &self.settings().redirects;
+        let is_wanted = if self.has_tls {
+            redirects.with_tls
+        } else {
+            redirects.without_tls
+        };
+        is_wanted && !self.location.pattern.is_acme_challenge()
+    }
+
+    /// Returns a match for each path, and for each of `methods` if there are any.
+    fn matches(&self, headers: &[Value], methods: &[&str]) -> Vec<Value> {
+        let mut headers = headers.to_vec();
+        // A wildcard of an Ingress matches one label, and one of a route matches several.
+        if let Some(parent) = self.host.strip_prefix('*') {
+            let pattern = format!(r"(?i)[^.]+{}\.?(:[0-9]*)?", escape_regex(parent));
+            headers.push(json!({"type": "RegularExpression", "name": "host", "value": pattern}));
+        }
+        let mut out = Vec::new();
+        for path in self.paths {
+            let mut condition = json!({"path": path});
+            if !headers.is_empty() {
+                condition["headers"] = json!(headers);
+            }
+            for method in methods {
+                condition["method"] = json!(method);
+                out.push(condition.clone());
+            }
+            out.extend(methods.is_empty().then_some(condition));
+        }
+        out
+    }
+
+    /// Responds to CORS preflight requests, which have no credentials, before authentication.
+    fn preflight(&self, headers: &[Value]) -> Option<Value> {
+        let settings = self.settings();
+        let is_needed = settings.policies.iter().any(AccessPolicy::authenticates);
+        let cors = settings.cors.as_ref().filter(|_| is_needed)?;
+        let present = |name| json!({"type": "RegularExpression", "name": name, "value": ".+"});
+        let headers = [
+            headers,
+            &["origin", "access-control-request-method"].map(present),
+        ]
+        .concat();
+        let filter = json!({"type": "CORS", "cors": cors});
+        Some(json!({"matches": self.matches(&headers, &["OPTIONS"]), "filters": [filter]}))
+    }
+
+    fn forwarding(&self, backend: &Value, headers: &[Value], filters: &[Value]) -> Vec<Value> {
+        let proxying = &self.settings().proxying;
+        let rule = |matches: Vec<Value>, backends: Vec<Value>| {
+            let mut rule = json!({"matches": matches, "backendRefs": backends});
+            if !filters.is_empty() {
+                rule["filters"] = json!(filters);
+            }
+            rule
+        };
+        let (mut rules, mut backends) = (Vec::new(), vec![backend.clone()]);
+        if let Some((owner, other)) = &self.location.canary
+            && let Some(canary) = &self.members[*owner].settings.canary
+        {
+            for (selector, is_canary) in &canary.selectors {
+                let headers = [headers, std::slice::from_ref(selector)].concat();
+                let target = if *is_canary { other } else { backend };
+                rules.push(rule(self.matches(&headers, &[]), vec![target.clone()]));
+            }
+            if canary.weight > 0 && other != backend {
+                backends.push(other.clone());
+                backends[0]["weight"] = json!(canary.total - canary.weight);
+                backends[1]["weight"] = json!(canary.weight);
+            }
+        }
+        let mut main = rule(self.matches(headers, &[]), backends.clone());
+        if let Some(session) = &proxying.session {
+            main["sessionPersistence"] = session.clone();
+        }
+        match &proxying.retry {
+            Some(retry) if proxying.retries_all_methods => main["retry"] = retry.clone(),
+            // A method match would take precedence over the canary's headers, and two rules
+            // cannot share a session.
+            Some(retry) if rules.is_empty() && proxying.session.is_none() => {
+                let mut idempotent = rule(self.matches(headers, &IDEMPOTENT_METHODS), backends);
+                idempotent["retry"] = retry.clone();
+                rules.push(idempotent);
+            }
+            _ => {}
+        }
+        rules.push(main);
+        rules
+    }
+
+    /// Returns the filters, and the rewrite if it needs an `HTTPPolicy`.
+    fn filters(&self) -> (Vec<Value>, Option<Value>) {
+        let (settings, mut filters) = (self.settings(), Vec::new());
+        let proxying = &settings.proxying;
+        let mut add = |kind: &str, field: &str, mut config: Value| {
+            if let Some(fields) = config.as_object_mut() {
+                fields.retain(|_, value| !value.is_null() && *value != json!([]));
+                filters.extend((!fields.is_empty()).then(|| json!({"type": kind, field: fields})));
+            }
+        };
+        let header = |name: &str, value: &str| json!({"name": name, "value": value});
+        let prefix = proxying.forwarded_prefix.as_ref();
+        let prefix = prefix.map(|prefix| header("x-forwarded-prefix", prefix));
+        let grpc = proxying.is_grpc.then(|| header(GRPC_ROUTE_HEADER, "1"));
+        let set: Vec<Value> = prefix.into_iter().chain(grpc).collect();
+        add(
+            "RequestHeaderModifier",
+            "requestHeaderModifier",
+            json!({"set": set}),
+        );
+        // Challenges arrive in plaintext, where the header must not be sent (RFC 6797 §7.2).
+        let is_secure = self.has_tls && !self.location.pattern.is_acme_challenge();
+        let hsts = settings.redirects.hsts.as_ref().filter(|_| is_secure);
+        let hsts = hsts.map(|value| [header("strict-transport-security", value)]);
+        add(
+            "ResponseHeaderModifier",
+            "responseHeaderModifier",
+            json!({"set": hsts}),
+        );
+        let (path, rewrite) = self.rewrite();
+        add(
+            "URLRewrite",
+            "urlRewrite",
+            json!({"hostname": proxying.host, "path": path}),
+        );
+        add(
+            "RequestMirror",
+            "requestMirror",
+            json!({"backendRef": proxying.mirror}),
+        );
+        add("CORS", "cors", json!(settings.cors));
+        (filters, rewrite)
+    }
+
+    /// Returns either the `path` of a `URLRewrite`, or the `rewrite` of an `HTTPPolicy`.
+    fn rewrite(&self) -> (Option<Value>, Option<Value>) {
+        let pattern = &self.location.pattern;
+        let Some(mut target) = self.location.rewrite.clone() else {
+            return (None, None);
+        };
+        // nginx replaces a group that does not exist with nothing.
+        for group in pattern.groups() + 1..=9 {
+            target = target.replace(&format!("${group}"), "");
+        }
+        if target.contains(['$', '?']) {
+            let pattern = format!("^{}", pattern.expression());
+            return (
+                None,
+                Some(json!({"pattern": pattern, "substitution": target})),
+            );
+        }
+        let path = format!("/{}", target.strip_prefix('/').unwrap_or(&target));
+        (
+            Some(json!({"type": "ReplaceFullPath", "replaceFullPath": path})),
+            None,
+        )
+    }
+}

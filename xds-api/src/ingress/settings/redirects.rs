@@ -1,0 +1,97 @@
+//! The annotations that redirect requests, and HSTS.
+
+use serde_json::{Value, json};
+
+use crate::ingress::annotations::Annotations;
+use crate::ingress::syntax::Url;
+
+/// ingress-nginx's default: one year.
+const HSTS_SECONDS: u32 = 31_536_000;
+
+#[derive(Debug)]
+pub(crate) struct Redirects {
+    /// Whether HTTP is redirected to HTTPS if the host has a certificate.
+    pub(crate) with_tls: bool,
+    /// Whether HTTP is redirected to HTTPS if the host has none.
+    pub(crate) without_tls: bool,
+    /// The `requestRedirect` for all paths.
+    pub(crate) all: Option<Value>,
+    /// The `requestRedirect` for `/`.
+    pub(crate) root: Option<Value>,
+    /// Whether the host with or without `www.` redirects to the Ingress's.
+    pub(crate) from_www: bool,
+    /// The `Strict-Transport-Security` of a host with a certificate.
+    pub(crate) hsts: Option<String>,
+}
+
+impl Redirects {
+    pub(super) fn read(reader: &mut Annotations<'_>) -> Self {
+        let is_forced = reader.flag("force-ssl-redirect").unwrap_or(false);
+        let mut read = |name: &str, default: u32| {
+            let is_valid = |code: &u32| matches!(code, 301..=303 | 307 | 308);
+            let parse = |text: &str| text.parse().ok().filter(is_valid);
+            let code = reader.lenient(&format!("{name}-code"), "301, 302, 303, 307 or 308", parse);
+            reader.strict(name, |url| to_url(url, code.unwrap_or(default)))
+        };
+        let permanent = read("permanent-redirect", 301);
+        let temporary = read("temporal-redirect", 302);
+        let is_path = |text: &&str| text.starts_with('/') && *text != "/";
+        let root = reader.lenient("app-root", "a path below `/`", |it| {
+            Some(it).filter(is_path)
+        });
+        Self {
+            with_tls: reader.flag("ssl-redirect").unwrap_or(true) || is_forced,
+            without_tls: is_forced,
+            all: temporary.or(permanent),
+            root: root.map(|path| json!({"statusCode": 302, "path": full_path(path)})),
+            from_www: reader.flag("from-to-www-redirect").unwrap_or(false),
+            hsts: hsts(reader),
+        }
+    }
+}
+
+fn full_path(path: &str) -> Value {
+    json!({"type": "ReplaceFullPath", "replaceFullPath": path})
+}
+
+fn to_url(text: &str, code: u32) -> Result<Value, String> {
+    let mut redirect = json!({"statusCode": code});
+    let mut rest = text.to_owned();
+    if !text.starts_with('/') {
+        let url = Url::parse(text)?;
+        let parts = [
+            ("scheme", json!(url.scheme)),
+            ("hostname", json!(url.host)),
+            ("port", json!(url.port)),
+        ];
+        for (field, value) in parts.into_iter().filter(|(_, value)| !value.is_null()) {
+            redirect[field] = value;
+        }
+        rest = url.rest;
+    }
+    if matches!(rest.as_str(), "$request_uri" | "/$request_uri" | "$uri") {
+        return Ok(redirect);
+    }
+    if rest.contains(['$', '#']) {
+        let message =
+            "a fragment is not supported, and `$request_uri` only directly after the host";
+        return Err(message.to_owned());
+    }
+    redirect["path"] = full_path(&format!("/{}", rest.strip_prefix('/').unwrap_or(&rest)));
+    Ok(redirect)
+}
+
+/// Reads the settings that ingress-nginx has in its ConfigMap.
+fn hsts(reader: &mut Annotations<'_>) -> Option<String> {
+    let mut value = format!(
+        "max-age={}",
+        reader.number("hsts-max-age").unwrap_or(HSTS_SECONDS)
+    );
+    if reader.flag("hsts-include-subdomains").unwrap_or(true) {
+        value += "; includeSubDomains";
+    }
+    if reader.flag("hsts-preload").unwrap_or(false) {
+        value += "; preload";
+    }
+    reader.flag("hsts").unwrap_or(true).then_some(value)
+}

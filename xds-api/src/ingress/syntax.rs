@@ -1,0 +1,94 @@
+//! The syntax of host names, URLs and regular expressions. A URL may contain nginx variables.
+
+/// Returns whether `text` is a lower-case DNS name.
+pub(super) fn is_dns_name(text: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+    let is_label = |label: &str| {
+        !label.is_empty()
+            && label.bytes().all(is_allowed)
+            && !label.starts_with('-')
+            && !label.ends_with('-')
+    };
+    text.len() <= 253 && text.split('.').all(is_label)
+}
+
+/// Returns whether `text` is a DNS name, optionally starting with `*.`.
+pub(super) fn is_host_pattern(text: &str) -> bool {
+    is_dns_name(text.strip_prefix("*.").unwrap_or(text))
+}
+
+/// Returns whether `pattern` is `host`, or a wildcard for its first label.
+pub(super) fn covers(pattern: &str, host: &str) -> bool {
+    let parent = host.split_once('.').map(|(_, parent)| parent);
+    pattern == host || (parent.is_some() && pattern.strip_prefix("*.") == parent)
+}
+
+/// An absolute HTTP URL.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Url {
+    /// `None` for `$scheme`.
+    pub(super) scheme: Option<&'static str>,
+    /// `None` for `$host` and `$http_host`.
+    pub(super) host: Option<String>,
+    pub(super) port: Option<u16>,
+    /// The path and the query, which may be empty.
+    pub(super) rest: String,
+}
+
+impl Url {
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
+        let invalid = || format!("`{text}` is not a URL such as https://shop.example/path");
+        let (scheme, rest) = text.split_once("://").ok_or_else(invalid)?;
+        let scheme = match scheme {
+            "http" => Some("http"),
+            "https" => Some("https"),
+            "$scheme" => None,
+            _ => return Err(invalid()),
+        };
+        let is_end = |&(index, letter): &(usize, char)| {
+            matches!(letter, '/' | '?') || (letter == '$' && index > 0)
+        };
+        let end = rest.char_indices().find(is_end);
+        let (authority, rest) = rest.split_at(end.map_or(rest.len(), |(index, _)| index));
+        let (host, port) = match authority.split_once(':') {
+            Some((host, port)) => (host, Some(port.parse().map_err(|_| invalid())?)),
+            None => (authority, None),
+        };
+        let name = host.trim_end_matches('.').to_ascii_lowercase();
+        let host = match host {
+            "$host" | "$http_host" | "$best_http_host" => None,
+            _ if is_dns_name(&name) => Some(name),
+            _ => return Err(invalid()),
+        };
+        Ok(Self {
+            scheme,
+            host,
+            port,
+            rest: rest.to_owned(),
+        })
+    }
+
+    /// Returns the namespace and the name of a host such as `web.shop.svc.cluster.local`.
+    pub(super) fn service(&self) -> Option<(&str, &str)> {
+        let labels: Vec<&str> = self.host.as_deref()?.split('.').collect();
+        match labels[..] {
+            [name, namespace, "svc", ..] => Some((namespace, name)),
+            _ => None,
+        }
+    }
+}
+
+/// The characters with a meaning in a regular expression.
+pub(super) const METACHARACTERS: &str = r"\.+*?()|[]{}^$";
+
+/// Returns the regular expression that matches only `literal`.
+pub(super) fn escape_regex(literal: &str) -> String {
+    let mut out = String::with_capacity(literal.len());
+    for letter in literal.chars() {
+        if METACHARACTERS.contains(letter) {
+            out.push('\\');
+        }
+        out.push(letter);
+    }
+    out
+}
