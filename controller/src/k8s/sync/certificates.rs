@@ -79,6 +79,9 @@ impl CertificateSync {
             same_gateways(basis, mesh)
                 && basis.settings() == mesh.settings()
                 && basis
+                    .basic_auth_policies()
+                    .ptr_eq(mesh.basic_auth_policies())
+                && basis
                     .backend_tls_policies()
                     .ptr_eq(mesh.backend_tls_policies())
         })
