@@ -1,4 +1,5 @@
-//! Sealing of the private keys and other secret values of Secrets, which are stored in their objects.
+//! Sealing of the private keys and other secret values of Secrets, which are stored in their
+//! objects.
 
 use std::sync::Arc;
 

@@ -159,8 +159,8 @@ impl Mesh {
             })
     }
 
-    /// Returns a route's creation time in Kubernetes and its creation index, of which it has at most
-    /// one. Routes from `maille apply` sort first.
+    /// Returns a route's creation time in Kubernetes and its creation index, of which it has at
+    /// most one. Routes from `maille apply` sort first.
     pub(crate) fn created_at(&self, route: &ObjectKey) -> (Option<&str>, u64) {
         let time = self
             .route(route)

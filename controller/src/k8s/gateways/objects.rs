@@ -159,8 +159,8 @@ impl GatewayPlan<'_> {
             },
             "template": template,
         });
-        // Without `replicas`, the field is left to an autoscaler. Until that has changed it, it must
-        // stay: the API server resets a field to its default when its only manager drops it.
+        // Without `replicas`, the field is left to an autoscaler. Until that has changed it, it
+        // must stay: the API server resets a field to its default when its only manager drops it.
         let kept = self.live.filter(|it| it.is_ours).map(|it| it.count);
         if let Some(replicas) = self.gateway.parameters.replicas.or(kept) {
             deployment["spec"]["replicas"] = json!(replicas);
@@ -200,8 +200,8 @@ impl GatewayPlan<'_> {
         pod["topologySpreadConstraints"] = constraints.collect();
     }
 
-    /// Returns the autoscaler. Its target is an amount, because a share of the small default request
-    /// would scale an idle gateway.
+    /// Returns the autoscaler. Its target is an amount, because a share of the small default
+    /// request would scale an idle gateway.
     fn autoscaler(&self) -> Option<Value> {
         let settings = self.gateway.parameters.autoscaling.as_ref()?;
         let name = service_account(&self.gateway.name.name);

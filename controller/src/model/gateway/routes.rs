@@ -69,7 +69,8 @@ impl ResolvedGateway {
         by_precedence(mesh, routes.collect())
     }
 
-    /// Returns the TLS and TCP routes that name the Gateway or one of its ListenerSets, oldest first.
+    /// Returns the TLS and TCP routes that name the Gateway or one of its ListenerSets, oldest
+    /// first.
     pub(crate) fn all_connection_routes<'m>(&self, mesh: &'m Mesh) -> Vec<&'m ObjectKey> {
         let routes = self
             .parents()

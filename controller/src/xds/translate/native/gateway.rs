@@ -82,7 +82,8 @@ fn gateway_listener(mesh: &Mesh, name: Arc<str>, gateway: &ResolvedGateway) -> T
     TranslatedResource::new(name, &listener, links)
 }
 
-/// Translates a listener, and adds the clusters of its connection routes and error pages to `clusters`.
+/// Translates a listener, and adds the clusters of its connection routes and error pages to
+/// `clusters`.
 fn listener_message(
     mesh: &Mesh,
     gateway: &ResolvedGateway,
