@@ -34,6 +34,7 @@ use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::fmt;
 
+pub(crate) use auth::unusable as unusable_authentication;
 pub(crate) use dialect::Dialect;
 pub(crate) use enforcement::LimitedProxies;
 pub(crate) use gaps::{can_have_gaps, may_have_gaps};
@@ -154,6 +155,7 @@ impl<'a> Audience<'a> {
         found.extend(unenforced::unverified_claims(mesh, object, knows_workloads));
         found.extend(jwt::shared_verification(mesh, object));
         found.extend(auth::unusable(mesh, object));
+        found.extend(auth::sign_in_loop(mesh, object));
         found.extend(egress::duplicate_host(mesh, object));
         // On Kubernetes, another controller may serve the Gateway.
         if !mesh.is_k8s_namespace(&object.metadata().namespace) {
@@ -163,6 +165,7 @@ impl<'a> Audience<'a> {
         found.extend(self.shadows.find(object));
         found.extend(gateway_settings::ineffective_http_policy(mesh, object));
         found.extend(gateway_settings::unverified_certificate(mesh, object));
+        found.extend(gateway_settings::unused_validation(mesh, object));
         found.extend(trace_collector::unusable(mesh, object));
         found.extend(faults::headless_target(mesh, object));
         found.extend(rate_limits::foreign_backend(mesh, object));

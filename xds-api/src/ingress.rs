@@ -37,7 +37,7 @@ use context::Context;
 use findings::Findings;
 use hosts::Hosts;
 use manifest::GatewayTarget;
-use member::Member;
+use member::{Member, MemberStatus};
 use source::Source;
 
 /// The size of the objects of one Ingress. The controller commits them in one write of up to 8 MiB,
@@ -92,6 +92,11 @@ pub fn translate(
             if let Err(error) = validate(&translation.objects, environment) {
                 member.demote(error);
                 is_valid = false;
+            } else if member.status == MemberStatus::Served
+                && translation.severity() == Severity::Refusal
+            {
+                member.status = MemberStatus::Blocked;
+                is_valid = false;
             }
         }
         if is_valid {
@@ -100,6 +105,15 @@ pub fn translate(
     };
     let by_position: BTreeMap<_, _> = positions.into_iter().zip(translations).collect();
     by_position.into_values().collect()
+}
+
+/// Returns the ConfigMap in `namespace` that the `custom-headers` of an Ingress or a class names.
+pub fn header_config_map<'a>(object: &'a Value, namespace: &str) -> Option<&'a str> {
+    let key = format!("{}custom-headers", annotations::PREFIX);
+    syntax::local_name(
+        object["metadata"]["annotations"][key].as_str()?.trim(),
+        namespace,
+    )
 }
 
 fn validate(objects: &[Value], environment: &dyn Environment) -> Result<(), String> {

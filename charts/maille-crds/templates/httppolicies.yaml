@@ -110,6 +110,11 @@ spec:
                 maximum: 9007199254740991
                 minimum: 0
                 type: integer
+              maxRequestsPerClient:
+                description: "The requests that one client address may have in flight at each proxy, including open streams and WebSockets. A further one gets 429. `0` means no limit. Default: no limit."
+                maximum: 1000000
+                minimum: 0
+                type: integer
               readTimeout:
                 description: "The longest wait for the backend's response after the request, and for each further part of it. `0s` means no timeout. Default: no timeout."
                 pattern: ^\+?(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+$

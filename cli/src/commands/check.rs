@@ -9,6 +9,7 @@ mod control_plane;
 mod crds;
 mod finding;
 mod gateway_api;
+mod ingresses;
 mod mesh;
 mod network;
 mod plaintext;
@@ -79,6 +80,10 @@ pub(super) async fn run(
     checks.extend(balancing.map(|result| Finding::from_result(CheckId::ServicesSeen, result)));
     let redirecting = cni::finding(&kubernetes, namespace).await.transpose();
     checks.extend(redirecting.map(|result| Finding::from_result(CheckId::NodesRedirect, result)));
+    let ingresses = ingresses::finding(&kubernetes, only).await.transpose();
+    checks.extend(
+        ingresses.map(|result| Finding::from_result(CheckId::IngressesServed, result).or_warning()),
+    );
     let cluster = open().await;
     match &cluster {
         Ok(cluster) => {

@@ -84,6 +84,9 @@ fn translate(
     let gateway = inventory
         .get("Gateway", namespace, name)
         .unwrap_or(&unknown);
+    if !classes.is_empty() {
+        warn_about_gateway(gateway);
+    }
     let inputs = ingresses.iter().map(|ingress| {
         let class = ingress::class_of(ingress, &classes).map(|found| found.class);
         let class = class.or(classes.first().copied());
@@ -94,6 +97,27 @@ fn translate(
         &inputs.collect::<Vec<_>>(),
         inventory,
     ))
+}
+
+/// The controller refuses the Ingresses that their Gateway does not admit.
+fn warn_about_gateway(gateway: &Value) {
+    let spec = &gateway["spec"];
+    let is_shared =
+        |it: &Value| matches!(it["namespaces"]["from"].as_str(), Some("All" | "Selector"));
+    let mut listeners = spec["listeners"].as_array().into_iter().flatten();
+    let problem = if spec.is_null() {
+        "was not found; without it, every Ingress is refused"
+    } else if !listeners.any(|listener| is_shared(&listener["allowedRoutes"])) {
+        "refuses the Ingresses of other namespaces; set its `allowedRoutes`"
+    } else if !is_shared(&spec["allowedListeners"]) {
+        "refuses other namespaces' Ingresses with TLS; set its `allowedListeners`"
+    } else {
+        return;
+    };
+    let (namespace, name) = name_of(gateway);
+    eprint(&one_line(&format!(
+        "warning: Gateway {namespace}/{name} {problem}"
+    )));
 }
 
 /// ingress-nginx's ConfigMap may restrict all Ingresses, which do not show that.

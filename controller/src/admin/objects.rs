@@ -162,6 +162,8 @@ impl ObjectBackend for MeshObjects {
             .await?;
         let (key, dry_run) = ((request.client, request.sequence), request.dry_run);
         let before = self.consensus.state().borrow().clone();
+        plan.reject_skipped_passwords(principal, before.mesh())
+            .await?;
         let applied = self.write(&plan, principal, key, dry_run).await?;
         let mut state = self.consensus.state().borrow().clone();
         // The local state lacks a dry run's changes, and may lag behind a forwarded write.

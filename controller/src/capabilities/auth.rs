@@ -1,11 +1,13 @@
 //! Detection for `ExternalAuthPolicy` and `BasicAuthPolicy`.
 
 use super::gateways::name_of;
-use crate::model::kinds::ExternalAuthPolicySpec;
 use crate::model::kinds::policy_target::TargetKind;
+use crate::model::kinds::route::http::PathMatchType;
 use crate::model::kinds::route::http::external_auth::find_external_auth;
 use crate::model::kinds::route::{BackendRef, ServiceKind};
-use crate::model::{AnyObject, Mesh, ObjectKey};
+use crate::model::kinds::{ExternalAuthPolicySpec, HttpRouteSpec};
+use crate::model::policies::policy_attachment::target_key;
+use crate::model::{AnyObject, Kind, Mesh, ObjectKey};
 
 fn spec(object: &AnyObject) -> Option<&ExternalAuthPolicySpec> {
     match object {
@@ -30,7 +32,7 @@ pub(super) fn request_scope(object: &AnyObject) -> Option<String> {
 }
 
 /// Returns the field path and a warning if an object lacks its authorizer or its users.
-pub(super) fn unusable(mesh: &Mesh, object: &AnyObject) -> Option<(String, String)> {
+pub(crate) fn unusable(mesh: &Mesh, object: &AnyObject) -> Option<(String, String)> {
     let key = ObjectKey::new(object.kind(), name_of(object));
     let problem = |backend: &BackendRef| mesh.authorizer_problem(&key, backend);
     let (path, problem) = match object {
@@ -47,10 +49,59 @@ pub(super) fn unusable(mesh: &Mesh, object: &AnyObject) -> Option<(String, Strin
                 Some((format!("spec.rules[{index}].filters"), problem(backend)?))
             })?
         }
-        _ => {
-            let backend = spec(object)?.backend_ref.as_ref()?;
-            ("spec.backendRef".to_owned(), problem(backend)?)
-        }
+        _ => match &spec(object)?.backend_ref {
+            Some(backend) => ("spec.backendRef".to_owned(), problem(backend)?),
+            None => {
+                let path = spec(object)?.http.check_path.as_ref()?;
+                (
+                    "spec.http.checkPath".to_owned(),
+                    missing_route(mesh, &key, path)?,
+                )
+            }
+        },
     };
     Some((path, format!("every request fails, because {problem}")))
+}
+
+/// Returns the problem if the Gateways of a policy have no route for its check.
+fn missing_route(mesh: &Mesh, policy: &ObjectKey, path: &str) -> Option<String> {
+    let gateways = mesh.gateways_targeted_by(policy);
+    let has_route = mesh.http_routes().iter().any(|(name, route)| {
+        let key = || ObjectKey::new(Kind::HttpRoute, name.clone());
+        has_rule_for(&route.object.spec, path) && !mesh.gateways_of(&key()).is_disjoint(&gateways)
+    });
+    (!has_route && !gateways.is_empty()).then(|| {
+        format!("no rule serves `{path}`; add one for the authorizer, or set `backendRef`")
+    })
+}
+
+/// Returns the field path and a warning if a policy covers its own sign-in page.
+pub(super) fn sign_in_loop(mesh: &Mesh, object: &AnyObject) -> Option<(String, String)> {
+    let spec = spec(object).filter(|it| it.exempt.is_empty())?;
+    let (_, rest) = spec.http.sign_in_url.as_ref()?.split_once("://")?;
+    let path = rest
+        .strip_prefix("$host")
+        .or(rest.strip_prefix("$http_host"))?;
+    let target = target_key(&name_of(object), &spec.target_ref);
+    let route = mesh.http_routes().get(&target.name);
+    let is_covered = match target.kind() {
+        Kind::Gateway => true,
+        Kind::HttpRoute if spec.target_ref.section_name.is_none() => {
+            route.is_some_and(|it| has_rule_for(&it.object.spec, path))
+        }
+        _ => false,
+    };
+    let text = "the sign-in page needs a login too, so browsers loop; add its path to `exempt`";
+    is_covered.then(|| ("spec.http.signInUrl".to_owned(), text.to_owned()))
+}
+
+/// Returns whether a route has a rule that is specifically for a path.
+fn has_rule_for(route: &HttpRouteSpec, path: &str) -> bool {
+    let segment = path.split(['/', '?']).nth(1).unwrap_or_default();
+    let matches = route.rules.iter().flat_map(|rule| &rule.matches);
+    let mut paths = matches.filter_map(|it| it.path.as_ref());
+    paths.any(|it| match it.match_type {
+        PathMatchType::RegularExpression => it.value.replace('\\', "").contains(segment),
+        _ => it.value != "/" && path.starts_with(it.value.trim_end_matches('/')),
+    })
 }

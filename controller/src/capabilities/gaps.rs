@@ -244,6 +244,22 @@ pub(super) static GAP_RULES: &[GapRule] = &[
         affects: gateway_settings::is_applied_by,
     },
     GapRule {
+        label: "a listener's option `maille.dev/client-ca-secret`",
+        clients: &[Level2Proxy],
+        denies: true,
+        consequence: "cannot validate the clients of one listener, so they deny all its requests",
+        detect: gateway_settings::client_ca,
+        affects: gateway_settings::is_applied_by,
+    },
+    GapRule {
+        label: "a Secret's `ca.crl`",
+        clients: &[Level2Proxy],
+        denies: false,
+        consequence: "still accept revoked client certificates",
+        detect: gateway_settings::revocation_lists,
+        affects: gateway_settings::checks_revocation,
+    },
+    GapRule {
         label: "`BackendTLSPolicy`: the option `maille.dev/insecure-skip-verify`",
         clients: &[Level2Proxy],
         denies: true,

@@ -6,7 +6,7 @@ use regex::Regex;
 use xds_api::re2;
 
 use super::gateways::{name_of, serves};
-use crate::model::gateway::{resolve, rule_policies};
+use crate::model::gateway::{ListenerProtocol, resolve, rule_policies};
 use crate::model::kinds::gateway::listener::Listener;
 use crate::model::kinds::http_policy::RegexRewrite;
 use crate::model::kinds::route::http::{Filter, PathMatch, PathMatchType, Rule};
@@ -35,12 +35,35 @@ pub(super) fn certificate_condition(object: &AnyObject) -> Option<String> {
 }
 
 pub(super) fn min_tls_version(object: &AnyObject) -> Option<String> {
+    listener_option(object, Listener::requires_tls13)
+}
+
+pub(super) fn revocation_lists(object: &AnyObject) -> Option<String> {
+    let is_set = matches!(object, AnyObject::Secret(it) if !it.spec.ca_crl.is_empty());
+    is_set.then(|| "data".to_owned())
+}
+
+/// Returns whether a workload is a proxy of a Gateway that has revocation lists for a port.
+pub(super) fn checks_revocation(mesh: &Mesh, _: &AnyObject, workload: &Name) -> bool {
+    let own = mesh
+        .gateways()
+        .keys()
+        .filter(|it| serves(mesh, workload, it));
+    let mut own = own.filter_map(|it| resolve(mesh, it));
+    own.any(|it| it.client_validation.values().any(|it| !it.crls.is_empty()))
+}
+
+pub(super) fn client_ca(object: &AnyObject) -> Option<String> {
+    listener_option(object, |it| it.client_ca().is_some())
+}
+
+fn listener_option(object: &AnyObject, is_set: fn(&Listener) -> bool) -> Option<String> {
     let listeners = match object {
         AnyObject::Gateway(gateway) => &gateway.spec.listeners,
         AnyObject::ListenerSet(set) => &set.spec.listeners,
         _ => return None,
     };
-    let index = listeners.iter().position(Listener::requires_tls13)?;
+    let index = listeners.iter().position(is_set)?;
     Some(format!("spec.listeners[{index}].tls.options"))
 }
 
@@ -51,7 +74,8 @@ pub(super) fn skipped_verification(object: &AnyObject) -> Option<String> {
 
 /// Returns whether a stored object of a kind has a TLS option that older gateways lack.
 pub(super) fn has_tls_options(mesh: &Mesh, kind: Kind) -> bool {
-    let is_strict = |listeners: &[Listener]| listeners.iter().any(Listener::requires_tls13);
+    let has_option = |it: &Listener| it.requires_tls13() || it.client_ca().is_some();
+    let is_strict = |listeners: &[Listener]| listeners.iter().any(has_option);
     match kind {
         Kind::Gateway => mesh
             .gateways()
@@ -61,6 +85,10 @@ pub(super) fn has_tls_options(mesh: &Mesh, kind: Kind) -> bool {
             .listener_sets()
             .values()
             .any(|it| is_strict(&it.object.spec.listeners)),
+        Kind::Secret => mesh
+            .secrets()
+            .values()
+            .any(|it| !it.object.spec.ca_crl.is_empty()),
         Kind::BackendTlsPolicy => mesh
             .backend_tls_policies()
             .values()
@@ -107,8 +135,30 @@ pub(super) fn unverified_certificate(mesh: &Mesh, object: &AnyObject) -> Option<
     let names = gateways(mesh, object);
     let mut resolved = names.iter().filter_map(|it| resolve(mesh, it)).peekable();
     let text = "no port of the Gateway asks for a client certificate; set its `spec.tls.frontend`";
-    (resolved.peek().is_some() && resolved.all(|it| it.client_validation.is_empty()))
+    (resolved.peek().is_some() && !resolved.any(|it| it.validates_clients()))
         .then(|| (path, text.to_owned()))
+}
+
+/// Returns the field path and a warning if a Gateway validates clients on a port without HTTPS.
+pub(super) fn unused_validation(mesh: &Mesh, object: &AnyObject) -> Option<(String, String)> {
+    let AnyObject::Gateway(gateway) = object else {
+        return None;
+    };
+    let frontend = gateway.spec.tls.frontend.as_ref()?;
+    let listeners = resolve(mesh, &name_of(object))?.listeners.into_iter();
+    let https = listeners.filter(|it| it.protocol == Some(ListenerProtocol::Https));
+    let ports: BTreeSet<u16> = https.map(|listener| listener.port).collect();
+    let subject = match frontend
+        .per_port
+        .iter()
+        .find(|it| !ports.contains(&it.port))
+    {
+        Some(unused) => format!("port {}", unused.port),
+        None if ports.is_empty() => "the Gateway".to_owned(),
+        None => return None,
+    };
+    let text = format!("{subject} has no HTTPS listener, and no other validates its clients");
+    Some(("spec.tls.frontend".to_owned(), text))
 }
 
 /// Returns the field path and a warning if an `HTTPPolicy` does not suit its route.

@@ -180,7 +180,7 @@ features! {
     ExternalAuth {
         label: "`ExternalAuthPolicy`",
         envoy: Partial(
-            "only status 200 allows; the check has the request's method; `signInUrl` is ignored; a request that already has one of `allowedResponseHeaders` gets 403",
+            "the check has the request's method; `signInUrl` is ignored; a request that already has one of `allowedResponseHeaders` gets 403",
         ),
         grpc: Partial("no check can be sent, so every call to the port is denied"),
         detect: |object| detect::kind(object, Kind::ExternalAuthPolicy),

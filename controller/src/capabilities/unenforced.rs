@@ -32,9 +32,10 @@ fn servers(mesh: &Mesh, object: &AnyObject) -> Option<BTreeSet<Name>> {
 /// Returns the field path and a warning if a policy's workloads lack a proxy to enforce it.
 pub(super) fn unmeshed_servers(mesh: &Mesh, object: &AnyObject) -> Option<(String, String)> {
     let mut servers = servers(mesh, object)?;
-    servers.retain(|name| {
-        mesh.instance(name)
-            .is_some_and(|it| it.mesh() == MeshMode::None)
+    // A Workload object without a registration is reached in plaintext.
+    servers.retain(|name| match mesh.instance(name) {
+        Some(instance) => instance.mesh() == MeshMode::None,
+        None => mesh.workloads().contains_key(name),
     });
     let (first, count) = (servers.first()?, servers.len());
     let text = format!(

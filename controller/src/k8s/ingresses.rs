@@ -6,10 +6,12 @@
 //! addresses and the events.
 
 mod changes;
+mod config_maps;
 mod plan;
 mod problems;
 mod report;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,8 +24,10 @@ use tracing::warn;
 use super::client::cache::{CachedObjects, reflect};
 use super::gateways::deployed::DeployedGateways;
 use super::gateways::same_gateways;
-use crate::model::{ApplyResult, Observe, State};
+use crate::model::{ApplyResult, Name, Observe, State};
+use crate::util::telemetry::error_chain;
 pub(super) use changes::is_generated;
+use config_maps::ConfigMaps;
 use plan::{Plan, Planner};
 use report::IngressReport;
 
@@ -81,23 +85,27 @@ impl IngressSync {
         // Until both lists are complete, the objects of the previous leader stay.
         ingresses.changed().await.ok()?;
         classes.changed().await.ok()?;
-        let mut planner = Planner::default();
+        let (mut planner, mut config_maps) = (Planner::default(), ConfigMaps::new());
         loop {
             tokio::time::sleep(DEBOUNCE).await;
             let state = self.states.borrow_and_update().clone();
             let listed = (
                 ingresses.borrow_and_update().clone(),
                 classes.borrow_and_update().clone(),
+                config_maps.clone(),
             );
             let basis = Arc::clone(&state);
             // The cost depends on users' objects, and this task also runs the Kubernetes watches.
             let task = tokio::task::spawn_blocking(move || {
-                let plan = planner.plan(&listed.0, &listed.1, &basis);
+                let plan = planner.plan(&listed.0, &listed.1, &listed.2, &basis);
                 let reports = problems::reports(&plan, basis.mesh());
                 (planner, plan, reports)
             });
             let (plan, current);
             (planner, plan, current) = task.await.ok()?;
+            if self.refresh(&mut config_maps, &plan.config_maps).await {
+                continue;
+            }
             if !changes::batches(&plan, &state).is_empty() {
                 // The next round reports on the state that includes the changes.
                 self.commit_plan(&plan, commit).await;
@@ -109,7 +117,23 @@ impl IngressSync {
             tokio::select! {
                 changed = ingresses.changed() => changed.ok()?,
                 changed = classes.changed() => changed.ok()?,
+                () = tokio::time::sleep(config_maps::POLL_INTERVAL), if !config_maps.is_empty() => {}
                 is_open = async { self.states.wait_for(is_changed).await.is_ok() } => is_open.then_some(())?,
+            }
+        }
+    }
+
+    /// Fetches the wanted ConfigMaps. Returns whether a plan that has used `known` is outdated.
+    async fn refresh(&self, known: &mut ConfigMaps, wanted: &BTreeSet<Name>) -> bool {
+        match config_maps::fetch(&self.client, wanted).await {
+            Ok(fetched) => std::mem::replace(known, fetched) != *known,
+            Err(error) => {
+                warn!(
+                    error = error_chain(&error),
+                    "cannot read a ConfigMap of an Ingress; retrying"
+                );
+                tokio::time::sleep(RETRY_INTERVAL).await;
+                wanted.iter().any(|name| !known.contains_key(name))
             }
         }
     }

@@ -7,17 +7,17 @@ mod acme;
 mod certificates;
 mod class;
 mod conflicts;
-mod expiry;
 mod index;
 mod listeners;
 mod policies;
+mod problems;
 mod resolution;
 mod routes;
 mod tables;
 
 use std::{collections::BTreeMap, net::IpAddr, ops::Range, sync::Arc};
 
-use rustls_pki_types::CertificateDer;
+use rustls_pki_types::{CertificateDer, CertificateRevocationListDer};
 
 pub(crate) use super::references::egress::tls_policy_ancestors;
 use super::{
@@ -78,12 +78,16 @@ pub(crate) struct ResolvedListener {
     pub hostname: String,
     /// Whether clients of TLS 1.2 are rejected.
     pub requires_tls13: bool,
+    /// The listener's own validation of clients. Its port then has none.
+    pub client_validation: Option<ClientValidation>,
     /// The kinds of routes that may attach.
     pub supported_kinds: Vec<Kind>,
     /// `Accepted`, `ResolvedRefs`, `Conflicted` and `Programmed`.
     pub conditions: Vec<Condition>,
     /// Whether proxies listen for it.
     pub is_served: bool,
+    /// Whether its hostname on its port belongs to it, even if it is not served.
+    owns_hostname: bool,
     /// The usable certificates, if the listener terminates TLS.
     pub certificates: Vec<Certificate>,
     /// Present if the listener is valid, and gets its certificate by ACME.
@@ -112,13 +116,15 @@ pub(crate) struct ResolvedListenerSet {
     pub conditions: Vec<Condition>,
 }
 
-/// The validation of client certificates on one port.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The validation of client certificates on one port or listener.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ClientValidation {
     /// The trusted certificates.
     pub roots: Vec<CertificateDer<'static>>,
     /// Whether clients without a valid certificate are accepted too.
     pub allow_insecure_fallback: bool,
+    /// The revocation lists.
+    pub crls: Vec<CertificateRevocationListDer<'static>>,
 }
 
 /// The client certificate of a Gateway.
@@ -173,6 +179,11 @@ impl ResolvedGateway {
         };
         let listeners = self.served().flat_map(|listener| &listener.certificates);
         listeners.chain(backend)
+    }
+
+    /// Returns whether a port or a listener asks for client certificates.
+    pub(crate) fn validates_clients(&self) -> bool {
+        !self.client_validation.is_empty() || self.served().any(|it| it.client_validation.is_some())
     }
 
     /// Returns the number of accepted ListenerSets.

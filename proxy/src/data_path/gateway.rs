@@ -73,6 +73,7 @@ pub(crate) struct GatewayShared {
     connections: Arc<ConnectionLimiter>,
     tickets: TicketKeys,
     encoders: http_policy::EncoderPermits,
+    requests: http_policy::ClientRequests,
 }
 
 /// The public side of one worker.

@@ -122,6 +122,23 @@ impl Filters {
         }
     }
 
+    /// Returns whether the CORS filter responds to a request instead of the application.
+    pub(crate) fn answers_preflight(&self, request: &Parts) -> bool {
+        cors::is_preflight(request) && self.0.iter().any(|it| matches!(it, Filter::Cors(_)))
+    }
+
+    /// Runs the response steps for a request that was rejected before its request steps. A script
+    /// cannot read a 401 without the CORS headers.
+    pub(crate) fn on_rejection(&self, request: &Parts, headers: &mut HeaderMap) {
+        let mut context = FilterContext::default();
+        for filter in self.0.iter() {
+            if let Filter::Cors(cors) = filter {
+                cors.on_request(request, &mut context).ok();
+            }
+        }
+        self.on_response(headers, &context);
+    }
+
     /// Returns the mirrors that the filters may select.
     pub(crate) fn mirrors(&self) -> impl Iterator<Item = &Mirror> {
         self.0.iter().flat_map(|filter| match filter {

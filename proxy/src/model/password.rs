@@ -3,15 +3,23 @@
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::{digest, hmac};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use sha_crypt::{Sha256Params, Sha512Params, sha256_crypt_b64, sha512_crypt_b64};
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
+use std::hint::black_box;
 use xds_api::htpasswd::{self, PasswordHash};
+
+/// The number of wrong credentials that are remembered.
+const MAX_REJECTED: usize = 64;
 
 /// The users of one htpasswd file. Its `Debug` output has only their number.
 pub(crate) struct Users {
     by_name: BTreeMap<Vec<u8>, User>,
     /// A random key, so that the tags of passwords are useless outside this process.
     key: hmac::Key,
+    /// The tags of recent wrong credentials. A client with an old password would otherwise keep
+    /// the others waiting for their hashes.
+    rejected: Mutex<VecDeque<hmac::Tag>>,
 }
 
 struct User {
@@ -36,28 +44,45 @@ impl Users {
         Some(Self {
             by_name: users.collect(),
             key: hmac::Key::new(hmac::HMAC_SHA256, &rand::random::<[u8; 32]>()),
+            rejected: Mutex::default(),
         })
     }
 
-    /// Returns whether [`Self::verify`] has accepted this password before. This is fast.
-    pub(crate) fn was_verified(&self, name: &[u8], password: &[u8]) -> bool {
-        let known = self.by_name.get(name).and_then(|it| *it.verified.lock());
-        known.is_some_and(|tag| hmac::verify(&self.key, password, tag.as_ref()).is_ok())
+    /// Returns the result of [`Self::verify`], if it has recently had these credentials. This is
+    /// fast.
+    pub(crate) fn recall(&self, name: &[u8], password: &[u8]) -> Option<bool> {
+        let tag = self.tag(name, password);
+        let is_same = |it: &hmac::Tag| verify_slices_are_equal(it.as_ref(), tag.as_ref()).is_ok();
+        let verified = self.by_name.get(name).and_then(|it| *it.verified.lock());
+        if verified.as_ref().is_some_and(is_same) {
+            return Some(true);
+        }
+        self.rejected.lock().iter().any(is_same).then_some(false)
     }
 
     /// Returns whether the password is the user's. This may take a second.
     pub(crate) fn verify(&self, name: &[u8], password: &[u8]) -> bool {
-        let Some(user) = self.by_name.get(name) else {
-            // The time of a rejection must not reveal which users exist.
-            let any = self.by_name.values().next();
-            std::hint::black_box(any.map(|user| matches(&user.hash, password)));
-            return false;
-        };
-        let is_correct = matches(&user.hash, password);
-        if is_correct {
-            *user.verified.lock() = Some(hmac::sign(&self.key, password));
+        let (user, tag) = (self.by_name.get(name), self.tag(name, password));
+        // The time of a rejection must not reveal which users exist.
+        let compared = user.or_else(|| self.by_name.values().next());
+        let is_match = black_box(compared.is_some_and(|it| matches(&it.hash, password)));
+        if let Some(user) = user.filter(|_| is_match) {
+            *user.verified.lock() = Some(tag);
+            return true;
         }
-        is_correct
+        let mut rejected = self.rejected.lock();
+        rejected.truncate(MAX_REJECTED - 1);
+        rejected.push_front(tag);
+        false
+    }
+
+    /// A name has no colon, so different credentials have different tags.
+    fn tag(&self, name: &[u8], password: &[u8]) -> hmac::Tag {
+        let mut context = hmac::Context::with_key(&self.key);
+        for part in [name, b":", password] {
+            context.update(part);
+        }
+        context.sign()
     }
 }
 
@@ -71,6 +96,20 @@ fn matches(hash: &PasswordHash, password: &[u8]) -> bool {
         } => {
             let actual = md5_crypt(password, magic.as_bytes(), salt.as_bytes());
             verify_slices_are_equal(&crypt_base64(actual), digest.as_bytes()).is_ok()
+        }
+        PasswordHash::ShaCrypt {
+            is_512,
+            rounds,
+            salt,
+            digest,
+        } => {
+            let (rounds, salt) = (*rounds, salt.as_bytes());
+            let actual = if *is_512 {
+                Sha512Params::new(rounds).and_then(|it| sha512_crypt_b64(password, salt, &it))
+            } else {
+                Sha256Params::new(rounds).and_then(|it| sha256_crypt_b64(password, salt, &it))
+            };
+            actual.is_ok_and(|it| verify_slices_are_equal(it.as_bytes(), digest.as_bytes()).is_ok())
         }
         PasswordHash::Sha1 { digest, salt } => {
             let salted = [password, salt].concat();
@@ -133,16 +172,28 @@ mod tests {
                 "$2y$05$abcdefghijklmnopqrstuuOQiyCxlgf/oeuTqixKmWdcYUh4Hjl0a",
                 "secret",
             ),
+            (
+                "$5$abc$qsg6EHbUzHQzF1POlD7zUwBINSELQxypPaeDcZe6vH0",
+                "secret",
+            ),
+            (
+                "$6$rounds=1000$abc$MqEcPZUYRGGcOeq7PhMpfjfu/F0HrVEI0OlZBijWvO8mSG77iNUDP5MqFceKpJTBc8iITVtNyLiNTRNCxv6oh0",
+                "secret",
+            ),
             ("{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=", "secret"),
             ("{SSHA}gVK8WC9YyFT1gMsQHTGCgT3sSv5zYWx0", "secret"),
         ] {
             let users = Users::parse(format!("ann:{hash}").as_bytes()).unwrap();
             let password = password.as_bytes();
-            assert!(!users.verify(b"ann", b"wrong") && !users.verify(b"bob", password));
-            assert!(!users.was_verified(b"ann", password), "{hash}");
-            assert!(users.verify(b"ann", password), "{hash}");
-            assert!(users.was_verified(b"ann", password), "{hash}");
-            assert!(!users.was_verified(b"ann", b"wrong") && !users.was_verified(b"bob", password));
+            for (name, password, expected) in [
+                (b"ann", &b"wrong"[..], false),
+                (b"bob", password, false),
+                (b"ann", password, true),
+            ] {
+                assert_eq!(users.recall(name, password), None, "{hash}");
+                assert_eq!(users.verify(name, password), expected, "{hash}");
+                assert_eq!(users.recall(name, password), Some(expected), "{hash}");
+            }
         }
     }
 }

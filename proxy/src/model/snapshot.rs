@@ -27,7 +27,7 @@ pub(crate) use egress::{
 };
 pub(crate) use fault::{Faults, InjectedFailure};
 pub(crate) use gateway::{
-    AcmeChallenge, CertificateHeaders, ClientValidation, Compression, ConnectionRoute,
+    AcmeChallenge, CertificateHeaders, ClientLimit, ClientValidation, Compression, ConnectionRoute,
     ContentCoding, ErrorPages, Gateway, GatewayCertificate, GatewayEdge, GatewayListener,
     GatewayPolicy, GatewayPort, GatewaySnapshot, GroupRewrite, HttpPolicy, ListenerProtocol, Shard,
     VirtualHost,

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use rcgen::{
-    BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, PKCS_ECDSA_P256_SHA256,
-    PKCS_RSA_SHA256, PublicKeyData,
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, DnType, IsCa, Issuer,
+    KeyIdMethod, KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_RSA_SHA256, PublicKeyData,
+    RevokedCertParams,
 };
 use rustls::client::Resumption;
 use rustls::{ClientConfig, RootCertStore};
@@ -89,6 +90,40 @@ impl TestAuthority {
         };
         config.resumption = Resumption::disabled();
         Ok(Arc::new(config))
+    }
+
+    /// Builds a Secret that has the root in `ca.crt`, and a list of these certificates in `ca.crl`.
+    pub fn secret(
+        &self,
+        namespace: &str,
+        name: &str,
+        revoked: &[&TestCertificate],
+    ) -> anyhow::Result<String> {
+        let mut entries = Vec::new();
+        for certificate in revoked {
+            let (_, parsed) = x509_parser::parse_x509_certificate(&certificate.der)?;
+            entries.push(RevokedCertParams {
+                serial_number: parsed.raw_serial().to_vec().into(),
+                revocation_time: rcgen::date_time_ymd(2020, 1, 1),
+                reason_code: None,
+                invalidity_date: None,
+            });
+        }
+        let list = CertificateRevocationListParams {
+            this_update: rcgen::date_time_ymd(2020, 1, 1),
+            next_update: rcgen::date_time_ymd(2100, 1, 1),
+            crl_number: 1.into(),
+            issuing_distribution_point: None,
+            revoked_certs: entries,
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        let list = pem::revocation_list(list.signed_by(&self.issuer)?.der());
+        let object = json!({
+            "apiVersion": "v1", "kind": "Secret",
+            "metadata": {"name": name, "namespace": namespace},
+            "stringData": {"ca.crt": self.pem(), "ca.crl": list},
+        });
+        Ok(format!("{object:#}"))
     }
 
     /// Builds a ConfigMap that has the root in `ca.crt`.

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use anyhow::{Context, ensure};
+use maille_tests::check::Checker;
 use maille_tests::gateway::{EdgeClient, TestAuthority};
 use maille_tests::kubernetes::{Crds, Kubernetes, server};
 use maille_tests::mesh::{HOST, NAMESPACE};
@@ -51,6 +52,7 @@ fn an_ingress_is_served_after_its_class_changes_unless_it_is_refused() -> anyhow
         ensure!(report.matches("Works").count() == 2, "{report}");
 
         let https = check_class_change(cluster).await?;
+        check_custom_headers(cluster, &https).await?;
         check_refusal(cluster, &https).await?;
         let foreign = get(cluster, "ingress/foreign").await?;
         ensure!(
@@ -152,6 +154,33 @@ async fn check_class_change(cluster: &Kubernetes) -> anyhow::Result<EdgeClient> 
     Ok(https)
 }
 
+/// Headers come from a ConfigMap, and stay while the exported objects replace the translation.
+async fn check_custom_headers(cluster: &Kubernetes, https: &EdgeClient) -> anyhow::Result<()> {
+    let mut framed = ingress("framed", "maille", "/framed");
+    framed["metadata"]["annotations"] = json!({format!("{PREFIX}custom-headers"): "headers"});
+    let headers = json!({
+        "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "headers"},
+        "data": {"X-Frame-Options": "DENY"},
+    });
+    cluster.apply_in(NAMESPACE, vec![headers, framed]).await?;
+    let has_header = async || {
+        let response = https.send_line("GET /framed").await?;
+        ensure!(response.header("x-frame-options") == "DENY", "{response:?}");
+        Ok(())
+    };
+    wait::until("the header is set", SETTLE_TIMEOUT, has_header).await?;
+
+    let line = format!("migrate ingress -n {NAMESPACE} --class maille --gateway-api");
+    let exported = cluster.maille(&Vec::from_iter(line.split(' '))).await?;
+    cluster.apply(&exported).await?;
+    await_event(cluster, "framed", ["Differs", "delete the Ingress"]).await?;
+    has_header().await?;
+    let kinds = "httproutes,listenersets,httppolicies";
+    let delete = ["-n", NAMESPACE, "delete", kinds, "--all"];
+    cluster.kubectl(&delete).await?;
+    wait::until("the Ingress is served again", SETTLE_TIMEOUT, has_header).await
+}
+
 /// A refused path must not fall through to `/`, which has the same backend.
 async fn check_refusal(cluster: &Kubernetes, https: &EdgeClient) -> anyhow::Result<()> {
     let users = json!({
@@ -178,5 +207,7 @@ async fn check_refusal(cluster: &Kubernetes, https: &EdgeClient) -> anyhow::Resu
     )
     .await?;
     https.await_status("GET /admin", 500).await?;
+    let checker = Checker::for_kubernetes(cluster);
+    checker.warns("ingresses-served", &["shop/admin"]).await?;
     https.await_status("GET /", 200).await.map(drop)
 }

@@ -108,6 +108,11 @@ pub mod envoy {
                         include!("envoy/extensions/filters/http/local_ratelimit/v3.rs");
                     }
                 }
+                pub mod lua {
+                    pub mod v3 {
+                        include!("envoy/extensions/filters/http/lua/v3.rs");
+                    }
+                }
                 pub mod rbac {
                     pub mod v3 {
                         include!("envoy/extensions/filters/http/rbac/v3.rs");
@@ -121,6 +126,11 @@ pub mod envoy {
                 pub mod stateful_session {
                     pub mod v3 {
                         include!("envoy/extensions/filters/http/stateful_session/v3.rs");
+                    }
+                }
+                pub mod upstream_codec {
+                    pub mod v3 {
+                        include!("envoy/extensions/filters/http/upstream_codec/v3.rs");
                     }
                 }
             }

@@ -7,6 +7,9 @@ use super::source::Source;
 
 pub(super) const PREFIX: &str = "nginx.ingress.kubernetes.io/";
 
+/// The older and the newer name of the allow-list.
+pub(super) const ALLOW_LISTS: [&str; 2] = ["whitelist-source-range", "allowlist-source-range"];
+
 /// Parts of the names of annotations that may restrict access, in any ingress controller.
 const RESTRICTING: [&str; 22] = [
     "auth",
@@ -37,12 +40,13 @@ const CONTROLLERS: [&str; 6] = ["ingress", "nginx", "haproxy", "kong", "traefik"
 
 /// Annotations that tune nginx, or that matter only together with another. A final `*` matches
 /// any rest of the name.
-const WITHOUT_EFFECT: [&str; 25] = [
+const WITHOUT_EFFECT: [&str; 26] = [
     "affinity-canary-behavior",
     "affinity-mode",
     "auth-cache-*",
     "auth-keepalive*",
     "auth-realm",
+    "auth-tls-verify-depth",
     "canary-*",
     "client-body-buffer-size",
     "connection-proxy-header",
@@ -66,18 +70,14 @@ const WITHOUT_EFFECT: [&str; 25] = [
 ];
 
 /// Annotations without which a site still works, each with the consequence.
-const DIFFERENCES: [(&str, &str); 11] = [
+const DIFFERENCES: [(&str, &str); 10] = [
     (
         "auth-always-set-cookie",
         "the authorizer's cookies may not reach the client",
     ),
     (
-        "custom-headers",
-        "the headers are not set; use an HTTPRoute with a ResponseHeaderModifier",
-    ),
-    (
-        "limit-connections",
-        "not enforced; set `maxConnectionsPerClient` in the GatewayParameters",
+        "auth-tls-error-page",
+        "a client without a valid certificate fails the TLS handshake",
     ),
     ("limit-rate*", "the bandwidth is not limited"),
     (
@@ -114,8 +114,8 @@ const REFUSALS: [(&str, &str); 5] = [
         "nginx configuration cannot be translated; write an HTTPRoute with filters and policies",
     ),
     (
-        "auth-tls-*",
-        "client certificates are validated for a whole port; use an HTTPRoute on a Gateway with `tls.frontend`",
+        "auth-tls-match-cn",
+        "not supported; use an HTTPRoute with an AuthorizationPolicy that has `clientCertificate`",
     ),
     (
         "proxy-ssl-secret",
@@ -156,7 +156,15 @@ pub(super) struct Annotations<'a> {
 impl<'a> Annotations<'a> {
     pub(super) fn new(source: &'a Source, findings: &'a mut Findings) -> Self {
         let mut unread = BTreeMap::new();
+        // Either spelling of the Ingress's allow-list replaces the class's.
+        let is_allow_list = |key: &str| {
+            ALLOW_LISTS
+                .iter()
+                .any(|it| key.strip_prefix(PREFIX) == Some(it))
+        };
+        let has_allow_list = source.annotations.keys().any(|key| is_allow_list(key));
         let defaults = source.class_annotations.iter().flatten();
+        let defaults = defaults.filter(|(key, _)| !(has_allow_list && is_allow_list(key)));
         for (key, value) in defaults.chain(&source.annotations) {
             let prefix = key.split_once('/').map_or("", |(prefix, _)| prefix);
             if let Some(name) = key.strip_prefix(PREFIX) {

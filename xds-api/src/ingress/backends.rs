@@ -1,7 +1,7 @@
 //! The objects that concern a Service instead of a route. Ingresses that need the same one share
 //! it, and the first of them owns it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
@@ -40,11 +40,35 @@ pub(super) fn generate(
             policies.into_iter().for_each(|policy| add(owner, policy));
         }
     }
+    report_protocol_conflicts(hosts, members, findings);
     for (owner, member) in members.iter().enumerate() {
         if let Some(authorizer) = &member.settings.foreign_authorizer
             && member.status == MemberStatus::Served
         {
             add(owner, grant(member.source, authorizer));
+        }
+    }
+}
+
+/// Reports the Ingresses that expect plaintext at a port to which another one sends TLS.
+fn report_protocol_conflicts(hosts: &Hosts, members: &[Member<'_>], findings: &mut [Findings]) {
+    let locations = hosts.0.values().flat_map(|host| &host.locations);
+    let ports = locations.filter_map(|location| match &location.action {
+        Action::Forward(Some(backend)) => {
+            let namespace = &members[location.owner].source.namespace;
+            Some(((namespace, backend.to_string()), location.owner))
+        }
+        _ => None,
+    });
+    let (secure, plain): (Vec<_>, Vec<_>) =
+        ports.partition(|(_, owner)| members[*owner].settings.proxying.uses_tls);
+    let secure = BTreeMap::from_iter(secure);
+    for (port, owner) in plain {
+        if let Some(other) = secure.get(&port) {
+            let other = members[*other].name();
+            let message =
+                format!("the gateway uses TLS, which Ingress {other} sets for the same port");
+            findings[owner].differ("backend-protocol", message);
         }
     }
 }
@@ -91,16 +115,13 @@ fn service_policies(
         policies.push(object(source, "BackendTLSPolicy", &name, spec));
     }
     match &proxying.balancer {
-        Some(_) if has_traffic_policy => {
+        Some((annotation, _)) if has_traffic_policy => {
             let message =
                 format!("has no effect; set `balancer` in the TrafficPolicy of `{service}`");
-            findings.differ("upstream-hash-by", message);
+            findings.differ(annotation, message);
         }
-        Some(balancer) => {
-            findings.note(
-                "upstream-hash-by",
-                "also applies to the Service's meshed clients",
-            );
+        Some((annotation, balancer)) => {
+            findings.note(annotation, "also applies to the Service's meshed clients");
             let spec = json!({"targetRef": backend, "balancer": balancer});
             policies.push(object(source, "TrafficPolicy", &name, spec));
         }

@@ -1,4 +1,6 @@
-//! The objects around an Ingress: Services, and the other Ingresses.
+//! The objects around an Ingress: Services, ConfigMaps and the other Ingresses.
+
+use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
@@ -27,6 +29,9 @@ pub enum ServiceLookup {
 pub trait Environment {
     /// Looks up a Service.
     fn service(&self, namespace: &str, name: &str) -> ServiceLookup;
+
+    /// Returns the data of a ConfigMap, or `None` if it is missing or unknown.
+    fn config_map(&self, namespace: &str, name: &str) -> Option<BTreeMap<String, String>>;
 
     /// Validates a generated manifest.
     ///

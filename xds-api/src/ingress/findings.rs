@@ -65,6 +65,15 @@ impl Findings {
         self.list.iter().any(|it| it.severity == Severity::Refusal)
     }
 
+    /// Returns whether an annotation whose name starts with `prefix` is refused.
+    pub(super) fn refuses(&self, prefix: &str) -> bool {
+        let mut refusals = self
+            .list
+            .iter()
+            .filter(|it| it.severity == Severity::Refusal);
+        refusals.any(|it| it.subject.starts_with(prefix))
+    }
+
     pub(super) fn into_sorted(mut self) -> Vec<Finding> {
         self.list.sort_by_key(|it| std::cmp::Reverse(it.severity));
         self.list

@@ -8,6 +8,7 @@ use super::context::Context;
 use super::findings::Findings;
 use super::member::{Action, Member, MemberStatus};
 use super::paths::Pattern;
+use super::settings::ClientCertificates;
 use super::source::{Path, PathType};
 use super::syntax::covers;
 
@@ -40,6 +41,8 @@ pub(super) struct Host {
     pub(super) locations: Vec<Location>,
     /// With the index of the Ingress that has specified it.
     pub(super) tls: Option<(usize, HostTls)>,
+    /// Likewise.
+    pub(super) client_certificates: Option<(usize, ClientCertificates)>,
 }
 
 /// All hosts by name. The empty name stands for the rules without a host.
@@ -71,14 +74,14 @@ impl Hosts {
         let present = (0..members.len()).filter(|it| members[*it].status != MemberStatus::Absent);
         let (canaries, primaries): (Vec<usize>, Vec<usize>) =
             present.partition(|owner| members[*owner].settings.canary.is_some());
-        for step in [
-            Merger::add_rules,
-            Merger::add_default_backend,
-            Merger::add_other_hosts,
-        ] {
+        for step in [Merger::add_rules, Merger::add_default_backend] {
             primaries.iter().for_each(|owner| step(&mut merger, *owner));
         }
         canaries.iter().for_each(|owner| merger.add_canary(*owner));
+        primaries
+            .iter()
+            .for_each(|owner| merger.add_other_hosts(*owner));
+        merger.report_missing_authorizers();
         merger.hosts
     }
 }
@@ -87,12 +90,11 @@ impl Merger<'_> {
     fn add_rules(&mut self, owner: usize) {
         let member = &self.members[owner];
         for (name, paths) in &member.source.rules {
-            self.add_host(owner, name, name, paths);
+            self.add_host(owner, name, paths);
         }
     }
 
-    /// Adds the paths that an Ingress has for the host `written` to the host `name`.
-    fn add_host(&mut self, owner: usize, name: &str, written: &str, paths: &[Path]) {
+    fn add_host(&mut self, owner: usize, name: &str, paths: &[Path]) {
         let member = &self.members[owner];
         if let Some(redirect) = &member.settings.redirects.root
             && member.status == MemberStatus::Served
@@ -102,7 +104,7 @@ impl Merger<'_> {
         }
         let mut passthrough = None;
         for path in paths {
-            let location = self.location(owner, written, path);
+            let location = self.location(owner, name, path);
             if let Action::Forward(Some(backend)) = &location.action
                 && member.settings.is_passthrough
                 && (passthrough.is_none() || path.text == "/")
@@ -112,20 +114,25 @@ impl Merger<'_> {
             self.claim(name, location);
         }
         if member.status != MemberStatus::BlockedByPrefix {
-            let tls = passthrough.or_else(|| self.certificate(owner, name, written));
+            let tls = passthrough.or_else(|| self.certificate(owner, name, name));
             self.add_tls(owner, name, tls);
+        }
+        if let Some(own) = &member.settings.client_certificates {
+            let host = self.hosts.0.entry(name.to_owned()).or_default();
+            host.client_certificates.get_or_insert((owner, own.clone()));
         }
     }
 
     fn location(&mut self, owner: usize, host: &str, path: &Path) -> Location {
         let member = &self.members[owner];
         let rewrite = member.settings.rewrite_of(&path.text);
-        // Plain paths do not become expressions because of another Ingress. But a path that makes
-        // sense only as an expression relies on that, and may have an allow-list to enforce.
+        // Plain paths do not become expressions because of another Ingress, unless they then
+        // restrict more requests, or make sense only as expressions.
+        let restricts = member.settings.restricts() || member.status != MemberStatus::Served;
         let has_operators = path.text.contains(['(', '*', '[', '$', '?', '|', '\\']);
         let is_regex = member.settings.use_regex
             || rewrite.is_some()
-            || (has_operators && self.regex_hosts.contains(host));
+            || ((has_operators || restricts) && self.regex_hosts.contains(host));
         if has_operators && !is_regex {
             let message = format!("`{}` is matched literally; set `use-regex`", path.text);
             self.findings[owner].note("spec.rules", message);
@@ -235,16 +242,9 @@ impl Merger<'_> {
     /// Adds the hosts of `server-alias` and `from-to-www-redirect` that no Ingress has claimed.
     fn add_other_hosts(&mut self, owner: usize) {
         let member = &self.members[owner];
-        let rules = member
-            .source
-            .rules
-            .iter()
-            .filter(|(name, _)| !name.is_empty());
-        for (name, paths) in rules {
+        for name in member.source.rules.keys().filter(|name| !name.is_empty()) {
             for alias in &member.settings.aliases {
-                if !self.hosts.0.contains_key(alias) {
-                    self.add_host(owner, alias, name, paths);
-                }
+                self.add_alias(owner, alias, name);
             }
             let other = name
                 .strip_prefix("www.")
@@ -257,6 +257,60 @@ impl Merger<'_> {
                 let redirect = Action::Redirect(json!({"hostname": name, "statusCode": 308}));
                 self.claim(&other, Location::root(owner, PathType::Prefix, redirect));
                 self.add_tls(owner, &other, self.certificate(owner, &other, name));
+            }
+        }
+    }
+
+    /// Gives an alias the paths of all Ingresses of a host, so that it bypasses no restriction.
+    fn add_alias(&mut self, owner: usize, alias: &str, name: &str) {
+        let Some(host) = self
+            .hosts
+            .0
+            .get(name)
+            .filter(|_| !self.hosts.0.contains_key(alias))
+        else {
+            return;
+        };
+        let namespace = |owner: usize| &self.members[owner].source.namespace;
+        let mut locations = host.locations.clone();
+        // An Ingress cannot publish another namespace's paths under a new name.
+        for location in locations
+            .iter_mut()
+            .filter(|it| namespace(it.owner) != namespace(owner))
+        {
+            (location.owner, location.action) = (owner, Action::Block);
+        }
+        let passthrough = host
+            .tls
+            .clone()
+            .filter(|(other, tls)| *other == owner && matches!(tls, HostTls::Passthrough(_)));
+        let copy = Host {
+            locations,
+            tls: passthrough,
+            client_certificates: host.client_certificates.clone(),
+        };
+        self.hosts.0.insert(alias.to_owned(), copy);
+        if self.members[owner].status != MemberStatus::BlockedByPrefix {
+            self.add_tls(owner, alias, self.certificate(owner, alias, name));
+        }
+    }
+
+    /// Reports each `auth-url` on `$host` whose path no Ingress of the host serves.
+    fn report_missing_authorizers(&mut self) {
+        for (name, host) in &self.hosts.0 {
+            for location in &host.locations {
+                let policies = &self.members[location.owner].settings.policies;
+                let local = policies.iter().filter(|it| it.spec["backendRef"].is_null());
+                let mut paths = local.filter_map(|it| it.spec["http"]["checkPath"].as_str());
+                let is_served = |path: &&str| {
+                    let mut starts = host.locations.iter().map(|it| it.pattern.literal_start());
+                    starts.any(|start| start.len() > 1 && path.starts_with(start))
+                };
+                if let Some(path) = paths.find(|path| !is_served(path)) {
+                    let message =
+                        format!("every request gets 503 until a route serves `{name}{path}`");
+                    self.findings[location.owner].differ("auth-url", message);
+                }
             }
         }
     }

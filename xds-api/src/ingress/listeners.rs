@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 
 use super::findings::Findings;
-use super::hosts::{HostTls, Hosts};
+use super::hosts::{Host, HostTls, Hosts};
 use super::manifest::{GatewayTarget, hashed_name, object};
 use super::member::Member;
 use super::syntax::is_dns_name;
@@ -27,6 +27,11 @@ impl Listeners<'_> {
             .chain(sets)
             .cloned()
             .collect()
+    }
+
+    /// Returns the `parentRefs` with only the host's own listener, if it has one.
+    pub(super) fn own_parent(&self, host: &str) -> Option<&[Value]> {
+        self.sets.get(host).map(std::slice::from_ref)
     }
 }
 
@@ -98,6 +103,12 @@ pub(super) fn generate<'a>(
                     listener["allowedRoutes"]["namespaces"] =
                         json!({"from": "Selector", "selector": selector});
                 }
+                if let Some((other, validation)) = &host.client_certificates {
+                    if members[*other].source.namespace != source.namespace {
+                        continue;
+                    }
+                    listener["tls"]["options"] = validation.options.clone();
+                }
                 sets.insert(hostname.as_str(), parent);
             }
             (HostTls::Passthrough(backend), _) => {
@@ -111,5 +122,33 @@ pub(super) fn generate<'a>(
         let spec = json!({"parentRef": gateway.parent, "listeners": [listener]});
         objects[*owner].push(object(source, "ListenerSet", &name, spec));
     }
+    for (hostname, host) in &hosts.0 {
+        if !sets.contains_key(hostname.as_str()) {
+            report_missing_listener(gateway, (hostname, host), members, findings);
+        }
+    }
     Listeners { gateway, sets }
+}
+
+/// Reports the features that a host lacks without a listener of its own.
+fn report_missing_listener(
+    gateway: &GatewayTarget,
+    (hostname, host): (&str, &Host),
+    members: &[Member<'_>],
+    findings: &mut [Findings],
+) {
+    let lacks_https = gateway.https_hostnames.as_ref().is_some_and(Vec::is_empty);
+    for owner in host.locations.iter().map(|location| location.owner) {
+        if host.client_certificates.is_some() {
+            let message = format!(
+                "`{hostname}` needs its own listener to validate clients; give it a `secretName` in `spec.tls`"
+            );
+            findings[owner].refuse("auth-tls-secret", message);
+        } else if lacks_https && host.tls.is_none() && members[owner].settings.redirects.without_tls
+        {
+            let message =
+                "works only if a load balancer terminates TLS, because the host has no certificate";
+            findings[owner].note("force-ssl-redirect", message);
+        }
+    }
 }

@@ -9,8 +9,8 @@ use super::manifest::{hashed_name, object};
 use super::settings::Settings;
 use super::source::{Backend, Source};
 
-/// Annotations that restrict a whole host in ingress-nginx, including other Ingresses' paths.
-const HOST_RESTRICTIONS: [&str; 2] = ["auth-tls-secret", "server-snippet"];
+const CLIENT_CA: &str = "auth-tls-secret";
+const SERVER_SNIPPET: &str = "server-snippet";
 
 /// The treatment of the requests for one path.
 #[derive(Clone, Debug)]
@@ -93,6 +93,40 @@ impl<'a> Member<'a> {
         };
     }
 
+    /// Returns an annotation that restricts whole hosts in ingress-nginx, and that is refused.
+    fn refused_host_restriction(&self) -> Option<&'static str> {
+        let is_set = |name: &str| {
+            self.source
+                .annotations
+                .contains_key(&format!("{PREFIX}{name}"))
+        };
+        if is_set(SERVER_SNIPPET) {
+            Some(SERVER_SNIPPET)
+        } else {
+            self.findings.refuses("auth-tls-").then_some(CLIENT_CA)
+        }
+    }
+
+    fn shares_host_with(&self, other: &Member<'_>) -> bool {
+        let mut hosts = other.source.rules.keys();
+        hosts.any(|host| self.source.rules.contains_key(host))
+    }
+
+    /// Returns why an older Ingress keeps this one from validating the clients of a host.
+    fn conflict_with_older(&self, older: &Member<'_>) -> Option<&'static str> {
+        let own = self.settings.client_certificates.as_ref()?;
+        let theirs = older.settings.client_certificates.as_ref();
+        if !self.shares_host_with(older) {
+            None
+        } else if older.source.namespace != self.source.namespace {
+            Some("is in another namespace")
+        } else {
+            theirs
+                .filter(|it| it.options != own.options)
+                .map(|_| "has other `auth-tls-*` annotations")
+        }
+    }
+
     /// Returns the hosts on which one of its paths is a regular expression.
     pub(super) fn regex_hosts(&self) -> impl Iterator<Item = &str> {
         let settings = &self.settings;
@@ -122,7 +156,10 @@ impl<'a> Member<'a> {
         let mut own = self.settings.policies.iter().filter(|it| it.restricts());
         if primary.source.namespace != self.source.namespace {
             Some("the main Ingress is in another namespace")
-        } else if !own.all(|policy| primary.settings.policies.contains(policy)) {
+        } else if !own.all(|policy| primary.settings.policies.contains(policy))
+            || self.settings.client_certificates.is_some()
+                && primary.settings.client_certificates.is_none()
+        {
             Some("the main Ingress lacks the canary's authentication or allow-list")
         } else {
             None
@@ -134,18 +171,30 @@ impl<'a> Member<'a> {
 /// another namespace has no such effect, so that it cannot disable a site.
 pub(super) fn spread_refusals(members: &mut [Member<'_>]) {
     for index in 0..members.len() {
-        let (source, name) = (members[index].source, members[index].name());
-        let is_set = |name: &&&str| source.annotations.contains_key(&format!("{PREFIX}{name}"));
-        let Some(annotation) = HOST_RESTRICTIONS.iter().find(is_set) else {
+        let (older, rest) = members.split_at_mut(index);
+        let Some((member, newer)) = rest.split_first_mut() else {
+            return;
+        };
+        let conflict = older
+            .iter()
+            .find_map(|it| Some((it.name(), member.conflict_with_older(it)?)));
+        if let Some((name, conflict)) = conflict {
+            let message = format!("the older Ingress {name} for the same host {conflict}");
+            member.findings.refuse(CLIENT_CA, message);
+            member.settings.client_certificates = None;
+            member.status = MemberStatus::Blocked;
+            continue;
+        }
+        let (name, Some(annotation)) = (member.name(), member.refused_host_restriction()) else {
             continue;
         };
-        for (position, other) in members.iter_mut().enumerate() {
-            let is_affected = position > index
-                || (position < index && other.source.namespace == source.namespace);
-            let mut hosts = other.source.rules.keys();
-            if is_affected && hosts.any(|host| source.rules.contains_key(host)) {
-                let message = format!("Ingress {name} has it for the same host, and is refused");
-                other.findings.refuse(annotation, message);
+        let neighbours = older.iter_mut();
+        let neighbours = neighbours.filter(|it| it.source.namespace == member.source.namespace);
+        for other in neighbours.chain(newer) {
+            if member.shares_host_with(other) {
+                let message =
+                    format!("Ingress {name} has `{annotation}` for the same host, and is refused");
+                other.findings.refuse("spec.rules", message);
                 other.status = MemberStatus::Blocked;
             }
         }

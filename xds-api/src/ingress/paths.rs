@@ -26,7 +26,7 @@ pub(super) enum Pattern {
 
 impl Pattern {
     pub(super) fn new(path: &str, kind: PathType, is_regex: bool) -> Self {
-        let is_plain = !path.contains(['?', '#', ' ']) && !path.contains("//");
+        let is_plain = !path.contains(['?', '#']) && !path.contains("//");
         match kind {
             _ if is_regex && path != "/" => Self::Regex(path.to_owned()),
             PathType::Exact if is_plain && !is_regex => Self::Exact(path.to_owned()),

@@ -28,6 +28,15 @@ enum Protection {
     },
 }
 
+/// The properties that all routes of a host share.
+struct Site<'a> {
+    host: &'a str,
+    parents: &'a [Value],
+    /// The parents of the routes that reach a backend.
+    protected_parents: &'a [Value],
+    certificate_headers: Option<&'static str>,
+}
+
 struct RouteDraft {
     protection: Protection,
     rules: Vec<Value>,
@@ -87,8 +96,18 @@ pub(super) fn generate(
             pack(drafts, protection, rules.forwarding);
         }
         let parents = listeners.parents(name);
+        let validation = host.client_certificates.as_ref().map(|(_, it)| it);
+        let site = Site {
+            host: name,
+            parents: &parents,
+            // No other listener validates the host's clients.
+            protected_parents: validation
+                .and(listeners.own_parent(name))
+                .unwrap_or(&parents),
+            certificate_headers: validation.map(|it| it.headers),
+        };
         for (owner, drafts) in drafts {
-            objects[owner].extend(manifests(&members[owner], name, &parents, &drafts));
+            objects[owner].extend(manifests(&members[owner], &site, &drafts));
         }
     }
 }
@@ -110,13 +129,8 @@ fn separate_cookie(rule: &mut Value, cookies: &mut BTreeMap<String, Value>) {
     }
 }
 
-fn manifests(
-    member: &Member<'_>,
-    host: &str,
-    parents: &[Value],
-    drafts: &[RouteDraft],
-) -> Vec<Value> {
-    let (source, mut out) = (member.source, Vec::new());
+fn manifests(member: &Member<'_>, site: &Site<'_>, drafts: &[RouteDraft]) -> Vec<Value> {
+    let (source, host, mut out) = (member.source, site.host, Vec::new());
     for (index, draft) in drafts.iter().enumerate() {
         let earlier = drafts[..index]
             .iter()
@@ -129,7 +143,7 @@ fn manifests(
             } => json!([authenticates, rewrite]),
         };
         let name = hashed_name(&source.name, &json!([host, variant, earlier.count()]));
-        let mut spec = json!({"parentRefs": parents, "rules": draft.rules});
+        let mut spec = json!({"parentRefs": site.parents, "rules": draft.rules});
         if !host.is_empty() {
             spec["hostnames"] = json!([host]);
         }
@@ -139,6 +153,7 @@ fn manifests(
             rewrite,
         } = &draft.protection
         {
+            spec["parentRefs"] = json!(site.protected_parents);
             let mut attach = |kind: &str, suffix: &str, mut spec: Value| {
                 spec["targetRef"] =
                     json!({"group": GATEWAY_API, "kind": "HTTPRoute", "name": name});
@@ -151,6 +166,9 @@ fn manifests(
             let mut policy = member.settings.proxying.policy.clone();
             if let Some(rewrite) = rewrite {
                 policy["rewrite"] = rewrite.clone();
+            }
+            if let Some(headers) = site.certificate_headers {
+                policy["clientCertificateHeaders"] = json!(headers);
             }
             attach("HTTPPolicy", "", policy);
         }

@@ -8,12 +8,17 @@ use serde_json::{Value, json};
 
 use super::hosts::Location;
 use super::member::{Action, Member};
-use super::settings::{AccessPolicy, Settings};
+use super::settings::Settings;
 use super::syntax::escape_regex;
 use crate::gateway::GRPC_ROUTE_HEADER;
 
 /// The methods that nginx retries, apart from OPTIONS, which CORS may need for itself.
 const IDEMPOTENT_METHODS: [&str; 4] = ["GET", "HEAD", "PUT", "DELETE"];
+
+/// The headers that ingress-nginx overwrites, so that applications may trust them.
+const NGINX_HEADERS: [&str; 2] = ["x-scheme", "x-forwarded-scheme"];
+
+const HSTS: &str = "strict-transport-security";
 
 /// The rules of a location.
 #[derive(Debug, Default)]
@@ -60,7 +65,6 @@ impl RuleBuilder<'_> {
                 .push(redirect(&json!({"scheme": "https", "statusCode": 308})));
             headers.push(json!({"name": "x-forwarded-proto", "value": "https"}));
         }
-        rules.open.extend(self.preflight(&headers));
         let (filters, rewrite) = self.filters();
         rules.rewrite = rewrite;
         rules.forwarding = match backend {
@@ -105,21 +109,6 @@ impl RuleBuilder<'_> {
             out.extend(methods.is_empty().then_some(condition));
         }
         out
-    }
-
-    /// Responds to CORS preflight requests, which have no credentials, before authentication.
-    fn preflight(&self, headers: &[Value]) -> Option<Value> {
-        let settings = self.settings();
-        let is_needed = settings.policies.iter().any(AccessPolicy::authenticates);
-        let cors = settings.cors.as_ref().filter(|_| is_needed)?;
-        let present = |name| json!({"type": "RegularExpression", "name": name, "value": ".+"});
-        let headers = [
-            headers,
-            &["origin", "access-control-request-method"].map(present),
-        ]
-        .concat();
-        let filter = json!({"type": "CORS", "cors": cors});
-        Some(json!({"matches": self.matches(&headers, &["OPTIONS"]), "filters": [filter]}))
     }
 
     fn forwarding(&self, backend: &Value, headers: &[Value], filters: &[Value]) -> Vec<Value> {
@@ -183,16 +172,18 @@ impl RuleBuilder<'_> {
         add(
             "RequestHeaderModifier",
             "requestHeaderModifier",
-            json!({"set": set}),
+            json!({"set": set, "remove": NGINX_HEADERS}),
         );
         // Challenges arrive in plaintext, where the header must not be sent (RFC 6797 §7.2).
         let is_secure = self.has_tls && !self.location.pattern.is_acme_challenge();
         let hsts = settings.redirects.hsts.as_ref().filter(|_| is_secure);
-        let hsts = hsts.map(|value| [header("strict-transport-security", value)]);
+        let mut set = proxying.response_headers.clone();
+        let hsts = hsts.filter(|_| set.iter().all(|it| it["name"] != HSTS));
+        set.extend(hsts.map(|value| header(HSTS, value)));
         add(
             "ResponseHeaderModifier",
             "responseHeaderModifier",
-            json!({"set": hsts}),
+            json!({"set": set}),
         );
         let (path, rewrite) = self.rewrite();
         add(

@@ -2,6 +2,7 @@
 
 mod access;
 mod canary;
+mod client_certificates;
 mod cors;
 mod external_auth;
 mod proxying;
@@ -9,6 +10,7 @@ mod redirects;
 
 pub(super) use access::AccessPolicy;
 pub(super) use canary::Canary;
+pub(super) use client_certificates::ClientCertificates;
 pub(super) use external_auth::Authorizer;
 pub(super) use proxying::Proxying;
 pub(super) use redirects::Redirects;
@@ -34,6 +36,7 @@ pub(super) struct Settings {
     /// The `cors` of a filter.
     pub(super) cors: Option<Value>,
     pub(super) policies: Vec<AccessPolicy>,
+    pub(super) client_certificates: Option<ClientCertificates>,
     /// The Service in another namespace that one of the policies calls.
     pub(super) foreign_authorizer: Option<Authorizer>,
 }
@@ -60,15 +63,21 @@ impl Settings {
             proxying: Proxying::read(reader, &source.namespace, context),
             cors: cors::read(reader),
             policies,
+            client_certificates: ClientCertificates::read(reader, &source.namespace),
             foreign_authorizer: foreign_authorizer.flatten(),
         };
-        if settings.is_passthrough && settings.policies.iter().any(AccessPolicy::restricts) {
+        if settings.is_passthrough && settings.restricts() {
             let message = "bypasses authentication and allow-lists; remove them, or use a TLSRoute \
                            with an AuthorizationPolicy";
             reader.findings.refuse("ssl-passthrough", message);
         }
         annotations.finish();
         settings
+    }
+
+    /// Returns whether the Ingress has authentication or an allow-list.
+    pub(super) fn restricts(&self) -> bool {
+        self.client_certificates.is_some() || self.policies.iter().any(AccessPolicy::restricts)
     }
 
     /// Returns the `rewrite-target` of a path, unless that is the path itself.

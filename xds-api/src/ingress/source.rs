@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::syntax::{is_dns_name, is_host_pattern};
+use super::syntax::{encode_path, is_dns_name, is_host_pattern};
 
 /// Paths in one Ingress. Ordering the paths of a host takes quadratic time.
 const MAX_PATHS: usize = 1_000;
@@ -181,7 +181,7 @@ impl Source {
     }
 
     fn read_path(&mut self, written: WrittenPath) -> Path {
-        let mut text = written.path.unwrap_or_default();
+        let mut text = encode_path(&written.path.unwrap_or_default());
         if !text.starts_with('/') {
             if !text.is_empty() {
                 let message = format!("the path `{text}` does not start with `/`");

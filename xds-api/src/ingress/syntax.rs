@@ -1,5 +1,20 @@
 //! The syntax of host names, URLs and regular expressions. A URL may contain nginx variables.
 
+/// Returns the name in `NAME` or `NAMESPACE/NAME`, if it is valid and in `namespace`.
+pub(super) fn local_name<'a>(text: &'a str, namespace: &str) -> Option<&'a str> {
+    let (written, name) = text.split_once('/').unwrap_or((namespace, text));
+    (written == namespace && is_dns_name(name)).then_some(name)
+}
+
+/// Percent-encodes the characters that no request path has. nginx matches the decoded path.
+pub(super) fn encode_path(path: &str) -> String {
+    let encode = |byte: u8| match byte {
+        b' ' | 0x80.. => format!("%{byte:02X}"),
+        _ => char::from(byte).to_string(),
+    };
+    path.bytes().map(encode).collect()
+}
+
 /// Returns whether `text` is a lower-case DNS name.
 pub(super) fn is_dns_name(text: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';

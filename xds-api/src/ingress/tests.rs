@@ -4,6 +4,8 @@ use serde_json::{Value, json};
 
 use super::*;
 
+mod hosts;
+
 /// Has every Service but `gone` and `alias`, and rejects look-ahead in regular expressions.
 struct Cluster;
 
@@ -17,6 +19,10 @@ impl Environment for Cluster {
                 has_traffic_policy: false,
             },
         }
+    }
+
+    fn config_map(&self, _: &str, name: &str) -> Option<BTreeMap<String, String>> {
+        (name != "gone").then(|| BTreeMap::from([("X-A".to_owned(), "1".to_owned())]))
     }
 
     fn validate(&self, object: &Value) -> Result<(), String> {
@@ -52,7 +58,11 @@ fn ingress(name: &str, annotations: &[(&str, &str)], paths: &[&str]) -> Value {
 }
 
 fn run(ingresses: &[Value]) -> Vec<Translation> {
-    let class = json!({"metadata": {"annotations": {"maille.dev/auth-services": "auth/login"}}});
+    run_in_class(json!({"maille.dev/auth-services": "auth/login"}), ingresses)
+}
+
+fn run_in_class(annotations: Value, ingresses: &[Value]) -> Vec<Translation> {
+    let class = json!({"metadata": {"annotations": annotations}});
     let class = Some(&class);
     let inputs: Vec<_> = ingresses
         .iter()
@@ -148,7 +158,7 @@ fn a_restriction_of_a_host_refuses_its_other_ingresses_but_not_an_older_tenant()
     let results = run(&[
         ingress("bank/older", &[], &["Prefix /a web"]),
         ingress("a", &[], &["Prefix /b web"]),
-        ingress("b", &[("auth-tls-secret", "shop/ca")], &["Prefix /c web"]),
+        ingress("b", &[("server-snippet", "deny all;")], &["Prefix /c web"]),
         ingress("team/newer", &[], &["Prefix /d web"]),
     ]);
     let tables: Vec<String> = results.iter().flat_map(table).collect();
@@ -261,7 +271,20 @@ fn findings_have_the_severity_of_their_effect() {
         ),
         (("configuration-snippet", " "), "web", Severity::Note),
         (("proxy-body-size", "8MB"), "web", Severity::Difference),
-        (("limit-connections", "5"), "web", Severity::Difference),
+        (("limit-connections", "5"), "web", Severity::Note),
+        (("limit-rate", "5"), "web", Severity::Difference),
+        (("custom-headers", "shop/headers"), "web", Severity::Note),
+        (("custom-headers", "gone"), "web", Severity::Difference),
+        (
+            ("custom-headers", "bank/headers"),
+            "web",
+            Severity::Difference,
+        ),
+        (
+            ("auth-url", "https://$host/oauth2/auth"),
+            "web",
+            Severity::Difference,
+        ),
         (("use-regex", "false"), "gone", Severity::Difference),
         (("use-regex", "false"), "alias", Severity::Refusal),
         (("backend-protocol", "FCGI"), "web", Severity::Refusal),

@@ -21,6 +21,30 @@ pub const GRPC_ROUTE_HEADER: &str = "maille-grpc-route";
 /// The key of an `HttpPolicy` in a route's `typed_per_filter_config`.
 pub const HTTP_POLICY_KEY: &str = "maille.http";
 
+/// The attribute types of a certificate's subject that have a name, as OpenSSL spells it. Others
+/// appear as their OID.
+pub const SUBJECT_ATTRIBUTES: &[(&str, &str)] = &[
+    ("2.5.4.3", "CN"),
+    ("2.5.4.4", "SN"),
+    ("2.5.4.5", "serialNumber"),
+    ("2.5.4.6", "C"),
+    ("2.5.4.7", "L"),
+    ("2.5.4.8", "ST"),
+    ("2.5.4.9", "street"),
+    ("2.5.4.10", "O"),
+    ("2.5.4.11", "OU"),
+    ("2.5.4.12", "title"),
+    ("2.5.4.13", "description"),
+    ("2.5.4.15", "businessCategory"),
+    ("2.5.4.17", "postalCode"),
+    ("2.5.4.42", "GN"),
+    ("2.5.4.46", "dnQualifier"),
+    ("2.5.4.97", "organizationIdentifier"),
+    ("0.9.2342.19200300.100.1.1", "UID"),
+    ("0.9.2342.19200300.100.1.25", "DC"),
+    ("1.2.840.113549.1.9.1", "emailAddress"),
+];
+
 const ACCOUNT_SUFFIX: &str = "-maille";
 /// The longest name of a Kubernetes Service.
 const MAX_LABEL_BYTES: usize = 63;

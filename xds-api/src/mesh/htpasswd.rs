@@ -14,6 +14,9 @@ pub const USERS_ID_PREFIX: &str = "users-";
 pub const MAX_FILE_BYTES: usize = 128 * 1024;
 /// Any client can make a gateway compute a hash. Cost 14 takes about a second.
 const BCRYPT_COSTS: RangeInclusive<u32> = 4..=14;
+/// The most rounds of SHA-crypt take about as long.
+const SHA_CRYPT_ROUNDS: RangeInclusive<usize> = 1_000..=1_000_000;
+const SHA_CRYPT_DEFAULT_ROUNDS: usize = 5_000;
 /// The length of a SHA-1 digest.
 const SHA1_BYTES: usize = 20;
 
@@ -27,6 +30,17 @@ pub enum PasswordHash {
         /// `$apr1$` or `$1$`.
         magic: &'static str,
         /// At most eight characters.
+        salt: String,
+        /// The digest in crypt's base64.
+        digest: String,
+    },
+    /// SHA-crypt: `$5$` or `$6$`.
+    ShaCrypt {
+        /// Whether it uses SHA-512 instead of SHA-256.
+        is_512: bool,
+        /// The number of rounds.
+        rounds: usize,
+        /// At most 16 characters.
         salt: String,
         /// The digest in crypt's base64.
         digest: String,
@@ -54,12 +68,12 @@ pub enum HtpasswdError {
     TooLarge,
     /// No line has a user and a hash, so this is probably another kind of file.
     #[error(
-        "no line has the form `user:hash` with a bcrypt, apr1 or SHA-1 hash; create the file with `htpasswd -B`"
+        "no line has the form `user:hash` with a bcrypt, apr1 or SHA hash; create the file with `htpasswd -B`"
     )]
     NoUsers,
     /// The line with this number has no hash that is supported.
     #[error(
-        "line {0} of the htpasswd file is not `user:hash` with a complete bcrypt, apr1 or SHA-1 hash; create it with `htpasswd -B`"
+        "line {0} of the htpasswd file is not `user:hash` with a complete bcrypt, apr1 or SHA hash; create it with `htpasswd -B`"
     )]
     Line(usize),
     /// The line with this number has a bcrypt hash that is too slow to verify.
@@ -111,7 +125,10 @@ fn parse_line(line: &[u8], number: usize) -> Result<(&[u8], PasswordHash), Htpas
     let hash = match bcrypt_cost(text) {
         Some(cost) if BCRYPT_COSTS.contains(&cost) => PasswordHash::Bcrypt(text.to_owned()),
         Some(_) => return Err(HtpasswdError::Cost(number)),
-        None => md5_crypt(text).or_else(|| sha1(text)).ok_or(invalid)?,
+        None => [md5_crypt, sha_crypt, sha1]
+            .iter()
+            .find_map(|parse| parse(text))
+            .ok_or(invalid)?,
     };
     Ok((name, hash))
 }
@@ -137,6 +154,31 @@ fn md5_crypt(text: &str) -> Option<PasswordHash> {
         magic,
         salt: salt.to_owned(),
         digest: digest.to_owned(),
+    })
+}
+
+fn sha_crypt(text: &str) -> Option<PasswordHash> {
+    let (is_512, rest) = match text.split_at_checked(3)? {
+        ("$5$", rest) => (false, rest),
+        ("$6$", rest) => (true, rest),
+        _ => return None,
+    };
+    let (rounds, rest) = match rest
+        .strip_prefix("rounds=")
+        .and_then(|it| it.split_once('$'))
+    {
+        Some((rounds, rest)) => (rounds.parse().ok()?, rest),
+        None => (SHA_CRYPT_DEFAULT_ROUNDS, rest),
+    };
+    let (salt, digest) = rest.split_once('$')?;
+    let is_complete = is_crypt_base64(digest, if is_512 { 86 } else { 43 });
+    (is_complete && salt.len() <= 16 && SHA_CRYPT_ROUNDS.contains(&rounds)).then(|| {
+        PasswordHash::ShaCrypt {
+            is_512,
+            rounds,
+            salt: salt.to_owned(),
+            digest: digest.to_owned(),
+        }
     })
 }
 

@@ -62,6 +62,7 @@ checks! {
         GatewayApi "gateway-api" "a supported Gateway API is installed (also with --pre)"
         ServicesSeen "services-seen" "Cilium or Calico does not hide Services (also with --pre)"
         NodesRedirect "nodes-redirect" "the CNI plugin, if enabled, is ready on every node"
+        IngressesServed "ingresses-served" "every Ingress of Maille's classes has an address"
         RootsSpread "roots-spread" "webhooks and namespaces have the current roots"
         PlaintextAllowed "plain-text-taken" as "plaintext-allowed" "strict mTLS blocks no webhook or external client"
     }

@@ -1,10 +1,10 @@
 //! The Ingresses and the objects around them, from files or from a cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use regex::Regex;
 use serde_json::{Value, json};
-use xds_api::ingress::{Environment, ServiceLookup};
+use xds_api::ingress::{self, Environment, ServiceLookup};
 use xds_api::re2;
 use xds_api::yaml::{self, Budget};
 
@@ -79,7 +79,26 @@ impl Inventory {
                 Err(failure) => eprint(&format!("warning: {failure}; the report ignores them")),
             }
         }
+        for (namespace, name) in inventory.header_config_maps() {
+            let path = format!("/api/v1/namespaces/{namespace}/configmaps/{name}");
+            if let Ok(Some(object)) = cluster.get(&path).await {
+                inventory.insert("ConfigMap", object);
+            }
+        }
         Ok(inventory)
+    }
+
+    /// Returns the ConfigMaps that `custom-headers` may name for each Ingress.
+    fn header_config_maps(&self) -> BTreeSet<(String, String)> {
+        let mut found = BTreeSet::new();
+        for ingress in self.of_kind("Ingress") {
+            let namespace = name_of(ingress).0;
+            for owner in self.of_kind("IngressClass").chain([ingress]) {
+                let name = ingress::header_config_map(owner, namespace);
+                found.extend(name.map(|name| (namespace.to_owned(), name.to_owned())));
+            }
+        }
+        found
     }
 
     pub(super) fn from_files(args: &MigrateIngress) -> Outcome<Self> {
@@ -201,6 +220,11 @@ impl Environment for Inventory {
             ports: ports.collect(),
             has_traffic_policy: self.of_kind("TrafficPolicy").any(is_target),
         }
+    }
+
+    fn config_map(&self, namespace: &str, name: &str) -> Option<BTreeMap<String, String>> {
+        let data = &self.get("ConfigMap", namespace, name)?["data"];
+        Some(serde_json::from_value(data.clone()).unwrap_or_default())
     }
 
     /// Checks the regular expressions, because nginx has a larger syntax than RE2.

@@ -90,6 +90,28 @@ impl WritePlan {
         Ok(())
     }
 
+    /// Fails if the new version of a stored htpasswd file is skipped, because its old passwords
+    /// would stay valid.
+    pub(in crate::admin) async fn reject_skipped_passwords(
+        &self,
+        principal: &Principal,
+        mesh: &Mesh,
+    ) -> Result<(), Status> {
+        for key in self.skipped.iter().filter(|key| key.kind() == Kind::Secret) {
+            let stored = mesh.secrets().get(&key.name);
+            let permission = permissions::delete(Kind::Secret);
+            if stored.is_some_and(|it| it.object.spec.users_id().is_some())
+                && principal.require_on_object(key, permission).await.is_ok()
+            {
+                return Err(Status::invalid_argument(format!(
+                    "the new version of {key} has no user with a supported hash; add one with \
+                     `htpasswd -B`, or deny everyone with `maille delete`"
+                )));
+            }
+        }
+        Ok(())
+    }
+
     /// Returns whether the plan has a Gateway of Maille's. Only that justifies finalizing an
     /// upgrade, or failing if it cannot be finalized: 0.1.0 skipped the other objects too.
     fn has_own_gateway(&self, mesh: &Mesh) -> bool {

@@ -5,7 +5,7 @@ use serde_json::Value;
 use xds_api::generated::maille::v1 as api;
 
 use super::object_view;
-use crate::capabilities::Audience;
+use crate::capabilities::{Audience, unusable_authentication};
 use crate::identity::now;
 use crate::model::kinds::backend_tls_policy::{BackendTlsPolicy, TrustedRoots};
 use crate::model::{AnyObject, Kind, Mesh, ObjectKey, gateway::Resolver};
@@ -37,9 +37,16 @@ pub(in crate::admin) fn object_faults(
                 && let Some(gateway) = gateways.gateway_of(&key)
             {
                 let listeners = gateway.listeners_of(&key).iter();
+                let outages = listeners.clone().filter_map(|it| it.outage());
+                // One tenant's ListenerSet does not fail the check of the whole mesh.
+                found.splice(..0, outages.map(|text| (kind == Kind::Gateway, text)));
                 let problems = listeners.filter_map(|it| it.certificate_problem(now()));
                 found.extend(problems.map(|it| (it.fails_traffic, it.message)));
             }
+            let unusable = object
+                .as_ref()
+                .and_then(|it| unusable_authentication(mesh, it));
+            found.extend(unusable.map(|(_, text)| (true, text)));
             let effective = object.and_then(|it| audience.effective(&it, true));
             found.extend(effective.map(|condition| (false, condition.message)));
             let worst = found.into_iter().min_by_key(|(fails, _)| !fails);

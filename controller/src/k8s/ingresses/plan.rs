@@ -10,11 +10,13 @@ use serde_json::{Value, json};
 use xds_api::ingress::{self, Environment, Finding, Input, ServiceLookup, Severity};
 
 use super::changes::is_generated;
+use super::config_maps::ConfigMaps;
 use crate::k8s::client::cache::CachedObjects;
 use crate::k8s::sync::resource_index::{managed_elsewhere, messages, too_large};
 use crate::manifest::value;
 use crate::model::gateway::{ResolvedGateway, allows_listener_set, resolve};
-use crate::model::kinds::Metadata;
+use crate::model::kinds::gateway::parameters::{ExternalTrafficPolicy, GatewayServiceType};
+use crate::model::kinds::{GatewayParametersSpec, Metadata};
 use crate::model::limits::MAX_OBJECT_BYTES;
 use crate::model::{AnyObject, Kind, Mesh, Name, ObjectKey, State, in_namespace};
 
@@ -25,6 +27,8 @@ const NEWEST: &str = "9999-01-01T00:00:00Z";
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) ingresses: Vec<PlannedIngress>,
+    /// The ConfigMaps that they refer to.
+    pub(super) config_maps: BTreeSet<Name>,
 }
 
 #[derive(Debug)]
@@ -36,6 +40,26 @@ pub(super) struct PlannedIngress {
     pub(super) findings: Vec<Finding>,
     /// With their canonical JSON.
     pub(super) objects: Vec<(ObjectKey, String)>,
+}
+
+impl PlannedIngress {
+    /// Adds a difference after the refusals.
+    fn differ(&mut self, subject: &str, message: String) {
+        let position = self
+            .findings
+            .partition_point(|it| it.severity == Severity::Refusal);
+        let finding = Finding {
+            severity: Severity::Difference,
+            subject: subject.to_owned(),
+            message,
+        };
+        self.findings.insert(position, finding);
+    }
+
+    fn matches_addresses(&self) -> bool {
+        let mut kinds = self.objects.iter().map(|(key, _)| key.kind());
+        kinds.any(|kind| kind == Kind::AuthorizationPolicy)
+    }
 }
 
 /// The results of parsing generated manifests, by their text.
@@ -52,12 +76,15 @@ impl Planner {
         &mut self,
         ingresses: &CachedObjects<Ingress>,
         classes: &CachedObjects<IngressClass>,
+        config_maps: &ConfigMaps,
         state: &State,
     ) -> Plan {
         let classes: Vec<Value> = classes.values().map(|class| json!(**class)).collect();
         let classes: Vec<&Value> = classes.iter().collect();
         let environment = MeshEnvironment {
             state,
+            config_maps,
+            wanted: RefCell::default(),
             previous: std::mem::take(&mut self.parsed),
             parsed: RefCell::default(),
         };
@@ -99,7 +126,22 @@ impl Planner {
         for (gateway, members) in &admitted {
             environment.translate(gateway, members, &mut plan);
         }
+        for planned in plan
+            .ingresses
+            .iter_mut()
+            .filter(|it| it.matches_addresses())
+        {
+            let gateway = planned
+                .gateway
+                .as_ref()
+                .and_then(|name| resolved.get(name)?.as_ref());
+            if gateway.is_some_and(|it| hides_client_addresses(&it.parameters)) {
+                let message = "sees the addresses of nodes; set `externalTrafficPolicy: Local` in the GatewayParameters";
+                planned.differ("the allow-list or deny-list", message.to_owned());
+            }
+        }
         drop_duplicates(&mut plan);
+        plan.config_maps = environment.wanted.into_inner();
         self.parsed = environment.parsed.into_inner();
         plan
     }
@@ -147,6 +189,15 @@ fn admit_listeners(manifest: &Value, set: &Name, mesh: &Mesh) -> Result<(), Stri
     }
 }
 
+/// Returns whether kube-proxy replaces a client's address, and no load balancer reports it.
+fn hides_client_addresses(parameters: &GatewayParametersSpec) -> bool {
+    parameters.service_type != GatewayServiceType::ClusterIP
+        && parameters.external_traffic_policy != Some(ExternalTrafficPolicy::Local)
+        && !parameters.proxy_protocol
+        && parameters.trusted_hops == 0
+        && parameters.trusted_networks.is_empty()
+}
+
 /// Ingresses of several Gateways may need the same object for a Service. The first one gets it.
 fn drop_duplicates(plan: &mut Plan) {
     let mut keys = BTreeSet::new();
@@ -157,6 +208,9 @@ fn drop_duplicates(plan: &mut Plan) {
 
 struct MeshEnvironment<'a> {
     state: &'a State,
+    config_maps: &'a ConfigMaps,
+    /// The ConfigMaps that have been looked up.
+    wanted: RefCell<BTreeSet<Name>>,
     previous: ParseCache,
     parsed: RefCell<ParseCache>,
 }
@@ -180,6 +234,22 @@ impl MeshEnvironment<'_> {
                 .iter()
                 .filter_map(|it| self.parse(it).ok());
             planned.objects = objects.map(|object| with_age(object, created)).collect();
+            self.yield_to_applied_objects(planned);
+        }
+    }
+
+    /// Omits the objects that a user has applied from the output of `maille migrate ingress`.
+    fn yield_to_applied_objects(&self, planned: &mut PlannedIngress) {
+        let is_applied = |(key, _): &mut (ObjectKey, String)| {
+            let source = self.state.observed().get(key);
+            source.is_some_and(|source| !is_generated(source))
+        };
+        let applied: Vec<_> = planned.objects.extract_if(.., is_applied).collect();
+        if let Some((key, _)) = applied.first() {
+            planned.differ(
+                "metadata",
+                format!("your {key} replaces its translation; delete the Ingress"),
+            );
         }
     }
 
@@ -253,6 +323,12 @@ impl Environment for MeshEnvironment<'_> {
         }
     }
 
+    fn config_map(&self, namespace: &str, name: &str) -> Option<BTreeMap<String, String>> {
+        let name = Name::new(namespace, name);
+        self.wanted.borrow_mut().insert(name.clone());
+        self.config_maps.get(&name)?.clone()
+    }
+
     /// Includes every check by which applying a batch would skip an object.
     fn validate(&self, manifest: &Value) -> Result<(), String> {
         let (key, json) = with_age(self.parse(manifest)?, Some(NEWEST));
@@ -262,15 +338,6 @@ impl Environment for MeshEnvironment<'_> {
             Err(format!("{}: {message}", key.kind()))
         } else if !self.state.may_sync(&key) {
             Err(managed_elsewhere(key.kind()))
-        } else if self
-            .state
-            .observed()
-            .get(&key)
-            .is_some_and(|source| !is_generated(source))
-        {
-            Err(format!(
-                "{key} already exists; delete it, or the Ingress that it replaces"
-            ))
         } else if key.kind() == Kind::ListenerSet {
             admit_listeners(manifest, &key.name, self.state.mesh())
         } else {

@@ -74,8 +74,5 @@ fn problems(planned: &PlannedIngress, gateways: &mut Resolver<'_>) -> BTreeSet<S
 
 fn missing_users(mesh: &Mesh, policy: &ObjectKey) -> Option<String> {
     let spec = &mesh.basic_auth_policies().get(&policy.name)?.object.spec;
-    let secret = spec.secret(&policy.name);
-    let message =
-        format!("Secret {secret} does not exist; create it with an htpasswd file in `auth`");
-    (!mesh.secrets().contains_key(&secret)).then_some(message)
+    mesh.users_id(&policy.name, spec).err()
 }

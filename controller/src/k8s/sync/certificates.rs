@@ -21,8 +21,9 @@ use crate::k8s::gateways::same_gateways;
 use crate::k8s::translate;
 use crate::model::kinds::backend_tls_policy::CLIENT_CERTIFICATE_OPTION;
 use crate::model::kinds::external_auth_policy::AUTH_LEVEL;
+use crate::model::kinds::gateway::listener::TLS_OPTIONS_LEVEL;
 use crate::model::kinds::mesh_settings::trace::TRACE_EXPORT_LEVEL;
-use crate::model::kinds::secret::{HEADERS_KEY, USERS_KEY};
+use crate::model::kinds::secret::{CRL_KEY, HEADERS_KEY, USERS_KEY};
 use crate::model::kinds::{ConfigMapSpec, Metadata, Object, SecretSpec, StringFormat};
 use crate::model::limits::MAX_OBJECT_BYTES;
 use crate::model::{Command, Kind, Mesh, Name, ObjectKey, Observe, ObservedObject, State};
@@ -224,12 +225,24 @@ fn translate_secret(
     sealer: &KeySealer,
     state: &State,
 ) -> Result<Option<ObservedObject>, String> {
-    let [certificate, private_key, roots, headers, users] =
-        ["tls.crt", "tls.key", "ca.crt", HEADERS_KEY, USERS_KEY].map(|field| {
-            let value = secret.data.as_ref().and_then(|data| data.get(field));
-            value.map(|bytes| bytes.0.as_slice())
-        });
+    let [certificate, private_key, roots, crls, headers, users] = [
+        "tls.crt",
+        "tls.key",
+        "ca.crt",
+        CRL_KEY,
+        HEADERS_KEY,
+        USERS_KEY,
+    ]
+    .map(|field| {
+        let value = secret.data.as_ref().and_then(|data| data.get(field));
+        value.map(|bytes| bytes.0.as_slice())
+    });
     let (mut spec, private_key) = SecretSpec::read(certificate, private_key, roots);
+    if let Some(crls) =
+        crls.filter(|it| !it.is_empty() && state.mesh().level() >= TLS_OPTIONS_LEVEL)
+    {
+        spec.read_revocation_lists(crls);
+    }
     let headers = headers.filter(|_| state.mesh().level() >= TRACE_EXPORT_LEVEL);
     let users = users.filter(|_| state.mesh().level() >= AUTH_LEVEL);
     let private_key = private_key.or_else(|| spec.read_headers(headers?));

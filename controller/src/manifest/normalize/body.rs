@@ -21,7 +21,7 @@ use crate::{
         kinds::{
             ConfigMapSpec, SecretSpec,
             namespace::NAME_LABEL,
-            secret::{HEADERS_KEY, PrivateKey, USERS_KEY},
+            secret::{CRL_KEY, HEADERS_KEY, PrivateKey, USERS_KEY},
         },
     },
 };
@@ -29,6 +29,13 @@ use crate::{
 const CERTIFICATE: &str = "tls.crt";
 const KEY: &str = "tls.key";
 const CA: &str = "ca.crt";
+/// The labels of the PEM blocks that people put among certificates, each with a remedy.
+const IGNORED_BLOCKS: [(&str, &str); 4] = [
+    ("TRUSTED CERTIFICATE", "convert it with `openssl x509`"),
+    ("X509 CERTIFICATE", "convert it with `openssl x509`"),
+    ("PKCS7", "convert it with `openssl pkcs7 -print_certs`"),
+    ("X509 CRL", "move it to the key `ca.crl` of a Secret"),
+];
 
 /// The values that were taken from a manifest.
 pub(in crate::manifest) enum ManifestBody {
@@ -99,11 +106,20 @@ fn secret(node: &Node, findings: &mut Findings) -> Result<ManifestBody, Skip> {
     let users = users.filter(|file| htpasswd::parse(file).err() != Some(HtpasswdError::NoUsers));
     if values.iter().all(Option::is_none) && users.is_none() && findings.errors.is_empty() {
         return Err(Skip(
-            "not a mesh resource unless it has tls.crt or ca.crt, or otlp-headers, or an htpasswd file with bcrypt, apr1 or SHA-1 hashes as auth",
+            "not a mesh resource unless it has tls.crt or ca.crt, or otlp-headers, or an htpasswd file with bcrypt, apr1 or SHA hashes as auth",
         ));
     }
     let [certificate, key, ca, headers] = values.each_ref().map(|it| it.as_deref().map(|it| &**it));
     let (mut spec, key) = SecretSpec::read(certificate, key, ca);
+    if let Some(lists) = value(
+        node,
+        "stringData",
+        "data",
+        CRL_KEY,
+        &mut Findings::default(),
+    ) {
+        spec.read_revocation_lists(&lists);
+    }
     let reason = if spec.problem.is_some() {
         "InvalidCertificateRef: "
     } else {
@@ -120,6 +136,9 @@ fn secret(node: &Node, findings: &mut Findings) -> Result<ManifestBody, Skip> {
         let message = format!("{reason}{problem}");
         findings.error(node.position_of(field), field, message);
     }
+    for text in certificate.into_iter().chain(ca) {
+        report_ignored_blocks(node, field, text, findings);
+    }
     if ca.is_some() && spec.ca_certificate.is_empty() {
         report_invalid_ca(node, field, findings);
     }
@@ -127,14 +146,28 @@ fn secret(node: &Node, findings: &mut Findings) -> Result<ManifestBody, Skip> {
 }
 
 fn config_map(node: &Node, findings: &mut Findings) -> Result<ManifestBody, Skip> {
-    let spec = match value(node, "data", "binaryData", CA, findings) {
-        Some(ca) => ConfigMapSpec::read(&ca),
-        None => return Err(Skip("not a mesh resource unless it has ca.crt")),
-    };
+    let ca = value(node, "data", "binaryData", CA, findings);
+    let ca = ca.ok_or(Skip("not a mesh resource unless it has ca.crt"))?;
+    let spec = ConfigMapSpec::read(&ca);
+    report_ignored_blocks(node, "data", &ca, findings);
+    if node.get("data").is_some_and(|it| it.get(CRL_KEY).is_some()) {
+        let message = "`ca.crl` has no effect in a ConfigMap; use a Secret";
+        findings.warning(node.position_of("data"), "data", message);
+    }
     if spec.ca_certificate.is_empty() {
         report_invalid_ca(node, "data", findings);
     }
     Ok(ManifestBody::ConfigMap(spec))
+}
+
+fn report_ignored_blocks(node: &Node, field: &str, pem: &[u8], findings: &mut Findings) {
+    let text = Zeroizing::new(String::from_utf8_lossy(pem).into_owned());
+    for (label, remedy) in IGNORED_BLOCKS {
+        if text.contains(&format!("-BEGIN {label}-")) {
+            let message = format!("a PEM block of the type `{label}` is ignored; {remedy}");
+            findings.warning(node.position_of(field), field, message);
+        }
+    }
 }
 
 fn report_invalid_ca(node: &Node, field: &str, findings: &mut Findings) {

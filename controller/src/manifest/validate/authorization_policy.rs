@@ -1,5 +1,7 @@
 //! Cross-field validation of `AuthorizationPolicy`.
 
+use xds_api::gateway::SUBJECT_ATTRIBUTES;
+
 use super::{ObjectValidator, items};
 use crate::model::kinds::authorization_policy::{CertificateCondition, HeaderCondition};
 use crate::model::kinds::policy_target::TargetKind;
@@ -147,6 +149,11 @@ fn check_certificate(
         if has_spaces || subject.starts_with('/') || !subject.contains('=') || !subject.is_ascii() {
             let message = "no subject has this form; write it as `openssl x509 -noout -subject -nameopt RFC2253` prints it, such as `CN=till,O=Shop`";
             validator.error(at, message);
+        } else if let Some(name) = unknown_attribute(subject) {
+            let message = format!(
+                "no subject has the attribute `{name}`; omit `subject=`, and write a name such as `CN`, or an OID"
+            );
+            validator.error(at, message);
         }
     }
 }
@@ -160,6 +167,22 @@ fn check_header(header: &HeaderCondition, at: &str, validator: &mut ObjectValida
         let message = format!("a rule cannot match `{}`: {reason}", header.name);
         validator.error(format!("{at}.name"), message);
     }
+}
+
+/// Returns the first attribute type of a subject that gateways never write.
+fn unknown_attribute(subject: &str) -> Option<String> {
+    let unescaped = subject
+        .replace(r"\\", "")
+        .replace(r"\,", "")
+        .replace(r"\+", "");
+    let attributes = unescaped.split([',', '+']);
+    let mut names = attributes.filter_map(|it| Some(it.split_once('=')?.0));
+    let unknown = names.find(|name| {
+        let is_oid = name.starts_with(|first: char| first.is_ascii_digit());
+        let mut known = SUBJECT_ATTRIBUTES.iter();
+        !known.clone().any(|(_, it)| it == name) && (!is_oid || known.any(|(oid, _)| oid == name))
+    });
+    unknown.map(str::to_owned)
 }
 
 /// Returns why rules cannot use a header, if they cannot.
@@ -187,6 +210,18 @@ pub(super) fn unmatchable_reason(name: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn subjects_with_attributes_that_never_match_are_found() {
+        for (subject, expected) in [
+            (r"CN=a\,b=c+OU=x,2.5.4.41=y,O=*", None),
+            ("subject=CN=till", Some("subject")),
+            ("CN=till,o=Shop", Some("o")),
+            ("2.5.4.3=till", Some("2.5.4.3")),
+        ] {
+            assert_eq!(super::unknown_attribute(subject).as_deref(), expected);
+        }
+    }
+
     #[test]
     fn conditions_that_cannot_be_enforced_are_rejected() {
         let check = |rule: &str, expected: Option<&str>| {

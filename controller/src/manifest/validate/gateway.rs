@@ -7,7 +7,7 @@ use super::{ObjectValidator, items};
 use crate::model::kinds::{
     GatewayParametersSpec, GatewaySpec, ListenerSetSpec,
     gateway::{
-        listener::{Listener, MIN_TLS_VERSION_OPTION},
+        listener::{Listener, TLS_OPTIONS},
         parameters::GatewayServiceType,
         pods::TolerationOperator,
     },
@@ -46,9 +46,9 @@ fn check_listeners(listeners: &[Listener], validator: &mut ObjectValidator<'_>) 
     validator.reject_duplicates(names, "listener name");
     for (at, listener) in items("spec", "listeners", listeners) {
         let options = listener.tls.iter().flat_map(|tls| tls.options.keys());
-        for key in options.filter(|key| *key != MIN_TLS_VERSION_OPTION) {
-            let message =
-                format!("`{key}` has no effect; the only option is `{MIN_TLS_VERSION_OPTION}`");
+        for key in options.filter(|key| !TLS_OPTIONS.contains(&key.as_str())) {
+            let known = TLS_OPTIONS.join("`, `");
+            let message = format!("`{key}` has no effect; the options are `{known}`");
             validator.warning(format!("{at}.tls.options"), message);
         }
     }

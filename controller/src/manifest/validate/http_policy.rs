@@ -42,6 +42,11 @@ pub(super) fn check(
         if let Some(message) = substitution_error(rewrite) {
             validator.error("spec.rewrite.substitution", message);
         }
+        let pattern = rewrite.pattern.as_deref().unwrap_or_default();
+        if !pattern.is_ascii() || pattern.contains(' ') || pattern.contains(r"\?") {
+            let message = "the pattern sees the percent-encoded path without the query, which has no spaces, no `?` and only ASCII";
+            validator.warning("spec.rewrite.pattern", message);
+        }
     }
     if let Some(compression) = &spec.compression {
         for (at, name) in items(
@@ -81,6 +86,10 @@ fn substitution_error(rewrite: &RegexRewrite) -> Option<String> {
         return Some(format!(
             "a URL cannot contain {invalid:?}; percent-encode it"
         ));
+    }
+    let path = text.split('?').next().unwrap_or_default();
+    if path.split('/').any(|segment| matches!(segment, "." | "..")) {
+        return Some("a path with a `.` or `..` segment gets 400; remove the segment".to_owned());
     }
     let Some(groups) = rewrite.groups().collect::<Option<Vec<_>>>() else {
         return Some(

@@ -2,16 +2,10 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use rustls_pki_types::CertificateDer;
-
 use super::{Certificate, ClientValidation, Failure, resolution::allows_listener_set};
 use crate::model::{
     Kind, Mesh, Name, ObjectKey,
-    kinds::{
-        GatewaySpec,
-        gateway::tls::{CertificateRef, FrontendValidation, ValidationMode},
-        secret::parse_roots,
-    },
+    kinds::{GatewaySpec, gateway::tls::CertificateRef, secret::parse_roots},
 };
 
 /// The kinds that can hold a private key.
@@ -42,42 +36,50 @@ pub(super) fn certificate(
     })
 }
 
-/// Returns a port's validation with the roots of its valid references, and the first invalid one.
+/// Returns a validation with the roots of its valid references, and the first invalid one.
 pub(super) fn client_validation(
     mesh: &Mesh,
-    gateway: &ObjectKey,
-    validation: &FrontendValidation,
+    owner: &ObjectKey,
+    references: &[CertificateRef],
+    allow_insecure_fallback: bool,
 ) -> (ClientValidation, Option<Failure>) {
-    let (mut roots, mut failure) = (Vec::new(), None);
-    for reference in &validation.ca_certificate_refs {
-        match ca_certificates(mesh, gateway, reference) {
-            Ok(found) => roots.extend(found),
-            Err(error) => failure = failure.or(Some(error)),
-        }
-    }
-    let resolved = ClientValidation {
-        roots,
-        allow_insecure_fallback: validation.mode == ValidationMode::AllowInsecureFallback,
+    let mut validation = ClientValidation {
+        allow_insecure_fallback,
+        ..ClientValidation::default()
     };
-    (resolved, failure)
+    let mut failure = None;
+    for reference in references {
+        let added = add_authority(mesh, owner, reference, &mut validation);
+        failure = failure.or(added.err());
+    }
+    (validation, failure)
 }
 
-fn ca_certificates(
+/// Adds the roots and the revocation lists of one object. A CA with an invalid list is not trusted.
+fn add_authority(
     mesh: &Mesh,
-    gateway: &ObjectKey,
+    owner: &ObjectKey,
     reference: &CertificateRef,
-) -> Result<Vec<CertificateDer<'static>>, Failure> {
-    let wrong_kind = "InvalidCACertificateKind";
-    let key = permitted_target(mesh, gateway, reference, CA_KINDS, wrong_kind)?;
+    validation: &mut ClientValidation,
+) -> Result<(), Failure> {
+    let key = permitted_target(mesh, owner, reference, CA_KINDS, "InvalidCACertificateKind")?;
+    let invalid = |problem| Failure::new("InvalidCACertificateRef", format!("{key} {problem}"));
+    let secret = mesh.secrets().get(&key.name).map(|it| &it.object.spec);
+    let secret = secret.filter(|_| key.kind() == Kind::Secret);
     let pem = match key.kind() {
-        Kind::Secret => (mesh.secrets().get(&key.name)).map(|it| &it.object.spec.ca_certificate),
+        Kind::Secret => secret.map(|it| &it.ca_certificate),
         _ => (mesh.config_maps().get(&key.name)).map(|it| &it.object.spec.ca_certificate),
     };
     let roots = pem.and_then(|pem| parse_roots(pem.as_bytes()));
-    roots.ok_or_else(|| {
-        let message = format!("{key} does not exist, or has no valid PEM certificates in `ca.crt`");
-        Failure::new("InvalidCACertificateRef", message)
-    })
+    let roots = roots
+        .ok_or_else(|| invalid("does not exist, or has no valid PEM certificates in `ca.crt`"))?;
+    if let Some(secret) = secret {
+        let problem = "has an invalid `ca.crl`; store version 2 revocation lists in PEM";
+        let lists = secret.revocation_lists().ok_or_else(|| invalid(problem))?;
+        validation.crls.extend(lists);
+    }
+    validation.roots.extend(roots);
+    Ok(())
 }
 
 /// Checks the grant before the object is looked up, so that a status does not reveal what exists in
@@ -152,10 +154,11 @@ fn add_wanted(mesh: &Mesh, name: &Name, spec: &GatewaySpec, wanted: &mut BTreeSe
     let sets = sets.filter(|set| allows_listener_set(mesh, name, spec, set));
     let sets = sets.map(|set| ObjectKey::new(Kind::ListenerSet, set.clone()));
     for owner in sets.chain([gateway]) {
-        let listeners = mesh.written_listeners(&owner).iter();
-        let settings = listeners.filter_map(|listener| listener.tls.as_ref());
-        for reference in settings.flat_map(|tls| &tls.certificate_refs) {
-            add(&owner, reference, KEY_KINDS);
+        for listener in mesh.written_listeners(&owner) {
+            let references = listener.tls.iter().flat_map(|tls| &tls.certificate_refs);
+            for reference in references.chain(&listener.client_ca()) {
+                add(&owner, reference, KEY_KINDS);
+            }
         }
     }
 }

@@ -13,8 +13,10 @@ use crate::model::{
         StringFormat,
         gateway::{
             GATEWAY_GROUP,
-            listener::{Listener, MIN_TLS_VERSION_OPTION, TlsMode},
-            tls::GatewayTls,
+            listener::{
+                CLIENT_CA_OPTION, CLIENT_OPTIONAL_OPTION, Listener, MIN_TLS_VERSION_OPTION, TlsMode,
+            },
+            tls::{GatewayTls, ValidationMode},
         },
     },
     references::conditions::Condition,
@@ -93,9 +95,11 @@ impl<'a> ListenerResolver<'a> {
                 protocol,
                 hostname: spec.hostname.clone(),
                 requires_tls13: spec.requires_tls13(),
+                client_validation: None,
                 supported_kinds,
                 conditions: Vec::new(),
                 is_served: false,
+                owns_hostname: false,
                 certificates: Vec::new(),
                 acme: None,
                 allowed_namespaces: spec.allowed_routes.namespaces.clone(),
@@ -115,6 +119,7 @@ impl<'a> ListenerResolver<'a> {
         }
         if protocol == Some(ListenerProtocol::Https) {
             self.check_client_validation(&mut draft);
+            self.add_own_validation(spec, &mut draft);
         }
         draft.note_unresolved(invalid_kind);
         draft
@@ -150,16 +155,43 @@ impl<'a> ListenerResolver<'a> {
         let Some(written) = self.tls.validation(port) else {
             return;
         };
-        let (validation, failure) = self
-            .validations
-            .entry(port)
-            .or_insert_with(|| certificates::client_validation(mesh, gateway, written));
+        let (validation, failure) = self.validations.entry(port).or_insert_with(|| {
+            let is_optional = written.mode == ValidationMode::AllowInsecureFallback;
+            certificates::client_validation(
+                mesh,
+                gateway,
+                &written.ca_certificate_refs,
+                is_optional,
+            )
+        });
         draft.note_unresolved(failure.clone());
         if validation.roots.is_empty() {
             let message =
                 format!("`spec.tls.frontend` has no valid CA certificate for port {port}");
             draft.rejected = Some(Failure::new("NoValidCACertificate", message));
         }
+    }
+
+    /// A listener whose Secret is unusable is still served, without roots. Otherwise a less
+    /// specific listener would get its clients.
+    fn add_own_validation(&self, spec: &Listener, draft: &mut ListenerDraft) {
+        let Some(reference) = spec.client_ca() else {
+            return;
+        };
+        if self.tls.validation(spec.port).is_some() {
+            let message = format!(
+                "the Gateway's `spec.tls.frontend` validates all clients of port {}; remove `{CLIENT_CA_OPTION}`",
+                spec.port
+            );
+            draft.rejected = Some(Failure::new("UnsupportedValue", message));
+            return;
+        }
+        let is_optional = spec.tls_option(CLIENT_OPTIONAL_OPTION) == Some("true");
+        let owner = &draft.listener.owner;
+        let (validation, failure) =
+            certificates::client_validation(self.mesh, owner, &[reference], is_optional);
+        draft.listener.client_validation = Some(validation);
+        draft.note_unresolved(failure);
     }
 }
 
@@ -208,6 +240,7 @@ impl ListenerDraft {
         let mut listener = ResolvedListener {
             conditions,
             is_served,
+            owns_hostname: self.conflict.is_none() && is_gateway_accepted,
             ..self.listener
         };
         listener.apply_acme_state();
@@ -239,20 +272,32 @@ fn protocol(spec: &Listener) -> Result<ListenerProtocol, Failure> {
             return Err(Failure::new("UnsupportedProtocol", message));
         }
     };
-    if let Some(version) = spec.min_tls_version() {
-        if protocol == ListenerProtocol::TlsPassthrough {
-            return unsupported(&format!(
-                "with `Passthrough`, the backend chooses the TLS version; remove `{MIN_TLS_VERSION_OPTION}`"
-            ));
-        } else if !matches!(version, "1.2" | "1.3") {
-            return unsupported(&format!(
-                "`{MIN_TLS_VERSION_OPTION}` cannot be `{version}`; use \"1.2\" or \"1.3\""
-            ));
-        }
-    }
+    check_tls_options(spec, protocol).map_err(|it| Failure::new("UnsupportedValue", it))?;
     match StringFormat::HostPattern.check(&spec.hostname) {
         Err(message) if !spec.hostname.is_empty() => unsupported(&message),
         _ => Ok(protocol),
+    }
+}
+
+fn check_tls_options(spec: &Listener, protocol: ListenerProtocol) -> Result<(), String> {
+    match spec.tls_option(MIN_TLS_VERSION_OPTION) {
+        Some(_) if protocol == ListenerProtocol::TlsPassthrough => Err(format!(
+            "with `Passthrough`, the backend chooses the TLS version; remove `{MIN_TLS_VERSION_OPTION}`"
+        )),
+        None | Some("1.2" | "1.3") => Ok(()),
+        Some(version) => Err(format!(
+            "`{MIN_TLS_VERSION_OPTION}` cannot be `{version}`; use \"1.2\" or \"1.3\""
+        )),
+    }?;
+    let options = [CLIENT_CA_OPTION, CLIENT_OPTIONAL_OPTION];
+    match options.map(|name| spec.tls_option(name)) {
+        [Some(_), _] if protocol != ListenerProtocol::Https => Err(format!(
+            "only HTTPS listeners validate clients; remove `{CLIENT_CA_OPTION}`"
+        )),
+        [_, None] | [Some(_), Some("true" | "false")] => Ok(()),
+        _ => Err(format!(
+            "`{CLIENT_OPTIONAL_OPTION}` must be \"true\" or \"false\", and needs `{CLIENT_CA_OPTION}`"
+        )),
     }
 }
 

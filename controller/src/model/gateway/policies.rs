@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{ResolvedGateway, ResolvedListener};
+use super::{ListenerProtocol, ResolvedGateway, ResolvedListener};
 use crate::model::{
     Kind, Mesh, Name, ObjectKey, ObjectTable, in_namespace,
     kinds::{
@@ -44,6 +44,27 @@ pub(crate) fn listener_policies<'a>(
     let is_own = listener.owner.kind() == Kind::Gateway;
     let key = ObjectKey::new(Kind::Gateway, gateway.name.clone());
     policies(mesh, &key, is_own.then_some(listener.name.as_str()))
+}
+
+impl ResolvedListener {
+    /// Returns whether the gateway must reject the clients of this unserved listener, because a
+    /// less specific one would serve them without its restrictions.
+    pub(crate) fn must_reserve_hostname(&self, mesh: &Mesh) -> bool {
+        let own = policies(mesh, &self.owner, Some(&self.name));
+        let shared = policies(mesh, &self.owner, None);
+        let restrictions = |it: GatewayPolicies<'_>| {
+            let authentication = [
+                it.jwt.map(|(name, _)| name.clone()),
+                it.basic_auth.map(|(name, _)| name.clone()),
+                it.external_auth.map(|(name, _)| name.clone()),
+            ];
+            (it.authorization.len(), authentication)
+        };
+        !self.is_served
+            && self.owns_hostname
+            && self.protocol == Some(ListenerProtocol::Https)
+            && (self.client_validation.is_some() || restrictions(own) != restrictions(shared))
+    }
 }
 
 /// Returns the policies of a route and of its rule with this name.

@@ -12,7 +12,7 @@ use super::backend_tls_policy::{
 };
 use super::external_service::EGRESS_LEVEL;
 use super::gateway::acme::ACME_LEVEL;
-use super::gateway::listener::{MIN_TLS_VERSION_LEVEL, MIN_TLS_VERSION_OPTION};
+use super::gateway::listener::{TLS_OPTIONS, TLS_OPTIONS_LEVEL};
 use super::gateway::{GATEWAY_EXTENSIONS_LEVEL, GATEWAY_LEVEL};
 use super::jwt_policy::{JWT_EXTENSIONS_LEVEL, JWT_POLICY_LEVEL, is_suffix};
 use super::{AnyObject, Kind};
@@ -110,6 +110,11 @@ const FIELDS: &[GatedField] = &[
     jwt_field("spec.closeStreamsOnExpiry"),
     auth_field(Kind::HttpRoute, "spec.rules.filters.externalAuth"),
     auth_field(Kind::Secret, "spec.auth"),
+    GatedField {
+        kind: Kind::Secret,
+        path: "spec.ca.crl",
+        level: TLS_OPTIONS_LEVEL,
+    },
     trace_field(Kind::MeshSettings, "spec.tracing.collector.kind"),
     trace_field(Kind::MeshSettings, "spec.tracing.protocol"),
     trace_field(Kind::MeshSettings, "spec.tracing.path"),
@@ -124,8 +129,8 @@ const VALUES: &[(GatedField, ValueTest)] = &[
     }),
     (claim_field("spec.rules.from.claims.values"), has_suffix),
     (claim_field("spec.rules.from.claims.notValues"), has_suffix),
-    min_tls_version(Kind::Gateway),
-    min_tls_version(Kind::ListenerSet),
+    tls_options(Kind::Gateway),
+    tls_options(Kind::ListenerSet),
     (
         GatedField {
             kind: Kind::BackendTlsPolicy,
@@ -151,13 +156,15 @@ fn has_suffix(values: &Value) -> bool {
     values.filter_map(Value::as_str).any(is_suffix)
 }
 
-const fn min_tls_version(kind: Kind) -> (GatedField, ValueTest) {
+const fn tls_options(kind: Kind) -> (GatedField, ValueTest) {
     let field = GatedField {
         kind,
         path: "spec.listeners.tls.options",
-        level: MIN_TLS_VERSION_LEVEL,
+        level: TLS_OPTIONS_LEVEL,
     };
-    (field, |it| it.get(MIN_TLS_VERSION_OPTION).is_some())
+    (field, |it| {
+        TLS_OPTIONS.iter().any(|name| it.get(name).is_some())
+    })
 }
 
 const fn jwt_field(path: &'static str) -> GatedField {
@@ -266,7 +273,9 @@ pub(crate) fn unsupported_field(kind: Kind, json: &str, level: u32) -> Option<(&
 fn has_path(value: &Value, path: &str, test: ValueTest) -> bool {
     match (value, path.split_once('.')) {
         (Value::Array(items), _) => items.iter().any(|item| has_path(item, path, test)),
-        (_, None) => value.get(path).is_some_and(test),
+        // The keys of a Secret have dots.
+        _ if value.get(path).is_some() => test(&value[path]),
+        (_, None) => false,
         (_, Some((name, rest))) => value.get(name).is_some_and(|it| has_path(it, rest, test)),
     }
 }
@@ -290,7 +299,7 @@ fn remove_path(value: &mut Value, path: &str) -> bool {
             let removed = items.iter_mut().map(|item| remove_path(item, path));
             removed.fold(false, |any, removed| any | removed)
         }
-        (Value::Object(fields), None) => fields.remove(path).is_some(),
+        (Value::Object(fields), _) if fields.contains_key(path) => fields.remove(path).is_some(),
         (Value::Object(fields), Some((name, rest))) => fields
             .get_mut(name)
             .is_some_and(|inner| remove_path(inner, rest)),
@@ -333,8 +342,10 @@ mod tests {
         let options = |key: &str| json!({"options": {key: "a"}});
         check(Kind::BackendTlsPolicy, options("other"), false);
         check(Kind::BackendTlsPolicy, options(SKIP_VERIFY_OPTION), true);
-        let listener = json!({"listeners": [{"tls": options(MIN_TLS_VERSION_OPTION)}]});
+        let listener = json!({"listeners": [{"tls": options(TLS_OPTIONS[0])}]});
         check(Kind::ListenerSet, listener, true);
+        check(Kind::Secret, json!({"ca.crt": "a"}), false);
+        check(Kind::Secret, json!({"ca.crl": "a"}), true);
         check(
             Kind::BackendTlsPolicy,
             options(CLIENT_CERTIFICATE_OPTION),

@@ -26,6 +26,11 @@ pub struct HttpPolicySpec {
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(range(max = MAX_BYTES))]
     pub max_request_body_bytes: Option<u64>,
+    /// The requests that one client address may have in flight at each proxy, including open
+    /// streams and WebSockets. A further one gets 429. `0` means no limit. Default: no limit.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(range(max = 1_000_000))]
+    pub max_requests_per_client: Option<u32>,
     /// The longest wait for the backend's response after the request, and for each further part of
     /// it. `0s` means no timeout. Default: no timeout.
     #[serde(default, skip_serializing_if = "is_default")]

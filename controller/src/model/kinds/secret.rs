@@ -6,7 +6,9 @@
 
 use std::fmt;
 
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
+use rustls_pki_types::{
+    CertificateDer, CertificateRevocationListDer, PrivateKeyDer, pem::PemObject,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use xds_api::htpasswd::{self, HtpasswdError, USERS_ID_PREFIX};
@@ -20,6 +22,10 @@ use crate::model::codec::sha256;
 pub(crate) const HEADERS_KEY: &str = "otlp-headers";
 /// The key of a Secret with an htpasswd file, as in ingress-nginx.
 pub(crate) const USERS_KEY: &str = "auth";
+/// The key of a Secret with the revocation lists for its `ca.crt`, as in ingress-nginx.
+pub(crate) const CRL_KEY: &str = "ca.crl";
+/// The stored form of revocation lists that cannot be parsed.
+const INVALID_CRL: &str = "invalid";
 
 /// A certificate and its private key for a Gateway, CA certificates, headers for the trace
 /// collector, or an htpasswd file. The values are in `data`, in base64, or in `stringData`. Other
@@ -39,12 +45,15 @@ pub struct SecretSpec {
     /// CA certificates in PEM, for the validation of clients.
     #[serde(rename = "ca.crt", default, skip_serializing_if = "is_default")]
     pub ca_certificate: String,
+    /// Revocation lists in PEM, for the clients that `ca.crt` validates.
+    #[serde(rename = "ca.crl", default, skip_serializing_if = "is_default")]
+    pub ca_crl: String,
     /// The headers for `tracing.headersFrom` of MeshSettings, as `name=value` pairs with commas
     /// between them. They are stored encrypted, and never shown. Ignored beside `tls.crt`.
     // This field holds only the output of `identity::KeySealer`.
     #[serde(rename = "otlp-headers", default, skip_serializing_if = "is_default")]
     pub sealed_headers: String,
-    /// An htpasswd file for a BasicAuthPolicy, with bcrypt, apr1 or SHA-1 hashes. It is stored
+    /// An htpasswd file for a BasicAuthPolicy, with bcrypt, apr1 or SHA hashes. It is stored
     /// encrypted, and never shown. Ignored beside `tls.crt` or `otlp-headers`.
     // This field holds only the output of `identity::KeySealer`.
     #[serde(rename = "auth", default, skip_serializing_if = "is_default")]
@@ -127,6 +136,22 @@ impl SecretSpec {
         (spec, read.unwrap_or_default())
     }
 
+    /// Stores the value of [`CRL_KEY`]. One that is invalid is marked, for the status.
+    pub fn read_revocation_lists(&mut self, text: &[u8]) {
+        self.ca_crl = parse_crls(text).map_or_else(
+            || INVALID_CRL.to_owned(),
+            |lists| lists.iter().map(|der| pem::revocation_list(der)).collect(),
+        );
+    }
+
+    /// Returns the revocation lists, or `None` if they are invalid.
+    pub fn revocation_lists(&self) -> Option<Vec<CertificateRevocationListDer<'static>>> {
+        if self.ca_crl.is_empty() {
+            return Some(Vec::new());
+        }
+        parse_crls(self.ca_crl.as_bytes())
+    }
+
     /// Checks the value of [`HEADERS_KEY`], and returns it for the caller to seal into the spec.
     /// Returns `None` if the Secret has a certificate.
     pub fn read_headers(&mut self, text: &[u8]) -> Option<PrivateKey> {
@@ -206,7 +231,9 @@ impl SecretSpec {
             |_| "`tls.key` is not supported; use RSA with at least 2048 bits, ECDSA or Ed25519",
         )?;
         if signer.public_key().as_deref() != Some(public_key.as_ref()) {
-            return Err("`tls.key` does not belong to the first certificate in `tls.crt`");
+            return Err(
+                "`tls.key` does not belong to the first certificate in `tls.crt`; use the matching key, and put the leaf before its issuers",
+            );
         }
         Ok(Some(PrivateKey(
             Zeroizing::new(key.secret_der().to_vec()),
@@ -233,6 +260,15 @@ pub(crate) fn parse_roots(text: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
         let mut roots = roots.iter();
         roots.all(|root| webpki::anchor_from_trusted_cert(root).is_ok())
     })
+}
+
+/// Parses one or more revocation lists. Returns `None` if there is none, or if one is invalid.
+fn parse_crls(text: &[u8]) -> Option<Vec<CertificateRevocationListDer<'static>>> {
+    let text = pem::normalize(text)?;
+    let lists = CertificateRevocationListDer::pem_slice_iter(&text);
+    let lists: Vec<_> = lists.collect::<Result<_, _>>().ok()?;
+    let is_valid = |der: &[u8]| webpki::OwnedCertRevocationList::from_der(der).is_ok();
+    (!lists.is_empty() && lists.iter().all(|der| is_valid(der))).then_some(lists)
 }
 
 /// Parses the certificates of a PEM text. The result is never empty.

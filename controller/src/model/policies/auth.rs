@@ -56,7 +56,7 @@ impl Mesh {
         }
         secret.and_then(|it| it.users_id()).ok_or_else(|| {
             format!(
-                "Secret {name} does not exist, or its key `auth` has no bcrypt, apr1 or SHA-1 hash; create it from the output of `htpasswd -B`"
+                "Secret {name} does not exist, or its key `auth` has no bcrypt, apr1 or SHA hash; create it from the output of `htpasswd -B`"
             )
         })
     }

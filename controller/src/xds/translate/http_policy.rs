@@ -76,6 +76,12 @@ pub(super) fn merge(
         }),
         compression: specs().find_map(|it| it.compression.as_ref().map(compression)),
         error_pages: pages.map(|pages| error_pages(&name.namespace, pages, clusters)),
+        client_limit: policies.iter().find_map(|(name, spec)| {
+            Some(v1::HttpClientLimit {
+                policy: name.to_string(),
+                max_requests: spec.max_requests_per_client?,
+            })
+        }),
     })
 }
 

@@ -39,11 +39,15 @@ pub(super) async fn verify(
     let credentials = credentials(headers).ok_or_else(|| challenge(config))?;
     let users = timeout(TIMEOUT, keys.users(id)).await;
     let users = users.map_err(|_| CheckError::NoUsers)?;
-    if !users.was_verified(&credentials.0, &credentials.1) {
-        let is_correct = timeout(TIMEOUT, hash(users, credentials)).await;
-        if !is_correct.map_err(|_| CheckError::Overloaded)?? {
-            return Err(challenge(config));
+    let is_correct = match users.recall(&credentials.0, &credentials.1) {
+        Some(known) => known,
+        None => {
+            let hashed = timeout(TIMEOUT, hash(users, credentials)).await;
+            hashed.map_err(|_| CheckError::Overloaded)??
         }
+    };
+    if !is_correct {
+        return Err(challenge(config));
     }
     grant.removed.push(AUTHORIZATION.to_string());
     Ok(())
@@ -57,7 +61,8 @@ async fn hash(users: Arc<Users>, credentials: Credentials) -> Result<bool, Check
         // The hash continues if the request is cancelled.
         let (_permit, Credentials(name, password)) = (permit, credentials);
         // A page's requests arrive together, and the first has verified the password.
-        users.was_verified(&name, &password) || users.verify(&name, &password)
+        let known = users.recall(&name, &password);
+        known.unwrap_or_else(|| users.verify(&name, &password))
     });
     hashing.await.map_err(|_| CheckError::Overloaded)
 }

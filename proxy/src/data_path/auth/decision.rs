@@ -21,7 +21,7 @@ pub(super) enum CheckError {
         "the host has no separate route for `http.checkPath`; add a rule for its prefix that leads to the authorizer, or set `backendRef`"
     )]
     NoRoute,
-    #[error("too many checks are in flight")]
+    #[error("too many checks or passwords are waiting")]
     Overloaded,
     #[error("the check timed out")]
     Timeout,
@@ -144,7 +144,7 @@ impl Grant {
 
 /// The headers that authorizers add to a response, such as a renewed session cookie. Boxed, so that
 /// the futures of unchecked requests stay small.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct ResponseHeaders(Box<HeaderMap>);
 
 impl ResponseHeaders {

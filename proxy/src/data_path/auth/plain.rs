@@ -92,9 +92,10 @@ pub(super) fn decide(
                 grant.response.append(name, value);
             }
             let copied = head.headers.iter();
-            for (name, value) in copied.filter(|(it, _)| is_copied(config, it.as_str())) {
-                grant.request.append(name, value.clone());
-            }
+            let copied = copied.filter(|(name, _)| is_copied(config, name.as_str()));
+            let copied = copied.map(|(name, value)| (name.clone(), value.clone()));
+            // A whole map replaces the values of an earlier check.
+            grant.request.extend(HeaderMap::from_iter(copied));
             Ok(())
         }
         (401, Some(template)) => {

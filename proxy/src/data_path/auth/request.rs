@@ -4,7 +4,7 @@ use super::client::HostRoutes;
 use super::decision::Rejection;
 use crate::data_path::router::PreservedTarget;
 use crate::model::policy::ClientAttributes;
-use crate::protocol::http::{Body, Upgrade};
+use crate::protocol::http::{Body, Interim, Upgrade};
 use bytes::Bytes;
 use http::header::{CONTENT_LENGTH, HOST};
 use http::request::Parts;
@@ -68,6 +68,7 @@ impl CheckedRequest<'_> {
         if limit == 0 || self.head.extensions.get::<Upgrade>().is_some() {
             return Ok(Bytes::new());
         }
+        Interim::request_body(self.head);
         let bytes = match Limited::new(&mut *self.body, limit).collect().await {
             Ok(collected) => collected.to_bytes(),
             Err(error) if error.is::<LengthLimitError>() => {

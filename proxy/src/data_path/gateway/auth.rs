@@ -6,7 +6,7 @@ use super::bindings::HostView;
 use super::route_selection::SelectedRoute;
 use crate::data_path::auth::{CheckedRequest, HostRoutes, ResponseHeaders};
 use crate::data_path::router::{Destination, RecordedRequest, Router};
-use crate::model::snapshot::AuthCheck;
+use crate::model::snapshot::{AuthCheck, Redirect, Route, RouteAction};
 use crate::protocol::http::Body;
 use http::Response;
 use http::request::Parts;
@@ -41,6 +41,10 @@ impl RoutedRequest<'_> {
         checks: &[Arc<AuthCheck>],
         request: &mut RecordedRequest,
     ) -> ControlFlow<Response<Body>, ResponseHeaders> {
+        let route = self.route.route();
+        if route.is_some_and(|it| precedes_login(it, &request.head)) {
+            return ControlFlow::Continue(ResponseHeaders::default());
+        }
         let record = &mut request.recorder.record;
         let address = record.client.address.map(|it| it.ip());
         let checked = CheckedRequest {
@@ -50,25 +54,40 @@ impl RoutedRequest<'_> {
             routes: Some(&self),
         };
         let authenticator = &self.server.authenticator;
-        authenticator.enforce(checks, checked, record).await
+        let mut result = authenticator.enforce(checks, checked, record).await;
+        if let (ControlFlow::Break(response), Some(route)) = (&mut result, route) {
+            route
+                .filters
+                .on_rejection(&request.head, response.headers_mut());
+        }
+        result
     }
 }
 
+/// Returns whether the route itself responds to a request that cannot have credentials yet: a CORS
+/// preflight request, or one that it redirects to HTTPS. A password must not travel in plaintext.
+fn precedes_login(route: &Route, request: &Parts) -> bool {
+    let is_upgrade = |to: &Redirect| {
+        to.scheme.as_deref() == Some("https") && to.host.is_none() && to.path.is_none()
+    };
+    matches!(&route.action, RouteAction::Redirect(to) if is_upgrade(to))
+        || route.filters.answers_preflight(request)
+}
+
 impl HostRoutes for RoutedRequest<'_> {
-    /// Never selects the request's own route, or one that also serves `/`. Without a route to the
-    /// authorizer, an application that responds 200 to any path would allow every request.
+    /// Never selects the request's own route, or one that also serves unrelated paths. Without a
+    /// route to the authorizer, an application that responds 200 to any path would allow
+    /// every request.
     fn select(&self, check: &Parts) -> Option<(&Router, &Destination)> {
         let route = SelectedRoute::select(&self.view.virtual_hosts, check).ok()?;
         let destination = route.destination();
         let is_own =
             std::ptr::eq(destination, self.route.destination()) && route.index == self.route.index;
-        let matches = &destination
-            .routes
-            .as_ref()?
-            .routes
-            .get(route.index)?
-            .matches;
-        let is_catch_all = matches.matches_with_path("/", check);
+        let matches = &route.route()?.matches;
+        let unrelated = check.uri.path().replacen('/', "/unrelated", 1);
+        let is_catch_all = ["/", &unrelated]
+            .iter()
+            .any(|it| matches.matches_with_path(it, check));
         (!is_own && !is_catch_all).then_some((&self.server.router, destination))
     }
 }

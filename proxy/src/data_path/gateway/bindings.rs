@@ -117,7 +117,7 @@ impl GatewayServer {
         if let Some(config) = cache.tls.get(&listener.id).filter(|_| is_current) {
             return Ok(config.clone());
         }
-        let validation = port.client_validation.as_deref();
+        let validation = port.validation(listener).map(Arc::as_ref);
         let config = server_config(listener, validation, &self.settings.shared.tickets)?;
         if is_current {
             cache.tls.insert(listener.id.clone(), config.clone());

@@ -26,12 +26,12 @@ pub(super) struct ClientCertificate {
     escaped_pem: OnceLock<String>,
 }
 
-/// The certificate of one connection, which is verified again when the port's roots change.
+/// The certificate of one connection, which is verified again when its roots change.
 #[derive(Debug, Default)]
 pub(super) struct CertificateCache(Mutex<Option<Arc<ClientCertificate>>>);
 
 impl CertificateCache {
-    /// Returns `None` if the chain is empty. The port must have accepted it under `validation`.
+    /// Returns `None` if the chain is empty. The listener must have accepted it under `validation`.
     pub(super) fn get(
         &self,
         chain: &[CertificateDer<'static>],

@@ -3,10 +3,12 @@
 //! [`PolicyExchange::start`] follows authorization, [`PolicyExchange::prepare_request`] precedes
 //! the router, and [`PolicyExchange::finish`] gets every response, including the gateway's own.
 
+mod client_limit;
 mod compression;
 mod error_pages;
 mod rewrite;
 
+pub(super) use client_limit::ClientRequests;
 pub(super) use compression::EncoderPermits;
 
 use super::GatewayServer;
@@ -18,6 +20,7 @@ use crate::model::snapshot::{ContentCoding, HttpPolicy, Route, RouteAction};
 use crate::protocol::http::{
     Body, Failure, PauseLimitedBody, RequestLimits, ResponseStyle, Upgrade,
 };
+use client_limit::RequestPermit;
 use error_pages::PageRequest;
 use http::header::CONTENT_LENGTH;
 use http::request::Parts;
@@ -28,6 +31,8 @@ use std::time::Duration;
 
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
+/// The `Retry-After` for a client at its limit. The end of its other requests is unknown.
+const RETRY_AFTER_SECONDS: u16 = 1;
 
 /// A request to which a policy applies.
 pub(super) struct PolicyExchange<'a> {
@@ -40,6 +45,8 @@ pub(super) struct PolicyExchange<'a> {
     coding: Option<ContentCoding>,
     /// Set if an error gets a page.
     page: Option<PageRequest<'a>>,
+    /// Set if the request counts towards its client's limit.
+    permit: Option<RequestPermit>,
 }
 
 impl<'a> PolicyExchange<'a> {
@@ -67,6 +74,7 @@ impl<'a> PolicyExchange<'a> {
             style,
             coding: None,
             page: None,
+            permit: None,
         }))
     }
 
@@ -117,6 +125,20 @@ impl<'a> PolicyExchange<'a> {
         }
     }
 
+    /// Counts an admitted request as in flight. Fails if its client has too many.
+    pub(super) fn count_request(
+        &mut self,
+        server: &GatewayServer,
+        client: IpAddr,
+    ) -> Result<(), Failure> {
+        let limit = self.setting(|it| it.client_limit.as_ref());
+        if let Some(limit) = limit.filter(|it| it.max_requests > 0) {
+            let permit = server.settings.shared.requests.acquire(limit, client);
+            self.permit = Some(permit.ok_or(Failure::RateLimited(RETRY_AFTER_SECONDS))?);
+        }
+        Ok(())
+    }
+
     /// Rewrites the path, and sets the limits that the router enforces.
     pub(super) fn prepare_request(&self, request: &mut RecordedRequest) -> Result<(), Failure> {
         let head = &mut request.head;
@@ -148,6 +170,9 @@ impl<'a> PolicyExchange<'a> {
         server: &GatewayServer,
         response: &mut Response<Body>,
     ) {
+        if let Some(permit) = self.permit.take() {
+            permit.attach_to(response.body_mut());
+        }
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             return;
         }

@@ -26,6 +26,14 @@ pub(super) fn request_limits(mut limits: HttpLimits) -> HttpLimits {
     limits
 }
 
+/// Returns the address under which a client is counted.
+pub(super) fn client_key(address: IpAddr) -> IpAddr {
+    match address {
+        IpAddr::V4(_) => address,
+        IpAddr::V6(it) => Ipv6Addr::from_bits(it.to_bits() & IPV6_NETWORK_MASK).into(),
+    }
+}
+
 /// The open connections of all workers.
 #[derive(Debug, Default)]
 pub(super) struct ConnectionLimiter {
@@ -60,10 +68,7 @@ impl ConnectionLimiter {
 impl ConnectionPermit {
     /// Counts the connection for its client. Returns false if that has `limit` others.
     pub(super) fn assign(&mut self, address: IpAddr, limit: u32) -> bool {
-        let client = match address {
-            IpAddr::V4(_) => address,
-            IpAddr::V6(it) => Ipv6Addr::from_bits(it.to_bits() & IPV6_NETWORK_MASK).into(),
-        };
+        let client = client_key(address);
         self.client = Some(client);
         let mut by_client = self.limiter.by_client();
         let open = by_client.entry(client).or_default();

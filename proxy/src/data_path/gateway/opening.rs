@@ -47,9 +47,10 @@ pub(super) struct TlsSession {
 }
 
 impl TlsSession {
-    /// Returns the client's certificate, if it has one and `port` still asks for it.
+    /// Returns the client's certificate, if it has one and its listener still asks for it.
     pub(super) fn client_certificate(&self, port: &GatewayPort) -> Option<Arc<ClientCertificate>> {
-        let validation = port.client_validation.as_ref()?;
+        self.client_chain.first()?;
+        let validation = port.validation(port.listener(&self.server_name)?)?;
         self.certificate.get(&self.client_chain, validation)
     }
 }
@@ -147,7 +148,7 @@ async fn open_tls(
     }
     let session = TlsSession {
         server_name,
-        validation: port.client_validation.clone(),
+        validation: port.validation(listener).cloned(),
         client_chain,
         certificate: CertificateCache::default(),
     };

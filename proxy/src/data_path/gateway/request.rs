@@ -194,7 +194,7 @@ impl EdgeHandler {
             return (port.listeners.first()?.protocol == ListenerProtocol::Http).then_some(false);
         };
         let listener = port.listener(&tls.server_name)?;
-        let validation = port.client_validation.as_deref();
+        let validation = port.validation(listener).map(Arc::as_ref);
         let changed = validation.filter(|it| tls.validation.as_deref() != Some(*it));
         let is_valid = changed.is_none_or(|it| ClientValidator::new(it).accepts(&tls.client_chain));
         let is_other = view
@@ -271,7 +271,11 @@ impl EdgeHandler {
         *exchange = PolicyExchange::select(view, route, &head, style);
         if let Some(exchange) = exchange {
             let started = exchange.start(&mut head, address, certificate.as_deref());
-            selected = selected.and_then(|admitted| started.map(|()| admitted));
+            selected = selected.and_then(|admitted| {
+                started?;
+                exchange.count_request(&self.client.server, address)?;
+                Ok(admitted)
+            });
         }
         match selected {
             Ok(admitted) => {

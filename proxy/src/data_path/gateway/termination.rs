@@ -31,7 +31,7 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| Arc::new(defau
 #[derive(Debug, Default)]
 pub(super) struct TicketKeys(OnceLock<Option<Arc<dyn ProducesTickets>>>);
 
-/// Builds the config of a listener that terminates TLS. `validation` is that of its port.
+/// Builds the config of a listener that terminates TLS.
 pub(super) fn server_config(
     listener: &GatewayListener,
     validation: Option<&ClientValidation>,
@@ -117,10 +117,10 @@ fn has_name(certificate: &CertifiedKey, name: &str) -> bool {
     }
 }
 
-/// The verifier of the client certificates on one port.
+/// The verifier of the client certificates of a listener.
 #[derive(Debug)]
 pub(super) struct ClientValidator {
-    /// `None` if there is no usable root.
+    /// `None` if there is no usable root, or a revocation list is invalid.
     verifier: Option<Arc<dyn ClientCertVerifier>>,
     is_optional: bool,
 }
@@ -132,13 +132,16 @@ impl ClientValidator {
         roots.add_parsable_certificates(listed.map(|der| CertificateDer::from(der.as_slice())));
         let provider = Arc::clone(&PROVIDER);
         let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
+        let crls = validation.crls.iter().map(|der| der.clone().into());
+        // Not every trusted CA has a list.
+        let builder = builder.with_crls(crls).allow_unknown_revocation_status();
         Self {
             verifier: builder.build().ok(),
             is_optional: validation.allow_insecure_fallback,
         }
     }
 
-    /// Returns whether `chain` leads to a root, even if the port accepts any client.
+    /// Returns whether `chain` leads to a root, even if the listener accepts any client.
     pub(super) fn verifies(self, chain: &[CertificateDer<'_>]) -> bool {
         let strict = Self {
             is_optional: false,

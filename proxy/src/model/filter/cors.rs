@@ -35,6 +35,13 @@ pub(crate) struct Cors {
     pub max_age: Option<HeaderValue>,
 }
 
+/// Returns whether a request is a CORS preflight request.
+pub(super) fn is_preflight(request: &Parts) -> bool {
+    request.method == Method::OPTIONS
+        && request.headers.contains_key(ORIGIN)
+        && request.headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD)
+}
+
 impl Cors {
     /// Responds to a preflight request, which never reaches the application. The response has no
     /// CORS headers if the origin is not allowed.
@@ -51,9 +58,7 @@ impl Cors {
             .to_str()
             .is_ok_and(is_allowed)
             .then(|| origin.clone());
-        if request.method != Method::OPTIONS
-            || !request.headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD)
-        {
+        if !is_preflight(request) {
             return Ok(());
         }
         let mut response = Response::new(());

@@ -4,25 +4,7 @@ use crate::model::snapshot::{CertificateRule, Pattern};
 use x509_parser::prelude::{
     AttributeTypeAndValue, FromDer, GeneralName, X509Certificate, X509Name,
 };
-
-/// The attribute types that have a name, as OpenSSL spells it. Others appear as their OID.
-const ATTRIBUTE_NAMES: [(&str, &str); 15] = [
-    ("2.5.4.3", "CN"),
-    ("2.5.4.4", "SN"),
-    ("2.5.4.5", "serialNumber"),
-    ("2.5.4.6", "C"),
-    ("2.5.4.7", "L"),
-    ("2.5.4.8", "ST"),
-    ("2.5.4.9", "street"),
-    ("2.5.4.10", "O"),
-    ("2.5.4.11", "OU"),
-    ("2.5.4.12", "title"),
-    ("2.5.4.17", "postalCode"),
-    ("2.5.4.42", "GN"),
-    ("0.9.2342.19200300.100.1.1", "UID"),
-    ("0.9.2342.19200300.100.1.25", "DC"),
-    ("1.2.840.113549.1.9.1", "emailAddress"),
-];
+use xds_api::gateway::SUBJECT_ATTRIBUTES;
 
 /// The names in a verified certificate.
 #[derive(Debug)]
@@ -86,7 +68,7 @@ fn distinguished_name(name: &X509Name<'_>) -> String {
 /// Escapes the value, so that it cannot pass for further attributes (RFC 4514 §2.4).
 fn attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
     let oid = attribute.attr_type().to_id_string();
-    let known = ATTRIBUTE_NAMES.iter().find(|(known, _)| *known == oid);
+    let known = SUBJECT_ATTRIBUTES.iter().find(|(known, _)| *known == oid);
     let mut text = format!("{}=", known.map_or(oid.as_str(), |(_, name)| name));
     let value = attribute.as_slice();
     for (index, &byte) in value.iter().enumerate() {

@@ -8,7 +8,8 @@ mod shard;
 
 pub(crate) use certificate::{AcmeChallenge, ClientValidation, GatewayCertificate};
 pub(crate) use http_policy::{
-    CertificateHeaders, Compression, ContentCoding, ErrorPages, GroupRewrite, HttpPolicy,
+    CertificateHeaders, ClientLimit, Compression, ContentCoding, ErrorPages, GroupRewrite,
+    HttpPolicy,
 };
 pub(crate) use listener::{ConnectionRoute, GatewayListener, GatewayPort, ListenerProtocol};
 pub(crate) use policy::GatewayPolicy;

@@ -1,13 +1,13 @@
 //! Interim responses (1xx), such as `100 Continue` and `103 Early Hints` (RFC 9110 §15.2).
 //!
-//! The proxy generates none, and does not hold back a body for `Expect: 100-continue`. The client
-//! and the server negotiate that between themselves.
+//! The proxy does not hold back a body for `Expect: 100-continue`. The client and the server
+//! negotiate that between themselves, unless the proxy itself needs the body.
 
 use super::headers::strip_hop_by_hop;
 use futures_util::future::MaybeDone;
 use http::header::{CONTENT_LENGTH, EXPECT};
 use http::request::Parts;
-use http::{HeaderMap, Response};
+use http::{HeaderMap, Response, StatusCode};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -34,6 +34,18 @@ impl Interim {
     pub(crate) fn detach(parts: &mut Parts) {
         parts.headers.remove(EXPECT);
         parts.extensions.remove::<Self>();
+    }
+
+    /// Sends `100 Continue` if the client waits for it. Call it only while handling the request.
+    pub(crate) fn request_body(parts: &mut Parts) {
+        if let Some(interim) = parts.extensions.get::<Self>()
+            && expects_continue(&parts.headers)
+        {
+            let mut response = Response::new(());
+            *response.status_mut() = StatusCode::CONTINUE;
+            interim.push(response);
+            parts.headers.remove(EXPECT);
+        }
     }
 
     /// Queues a response. Call it only from the future that [`Self::poll_next`] polls.

@@ -1,6 +1,7 @@
 //! External and basic authentication, at a gateway and in sidecars.
 
 mod basic;
+mod browsers;
 mod edge;
 mod servers;
 /// In CI, `edge` covers the sign-in redirect and a check through the host's own routes.
@@ -88,6 +89,7 @@ impl Path<'_> {
         let allowed = self.check("GET /a cookie=session=ann", 200).await?;
         ensure!(allowed.echoed()?.header("x-user") == "ann", "{allowed:?}");
         ensure!(allowed.header("set-cookie") == "renewed=1", "{allowed:?}");
+        self.check("GET /a cookie=session=guest", 200).await?;
         let denied = self.check("GET /a cookie=session=bob", 403).await?;
         ensure!(denied.body == "no entry", "{denied:?}");
         let moved = self.check("GET /a cookie=session=moved", 302).await?;

@@ -66,9 +66,8 @@ async fn check_broken_listeners_are_reported(fixture: &Fixture) -> anyhow::Resul
     checker.fails("objects-work", &words).await?;
     has_metric("expiring_listeners 1").await?;
     fixture.delete("Secret", NAMESPACE, SECRET).await?;
-    checker
-        .warns("objects-work", &["Gateway shop/edge"])
-        .await?;
+    let words = ["`https` serves no client", "shop/site does not exist"];
+    checker.fails("objects-work", &words).await?;
     has_metric("unserved_listeners 1").await
 }
 

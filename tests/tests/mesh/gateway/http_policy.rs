@@ -3,6 +3,7 @@
 mod certificates;
 mod compression;
 mod limits;
+mod listeners;
 mod requests;
 mod site;
 
@@ -32,6 +33,7 @@ async fn bodies_are_compressed_and_limited_in_size_and_pauses() -> anyhow::Resul
     let mut site = Site::start(&fixture).await?;
     compression::check_responses(&fixture).await?;
     compression::check_event_streams(&fixture, &mut site).await?;
+    limits::check_requests_per_client(&fixture, &mut site).await?;
     limits::check_body_size(&fixture, &site).await?;
     limits::check_pauses(&fixture, &mut site).await
 }

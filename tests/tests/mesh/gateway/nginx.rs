@@ -26,7 +26,8 @@ const REQUESTS: &str = include_str!("nginx/requests.txt");
 const USERS: &str = "ann:{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=";
 
 /// The response headers that must agree.
-const RESPONSE_HEADERS: [&str; 7] = [
+const RESPONSE_HEADERS: [&str; 8] = [
+    "x-frame-options",
     "location",
     "strict-transport-security",
     "www-authenticate",
@@ -36,7 +37,9 @@ const RESPONSE_HEADERS: [&str; 7] = [
     "grpc-status",
 ];
 /// The headers that must agree at the backend.
-const REQUEST_HEADERS: [&str; 9] = [
+const REQUEST_HEADERS: [&str; 11] = [
+    "ssl-client-verify",
+    "ssl-client-subject-dn",
     "host",
     "authorization",
     "x-real-ip",
@@ -48,10 +51,10 @@ const REQUEST_HEADERS: [&str; 9] = [
     "maille-grpc-route",
 ];
 
-/// The plaintext and the TLS client of one proxy.
+/// The clients of one proxy: plaintext, TLS, and TLS with a certificate.
 struct Edge {
     name: &'static str,
-    clients: [EdgeClient; 2],
+    clients: [EdgeClient; 3],
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -79,6 +82,7 @@ async fn translated_ingresses_behave_as_in_nginx() -> anyhow::Result<()> {
         ("tls.crt", certificate.pem()),
         ("tls.key", certificate.key_pem()),
         ("users", USERS.to_owned()),
+        ("clients.crt", fixture.authority.pem()),
     ];
     for (name, text) in files {
         std::fs::write(directory.path().join(name), text)?;
@@ -131,6 +135,7 @@ async fn configure_gateway(
     let mut objects = vec![
         object("Gateway", GATEWAY, &fixture.spec),
         secret,
+        fixture.authority.secret(NAMESPACE, "clients", &[])?,
         users.to_string(),
     ];
     for (name, address) in backends {
@@ -162,9 +167,15 @@ async fn configure_gateway(
     fixture.delete("HTTPRoute", NAMESPACE, "web").await?;
     objects.push(output.stdout);
     fixture.apply(&objects).await?;
+    let partner = fixture.authority.issue("till.test")?;
+    let partner = fixture.authority.client_config(Some(&partner))?;
     let edge = Edge {
         name: "maille",
-        clients: [fixture.http.clone(), fixture.https.clone()],
+        clients: [
+            fixture.http.clone(),
+            fixture.https.clone(),
+            EdgeClient::https(fixture.https.address, partner),
+        ],
     };
     wait::until("the gateway has its keys", TIMEOUT, async || {
         let facts = observe(&edge, "https tls GET /").await?;
@@ -181,10 +192,11 @@ async fn start_nginx(
     backends: &BTreeMap<&str, SocketAddr>,
 ) -> anyhow::Result<(Process, Edge)> {
     let mut clients = maille.clients.clone();
-    clients
-        .iter_mut()
-        .for_each(|client| client.address = ports::free());
-    let listeners = [("http", clients[0].address), ("https", clients[1].address)];
+    let [http, https] = [ports::free(), ports::free()];
+    for (client, address) in clients.iter_mut().zip([http, https, https]) {
+        client.address = address;
+    }
+    let listeners = [("http", http), ("https", https)];
     let mut config = CONFIG.to_owned();
     for (name, address) in backends.clone().into_iter().chain(listeners) {
         config = config.replace(&format!("<{name}>"), &address.to_string());
@@ -207,7 +219,12 @@ async fn send(edge: &Edge, request: &str) -> anyhow::Result<HttpResponse> {
     let [protocol, host, line] = request.splitn(3, ' ').collect::<Vec<_>>()[..] else {
         anyhow::bail!("`{request}` is too short");
     };
-    let mut client = edge.clients[usize::from(protocol != "http")].clone();
+    let [plaintext, anonymous, partner] = &edge.clients;
+    let mut client = match protocol {
+        "http" => plaintext.clone(),
+        "mtls" => partner.clone(),
+        _ => anonymous.clone(),
+    };
     client.server_name = format!("{host}.shop.test");
     if protocol == "h2" {
         client.version = HttpVersion::Http2;

@@ -8592,6 +8592,8 @@ pub struct HttpPolicy {
     pub compression: ::core::option::Option<HttpCompression>,
     #[prost(message, optional, tag = "9")]
     pub error_pages: ::core::option::Option<HttpErrorPages>,
+    #[prost(message, optional, tag = "10")]
+    pub client_limit: ::core::option::Option<HttpClientLimit>,
 }
 /// Nested message and enum types in `HttpPolicy`.
 pub mod http_policy {
@@ -8647,6 +8649,26 @@ impl ::prost::Name for HttpPolicy {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "type.googleapis.com/maille.v1.HttpPolicy".into()
+    }
+}
+/// The limit on the requests that one client address has in flight.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HttpClientLimit {
+    /// `<namespace>/<name>`. All uses of a policy's name share its counts.
+    #[prost(string, tag = "1")]
+    pub policy: ::prost::alloc::string::String,
+    /// 0 means no limit.
+    #[prost(uint32, tag = "2")]
+    pub max_requests: u32,
+}
+impl ::prost::Name for HttpClientLimit {
+    const NAME: &'static str = "HttpClientLimit";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.HttpClientLimit".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.HttpClientLimit".into()
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -8899,6 +8921,9 @@ pub struct GatewayListener {
     /// Whether clients of TLS 1.2 are rejected. From feature level 3.
     #[prost(bool, tag = "41")]
     pub requires_tls13: bool,
+    /// Absent if the port's validation applies. From feature level 3.
+    #[prost(message, optional, tag = "42")]
+    pub client_validation: ::core::option::Option<ClientValidation>,
 }
 /// Nested message and enum types in `GatewayListener`.
 pub mod gateway_listener {
@@ -8991,6 +9016,9 @@ pub struct ClientValidation {
     /// Whether clients without a valid certificate are accepted too.
     #[prost(bool, tag = "2")]
     pub allow_insecure_fallback: bool,
+    /// Revocation lists, in DER. From feature level 3.
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub crls: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 impl ::prost::Name for ClientValidation {
     const NAME: &'static str = "ClientValidation";

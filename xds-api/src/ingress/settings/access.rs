@@ -4,8 +4,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use serde_json::{Value, json};
 
-use crate::ingress::annotations::Annotations;
-use crate::ingress::syntax::is_dns_name;
+use crate::ingress::annotations::{ALLOW_LISTS, Annotations};
+use crate::ingress::syntax::local_name;
 
 /// ingress-nginx's default for `limit-burst-multiplier`.
 const BURST_MULTIPLIER: u32 = 5;
@@ -33,8 +33,7 @@ impl AccessPolicy {
 pub(super) fn read(reader: &mut Annotations<'_>, namespace: &str) -> Vec<AccessPolicy> {
     let mut policies = Vec::new();
     // ingress-nginx reads the older name only if the newer one is absent.
-    let older = reader.strict("whitelist-source-range", networks);
-    let allowed = reader.strict("allowlist-source-range", networks);
+    let [older, allowed] = ALLOW_LISTS.map(|name| reader.strict(name, networks));
     let denied = reader.strict("denylist-source-range", networks);
     for (action, suffix, list) in [
         ("Allow", "-allow", allowed.or(older)),
@@ -83,9 +82,7 @@ fn basic_auth(reader: &mut Annotations<'_>, namespace: &str) -> Option<AccessPol
     let kind = reader.text("auth-type")?;
     let (secret, format) = (reader.text("auth-secret"), reader.text("auth-secret-type"));
     let realm = reader.text("auth-realm");
-    let own = format!("{namespace}/");
-    let secret = secret.map(|name| name.strip_prefix(&own).unwrap_or(name));
-    let (subject, message) = match secret.filter(|name| is_dns_name(name)) {
+    let (subject, message) = match secret.and_then(|text| local_name(text, namespace)) {
         _ if kind != "basic" => ("auth-type", "only `basic` is supported"),
         _ if format.is_some_and(|it| it != "auth-file") => (
             "auth-secret-type",

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::ingress::annotations::Annotations;
 use crate::ingress::context::Context;
 use crate::ingress::source::{Backend, Port};
-use crate::ingress::syntax::{Url, is_dns_name};
+use crate::ingress::syntax::{Url, is_dns_name, local_name};
 
 /// ingress-nginx's default for `proxy-body-size`.
 const BODY_BYTES: u64 = 1 << 20;
@@ -15,6 +15,8 @@ const PAUSE_SECONDS: u32 = 60;
 const TRIES: u32 = 3;
 /// A route's limit on retries.
 const MAX_RETRIES: u32 = 10;
+/// An `HTTPPolicy`'s limit on `maxRequestsPerClient`.
+const MAX_REQUESTS_PER_CLIENT: u32 = 1_000_000;
 
 #[derive(Debug, Default)]
 pub(crate) struct Proxying {
@@ -23,6 +25,8 @@ pub(crate) struct Proxying {
     /// The `Host` that the backend gets.
     pub(crate) host: Option<String>,
     pub(crate) forwarded_prefix: Option<String>,
+    /// The headers that responses get, each with `name` and `value`.
+    pub(crate) response_headers: Vec<Value>,
     /// The `backendRef` of a mirror.
     pub(crate) mirror: Option<Value>,
     /// A rule's `sessionPersistence`.
@@ -31,8 +35,8 @@ pub(crate) struct Proxying {
     pub(crate) retry: Option<Value>,
     /// Whether `retry` applies to POST and PATCH too.
     pub(crate) retries_all_methods: bool,
-    /// The `balancer` of a `TrafficPolicy`.
-    pub(crate) balancer: Option<Value>,
+    /// The `balancer` of a `TrafficPolicy`, with its annotation.
+    pub(crate) balancer: Option<(&'static str, Value)>,
     pub(crate) is_grpc: bool,
     pub(crate) uses_tls: bool,
     /// The SNI for the backend.
@@ -49,6 +53,7 @@ impl Proxying {
             policy: policy(reader, namespace, context),
             host: reader.strict("upstream-vhost", host),
             forwarded_prefix: reader.strict("x-forwarded-prefix", literal),
+            response_headers: custom_headers(reader, namespace, context).unwrap_or_default(),
             mirror: mirror(reader, namespace),
             session: session(reader),
             balancer: balancer(reader),
@@ -56,12 +61,10 @@ impl Proxying {
         };
         proxying.read_protocol(reader);
         proxying.read_retries(reader);
-        for name in ["proxy-connect-timeout", "load-balance"] {
-            if reader.text(name).is_some() {
-                let message =
-                    "has no effect; a TrafficPolicy sets this for all clients of a Service";
-                reader.findings.note(name, message);
-            }
+        // Its common values are minutes, which would keep meshed clients from failing over.
+        if reader.text("proxy-connect-timeout").is_some() {
+            let message = "has no effect; a TrafficPolicy sets this for all clients of a Service";
+            reader.findings.note("proxy-connect-timeout", message);
         }
         proxying
     }
@@ -131,6 +134,11 @@ fn policy(reader: &mut Annotations<'_>, namespace: &str, context: &Context<'_>) 
         "requestID": true,
         "realIP": true,
     });
+    if let Some(limit) = reader.number("limit-connections").filter(|it| *it > 0) {
+        policy["maxRequestsPerClient"] = json!(limit.min(MAX_REQUESTS_PER_CLIENT));
+        let message = "excess requests get 429 instead of 503";
+        reader.findings.note("limit-connections", message);
+    }
     let statuses = reader.lenient("custom-http-errors", "a list of statuses", |text| {
         let parse = |item: &str| {
             item.trim()
@@ -212,7 +220,36 @@ fn session(reader: &mut Annotations<'_>) -> Option<Value> {
     Some(session)
 }
 
-fn balancer(reader: &mut Annotations<'_>) -> Option<Value> {
+/// Reads the headers from a ConfigMap, which has their names as its keys.
+fn custom_headers(
+    reader: &mut Annotations<'_>,
+    namespace: &str,
+    context: &Context<'_>,
+) -> Option<Vec<Value>> {
+    let text = reader.text("custom-headers")?;
+    let name = local_name(text, namespace);
+    let Some(headers) = name.and_then(|name| context.environment.config_map(namespace, name))
+    else {
+        let message =
+            format!("no header is set: `{text}` is not a known ConfigMap of `{namespace}`");
+        reader.findings.differ("custom-headers", message);
+        return None;
+    };
+    let header = |(name, value): (String, String)| json!({"name": name.to_ascii_lowercase(), "value": value.trim()});
+    Some(headers.into_iter().map(header).collect())
+}
+
+/// ingress-nginx prefers `upstream-hash-by`. `ewma` is the mesh's default.
+fn balancer(reader: &mut Annotations<'_>) -> Option<(&'static str, Value)> {
+    let algorithm = reader.lenient("load-balance", "`round_robin` or `ewma`", |text| {
+        matches!(text, "round_robin" | "ewma").then_some(text)
+    });
+    let round_robin = algorithm.filter(|it| *it == "round_robin");
+    let hashing = hash_balancer(reader).map(|it| ("upstream-hash-by", it));
+    hashing.or(round_robin.map(|_| ("load-balance", json!({"type": "roundRobin"}))))
+}
+
+fn hash_balancer(reader: &mut Annotations<'_>) -> Option<Value> {
     reader.lenient(
         "upstream-hash-by",
         "`$remote_addr` or one `$http_` variable",

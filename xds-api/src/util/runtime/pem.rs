@@ -12,6 +12,11 @@ pub fn certificate(der: &[u8]) -> String {
     encode("CERTIFICATE", der)
 }
 
+/// Encodes a certificate revocation list.
+pub fn revocation_list(der: &[u8]) -> String {
+    encode("X509 CRL", der)
+}
+
 /// Encodes a PKCS#8 private key. The caller must zeroize the result.
 pub fn private_key(der: &[u8]) -> String {
     encode("PRIVATE KEY", der)

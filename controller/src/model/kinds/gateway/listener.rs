@@ -10,8 +10,18 @@ use crate::model::kinds::{StringFormat, is_default, ordered};
 
 /// The TLS option with the lowest version that a listener accepts: `1.2` or `1.3`.
 pub(crate) const MIN_TLS_VERSION_OPTION: &str = "maille.dev/min-tls-version";
-/// The first feature level at which controllers and gateways support that option.
-pub(crate) const MIN_TLS_VERSION_LEVEL: u32 = 3;
+/// The TLS option that names a Secret whose `ca.crt` and `ca.crl` validate a listener's clients.
+pub(crate) const CLIENT_CA_OPTION: &str = "maille.dev/client-ca-secret";
+/// The TLS option that, if `true`, also admits the clients that fail this validation.
+pub(crate) const CLIENT_OPTIONAL_OPTION: &str = "maille.dev/client-certificate-optional";
+/// All TLS options of a listener.
+pub(crate) const TLS_OPTIONS: [&str; 3] = [
+    MIN_TLS_VERSION_OPTION,
+    CLIENT_CA_OPTION,
+    CLIENT_OPTIONAL_OPTION,
+];
+/// The first feature level at which controllers and gateways support these options.
+pub(crate) const TLS_OPTIONS_LEVEL: u32 = 3;
 
 /// A port, a protocol and a hostname on which a Gateway accepts traffic.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -38,15 +48,23 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// Returns the value of [`MIN_TLS_VERSION_OPTION`].
-    pub fn min_tls_version(&self) -> Option<&str> {
-        let value = self.tls.as_ref()?.options.get(MIN_TLS_VERSION_OPTION);
-        value.map(String::as_str)
+    /// Returns the value of a TLS option.
+    pub fn tls_option(&self, name: &str) -> Option<&str> {
+        self.tls.as_ref()?.options.get(name).map(String::as_str)
+    }
+
+    /// Returns the Secret that validates the listener's clients, in its owner's namespace.
+    pub fn client_ca(&self) -> Option<CertificateRef> {
+        Some(CertificateRef {
+            kind: Some("Secret".to_owned()),
+            name: self.tls_option(CLIENT_CA_OPTION)?.to_owned(),
+            ..CertificateRef::default()
+        })
     }
 
     /// Returns whether the listener rejects clients of TLS 1.2.
     pub fn requires_tls13(&self) -> bool {
-        self.min_tls_version() == Some("1.3")
+        self.tls_option(MIN_TLS_VERSION_OPTION) == Some("1.3")
     }
 }
 
@@ -62,7 +80,9 @@ pub struct ListenerTls {
     /// Default: a certificate from the `acme` server of the GatewayParameters.
     #[serde(default, skip_serializing_if = "is_default")]
     pub certificate_refs: Vec<CertificateRef>,
-    /// `maille.dev/min-tls-version: "1.3"` rejects clients of TLS 1.2. Other options are ignored.
+    /// `maille.dev/min-tls-version: "1.3"` rejects clients of TLS 1.2.
+    /// `maille.dev/client-ca-secret` names a Secret whose `ca.crt` validates this listener's
+    /// clients, and `maille.dev/client-certificate-optional: "true"` also admits the others.
     #[serde(default, skip_serializing_if = "is_default")]
     pub options: BTreeMap<String, String>,
 }

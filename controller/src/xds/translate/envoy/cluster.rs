@@ -28,7 +28,7 @@ use super::endpoints::mtls_match;
 use super::tls::{raw_buffer, upstream};
 use super::{
     BLACKHOLE, COLLECTOR_SUFFIX, GRPC_CHECK_SUFFIX, HTTP_CHECK_SUFFIX, OPAQUE_ALPN, OPAQUE_SUFFIX,
-    PASSTHROUGH, application_address, chain, envoy_instance, opaque_cluster, pod,
+    PASSTHROUGH, application_address, chain, envoy_instance, external_auth, opaque_cluster, pod,
 };
 use crate::model::Mesh;
 use crate::model::kinds::traffic_policy::RetryBudget;
@@ -146,14 +146,28 @@ fn internal(
 ) -> Option<TranslatedResource> {
     mesh.service_port(&port.service, port.port)?;
     let endpoints = port.resource();
-    let protocol = if is_grpc {
-        ProtocolConfig::Http2ProtocolOptions(Http2ProtocolOptions::default())
+    let (protocol, http_filters) = if is_grpc {
+        (
+            ProtocolConfig::Http2ProtocolOptions(Http2ProtocolOptions::default()),
+            Vec::new(),
+        )
     } else {
-        ProtocolConfig::HttpProtocolOptions(Http1ProtocolOptions {})
+        (
+            ProtocolConfig::HttpProtocolOptions(Http1ProtocolOptions {}),
+            external_auth::http_check_filters(),
+        )
+    };
+    let options = HttpProtocolOptions {
+        upstream_protocol_options: Some(explicit_protocol(protocol)),
+        http_filters,
+        ..Default::default()
     };
     let cluster = Cluster {
         alt_stat_name: String::new(),
-        typed_extension_protocol_options: protocol_options(explicit_protocol(protocol)),
+        typed_extension_protocol_options: BTreeMap::from([(
+            HttpProtocolOptions::full_name(),
+            pack(&options),
+        )]),
         ..eds_cluster_config(&name, port, &endpoints, &policy(mesh, port), false)
     };
     let peers = names::peers_secret(&port.service);

@@ -8,14 +8,17 @@ use std::sync::Arc;
 
 use prost::Name as MessageName;
 use xds_api::auth::{ALL_HEADERS, DEFAULT_HEADERS, IDENTITY_HEADER};
+use xds_api::envoy::config::core::v3::data_source::Specifier;
 use xds_api::envoy::config::core::v3::grpc_service::{EnvoyGrpc, TargetSpecifier};
 use xds_api::envoy::config::core::v3::http_uri::HttpUpstreamType;
-use xds_api::envoy::config::core::v3::{GrpcService, HeaderValue, HttpUri};
+use xds_api::envoy::config::core::v3::{DataSource, GrpcService, HeaderValue, HttpUri};
 use xds_api::envoy::extensions::filters::http::ext_authz::v3::ext_authz::Services;
 use xds_api::envoy::extensions::filters::http::ext_authz::v3::{
     AuthorizationRequest, AuthorizationResponse, ExtAuthz, HttpService,
 };
+use xds_api::envoy::extensions::filters::http::lua::v3::Lua;
 use xds_api::envoy::extensions::filters::http::rbac::v3::Rbac;
+use xds_api::envoy::extensions::filters::http::upstream_codec::v3::UpstreamCodec;
 use xds_api::envoy::extensions::filters::network::http_connection_manager::v3::HttpFilter;
 use xds_api::envoy::extensions::filters::network::http_connection_manager::v3::http_filter::ConfigType;
 use xds_api::envoy::r#type::matcher::v3::ListStringMatcher;
@@ -52,6 +55,25 @@ const ORIGINAL_HEADERS: [(&str, &str); 11] = [
     ("x-auth-request-redirect", "%REQ(:PATH)%"),
     (IDENTITY_HEADER, "%DOWNSTREAM_PEER_URI_SAN%"),
 ];
+
+/// Envoy allows a request only after status 200, and would send oauth2-proxy's 202 to the client.
+const ACCEPT_ANY_SUCCESS: &str = r#"function envoy_on_response(response)
+  local headers = response:headers()
+  if headers:get(":status"):sub(1, 1) == "2" then headers:replace(":status", "200") end
+end"#;
+
+/// Builds the upstream filters of an HTTP authorizer's cluster.
+pub(super) fn http_check_filters() -> Vec<HttpFilter> {
+    let script = Lua {
+        default_source_code: Some(DataSource {
+            specifier: Some(Specifier::InlineBytes(ACCEPT_ANY_SUCCESS.as_bytes().into())),
+        }),
+    };
+    vec![
+        messages::http_filter("any-success", pack(&script)),
+        messages::http_filter("codec", pack(&UpstreamCodec {})),
+    ]
+}
 
 /// Builds a filter that fetches its config by ECDS.
 pub(super) fn http_filter(name: &AuthFilterName) -> HttpFilter {

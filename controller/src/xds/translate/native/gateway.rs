@@ -18,7 +18,7 @@ use crate::model::gateway::{
 };
 use crate::model::kinds::GatewayParametersSpec;
 use crate::model::kinds::gateway::acme::ACME_LEVEL;
-use crate::model::kinds::gateway::listener::MIN_TLS_VERSION_LEVEL;
+use crate::model::kinds::gateway::listener::TLS_OPTIONS_LEVEL;
 use crate::model::kinds::gateway::{GATEWAY_EXTENSIONS_LEVEL, GATEWAY_LEVEL};
 use crate::xds::names::GatewayResource;
 use crate::xds::translate::gateway_policy::PolicySite;
@@ -48,6 +48,20 @@ fn gateway_listener(mesh: &Mesh, name: Arc<str>, gateway: &ResolvedGateway) -> T
         let message = listener_message(mesh, gateway, listener, &mut clusters);
         by_port.entry(listener.port).or_default().extend(message);
     }
+    for listener in &gateway.listeners {
+        // A passthrough listener without routes rejects every connection.
+        if let Some(served) = by_port.get_mut(&listener.port)
+            && listener.must_reserve_hostname(mesh)
+        {
+            served.push(v1::GatewayListener {
+                id: listener.id.clone(),
+                protocol: Protocol::TlsPassthrough as i32,
+                hostname: listener.hostname.clone(),
+                ..Default::default()
+            });
+        }
+    }
+    let client_validation = |it| client_validation(it, mesh.level());
     let ports = by_port
         .into_iter()
         .map(|(port, listeners)| v1::GatewayPort {
@@ -109,15 +123,32 @@ fn listener_message(
         }
     }
     let policies = listener_policies(mesh, gateway, listener);
+    let mut policy = site.translate(&policies);
+    let mut validation = listener.client_validation.as_ref();
+    // An older proxy would admit clients without a certificate.
+    if validation
+        .take_if(|_| mesh.level() < TLS_OPTIONS_LEVEL)
+        .is_some()
+    {
+        policy
+            .get_or_insert_default()
+            .rules
+            .push(v1::AuthorizationRule {
+                action: v1::authorization_rule::Action::Deny as i32,
+                policy: listener.owner.name.to_string(),
+                ..Default::default()
+            });
+    }
     Some(v1::GatewayListener {
         id: listener.id.clone(),
         protocol: protocol as i32,
         hostname: listener.hostname.clone(),
         certificates: listener.certificates.iter().map(certificate).collect(),
         routes,
-        policy: site.translate(&policies),
+        policy,
+        client_validation: validation.map(|it| client_validation(it, mesh.level())),
         http_policy: http_policy::merge(mesh, &policies.http, clusters),
-        requires_tls13: listener.requires_tls13 && mesh.level() >= MIN_TLS_VERSION_LEVEL,
+        requires_tls13: listener.requires_tls13 && mesh.level() >= TLS_OPTIONS_LEVEL,
     })
 }
 
@@ -146,11 +177,16 @@ fn certificate(certificate: &Certificate) -> v1::GatewayCertificate {
     }
 }
 
-fn client_validation(validation: &ClientValidation) -> v1::ClientValidation {
+fn client_validation(validation: &ClientValidation, level: u32) -> v1::ClientValidation {
+    let crls = validation
+        .crls
+        .iter()
+        .filter(|_| level >= TLS_OPTIONS_LEVEL);
     let roots = validation.roots.iter();
     v1::ClientValidation {
         roots: roots.map(|der| der.to_vec().into()).collect(),
         allow_insecure_fallback: validation.allow_insecure_fallback,
+        crls: crls.map(|der| der.to_vec().into()).collect(),
     }
 }
 

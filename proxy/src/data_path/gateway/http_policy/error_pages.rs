@@ -9,7 +9,10 @@ use crate::model::filter::FORWARDED_FOR;
 use crate::model::snapshot::ErrorPages;
 use crate::protocol::h1_syntax::Verbatim;
 use crate::protocol::http::{Body, ERROR_HEADER};
-use http::header::{ACCEPT, ACCEPT_LANGUAGE, ETAG, HOST, LAST_MODIFIED, SET_COOKIE, VARY};
+use http::header::{
+    ACCEPT, ACCEPT_LANGUAGE, CACHE_CONTROL, CONTENT_RANGE, ETAG, EXPIRES, HOST, LAST_MODIFIED,
+    SET_COOKIE, VARY,
+};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use std::sync::Arc;
@@ -88,13 +91,18 @@ fn replace_content(response: &mut Response<Body>, page: Response<Body>) {
     let (mut page, content) = page.into_parts();
     let headers = response.headers_mut();
     strip(headers, |name| {
-        let is_about_content =
-            name.starts_with("content-") && !name.starts_with("content-security-");
+        let is_about_content = name.starts_with("content-")
+            && !name.starts_with("content-security-")
+            && name != CONTENT_RANGE;
         is_about_content
             || [ERROR_HEADER, ETAG, LAST_MODIFIED]
                 .iter()
                 .any(|it| it == name)
     });
+    // The page may be public, but the response may have a user's cookie.
+    for name in [CACHE_CONTROL, EXPIRES] {
+        page.headers.remove(name);
+    }
     for name in [SET_COOKIE, VARY] {
         for value in headers.get_all(&name) {
             page.headers.append(&name, value.clone());

@@ -37,6 +37,9 @@ pub(crate) struct ClientValidation {
     pub roots: Vec<Vec<u8>>,
     /// Whether clients without a valid certificate are accepted too.
     pub allow_insecure_fallback: bool,
+    /// Revocation lists, in DER.
+    #[serde(serialize_with = "fingerprints", skip_serializing_if = "Vec::is_empty")]
+    pub crls: Vec<Vec<u8>>,
 }
 
 /// An HTTP-01 challenge, by which an ACME server validates a hostname.

@@ -31,6 +31,18 @@ pub(crate) struct HttpPolicy {
     pub compression: Option<Compression>,
     /// The error responses whose content is replaced.
     pub error_pages: Option<ErrorPages>,
+    /// The limit on the requests that one client has in flight.
+    pub client_limit: Option<ClientLimit>,
+}
+
+/// The limit on the requests that one client has in flight.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct ClientLimit {
+    /// `<namespace>/<name>`. All uses of a policy's name share its counts.
+    pub policy: Arc<str>,
+    /// Zero means no limit.
+    pub max_requests: u32,
 }
 
 /// The parts of a client's certificate that a backend gets.

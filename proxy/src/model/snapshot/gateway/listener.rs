@@ -13,7 +13,7 @@ pub(crate) struct GatewayPort {
     pub port: u16,
     /// Never empty. Their hostnames differ.
     pub listeners: Vec<Arc<GatewayListener>>,
-    /// `None` if HTTPS clients need no certificate.
+    /// The validation for the HTTPS listeners that have none of their own.
     pub client_validation: Option<Arc<ClientValidation>>,
 }
 
@@ -25,6 +25,15 @@ impl GatewayPort {
             Some(hostname) => specificity(hostname, host),
             None => Some(0),
         })
+    }
+
+    /// Returns the validation of a listener's clients, or `None` if they need no certificate.
+    pub(crate) fn validation<'a>(
+        &'a self,
+        listener: &'a GatewayListener,
+    ) -> Option<&'a Arc<ClientValidation>> {
+        let own = listener.client_validation.as_ref();
+        own.or(self.client_validation.as_ref())
     }
 }
 
@@ -80,6 +89,9 @@ pub(crate) struct GatewayListener {
     /// Whether clients of TLS 1.2 are rejected.
     #[serde(rename = "requiresTls13", skip_serializing_if = "std::ops::Not::not")]
     pub requires_tls13: bool,
+    /// Read with [`GatewayPort::validation`].
+    #[serde(rename = "clientValidation", skip_serializing_if = "Option::is_none")]
+    pub client_validation: Option<Arc<ClientValidation>>,
 }
 
 impl GatewayListener {

@@ -4,8 +4,8 @@ use super::each;
 use crate::model::filter::Filters;
 use crate::model::matcher::{PathMatch, RouteMatch};
 use crate::model::snapshot::{
-    Backends, CertificateHeaders, Compression, ContentCoding, ErrorPages, Forward, GroupRewrite,
-    HttpPolicy, RetryPolicy, Route, RouteAction, Routes,
+    Backends, CertificateHeaders, ClientLimit, Compression, ContentCoding, ErrorPages, Forward,
+    GroupRewrite, HttpPolicy, RetryPolicy, Route, RouteAction, Routes,
 };
 use crate::xds::translate::inbound::patterns;
 use crate::xds::translate::strict::{FieldContext, ValidationError, invalid, regex};
@@ -60,6 +60,10 @@ fn translate(proto: &v1::HttpPolicy) -> Result<HttpPolicy, ValidationError> {
         rewrite: rewrite.within("rewrite")?,
         compression: compression.within("compression")?,
         error_pages: proto.error_pages.as_ref().map(error_pages),
+        client_limit: proto.client_limit.as_ref().map(|it| ClientLimit {
+            policy: it.policy.as_str().into(),
+            max_requests: it.max_requests,
+        }),
     })
 }
 

@@ -38,14 +38,10 @@ impl<'a> PortTranslator<'a> {
     ) -> Result<Arc<GatewayPort>, ValidationError> {
         let listeners = each("listeners", &proto.listeners, |it| self.listener(it))?;
         check_compatible(&listeners).within("listeners")?;
-        let validation = proto.client_validation.as_ref().map(|it| ClientValidation {
-            roots: it.roots.iter().map(|root| root.to_vec()).collect(),
-            allow_insecure_fallback: it.allow_insecure_fallback,
-        });
         Ok(Arc::new(GatewayPort {
             port: port("port", proto.port)?,
             listeners,
-            client_validation: validation.map(Arc::new),
+            client_validation: proto.client_validation.as_ref().map(client_validation),
         }))
     }
 
@@ -100,6 +96,7 @@ impl<'a> PortTranslator<'a> {
             policy: policy.within("policy")?,
             http_policy: http_policy.within("http_policy")?,
             requires_tls13: proto.requires_tls13,
+            client_validation: proto.client_validation.as_ref().map(client_validation),
         }))
     }
 
@@ -114,6 +111,14 @@ impl<'a> PortTranslator<'a> {
             policy: policy.within("policy")?,
         })
     }
+}
+
+fn client_validation(proto: &v1::ClientValidation) -> Arc<ClientValidation> {
+    Arc::new(ClientValidation {
+        roots: proto.roots.iter().map(|der| der.to_vec()).collect(),
+        allow_insecure_fallback: proto.allow_insecure_fallback,
+        crls: proto.crls.iter().map(|der| der.to_vec()).collect(),
+    })
 }
 
 fn backend(proto: &v1::ConnectionBackend) -> Result<Backend, ValidationError> {

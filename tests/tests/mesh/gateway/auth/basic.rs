@@ -54,7 +54,7 @@ pub(super) async fn check_passwords(fixture: &Fixture) -> anyhow::Result<()> {
     check("ann:secret", 503).await?;
     let checker = Checker::for_hosts(cluster);
     checker
-        .warns("objects-work", &["Secret shop/users"])
+        .fails("objects-work", &["Secret shop/users"])
         .await?;
     let error = cluster.apply(&secret(&format!("{FILE}\nmax:plain"))).await;
     let error = format!("{:?}", error.err());
@@ -84,5 +84,7 @@ pub(super) async fn check_passwords(fixture: &Fixture) -> anyhow::Result<()> {
         .await?;
     check("bob:secret", 401).await?;
     check("max:secret", 200).await?;
+    let error = cluster.apply(&secret("# nobody")).await;
+    ensure!(format!("{error:?}").contains("has no user"), "{error:?}");
     fixture.delete("BasicAuthPolicy", NAMESPACE, "staff").await
 }

@@ -8,7 +8,7 @@ use maille_tests::wait;
 use super::super::fixture::TIMEOUT;
 use super::*;
 
-fn filtered_route(filter: Value) -> String {
+pub(super) fn filtered_route(filter: Value) -> String {
     let mut rule = prefix_rule("/", "one");
     rule["filters"] = json!([{"type": "ExternalAuth", "externalAuth": filter}]);
     http_route("web", &[rule])
@@ -90,7 +90,7 @@ pub(super) async fn check_policy(fixture: &Fixture, authorizer: &Authorizer) -> 
     path.check("GET / cookie=session=ann", 503).await?;
     let checker = Checker::for_hosts(&fixture.mesh.cluster);
     checker
-        .warns("objects-work", &["no ReferenceGrant"])
+        .fails("objects-work", &["no ReferenceGrant"])
         .await?;
     fixture
         .apply(&[grant("maille.dev", "ExternalAuthPolicy")])

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use hyper::body::Bytes;
 use maille_tests::gateway::HttpVersion;
+use maille_tests::mesh::NAMESPACE;
 use maille_tests::wait;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -94,6 +95,28 @@ pub(super) async fn check_body_size(fixture: &Fixture, site: &Site) -> anyhow::R
         ensure!(status == expected, "{path}: {status}");
     }
     Ok(())
+}
+
+/// An open stream counts until it ends.
+pub(super) async fn check_requests_per_client(
+    fixture: &Fixture,
+    site: &mut Site,
+) -> anyhow::Result<()> {
+    let policy = route_policy("site", json!({"maxRequestsPerClient": 2}));
+    fixture.apply(&[policy]).await?;
+    let mut streams = Vec::new();
+    for version in VERSIONS {
+        fixture.http.await_status("GET /site/short", 200).await?;
+        let response = send(fixture, version, "GET /site/events", full("")).await?;
+        streams.push((response, site.next_stream().await?));
+    }
+    for (line, status) in [("GET /site/short", 429), ("GET /", 200)] {
+        let response = fixture.http.send_line(line).await?;
+        ensure!(response.status == status, "`{line}`: {response:?}");
+    }
+    streams.pop();
+    fixture.http.await_status("GET /site/short", 200).await?;
+    fixture.delete("HTTPPolicy", NAMESPACE, "site").await
 }
 
 pub(super) async fn check_pauses(fixture: &Fixture, site: &mut Site) -> anyhow::Result<()> {

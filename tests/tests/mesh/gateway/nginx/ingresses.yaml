@@ -526,3 +526,51 @@ spec:
       http:
         paths:
           - {pathType: Prefix, path: '/', backend: {service: {name: raw, port: {number: 80}}}}
+---
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata:
+  name: partners
+  annotations:
+    nginx.ingress.kubernetes.io/auth-tls-secret: 'shop/clients'
+    nginx.ingress.kubernetes.io/auth-tls-verify-client: 'optional'
+spec:
+  tls: [{hosts: ['*.shop.test'], secretName: shop-tls}]
+  rules:
+    - host: partners.shop.test
+      http:
+        paths:
+          - {pathType: Prefix, path: '/', backend: {service: {name: main, port: {number: 80}}}}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: headers}
+data: {X-Frame-Options: DENY}
+---
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata:
+  name: shared
+  annotations:
+    nginx.ingress.kubernetes.io/custom-headers: 'shop/headers'
+    nginx.ingress.kubernetes.io/limit-connections: '5'
+    nginx.ingress.kubernetes.io/server-alias: 'nickname.shop.test'
+spec:
+  rules:
+    - host: shared.shop.test
+      http:
+        paths:
+          - {pathType: Prefix, path: '/', backend: {service: {name: main, port: {number: 80}}}}
+---
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata:
+  name: shared-private
+  annotations:
+    nginx.ingress.kubernetes.io/whitelist-source-range: '192.0.2.0/24'
+spec:
+  rules:
+    - host: shared.shop.test
+      http:
+        paths:
+          - {pathType: Prefix, path: '/café', backend: {service: {name: main, port: {number: 80}}}}

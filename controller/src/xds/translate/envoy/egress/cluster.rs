@@ -64,6 +64,7 @@ pub(crate) fn translate(mesh: &Mesh, name: &Arc<str>) -> Option<TranslatedResour
     };
     let is_rotated = **name != *HTTP_PASSTHROUGH && mesh.level() >= STABLE_POLICIES_LEVEL;
     let options = HttpProtocolOptions {
+        http_filters: Vec::new(),
         common_http_protocol_options: is_rotated.then(|| core::HttpProtocolOptions {
             max_connection_duration: Some(proto_duration(MAX_CONNECTION_AGE)),
             ..Default::default()
