@@ -39,7 +39,7 @@ spec:
     - name: check
       image: {{ .Values.image.registry }}/maille-controller:{{ include "maille.tag" . }}
       imagePullPolicy: {{ .Values.image.pullPolicy }}
-      command: [/usr/bin/maille, --admin=/etc/maille/admin, check]
+      command: [/usr/bin/maille, --admin=/etc/maille/admin, check, --retry-for=1m]
       securityContext:
         {{- include "maille.containerSecurity" . | nindent 8 }}
       resources:

@@ -33,6 +33,10 @@ pub struct Check {
     /// duration such as 1m30s, or 0 to check once.
     #[arg(long, value_name = "TIMEOUT", default_value = "5m", value_parser = duration::or_zero)]
     pub wait: Duration,
+    /// With --admin or --socket, repeat the checks for up to this long while one fails. The pods of
+    /// a new installation may not resolve each other's names yet.
+    #[arg(long, value_name = "TIMEOUT", default_value = "0", value_parser = duration::or_zero)]
+    pub retry_for: Duration,
 }
 
 /// `maille status`

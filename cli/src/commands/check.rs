@@ -54,7 +54,10 @@ pub(super) async fn run(
             return Err(Failure::new(Exit::Usage, message)
                 .hint("remove those flags; use --context to select the cluster"));
         }
-        return report::print(mesh::findings(&open().await?, only).await, printer);
+        return report::print(
+            poll_mesh(&open().await?, only, args.retry_for).await,
+            printer,
+        );
     };
     let kubernetes = Kubernetes::open(options).await?;
     // If this request fails, all others would too.
@@ -70,7 +73,7 @@ pub(super) async fn run(
     let timeout = if checks.iter().any(Finding::is_failed) {
         Duration::ZERO
     } else {
-        args.wait
+        args.wait.min(SETTLE_TIMEOUT)
     };
     let kinds = crds::finding(&kubernetes).await;
     checks.push(Finding::from_result(CheckId::KindsCurrent, kinds));
@@ -175,10 +178,10 @@ fn merge_poll(result: Outcome<Installation>, last_change: Timestamp) -> Installa
     }
 }
 
-/// Repeats the mesh checks until none fails, for as long as new controllers need to settle.
+/// Repeats the mesh checks until none fails.
 async fn poll_mesh(cluster: &Cluster, namespace: Option<&str>, timeout: Duration) -> Vec<Finding> {
     // The last poll must start within the timeout.
-    let limit = timeout.min(SETTLE_TIMEOUT).saturating_sub(POLL_INTERVAL);
+    let limit = timeout.saturating_sub(POLL_INTERVAL);
     let probe = async || mesh::findings(cluster, namespace).await;
     let passes = |checks: &Vec<Finding>| !checks.iter().any(Finding::is_failed);
     poll_until(limit, POLL_INTERVAL, probe, passes).await
@@ -200,6 +203,7 @@ mod tests {
             proxy: true,
             namespace: None,
             wait: Duration::ZERO,
+            retry_for: Duration::ZERO,
         };
         let result = run(&args, None, open, Printer::new(Format::Table)).await;
         assert_eq!(result.map_err(|failure| failure.exit()), Err(Exit::Usage));

@@ -200,6 +200,18 @@ pub(crate) async fn install(cluster: &Kubernetes, overrides: Value) -> anyhow::R
     wait_for_rollout(cluster).await
 }
 
+/// Runs `helm test`, whose own error lacks the report of the check.
+async fn run_helm_test(cluster: &Kubernetes) -> anyhow::Result<()> {
+    let tested = cluster.helm("test", existing_release(json!({"timeout": 180})));
+    let Err(error) = tested.await else {
+        return Ok(());
+    };
+    let report = cluster
+        .kubectl(&["-n", SYSTEM, "logs", "maille-check"])
+        .await;
+    Err(error.context(format!("the check reports: {report:?}")))
+}
+
 /// Checks that the controllers' service account has every permission that they use.
 async fn check_account(cluster: &Kubernetes) -> anyhow::Result<()> {
     let args = [
@@ -245,9 +257,7 @@ fn member_ids_survive_pod_deletion_upgrade_rollback_and_reinstall() -> anyhow::R
         cluster.load_product().await?;
         install(cluster, json!({})).await?;
         let initial = members(cluster).await?;
-        cluster
-            .helm("test", existing_release(json!({"timeout": 180})))
-            .await?;
+        run_helm_test(cluster).await?;
         check_account(cluster).await?;
         let check_same_members = async |after: &str| {
             wait_for_rollout(cluster).await?;
