@@ -24,6 +24,7 @@ pub(crate) use fields::{has_token, is_token, tokens};
 pub(crate) use framing::Framing;
 pub(crate) use head::{Head, parse_request, parse_response};
 pub(crate) use section::SectionReader;
+pub(crate) use target::{needs_encoding, origin_form, to_uri};
 pub(crate) use verbatim::{FIELD_NAMES, Verbatim};
 
 /// The reason why a message is invalid.

@@ -17,8 +17,8 @@ use tokio::time::Instant;
 use tokio_util::io::{InspectReader, InspectWriter};
 
 /// The length of the client preface (RFC 9113 §3.4).
-const PREFACE: usize = 24;
-const FRAME_HEADER: usize = 9;
+pub(super) const PREFACE: usize = 24;
+pub(super) const FRAME_HEADER: usize = 9;
 const PING: u8 = 0x6;
 const ACK: u8 = 0x1;
 /// A ping is a keepalive only if the client has been sent nothing for this long. gRPC also pings

@@ -5,6 +5,7 @@ use super::batch::batch_writes;
 use super::flow_control::{EDGE_WINDOWS, MESH_WINDOWS, UnreadBytes, WindowTuner};
 use super::keepalive::ClientPings;
 use super::receive::RecvBody;
+use super::repaired_io::RepairedIo;
 use super::{
     CONNECTION_WINDOW, EDGE_SEND_BUFFER, EDGE_STREAMS, EDGE_WINDOW, MAX_FRAME_SIZE,
     MAX_PEER_STREAMS, MAX_PENDING_RESETS, MAX_STREAMS, SEND_BUFFER, SMALL_FRAME_BUDGET,
@@ -136,6 +137,8 @@ where
     let mut windows = WindowTuner::new(sizes, unread.clone());
     let pings = ClientPings::default();
     let io = unread.count_reads(pings.observe(io, client), |_| ());
+    // Only a gateway may change a target. A sidecar must forward it as it is.
+    let io = RepairedIo::new(io, client == ClientKind::Edge);
     let mut connection = builder(client, &limits).handshake::<_, Bytes>(io).await?;
     let mut streams = FuturesUnordered::new();
     let opened = Instant::now();

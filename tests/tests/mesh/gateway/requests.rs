@@ -1,6 +1,7 @@
 //! Requests as load balancers, browsers, S3 clients and gRPC clients send them.
 
 use std::future::poll_fn;
+use std::path::Path;
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
@@ -8,8 +9,8 @@ use maille_tests::client::call_grpc;
 use maille_tests::cluster::Cluster;
 use maille_tests::gateway::{HttpVersion, http_route, parent, prefix_rule, unmeshed_service};
 use maille_tests::mesh::{HOST, NAMESPACE, object};
-use maille_tests::ports;
 use maille_tests::sidecar::SidecarSpec;
+use maille_tests::{ports, process};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
@@ -21,6 +22,7 @@ use super::fixture::{Fixture, TIMEOUT};
 async fn requests_of_real_clients_work() -> anyhow::Result<()> {
     let mut fixture = Fixture::start(Cluster::bootstrap(1).await?, &["one"]).await?;
     check_headers(&fixture).await?;
+    check_unescaped_query(&fixture).await?;
     check_origin_behind_a_load_balancer(&fixture).await?;
     check_preserved_paths(&fixture).await?;
     check_grpc_without_app_protocol(&mut fixture).await?;
@@ -49,6 +51,26 @@ async fn check_headers(fixture: &Fixture) -> anyhow::Result<()> {
         own.status == 400 && own.header("date").ends_with(" GMT"),
         "{own:?}"
     );
+    Ok(())
+}
+
+/// Sends what curl does not escape. `http::Uri`, and so the other tests' client, rejects it.
+async fn check_unescaped_query(fixture: &Fixture) -> anyhow::Result<()> {
+    let address = fixture.https.address;
+    let resolve = format!("{HOST}:{}:{}", address.port(), address.ip());
+    let url = format!(r#"https://{HOST}:{}/?q={{"a":<1>}}"#, address.port());
+    let arguments = [
+        "-gksS",
+        "--http2",
+        "--noproxy",
+        "*",
+        "--resolve",
+        &resolve,
+        &url,
+    ];
+    let output = process::run(Path::new("curl"), &arguments, TIMEOUT).await?;
+    let is_forwarded = output.stdout.contains("/?q={%22a%22:%3C1%3E}");
+    ensure!(is_forwarded, "{}{}", output.stdout, output.stderr);
     Ok(())
 }
 
