@@ -3,12 +3,12 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::cluster::{Cluster, ClusterOptions, UnexpectedExit};
-use crate::evidence::LossReport;
+use crate::evidence::{LossReport, applied_indexes};
 use crate::variant::Variant;
 use crate::writers::Writers;
 
@@ -28,15 +28,10 @@ const WRITES_UNTIL_COMPACTED: u64 = 2 * SNAPSHOT_EVERY * WRITERS as u64;
 const DOWNTIME_MILLIS: std::ops::RangeInclusive<u64> = 50..=900;
 /// Extra write latency of one controller's disk.
 const SLOW_DISK: Duration = Duration::from_millis(15);
-/// Extra write latency in the cases with an injected bug.
-const SLOWEST_DISK: Duration = Duration::from_millis(100);
-/// Kill rounds in one attempt to expose an injected bug.
-const FAULT_ROUNDS: u64 = 4;
-/// Acknowledged writes between two of those rounds.
-const FAULT_WRITES: u64 = 200;
-/// Attempts within which an injected bug must be detected.
-const FAULT_ATTEMPTS: usize = 3;
-/// Further attempts that may end with a controller's exit. Under load, about half of them do.
+/// Acknowledged writes in each phase of a case with an injected bug. It exceeds the writes that can
+/// be in flight when a phase starts.
+const FAULT_WRITES: u64 = 2 * WRITERS as u64;
+/// Attempts that may end with a controller's exit.
 const ABORTED_ATTEMPTS: u64 = 12;
 
 /// A crash test case.
@@ -201,54 +196,59 @@ async fn kill_and_restart(cluster: &mut Cluster, rng: &mut StdRng) -> anyhow::Re
     Ok(victims.len())
 }
 
-/// Checks that an injected bug is detected. Retries, because the window lasts only milliseconds.
+/// Checks that an injected bug is detected.
 async fn detect_fault(variant: Variant) -> anyhow::Result<String> {
-    let mut summary = Vec::new();
     let mut aborted = 0;
-    while summary.len() < FAULT_ATTEMPTS {
-        let evidence = match run_with_fault(variant).await {
+    let evidence = loop {
+        match run_with_fault(variant).await {
             // The bug can let a new leader overwrite an entry that one node has committed. openraft
             // then fails an assertion on that node, before the writes can be checked.
             Err(error) if error.is::<UnexpectedExit>() && aborted < ABORTED_ATTEMPTS => {
                 aborted += 1;
-                continue;
             }
-            evidence => evidence?,
-        };
-        summary.push(format!("{FAULT_ROUNDS} rounds: {evidence}"));
-        if evidence.lost() > 0 {
-            return Ok(summary.join("; then "));
+            evidence => break evidence?,
         }
-    }
-    bail!("the check found no loss: {}", summary.join("; then "))
+    };
+    ensure!(evidence.lost() > 0, "the check found no loss: {evidence}");
+    Ok(format!("{evidence}; {aborted} aborted attempts"))
 }
 
+/// Kills controllers while acknowledged writes are not on their disks.
+///
+/// The bugs' own windows last milliseconds, which a busy machine needs for the acknowledgement
+/// alone. So the disks stall until the kill.
 async fn run_with_fault(variant: Variant) -> anyhow::Result<LossReport> {
     let plan = ClusterOptions {
         variant,
-        delay: SLOWEST_DISK,
+        delay: Duration::ZERO,
         snapshot_every: 10_000,
         keep_log: 5_000,
     };
     let mut cluster = Cluster::bootstrap(plan).await?;
     let mut writers = start_writers(&cluster);
-    for _ in 0..FAULT_ROUNDS {
-        if variant == Variant::LeaderRestore {
-            // Node 0 has the slow disk, so the followers sync entries before it writes them.
-            cluster.transfer_leadership(0).await?;
-        }
-        writers.wait_for(writers.total() + FAULT_WRITES).await?;
-        if variant == Variant::LeaderRestore {
-            cluster.kill(0).await?;
-            cluster.start(0)?;
-        } else {
-            cluster.kill_all().await?;
-            for index in 0..cluster.controllers.len() {
-                cluster.start(index)?;
-            }
-        }
+    writers.wait_for(FAULT_WRITES).await?;
+    let victims = match variant {
+        // The followers alone are a quorum.
+        Variant::LeaderRestore => vec![cluster.leader().await?],
+        Variant::Correct | Variant::EarlyFlush => (0..cluster.controllers.len()).collect(),
+    };
+    for index in &victims {
+        cluster.stall(*index).begin()?;
     }
-    writers.wait_for(writers.total() + FAULT_WRITES).await?;
+    writers.wait_for(writers.total() + 2 * FAULT_WRITES).await?;
+    match victims.as_slice() {
+        [leader] => cluster.kill(*leader).await?,
+        _ => cluster.kill_all().await?,
+    }
+    for index in victims {
+        cluster.stall(index).end()?;
+        cluster.start(index)?;
+    }
+    // A leader that lost entries must overwrite them all, or its followers stay ahead of it.
+    let before = applied_indexes(&mut cluster).await?.into_iter().max();
+    while applied_indexes(&mut cluster).await?.into_iter().min() <= before {
+        writers.wait_for(writers.total() + FAULT_WRITES).await?;
+    }
     let counts = writers.stop().await?;
     LossReport::collect(&mut cluster, &counts).await
 }

@@ -14,6 +14,7 @@ use tonic::Code;
 use xds_api::maille::v1 as api;
 
 use crate::admin::{self, Client};
+use crate::stall::Stall;
 use crate::variant::{self, Variant};
 
 const TRUST_DOMAIN: &str = "mesh.test";
@@ -314,25 +315,9 @@ impl Cluster {
         }
     }
 
-    /// Transfers leadership to a controller.
-    pub async fn transfer_leadership(&mut self, index: usize) -> anyhow::Result<()> {
-        let request = api::TransferLeadershipRequest {
-            member: self.controllers[index].name.clone(),
-        };
-        let deadline = Instant::now() + TIMEOUT;
-        while self.leader().await? != index {
-            // The transfer may be rejected while the target is lagging, so retry.
-            let response = self.controllers[index]
-                .client
-                .transfer_leadership(request.clone())
-                .await;
-            ensure!(
-                Instant::now() < deadline,
-                "{} did not become the leader: {response:?}",
-                request.member
-            );
-        }
-        Ok(())
+    /// Returns the switch that stalls a controller's disk.
+    pub fn stall(&self, index: usize) -> Stall {
+        Stall::beside(&self.file(index, "yaml"))
     }
 
     /// Returns the number of snapshots that controllers installed from peers.

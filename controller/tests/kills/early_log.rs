@@ -9,7 +9,9 @@ use maille_controller::store::log::{
     Completion, Entry, LogEngine, LogState, Position, SegmentLog, Vote,
 };
 
-/// How long acknowledged entries stay in memory.
+use crate::stall::Stall;
+
+/// How long acknowledged entries stay in memory, outside a stall.
 const WRITE_DELAY: Duration = Duration::from_millis(200);
 
 /// A log that acknowledges appends before they are durable.
@@ -25,18 +27,18 @@ struct Shared {
 
 impl EarlyLog {
     /// Wraps `log` and starts the thread that writes to it.
-    pub fn new(log: SegmentLog) -> Self {
+    pub fn new(log: SegmentLog, stall: Stall) -> Self {
         let shared = Arc::new(Shared {
             log,
             entries: Mutex::default(),
         });
         let weak = Arc::downgrade(&shared);
-        std::thread::spawn(move || write_late(&weak));
+        std::thread::spawn(move || write_late(&weak, &stall));
         Self(shared)
     }
 }
 
-fn write_late(shared: &Weak<Shared>) {
+fn write_late(shared: &Weak<Shared>, stall: &Stall) {
     while let Some(shared) = shared.upgrade() {
         if let Err(error) = shared.flush(&mut shared.entries()) {
             eprintln!("the late write failed: {error}");
@@ -44,6 +46,7 @@ fn write_late(shared: &Weak<Shared>) {
         }
         drop(shared);
         std::thread::sleep(WRITE_DELAY);
+        stall.wait();
     }
 }
 

@@ -128,6 +128,19 @@ impl fmt::Display for StateDigest {
     }
 }
 
+/// Returns the last log entry that each controller has applied.
+pub async fn applied_indexes(cluster: &mut Cluster) -> anyhow::Result<Vec<u64>> {
+    cluster.leader().await?;
+    let mut indexes = Vec::new();
+    for node in &mut cluster.controllers {
+        // A controller that has exited is reported below.
+        let status = node.slow_client.status(api::StatusRequest {}).await;
+        indexes.push(status.map_or(0, |status| status.get_ref().applied));
+    }
+    cluster.check_alive()?;
+    Ok(indexes)
+}
+
 /// Makes every controller apply all acknowledged writes, by issuing a linearizable read.
 async fn catch_up(cluster: &Cluster) {
     let calls = cluster.controllers.iter().map(|node| {

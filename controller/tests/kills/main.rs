@@ -13,6 +13,7 @@ mod case;
 mod cluster;
 mod early_log;
 mod evidence;
+mod stall;
 mod variant;
 mod writers;
 
@@ -42,7 +43,7 @@ fn main() -> ExitCode {
         selected.for_each(|case| println!("{}: test", case.name()));
         return ExitCode::SUCCESS;
     }
-    // The injected-bug cases mostly wait for slow disks, so they run concurrently. The main case
+    // The injected-bug cases mostly wait for elections, so they run concurrently. The main case
     // needs the whole machine.
     let (long, faulty): (Vec<Case>, Vec<Case>) = selected.partition(|case| *case == Case::NoLoss);
     let passed = [long, faulty].map(run_concurrently);

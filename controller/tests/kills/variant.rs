@@ -14,6 +14,7 @@ use maille_controller::{OpenLog, Timing};
 use rustix::process::{Signal, set_parent_process_death_signal};
 
 use crate::early_log::EarlyLog;
+use crate::stall::Stall;
 
 /// The argument that makes this binary run as a controller.
 pub const CONTROLLER: &str = "controller";
@@ -48,7 +49,7 @@ impl Variant {
         Self::ALL.into_iter().find(|variant| variant.name() == name)
     }
 
-    fn engine(self, disk: SlowDisk) -> RaftOptions {
+    fn engine(self, delay: Duration, stall: Stall) -> RaftOptions {
         let timing = match self {
             Self::Correct | Self::EarlyFlush => Timing::default(),
             // The restart must finish before an election, and a busy machine starts processes
@@ -61,6 +62,11 @@ impl Variant {
             },
         };
         let open = move |options: LogOptions| {
+            // The early log stalls only its entries, so that votes can still be saved.
+            let disk = SlowDisk {
+                delay,
+                stall: (self != Self::EarlyFlush).then(|| stall.clone()),
+            };
             let options = LogOptions {
                 segment_bytes: SEGMENT_BYTES,
                 fs: Arc::new(disk),
@@ -70,7 +76,7 @@ impl Variant {
             let log = SegmentLog::open(options)?;
             let engine: Arc<dyn LogEngine> = match self {
                 Self::Correct | Self::LeaderRestore => Arc::new(log),
-                Self::EarlyFlush => Arc::new(EarlyLog::new(log)),
+                Self::EarlyFlush => Arc::new(EarlyLog::new(log, stall.clone())),
             };
             Ok(engine)
         };
@@ -82,14 +88,18 @@ impl Variant {
 }
 
 /// A disk that delays each log sync, which widens the window in which a kill loses data.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 struct SlowDisk {
     delay: Duration,
+    stall: Option<Stall>,
 }
 
 impl FileSystem for SlowDisk {
     fn sync_data(&self, file: &File) -> io::Result<()> {
         std::thread::sleep(self.delay);
+        if let Some(stall) = &self.stall {
+            stall.wait();
+        }
         Disk.sync_data(file)
     }
 
@@ -124,6 +134,7 @@ pub fn run_controller(arguments: &[String]) -> ExitCode {
         eprintln!("invalid variant or delay in milliseconds: {arguments:?}");
         return ExitCode::FAILURE;
     };
-    let delay = Duration::from_millis(delay);
-    app::run(Path::new(config), variant.engine(SlowDisk { delay }))
+    let config = Path::new(config);
+    let options = variant.engine(Duration::from_millis(delay), Stall::beside(config));
+    app::run(config, options)
 }
