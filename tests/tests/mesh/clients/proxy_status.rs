@@ -130,6 +130,27 @@ async fn check_lagging_and_absent_sidecar(kind: SidecarKind) -> anyhow::Result<(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_retrying_check_passes_once_the_proxy_is_back() -> anyhow::Result<()> {
+    let mut mesh = Mesh::start("http", &["one"]).await?;
+    let cluster = &mesh.cluster;
+    let sidecar = &mut mesh.servers.get_mut("one").context("no server")?.sidecar;
+    sidecar.process.take().context("no process")?.kill().await?;
+    let is_absent = |proxy: &Value| proxy["controller"] == "";
+    wait_for_proxy(cluster, "shop/one", "is away", is_absent).await?;
+    let check = cluster.cli(&["check", "--retry-for=1s"]).await?;
+    ensure!(check.code == Some(1), "{check:?}");
+
+    let restart = async {
+        // The first round of checks must find the proxy absent.
+        tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+        sidecar.restart().await
+    };
+    let (check, ()) = tokio::try_join!(cluster.cli(&["check", "--retry-for=20s"]), restart)?;
+    ensure!(check.code == Some(0), "{check:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_nacking_client_is_named_with_its_message() -> anyhow::Result<()> {
     let mesh = Mesh::start("http", &["one"]).await?;
     let cluster = &mesh.cluster;
