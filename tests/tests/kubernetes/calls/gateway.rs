@@ -34,9 +34,7 @@ fn a_gateway_is_provisioned_and_loses_no_request_when_its_pods_roll() -> anyhow:
         cluster
             .apply(&cluster.maille(&["install", VALUES]).await?)
             .await?;
-        let report = cluster.maille(&["check"]).await?;
-        let is_named = report.contains("team/outsider") && !report.contains("shop/foreign");
-        ensure!(is_named, "{report}");
+        check_only_broken_objects_fail(cluster).await?;
         cluster.apply_in(NAMESPACE, server("api", 1)).await?;
 
         let address = check_provisioning(cluster).await?;
@@ -125,6 +123,21 @@ fn check_condition(owner: &Value, expected: &str) -> anyhow::Result<()> {
 
 fn entry<'a>(array: &'a Value, expected: &Value) -> anyhow::Result<&'a Value> {
     subset::find(array, expected).with_context(|| format!("no {expected} in {array}"))
+}
+
+/// Checks that `maille check` fails for the listener without a certificate, and for nothing else.
+async fn check_only_broken_objects_fail(cluster: &Kubernetes) -> anyhow::Result<()> {
+    // One check includes the controller's start, and retries of the failure.
+    let timeout = 3 * SETTLE_TIMEOUT;
+    wait::until_slow("the check names the objects", timeout, async || {
+        let failure = cluster.maille(&["check"]).await.err();
+        let report = failure.context("the check passes")?.to_string();
+        let expected = ["listener `borrowing`", "team/outsider", "error: 1 of "];
+        let is_named = expected.iter().all(|text| report.contains(text));
+        ensure!(is_named && !report.contains("shop/foreign"), "{report}");
+        anyhow::Ok(())
+    })
+    .await
 }
 
 /// Checks that only Maille's Gateway gets a Deployment and a Service. Returns its HTTPS address.

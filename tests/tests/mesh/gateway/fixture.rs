@@ -73,8 +73,9 @@ impl Fixture {
 
         let plan = SidecarSpec::gateway(NAMESPACE, GATEWAY);
         let mut proxy = Sidecar::prepare(&cluster, plan, customize).await?;
-        proxy.restart().await?;
         let mesh = Mesh::start_on(cluster, [SidecarKind::Native; 2], "http", servers).await?;
+        // The gateway starts last, so that its statistics count no request without an endpoint.
+        proxy.restart().await?;
         proxy.ready().await?;
         https.await_status("GET /", 200).await?;
         Ok(Fixture {

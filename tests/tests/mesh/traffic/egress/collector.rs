@@ -1,6 +1,7 @@
 //! Spans reach a real collector outside the mesh by OTLP/HTTP, with TLS and with headers from a
 //! Secret.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use maille_tests::collector::Collector;
@@ -13,6 +14,9 @@ use xds_api::otlp::HEADERS_ID_PREFIX;
 use super::*;
 
 const SYSTEM: &str = "maille-system";
+
+/// The bytes that each client has sent.
+type Recording = Arc<Mutex<BTreeMap<SocketAddr, Vec<u8>>>>;
 
 #[test]
 fn spans_reach_an_external_collector_with_tls_and_headers() {
@@ -27,7 +31,7 @@ async fn check_export() -> anyhow::Result<()> {
     let mut mesh = Mesh::start("http", &["one"]).await?;
     let listen = mesh.add_service("web", "one").await?;
     let mut collector = Collector::start(mesh.cluster.path())?;
-    let received = Arc::<Mutex<Vec<u8>>>::default();
+    let received = Recording::default();
     let (sink, target) = (received.clone(), collector.http_address);
     let recording = opaque::serve(move |client| record(client, target, sink.clone())).await?;
     let roots = tls::terminate([(LISTED, 443).into(), recording], "DNS:api.test", None).await?;
@@ -107,7 +111,8 @@ async fn check_export() -> anyhow::Result<()> {
             anyhow::Ok(())
         })
         .await?;
-        let bytes = received.lock().expect("nothing panics with the lock");
+        let connections = received.lock().expect("nothing panics with the lock");
+        let bytes: Vec<u8> = connections.values().flatten().copied().collect();
         let text = String::from_utf8_lossy(&bytes).to_lowercase();
         let count = |header: &str| text.matches(header).count();
         let headers = [
@@ -148,21 +153,22 @@ fn secret(token: &str) -> String {
 }
 
 /// Relays a connection to `target`, and keeps the client's bytes.
-async fn record(
-    mut client: TcpStream,
-    target: SocketAddr,
-    sink: Arc<Mutex<Vec<u8>>>,
-) -> std::io::Result<()> {
+async fn record(mut client: TcpStream, target: SocketAddr, sink: Recording) -> std::io::Result<()> {
+    let source = client.peer_addr()?;
     let mut server = TcpStream::connect(target).await?;
     let ((mut from_client, mut to_client), (mut from_server, mut to_server)) =
         (client.split(), server.split());
     let upload = async {
         let mut bytes = Vec::new();
         while from_client.read_buf(&mut bytes).await? > 0 {
-            to_server.write_all(&bytes).await?;
+            // The test reads the recording as soon as the collector has the spans.
             sink.lock()
                 .expect("nothing panics with the lock")
-                .append(&mut bytes);
+                .entry(source)
+                .or_default()
+                .extend(&bytes);
+            to_server.write_all(&bytes).await?;
+            bytes.clear();
         }
         to_server.shutdown().await
     };
