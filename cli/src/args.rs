@@ -11,6 +11,7 @@ pub mod line;
 pub mod migrate;
 pub mod objects;
 pub mod operate;
+pub mod peering;
 pub mod resource;
 pub mod selection;
 pub mod selector;
@@ -207,6 +208,8 @@ pub enum Command {
     Token(operate::Token),
     /// Inspect, revoke and verify certificates, and rotate the root CA.
     Ca(operate::Ca),
+    /// Connect this mesh to others, so that Services can be called and fail over across clusters.
+    Peering(peering::Peering),
     /// List proxies with their identity, config version and last rejected update.
     Proxies(operate::Proxies),
     /// Query one sidecar, locally or in a pod: status, configuration, metrics or log level.

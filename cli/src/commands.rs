@@ -87,6 +87,7 @@ pub async fn run(mut arguments: Arguments) -> Outcome {
         Command::Explain(args) => explain::run(args, &open().await?, printer).await,
         Command::Delete(args) => delete::run(args, &open().await?, printer).await,
         Command::Token(args) => token::run(args, &open().await?, printer).await,
+        Command::Peering(args) => operate::peering::run(args, &open().await?, printer).await,
         Command::Ca(args) => ca::run(args, &open().await?, printer).await,
         Command::Proxies(args) => proxies::run(args, &open().await?, printer).await,
         Command::Proxy(args) => proxy::run(args, kubernetes, printer).await,

@@ -16,6 +16,7 @@ mod local;
 mod objects;
 mod permissions;
 mod read_batcher;
+mod peering;
 mod server;
 mod strict_ports;
 mod tap;

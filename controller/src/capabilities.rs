@@ -15,6 +15,7 @@ mod feature;
 mod detect;
 mod faults;
 mod foreign_identities;
+mod peering;
 mod gateways;
 mod auth;
 mod gateway_settings;
@@ -153,6 +154,7 @@ impl<'a> Audience<'a> {
             found.extend(egress::meshed_network(mesh, object));
         }
         found.extend(unenforced::unverified_claims(mesh, object, knows_workloads));
+        found.extend(peering::missing_imports(mesh, object));
         found.extend(jwt::shared_verification(mesh, object));
         found.extend(auth::unusable(mesh, object));
         found.extend(auth::sign_in_loop(mesh, object));

@@ -22,7 +22,7 @@ mod tokens;
 mod trial;
 
 pub(crate) use authority::{Authority, AuthoritySettings, CaState, TrustProgress};
-pub(crate) use bootstrap_client::{TrustBootstrapError, fetch_secrets};
+pub(crate) use bootstrap_client::{ServerTrust, TrustBootstrapError, fetch_secrets};
 pub(crate) use csr::VerifiedCsr;
 pub(crate) use root::check_kek;
 pub(crate) use rotation::{RootUsage, RotationError, inactive_root};

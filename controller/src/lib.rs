@@ -24,6 +24,7 @@ mod traffic;
 mod xds;
 mod fleet;
 mod acme;
+mod peering;
 mod admin;
 pub mod app;
 

@@ -182,7 +182,9 @@ fn check_name(metadata: &Node, kind: Kind, findings: &mut Findings) {
         return;
     };
     let checked = match kind {
-        Kind::Service | Kind::ExternalService | Kind::Namespace => StringFormat::Label.check(name),
+        Kind::Service | Kind::ExternalService | Kind::ServiceExport | Kind::Namespace => {
+            StringFormat::Label.check(name)
+        }
         Kind::MeshSettings if name != SETTINGS_NAME => Err(format!(
             "a mesh has only one MeshSettings; its name must be `{SETTINGS_NAME}`"
         )),

@@ -24,6 +24,7 @@ pub(crate) mod mesh;
 mod multimap;
 pub(crate) mod name;
 pub(crate) mod k8s_sync;
+pub(crate) mod peering;
 pub(crate) mod references;
 pub(crate) mod rollout;
 pub(crate) mod snapshot;

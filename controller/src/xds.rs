@@ -23,10 +23,13 @@ mod shares;
 mod traffic;
 
 pub(crate) use gateway_keys::GatewayKeyService;
+pub(crate) use invalidation::{Invalidation, InvalidationKey, invalidate};
 pub(crate) use key_refresh::KeyRefreshService;
 pub(crate) use loads::LoadReportService;
 pub(crate) use server::{DiscoveryService, NodeFilter, ResourceHashes, XdsServer};
 pub(crate) use shares::ShareService;
 pub(crate) use traffic::TrafficReportService;
 pub(crate) use translate::native::DEFAULT_TTL_SECONDS;
-pub(crate) use translate::{CONNECT_TIMEOUT, gateway_identity, mtls_at};
+pub(crate) use translate::{
+    CONNECT_TIMEOUT, fails_over, gateway_identity, mtls_at, retain_eligible, revoked_peers,
+};

@@ -2,6 +2,7 @@
 
 mod agent;
 mod common;
+mod trust;
 mod data_path;
 mod gateway;
 mod join;

@@ -109,14 +109,40 @@ impl Authority {
         self.issue(params, namespace, account, &[self])
     }
 
+    /// Returns the context of a workload in `domain` that also trusts the `peered` domains.
+    pub(crate) fn peered_context(&self, domain: &str, peered: &[(&str, &Self)]) -> TlsContext {
+        self.peered_context_trusting(domain, self, peered)
+    }
+
+    /// Like `peered_context`, with the roots of `local` for the workload's own domain.
+    pub(crate) fn peered_context_trusting(
+        &self,
+        domain: &str,
+        local: &Self,
+        peered: &[(&str, &Self)],
+    ) -> TlsContext {
+        let id = format!("spiffe://{domain}/ns/demo/sa/api");
+        self.issue_for(CertificateParams::default(), id, &[local], peered)
+    }
+
     fn issue(
         &self,
-        mut params: CertificateParams,
+        params: CertificateParams,
         namespace: &str,
         account: &str,
         trusted: &[&Self],
     ) -> TlsContext {
         let id = format!("spiffe://mesh.test/ns/{namespace}/sa/{account}");
+        self.issue_for(params, id, trusted, &[])
+    }
+
+    fn issue_for(
+        &self,
+        mut params: CertificateParams,
+        id: String,
+        trusted: &[&Self],
+        peered: &[(&str, &Self)],
+    ) -> TlsContext {
         params.subject_alt_names = vec![SanType::URI(id.try_into().unwrap())];
         let key = KeyPair::generate().unwrap();
         let leaf = params.signed_by(&key, &self.issuer).unwrap();
@@ -125,7 +151,21 @@ impl Authority {
             roots.add(authority.issuer.der().clone()).unwrap();
         }
         let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
-        TlsContext::new(vec![leaf.der().clone()], &key, roots, Arc::default()).unwrap()
+        let peered = peered.iter().map(|(name, authority)| {
+            let domain = crate::model::snapshot::PeeredDomain {
+                certificates: vec![authority.issuer.der().to_vec()],
+                revoked: Arc::default(),
+            };
+            (Arc::from(*name), domain)
+        });
+        TlsContext::new(
+            vec![leaf.der().clone()],
+            &key,
+            roots,
+            &peered.collect(),
+            Arc::default(),
+        )
+        .unwrap()
     }
 }
 

@@ -65,6 +65,8 @@ pub struct Cluster {
     pub controllers: Vec<Controller>,
     /// The administrator's credentials.
     pub credentials: AdminCredentials,
+    /// The mesh's trust domain.
+    pub trust_domain: String,
     directory: Arc<TempDir>,
 }
 
@@ -72,7 +74,7 @@ impl Cluster {
     /// Generates secrets and configs for `size` controllers, but starts none. `customize` edits
     /// each config. Fails if `maille-controller init` does.
     pub async fn prepare(size: usize, customize: impl Fn(&mut Value)) -> anyhow::Result<Cluster> {
-        Cluster::prepare_with(size, customize, &[]).await
+        Cluster::prepare_with(TRUST_DOMAIN, size, customize, &[]).await
     }
 
     /// Prepares a cluster for restoring a snapshot, with the key-encryption key of the old
@@ -82,10 +84,11 @@ impl Cluster {
             "--keep-kek-of".to_owned(),
             secrets.to_string_lossy().into_owned(),
         ];
-        Cluster::prepare_with(size, |_| (), &extra_args).await
+        Cluster::prepare_with(TRUST_DOMAIN, size, |_| (), &extra_args).await
     }
 
     async fn prepare_with(
+        trust_domain: &str,
         size: usize,
         customize: impl Fn(&mut Value),
         extra_args: &[String],
@@ -94,11 +97,12 @@ impl Cluster {
         let ports: Vec<[SocketAddr; 4]> =
             (0..size).map(|_| [(); 4].map(|()| ports::free())).collect();
         let endpoints: Vec<String> = ports.iter().map(|ports| ports[2].to_string()).collect();
-        init(directory.path(), &endpoints, extra_args).await?;
+        init_in(trust_domain, directory.path(), &endpoints, extra_args).await?;
         let peers: Vec<String> = ports.iter().map(|ports| ports[1].to_string()).collect();
         let mut cluster = Cluster {
             controllers: Vec::new(),
             credentials: AdminCredentials::load(&directory.path().join("admin"))?,
+            trust_domain: trust_domain.to_owned(),
             directory: Arc::new(directory),
         };
         for (index, ports) in ports.iter().enumerate() {
@@ -121,7 +125,16 @@ impl Cluster {
         size: usize,
         customize: impl Fn(&mut Value),
     ) -> anyhow::Result<Cluster> {
-        let mut cluster = Cluster::prepare(size, customize).await?;
+        Cluster::bootstrap_in(TRUST_DOMAIN, size, customize).await
+    }
+
+    /// Like [`Cluster::bootstrap_with`], in another trust domain.
+    pub async fn bootstrap_in(
+        trust_domain: &str,
+        size: usize,
+        customize: impl Fn(&mut Value),
+    ) -> anyhow::Result<Cluster> {
+        let mut cluster = Cluster::prepare_with(trust_domain, size, customize, &[]).await?;
         for index in 0..size {
             cluster.start(index)?;
         }
@@ -135,7 +148,7 @@ impl Cluster {
             "name": name,
             "dataDir": self.path().join(name),
             "secrets": self.path().join("secrets"),
-            "trustDomain": TRUST_DOMAIN,
+            "trustDomain": self.trust_domain,
             "listen": {"xds": ports[0], "peers": ports[1], "admin": ports[2], "health": ports[3]},
             "log": {"level": "info"},
         })
@@ -402,11 +415,20 @@ pub async fn init(
     endpoints: &[String],
     extra_args: &[String],
 ) -> anyhow::Result<()> {
+    init_in(TRUST_DOMAIN, directory, endpoints, extra_args).await
+}
+
+async fn init_in(
+    trust_domain: &str,
+    directory: &Path,
+    endpoints: &[String],
+    extra_args: &[String],
+) -> anyhow::Result<()> {
     let path = |name: &str| directory.join(name).to_string_lossy().into_owned();
     let mut arguments = vec![
         "init".to_owned(),
         "--trust-domain".into(),
-        TRUST_DOMAIN.into(),
+        trust_domain.into(),
     ];
     arguments.extend([
         "--secrets".into(),

@@ -240,6 +240,7 @@ pub fn object_in(namespace: &str, kind: &str, name: &str, spec: &Value) -> Strin
         "Service" => "v1",
         "HTTPRoute" | "GRPCRoute" | "TLSRoute" | "TCPRoute" | "BackendTLSPolicy" | "Gateway"
         | "ListenerSet" | "ReferenceGrant" => "gateway.networking.k8s.io/v1",
+        "ServiceExport" => "multicluster.x-k8s.io/v1alpha1",
         _ => "maille.dev/v1alpha1",
     };
     let object = json!({"apiVersion": version, "kind": kind, "metadata": {"name": name, "namespace": namespace}, "spec": spec});

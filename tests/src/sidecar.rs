@@ -194,7 +194,7 @@ impl Sidecar {
             "controllers": xds,
             "joinTokenFile": token,
             "dataDir": self.home.join("data"),
-            "trustDomain": TRUST_DOMAIN,
+            "trustDomain": cluster.trust_domain,
             "workload": {
                 "namespace": self.plan.namespace,
                 "name": self.plan.name,

@@ -23,8 +23,8 @@ pub use deprecated::{conversation, host_names, lapsed, no_proxy, pem, stderr};
 pub use generated::{envoy, google, maille, opentelemetry};
 pub use mesh::{auth, htpasswd};
 pub use mesh::{
-    expired_renewal, gateway, issuance, join_token, jwt, load_metrics, otlp, ports, rate_limit,
-    spiffe, traffic,
+    expired_renewal, gateway, issuance, join_token, jwt, load_metrics, otlp, peering, ports,
+    rate_limit, spiffe, traffic,
 };
 pub use util::{backoff, duration, histogram, log_filter, pod_templates, re2, runtime, yaml};
 pub use xds::{delta, mesh_version, node, resource, server, services, sotw, type_url};

@@ -1,5 +1,6 @@
 //! The formats, names and limits of Maille's own protocols.
 
+pub mod peering;
 pub mod ports;
 pub mod auth;
 pub mod expired_renewal;

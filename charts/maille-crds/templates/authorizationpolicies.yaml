@@ -120,7 +120,7 @@ spec:
                               type: string
                             type: array
                           namespaces:
-                            description: "Namespaces of the client's identity, in the mesh's trust domain. Default: any."
+                            description: "Namespaces of the client's identity. Without `trustDomains`, they are those of this mesh in an `Allow` policy, and those of every mesh in a `Deny` policy. Default: any."
                             items:
                               maxLength: 63
                               pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
@@ -145,6 +145,11 @@ spec:
                             type: array
                           notNetworks:
                             description: "Networks that must not contain the source address of the connection. Default: none."
+                            items:
+                              type: string
+                            type: array
+                          trustDomains:
+                            description: "Trust domains of the client's identity, to which `namespaces` and `notNamespaces` then refer. A source allows a client of a peered mesh only if it names that mesh's trust domain, here or in `identities`. Default: none."
                             items:
                               type: string
                             type: array

@@ -55,17 +55,19 @@ spec:
                 description: "The authorizer. A Service in another namespace needs a ReferenceGrant. Default: the gateway routes the check like a request for `http.checkPath` on the request's host."
                 properties:
                   group:
-                    description: "The API group, which is `maille.dev` for an ExternalService. Default: core."
+                    description: "The API group, which is `maille.dev` for an ExternalService and `multicluster.x-k8s.io` for a ServiceImport. Default: core."
                     enum:
                     - ""
                     - core
                     - maille.dev
+                    - multicluster.x-k8s.io
                     type: string
                   kind:
                     description: "The kind of the backend. Default: `Service`."
                     enum:
                     - Service
                     - ExternalService
+                    - ServiceImport
                     type: string
                   name:
                     description: The name of the Service.

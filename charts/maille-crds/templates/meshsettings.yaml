@@ -368,6 +368,7 @@ spec:
                         enum:
                         - Service
                         - ExternalService
+                        - ServiceImport
                         type: string
                       name:
                         description: The name of the Service.

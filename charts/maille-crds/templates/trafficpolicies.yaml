@@ -97,6 +97,12 @@ spec:
                 required:
                 - consecutiveErrors
                 type: object
+              failover:
+                description: "With `OtherClusters`, the exports of this Service in peered meshes take the traffic that this mesh's endpoints cannot. Default: `None`."
+                enum:
+                - None
+                - OtherClusters
+                type: string
               limits:
                 description: "Circuit breaker limits on each proxy's connections and requests to the Service. Default: none."
                 properties:
@@ -177,16 +183,18 @@ spec:
                 description: The Service to which the policy applies.
                 properties:
                   group:
-                    description: "The API group, which is `maille.dev` for an ExternalService. Default: core."
+                    description: "The API group, which is `maille.dev` for an ExternalService and `multicluster.x-k8s.io` for a ServiceImport. Default: core."
                     enum:
                     - ""
                     - maille.dev
+                    - multicluster.x-k8s.io
                     type: string
                   kind:
                     description: "The kind of the target. Default: `Service`."
                     enum:
                     - Service
                     - ExternalService
+                    - ServiceImport
                     type: string
                   name:
                     description: The name of a Service in the policy's namespace.

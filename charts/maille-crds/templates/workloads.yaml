@@ -109,6 +109,12 @@ spec:
                     service:
                       description: The Service to which connections are forwarded.
                       properties:
+                        kind:
+                          description: "The kind of the destination. Default: `Service`."
+                          enum:
+                          - Service
+                          - ServiceImport
+                          type: string
                         name:
                           description: The name of the Service.
                           maxLength: 63

@@ -29,6 +29,10 @@ rules:
       {{- include "maille.policies" . | nindent 6 }}
       - externalservices
       - meshsettings
+      - peerings
+    verbs: [get, list, watch]
+  - apiGroups: [multicluster.x-k8s.io]
+    resources: [serviceexports]
     verbs: [get, list, watch]
   # Size injected containers to fit their namespace.
   - apiGroups: [""]
@@ -44,6 +48,10 @@ rules:
       {{- include "maille.policyStatuses" . | nindent 6 }}
       - externalservices/status
       - meshsettings/status
+      - peerings/status
+    verbs: [patch]
+  - apiGroups: [multicluster.x-k8s.io]
+    resources: [serviceexports/status]
     verbs: [patch]
   # Validate the service account tokens of pods.
   - apiGroups: [authentication.k8s.io]

@@ -29,6 +29,9 @@ rules:
       - configmaps
       - namespaces
       - meshsettings
+      - peerings
+      - serviceexports
+      - serviceimports
       - proxies
       - loads
     verbs: [get, list, watch]

@@ -131,7 +131,7 @@ pub struct TokenCreate {
 }
 
 /// Validates a `host:port`.
-fn parse_address(text: &str) -> Result<String, String> {
+pub(super) fn parse_address(text: &str) -> Result<String, String> {
     let authority = text.parse::<Authority>().ok();
     let is_complete =
         |authority: Authority| !authority.host().is_empty() && authority.port_u16() > Some(0);

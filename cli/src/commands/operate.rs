@@ -3,6 +3,7 @@
 pub(super) mod ca;
 pub(super) mod finalize;
 pub(super) mod members;
+pub(super) mod peering;
 pub(super) mod snapshot;
 pub(super) mod status;
 pub(super) mod token;

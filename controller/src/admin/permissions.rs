@@ -40,6 +40,7 @@ pub(super) const VIEW_REVOCATIONS: Permission = permission(Role::Viewer, "get", 
 pub(super) const REVOKE: Permission = permission(Role::Admin, "create", "revocations");
 pub(super) const UNREVOKE: Permission = permission(Role::Admin, "delete", "revocations");
 
+pub(super) const PEER: Permission = permission(Role::Admin, "create", "peerings");
 pub(super) const VIEW_PROXIES: Permission = permission(Role::Viewer, "get", "proxies");
 pub(super) const VIEW_LOADS: Permission = permission(Role::Viewer, "get", "loads");
 pub(super) const TAP: Permission = permission(Role::Editor, "create", "taps");

@@ -29,6 +29,7 @@ use super::backends::{ChunkStream, ClusterBackend, ObjectBackend};
 use super::enforcement::checked_response;
 use super::health::HealthHandler;
 use super::objects::rollouts::RolloutHandler;
+use super::peering::PeeringHandler;
 use super::permissions::{
     self, ADD_CONTROLLER, CREATE_TOKEN, FINALIZE_UPGRADE, Permission, REMOVE_CONTROLLER, REVOKE,
     REVOKE_TOKEN, ROTATE, SAVE_SNAPSHOT, TRANSFER_LEADERSHIP, UNREVOKE, VIEW_AUTHORITY,
@@ -86,6 +87,7 @@ pub(crate) struct AdminService {
     tokens: TokenHandler,
     revocations: RevocationHandler,
     rollouts: RolloutHandler,
+    peerings: PeeringHandler,
     rotation: RotationHandler,
     authority: AuthorityHandler,
     authenticator: Authenticator,
@@ -123,6 +125,9 @@ impl AdminService {
             unhealthy: UnhealthyServices::start(stage, consensus.state()),
             objects: backends.objects,
             cluster: backends.cluster,
+            peerings: PeeringHandler {
+                consensus: Arc::clone(consensus),
+            },
             tokens: TokenHandler::new(Arc::clone(consensus)),
             revocations: RevocationHandler::new(&backends.authority),
             rollouts: RolloutHandler::new(
@@ -205,11 +210,11 @@ impl Admin for AdminService {
             let key = ObjectKey::new(kind, Name::new(namespace, ""));
             let allowed = principal.require_on_object(&key, permissions::view(kind));
             match allowed.await {
-                // `all` also works with a role that does not know the gateway kinds.
+                // `all` also works with a role that does not know the newer kinds.
                 Err(denied)
                     if denied.code() == tonic::Code::PermissionDenied
                         && query.kind == "all"
-                        && kind.is_gateway_kind() =>
+                        && (kind.is_gateway_kind() || kind.is_multicluster()) =>
                 {
                     hidden.push(kind.name());
                 }
@@ -220,6 +225,24 @@ impl Admin for AdminService {
         let objects = &mut response.objects;
         objects.retain(|object| hidden.iter().all(|kind| *kind != object.kind));
         Ok(Response::new(response))
+    }
+
+    async fn invite_peering(
+        &self,
+        request: Request<api::InvitePeeringRequest>,
+    ) -> RpcResult<api::InvitePeeringResponse> {
+        let principal = self.authorize(&request, permissions::PEER).await?;
+        let response = self.peerings.invite(&principal, request.into_inner());
+        response.await.map(Response::new)
+    }
+
+    async fn accept_peering(
+        &self,
+        request: Request<api::AcceptPeeringRequest>,
+    ) -> RpcResult<api::AcceptPeeringResponse> {
+        let principal = self.authorize(&request, permissions::PEER).await?;
+        let response = self.peerings.accept(&principal, request.into_inner());
+        response.await.map(Response::new)
     }
 
     async fn delete(&self, request: Request<DeleteRequest>) -> RpcResult<DeleteResponse> {

@@ -11,8 +11,10 @@ use tokio::sync::watch;
 use tonic::Status;
 use xds_api::maille::v1::UnhealthyServicesResponse;
 
+use crate::model::peering::{import_name, imported_name};
 use crate::model::{Health, Kind, Mesh, MeshChange, Name, ObjectKey, State};
 use crate::util::supervise::Stage;
+use crate::xds::fails_over;
 
 /// Changes within this interval are indexed together. A query indexes the remainder itself.
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
@@ -111,10 +113,9 @@ impl UnhealthyIndex {
 }
 
 fn is_unhealthy(mesh: &Mesh, name: &Name) -> bool {
-    let Some(service) = mesh.services().get(name) else {
+    let Some(spec) = mesh.service(name) else {
         return false;
     };
-    let spec = &service.object.spec;
     // A Service that is only the parent of routes needs no endpoints: its backends have them.
     let selects_nothing = || mesh.select(&name.namespace, &spec.selector).is_empty();
     let is_only_a_parent = || {
@@ -125,8 +126,19 @@ fn is_unhealthy(mesh: &Mesh, name: &Name) -> bool {
     let lacks_endpoints = spec.ports.iter().any(|port| {
         let mut endpoints = mesh.endpoints(name, port.port).into_iter();
         !endpoints.any(|endpoint| endpoint.health == Health::Healthy)
+            && !has_remote_endpoint(mesh, name, port.port)
     });
     lacks_endpoints && !is_only_a_parent()
+}
+
+/// Returns whether a peered mesh has a healthy endpoint that takes a port's traffic.
+fn has_remote_endpoint(mesh: &Mesh, name: &Name, port: u16) -> bool {
+    let exported = imported_name(name);
+    let exports = mesh.remote_exports(exported.as_ref().unwrap_or(name));
+    let ports = exports.iter().flat_map(|(_, export)| &export.ports);
+    let ports = ports.filter(|exported| exported.port == u32::from(port));
+    let mut endpoints = ports.flat_map(|exported| &exported.endpoints);
+    endpoints.any(|it| it.is_healthy) && (exported.is_some() || fails_over(mesh, name, port))
 }
 
 fn is_backend(mesh: &Mesh, route: &ObjectKey, service: &Name) -> bool {
@@ -141,8 +153,21 @@ fn affected_services(old: &Mesh, new: &Mesh) -> BTreeSet<Name> {
     let mut changed_labels = BTreeMap::<String, BTreeSet<Labels>>::new();
     for change in old.diff(new) {
         match change {
-            MeshChange::Object(key) if key.kind() == Kind::Service => {
+            MeshChange::Object(key)
+                if matches!(key.kind(), Kind::Service | Kind::ServiceExport) =>
+            {
                 services.insert(key.name);
+            }
+            MeshChange::Import(service) => {
+                services.insert(service);
+            }
+            MeshChange::Object(key) if key.kind() == Kind::TrafficPolicy => {
+                let policies = [old, new].map(|mesh| mesh.traffic_policies().get(&key.name));
+                let targets = policies
+                    .into_iter()
+                    .flatten()
+                    .map(|it| &it.object.spec.target_ref);
+                services.extend(targets.map(|it| Name::new(&*key.name.namespace, &*it.name)));
             }
             MeshChange::Object(key) if key.kind().is_route() => {
                 let parents = old.parents_of(&key).iter().chain(new.parents_of(&key));
@@ -157,6 +182,7 @@ fn affected_services(old: &Mesh, new: &Mesh) -> BTreeSet<Name> {
             // An instance with a revoked identity is not an endpoint.
             MeshChange::Revocations => services.extend(new.services().keys().cloned()),
             MeshChange::Vip(_)
+            | MeshChange::Links
             | MeshChange::Roots
             | MeshChange::Level
             | MeshChange::Incarnation => {}
@@ -175,6 +201,13 @@ fn affected_services(old: &Mesh, new: &Mesh) -> BTreeSet<Name> {
             }
         }
     }
+    let is_imported = |import: &Name| [old, new].iter().any(|it| it.service(import).is_some());
+    let imports: Vec<Name> = services
+        .iter()
+        .map(import_name)
+        .filter(is_imported)
+        .collect();
+    services.extend(imports);
     services
 }
 

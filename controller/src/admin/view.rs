@@ -9,6 +9,7 @@ mod gateway;
 mod http_policy;
 mod implicit;
 mod jwt_policy;
+mod peering;
 mod rate_limit_policy;
 mod routes;
 mod secret;
@@ -87,7 +88,7 @@ fn object_view(
     stored: StoredObject<'_>,
 ) -> Option<ObjectView> {
     let mesh = gateways.mesh();
-    match kind {
+    let mut view = match kind {
         Kind::Service => mesh
             .services()
             .get(name)
@@ -121,8 +122,16 @@ fn object_view(
         Kind::Secret => secret::secret_view(mesh, name),
         Kind::ConfigMap => secret::config_map_view(mesh, name),
         Kind::Namespace => gateway::namespace_view(mesh, name),
+        Kind::Peering => peering::peering_view(mesh, name),
+        Kind::ServiceExport => Some(peering::export_view(mesh, name)),
+        Kind::ServiceImport => peering::import_view(mesh, name),
         Kind::MeshSettings => Some(settings::settings_view(mesh)),
+    }?;
+    for condition in mesh.peering_conditions(&ObjectKey::new(kind, name.clone())) {
+        let condition = routes::condition_json(&condition, stored.changed_at);
+        add_condition(&mut view.status, &condition);
     }
+    Some(view)
 }
 
 fn to_proto(

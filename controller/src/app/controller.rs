@@ -22,6 +22,7 @@ use crate::identity::{IdentityService, ServerTls};
 use crate::jwks::KeyRefresher;
 use crate::k8s;
 use crate::k8s::ResourcePolicies;
+use crate::peering::{LinkManager, LinkService};
 use crate::security::audit::Audit;
 use crate::security::peer_ca::ClusterSecrets;
 use crate::util::health;
@@ -182,11 +183,19 @@ async fn start(
             context.node.raft.clone(),
             &context.metrics,
         ))
+        .add_service(LinkService::server(&stage, context.consensus.clone()))
         .add_service(identity);
     let services = xds.service(others.add_service(registration));
     mesh_port::serve(&stage, ports.xds, tls.config(), &context, &audit, services);
     authority.start_rotation(&stage, Arc::clone(&clients) as _);
 
+    LinkManager::start(
+        &supervisor.stage("peering"),
+        Arc::new(context.node.raft.clone()),
+        Arc::clone(&clients) as _,
+        tls.clone(),
+        &config.name,
+    );
     AcmeManager::start(
         &supervisor.stage("acme"),
         Arc::new(context.node.raft.clone()),

@@ -1,7 +1,8 @@
-//! Detection of identities from a foreign trust domain in a policy. Such clients cannot connect, so
-//! a rule that names them never matches: an `Allow` rejects all clients, and a `Deny` rejects none.
+//! Detection of identities from an unpeered trust domain in a policy. Such clients cannot connect,
+//! so a rule that names them never matches: an `Allow` rejects all clients, and a `Deny` none.
 
 use crate::model::kinds::fields::validator::items;
+use crate::model::kinds::policy_target::TargetKind;
 use crate::model::{AnyObject, Mesh};
 
 /// Returns the field path and a warning for each identity that cannot exist in this mesh.
@@ -11,18 +12,51 @@ pub(super) fn find(mesh: &Mesh, object: &AnyObject) -> Vec<(String, String)> {
     };
     let domain = mesh.trust_domain();
     let prefix = format!("spiffe://{domain}/");
+    let peered = mesh.peered_meshes().into_iter();
+    let peered = peered.map(|it| format!("spiffe://{}/", it.spec.trust_domain));
+    let prefixes: Vec<String> = peered.chain([prefix.clone()]).collect();
+    let target = policy.spec.target_ref.as_ref();
+    let is_at_gateway = target.is_some_and(|target| target.kind != TargetKind::Service);
+    let others = match prefixes.len() {
+        1 => "",
+        _ => ", or a trust domain from `maille peering list`",
+    };
     let mut found = Vec::new();
     for (rule_index, rule) in policy.spec.rules.iter().enumerate() {
         for (source_index, from) in rule.from.iter().enumerate() {
             let at = format!("spec.rules[{rule_index}].from[{source_index}]");
+            if is_at_gateway && !from.trust_domains.is_empty() {
+                let text = "matches no client, because a gateway sees no mesh identity, not even at a peering listener; use `networks`, or target the Service";
+                found.push((format!("{at}.trustDomains"), text.to_owned()));
+            }
+            let in_domains = |identity: &str| {
+                let mut domains = from.trust_domains.iter();
+                domains.any(|domain| may_match(identity, &format!("spiffe://{domain}/")))
+            };
+            for (path, identity) in items(&at, "identities", &from.identities) {
+                if !from.trust_domains.is_empty() && !in_domains(identity) {
+                    let text = format!(
+                        "`{identity}` matches no client because it is in none of the `trustDomains`; use a separate source for it"
+                    );
+                    found.push((path, text));
+                }
+            }
+            for (path, name) in items(&at, "trustDomains", &from.trust_domains) {
+                if name != domain && mesh.peered_domain(name).is_none() {
+                    let text = format!(
+                        "`{name}` matches no client because no Peering has this trust domain; see `maille peering list`"
+                    );
+                    found.push((path, text));
+                }
+            }
             let listed = items(&at, "identities", &from.identities);
             for (path, identity) in listed.chain(items(&at, "notIdentities", &from.not_identities))
             {
-                if may_match(identity, &prefix) {
+                if prefixes.iter().any(|prefix| may_match(identity, prefix)) {
                     continue;
                 }
                 let text = format!(
-                    "`{identity}` matches no client because this mesh's trust domain is `{domain}`; use {prefix}ns/<namespace>/sa/<service account>"
+                    "`{identity}` matches no client because this mesh's trust domain is `{domain}`; use {prefix}ns/<namespace>/sa/<service account>{others}"
                 );
                 found.push((path, text));
             }

@@ -5,7 +5,7 @@
 use super::gateways::{is_configured_gateway, is_only_for_gateways, name_of, parameter, serves};
 use super::limited::LimitedClient::{self, Envoy, Grpc, Level2Proxy, OldEnvoy, OldSidecar};
 use super::table::Feature;
-use super::{auth, detect, gateway_settings, jwt, rate_limits};
+use super::{auth, detect, gateway_settings, jwt, peering, rate_limits};
 use crate::model::kinds::authorization_policy::AuthorizationRule;
 use crate::model::kinds::external_service::EgressMode;
 use crate::model::kinds::fields::metadata::selects;
@@ -74,6 +74,14 @@ pub(super) static GAP_RULES: &[GapRule] = &[
         consequence: "check every request to the port, and deny all if its policies have different checks",
         detect: auth::request_scope,
         affects: is_server,
+    },
+    GapRule {
+        label: "`ServiceExport`",
+        clients: &[OldSidecar, Level2Proxy],
+        denies: true,
+        consequence: "do not trust peered meshes, so they reject their calls",
+        detect: |object| detect::kind(object, Kind::ServiceExport),
+        affects: peering::is_exported,
     },
     GapRule {
         label: "`BasicAuthPolicy`",
@@ -402,7 +410,7 @@ pub(crate) fn may_have_gaps(mesh: &Mesh, kind: Kind) -> bool {
     mesh.count(kind) > 0
         && (is_policy
             || (kind == Kind::HttpRoute && !mesh.gateways().is_empty())
-            || kind == Kind::GatewayParameters
+            || matches!(kind, Kind::GatewayParameters | Kind::ServiceExport)
             || (is_for_egress && !mesh.external_services().is_empty()))
 }
 

@@ -190,6 +190,18 @@ features! {
         envoy: Rejected("only gateways support these"),
         grpc: Rejected("only gateways support these"),
     }
+    ServiceExport {
+        label: "`ServiceExport`",
+        envoy: Ignored("the endpoint is not exported, and rejects callers from peered meshes"),
+        grpc: Ignored("the endpoint is not exported, and rejects callers from peered meshes"),
+        detect: |object| detect::kind(object, Kind::ServiceExport),
+    }
+    ServiceImport {
+        label: "`ServiceImport`, and `TrafficPolicy`: `failover`",
+        envoy: Partial("only the endpoints in the client's own mesh are used"),
+        grpc: Partial("only the endpoints in the client's own mesh are used"),
+        detect: super::peering::remote_destination,
+    }
     JwtKeyRefresh {
         label: "`JWTPolicy`: refreshing the keys on an unknown `kid`",
         envoy: Ignored(

@@ -131,10 +131,10 @@ fn connect(controller: &str, trust: ServerTrust) -> Result<Channel, AttemptError
 
 /// Which servers to accept.
 #[derive(Debug)]
-enum ServerTrust {
+pub(crate) enum ServerTrust {
     /// Any server. Its response is verified against the token instead.
     Unverified,
-    /// A controller of the token's mesh.
+    /// A controller of the mesh with these roots.
     Controller {
         roots: RootCertStore,
         identity: String,

@@ -1,15 +1,18 @@
 //! TLS for the xDS and identity port. Presents the controller's mesh certificate, and accepts mesh
-//! clients and anonymous clients.
+//! clients, anonymous clients and the controllers of peered meshes.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use arc_swap::ArcSwapOption;
+use arc_swap::{ArcSwap, ArcSwapOption};
+use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DistinguishedName, Error, ServerConfig};
 
+use crate::security::pki;
 use crate::security::tls;
 use crate::security::tls::{ALPN_H2, RotatingCertificate};
 
@@ -66,11 +69,25 @@ impl ServerTls {
     /// Replaces the roots against which clients are verified.
     pub(super) fn set_roots(&self, roots: &[CertificateDer<'static>]) -> Result<(), String> {
         let verifier = tls::client_verifier(tls::root_store(roots)?)?;
-        self.client_verifier.0.store(Some(Arc::new(verifier)));
+        self.client_verifier.local.store(Some(Arc::new(verifier)));
         Ok(())
     }
 
-    /// Verifies a client chain against the current roots, as of `time` in Unix seconds.
+    /// Replaces the roots of the peered meshes, each under the SPIFFE ID of its controllers.
+    pub(crate) fn set_peered(&self, roots: impl Iterator<Item = (String, Arc<RootCertStore>)>) {
+        // A mesh without a usable root is not trusted, and its link reports that.
+        let verifiers =
+            roots.filter_map(|(identity, it)| Some((identity, tls::client_verifier(it).ok()?)));
+        let verifiers = Arc::new(verifiers.collect());
+        self.client_verifier.peered.store(verifiers);
+    }
+
+    /// Returns the certificate with which this controller also calls peered meshes.
+    pub(crate) fn client_certificate(&self) -> Arc<RotatingCertificate> {
+        self.certificate.clone()
+    }
+
+    /// Verifies a client chain against this mesh's roots, as of `time` in Unix seconds.
     pub(super) fn verify_at(
         &self,
         leaf: &CertificateDer<'_>,
@@ -79,15 +96,31 @@ impl ServerTls {
     ) -> Result<(), Error> {
         let time = Duration::from_secs(time.max(0).unsigned_abs());
         let time = UnixTime::since_unix_epoch(time);
-        self.client_verifier
-            .verify_client_cert(leaf, issuers, time)
-            .map(drop)
+        let verifier = self.client_verifier.local()?;
+        verifier.verify_client_cert(leaf, issuers, time).map(drop)
     }
 }
 
 /// Optional client authentication: a certificate, if presented, must chain to the mesh's roots.
+/// That of a peered mesh's controller must chain to that mesh's.
 #[derive(Debug, Default)]
-struct MeshClientVerifier(ArcSwapOption<Arc<dyn ClientCertVerifier>>);
+struct MeshClientVerifier {
+    local: ArcSwapOption<Arc<dyn ClientCertVerifier>>,
+    /// By SPIFFE ID.
+    peered: ArcSwap<BTreeMap<String, Arc<dyn ClientCertVerifier>>>,
+}
+
+impl MeshClientVerifier {
+    fn local(&self) -> Result<Arc<dyn ClientCertVerifier>, Error> {
+        let verifier = self.local.load().as_deref().cloned();
+        Ok(verifier.ok_or(CertificateError::UnknownIssuer)?)
+    }
+
+    fn peered(&self, leaf: &CertificateDer<'_>) -> Option<Arc<dyn ClientCertVerifier>> {
+        let peered = Some(self.peered.load()).filter(|peered| !peered.is_empty())?;
+        peered.get(pki::parse(leaf).ok()?.spiffe_id()?).cloned()
+    }
+}
 
 impl ClientCertVerifier for MeshClientVerifier {
     fn client_auth_mandatory(&self) -> bool {
@@ -104,7 +137,7 @@ impl ClientCertVerifier for MeshClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verifier = self.0.load_full().ok_or(CertificateError::UnknownIssuer)?;
+        let verifier = self.peered(leaf).map_or_else(|| self.local(), Ok)?;
         verifier.verify_client_cert(leaf, intermediates, now)
     }
 

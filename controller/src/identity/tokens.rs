@@ -86,7 +86,7 @@ pub(crate) fn new_token(
     };
     let spiffe_id = match spec.purpose {
         TokenPurpose::Workload => granted_identity(state, &spec.namespace, &spec.service_account)?,
-        TokenPurpose::Controller => String::new(),
+        TokenPurpose::Controller | TokenPurpose::Peering => String::new(),
         TokenPurpose::Unspecified => {
             return Err(TokenError::Request(
                 "the token's purpose is missing; specify a workload or a controller".to_owned(),

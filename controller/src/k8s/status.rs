@@ -171,6 +171,7 @@ fn resource_status(
             conditions.extend(partial_support(key, context));
             conditions.extend(context.state.mesh().expired_condition(key));
             conditions.extend(context.state.mesh().keys_condition(key));
+            conditions.extend(context.state.mesh().peering_conditions(key));
             let changed_at = context.state.mesh().stored(key)?.changed_at;
             // Keep `Live` once set: clients may be queried for other objects, and one is always
             // just starting.

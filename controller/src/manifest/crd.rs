@@ -144,6 +144,14 @@ fn columns(kind: Kind) -> &'static [Column] {
         Kind::ExternalService => &[("Hosts", "string", ".spec.hosts")],
         Kind::GatewayParameters => &[("Replicas", "integer", ".spec.replicas")],
         Kind::Workload => &[("Addresses", "string", ".spec.addresses")],
+        Kind::Peering => &[
+            ("Trust Domain", "string", ".spec.trustDomain"),
+            (
+                "Connected",
+                "string",
+                ".status.conditions[?(@.type==\"Connected\")].status",
+            ),
+        ],
         Kind::MeshSettings => &[("mTLS", "string", ".spec.mtls.mode")],
         // These have no CRD of Maille's.
         Kind::Service
@@ -156,6 +164,8 @@ fn columns(kind: Kind) -> &'static [Column] {
         | Kind::ListenerSet
         | Kind::GatewayClass
         | Kind::ReferenceGrant
+        | Kind::ServiceExport
+        | Kind::ServiceImport
         | Kind::Secret
         | Kind::ConfigMap
         | Kind::Namespace => &[],

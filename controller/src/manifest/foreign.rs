@@ -35,15 +35,16 @@ const GROUPS: [(&str, &str); 9] = [
 /// Returns whether an object belongs to Kubernetes or to another project.
 ///
 /// An object with the name of one of our kinds is never foreign, except for Knative's Service,
-/// and for the gateway kinds, whose names many projects use. Skipping another mesh's
-/// AuthorizationPolicy would leave its workloads unprotected.
+/// and for the gateway and multi-cluster kinds, whose names many projects use. Skipping another
+/// mesh's AuthorizationPolicy would leave its workloads unprotected.
 pub(super) fn is_foreign(api_version: &str, kind: &str) -> bool {
     let group = group(api_version);
     if group == "serving.knative.dev" {
         return true;
     }
     let is_ours = |ours: &Kind| {
-        ours.name() == kind && (!ours.is_gateway_kind() || group == self::group(ours.api_version()))
+        let has_common_name = ours.is_gateway_kind() || ours.is_multicluster();
+        ours.name() == kind && (!has_common_name || group == self::group(ours.api_version()))
     };
     if Kind::ALL.iter().any(is_ours) {
         return false;

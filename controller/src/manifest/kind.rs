@@ -12,6 +12,9 @@ use crate::model::{Kind, kinds::gateway::GATEWAY_GROUP};
 /// The versions of Gateway API whose kinds have the fields of `v1`.
 const OLDER_ROUTE_VERSIONS: [&str; 3] = ["v1beta1", "v1alpha3", "v1alpha2"];
 
+/// The later version of the Multi-Cluster Services API, whose `ServiceExport` has the same fields.
+const MULTICLUSTER_BETA: &str = "multicluster.x-k8s.io/v1beta1";
+
 /// Determines an object's kind from `apiVersion` and `kind`. Returns `None` after an error.
 pub(super) fn detect(node: &Node, findings: &mut Findings) -> Result<Option<Kind>, Skip> {
     let mut text = |field: &'static str| match node.get(field) {
@@ -43,6 +46,9 @@ pub(super) fn detect(node: &Node, findings: &mut Findings) -> Result<Option<Kind
         );
         return Ok(None);
     };
+    if kind == Kind::ServiceImport {
+        return Err(Skip("the mesh derives it from the ServiceExports"));
+    }
     if !has_version(kind, version) {
         let message = format!(
             "{kind} requires apiVersion `{}`, not `{version}`",
@@ -59,6 +65,7 @@ fn has_version(kind: Kind, api_version: &str) -> bool {
         group == foreign::group(kind.api_version()) && OLDER_ROUTE_VERSIONS.contains(&version)
     });
     api_version == kind.api_version()
+        || (kind == Kind::ServiceExport && api_version == MULTICLUSTER_BETA)
         || (foreign::group(kind.api_version()) == GATEWAY_GROUP && is_older)
 }
 

@@ -28,6 +28,9 @@ pub(super) fn object(node: &mut Node, kind: Kind, findings: &mut Findings) -> Re
     if let Some(metadata) = node.get_mut("metadata") {
         metadata::normalize(metadata, kind, findings);
     }
+    if kind == Kind::ServiceExport {
+        service_export(node, findings);
+    }
     let Some(spec) = node.get_mut("spec").filter(|_| !kind.is_general_purpose()) else {
         return Ok(());
     };
@@ -56,6 +59,21 @@ pub(super) fn object(node: &mut Node, kind: Kind, findings: &mut Findings) -> Re
     let is_known = |name: &str| shape.field(name).is_some();
     let mut names = spec.entries().iter().map(|(key, _)| key.name.as_str());
     if names.all(is_known) { result } else { Ok(()) }
+}
+
+/// Gives a ServiceExport the `spec` that its manifest may lack.
+pub(super) fn service_export(node: &mut Node, findings: &mut Findings) {
+    if let Some(spec) = node.get_mut("spec") {
+        for name in ["exportedLabels", "exportedAnnotations"] {
+            ignore(spec, "spec", name, "imports have no metadata", findings);
+        }
+    }
+    if node.get("spec").is_none_or(values::is_empty) {
+        node.remove("spec");
+        if let xds_api::yaml::Value::Map(entries) = &mut node.value {
+            entries.push(super::node::entry("spec", &serde_json::json!({})));
+        }
+    }
 }
 
 /// Removes a field, with a warning if it has a value.

@@ -436,7 +436,9 @@ fn the_roles_of_controllers_and_users_name_every_kind() {
         let path = chart_file(&format!("maille/templates/{file}"));
         let text = std::fs::read_to_string(path).unwrap() + &crd::policies_template();
         let words: Vec<&str> = text.split([' ', ',', '[', ']', '\n']).collect();
-        for kind in Kind::ALL {
+        // Controllers derive the imports, and do not watch them.
+        let is_needed = |kind: &Kind| file == "users.yaml" || *kind != Kind::ServiceImport;
+        for kind in Kind::ALL.into_iter().filter(is_needed) {
             assert!(words.contains(&kind.plural()), "{file} lacks {kind}");
         }
     }

@@ -13,6 +13,7 @@ mod http_policy;
 mod http_route;
 mod jwt_policy;
 mod mesh_settings;
+mod peering;
 mod rate_limit_policy;
 mod regexes;
 mod route;
@@ -65,7 +66,10 @@ pub(super) fn object(object: &AnyObject, node: &Node, findings: &mut Findings) {
         AnyObject::Gateway(object) => gateway::check(&object.spec, validator),
         AnyObject::ListenerSet(object) => gateway::check_listener_set(&object.spec, validator),
         AnyObject::GatewayParameters(object) => gateway::check_parameters(&object.spec, validator),
+        AnyObject::Peering(object) => peering::check(&object.spec, validator),
         AnyObject::GatewayClass(_)
+        | AnyObject::ServiceExport(_)
+        | AnyObject::ServiceImport(_)
         | AnyObject::ReferenceGrant(_)
         | AnyObject::Secret(_)
         | AnyObject::ConfigMap(_)

@@ -23,6 +23,9 @@ pub(crate) fn read(kind: Kind, metadata: &Metadata, spec: &serde_json::Value) ->
     });
     let mut node = node::from_json(&document);
     let mut findings = Findings::default();
+    if kind == Kind::ServiceExport {
+        normalize::service_export(&mut node, &mut findings);
+    }
     if let Some(spec) = node.get_mut("spec") {
         let shape = schema::spec(kind);
         normalize::scalars(spec, shape);

@@ -9,6 +9,7 @@ mod key_sets;
 mod level;
 mod objects;
 mod observe;
+mod peering;
 mod revocation;
 mod rollout;
 mod tokens;
@@ -105,6 +106,8 @@ impl State {
             Command::Unrevoke(command) => self.unrevoke(command),
             Command::UpdateKeySet(command) => Ok(self.update_key_set(command)),
             Command::UpdateAcme(command) => Ok(self.update_acme(command)),
+            Command::UpdateLink(command) => self.update_link(command),
+            Command::RedeemInvitation(command) => self.redeem_invitation(command, &author),
             Command::Tick => Ok(ApplyResult::default()),
         }
     }

@@ -48,6 +48,8 @@ impl ChangeLog {
                 MeshChange::Object(key) => events.extend(object_event(meshes, &key, proposal)),
                 MeshChange::Instance(name) => instances.push(name),
                 MeshChange::Vip(_)
+                | MeshChange::Import(_)
+                | MeshChange::Links
                 | MeshChange::Roots
                 | MeshChange::Revocations
                 | MeshChange::Level

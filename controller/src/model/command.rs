@@ -6,6 +6,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 
+use super::peering::{RedeemInvitation, UpdateLink};
 use super::{
     Health, Instance, IssuanceRecord, Issuer, Kind, LEVELS, Member, MeshMode, Name, ObjectKey,
     Observe, Protocol, Revocation, Root, RootPhase, SealedSecret, TokenPurpose, TokenRecord,
@@ -76,6 +77,10 @@ pub(crate) enum Command {
     UpdateKeySet(UpdateKeySet),
     /// Records ACME accounts, orders and certificates. From feature level 3, as their settings are.
     UpdateAcme(UpdateAcme),
+    /// Records the news from the link to a peered mesh. From feature level 3, as Peerings are.
+    UpdateLink(UpdateLink),
+    /// Consumes an invitation and creates its Peering. From feature level 3, as invitations are.
+    RedeemInvitation(RedeemInvitation),
 }
 
 /// Initializes the cluster.
@@ -374,6 +379,8 @@ impl Command {
             Self::Unrevoke(payload) => (20, payload.encode_to_vec()),
             Self::UpdateKeySet(payload) => (21, payload.encode_to_vec()),
             Self::UpdateAcme(payload) => (22, payload.encode_to_vec()),
+            Self::UpdateLink(payload) => (23, payload.encode_to_vec()),
+            Self::RedeemInvitation(payload) => (24, payload.encode_to_vec()),
         };
         let mut bytes = BytesMut::with_capacity(payload.len() + 4);
         bytes.put_u16(number);
@@ -385,7 +392,7 @@ impl Command {
     /// Decodes a command. Fails on an unknown command or version, or a malformed payload.
     pub(crate) fn decode(mut bytes: Bytes) -> Result<Self, DecodeError> {
         let number = take_u16(&mut bytes, "a command")?;
-        if !(1..=22).contains(&number) {
+        if !(1..=24).contains(&number) {
             return Err(DecodeError::Unknown {
                 what: "command",
                 number: number.into(),
@@ -418,6 +425,8 @@ impl Command {
             20 => Self::Unrevoke(decode_strict(bytes, "Unrevoke")?),
             21 => Self::UpdateKeySet(decode_strict(bytes, "UpdateKeySet")?),
             22 => Self::UpdateAcme(decode_strict(bytes, "UpdateAcme")?),
+            23 => Self::UpdateLink(decode_strict(bytes, "UpdateLink")?),
+            24 => Self::RedeemInvitation(decode_strict(bytes, "RedeemInvitation")?),
             _ => Self::Tick,
         };
         command.check_enums()?;
@@ -429,6 +438,7 @@ impl Command {
         match self {
             Self::WriteObjects(write) => check_write(write),
             Self::StageObjects(stage) => check_write(&stage.write),
+            Self::RedeemInvitation(redeem) => check_write(&redeem.write),
             Self::MoveRollout(step) => check_enum::<RolloutStep>(step.step, "step of a rollout"),
             Self::Register(instance) => check_instance_enums(instance),
             Self::Observe(observe) => check_observe(observe),

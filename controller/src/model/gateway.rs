@@ -103,6 +103,8 @@ pub(crate) enum ListenerProtocol {
     TlsPassthrough,
     TlsTerminate,
     Tcp,
+    /// The mTLS of peered meshes, which is passed through to exported endpoints.
+    Peering,
 }
 
 /// The status of a ListenerSet.

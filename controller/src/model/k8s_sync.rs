@@ -108,10 +108,13 @@ impl State {
         })
     }
 
-    /// Returns the manager of one object. Namespaces and GatewayClasses are all stored in one
-    /// namespace, so each has its own manager.
+    /// Returns the manager of one object. Namespaces, GatewayClasses and Peerings are all stored in
+    /// one namespace, so each has its own manager.
     pub(crate) fn manager_of(&self, key: &ObjectKey) -> Option<ManagedBy> {
-        if !matches!(key.kind(), Kind::Namespace | Kind::GatewayClass) {
+        if !matches!(
+            key.kind(),
+            Kind::Namespace | Kind::GatewayClass | Kind::Peering
+        ) {
             return self.managed_by(key.kind(), &key.name.namespace);
         }
         let is_k8s_namespace =

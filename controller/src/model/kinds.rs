@@ -43,6 +43,7 @@ mod kind;
 pub(crate) mod mesh_settings;
 pub(crate) mod namespace;
 pub(crate) mod object;
+pub(crate) mod peering;
 pub(crate) mod policy_target;
 pub(crate) mod rate_limit_policy;
 mod regexes;
@@ -78,6 +79,7 @@ pub(crate) use mesh_settings::trace::{TraceSampling, TracingSettings};
 pub(crate) use mesh_settings::{MeshSettingsSpec, MtlsMode};
 pub(crate) use namespace::NamespaceSpec;
 pub(crate) use object::{AnyObject, Object, Spec};
+pub(crate) use peering::{PeeringSpec, ServiceExportSpec, ServiceImportSpec};
 pub(crate) use rate_limit_policy::RateLimitPolicySpec;
 pub(crate) use route::RouteSpec;
 pub(crate) use route::grpc::GrpcRouteSpec;
@@ -90,7 +92,7 @@ pub(crate) use service::{
     AppProtocol, InternalTrafficPolicy, PortRef, ServicePort, ServiceSpec, ServiceType,
     SessionAffinity, TrafficDistribution, TransportProtocol,
 };
-pub(crate) use traffic_policy::TrafficPolicySpec;
+pub(crate) use traffic_policy::{Failover, TrafficPolicySpec};
 pub(crate) use workload::WorkloadSpec;
 
 /// The declaration of all kinds, in display order. It passes its rows to the macro `$declare`.
@@ -142,6 +144,12 @@ macro_rules! with_kinds {
                 "GatewayParameters", "gatewayparameters", ["gatewayparameter"], Maille, level 2;
             ReferenceGrant = 17, ReferenceGrantSpec in reference_grants, Ingress,
                 "ReferenceGrant", "referencegrants", ["refgrant"], Gateway, level 2;
+            Peering = 25, PeeringSpec in peerings, Multicluster,
+                "Peering", "peerings", [], Maille, level 3;
+            ServiceExport = 26, ServiceExportSpec in service_exports, Multicluster,
+                "ServiceExport", "serviceexports", ["svcex"], Multicluster, level 3;
+            ServiceImport = 27, ServiceImportSpec in service_imports, Multicluster,
+                "ServiceImport", "serviceimports", ["svcim"], Multicluster, level 3;
             Secret = 18, SecretSpec in secrets, GeneralPurpose,
                 "Secret", "secrets", [], Core, level 2;
             ConfigMap = 19, ConfigMapSpec in config_maps, GeneralPurpose,

@@ -8,6 +8,7 @@ use std::{net::IpAddr, sync::Arc};
 use imbl::{OrdMap, OrdSet};
 
 use super::kinds::gateway::GATEWAY_EXTENSIONS_LEVEL;
+use super::peering::{ImportTable, PeeringLink};
 use super::{
     AnyObject, Instance, Kind, Name, ObjectKey, Revocations, Root, RootPhase,
     attachment::AttachmentIndex,
@@ -66,6 +67,11 @@ pub(crate) struct Mesh {
     pub(super) faults_expired_until: Option<i64>,
     /// Derived from `external_services`: the Services that routes and policies attach to.
     pub(super) external_specs: OrdMap<Name, Arc<ServiceSpec>>,
+    /// The state of each Peering's link, by the name of the Peering.
+    pub(super) links: OrdMap<String, Arc<PeeringLink>>,
+    pub(super) imports: ImportTable,
+    /// Derived from `imports` and the exported Services: the Services that stand for imports.
+    pub(super) import_specs: OrdMap<Name, Arc<ServiceSpec>>,
     /// Derived from the routes and `listener_sets`.
     pub(super) gateway_index: GatewayIndex,
     pub(super) instances: OrdMap<Name, Arc<InstanceEntry>>,
@@ -145,12 +151,16 @@ impl Mesh {
         self.roots_changed_at
     }
 
-    /// Returns a Service's spec. See [`super::policies::egress`] for the names of external
-    /// services.
+    /// Returns a Service's spec. See [`super::policies::egress`] and [`super::peering`] for the
+    /// names of external services and imports.
     pub(crate) fn service(&self, name: &Name) -> Option<&ServiceSpec> {
         match self.services().get(name) {
             Some(entry) => Some(&entry.object.spec),
-            None => self.external_specs.get(name).map(|spec| &**spec),
+            None => {
+                let external = self.external_specs.get(name);
+                let derived = external.or_else(|| self.import_specs.get(name));
+                derived.map(|spec| &**spec)
+            }
         }
     }
 
@@ -196,7 +206,7 @@ impl Mesh {
 
     /// Returns the number of Services without a virtual IP because the range is exhausted.
     pub(crate) fn unaddressed_count(&self) -> usize {
-        self.services().len().saturating_sub(self.vips.len())
+        (self.services().len() + self.import_specs.len()).saturating_sub(self.vips.len())
     }
 
     /// Returns the rollout in progress, if any.
@@ -302,7 +312,13 @@ impl Mesh {
             self.unindex_service(name);
         }
         let labels = (kind == Kind::Workload).then(|| self.merged_labels(name));
+        let peering = (kind == Kind::Peering).then(|| self.peerings().get(name).cloned());
         let existed = change(&mut self.tables);
+        if let Some(before) = peering.flatten() {
+            self.follow_peering(name, &before.object.spec);
+        } else if matches!(kind, Kind::Service | Kind::ServiceExport) {
+            self.derive_import(name);
+        }
         if let Some(before) = labels {
             self.reindex_labels(name, before);
         } else if kind == Kind::Service {

@@ -6,12 +6,15 @@ mod authorizers;
 pub(crate) mod conditions;
 pub(crate) mod egress;
 mod gateways;
+mod peerings;
 mod policies;
 pub(crate) mod routes;
 mod targets;
 
 use std::collections::BTreeMap;
 
+use super::kinds::{route::ServiceKind, workload::UpstreamKind};
+use super::peering::imported_name;
 use super::{
     Kind, Mesh, Name, ObjectKey, ObjectProblem,
     gateway::Resolver,
@@ -53,8 +56,11 @@ pub(crate) fn check(before: &Mesh, after: &Mesh, changed: &[ObjectKey]) -> Vec<O
             }
             Kind::BasicAuthPolicy => checker.check_attached_policy(key),
             Kind::ExternalAuthPolicy => checker.check_external_auth_policy(key),
+            Kind::Peering => checker.check_peering(key),
             // `check_services` has covered Services. The others refer to no object that must exist.
             Kind::Service
+            | Kind::ServiceExport
+            | Kind::ServiceImport
             | Kind::GatewayParameters
             | Kind::ReferenceGrant
             | Kind::Secret
@@ -66,6 +72,25 @@ pub(crate) fn check(before: &Mesh, after: &Mesh, changed: &[ObjectKey]) -> Vec<O
     checker.problems.sort();
     checker.problems.dedup();
     checker.problems
+}
+
+/// Returns the path and a message for each import that a stored object names in vain. Imports come
+/// and go with other meshes, so these are only warnings.
+pub(crate) fn missing_imports(mesh: &Mesh, key: &ObjectKey) -> Vec<(String, String)> {
+    let name = &key.name;
+    let references = match key.kind() {
+        Kind::Workload => upstreams(mesh, name),
+        Kind::TrafficPolicy => {
+            let policy = mesh.traffic_policies().get(name);
+            Vec::from_iter(policy.map(|it| target_reference(name, &it.object.spec.target_ref)))
+        }
+        _ => routes::references(mesh, key),
+    };
+    let imports = references
+        .iter()
+        .filter(|it| imported_name(&it.service).is_some());
+    let errors = imports.filter_map(|reference| lookup(mesh, reference, &mut false).err());
+    errors.collect()
 }
 
 /// A reference to a Service port, with its field path.
@@ -102,7 +127,9 @@ impl ReferenceChecker<'_> {
 
     fn check_route(&mut self, key: &ObjectKey) {
         for error in routes::route_errors(&mut self.gateways, key) {
-            self.add(key, error.path, error.message);
+            if error.kind != routes::RouteErrorKind::MissingImport {
+                self.add(key, error.path, error.message);
+            }
         }
     }
 
@@ -146,9 +173,11 @@ impl ReferenceChecker<'_> {
         }
     }
 
-    /// Reports a reference that does not resolve.
+    /// Reports a reference that does not resolve, except to an import: see [`missing_imports`].
     fn check_reference(&mut self, key: &ObjectKey, reference: &ServiceReference) {
-        if let Err((path, message)) = lookup(self.mesh, reference, &mut true) {
+        if imported_name(&reference.service).is_none()
+            && let Err((path, message)) = lookup(self.mesh, reference, &mut true)
+        {
             self.add(key, path, message);
         }
     }
@@ -217,6 +246,12 @@ fn lookup<'a>(
     suggest: &mut bool,
 ) -> Result<&'a ServiceSpec, (String, String)> {
     let Some(spec) = mesh.service(&reference.service) else {
+        if let Some(name) = imported_name(&reference.service) {
+            let message = format!(
+                "ServiceImport {name} does not exist; apply a ServiceExport for it in this mesh or in a peered one, and check the namespaces that both Peerings list"
+            );
+            return Err((format!("{}.name", reference.path), message));
+        }
         let nearest = std::mem::take(suggest).then(|| nearest_service(mesh, &reference.service));
         let hint = nearest
             .flatten()
@@ -246,7 +281,11 @@ fn lookup<'a>(
 /// Returns the Service of a workload's upstream, which defaults to the workload's namespace.
 pub(crate) fn upstream_service(workload: &Name, upstream: &Upstream) -> Name {
     let namespace = upstream.service.namespace.as_ref();
-    Name::new(
+    let kind = match upstream.service.kind {
+        UpstreamKind::Service => ServiceKind::Service,
+        UpstreamKind::ServiceImport => ServiceKind::ServiceImport,
+    };
+    kind.service(
         namespace.unwrap_or(&workload.namespace),
         &upstream.service.name,
     )

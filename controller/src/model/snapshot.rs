@@ -16,6 +16,7 @@ use imbl::OrdMap;
 use prost::Message;
 
 use super::mesh::StoredObject;
+use super::peering::{ImportRow, PeeringLink};
 use super::{
     AnyObject, ApplyResult, IssuanceRecord, Issuer, Kind, LEVELS, Member, Mesh, ObjectKey,
     Revocation, RootPhase, SealedSecret, State, TokenPurpose, TokenRecord,
@@ -59,6 +60,8 @@ mod table {
     pub(super) const KEY_SET: u16 = 16;
     pub(super) const ACME_RECORD: u16 = 17;
     pub(super) const ACME_ACCOUNT: u16 = 18;
+    pub(super) const PEERING_LINK: u16 = 19;
+    pub(super) const IMPORT: u16 = 20;
     pub(super) const END: u16 = 0xffff;
 }
 
@@ -209,6 +212,14 @@ impl State {
             }
             table::ACME_ACCOUNT => {
                 self.put_acme_account(decode_strict(payload, "an ACME account")?)
+            }
+            table::PEERING_LINK => {
+                let link: PeeringLink = decode_strict(payload, "a peering's link")?;
+                self.mesh.links.insert(link.peering.clone(), Arc::new(link));
+            }
+            table::IMPORT => {
+                let row: ImportRow = decode_strict(payload, "an imported Service")?;
+                self.mesh.put_import(&row.peering, row.service);
             }
             table::ROLLOUT => {
                 let rollout = Rollout::new(decode_strict(payload, "a rollout")?, &self.mesh)?;
@@ -377,6 +388,11 @@ fn mesh_rows(mesh: &Mesh) -> impl Iterator<Item = EncodedRow> + '_ {
         changed_at: entry.changed_at,
     });
     let acme = mesh.acme_records.values();
+    let imports = mesh.imports.values().flatten();
+    let imports = imports.map(|(peering, service)| ImportRow {
+        peering: peering.clone(),
+        service: (**service).clone(),
+    });
     // Must come last, because it is decoded on top of the other rows.
     let rollout = mesh.rollout.iter();
     let rollout = rollout.map(|rollout| row(table::ROLLOUT, &rollout.row));
@@ -387,6 +403,8 @@ fn mesh_rows(mesh: &Mesh) -> impl Iterator<Item = EncodedRow> + '_ {
         .chain(rows_of(table::REVOCATION, &mesh.revocations))
         .chain(rows_of(table::KEY_SET, &mesh.key_sets))
         .chain(acme.map(|entry| row(table::ACME_RECORD, &entry.record)))
+        .chain(rows_of(table::PEERING_LINK, &mesh.links))
+        .chain(imports.map(|import| row(table::IMPORT, &import)))
         .chain(rollout)
 }
 

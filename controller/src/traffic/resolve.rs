@@ -37,7 +37,7 @@ impl FlowResolver {
             let found = find_client(mesh, &reported).map(|name| workload_party(mesh, name));
             let client = self
                 .remember(&reported, found)
-                .or_else(|| account_party(&reported));
+                .or_else(|| account_party(mesh, &reported));
             flow.client = Some(complete(client, reported));
             flow.server = None;
             flow.service = service_at(mesh, local, flow.port).unwrap_or_default();
@@ -56,6 +56,7 @@ impl FlowResolver {
             let service = service_name(&flow.backend).or_else(|| service_name(&flow.service));
             let server = self.remember(&reported, found);
             let server = server.or_else(|| host_party(&reported));
+            let server = server.or_else(|| remote_party(&reported));
             let server = server.or_else(|| service.as_ref().map(service_party));
             flow.server = Some(complete(server, reported));
             flow.client = None;
@@ -116,13 +117,33 @@ fn host_party(reported: &Party) -> Option<Party> {
     })
 }
 
-/// Describes a client by the service account of its identity.
-fn account_party(reported: &Party) -> Option<Party> {
+/// Returns whether a party is in a peered mesh. Its name then ends with `@<trust domain>`.
+pub(super) fn is_foreign(party: &Party) -> bool {
+    party.name.contains('@') && !party.namespace.is_empty()
+}
+
+/// Describes an endpoint in a peered mesh.
+fn remote_party(reported: &Party) -> Option<Party> {
+    is_foreign(reported).then(|| Party {
+        kind: Kind::Workload.into(),
+        namespace: reported.namespace.clone(),
+        name: reported.name.clone(),
+        ..Party::default()
+    })
+}
+
+/// Describes a client by its service account, followed by `@<trust domain>` in a peered mesh.
+fn account_party(mesh: &Mesh, reported: &Party) -> Option<Party> {
     let identity: SpiffeId = reported.identity.parse().ok()?;
+    let (account, domain) = (identity.service_account()?, identity.trust_domain());
     Some(Party {
         kind: Kind::ServiceAccount.into(),
         namespace: identity.namespace()?.to_owned(),
-        name: identity.service_account()?.to_owned(),
+        name: if domain == mesh.trust_domain() {
+            account.to_owned()
+        } else {
+            format!("{account}@{domain}")
+        },
         ..Party::default()
     })
 }

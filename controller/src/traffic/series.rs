@@ -1,5 +1,6 @@
 //! The key under which a workload's traffic is stored, and how it loses detail when space is short.
 
+use super::resolve::is_foreign;
 use prost::Message;
 use xds_api::maille::v1::traffic_request::Perspective;
 use xds_api::maille::v1::{self as api, Direction, Flow, Party};
@@ -56,6 +57,8 @@ impl Series {
         let is_envoy = |client: &Party| client.mesh() == api::Mesh::Envoy;
         let coverage = match direction {
             Direction::Inbound if !flow.mtls => Coverage::OneEnd,
+            // That client reports to its own mesh.
+            Direction::Inbound if flow.client.as_ref().is_some_and(is_foreign) => Coverage::OneEnd,
             Direction::Inbound if flow.client.as_ref().is_some_and(is_envoy) => {
                 Coverage::BothEndsExceptDenials
             }

@@ -13,7 +13,7 @@ use super::cache::{MeshSnapshot, ResourceCache};
 use super::names::{self, GatewayResource, ListenerName, ServicePortRef};
 use super::scope::{ClientContext, Dialect, Scope};
 use super::translate::{ResourceRef, envoy, relevant_location, routing_service, workload_location};
-use crate::model::Mesh;
+use crate::model::{Mesh, Name};
 
 /// Returns a SHA-256 of all resource names and versions per type. The keys are `<type>` for the
 /// native dialect, `envoy <type>` and `grpc <type>`.
@@ -166,16 +166,20 @@ pub(crate) fn all_names(mesh: &Mesh, kind: TypeUrl) -> BTreeSet<Arc<str>> {
     }
 }
 
+fn services(mesh: &Mesh) -> impl Iterator<Item = &Name> {
+    mesh.services().keys().chain(mesh.import_specs().keys())
+}
+
 fn ports(mesh: &Mesh) -> impl Iterator<Item = ServicePortRef> + '_ {
-    mesh.services().iter().flat_map(|(name, entry)| {
-        let ports = entry.object.spec.ports.iter();
+    services(mesh).flat_map(|name| {
+        let ports = mesh.service(name).into_iter().flat_map(|spec| &spec.ports);
         ports.map(|port| ServicePortRef::new(&name.namespace, &name.name, port.port))
     })
 }
 
 fn listener_names(mesh: &Mesh) -> BTreeSet<Arc<str>> {
     let workloads = mesh.workloads().keys().chain(mesh.instances().keys());
-    let hosts = mesh.services().keys().cloned().map(ListenerName::Host);
+    let hosts = services(mesh).cloned().map(ListenerName::Host);
     let addresses = ports(mesh).flat_map(|port| {
         let addresses = mesh.addresses_of(&port.service).into_iter();
         addresses.map(move |address| ListenerName::Address(SocketAddr::new(address, port.port)))

@@ -2,6 +2,7 @@
 //! much is harmless, because versions are content hashes. Invalidating too little is a bug.
 
 mod gateways;
+mod peering;
 mod rate_limits;
 
 use std::collections::BTreeSet;
@@ -262,17 +263,20 @@ fn rollout_mesh(mesh: &Mesh) -> &Mesh {
 fn diff_keys(older: &Mesh, newer: &Mesh) -> Invalidation {
     let mut keys = BTreeSet::new();
     // Collect the services first, because each search for references scans the whole mesh.
-    let (mut changed, mut routed) = (BTreeSet::new(), BTreeSet::new());
+    let mut routed = BTreeSet::new();
     // Likewise, many policies may affect the workloads of one namespace.
     let mut namespaces = BTreeSet::new();
     let meshes = [older, newer];
     let changes = older.diff(newer);
     gateways::add_changes(&meshes, &changes, &mut keys);
+    let mut changed = peering::add_changes(&meshes, &changes, &mut keys);
     for change in changes {
         match change {
             MeshChange::Incarnation | MeshChange::Level => return Invalidation::All,
             // Revocations appear in all trust bundles, in every Envoy's rules, and in endpoints.
             MeshChange::Revocations => return Invalidation::All,
+            MeshChange::Links if peering::links_differ(&meshes) => return Invalidation::All,
+            MeshChange::Links | MeshChange::Import(_) => {}
             MeshChange::Roots => {
                 keys.insert(InvalidationKey::TrustRoots);
                 if older.trust_domain() != newer.trust_domain() {
@@ -281,7 +285,10 @@ fn diff_keys(older: &Mesh, newer: &Mesh) -> Invalidation {
             }
             MeshChange::Object(key) => match key.kind() {
                 // These are rare, and may affect every workload.
-                Kind::MeshSettings | Kind::ExternalService | Kind::BackendTlsPolicy => {
+                Kind::MeshSettings
+                | Kind::ExternalService
+                | Kind::BackendTlsPolicy
+                | Kind::Peering => {
                     return Invalidation::All;
                 }
                 Kind::Secret | Kind::ConfigMap
@@ -310,6 +317,8 @@ fn diff_keys(older: &Mesh, newer: &Mesh) -> Invalidation {
                 Kind::ReferenceGrant => {
                     namespaces.extend(meshes.iter().flat_map(|it| authorizer_users(it, &key.name)));
                 }
+                // `peering::add_changes` handles these.
+                Kind::ServiceExport | Kind::ServiceImport => {}
                 // Only gateways use these.
                 Kind::Gateway
                 | Kind::HttpPolicy
@@ -329,6 +338,7 @@ fn diff_keys(older: &Mesh, newer: &Mesh) -> Invalidation {
     }
     add_services(&meshes, changed, routed, &mut keys);
     rate_limits::add_workloads(&meshes, &mut keys);
+    peering::add_import_endpoints(&meshes, &mut keys);
     // Envoy's egress listeners and routes combine the routes of several external services.
     let is_external = |key: &InvalidationKey| match key {
         InvalidationKey::Routes(service) => external_name(service).is_some(),

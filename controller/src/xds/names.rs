@@ -6,12 +6,12 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use xds_api::peering::IMPORT_SUFFIX;
 use xds_api::type_url::TypeUrl;
 
 use crate::model::Name;
 use crate::model::kinds::external_service::EXTERNAL_SUFFIX;
 use crate::model::kinds::route::BackendRef;
-use crate::model::policies::egress::service_name;
 
 pub(crate) use gateway::GatewayResource;
 
@@ -124,7 +124,7 @@ impl ListenerName {
                 let (namespace, workload) = rest.split_once('/')?;
                 Self::Inbound(Name::new(namespace, workload))
             }
-            "host" => Self::Host(parse_host(rest)?),
+            "host" => Self::Host(parse_host(rest).or_else(|| parse_derived(rest, IMPORT_SUFFIX))?),
             "outbound" => {
                 let (namespace, workload) = rest.split_once('/')?;
                 Self::Outbound(Name::new(namespace, workload))
@@ -143,7 +143,9 @@ impl ListenerName {
                 Err(_) => {
                     let (host, port) = rest.rsplit_once(':')?;
                     Self::Port(ServicePortRef {
-                        service: parse_host(host).or_else(|| parse_external_host(host))?,
+                        service: parse_host(host)
+                            .or_else(|| parse_derived(host, EXTERNAL_SUFFIX))
+                            .or_else(|| parse_derived(host, IMPORT_SUFFIX))?,
                         port: parse_port(port)?,
                     })
                 }
@@ -400,11 +402,11 @@ fn parse_host(text: &str) -> Option<Name> {
     (is_label(service) && is_label(namespace)).then(|| Name::new(namespace, service))
 }
 
-/// Parses `<name>.external.<namespace>`.
-fn parse_external_host(text: &str) -> Option<Name> {
+/// Parses `<name><suffix>.<namespace>`, the host of an external service or of an import.
+fn parse_derived(text: &str, suffix: &str) -> Option<Name> {
     let (name, namespace) = text.rsplit_once('.')?;
-    let name = name.strip_suffix(EXTERNAL_SUFFIX)?;
-    Some(service_name(&parse_host(&format!("{name}.{namespace}"))?))
+    parse_host(&format!("{}.{namespace}", name.strip_suffix(suffix)?))?;
+    Some(Name::new(namespace, name))
 }
 
 fn parse_port(text: &str) -> Option<u16> {

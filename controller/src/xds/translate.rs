@@ -26,10 +26,12 @@ use super::names::{ListenerName, ServicePortRef, SplitName};
 use super::scope::Dialect;
 use crate::model::{Mesh, Name};
 
+pub(crate) use authz::revoked::revoked_peers;
 pub(super) use route::filter::envoy_filters_in_use;
 pub(crate) use upstream::locality::{relevant_location, workload_location};
 pub(super) use upstream::pods::PodTarget;
-pub(crate) use upstream::policy::CONNECT_TIMEOUT;
+pub(crate) use upstream::policy::{CONNECT_TIMEOUT, fails_over};
+pub(crate) use upstream::readiness::retain_eligible;
 pub(crate) use workload::gateway::{gateway_identity, served_gateway};
 pub(crate) use workload::trace::WorkloadTracing;
 pub(crate) use workload::{identity, mtls_at};
@@ -94,7 +96,7 @@ pub(crate) fn locality_endpoints(
     client_locality: &str,
 ) -> Option<TranslatedResource> {
     let convert = match dialect {
-        Dialect::Native => native::endpoints::lb_endpoint,
+        Dialect::Native => return native::endpoints::translate(mesh, name, port, client_locality),
         Dialect::Envoy => envoy::endpoints::lb_endpoint,
         Dialect::Grpc => return grpc::endpoints::translate(mesh, name, port, client_locality),
     };

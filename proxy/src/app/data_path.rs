@@ -4,7 +4,6 @@ use super::common::{Components, dns_upstreams};
 use super::gateway::GatewayWorkers;
 use super::workload::RunningWorkload;
 use crate::config::{BindAddress, Config, Egress};
-use crate::control_plane::identity::{Credentials, Identity};
 use crate::data_path::auth::subscribe_to_authorizers;
 use crate::data_path::inbound;
 use crate::data_path::inbound::{Inbound, InboundDemux};
@@ -16,7 +15,7 @@ use crate::data_path::span_export::SpanExporter;
 use crate::model::jwt::KeyRefreshQueue;
 use crate::model::snapshot::{DestinationResolver, Locality};
 use crate::protocol::http::SharedSlots;
-use crate::protocol::tls::{ClientKeys, DenyList, TlsContext, TlsError};
+use crate::protocol::tls::{ClientKeys, TlsContext};
 use crate::telemetry::access_log::AccessLog;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::trace::SpanQueue;
@@ -79,13 +78,12 @@ struct ServedWorkload {
 
 impl From<&RunningWorkload> for ServedWorkload {
     fn from(state: &RunningWorkload) -> Self {
-        let deny = deny_list(&state.xds, &state.tasks);
         let (spans, span_receiver) = SpanQueue::new(&state.metrics);
         let mut workload = Self {
             config: state.config.clone(),
             addresses: state.addresses.clone(),
             resolver: Arc::new(state.xds.clone()),
-            tls: watch_tls_context(&state.identity, deny, &state.tasks),
+            tls: super::trust::watch_tls_context(&state.identity, &state.xds, &state.tasks),
             metrics: state.metrics.clone(),
             traffic: state.traffic.clone(),
             limiter: state.limiter.clone(),
@@ -112,67 +110,6 @@ impl ServedWorkload {
             zone: zone.into(),
         }
     }
-}
-
-/// Returns a deny list that follows the control plane's revocations.
-fn deny_list(resolver: &impl DestinationResolver, tasks: &Tasks) -> Arc<DenyList> {
-    let deny = Arc::new(DenyList::default());
-    let mut snapshots = resolver.snapshots().clone();
-    let handle = deny.clone();
-    tasks.spawn_vital_until_stopped("deny list", async move {
-        loop {
-            let roots = snapshots.borrow_and_update().roots.clone();
-            let closed = deny.replace(roots.values().map(|root| root.revoked.clone()).collect());
-            if closed > 0 {
-                info!(
-                    connections = closed,
-                    "closed connections that use revoked certificates"
-                );
-            }
-            if snapshots.changed().await.is_err() {
-                return;
-            }
-        }
-    });
-    handle
-}
-
-/// Returns a watch of the TLS context for the current certificate.
-fn watch_tls_context(
-    identity: &Identity,
-    deny: Arc<DenyList>,
-    tasks: &Tasks,
-) -> watch::Receiver<Option<Arc<TlsContext>>> {
-    let mut credentials = identity.credentials();
-    let (publish, receiver) = watch::channel(None);
-    tasks.spawn_vital_until_stopped("mesh tls", async move {
-        loop {
-            let current = credentials.borrow_and_update().clone();
-            let context = current.as_deref().map(|it| tls_context(it, &deny));
-            match context.transpose() {
-                Ok(context) => {
-                    publish.send_replace(context.map(Arc::new));
-                }
-                Err(error) => {
-                    let error = &error as &dyn std::error::Error;
-                    warn!(
-                        error,
-                        "cannot use the new certificate for mTLS; keeping the previous one"
-                    );
-                }
-            }
-            if credentials.changed().await.is_err() {
-                return;
-            }
-        }
-    });
-    receiver
-}
-
-fn tls_context(credentials: &Credentials, deny: &Arc<DenyList>) -> Result<TlsContext, TlsError> {
-    let roots = (**credentials.root_store()).clone();
-    let chain = credentials.chain.clone();
-    TlsContext::new(chain, &credentials.key(), roots, deny.clone())
 }
 
 /// One worker's sockets, bound before it starts serving.

@@ -41,6 +41,7 @@ impl GatewayWorkers {
             locality,
             dns: Arc::new(HostResolver::new(dns_upstreams(config))),
             key_refresh,
+            controllers: Some(workload.controllers.clone()),
             shared: Arc::default(),
         };
         let xds = workload.xds.clone();

@@ -116,6 +116,7 @@ impl RunningProxy {
 
     async fn drain(&self) {
         let started = Instant::now();
+        self.drain.announce();
         let is_gateway = self.config.gateway.is_some();
         if self.config.pod.is_some() && !is_gateway {
             self.wait_for_application().await;

@@ -139,6 +139,7 @@ impl<T> Balancer<T> {
         if let Some(table) = &state.table {
             let index = table
                 .pick(key, usable)
+                .or_else(|| state.failover_pick(key, usable))
                 .or_else(|| table.pick(key, untried))
                 .or_else(|| table.pick(key, |_| true))?;
             return Some(EndpointLease::new(endpoints[index].clone(), now));
@@ -295,7 +296,20 @@ fn first_usable(tier: &[usize], start: usize, usable: impl Fn(usize) -> bool) ->
         .find(|position| usable(tier[*position]))
 }
 
+/// Returns the endpoints of the lowest failover rank, which are first.
+fn first_rank<T>(endpoints: &[Arc<EndpointState<T>>]) -> &[Arc<EndpointState<T>>] {
+    let mut ranks = endpoints.chunk_by(|a, b| a.endpoint.rank == b.endpoint.rank);
+    ranks.next().unwrap_or_default()
+}
+
 impl<T> BalancerState<T> {
+    /// Picks by `key` among the endpoints that a hash table omits for their rank.
+    fn failover_pick(&self, key: u64, usable: impl Fn(usize) -> bool) -> Option<usize> {
+        let others = &self.tiers.all()[first_rank(&self.endpoints).len()..];
+        let start = usize::try_from(key).unwrap_or(0) % others.len().max(1);
+        first_usable(others, start, usable).map(|position| others[position])
+    }
+
     fn new(
         cluster: Arc<Cluster>,
         source: Arc<Endpoints>,
@@ -312,10 +326,12 @@ impl<T> BalancerState<T> {
         if eligible.is_empty() {
             eligible = source.endpoints.iter().map(state).collect();
         }
+        eligible.sort_by_key(|state| state.endpoint.rank);
+        let preferred = first_rank(&eligible);
         let tiers = LocalityTiers::new(eligible.iter().map(|state| &state.endpoint), locality);
         let table = match cluster.balancing {
-            Balancing::RingHash(_) => Some(HashTable::ring(&eligible)),
-            Balancing::Maglev(_) => Some(HashTable::maglev(&eligible)),
+            Balancing::RingHash(_) => Some(HashTable::ring(preferred)),
+            Balancing::Maglev(_) => Some(HashTable::maglev(preferred)),
             _ => None,
         };
         Self {

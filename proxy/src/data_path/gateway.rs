@@ -4,6 +4,7 @@
 //! `ports` accepts a connection. `opening` reads its PROXY header, selects a listener by SNI and
 //! terminates TLS. `opaque` then relays bytes, or `connection` serves HTTP. `request` normalizes
 //! each request, and applies the listener's policies, the routes and the route's policies.
+//! `passthrough` relays the connections of peered meshes.
 
 mod host;
 mod path;
@@ -21,6 +22,7 @@ mod auth;
 mod bindings;
 mod client;
 mod opaque;
+mod passthrough;
 mod opening;
 mod http_policy;
 mod request;
@@ -30,6 +32,7 @@ mod ports;
 #[cfg(test)]
 mod tests;
 
+use crate::control_plane::controllers::Controllers;
 use crate::data_path::auth::{Authenticator, AuthorizerClient};
 use crate::data_path::router::Router;
 use crate::data_path::shared::WorkerContext;
@@ -63,6 +66,8 @@ pub(crate) struct GatewaySettings {
     pub dns: Arc<HostResolver>,
     /// Receives the issuers of tokens with an unknown key.
     pub key_refresh: KeyRefreshQueue,
+    /// The controllers, to which a peering listener also leads.
+    pub controllers: Option<Controllers>,
     /// The state that all workers share.
     pub shared: Arc<GatewayShared>,
 }

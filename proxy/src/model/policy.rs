@@ -27,6 +27,8 @@ pub(crate) struct PeerIdentity {
     pub namespace: Arc<str>,
     /// The trust domain in the ID.
     pub trust_domain: Arc<str>,
+    /// Whether that is the trust domain of a peered mesh.
+    pub is_foreign: bool,
 }
 
 /// The attributes of a client that rules can match.
@@ -85,7 +87,8 @@ impl<'a> Verdict<'a> {
         match self {
             Self::Allow(policy) => policy,
             Self::Deny(Denial::Denied(policy) | Denial::Unauthenticated(policy)) => Some(policy),
-            Self::Audit(_) | Self::Deny(Denial::Plaintext | Denial::NotAllowed) => None,
+            Self::Audit(_)
+            | Self::Deny(Denial::Plaintext | Denial::NotExported | Denial::NotAllowed) => None,
         }
     }
 
@@ -108,6 +111,8 @@ impl<'a> Verdict<'a> {
 pub(crate) enum Denial<'a> {
     /// The client used plaintext where mTLS is required.
     Plaintext,
+    /// The client is in a peered mesh, to which the port is not exported.
+    NotExported,
     /// A deny rule of this policy matched.
     Denied(&'a str),
     /// This JWT policy requires a token, and the request has no valid one.
@@ -121,6 +126,7 @@ impl<'a> Denial<'a> {
     pub(crate) fn policy(self) -> &'a str {
         match self {
             Self::Plaintext => "(plaintext)",
+            Self::NotExported => "(not exported)",
             Self::Denied(policy) | Self::Unauthenticated(policy) => policy,
             Self::NotAllowed => "(no rule allows it)",
         }
@@ -133,8 +139,8 @@ pub(crate) fn authorize<'a>(
     client: ClientAttributes<'_>,
     request: Option<RequestAttributes<'_>>,
 ) -> Verdict<'a> {
-    if client.peer.is_none() && port.mtls == MtlsMode::Strict {
-        return Verdict::Deny(Denial::Plaintext);
+    if let Some(denial) = admission_denial(port, client) {
+        return Verdict::Deny(denial);
     }
     let request = request.as_ref();
     if let (None, Some(check)) = (request, port.auth_checks.first()) {
@@ -166,6 +172,15 @@ pub(crate) fn authorize<'a>(
     }
 }
 
+/// Returns why a port is closed to a client, whatever its rules are.
+fn admission_denial(port: &InboundPort, client: ClientAttributes<'_>) -> Option<Denial<'static>> {
+    match client.peer {
+        None => (port.mtls == MtlsMode::Strict).then_some(Denial::Plaintext),
+        Some(peer) => (peer.is_foreign && !port.exported_to.contains(&peer.trust_domain))
+            .then_some(Denial::NotExported),
+    }
+}
+
 /// Returns whether a request must pass a check.
 pub(crate) fn needs_check(check: &AuthCheck, client: ClientAttributes<'_>, head: &Parts) -> bool {
     let request = RequestAttributes::new(head, None);
@@ -175,7 +190,7 @@ pub(crate) fn needs_check(check: &AuthCheck, client: ClientAttributes<'_>, head:
 
 /// Returns whether any request of the peer may be allowed, regardless of its opaque connections.
 pub(crate) fn may_allow_requests(port: &InboundPort, client: ClientAttributes<'_>) -> bool {
-    if client.peer.is_none() && port.mtls == MtlsMode::Strict {
+    if admission_denial(port, client).is_some() {
         return false;
     }
     let peer_rules = |action: RuleAction| {

@@ -19,7 +19,7 @@ mod upstreams;
 pub(crate) use auth::{AuthCheck, AuthMethod, Authorizer, BasicAuth, ExternalAuth, HeaderList};
 pub(crate) use cluster::{
     Balancing, Cluster, ClusterLimits, Endpoint, EndpointHealth, Endpoints, HashKey, Locality,
-    MeshAddress, MeshProtocol, OutlierConfig, RetryBudget,
+    MeshAddress, MeshProtocol, OutlierConfig, RemoteRoute, RetryBudget,
 };
 pub(crate) use egress::{
     EXTERNAL_SUFFIX, EgressMode, EgressPolicy, ExternalCluster, ExternalPort, HostPatterns,
@@ -36,7 +36,7 @@ pub(crate) use inbound::{
     AccessLogFormat, CertificateRule, ExplicitListener, HeaderRule, InboundPort, InboundResource,
     MtlsMode, Pattern, Rule, RuleAction, RuleConditions, TracingConfig,
 };
-pub(crate) use listener::{Host, Listener, Protocol, Revocations, Roots, SniRoute};
+pub(crate) use listener::{Host, Listener, PeeredDomain, Protocol, Revocations, Roots, SniRoute};
 pub(crate) use rate_limit::{
     RateLimit, RateLimitKey, RateLimitMatch, RateLimitPolicy, RateLimitReplicas,
 };

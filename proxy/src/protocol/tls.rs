@@ -1,6 +1,7 @@
 //! Mutual TLS between proxies, TLS 1.3 only. Both sides present SPIFFE IDs, and the client requires
 //! its endpoint's identity.
 
+mod bundles;
 mod client_keys;
 mod deny;
 mod external;
@@ -16,18 +17,22 @@ pub(crate) use verify::peer_identity;
 
 use crate::control_plane::identity::SpiffeVerifier;
 use crate::model::policy::PeerIdentity;
+use crate::model::snapshot::PeeredDomain;
+use bundles::TrustBundles;
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::{Acceptor, ProducesTickets};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, CommonState, HandshakeKind, RootCertStore, ServerConfig};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncBufReadExt;
 use tokio::net::TcpStream;
 use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
 use verify::ClientVerifier;
+use xds_api::peering::PassthroughTarget;
 
 /// The application protocol of a connection, as negotiated by ALPN.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -138,18 +143,19 @@ pub(crate) struct TlsContext {
     identity: PeerIdentity,
     server: Arc<ServerConfig>,
     certificate: Arc<SingleCertAndKey>,
-    roots: Arc<RootCertStore>,
+    bundles: Arc<TrustBundles>,
     deny: Arc<DenyList>,
     provider: Arc<CryptoProvider>,
 }
 
 impl TlsContext {
     /// Creates a context from a leaf-first `chain` and the `roots` of this workload's trust domain.
-    /// Pass the same `deny` list across renewals.
+    /// It also trusts the `peered` meshes. Pass the same `deny` list across renewals.
     pub(crate) fn new(
         chain: Vec<CertificateDer<'static>>,
         key: &PrivateKeyDer<'static>,
         roots: RootCertStore,
+        peered: &BTreeMap<Arc<str>, PeeredDomain>,
         deny: Arc<DenyList>,
     ) -> Result<Self, TlsError> {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -162,8 +168,12 @@ impl TlsContext {
             .load_private_key(key.clone_key())
             .map_err(TlsError::Certificate)?;
         let certificate = Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key)));
-        let roots = Arc::new(roots);
-        let verifier = ClientVerifier::new(roots.clone(), deny.clone(), &provider, &identity);
+        let bundles = Arc::new(TrustBundles::new(
+            identity.trust_domain.clone(),
+            roots,
+            peered,
+        ));
+        let verifier = ClientVerifier::new(bundles.clone(), deny.clone(), &provider);
         let mut server = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(TlsError::Certificate)?
@@ -175,7 +185,7 @@ impl TlsContext {
             identity,
             server: Arc::new(server),
             certificate,
-            roots,
+            bundles,
             deny,
             provider,
         })
@@ -198,8 +208,9 @@ impl TlsContext {
         expected: &Arc<str>,
         alpn: Alpn,
     ) -> Result<Arc<ClientConfig>, TlsError> {
-        let (roots, expected) = (self.roots.clone(), expected.clone());
-        let verifier = SpiffeVerifier::new(roots, expected, &self.provider);
+        let untrusted = || TlsError::Peer(format!("the trust domain of {expected} is not trusted"));
+        let roots = self.bundles.roots_for(expected).ok_or_else(untrusted)?;
+        let verifier = SpiffeVerifier::new(roots.clone(), expected.clone(), &self.provider);
         let mut client = ClientConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(TlsError::Certificate)?
@@ -239,9 +250,12 @@ impl TlsContext {
         tls: tokio_rustls::server::TlsStream<AbortableSocket>,
     ) -> Result<AcceptedTls, TlsError> {
         let (socket, state) = tls.get_ref();
+        let alpn = Alpn::negotiated(state).ok_or(TlsError::Protocol)?;
+        let mut peer = verify_peer(state, socket, &self.deny)?;
+        peer.is_foreign = peer.trust_domain != self.identity.trust_domain;
         Ok(AcceptedTls {
-            alpn: Alpn::negotiated(state).ok_or(TlsError::Protocol)?,
-            peer: verify_peer(state, socket, &self.deny)?,
+            alpn,
+            peer,
             port: state.server_name().and_then(sni_port),
             tls,
         })
@@ -271,9 +285,14 @@ pub(crate) async fn read_client_hello(stream: TcpStream) -> Result<PendingHandsh
     Ok(PendingHandshake { start, port })
 }
 
-/// Parses the port from a server name such as `8080.maille`.
+/// Parses the port from a server name such as `8080.maille`, also after the labels for a gateway.
 fn sni_port(name: &str) -> Option<u16> {
-    let port: u16 = name.strip_suffix(SNI_SUFFIX)?.parse().ok()?;
+    let labels = name.strip_suffix(SNI_SUFFIX)?;
+    let port = match PassthroughTarget::parse(name) {
+        Some(_) => labels.rsplit('.').next()?,
+        None => labels,
+    };
+    let port: u16 = port.parse().ok()?;
     (port > 0).then_some(port)
 }
 
@@ -282,16 +301,17 @@ fn ticketer() -> Result<Arc<dyn ProducesTickets>, TlsError> {
     rustls::crypto::aws_lc_rs::Ticketer::new().map_err(TlsError::Certificate)
 }
 
-/// Performs the client side of a handshake, and sends the target `port` in SNI.
+/// Performs the client side of a handshake, and sends the target `port` in SNI. For a gateway,
+/// `prefix` selects the endpoint.
 pub(crate) async fn connect(
     deny: &DenyList,
     client: Arc<ClientConfig>,
-    port: u16,
+    (prefix, port): (&str, u16),
     stream: TcpStream,
     timeout: Duration,
 ) -> Result<tokio_rustls::client::TlsStream<AbortableSocket>, TlsError> {
-    let name = ServerName::try_from(format!("{port}{SNI_SUFFIX}"))
-        .expect("a number and `.maille` are a valid host name");
+    let name = ServerName::try_from(format!("{prefix}{port}{SNI_SUFFIX}"));
+    let name = name.map_err(|error| TlsError::Handshake(error.to_string()))?;
     let offered = client.alpn_protocols.clone();
     let connector = tokio_rustls::TlsConnector::from(client);
     let handshake = connector.connect_with(name, AbortableSocket::new(stream), |state| {

@@ -22,6 +22,7 @@ mod path_repair;
 mod pool;
 mod receive;
 mod repaired_io;
+mod gateways;
 mod connector;
 mod send;
 mod sender;

@@ -358,6 +358,7 @@ impl ProxyPair {
 /// Returns a mesh address with the server's identity and the port of `listener`.
 pub(crate) fn mesh_address(listener: &TcpListener, form: MeshProtocol) -> MeshAddress {
     MeshAddress {
+        remote: None,
         port: listener.local_addr().unwrap().port(),
         protocol: form,
         identity: SERVER.into(),
@@ -366,6 +367,7 @@ pub(crate) fn mesh_address(listener: &TcpListener, form: MeshProtocol) -> MeshAd
 
 pub(crate) fn endpoint(address: SocketAddr, mesh_port: Option<u16>) -> Endpoint {
     Endpoint {
+        rank: 0,
         address,
         namespace: "demo".into(),
         workload: "api".into(),
@@ -374,6 +376,7 @@ pub(crate) fn endpoint(address: SocketAddr, mesh_port: Option<u16>) -> Endpoint 
         health: EndpointHealth::Healthy,
         weight: 1,
         mesh: mesh_port.map(|port| MeshAddress {
+            remote: None,
             port,
             protocol: MeshProtocol::Native,
             identity: SERVER.into(),
@@ -405,6 +408,7 @@ pub(crate) fn forward() -> Forward {
 /// Returns the server proxy's snapshot.
 pub(crate) fn server_snapshot(protocol: Protocol) -> Snapshot {
     let port = InboundPort {
+        exported_to: Vec::new(),
         protocol,
         mtls: MtlsMode::Strict,
         rules: Vec::new(),

@@ -18,6 +18,7 @@ pub struct Drain {
     late: Arc<watch::Sender<bool>>,
     /// Cancelled when only late work remains.
     closing: CancellationToken,
+    announced: CancellationToken,
 }
 
 /// A guard that delays the drain while work is in flight. Cheap to clone; every clone counts.
@@ -27,6 +28,16 @@ pub struct DrainGuard {
 }
 
 impl Drain {
+    /// Records that the drain will start once the peers know of it.
+    pub fn announce(&self) {
+        self.announced.cancel();
+    }
+
+    /// Returns whether the drain has been announced.
+    pub fn is_announced(&self) -> bool {
+        self.announced.is_cancelled()
+    }
+
     /// Signals all guards and waits up to `limit` for them, then briefly for late work. Returns the
     /// number of guards left.
     pub async fn drain(&self, limit: Duration) -> usize {

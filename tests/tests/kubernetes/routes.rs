@@ -637,3 +637,72 @@ async fn check_other_route_kinds(
     })
     .await
 }
+
+#[test]
+fn a_peering_and_an_export_applied_with_kubectl_report_their_state() -> anyhow::Result<()> {
+    Kubernetes::control_plane_only(async |cluster| {
+        let controllers = controllers(cluster).await?;
+        create_services(cluster, &["web"]).await?;
+        cluster.install_crds(Crds::Maille).await?;
+        cluster.apply(SERVICE_EXPORT_CRD).await?;
+        let established = ["wait", "--for=condition=Established", "crd", "--all"];
+        cluster.kubectl(&established).await?;
+        let mut export: Value =
+            serde_json::from_str(&object_in(SHOP, "ServiceExport", "web", &Value::Null))?;
+        export
+            .as_object_mut()
+            .context("not an object")?
+            .remove("spec");
+        cluster.apply(&export.to_string()).await?;
+        let conditions = |ready: &str| {
+            format!(
+                "Accepted=True/Accepted Valid=True/Valid Ready={ready} Conflict=False/NoConflicts Live=True/Acknowledged"
+            )
+        };
+        wait_for_status(
+            cluster,
+            "serviceexports",
+            "web",
+            &conditions("False/NoPeering"),
+        )
+        .await?;
+
+        let other = Cluster::bootstrap_in("east.test", 1, |_| ()).await?;
+        let manifest = ["peering", "manifest"];
+        cluster.apply(&other.cli(&manifest).await?.stdout).await?;
+        other
+            .apply(&controllers.cli(&manifest).await?.stdout)
+            .await?;
+        let connected = "Accepted=True/Accepted Connected=True/Connected Live=True/Acknowledged";
+        wait_for_status(cluster, "peerings", "east.test", connected).await?;
+        wait_for_status(
+            cluster,
+            "serviceexports",
+            "web",
+            &conditions("True/Exported"),
+        )
+        .await?;
+        wait_for_committed(&other, "serviceimports", &["web"]).await?;
+        cluster
+            .kubectl(&["delete", "serviceexport", "web", "-n", SHOP])
+            .await?;
+        wait_for_committed(&other, "serviceimports", &[]).await
+    })
+}
+
+/// The names and the subresource of the Multi-Cluster Services API's CRD, with any fields.
+const SERVICE_EXPORT_CRD: &str = "
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata: {name: serviceexports.multicluster.x-k8s.io}
+spec:
+  group: multicluster.x-k8s.io
+  scope: Namespaced
+  names: {kind: ServiceExport, plural: serviceexports}
+  versions:
+    - name: v1alpha1
+      served: true
+      storage: true
+      subresources: {status: {}}
+      schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}
+";

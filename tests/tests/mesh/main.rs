@@ -18,6 +18,7 @@ mod cli;
 mod controllers;
 mod grpc;
 mod input;
+mod peering;
 mod policies;
 mod redirected;
 mod settings;

@@ -139,6 +139,7 @@ fn to_view(token: api::Token) -> TokenView {
     let purpose = match token.purpose() {
         Purpose::Workload => "workload",
         Purpose::Controller => "controller",
+        Purpose::Unspecified if token.is_invitation => "peering",
         Purpose::Unspecified => "unknown",
     };
     let (expires_at, used_at) = (format_time(token.expires_at), format_time(token.used_at));

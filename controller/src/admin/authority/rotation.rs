@@ -69,6 +69,7 @@ impl RotationHandler {
         response.since = other.since;
         if other.phase() == RootPhase::Prepared {
             let visible = Box::new(move |node: &str| principal.can_view_node(node));
+            response.lagging_peerings = state.mesh().lagging_peerings();
             response.trust = Some(self.clients.trust_progress(visible).await);
             return Ok(response);
         }

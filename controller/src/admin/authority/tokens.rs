@@ -70,13 +70,14 @@ impl TokenHandler {
             purpose: match token.purpose() {
                 TokenPurpose::Workload => Purpose::Workload,
                 TokenPurpose::Controller => Purpose::Controller,
-                TokenPurpose::Unspecified => Purpose::Unspecified,
+                TokenPurpose::Peering | TokenPurpose::Unspecified => Purpose::Unspecified,
             }
             .into(),
             spiffe_id: token.spiffe_id.clone(),
             expires_at: token.expires_at,
             used_at: token.used_at,
             author: token.author.clone(),
+            is_invitation: token.purpose() == TokenPurpose::Peering,
         };
         Ok(ListTokensResponse {
             tokens: state.tokens().values().map(|token| view(token)).collect(),

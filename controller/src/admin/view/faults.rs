@@ -8,6 +8,7 @@ use super::object_view;
 use crate::capabilities::{Audience, unusable_authentication};
 use crate::identity::now;
 use crate::model::kinds::backend_tls_policy::{BackendTlsPolicy, TrustedRoots};
+use crate::model::references;
 use crate::model::{AnyObject, Kind, Mesh, ObjectKey, gateway::Resolver};
 
 /// Returns the most serious fault of each visible object. Those that fail traffic are first.
@@ -17,7 +18,7 @@ pub(in crate::admin) fn object_faults(
 ) -> Vec<api::ObjectFault> {
     let (audience, gateways) = (Audience::new(mesh), &mut Resolver::new(mesh));
     let mut faults = Vec::new();
-    // These are many, and other checks cover their health.
+    // Services and Workloads are many, and other checks cover their health.
     let kinds = Kind::ALL.into_iter();
     for kind in kinds.filter(|kind| !matches!(kind, Kind::Service | Kind::Workload)) {
         for (name, stored) in mesh.list_stored(kind) {
@@ -57,6 +58,16 @@ pub(in crate::admin) fn object_faults(
             }));
         }
     }
+    for name in mesh.workloads().keys() {
+        let key = ObjectKey::new(Kind::Workload, name.clone());
+        let missing = references::missing_imports(mesh, &key).into_iter();
+        let missing = missing.take(1).filter(|_| is_visible(&key));
+        faults.extend(missing.map(|(_, message)| api::ObjectFault {
+            object: key.to_string(),
+            fails_traffic: false,
+            message,
+        }));
+    }
     faults.sort_by_key(|fault| !fault.fails_traffic);
     faults
 }
@@ -87,6 +98,9 @@ fn collect_faults(kind: Kind, status: &Value, found: &mut Vec<(bool, String)>) {
         ("KeysReady", "False", reason) => Some(reason != "RefreshFailed"),
         ("CertificateReady", "False", reason) => Some(reason == "OrderFailed"),
         ("ResolvedRefs", "False", _) => Some(kind == Kind::BackendTlsPolicy),
+        ("Connected", "False", reason) => Some(reason == "LinkDown"),
+        ("Valid" | "Ready" | "FailoverReady" | "Confirmed", "False", _)
+        | ("Conflict", "True", _) => Some(false),
         ("Accepted", "False", _) | ("PartiallyInvalid", "True", _) => Some(false),
         _ => None,
     };

@@ -1,5 +1,5 @@
 //! Objects that are in effect without being stored: workloads that only a sidecar or a pod
-//! declares, and the default `MeshSettings`.
+//! declares, imports, and the default `MeshSettings`.
 
 use std::sync::Arc;
 
@@ -8,6 +8,7 @@ use serde_json::json;
 use crate::model::kinds::{Metadata, Object, WorkloadSpec};
 use crate::model::mesh::{StoredObject, settings_name};
 use crate::model::{InstanceEntry, Kind, Mesh, Name};
+use crate::model::{kinds::ServiceImportSpec, peering::imported_name};
 
 use super::settings;
 
@@ -44,6 +45,10 @@ pub(super) fn list(
             .filter(|(name, _)| is_selected(name) && !mesh.workloads().contains_key(*name))
             .map(|(name, entry)| workload(name, entry))
             .collect(),
+        Kind::ServiceImport => {
+            let names = mesh.import_specs().keys().filter_map(imported_name);
+            names.filter(is_selected).map(service_import).collect()
+        }
         Kind::MeshSettings if mesh.settings().is_none() && is_selected(&settings_name()) => {
             vec![default_settings()]
         }
@@ -67,6 +72,23 @@ fn workload(name: &Name, entry: &InstanceEntry) -> ImplicitObject {
         name: name.clone(),
         json: object.to_json().into(),
         changed_at: entry.changed_at,
+        author: Arc::default(),
+    }
+}
+
+fn service_import(name: Name) -> ImplicitObject {
+    let object = Object {
+        metadata: Metadata {
+            name: name.name.clone(),
+            namespace: name.namespace.clone(),
+            ..Metadata::default()
+        },
+        spec: ServiceImportSpec {},
+    };
+    ImplicitObject {
+        name,
+        json: object.to_json().into(),
+        changed_at: 0,
         author: Arc::default(),
     }
 }

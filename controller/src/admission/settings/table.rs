@@ -538,7 +538,7 @@ pub(super) const UNSUPPORTED: &[UnsupportedSetting] = &[
     },
     UnsupportedSetting {
         linkerd: &["mirror.linkerd.io/*", "multicluster.linkerd.io/*"],
-        reason: "multi-cluster is not supported; a mesh spans one cluster and any hosts that join it",
+        reason: "use a `Peering` and a `ServiceExport`",
     },
 ];
 

@@ -7,6 +7,7 @@ use rustls::ServerConfig;
 use tokio::net::TcpListener;
 
 use super::components::AppContext;
+use crate::peering::ForeignGuard;
 use crate::security::audit::Audit;
 use crate::security::tls;
 use crate::security::tls::{AcceptLimits, Http2Limits};
@@ -45,6 +46,7 @@ pub(in crate::app) fn serve(
     let quota = Quota::new("connections", MAX_CONNECTIONS);
     quota.register_metrics(&context.metrics, "connections_over_limit");
     let serving = stage.clone();
+    let services = ForeignGuard::new(&context.config.trust_domain, services);
     let service = audit.wrap("xds", services);
     stage.spawn_critical("xds port", async move {
         tls::serve(&serving, connections, HTTP2_LIMITS, &quota, service).await;

@@ -106,7 +106,9 @@ impl Inner {
                 (self.prepare_root(&state)?, message)
             }
             RotationStep::Activate => {
-                if !is_settled(state.trust_revision(), progress, trusted).await {
+                if !state.mesh().lagging_peerings().is_empty()
+                    || !is_settled(state.trust_revision(), progress, trusted).await
+                {
                     return Ok(());
                 }
                 let message = "all clients trust the new root CA; it is now the active root";

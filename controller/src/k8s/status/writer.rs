@@ -23,6 +23,7 @@ use crate::k8s::client::timeout::with_request_timeout;
 use crate::k8s::client::watch::{WatchedKind, api_resource};
 use crate::k8s::gateways::deployed::DeployedGateways;
 use crate::k8s::sync::resource_index::{ResourceEntries, ResourceEntry};
+use crate::model::peering::import_name;
 use crate::model::{Kind, Mesh, MeshChange, MeshMode, ObjectKey, State};
 use crate::util::telemetry::error_chain;
 
@@ -253,11 +254,16 @@ fn status_updates(
     updates.collect()
 }
 
-/// Whether a change may affect a status: an object changed, or an Envoy or a proxyless gRPC app,
-/// which do not support every feature, was added or removed.
+/// Whether a change may affect a status: an object, a link or an import changed, or an
+/// Envoy or a proxyless gRPC app, which do not support every feature, was added or removed.
 fn affects_status(change: &MeshChange, meshes: [&Mesh; 2]) -> bool {
     match change {
-        MeshChange::Object(_) => true,
+        MeshChange::Object(_) | MeshChange::Links => true,
+        MeshChange::Import(service) => {
+            let import = import_name(service);
+            let exporters = meshes.map(|mesh| mesh.remote_exports(service).len());
+            meshes[0].service(&import) != meshes[1].service(&import) || exporters[0] != exporters[1]
+        }
         MeshChange::Instance(name) => {
             let [before, after] = meshes.map(|mesh| {
                 let mode = mesh.instances().get(name)?.instance.mesh();

@@ -103,7 +103,7 @@ impl<'a> SyncSession<'a> {
     /// watched once their versions are known.
     fn initial_kinds(&self, state: &State) -> Vec<WatchedKind> {
         let is_needed = |kind: Kind| match &self.syncer.gateways {
-            _ if !kind.is_gateway_kind() => !kind.is_route(),
+            _ if !kind.is_gateway_kind() => !kind.is_route() && kind != Kind::ServiceImport,
             Some(_) => kind != Kind::ReferenceGrant,
             None => state.observed().keys().any(|key| key.kind() == kind),
         };

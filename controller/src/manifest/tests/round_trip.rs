@@ -94,6 +94,8 @@ const fn sample(format: StringFormat) -> &'static str {
         StringFormat::Cidr4 | StringFormat::Network => "10.0.0.0/16",
         StringFormat::Cidr6 => "fd00::/64",
         StringFormat::IdentityPattern => "spiffe://test.mesh/ns/a/sa/b",
+        StringFormat::TrustDomain => "east.test",
+        StringFormat::HostPort => "east.test:4700",
         StringFormat::Locality => "eu/a",
         StringFormat::Timestamp => "2030-01-31T17:00:00Z",
     }

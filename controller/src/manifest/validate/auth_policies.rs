@@ -5,6 +5,7 @@ use super::egress::check_backend;
 use super::jwt_policy::check_exemptions;
 use super::{ObjectValidator, items};
 use crate::model::kinds::policy_target::TargetKind;
+use crate::model::kinds::route::ServiceKind;
 use crate::model::kinds::route::http::Filter;
 use crate::model::kinds::route::http::external_auth::validate_settings;
 use crate::model::kinds::{
@@ -31,6 +32,10 @@ pub(super) fn check_external(
     if let Some(backend) = &spec.backend_ref {
         let owner = ("policy", policy.metadata.namespace.as_str());
         check_backend(backend, "spec.backendRef", owner, validator);
+        if backend.kind == ServiceKind::ServiceImport {
+            let message = "name a Service, which a TrafficPolicy can let fail over to other meshes";
+            validator.error("spec.backendRef.kind", message);
+        }
     } else if spec.target_ref.kind == TargetKind::Service
         || spec.http.check_path.is_none()
         || spec.http.host.is_some()

@@ -11,6 +11,7 @@ use crate::model::kinds::route::BackendRef;
 use crate::model::kinds::route::http::mirror::all_backends;
 use crate::model::kinds::route::{ParentKind, ServiceKind};
 use crate::model::kinds::{AppProtocol, BackendTlsPolicySpec, ExternalServiceSpec};
+use crate::model::kinds::{Failover, peering::MULTICLUSTER_GROUP};
 
 /// The limit on hosts and on networks. An Envoy has one cluster for each host and port.
 const MAX_DESTINATIONS: usize = 64;
@@ -91,6 +92,10 @@ pub(super) fn check_references(object: &AnyObject, validator: &mut ObjectValidat
     if let AnyObject::TrafficPolicy(policy) = object {
         let target = &policy.spec.target_ref;
         check_group("spec.targetRef", &target.group, target.kind, validator);
+        if policy.spec.failover != Failover::None && target.kind != ServiceKind::Service {
+            let message = "only a Service can fail over; an import already includes all meshes";
+            validator.error("spec.failover", message);
+        }
     }
     let Some(route) = object.route() else {
         return;
@@ -140,6 +145,10 @@ pub(super) fn check_backend(
 fn check_group(at: &str, group: &str, kind: ServiceKind, validator: &mut ObjectValidator<'_>) {
     if (group == EXTERNAL_GROUP) != (kind == ServiceKind::ExternalService) {
         validator.error(at, group_mismatch());
+    } else if group != kind.group() {
+        let message =
+            format!("`group: {MULTICLUSTER_GROUP}` and `kind: ServiceImport` must be set together");
+        validator.error(at, message);
     }
 }
 

@@ -54,6 +54,10 @@ fn trace_export(tracing: &TracingSettings, validator: &mut ObjectValidator<'_>) 
         );
         validator.error("spec.tracing.collector.namespace", message);
     }
+    if collector.kind == ServiceKind::ServiceImport {
+        let message = "name a Service, which a TrafficPolicy can let fail over to other meshes";
+        validator.error("spec.tracing.collector.kind", message);
+    }
     let Some(path) = &tracing.path else { return };
     let is_valid = path
         .parse::<http::uri::PathAndQuery>()

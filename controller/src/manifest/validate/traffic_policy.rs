@@ -1,6 +1,7 @@
 //! Cross-field validation of `TrafficPolicy`, and of the same fields in `MeshSettings.defaults`.
 
 use super::{ObjectValidator, items};
+use crate::model::kinds::Failover;
 use crate::model::kinds::{
     Duration, TrafficPolicySpec,
     mesh_settings::Defaults,
@@ -17,7 +18,7 @@ pub(super) fn check(spec: &TrafficPolicySpec, validator: &mut ObjectValidator<'_
         limits: spec.limits,
     };
     check_settings(&settings, "spec", validator);
-    if settings == Defaults::default() {
+    if settings == Defaults::default() && spec.failover == Failover::None {
         validator.warning("spec", "this policy sets nothing");
     }
 }

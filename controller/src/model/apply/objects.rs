@@ -27,14 +27,17 @@ impl StagedWrite {
             .filter(move |key| key.kind() == kind)
     }
 
+    /// Returns the Services whose own virtual IPs, or those of their import, may have changed.
     pub(super) fn services(&self) -> Vec<Name> {
         self.changed_of_kind(Kind::Service)
+            .chain(self.changed_of_kind(Kind::ServiceExport))
             .map(|key| key.name.clone())
             .collect()
     }
 
-    pub(super) fn has_settings(&self) -> bool {
-        self.changed_of_kind(Kind::MeshSettings).next().is_some()
+    pub(super) fn may_change_any_vip(&self) -> bool {
+        let mut kinds = self.changed_keys.iter().map(ObjectKey::kind);
+        kinds.any(|kind| matches!(kind, Kind::MeshSettings | Kind::Peering))
     }
 }
 
@@ -47,7 +50,7 @@ impl State {
         self.check_not_k8s_managed(command)?;
         let staged = self.stage_write(command, author)?;
         self.check_rollout(&staged)?;
-        let (services, ranges_changed) = (staged.services(), staged.has_settings());
+        let (services, ranges_changed) = (staged.services(), staged.may_change_any_vip());
         let mut mesh = staged.mesh;
         if !staged.changed_keys.is_empty() {
             let mut pool = self.vip_pool.clone();

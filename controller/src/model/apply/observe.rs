@@ -98,7 +98,7 @@ struct BatchApplier<'a> {
     author: &'a Arc<str>,
     /// Services that were added, removed or changed.
     services: BTreeSet<Name>,
-    /// Whether `MeshSettings` changed.
+    /// Whether `MeshSettings` or a Peering changed, which may affect any virtual IP.
     settings_changed: bool,
     changed: bool,
     skipped: u32,
@@ -203,8 +203,8 @@ impl BatchApplier<'_> {
 
     fn touch(&mut self, key: &ObjectKey) {
         match key.kind() {
-            Kind::Service => drop(self.services.insert(key.name.clone())),
-            Kind::MeshSettings => self.settings_changed = true,
+            Kind::Service | Kind::ServiceExport => drop(self.services.insert(key.name.clone())),
+            Kind::MeshSettings | Kind::Peering => self.settings_changed = true,
             _ => {}
         }
     }

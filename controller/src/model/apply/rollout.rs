@@ -40,10 +40,20 @@ impl State {
             );
             return Err(Rejection::new(RejectionCode::Exhausted, message));
         }
+        if let Some(key) = staged
+            .changed_keys
+            .iter()
+            .find(|it| it.kind().is_multicluster())
+        {
+            let message = format!(
+                "{key} cannot be staged because it concerns other meshes; apply it without `--staged`"
+            );
+            return Err(Rejection::new(RejectionCode::Invalid, message));
+        }
         let mut pool = self.vip_pool.clone();
         let mut settled = staged.mesh.clone();
         let services = staged.services();
-        let ranges_changed = staged.has_settings();
+        let ranges_changed = staged.may_change_any_vip();
         pool.reconcile(&mut settled, &services, ranges_changed, self.log_index)
             .ok();
         // Services that already lacked a virtual IP do not block the rollout.

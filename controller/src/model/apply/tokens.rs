@@ -29,7 +29,7 @@ impl State {
         let is_complete = !token.id.is_empty() && token.secret_sha256.len() == 32;
         let has_valid_grant = match token.purpose() {
             TokenPurpose::Workload => !token.spiffe_id.is_empty(),
-            TokenPurpose::Controller => token.spiffe_id.is_empty(),
+            TokenPurpose::Controller | TokenPurpose::Peering => token.spiffe_id.is_empty(),
             TokenPurpose::Unspecified => false,
         };
         if !is_complete || !has_valid_grant || token.expires_at <= self.time_seconds() {

@@ -7,6 +7,7 @@ use super::{
     ClientValidation, Failure, ListenerProtocol, ResolvedListener, certificates, condition,
     conflicts::PortClaims,
 };
+use crate::model::kinds::peering::{PEERING_LEVEL, PEERING_PROTOCOL};
 use crate::model::{
     Kind, Mesh, ObjectKey,
     kinds::{
@@ -77,7 +78,7 @@ impl<'a> ListenerResolver<'a> {
     }
 
     fn draft(&mut self, owner: &ObjectKey, spec: &Listener) -> ListenerDraft {
-        let (protocol, rejected) = match protocol(spec) {
+        let (protocol, rejected) = match protocol(spec, self.mesh.cluster_level()) {
             Ok(protocol) => (Some(protocol), None),
             Err(failure) => (None, Some(failure)),
         };
@@ -249,7 +250,7 @@ impl ListenerDraft {
 }
 
 /// Returns a listener's protocol, or the reason why its fields are not supported.
-fn protocol(spec: &Listener) -> Result<ListenerProtocol, Failure> {
+fn protocol(spec: &Listener, level: u32) -> Result<ListenerProtocol, Failure> {
     let unsupported = |message: &str| Err(Failure::new("UnsupportedValue", message));
     let protocol = match (spec.protocol.as_str(), spec.tls.as_ref().map(|it| it.mode)) {
         ("HTTP" | "TCP", Some(_)) => {
@@ -260,6 +261,14 @@ fn protocol(spec: &Listener) -> Result<ListenerProtocol, Failure> {
         }
         ("TCP", None) if !spec.hostname.is_empty() => {
             return unsupported("a TCP connection names no host; remove `hostname`");
+        }
+        (PEERING_PROTOCOL, mode) if level >= PEERING_LEVEL => {
+            if mode.is_some() || !spec.hostname.is_empty() {
+                return unsupported(
+                    "a peering listener decrypts nothing; remove `tls` and `hostname`",
+                );
+            }
+            ListenerProtocol::Peering
         }
         ("HTTP", None) => ListenerProtocol::Http,
         ("TCP", None) => ListenerProtocol::Tcp,
@@ -311,6 +320,7 @@ fn route_kinds(
             &[Kind::HttpRoute, Kind::GrpcRoute]
         }
         Some(ListenerProtocol::Tcp) => &[Kind::TcpRoute],
+        Some(ListenerProtocol::Peering) => &[],
         Some(_) => &[Kind::TlsRoute],
         None => return (Vec::new(), None),
     };

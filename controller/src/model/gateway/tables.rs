@@ -1,5 +1,6 @@
 //! Lookups in the tables of the gateway kinds, and the rules for references across namespaces.
 
+use crate::model::Name;
 use crate::model::{
     Kind, Mesh, ObjectKey, in_namespace,
     kinds::{
@@ -37,6 +38,10 @@ impl Mesh {
         let service = backend.service(&route.name);
         let is_permitted = match backend.kind {
             ServiceKind::Service => self.may_refer(route, &ObjectKey::new(Kind::Service, service)),
+            ServiceKind::ServiceImport => {
+                let name = Name::new(service.namespace, backend.name.as_str());
+                self.may_refer(route, &ObjectKey::new(Kind::ServiceImport, name))
+            }
             ServiceKind::ExternalService => {
                 service.namespace == route.name.namespace || service.namespace == SETTINGS_NAMESPACE
             }

@@ -57,9 +57,10 @@ pub struct LabelSelector {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schemars(transform = ordered::<Self>)]
 pub struct TargetRef {
-    /// The API group, which is `maille.dev` for an ExternalService. Default: core.
+    /// The API group, which is `maille.dev` for an ExternalService and `multicluster.x-k8s.io` for
+    /// a ServiceImport. Default: core.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[schemars(extend("enum" = ["", "maille.dev"]))]
+    #[schemars(extend("enum" = ["", "maille.dev", "multicluster.x-k8s.io"]))]
     pub group: String,
     /// The kind of the target. Default: `Service`.
     #[serde(default)]
@@ -108,7 +109,14 @@ pub struct Source {
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(extend("format" = StringFormat::IdentityPattern))]
     pub not_identities: Vec<String>,
-    /// Namespaces of the client's identity, in the mesh's trust domain. Default: any.
+    /// Trust domains of the client's identity, to which `namespaces` and `notNamespaces` then
+    /// refer. A source allows a client of a peered mesh only if it names that mesh's trust domain,
+    /// here or in `identities`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("format" = StringFormat::TrustDomain))]
+    pub trust_domains: Vec<String>,
+    /// Namespaces of the client's identity. Without `trustDomains`, they are those of this mesh in
+    /// an `Allow` policy, and those of every mesh in a `Deny` policy. Default: any.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(extend("format" = StringFormat::Label))]
     pub namespaces: Vec<String>,

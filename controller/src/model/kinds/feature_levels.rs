@@ -120,6 +120,9 @@ const FIELDS: &[GatedField] = &[
     trace_field(Kind::MeshSettings, "spec.tracing.path"),
     trace_field(Kind::MeshSettings, "spec.tracing.headersFrom"),
     trace_field(Kind::Secret, "spec.otlp-headers"),
+    peering_field(Kind::TrafficPolicy, "spec.failover"),
+    peering_field(Kind::Workload, "spec.upstreams.service.kind"),
+    peering_field(Kind::AuthorizationPolicy, "spec.rules.from.trustDomains"),
 ];
 
 /// The older fields that have new values, each with a test for those.
@@ -129,6 +132,13 @@ const VALUES: &[(GatedField, ValueTest)] = &[
     }),
     (claim_field("spec.rules.from.claims.values"), has_suffix),
     (claim_field("spec.rules.from.claims.notValues"), has_suffix),
+    import_group(Kind::TrafficPolicy, "spec.targetRef.group"),
+    import_group(Kind::HttpRoute, BACKEND_GROUP),
+    import_group(Kind::HttpRoute, MIRROR_GROUP),
+    import_group(Kind::GrpcRoute, BACKEND_GROUP),
+    import_group(Kind::GrpcRoute, MIRROR_GROUP),
+    import_group(Kind::TlsRoute, BACKEND_GROUP),
+    import_group(Kind::TcpRoute, BACKEND_GROUP),
     tls_options(Kind::Gateway),
     tls_options(Kind::ListenerSet),
     (
@@ -164,6 +174,20 @@ const fn tls_options(kind: Kind) -> (GatedField, ValueTest) {
     };
     (field, |it| {
         TLS_OPTIONS.iter().any(|name| it.get(name).is_some())
+    })
+}
+
+const fn peering_field(kind: Kind, path: &'static str) -> GatedField {
+    GatedField {
+        kind,
+        path,
+        level: super::peering::PEERING_LEVEL,
+    }
+}
+
+const fn import_group(kind: Kind, path: &'static str) -> (GatedField, ValueTest) {
+    (peering_field(kind, path), |group| {
+        *group == super::peering::MULTICLUSTER_GROUP
     })
 }
 

@@ -11,6 +11,8 @@ pub enum ApiGroup {
     Core,
     /// Gateway API.
     Gateway,
+    /// The Multi-Cluster Services API.
+    Multicluster,
     /// Maille, which also generates the CRD.
     Maille,
 }
@@ -28,6 +30,8 @@ pub enum KindRole {
     Policy,
     /// A kind that configures ingress gateways.
     Ingress,
+    /// A kind that concerns peered meshes.
+    Multicluster,
     /// A kind of which most objects do not concern the mesh. Their manifests have no `spec` that
     /// the mesh uses.
     GeneralPurpose,
@@ -122,6 +126,7 @@ impl Kind {
         match self.group() {
             ApiGroup::Core => "v1",
             ApiGroup::Gateway => "gateway.networking.k8s.io/v1",
+            ApiGroup::Multicluster => "multicluster.x-k8s.io/v1alpha1",
             ApiGroup::Maille => "maille.dev/v1alpha1",
         }
     }
@@ -131,13 +136,18 @@ impl Kind {
     pub const fn is_cluster_scoped(self) -> bool {
         matches!(
             self,
-            Kind::MeshSettings | Kind::GatewayClass | Kind::Namespace
+            Kind::MeshSettings | Kind::GatewayClass | Kind::Namespace | Kind::Peering
         )
     }
 
     /// Returns whether the kind is one of those that the mesh stores for gateways.
     pub const fn is_gateway_kind(self) -> bool {
         matches!(self.role(), KindRole::Ingress | KindRole::GeneralPurpose)
+    }
+
+    /// Returns whether the kind concerns peered meshes.
+    pub const fn is_multicluster(self) -> bool {
+        matches!(self.role(), KindRole::Multicluster)
     }
 
     /// Returns whether most objects of the kind do not concern the mesh.

@@ -39,7 +39,7 @@ pub struct MeshSettingsSpec {
     /// Default traffic settings, used unless a TrafficPolicy overrides them. Default: see
     /// TrafficPolicy.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[schemars(with = "TrafficPolicySpec", extend("omit" = ["targetRef"]))]
+    #[schemars(with = "TrafficPolicySpec", extend("omit" = ["targetRef", "failover"]))]
     pub defaults: Defaults,
     /// Workload certificate settings. Default: the defaults of its fields.
     #[serde(default, skip_serializing_if = "is_default")]

@@ -13,6 +13,7 @@ use super::{
     external_service::EXTERNAL_GROUP, gateway::GATEWAY_GROUP, is_default, ordered,
     route::http::Filter,
 };
+use crate::model::peering::import_name;
 use crate::model::{Name, ObjectKey, policies::egress};
 
 /// A Service, a Gateway or a ListenerSet that the route attaches to.
@@ -134,15 +135,27 @@ pub enum ServiceKind {
     Service,
     /// Maille's `ExternalService`.
     ExternalService,
+    /// The Multi-Cluster Services API's `ServiceImport`.
+    ServiceImport,
 }
 
 impl ServiceKind {
+    /// Returns the API group as it is stored.
+    pub const fn group(self) -> &'static str {
+        match self {
+            Self::Service => "",
+            Self::ExternalService => EXTERNAL_GROUP,
+            Self::ServiceImport => super::peering::MULTICLUSTER_GROUP,
+        }
+    }
+
     /// Returns the name under which [`crate::model::Mesh::service`] finds an object of this kind.
     pub fn service(self, namespace: &str, name: &str) -> Name {
         let name = Name::new(namespace, name);
         match self {
             Self::Service => name,
             Self::ExternalService => egress::service_name(&name),
+            Self::ServiceImport => import_name(&name),
         }
     }
 }
@@ -152,10 +165,11 @@ impl ServiceKind {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schemars(transform = ordered::<Self>)]
 pub struct BackendRef {
-    /// The API group, which is `maille.dev` for an ExternalService. Default: core.
+    /// The API group, which is `maille.dev` for an ExternalService and `multicluster.x-k8s.io` for
+    /// a ServiceImport. Default: core.
     // `core` is stored as the empty string.
     #[serde(default, skip_serializing_if = "is_default")]
-    #[schemars(extend("enum" = ["", "core", "maille.dev"]))]
+    #[schemars(extend("enum" = ["", "core", "maille.dev", "multicluster.x-k8s.io"]))]
     pub group: String,
     /// The kind of the backend. Default: `Service`.
     #[serde(default, skip_serializing_if = "is_default")]

@@ -35,6 +35,18 @@ pub struct TrafficPolicySpec {
     /// Circuit breaker limits on each proxy's connections and requests to the Service.
     #[serde(default, skip_serializing_if = "is_default")]
     pub limits: Option<Limits>,
+    /// With `OtherClusters`, the exports of this Service in peered meshes take the traffic that
+    /// this mesh's endpoints cannot. Default: `None`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub failover: Failover,
+}
+
+/// Where the traffic of a Service goes if its endpoints fail.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum Failover {
+    #[default]
+    None,
+    OtherClusters,
 }
 
 /// Load balancing settings.

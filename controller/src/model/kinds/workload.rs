@@ -73,6 +73,9 @@ pub struct Upstream {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schemars(transform = ordered::<Self>)]
 pub struct UpstreamService {
+    /// The kind of the destination. Default: `Service`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub kind: UpstreamKind,
     /// The name of the Service.
     #[schemars(extend("format" = StringFormat::Label))]
     pub name: String,
@@ -82,4 +85,12 @@ pub struct UpstreamService {
     pub namespace: Option<String>,
     /// A port of the Service.
     pub port: u16,
+}
+
+/// The kinds to which an explicit listener can forward.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum UpstreamKind {
+    #[default]
+    Service,
+    ServiceImport,
 }

@@ -15,6 +15,10 @@ pub(crate) enum MeshChange {
     Instance(Name),
     /// A Service's virtual IPs were assigned, released or changed.
     Vip(Name),
+    /// A peered mesh's export of a Service was added, removed or changed.
+    Import(Name),
+    /// The state of a link to a peered mesh changed.
+    Links,
     /// The trust roots or the trust domain changed.
     Roots,
     /// A revocation was added or removed, or has expired.
@@ -53,6 +57,10 @@ impl Mesh {
         for name in changed_names(&self.acme_records, &newer.acme_records) {
             changes.push(MeshChange::Object(ObjectKey::new(Kind::Secret, name)));
         }
+        if self.links != newer.links {
+            changes.push(MeshChange::Links);
+        }
+        changes.extend(changed_names(&self.imports, &newer.imports).map(MeshChange::Import));
         changes.extend(changed_names(&self.vips, &newer.vips).map(MeshChange::Vip));
         changes.extend(changed_names(&self.instances, &newer.instances).map(MeshChange::Instance));
         changes

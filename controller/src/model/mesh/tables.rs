@@ -85,6 +85,7 @@ macro_rules! declare_tables {
             }
         }
 
+        #[allow(dead_code, reason = "ServiceImports are derived, so their table stays empty")]
         impl Mesh {
             $(#[doc = concat!("Returns all `", $name, "` objects.")]
             pub(crate) const fn $table(&self) -> &ObjectTable<kinds::$spec> {

@@ -1,6 +1,7 @@
 //! Validation of a route against the mesh: its parents, its backends and conflicting routes.
 
 use super::{ServiceReference, lookup};
+use crate::model::peering::imported_name;
 use crate::model::{
     Kind, Mesh, Name, ObjectKey,
     attachment::supports_route_kind,
@@ -16,6 +17,8 @@ use crate::model::{
 pub(crate) enum RouteErrorKind {
     /// The Service or port does not exist.
     Missing,
+    /// The import or its port does not exist. That depends on other meshes, so it blocks no write.
+    MissingImport,
     /// The port's protocol does not suit the route.
     Protocol,
     /// Another route on the port excludes this one.
@@ -142,7 +145,10 @@ fn backend_errors(
             None => match lookup(mesh, &reference, suggest) {
                 Ok(service) => backend_protocol_error(key.kind(), &reference, service),
                 Err((path, message)) => Some(RouteError {
-                    kind: RouteErrorKind::Missing,
+                    kind: match imported_name(&reference.service) {
+                        Some(_) => RouteErrorKind::MissingImport,
+                        None => RouteErrorKind::Missing,
+                    },
                     path,
                     message,
                 }),

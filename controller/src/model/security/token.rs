@@ -15,6 +15,8 @@ pub enum TokenPurpose {
     Workload = 1,
     /// A controller that joins the cluster.
     Controller = 2,
+    /// A mesh that peers with this one. From feature level 3.
+    Peering = 3,
 }
 
 /// A stored join token. It holds only the hash of the secret.
@@ -37,17 +39,21 @@ pub(crate) struct TokenRecord {
     /// Unix seconds, or 0 if unused.
     #[prost(int64, tag = "6")]
     pub used_at: i64,
-    /// The serial number of the leaf, or the name of the controller, that used the token.
+    /// The serial number of the leaf, the name of the controller or the trust domain of the mesh
+    /// that used the token.
     #[prost(string, tag = "7")]
     pub used_by: String,
     /// The token's creator.
     #[prost(string, tag = "8")]
     pub author: String,
+    /// For an invitation: the encoded `maille.v1.PeeringOptions` of the Peering that it creates.
+    #[prost(bytes = "bytes", tag = "9")]
+    pub peering_options: bytes::Bytes,
 }
 
 impl TokenRecord {
     /// Compares a secret with the stored hash in constant time.
-    fn has_secret(&self, secret: &[u8]) -> bool {
+    pub(crate) fn has_secret(&self, secret: &[u8]) -> bool {
         verify_slices_are_equal(&self.secret_sha256, &sha256(secret)).is_ok()
     }
 
@@ -90,7 +96,9 @@ impl State {
         purpose: TokenPurpose,
     ) -> Result<&TokenRecord, InvalidToken> {
         let record = self.tokens.get(&token.id);
-        let record = record.filter(|record| record.has_secret(&token.secret));
+        let record = record.filter(|record| {
+            record.has_secret(&token.secret) && record.purpose() != TokenPurpose::Peering
+        });
         let record = record.ok_or_else(|| InvalidToken::Unknown(token.id.clone()))?;
         if record.purpose() == purpose {
             return Ok(record);

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, net::IpAddr};
 
 use imbl::OrdSet;
 
+use crate::model::peering::imported_name;
 use crate::model::{
     Health, Instance, Mesh, MeshMode, Name,
     kinds::{PortRef, ServicePort, ServiceSpec, WorkloadSpec, fields::metadata::selects},
@@ -51,8 +52,12 @@ pub(in crate::model) fn selector_key(
 
 impl Mesh {
     /// Returns the endpoints of a Service port, ready or not: first those that the selector
-    /// matches, then those that EndpointSlices list.
+    /// matches, then those that EndpointSlices list. An import has those of this mesh's export.
     pub(crate) fn endpoints(&self, service: &Name, port: u16) -> Vec<ServiceEndpoint> {
+        if let Some(exported) = imported_name(service) {
+            let spec = self.exported_spec(&exported);
+            return spec.map_or_else(Vec::new, |_| self.endpoints(&exported, port));
+        }
         let Some(spec) = self.service(service) else {
             return Vec::new();
         };

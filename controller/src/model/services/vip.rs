@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use imbl::{OrdMap, OrdSet};
 use ipnet::{Ipv4Net, Ipv6Net};
 
+use crate::model::peering::{import_name, imported_name};
 use crate::model::{
     Mesh, Name,
     kinds::mesh_settings::VipRange,
@@ -57,7 +58,7 @@ pub(in crate::model) struct RangeFull(pub(in crate::model) &'static str);
 
 impl VipPool {
     /// Assigns addresses to Services that have none in the current ranges, and releases unneeded
-    /// ones. Once a range is full, the remaining Services get none.
+    /// ones. A changed Service includes its import. Once a range is full, the rest get none.
     pub(in crate::model) fn reconcile(
         &mut self,
         mesh: &mut Mesh,
@@ -70,16 +71,18 @@ impl VipPool {
             .map(|entry| entry.object.spec.vip_range.clone())
             .unwrap_or_default();
         let ranges = ranges(&settings);
-        let all: Vec<Name>;
-        let names = if ranges_changed {
-            all = mesh.services().keys().chain(changed).cloned().collect();
-            all.as_slice()
-        } else {
-            changed
-        };
+        let mut names = Vec::new();
+        if ranges_changed {
+            let is_import = |name: &&Name| imported_name(name).is_some();
+            let imports = mesh.vips.keys().filter(is_import);
+            let imports = imports.chain(mesh.import_specs.keys());
+            names.extend(mesh.services().keys().chain(imports).cloned());
+        }
+        names.extend(changed.iter().flat_map(|it| [it.clone(), import_name(it)]));
         let mut result = Ok(());
-        for name in names {
-            let is_needed = mesh.services().contains_key(name);
+        for name in &names {
+            let is_needed =
+                mesh.services().contains_key(name) || mesh.import_specs.contains_key(name);
             let current = mesh.vips.get(name).copied();
             let in_range =
                 current.is_some_and(|vip| ranges.0.contains(&vip.v4) && ranges.1.contains(&vip.v6));

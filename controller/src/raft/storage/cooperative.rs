@@ -61,11 +61,11 @@ impl TimeSlice {
 fn is_quick(command: &Command) -> bool {
     match command {
         Command::WriteObjects(write) => {
-            // The settings can reassign every virtual IP.
+            // The settings and a Peering can reassign every virtual IP.
             let mut kinds = write.puts.iter().map(|put| put.key.kind());
             write.puts.len() <= MAX_INLINE_OBJECTS
                 && write.deletes.is_empty()
-                && kinds.all(|kind| kind != Kind::MeshSettings)
+                && kinds.all(|kind| !matches!(kind, Kind::MeshSettings | Kind::Peering))
         }
         Command::Register(_) | Command::Issue(_) | Command::Tick => true,
         _ => false,

@@ -99,9 +99,7 @@ async fn create_token(raft: &Raft, id: &str) -> String {
         purpose: TokenPurpose::Controller as i32,
         spiffe_id: String::new(),
         expires_at: i64::MAX / 2000,
-        used_at: 0,
-        used_by: String::new(),
-        author: String::new(),
+        ..TokenRecord::default()
     };
     let applied = raft
         .propose(raft.internal_proposal(Command::CreateToken(token)))

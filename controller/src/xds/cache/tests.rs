@@ -11,6 +11,7 @@ use crate::model::command::{
     DeleteObject, HealthChange, InstanceRemoval, MoveRollout, PutObject, RemoveInstances,
     ReportHealth, SetTrust, StageObjects,
 };
+use crate::model::peering::{LinkStatus, UpdateLink, tests as peering};
 use crate::model::tests::observe::source;
 use crate::model::tests::{TestLog, instance, key_pair, puts, tls_secret};
 use crate::model::{
@@ -123,6 +124,9 @@ enum Step {
         app: u8,
     },
     Trust(u8),
+    /// A peered mesh exports `shop/web` with this port, or stops to.
+    Import(Option<u32>),
+    Link(bool),
     Stage(usize),
     Roll(i32),
     /// Pods reuse each other's addresses.
@@ -153,6 +157,8 @@ fn step() -> impl Strategy<Value = Step> {
         2 => (0..DOCUMENTS.len()).prop_map(Step::Delete),
         2 => (workload(), 0..3u8).prop_map(|(workload, app)| Step::Relabel { workload, app }),
         1 => (0..3u8).prop_map(Step::Trust),
+        2 => prop::option::of(80..82u32).prop_map(Step::Import),
+        1 => any::<bool>().prop_map(Step::Link),
         2 => (0..DOCUMENTS.len()).prop_map(Step::Stage),
         1 => (0..3i32).prop_map(Step::Roll),
         3 => (0..3u8, 0..2u8, any::<bool>())
@@ -304,6 +310,7 @@ static DOCUMENTS: LazyLock<Vec<String>> = LazyLock::new(|| {
         .chain(EXTRA_MANIFESTS)
         .map(str::to_owned)
         .collect();
+    documents.extend(peering_documents());
     let roots = serde_json::json!({"ca.crt": key_pair().0});
     documents.extend([
         tls_secret("shop", "site"),
@@ -317,6 +324,18 @@ static DOCUMENTS: LazyLock<Vec<String>> = LazyLock::new(|| {
     }));
     documents
 });
+
+fn peering_documents() -> Vec<String> {
+    let import = "{group: multicluster.x-k8s.io, kind: ServiceImport, name: web, port: 80}";
+    let gateway = "apiVersion: gateway.networking.k8s.io/v1";
+    vec![
+        peering::peering(serde_json::json!({})),
+        peering::export("shop", "web"),
+        "apiVersion: maille.dev/v1alpha1\nkind: TrafficPolicy\nmetadata: {name: web, namespace: shop}\nspec: {targetRef: {name: web}, failover: OtherClusters}".to_owned(),
+        format!("{gateway}\nkind: HTTPRoute\nmetadata: {{name: far, namespace: shop}}\nspec: {{parentRefs: [{{kind: Service, name: web}}], rules: [{{backendRefs: [{import}]}}]}}"),
+        format!("{gateway}\nkind: Gateway\nmetadata: {{name: link, namespace: shop}}\nspec: {{gatewayClassName: maille, listeners: [{{name: mesh, port: 15443, protocol: maille.dev/peering}}]}}"),
+    ]
+}
 
 fn key(document: &str) -> Option<(Kind, Name)> {
     let Command::WriteObjects(write) = puts(document) else {
@@ -390,6 +409,24 @@ fn apply_step(log: &mut TestLog, step: &Step) {
             log.run(Command::RemoveInstances(RemoveInstances {
                 removals: vec![end],
             }));
+        }
+        Step::Import(port) => {
+            let update = UpdateLink {
+                services: Vec::from_iter(port.map(|port| peering::remote("shop", "web", port))),
+                removed: vec![Name::new("shop", "web")],
+                ..UpdateLink::default()
+            };
+            peering::update_link(log, update);
+        }
+        Step::Link(is_connected) => {
+            let update = UpdateLink {
+                status: Some(LinkStatus {
+                    is_connected: *is_connected,
+                    ..LinkStatus::default()
+                }),
+                ..UpdateLink::default()
+            };
+            peering::update_link(log, update);
         }
         Step::Put(number) => {
             log.put(&DOCUMENTS[*number]);
@@ -542,7 +579,12 @@ fn cache_follows_the_creation_and_deletion_of_every_kind() {
     let numbers = || 0..DOCUMENTS.len();
     let mut steps: Vec<Step> = numbers().map(Step::Put).collect();
     let mesh = check(&steps, &[]).unwrap();
-    for kind in Kind::ALL {
+    // Imports are derived from the exports.
+    assert!(!mesh.import_specs().is_empty());
+    for kind in Kind::ALL
+        .into_iter()
+        .filter(|it| *it != Kind::ServiceImport)
+    {
         assert!(
             mesh.count(kind) > 0,
             "add a valid {kind} to `EXTRA_OBJECTS`"
@@ -572,6 +614,35 @@ proptest! {
     fn cached_native_and_grpc_resources_equal_fresh_ones(steps in prop::collection::vec(step(), 1..40)) {
         check(&steps, &[Dialect::Native, Dialect::Grpc])?;
     }
+}
+
+#[test]
+fn cache_follows_imports_while_each_peering_object_comes_and_goes() {
+    let numbers = peering_documents().into_iter();
+    let numbers = numbers.map(|text| DOCUMENTS.iter().position(|it| *it == text).unwrap());
+    let numbers: Vec<usize> = numbers.collect();
+    let health = |health| Step::Health {
+        workload: 1,
+        generation: 1,
+        health,
+    };
+    let traffic = [
+        Step::Import(Some(80)),
+        Step::Link(true),
+        health(2),
+        Step::Import(Some(81)),
+        Step::Import(Some(80)),
+        Step::Link(false),
+        health(1),
+        Step::Import(None),
+    ];
+    let puts = numbers.iter().map(|number| Step::Put(*number));
+    let deletes = numbers[1..].iter().map(|number| Step::Delete(*number));
+    let steps = puts
+        .chain(deletes)
+        .flat_map(|step| [[step].as_slice(), &traffic].concat());
+    let mesh = check(&steps.collect::<Vec<_>>(), &[Dialect::Native]).unwrap();
+    assert!(mesh.peered_mesh("east").unwrap().status().is_some());
 }
 
 #[test]

@@ -89,6 +89,8 @@ fn add_object(mesh: &Mesh, key: &ObjectKey, keys: &mut Keys) {
         | Kind::ReferenceGrant
         | Kind::ConfigMap
         | Kind::Namespace => {}
+        // The module `peering` handles these.
+        Kind::Peering | Kind::ServiceExport | Kind::ServiceImport => {}
         // These affect only endpoints, or else everything.
         Kind::Workload | Kind::ExternalService | Kind::BackendTlsPolicy | Kind::MeshSettings => {}
     }
@@ -125,7 +127,7 @@ fn add_route(mesh: &Mesh, route: &ObjectKey, keys: &mut Keys) {
     }
 }
 
-fn add_routes_to(mesh: &Mesh, service: &Name, keys: &mut Keys) {
+pub(super) fn add_routes_to(mesh: &Mesh, service: &Name, keys: &mut Keys) {
     for route in mesh.gateway_routes_to(service) {
         add_route(mesh, route, keys);
     }

@@ -1,5 +1,6 @@
 //! Authorization and trust: a workload's rules, their RBAC form, revocations and trust roots.
 
+mod trust_domains;
 pub(super) mod rules;
 pub(super) mod jwt;
 pub(super) mod checks;

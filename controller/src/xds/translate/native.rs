@@ -12,6 +12,7 @@ mod host;
 mod inbound;
 mod outbound;
 mod pod;
+mod remote;
 mod secret;
 
 #[cfg(test)]
@@ -24,7 +25,7 @@ use std::sync::Arc;
 
 use xds_api::type_url::TypeUrl;
 
-use super::upstream::{locality, pods};
+use super::upstream::pods;
 use super::{TranslatedResource, route};
 use crate::model::Mesh;
 use crate::xds::names::{GatewayResource, ListenerName, PodPort, ServicePortRef};
@@ -73,7 +74,7 @@ pub(crate) fn translate(
         TypeUrl::Endpoints => {
             let port = ServicePortRef::parse(&name)?;
             egress::endpoints(mesh, &name, &port)
-                .or_else(|| locality::endpoints(mesh, name, &port, "", endpoints::lb_endpoint))
+                .or_else(|| endpoints::translate(mesh, name, &port, ""))
         }
         TypeUrl::Secret => secret::translate(mesh, name),
         TypeUrl::Extension => None,

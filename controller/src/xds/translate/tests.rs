@@ -27,6 +27,7 @@ mod exposure;
 mod faults;
 mod gateway;
 mod route_policies;
+mod peering;
 mod rate_limits;
 mod opaque_ports;
 mod capabilities;

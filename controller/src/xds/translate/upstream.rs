@@ -4,7 +4,7 @@ pub(super) mod protocol;
 pub(super) mod policy;
 pub(super) mod cluster;
 pub(super) mod external;
-mod readiness;
+pub(super) mod readiness;
 pub(super) mod locality;
 pub(super) mod pods;
 

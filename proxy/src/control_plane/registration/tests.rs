@@ -309,6 +309,7 @@ async fn no_port_is_healthy_before_the_policy_arrives() {
             egress: None,
             ports: Default::default(),
             default: Arc::new(InboundPort {
+                exported_to: Vec::new(),
                 protocol: Protocol::Detect,
                 mtls: MtlsMode::Permissive,
                 rules: Vec::new(),

@@ -10,6 +10,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 fn endpoint(number: u16) -> Endpoint {
     Endpoint {
+        rank: 0,
         address: ([10, 0, 0, 1], number).into(),
         namespace: "demo".into(),
         workload: format!("w{number}").into(),
@@ -352,6 +353,7 @@ fn workloads_at_one_address_hash_separately() {
     let at_one_address = |number: u16| Endpoint {
         address: ([10, 0, 0, 1], 80).into(),
         mesh: Some(crate::model::snapshot::MeshAddress {
+            remote: None,
             port: number,
             protocol: crate::model::snapshot::MeshProtocol::Native,
             identity: "spiffe://mesh.test/ns/demo/sa/api".into(),
@@ -518,4 +520,20 @@ fn limits_and_retry_budget_are_enforced_and_released() {
     assert_eq!(requests.len(), 20);
     let busy: Vec<_> = (0..30).map_while(|_| balancer.try_retry()).collect();
     assert_eq!(busy.len(), 4, "a fifth of twenty");
+}
+
+#[test]
+fn endpoints_of_a_higher_rank_get_only_what_the_others_cannot_take() {
+    let remote = |number: u16| Endpoint {
+        rank: 1,
+        ..endpoint(number)
+    };
+    for balancing in [Balancing::PeakEwma, Balancing::Maglev(HashKey::Client)] {
+        let listed = endpoints(vec![remote(2), endpoint(1), remote(3)]);
+        let (balancer, now) = (balancer(balancing, listed), Instant::now());
+        assert_eq!(pick_counts(&balancer, 100, now), HashMap::from([(1, 100)]));
+        let local = balancer.pick(now, 0, &[]).unwrap();
+        let retried = balancer.pick(now, 0, std::slice::from_ref(&local.state));
+        assert_eq!(retried.unwrap().state.endpoint.rank, 1);
+    }
 }

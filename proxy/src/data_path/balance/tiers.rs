@@ -1,5 +1,6 @@
 //! Locality-aware load balancing: the local zone, then the local region, then the rest, spilling
-//! over as endpoints become unusable. Priorities from the control plane take precedence.
+//! over as endpoints become unusable. Priorities from the control plane take precedence, and the
+//! failover ranks of peered meshes take precedence over both.
 
 use crate::model::snapshot::{Endpoint, Locality};
 use std::collections::BTreeMap;
@@ -21,7 +22,7 @@ impl LocalityTiers {
         local: &Locality,
     ) -> Self {
         let has_priorities = endpoints.clone().any(|endpoint| endpoint.priority > 0);
-        let mut tiers: BTreeMap<u32, Vec<usize>> = BTreeMap::new();
+        let mut tiers: BTreeMap<(u32, u32), Vec<usize>> = BTreeMap::new();
         let mut all = Vec::new();
         for (index, endpoint) in endpoints.enumerate() {
             let distance = if has_priorities {
@@ -29,7 +30,10 @@ impl LocalityTiers {
             } else {
                 distance(local, &endpoint.locality)
             };
-            tiers.entry(distance).or_default().push(index);
+            tiers
+                .entry((endpoint.rank, distance))
+                .or_default()
+                .push(index);
             all.push(index);
         }
         Self {

@@ -58,6 +58,9 @@ pub(super) async fn serve(
             Box::pin(serve_http(&client, edge, stream, tls, true)).await;
         }
         Ok(Ok(Opened::Opaque(stream, mut route))) => Box::pin(route.relay(&client, stream)).await,
+        Ok(Ok(Opened::Passthrough(stream, server_name))) => {
+            Box::pin(super::passthrough::serve(&client, stream, &server_name)).await;
+        }
         Ok(Err(OpenError::Closed)) => {}
         Ok(Err(OpenError::Rejected(reason))) => client.record_rejection(reason),
         Err(_) => client.record_rejection("header_timeout"),

@@ -5,7 +5,7 @@ use super::client::{EdgeClient, client_info};
 use super::gateway_in;
 use crate::data_path::router::{BoundBackends, Destination, UpstreamConnection};
 use crate::model::policy::authorize;
-use crate::model::snapshot::{GatewayListener, ListenerProtocol};
+use crate::model::snapshot::{GatewayListener, GatewayPolicy, ListenerProtocol};
 use crate::protocol::http::Failure;
 use crate::protocol::tcp::{FirstLine, Stream, relay};
 use crate::telemetry::record::{EndReason, Record};
@@ -83,16 +83,7 @@ fn bind(
     let route = route.ok_or(Failure::NoRoute)?;
     record.route = Some(route.name.clone());
     for policy in listener.policy.iter().chain(&route.policy) {
-        let policy = BoundPolicy::new(policy, client.port, shared);
-        let verdict = policy.authorize(
-            &shared.metrics,
-            outside_client(client.address.ip()),
-            None,
-            record,
-        );
-        if !verdict.is_allowed() {
-            return Err(Failure::Denied);
-        }
+        authorize_connection(client, policy, record)?;
     }
     let snapshot = shared.snapshot(Arc::clone);
     let backends = route.backends.as_ref().ok_or(Failure::NoBackend)?;
@@ -105,8 +96,20 @@ fn bind(
     Ok((destination, backends))
 }
 
+/// Applies a listener's or a route's policies to a new connection.
+pub(super) fn authorize_connection(
+    client: &EdgeClient,
+    policy: &Arc<GatewayPolicy>,
+    record: &mut Record,
+) -> Result<(), Failure> {
+    let (shared, attributes) = (&client.server.shared, outside_client(client.address.ip()));
+    let policy = BoundPolicy::new(policy, client.port, shared);
+    let verdict = policy.authorize(&shared.metrics, attributes, None, record);
+    verdict.is_allowed().then_some(()).ok_or(Failure::Denied)
+}
+
 /// Completes when a policy denies an open connection. The removal of its route does not close it.
-async fn wait_until_denied(client: &EdgeClient, server_name: &str) {
+pub(super) async fn wait_until_denied(client: &EdgeClient, server_name: &str) {
     let mut snapshots = client.server.shared.resolver.snapshots().clone();
     loop {
         let gateway = gateway_in(&snapshots.borrow_and_update());

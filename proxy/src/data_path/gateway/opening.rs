@@ -33,6 +33,8 @@ pub(super) enum Opened {
     Http1(Stream, Option<Box<TlsSession>>),
     Http2(Stream, Option<Box<TlsSession>>),
     Opaque(Stream, Box<OpaqueRoute>),
+    /// A connection from a peered mesh, with its SNI.
+    Passthrough(Stream, String),
 }
 
 /// The results of an HTTPS client's handshake.
@@ -97,6 +99,10 @@ pub(super) async fn open(
             let route = OpaqueRoute::select(client, listener, "");
             Ok(Opened::Opaque(stream, route.ok_or(OpenError::Closed)?))
         }
+        ListenerProtocol::Peering => {
+            let server_name = peek_server_name(&mut stream).await?;
+            Ok(Opened::Passthrough(stream, server_name))
+        }
         _ => open_tls(client, &gateway, port, stream).await,
     }
 }
@@ -107,11 +113,7 @@ async fn open_tls(
     port: &GatewayPort,
     mut stream: Stream,
 ) -> Result<Opened, OpenError> {
-    let (server_name, hello) = read_prefix(&mut stream, server_name).await?;
-    if hello.first() != Some(&TLS_HANDSHAKE) {
-        return Err(OpenError::Rejected("not_tls"));
-    }
-    stream.unread(hello);
+    let server_name = peek_server_name(&mut stream).await?;
     let listener = port.listener(&server_name);
     let listener = listener.ok_or(OpenError::Rejected(Failure::NoRoute.name()))?;
     let mut route = None;
@@ -153,6 +155,16 @@ async fn open_tls(
         certificate: CertificateCache::default(),
     };
     Ok(http(stream, is_http2, Some(Box::new(session))))
+}
+
+/// Returns the SNI, and leaves the ClientHello unread.
+async fn peek_server_name(stream: &mut Stream) -> Result<String, OpenError> {
+    let (server_name, hello) = read_prefix(stream, server_name).await?;
+    if hello.first() != Some(&TLS_HANDSHAKE) {
+        return Err(OpenError::Rejected("not_tls"));
+    }
+    stream.unread(hello);
+    Ok(server_name)
 }
 
 fn http(stream: Stream, is_http2: bool, session: Option<Box<TlsSession>>) -> Opened {

@@ -27,6 +27,8 @@ pub(super) struct EndpointClient {
     pub(super) load: Arc<LocalityLoad>,
     /// Set if this proxy is a gateway.
     pub(super) gateway: Option<Box<GatewayBackend>>,
+    /// Whether the endpoint is in a peered mesh, to whose controllers its sidecar reports.
+    is_remote: bool,
 }
 
 /// How an endpoint is reached.
@@ -80,6 +82,7 @@ impl EndpointClient {
             transport: EndpointTransport::new(endpoint, connect_timeout, shared),
             load,
             gateway: None,
+            is_remote: endpoint.is_remote(),
         }
     }
 
@@ -88,6 +91,7 @@ impl EndpointClient {
             transport: EndpointTransport::External(Box::new(client)),
             load,
             gateway: None,
+            is_remote: false,
         }
     }
 
@@ -142,15 +146,17 @@ impl EndpointClient {
         }
     }
 
-    /// Returns whether requests go to a native sidecar, of any release.
+    /// Returns whether requests go to a native sidecar of this mesh, of any release.
     pub(super) fn is_native_sidecar(&self) -> bool {
-        matches!(self.transport, EndpointTransport::Mesh { .. }) && self.backend_tls().is_none()
+        matches!(self.transport, EndpointTransport::Mesh { .. })
+            && self.backend_tls().is_none()
+            && !self.is_remote
     }
 
     /// Returns whether the endpoint was last reached at a sidecar that reports its inbound traffic.
     pub(super) fn reports_traffic(&self) -> bool {
         matches!(&self.transport, EndpointTransport::Mesh { peer, .. } if peer.is_current_sidecar())
-            && self.backend_tls().is_none()
+            && self.is_native_sidecar()
     }
 
     /// Returns whether the client's authenticated connection goes to this endpoint.

@@ -4,7 +4,7 @@
 //! does, and an allow rule only if all do. Negation swaps the two, so that both fail closed.
 
 use super::headers::{self, Interpretations};
-use super::{ClientAttributes, RequestAttributes, token};
+use super::{ClientAttributes, PeerIdentity, RequestAttributes, token};
 use crate::model::matcher::{RequestMethod, may_equal, may_start_with};
 use crate::model::snapshot::{HeaderRule, Pattern, Rule, RuleAction, RuleConditions};
 use ipnet::IpNet;
@@ -72,23 +72,46 @@ pub(super) fn matches_client(rule: &Rule, client: ClientAttributes<'_>) -> bool 
 
 fn matches_identity(rule: &Rule, client: ClientAttributes<'_>) -> bool {
     let conditions = &rule.conditions;
+    let denies = matches!(rule.action, RuleAction::Deny | RuleAction::WouldDeny);
     let Some(peer) = client.peer else {
         // An excluded client must not get in by using plaintext.
-        let denies = matches!(rule.action, RuleAction::Deny | RuleAction::WouldDeny);
         let excludes_none =
             conditions.not_identities.is_empty() && conditions.not_namespaces.is_empty();
         return rule.identities.is_empty()
             && rule.namespaces.is_empty()
             && (denies || excludes_none);
     };
+    if peer.is_foreign && !denies && !is_for_everyone(rule) && !names_foreign_peer(rule, peer) {
+        return false;
+    }
     let has_identity = |list: &[Pattern]| list.iter().any(|pattern| pattern.matches(&peer.id));
-    let in_namespaces = |list: &[Arc<str>]| {
-        list.contains(&peer.namespace) && peer.trust_domain == rule.trust_domain
-    };
+    let is_local = peer.trust_domain == rule.trust_domain;
+    // A denied namespace is denied in every mesh, but an excepted one only in this mesh.
+    let in_namespaces = rule.namespaces.contains(&peer.namespace) && (is_local || denies);
+    let is_excepted = conditions.not_namespaces.contains(&peer.namespace) && is_local;
     (rule.identities.is_empty() || has_identity(&rule.identities))
-        && (rule.namespaces.is_empty() || in_namespaces(&rule.namespaces))
+        && (rule.namespaces.is_empty() || in_namespaces)
         && !has_identity(&conditions.not_identities)
-        && !in_namespaces(&conditions.not_namespaces)
+        && !is_excepted
+}
+
+/// Returns whether a rule has no condition on the client's identity or address.
+fn is_for_everyone(rule: &Rule) -> bool {
+    let conditions = &rule.conditions;
+    rule.identities.is_empty()
+        && rule.namespaces.is_empty()
+        && conditions.not_identities.is_empty()
+        && conditions.not_namespaces.is_empty()
+        && conditions.networks.is_empty()
+        && conditions.not_networks.is_empty()
+}
+
+/// Returns whether a rule matches a peer by a pattern that spells out its trust domain. A rule that
+/// was written for one mesh, such as `spiffe://*`, does not.
+fn names_foreign_peer(rule: &Rule, peer: &PeerIdentity) -> bool {
+    let domain_length = "spiffe://".len() + peer.trust_domain.len();
+    let mut patterns = rule.identities.iter();
+    patterns.any(|pattern| pattern.stem().len() > domain_length && pattern.matches(&peer.id))
 }
 
 fn matches_request(rule: &Rule, request: &RequestAttributes<'_>, mode: Interpretations) -> bool {

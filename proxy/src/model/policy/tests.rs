@@ -33,6 +33,7 @@ fn rule(action: RuleAction, policy: &str) -> Rule {
 
 fn port(mtls: MtlsMode, rules: Vec<Rule>) -> InboundPort {
     InboundPort {
+        exported_to: Vec::new(),
         protocol: Protocol::Detect,
         mtls,
         rules,
@@ -45,6 +46,7 @@ fn port(mtls: MtlsMode, rules: Vec<Rule>) -> InboundPort {
 
 fn peer(namespace: &str, account: &str) -> Option<PeerIdentity> {
     Some(PeerIdentity {
+        is_foreign: false,
         id: format!("spiffe://mesh.test/ns/{namespace}/sa/{account}").into(),
         namespace: namespace.into(),
         trust_domain: "mesh.test".into(),

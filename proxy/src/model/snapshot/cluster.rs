@@ -1,6 +1,7 @@
 //! Clusters and endpoints: load balancing, outlier detection and circuit breakers of one service
 //! port.
 
+use crate::config::HostPort;
 use crate::util::serialize::readable;
 use serde::{Serialize, Serializer};
 use serde_json::json;
@@ -169,6 +170,21 @@ pub struct MeshAddress {
     pub protocol: MeshProtocol,
     /// The SPIFFE ID that the endpoint must present.
     pub identity: Arc<str>,
+    /// Set for an endpoint in a peered mesh.
+    pub remote: Option<Arc<RemoteRoute>>,
+}
+
+/// The way to an endpoint in a peered mesh. A change replaces the endpoint's connections.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct RemoteRoute {
+    /// The lower bound on the cluster's connect timeout.
+    pub connect_timeout: Duration,
+    /// The gateways to dial in place of the endpoint. Empty on a flat network.
+    pub gateways: Vec<HostPort>,
+    /// The labels of the server name that select the endpoint at a gateway.
+    pub server_name_prefix: String,
+    /// Identifies the set of running gateways.
+    pub gateway_epoch: u64,
 }
 
 /// The region and zone of an endpoint. Only compared for equality.
@@ -194,6 +210,9 @@ pub struct Endpoint {
     pub locality: Locality,
     /// The locality priority, lowest first. All are 0 unless the control plane ranks localities.
     pub priority: u32,
+    /// The failover rank, which takes precedence over localities. Local endpoints have 0.
+    #[serde(skip_serializing_if = "is_local_rank")]
+    pub rank: u32,
     /// Whether the endpoint receives traffic.
     pub health: EndpointHealth,
     /// The weight relative to the other endpoints. At least 1.
@@ -201,6 +220,21 @@ pub struct Endpoint {
     /// `None` if the endpoint is reached in plaintext.
     #[serde(flatten, serialize_with = "mesh_fields")]
     pub mesh: Option<MeshAddress>,
+}
+
+impl Endpoint {
+    /// Returns whether the endpoint is in a peered mesh.
+    pub(crate) fn is_remote(&self) -> bool {
+        self.mesh.as_ref().is_some_and(|it| it.remote.is_some())
+    }
+}
+
+#[expect(
+    clippy::trivially_copy_pass_by_ref,
+    reason = "serde calls it with a reference"
+)]
+fn is_local_rank(rank: &u32) -> bool {
+    *rank == 0
 }
 
 fn mesh_fields<S: Serializer>(mesh: &Option<MeshAddress>, out: S) -> Result<S::Ok, S::Error> {

@@ -53,6 +53,12 @@ impl Pattern {
         )
     }
 
+    /// Returns the text, without the `*`.
+    pub(crate) fn stem(&self) -> &str {
+        let (Self::Exact(text) | Self::Prefix(text)) = self;
+        text
+    }
+
     /// Returns whether `text` matches.
     pub(crate) fn matches(&self, text: &str) -> bool {
         match self {
@@ -181,6 +187,9 @@ pub(crate) struct InboundPort {
     /// The checks that follow authorization. Opaque connections cannot pass them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub auth_checks: Vec<Arc<super::AuthCheck>>,
+    /// The foreign trust domains whose workloads may call the port.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub exported_to: Vec<Arc<str>>,
 }
 
 /// The format of access log lines.

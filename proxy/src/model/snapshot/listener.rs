@@ -3,7 +3,7 @@
 use super::route::Backends;
 use aws_lc_rs::digest::{SHA256, digest};
 use serde::{Serialize, Serializer};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -115,6 +115,18 @@ pub(crate) struct Roots {
     pub certificates: Vec<Vec<u8>>,
     /// Peers to reject even though their chain is valid.
     #[serde(skip)]
+    pub revoked: Arc<Revocations>,
+    /// The peered meshes, by trust domain.
+    #[serde(skip)]
+    pub peered: BTreeMap<Arc<str>, PeeredDomain>,
+}
+
+/// The trust in a peered mesh, which applies only to the identities of its trust domain.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct PeeredDomain {
+    /// DER-encoded root certificates.
+    pub certificates: Vec<Vec<u8>>,
+    /// The mesh's revocations.
     pub revoked: Arc<Revocations>,
 }
 

@@ -44,6 +44,7 @@ fn a_cluster_shows_its_hash_key_and_outlier_detection() {
 #[test]
 fn a_plaintext_endpoint_has_null_mesh_fields() {
     let endpoint = json!(Endpoint {
+        rank: 0,
         address: "10.0.0.1:80".parse().unwrap(),
         namespace: "shop".into(),
         workload: "api-1".into(),
@@ -83,6 +84,7 @@ fn a_rule_shows_its_patterns_as_text() {
 #[test]
 fn roots_are_a_list_of_fingerprints() {
     let roots = Roots {
+        peered: Default::default(),
         trust_domain: "mesh.test".into(),
         certificates: vec![b"abc".to_vec()],
         revoked: Arc::default(),

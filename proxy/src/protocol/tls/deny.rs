@@ -1,9 +1,10 @@
-//! Certificate revocation. Rejects revoked peers with a valid chain, and aborts their open
-//! connections.
+//! Certificate revocation. Rejects revoked peers with a valid chain and those of meshes that are no
+//! longer peered, and aborts their open connections.
 
 use super::TlsError;
+use super::bundles::trust_domain;
 use super::socket::{AbortSignal, AbortableSocket};
-use crate::model::snapshot::Revocations;
+use crate::model::snapshot::Roots;
 use aws_lc_rs::digest::{SHA256, digest};
 use parking_lot::{Mutex, MutexGuard};
 use rustls::pki_types::CertificateDer;
@@ -21,8 +22,8 @@ pub(crate) struct DenyList {
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// One entry per trust domain.
-    revoked: Vec<Arc<Revocations>>,
+    /// `None` until the control plane has sent the roots.
+    roots: Option<Arc<Roots>>,
     connections: Vec<TrackedConnection>,
     /// The number of tracked connections at which closed ones are pruned.
     prune_at: usize,
@@ -37,19 +38,24 @@ struct TrackedConnection {
 
 impl Inner {
     fn denies(&self, certificate: &[u8; 32], identity: &str) -> bool {
-        let mut lists = self.revoked.iter();
-        lists.any(|revoked| revoked.contains(certificate, identity))
+        let Some(roots) = &self.roots else {
+            return false;
+        };
+        let domain = trust_domain(identity);
+        let is_denied_abroad = || {
+            let peered = roots.peered.get(domain);
+            peered.is_none_or(|it| it.revoked.contains(certificate, identity))
+        };
+        roots.revoked.contains(certificate, identity)
+            || (*domain != *roots.trust_domain && is_denied_abroad())
     }
 }
 
 impl DenyList {
     /// Replaces the list, aborts the connections of revoked peers and returns their number.
-    pub(crate) fn replace(&self, revoked: Vec<Arc<Revocations>>) -> usize {
+    pub(crate) fn replace(&self, roots: Arc<Roots>) -> usize {
         let mut inner = self.inner();
-        if inner.revoked == revoked {
-            return 0;
-        }
-        inner.revoked = revoked;
+        inner.roots = Some(roots);
         let connections = std::mem::take(&mut inner.connections);
         let (denied, allowed): (Vec<TrackedConnection>, Vec<TrackedConnection>) = connections
             .into_iter()
@@ -63,8 +69,7 @@ impl DenyList {
 
     /// Returns whether a certificate is revoked.
     pub(super) fn denies(&self, leaf: &CertificateDer<'_>, identity: &str) -> bool {
-        let inner = self.inner();
-        !inner.revoked.is_empty() && inner.denies(&sha256(leaf), identity)
+        self.inner().denies(&sha256(leaf), identity)
     }
 
     /// Rejects a revoked peer, or else tracks its connection. Also called for resumed sessions.

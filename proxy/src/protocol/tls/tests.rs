@@ -29,7 +29,14 @@ async fn handshake(
     };
     let connecting = async {
         let stream = net::connect(address, timeout).await.unwrap();
-        let mut tls = connect(&DenyList::default(), client, 8080, stream, timeout).await?;
+        let mut tls = connect(
+            &DenyList::default(),
+            client,
+            ("a.b.", 8080),
+            stream,
+            timeout,
+        )
+        .await?;
         let mut rest = Vec::new();
         // Also receives the session tickets, and surfaces a rejection that follows the handshake.
         tokio::io::AsyncReadExt::read_to_end(&mut tls, &mut rest)
@@ -100,6 +107,32 @@ async fn both_sides_reject_a_certificate_from_another_ca() {
     );
 }
 
+#[tokio::test]
+async fn a_peered_mesh_vouches_only_for_its_own_trust_domain() {
+    let (west, east) = (Authority::new(), Authority::new());
+    let server = west.peered_context("west", &[("east", &east), ("north", &west)]);
+    for (domain, is_accepted) in [
+        ("east", true),
+        ("west", false),
+        ("north", false),
+        ("south", false),
+    ] {
+        // This client trusts the server, whichever domain it claims.
+        let client = east.peered_context_trusting(domain, &west, &[("west", &west)]);
+        let config = client.client_config(&server.identity().id, Alpn::Native);
+        let (accepted, _) = handshake(&server, config.unwrap()).await;
+        let is_foreign = accepted.ok().map(|peer| peer.is_foreign);
+        assert_eq!(is_foreign, is_accepted.then_some(true), "{domain}");
+    }
+
+    let client = west.peered_context("west", &[("east", &east)]);
+    let impostor = east.peered_context_trusting("west", &west, &[]);
+    let config = client.client_config(&impostor.identity().id, Alpn::Native);
+    assert!(handshake(&impostor, config.unwrap()).await.1.is_err());
+    let unknown = "spiffe://south/ns/demo/sa/api".into();
+    assert!(client.client_config(&unknown, Alpn::Native).is_err());
+}
+
 #[test]
 fn sni_carries_the_target_port() {
     for (name, port) in [
@@ -108,6 +141,7 @@ fn sni_carries_the_target_port() {
         ("0.maille", None),
         ("65536.maille", None),
         ("a.8080.maille", None),
+        ("a.b.8080.maille", Some(8080)),
         ("8080.maille.org", None),
         (".maille", None),
     ] {

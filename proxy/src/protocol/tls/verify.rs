@@ -1,28 +1,29 @@
-//! Client certificate verification on the mesh port: a chain to the trusted roots, and exactly one
-//! SPIFFE ID in the local trust domain. The `identity` module verifies servers, as it does
+//! Client certificate verification on the mesh port: exactly one SPIFFE ID, and a chain to the
+//! roots of its trust domain. The `identity` module verifies servers, as it does
 //! controllers.
 
 use super::DenyList;
+use super::bundles::TrustBundles;
 use crate::control_plane::identity::tls13_signature_methods;
 use crate::model::policy::PeerIdentity;
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{CertificateError, DistinguishedName, Error, OtherError, RootCertStore};
+use rustls::{CertificateError, DistinguishedName, Error, OtherError};
 use std::sync::Arc;
 use std::time::Duration;
 use webpki::{EndEntityCert, KeyUsage};
 use xds_api::spiffe::{SpiffeError, SpiffeId};
 
-/// The reasons to reject a certificate whose chain is valid.
+/// The reasons to reject the identity in a certificate.
 #[derive(Debug, thiserror::Error)]
 enum PeerIdentityError {
     #[error("the certificate does not contain exactly one workload SPIFFE ID")]
     NoSpiffeId,
     #[error("the certificate's URI SAN is not a valid SPIFFE ID: {0}")]
     NotSpiffe(SpiffeError),
-    #[error("the certificate's identity {found} is not in the trust domain {local}")]
-    ForeignDomain { found: Arc<str>, local: Arc<str> },
+    #[error("the certificate's identity {0} is neither in this mesh nor in a peered one")]
+    ForeignDomain(Arc<str>),
 }
 
 impl From<PeerIdentityError> for Error {
@@ -46,6 +47,7 @@ pub(crate) fn peer_identity(leaf: &CertificateDer<'_>) -> Result<PeerIdentity, E
         id: id.into(),
         namespace: namespace.into(),
         trust_domain: spiffe_id.trust_domain().into(),
+        is_foreign: false,
     })
 }
 
@@ -74,27 +76,24 @@ fn to_rustls_error(error: webpki::Error) -> Error {
     Error::InvalidCertificate(cause)
 }
 
-/// A verifier that accepts any workload of the local trust domain.
+/// A verifier that accepts any workload of this mesh or of a peered one.
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
-    roots: Arc<RootCertStore>,
+    bundles: Arc<TrustBundles>,
     deny: Arc<DenyList>,
     algorithms: WebPkiSupportedAlgorithms,
-    local: Arc<str>,
 }
 
 impl ClientVerifier {
     pub(super) fn new(
-        roots: Arc<RootCertStore>,
+        bundles: Arc<TrustBundles>,
         deny: Arc<DenyList>,
         provider: &CryptoProvider,
-        local: &PeerIdentity,
     ) -> Self {
         Self {
-            roots,
+            bundles,
             deny,
             algorithms: provider.signature_verification_algorithms,
-            local: local.trust_domain.clone(),
         }
     }
 }
@@ -111,7 +110,10 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let (roots, usage) = (&self.roots.roots, KeyUsage::client_auth());
+        let found = peer_identity(leaf)?;
+        let bundle = self.bundles.roots_for(&found.id);
+        let bundle = bundle.ok_or_else(|| PeerIdentityError::ForeignDomain(found.id.clone()))?;
+        let (roots, usage) = (&bundle.roots, KeyUsage::client_auth());
         parse(leaf)?
             .verify_for_usage(
                 self.algorithms.all,
@@ -123,11 +125,6 @@ impl ClientCertVerifier for ClientVerifier {
                 None,
             )
             .map_err(to_rustls_error)?;
-        let found = peer_identity(leaf)?;
-        if found.trust_domain != self.local {
-            let (found, local) = (found.id, self.local.clone());
-            return Err(PeerIdentityError::ForeignDomain { found, local }.into());
-        }
         // Checked again after the handshake, for resumed sessions. Failing here tells the peer why.
         if self.deny.denies(leaf, &found.id) {
             return Err(Error::InvalidCertificate(CertificateError::Revoked));

@@ -2,10 +2,11 @@
 //! identity.
 
 use super::connection::ServerKind;
+use super::gateways;
 use super::pool::DialError;
-use crate::model::snapshot::MeshAddress;
+use crate::model::snapshot::{MeshAddress, RemoteRoute};
 use crate::protocol::tls;
-use crate::protocol::tls::{AbortableSocket, Alpn, Revision, TlsContext};
+use crate::protocol::tls::{AbortableSocket, Alpn, DenyList, Revision, TlsContext};
 use crate::telemetry::metrics::Metrics;
 use crate::util::net;
 use parking_lot::Mutex;
@@ -23,6 +24,7 @@ pub(crate) struct MtlsConnector {
     address: SocketAddr,
     target_port: u16,
     expected: Arc<str>,
+    remote: Option<Arc<RemoteRoute>>,
     alpn: Alpn,
     context: watch::Receiver<Option<Arc<TlsContext>>>,
     metrics: Metrics,
@@ -45,6 +47,7 @@ impl MtlsConnector {
             address: SocketAddr::new(target.ip(), address.port),
             target_port: target.port(),
             expected: address.identity.clone(),
+            remote: address.remote.clone(),
             alpn,
             context,
             metrics,
@@ -96,16 +99,30 @@ impl MtlsConnector {
         timeout: Duration,
     ) -> Result<(TlsStream<AbortableSocket>, Arc<TlsContext>), DialError> {
         let (context, client) = self.client_config()?;
-        let stream = net::connect(self.address, timeout).await?;
+        let remote = self.remote.as_deref();
+        let timeout = remote.map_or(timeout, |remote| timeout.max(remote.connect_timeout));
+        let open = |address| self.open_at(address, context.deny_list(), client.clone(), timeout);
+        let tls = match remote.filter(|remote| !remote.gateways.is_empty()) {
+            // Boxed, so that it takes no space in the connections to local endpoints.
+            Some(remote) => Box::pin(gateways::dial_any(&remote.gateways, timeout, open)).await?,
+            None => open(self.address).await?,
+        };
+        Ok((tls, context))
+    }
+
+    /// Connects to the endpoint, or to a gateway that leads to it.
+    async fn open_at(
+        &self,
+        address: SocketAddr,
+        deny: &DenyList,
+        client: Arc<ClientConfig>,
+        timeout: Duration,
+    ) -> Result<TlsStream<AbortableSocket>, DialError> {
+        let stream = net::connect(address, timeout).await?;
+        let prefix = self.remote.as_ref().map_or("", |it| &it.server_name_prefix);
         let handshake = async {
-            let mut tls = tls::connect(
-                context.deny_list(),
-                client,
-                self.target_port,
-                stream,
-                timeout,
-            )
-            .await?;
+            let target = (prefix, self.target_port);
+            let mut tls = tls::connect(deny, client, target, stream, timeout).await?;
             // Only a sidecar is known to send its SETTINGS before it has received anything.
             if self.alpn == Alpn::Native {
                 tls::confirm(&mut tls, timeout).await?;
@@ -119,11 +136,7 @@ impl MtlsConnector {
             Err(_) => "failed",
         };
         self.metrics.handshake("client", outcome);
-        let failed = |cause| DialError::Tls {
-            address: self.address,
-            cause,
-        };
-        Ok((handshake.map_err(failed)?, context))
+        handshake.map_err(|cause| DialError::Tls { address, cause })
     }
 
     fn client_config(&self) -> Result<(Arc<TlsContext>, Arc<ClientConfig>), DialError> {
@@ -164,6 +177,7 @@ mod tests {
             port: listener.local_addr().unwrap().port(),
             protocol: MeshProtocol::Native,
             identity: SERVER.into(),
+            remote: None,
         };
         let (_, certificate) = watch::channel(Some(Arc::new(authority.tls_context("demo", "web"))));
         let target = "127.0.0.1:8080".parse().unwrap();

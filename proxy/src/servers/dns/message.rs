@@ -7,9 +7,12 @@ use hickory_proto::rr::rdata::{A, AAAA, PTR, SOA};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use hickory_proto::serialize::binary::{BinDecodable, BinDecoder};
 use std::net::IpAddr;
+use xds_api::peering::IMPORT_SUFFIX;
 
 /// The mesh's DNS zone.
 const ZONE: &str = "mesh";
+/// The zone of the Multi-Cluster Services API, after `<service>.<namespace>`.
+const CLUSTERSET_ZONE: &str = ".svc.clusterset.local.";
 /// The negative caching TTL, in seconds. Short, so that a new service resolves quickly.
 const NEGATIVE_TTL: u32 = 5;
 /// The UDP response size limit without EDNS (RFC 1035).
@@ -32,6 +35,8 @@ pub(crate) struct DnsQuery {
 pub(crate) enum QueryTarget {
     /// A mesh service, as `<service>.<namespace>`.
     Service(String),
+    /// A name that the mesh has if it imports the service, as `<service>.clusterset.<namespace>`.
+    Import(String),
     /// The zone apex or a namespace: the name exists but has no records.
     EmptyNode,
     /// A name in the mesh zone that cannot be a service.
@@ -123,7 +128,9 @@ impl DnsQuery {
             return QueryTarget::Reverse(net.addr());
         }
         if !is_mesh_name(&self.name) {
-            return QueryTarget::Upstream;
+            return self
+                .import()
+                .map_or(QueryTarget::Upstream, QueryTarget::Import);
         }
         let labels: Vec<_> = self.name.iter().collect();
         let text = |label: &[u8]| String::from_utf8_lossy(label).to_ascii_lowercase();
@@ -134,6 +141,16 @@ impl DnsQuery {
             [_] | [_, _] => QueryTarget::EmptyNode,
             _ => QueryTarget::Nonexistent,
         }
+    }
+
+    /// Parses a query for the addresses of `<service>.<namespace>.svc.clusterset.local`.
+    fn import(&self) -> Option<String> {
+        if !self.kind.is_ip_addr() || self.name.num_labels() != 5 {
+            return None;
+        }
+        let name = self.name.to_lowercase().to_ascii();
+        let (service, namespace) = name.strip_suffix(CLUSTERSET_ZONE)?.split_once('.')?;
+        Some(format!("{service}{IMPORT_SUFFIX}.{namespace}"))
     }
 
     /// Encodes the response. Over UDP, truncates it if it exceeds the client's size limit.
@@ -186,7 +203,10 @@ impl DnsQuery {
     }
 
     fn ptr_record(&self, host: &Host) -> Option<Record> {
-        let name = format!("{}.{}.{ZONE}.", host.service, host.namespace);
+        let name = match host.service.strip_suffix(IMPORT_SUFFIX) {
+            Some(service) => format!("{service}.{}{CLUSTERSET_ZONE}", host.namespace),
+            None => format!("{}.{}.{ZONE}.", host.service, host.namespace),
+        };
         let data = RData::PTR(PTR(Name::from_ascii(name).ok()?));
         let record = Record::from_rdata(self.name.clone(), host.ttl_seconds, data);
         Some(record)

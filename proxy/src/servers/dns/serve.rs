@@ -198,6 +198,13 @@ impl DnsServer {
         };
         let (outcome, response) = match query.target() {
             QueryTarget::Service(name) => self.resolve_service(&query, &name, udp).await,
+            // Another implementation of that API may know the name.
+            QueryTarget::Import(name) => match self.lookup_host(&name).await {
+                XdsLookup::Found(host) => {
+                    answer(&query, DnsLookup::Host(&self.filter_redirected(host)), udp)
+                }
+                _ => self.forward(&query, packet, udp).await,
+            },
             QueryTarget::EmptyNode => answer(&query, DnsLookup::NoData, udp),
             QueryTarget::Nonexistent => answer(&query, DnsLookup::NxDomain, udp),
             QueryTarget::Reverse(address) => match self.reverse_lookup(address) {

@@ -99,6 +99,7 @@ async fn wrong_identity_is_rejected_without_plaintext_fallback() {
     let pair = ProxyPair::new(app, Protocol::Http1).await;
     let mut wrong = endpoint(app, None);
     wrong.mesh = Some(MeshAddress {
+        remote: None,
         port: pair.mesh.port(),
         protocol: MeshProtocol::Native,
         identity: "spiffe://mesh.test/ns/demo/sa/other".into(),

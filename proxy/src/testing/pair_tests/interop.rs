@@ -38,7 +38,14 @@ pub(super) async fn connect(
     port: u16,
 ) -> Result<TlsStream<AbortableSocket>, TlsError> {
     let stream = net::connect(pair.mesh, TEST_TIMEOUT).await.unwrap();
-    tls::connect(&DenyList::default(), client, port, stream, TEST_TIMEOUT).await
+    tls::connect(
+        &DenyList::default(),
+        client,
+        ("", port),
+        stream,
+        TEST_TIMEOUT,
+    )
+    .await
 }
 
 /// Sends bytes, and reads until the server closes the connection.

@@ -91,7 +91,7 @@ impl Host {
         tls::connect(
             self.client_tls.deny_list(),
             client,
-            port,
+            ("", port),
             stream,
             TEST_TIMEOUT,
         )

@@ -2,6 +2,7 @@
 //! connections.
 #![allow(clippy::unwrap_used)]
 
+use crate::model::snapshot::Roots;
 use crate::model::snapshot::{Protocol, Revocations};
 use crate::protocol::tls::{Alpn, resumed};
 use crate::testing::apps::{self, TEST_TIMEOUT, echo_server, get};
@@ -29,7 +30,12 @@ fn revoke(proxy: &TestProxy, identities: &[&str]) -> usize {
         ..Revocations::default()
     };
     let tls_context = proxy.shared.tls_context.borrow().clone().unwrap();
-    tls_context.deny_list().replace(vec![Arc::new(revoked)])
+    tls_context.deny_list().replace(Arc::new(Roots {
+        trust_domain: "mesh.test".into(),
+        certificates: Vec::new(),
+        revoked: Arc::new(revoked),
+        peered: Default::default(),
+    }))
 }
 
 /// Reads at most one byte, with a timeout.

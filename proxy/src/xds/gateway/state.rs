@@ -271,7 +271,11 @@ impl GatewayState {
         let gateway = &candidate.value;
         let routes = gateway.listeners().flat_map(|it| &it.routes);
         let backends = routes.flat_map(|route| &route.backends);
-        let mut clusters = backends.flat_map(|it| &it.backends).map(|it| &it.cluster);
+        let routed = backends.flat_map(|it| &it.backends).map(|it| &it.cluster);
+        let exported = gateway
+            .listeners()
+            .flat_map(|it| it.exported_clusters.values());
+        let mut clusters = routed.chain(exported);
         let may_be_absent = candidate.is_grace_over;
         if let Some(cluster) = clusters.find(|it| !is_resolved(it, may_be_absent, source, next)) {
             return Some(format!("the endpoints of {cluster}"));

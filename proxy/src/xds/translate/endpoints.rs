@@ -5,11 +5,12 @@ use super::strict::{
 };
 use super::unsupported;
 use crate::model::snapshot::{
-    Endpoint, EndpointHealth, Endpoints, Locality, MeshAddress, MeshProtocol,
+    Endpoint, EndpointHealth, Endpoints, Locality, MeshAddress, MeshProtocol, RemoteRoute,
 };
 use bytes::Bytes;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 use xds_api::envoy::config::core::v3::address::Address;
 use xds_api::envoy::config::core::v3::socket_address::PortSpecifier;
 use xds_api::envoy::config::core::v3::{self as core, HealthStatus};
@@ -73,6 +74,7 @@ fn endpoint(
         workload: extra.workload.into(),
         locality: locality.clone(),
         priority,
+        rank: extra.remote.map_or(0, |remote| remote.rank),
         health,
         weight,
         mesh,
@@ -102,9 +104,25 @@ fn mesh(extra: &v1::EndpointExtra, app_port: u16) -> Result<Option<MeshAddress>,
         Err(_) => return invalid("mesh", format!("unknown value {}", extra.mesh)),
     };
     not_empty("identity", &extra.identity)?;
+    let remote = extra.remote.as_ref().map(remote_route).transpose();
     Ok(Some(MeshAddress {
         port,
         protocol: form,
         identity: extra.identity.as_str().into(),
+        remote: remote.within("remote")?.map(Arc::new),
     }))
+}
+
+fn remote_route(proto: &v1::RemoteEndpoint) -> Result<RemoteRoute, ValidationError> {
+    let gateway = |(index, text): (usize, &String)| {
+        let address = text.parse().map_err(ValidationError::new);
+        address.within_item("gateways", index)
+    };
+    let gateways = proto.gateways.iter().enumerate().map(gateway);
+    Ok(RemoteRoute {
+        connect_timeout: Duration::from_millis(proto.connect_timeout_millis.into()),
+        gateways: gateways.collect::<Result<_, _>>()?,
+        server_name_prefix: proto.server_name_prefix.clone(),
+        gateway_epoch: proto.gateway_epoch,
+    })
 }

@@ -38,6 +38,7 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<InboundResource,
         audited_by: audited_by(&inbound.default_audited_by),
         jwt: None,
         auth_checks: Vec::new(),
+        exported_to: Vec::new(),
     };
     let mut ports = HashMap::new();
     for (index, proto) in inbound.ports.iter().enumerate() {
@@ -86,6 +87,7 @@ fn inbound_port(
             .transpose()
             .within("jwt")?,
         auth_checks: super::auth::checks(&proto.auth_checks, trust_domain)?,
+        exported_to: strings(&proto.exported_to),
     };
     Ok((number, port))
 }

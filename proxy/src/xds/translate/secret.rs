@@ -4,10 +4,12 @@ use super::strict::{
     FieldContext, METADATA, ValidationError, check_name, decode, invalid, required, unpack,
 };
 use super::unsupported;
-use crate::model::snapshot::{Revocations, Roots};
+use crate::model::snapshot::{PeeredDomain, Revocations, Roots};
 use bytes::Bytes;
+use prost::Name;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use xds_api::envoy::config::core::v3::TypedExtensionConfig;
 use xds_api::envoy::config::core::v3::data_source::Specifier;
@@ -26,8 +28,9 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Roots, Validatio
         return invalid("tls_certificate", text);
     };
     unsupported::check(&context).within("validation_context")?;
-    let revoked = context.custom_validator_config.map(revoked).transpose();
-    let revoked = revoked.within("validation_context.custom_validator_config")?;
+    let extension = context.custom_validator_config.map(extension).transpose();
+    let extension = extension.within("validation_context.custom_validator_config")?;
+    let (revoked, peered) = extension.unwrap_or_default();
     let field = "validation_context.trusted_ca.inline_bytes";
     let source = context.trusted_ca.and_then(|source| source.specifier);
     let Specifier::InlineBytes(pem) = required(field, source)? else {
@@ -40,18 +43,45 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Roots, Validatio
         Ok(certificates) if !certificates.is_empty() => Ok(Roots {
             trust_domain: trust_domain.into(),
             certificates,
-            revoked: Arc::new(revoked.unwrap_or_default()),
+            revoked: Arc::new(revoked),
+            peered,
         }),
         Ok(_) => invalid(field, "contains no certificate"),
         Err(error) => invalid(field, format!("is not valid PEM: {error}")),
     }
 }
 
-fn revoked(config: TypedExtensionConfig) -> Result<Revocations, ValidationError> {
+type PeeredDomains = BTreeMap<Arc<str>, PeeredDomain>;
+
+/// Returns the mesh's revocations and its peered meshes.
+fn extension(
+    config: TypedExtensionConfig,
+) -> Result<(Revocations, PeeredDomains), ValidationError> {
     if config.name != METADATA {
         return invalid("name", format!("is {:?}, expected {METADATA}", config.name));
     }
-    let message: v1::Revoked = unpack(required("typed_config", config.typed_config)?)?;
+    let any = required("typed_config", config.typed_config)?;
+    if any.type_url != v1::PeeredTrust::type_url() {
+        return Ok((revoked(unpack(any)?)?, PeeredDomains::new()));
+    }
+    let trust: v1::PeeredTrust = unpack(any)?;
+    let domains = trust.domains.into_iter().enumerate();
+    let domains = domains.map(|(index, it)| peered_domain(it).within_item("domains", index));
+    Ok((
+        revoked(trust.revoked.unwrap_or_default()).within("revoked")?,
+        domains.collect::<Result<_, _>>()?,
+    ))
+}
+
+fn peered_domain(proto: v1::PeeredDomain) -> Result<(Arc<str>, PeeredDomain), ValidationError> {
+    let domain = PeeredDomain {
+        certificates: proto.roots.iter().map(|der| der.to_vec()).collect(),
+        revoked: Arc::new(revoked(proto.revoked.unwrap_or_default()).within("revoked")?),
+    };
+    Ok((proto.trust_domain.into(), domain))
+}
+
+fn revoked(message: v1::Revoked) -> Result<Revocations, ValidationError> {
     let digest = |(index, bytes): (usize, &Bytes)| {
         let digest = bytes[..].try_into();
         digest

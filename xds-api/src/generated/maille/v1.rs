@@ -1519,6 +1519,9 @@ pub struct InboundPort {
     /// A port with checks denies opaque connections. From feature level 3.
     #[prost(message, repeated, tag = "30")]
     pub auth_checks: ::prost::alloc::vec::Vec<AuthCheck>,
+    /// The foreign trust domains whose workloads may call the port. From feature level 3.
+    #[prost(string, repeated, tag = "31")]
+    pub exported_to: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for InboundPort {
     const NAME: &'static str = "InboundPort";
@@ -1907,6 +1910,46 @@ impl ::prost::Name for Revoked {
         "type.googleapis.com/maille.v1.Revoked".into()
     }
 }
+/// Takes the place of `Revoked` in a mesh that has peerings. From feature level 3.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PeeredTrust {
+    /// This mesh's own revocations.
+    #[prost(message, optional, tag = "1")]
+    pub revoked: ::core::option::Option<Revoked>,
+    #[prost(message, repeated, tag = "2")]
+    pub domains: ::prost::alloc::vec::Vec<PeeredDomain>,
+}
+impl ::prost::Name for PeeredTrust {
+    const NAME: &'static str = "PeeredTrust";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.PeeredTrust".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.PeeredTrust".into()
+    }
+}
+/// A peered mesh. Its roots and revocations apply only to the identities of its trust domain.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeeredDomain {
+    #[prost(string, tag = "1")]
+    pub trust_domain: ::prost::alloc::string::String,
+    /// DER.
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub roots: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(message, optional, tag = "3")]
+    pub revoked: ::core::option::Option<Revoked>,
+}
+impl ::prost::Name for PeeredDomain {
+    const NAME: &'static str = "PeeredDomain";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.PeeredDomain".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.PeeredDomain".into()
+    }
+}
 /// In an LbEndpoint.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EndpointExtra {
@@ -1926,6 +1969,9 @@ pub struct EndpointExtra {
     pub cluster: ::prost::alloc::string::String,
     #[prost(string, tag = "7")]
     pub network: ::prost::alloc::string::String,
+    /// Set for an endpoint in a peered mesh, whose trust domain is `cluster`. From feature level 3.
+    #[prost(message, optional, tag = "8")]
+    pub remote: ::core::option::Option<RemoteEndpoint>,
 }
 impl ::prost::Name for EndpointExtra {
     const NAME: &'static str = "EndpointExtra";
@@ -1935,6 +1981,34 @@ impl ::prost::Name for EndpointExtra {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "type.googleapis.com/maille.v1.EndpointExtra".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoteEndpoint {
+    /// Endpoints get traffic only if those of a lower rank cannot take it. Local ones have rank 0.
+    #[prost(uint32, tag = "1")]
+    pub rank: u32,
+    /// The lower bound on the cluster's connect timeout.
+    #[prost(uint32, tag = "2")]
+    pub connect_timeout_millis: u32,
+    /// `host:port` of the gateways to dial in place of the endpoint. Empty on a flat network.
+    #[prost(string, repeated, tag = "3")]
+    pub gateways: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The labels that select the endpoint at a gateway. They precede `<port>.maille` in SNI.
+    #[prost(string, tag = "4")]
+    pub server_name_prefix: ::prost::alloc::string::String,
+    /// When this changes, the proxy replaces its connections, because a gateway may be draining.
+    #[prost(fixed64, tag = "5")]
+    pub gateway_epoch: u64,
+}
+impl ::prost::Name for RemoteEndpoint {
+    const NAME: &'static str = "RemoteEndpoint";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.RemoteEndpoint".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.RemoteEndpoint".into()
     }
 }
 /// The application protocol of a port.
@@ -4921,6 +4995,9 @@ pub struct Token {
     pub used_at: i64,
     #[prost(string, tag = "6")]
     pub author: ::prost::alloc::string::String,
+    /// Whether this is an invitation to a peering. Its `purpose` is then unspecified.
+    #[prost(bool, tag = "20")]
+    pub is_invitation: bool,
 }
 impl ::prost::Name for Token {
     const NAME: &'static str = "Token";
@@ -5111,6 +5188,9 @@ pub struct RotationResponse {
     /// Controllers that have signed with the old root since this phase started.
     #[prost(string, repeated, tag = "7")]
     pub late_controllers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The Peerings whose meshes have not yet confirmed that they trust the prepared root.
+    #[prost(string, repeated, tag = "8")]
+    pub lagging_peerings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 impl ::prost::Name for RotationResponse {
     const NAME: &'static str = "RotationResponse";
@@ -5715,6 +5795,123 @@ impl ::prost::Name for Reporter {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "type.googleapis.com/maille.v1.Reporter".into()
+    }
+}
+/// This mesh's side of a new peering.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeeringOptions {
+    /// The name of this mesh's Peering. Empty: the other mesh's trust domain.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// As in a Peering.
+    #[prost(string, repeated, tag = "2")]
+    pub export_namespaces: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "3")]
+    pub import_namespaces: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The addresses at which the other mesh reaches this one, as `host:port`. If both lists are
+    /// empty, it uses the addresses that the controllers advertise.
+    #[prost(string, repeated, tag = "4")]
+    pub controllers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "5")]
+    pub gateways: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for PeeringOptions {
+    const NAME: &'static str = "PeeringOptions";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.PeeringOptions".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.PeeringOptions".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InvitePeeringRequest {
+    #[prost(message, optional, tag = "1")]
+    pub options: ::core::option::Option<PeeringOptions>,
+    /// 0 selects the default of one hour.
+    #[prost(uint32, tag = "2")]
+    pub lifetime_seconds: u32,
+    /// Creates nothing, and returns `manifest` in place of an invitation.
+    #[prost(bool, tag = "3")]
+    pub is_declarative: bool,
+}
+impl ::prost::Name for InvitePeeringRequest {
+    const NAME: &'static str = "InvitePeeringRequest";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.InvitePeeringRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.InvitePeeringRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InvitePeeringResponse {
+    /// The ID under which `ListTokens` shows the invitation.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// Contains a secret.
+    #[prost(string, tag = "2")]
+    pub invitation: ::prost::alloc::string::String,
+    /// Unix seconds.
+    #[prost(int64, tag = "3")]
+    pub expires_at: i64,
+    /// The JSON of the Peering that stands for this mesh in another one.
+    #[prost(string, tag = "4")]
+    pub manifest: ::prost::alloc::string::String,
+}
+impl ::prost::Name for InvitePeeringResponse {
+    const NAME: &'static str = "InvitePeeringResponse";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.InvitePeeringResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.InvitePeeringResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AcceptPeeringRequest {
+    #[prost(string, tag = "1")]
+    pub invitation: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub options: ::core::option::Option<PeeringOptions>,
+    /// With `sequence`, an idempotency key chosen by the caller: a retried write is applied once.
+    #[prost(string, tag = "3")]
+    pub client: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "4")]
+    pub sequence: u64,
+}
+impl ::prost::Name for AcceptPeeringRequest {
+    const NAME: &'static str = "AcceptPeeringRequest";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.AcceptPeeringRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.AcceptPeeringRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AcceptPeeringResponse {
+    /// The name of the new Peering.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The other mesh's trust domain.
+    #[prost(string, tag = "2")]
+    pub trust_domain: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub index: u64,
+}
+impl ::prost::Name for AcceptPeeringResponse {
+    const NAME: &'static str = "AcceptPeeringResponse";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.AcceptPeeringResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.AcceptPeeringResponse".into()
     }
 }
 /// The consistency level of a read.
@@ -6662,6 +6859,56 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("maille.v1.Admin", "SaveSnapshot"));
             self.inner.server_streaming(req, path, codec).await
         }
+        /// Creates a single-use invitation, with which another mesh can peer with this one.
+        pub async fn invite_peering(
+            &mut self,
+            request: impl tonic::IntoRequest<super::InvitePeeringRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::InvitePeeringResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/maille.v1.Admin/InvitePeering",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("maille.v1.Admin", "InvitePeering"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Redeems another mesh's invitation, which creates a Peering in each mesh.
+        pub async fn accept_peering(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AcceptPeeringRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AcceptPeeringResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/maille.v1.Admin/AcceptPeering",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("maille.v1.Admin", "AcceptPeering"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -6925,6 +7172,22 @@ pub mod admin_server {
             request: tonic::Request<super::SaveSnapshotRequest>,
         ) -> std::result::Result<
             tonic::Response<Self::SaveSnapshotStream>,
+            tonic::Status,
+        >;
+        /// Creates a single-use invitation, with which another mesh can peer with this one.
+        async fn invite_peering(
+            &self,
+            request: tonic::Request<super::InvitePeeringRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::InvitePeeringResponse>,
+            tonic::Status,
+        >;
+        /// Redeems another mesh's invitation, which creates a Peering in each mesh.
+        async fn accept_peering(
+            &self,
+            request: tonic::Request<super::AcceptPeeringRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AcceptPeeringResponse>,
             tonic::Status,
         >;
     }
@@ -8528,6 +8791,96 @@ pub mod admin_server {
                     };
                     Box::pin(fut)
                 }
+                "/maille.v1.Admin/InvitePeering" => {
+                    #[allow(non_camel_case_types)]
+                    struct InvitePeeringSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::InvitePeeringRequest>
+                    for InvitePeeringSvc<T> {
+                        type Response = super::InvitePeeringResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::InvitePeeringRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::invite_peering(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = InvitePeeringSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/maille.v1.Admin/AcceptPeering" => {
+                    #[allow(non_camel_case_types)]
+                    struct AcceptPeeringSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::AcceptPeeringRequest>
+                    for AcceptPeeringSvc<T> {
+                        type Response = super::AcceptPeeringResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AcceptPeeringRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::accept_peering(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AcceptPeeringSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 _ => {
                     Box::pin(async move {
                         let mut response = http::Response::new(
@@ -8924,6 +9277,9 @@ pub struct GatewayListener {
     /// Absent if the port's validation applies. From feature level 3.
     #[prost(message, optional, tag = "42")]
     pub client_validation: ::core::option::Option<ClientValidation>,
+    /// The clusters whose endpoints a peering listener leads to. From feature level 3.
+    #[prost(string, repeated, tag = "60")]
+    pub exported_clusters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Nested message and enum types in `GatewayListener`.
 pub mod gateway_listener {
@@ -8946,6 +9302,8 @@ pub mod gateway_listener {
         TlsPassthrough = 3,
         TlsTerminate = 4,
         Tcp = 5,
+        /// Mesh mTLS of peered meshes, passed through to the endpoint in SNI. From feature level 3.
+        Peering = 6,
     }
     impl Protocol {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -8960,6 +9318,7 @@ pub mod gateway_listener {
                 Self::TlsPassthrough => "PROTOCOL_TLS_PASSTHROUGH",
                 Self::TlsTerminate => "PROTOCOL_TLS_TERMINATE",
                 Self::Tcp => "PROTOCOL_TCP",
+                Self::Peering => "PROTOCOL_PEERING",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -8971,6 +9330,7 @@ pub mod gateway_listener {
                 "PROTOCOL_TLS_PASSTHROUGH" => Some(Self::TlsPassthrough),
                 "PROTOCOL_TLS_TERMINATE" => Some(Self::TlsTerminate),
                 "PROTOCOL_TCP" => Some(Self::Tcp),
+                "PROTOCOL_PEERING" => Some(Self::Peering),
                 _ => None,
             }
         }
@@ -12180,6 +12540,609 @@ pub mod peer_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "maille.v1.Peer";
     impl<T> tonic::server::NamedService for PeerServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// The identity of a mesh, and the addresses at which other meshes reach it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MeshDescription {
+    #[prost(string, tag = "1")]
+    pub trust_domain: ::prost::alloc::string::String,
+    /// DER.
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub roots: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// `host:port` of the xDS ports, on a flat network.
+    #[prost(string, repeated, tag = "3")]
+    pub controllers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// `host:port` of the peering listeners, between separate networks.
+    #[prost(string, repeated, tag = "4")]
+    pub gateways: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+impl ::prost::Name for MeshDescription {
+    const NAME: &'static str = "MeshDescription";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.MeshDescription".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.MeshDescription".into()
+    }
+}
+/// The content of the text that `maille peering invite` prints.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeeringInvitation {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub secret: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "3")]
+    pub inviter: ::core::option::Option<MeshDescription>,
+}
+impl ::prost::Name for PeeringInvitation {
+    const NAME: &'static str = "PeeringInvitation";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.PeeringInvitation".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.PeeringInvitation".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RedeemInvitationRequest {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub secret: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "3")]
+    pub caller: ::core::option::Option<MeshDescription>,
+}
+impl ::prost::Name for RedeemInvitationRequest {
+    const NAME: &'static str = "RedeemInvitationRequest";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.RedeemInvitationRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.RedeemInvitationRequest".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RedeemInvitationResponse {}
+impl ::prost::Name for RedeemInvitationResponse {
+    const NAME: &'static str = "RedeemInvitationResponse";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.RedeemInvitationResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.RedeemInvitationResponse".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WatchExportsRequest {}
+impl ::prost::Name for WatchExportsRequest {
+    const NAME: &'static str = "WatchExportsRequest";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.WatchExportsRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.WatchExportsRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExportUpdate {
+    /// Set in the first update, and after each change.
+    #[prost(message, optional, tag = "1")]
+    pub trust: ::core::option::Option<PeeringTrust>,
+    /// Each replaces the Service of its name.
+    #[prost(message, repeated, tag = "2")]
+    pub services: ::prost::alloc::vec::Vec<ExportedService>,
+    /// Services that are no longer exported. They have only their names.
+    #[prost(message, repeated, tag = "3")]
+    pub removed: ::prost::alloc::vec::Vec<ExportedService>,
+    /// Set in the last update of the initial list. Services that the list lacks are not exported.
+    #[prost(bool, tag = "4")]
+    pub completes_list: bool,
+}
+impl ::prost::Name for ExportUpdate {
+    const NAME: &'static str = "ExportUpdate";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.ExportUpdate".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.ExportUpdate".into()
+    }
+}
+/// The state of the exporting mesh that concerns all of its Services.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeeringTrust {
+    /// DER.
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub roots: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(message, optional, tag = "2")]
+    pub revoked: ::core::option::Option<Revoked>,
+    /// SHA-256 of each root of the importing mesh that all proxies of the exporting mesh trust.
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub confirmed_roots: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// Changes with the set of running gateways.
+    #[prost(fixed64, tag = "4")]
+    pub gateway_epoch: u64,
+}
+impl ::prost::Name for PeeringTrust {
+    const NAME: &'static str = "PeeringTrust";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.PeeringTrust".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.PeeringTrust".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExportedService {
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "3")]
+    pub ports: ::prost::alloc::vec::Vec<ExportedPort>,
+    /// Whether the Service has `sessionAffinity: ClientIP`.
+    #[prost(bool, tag = "4")]
+    pub has_client_affinity: bool,
+}
+impl ::prost::Name for ExportedService {
+    const NAME: &'static str = "ExportedService";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.ExportedService".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.ExportedService".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExportedPort {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub port: u32,
+    /// As in a Service. Empty if the protocol is detected.
+    #[prost(string, tag = "3")]
+    pub app_protocol: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "4")]
+    pub endpoints: ::prost::alloc::vec::Vec<ExportedEndpoint>,
+}
+impl ::prost::Name for ExportedPort {
+    const NAME: &'static str = "ExportedPort";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.ExportedPort".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.ExportedPort".into()
+    }
+}
+/// An endpoint that has a native proxy.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExportedEndpoint {
+    #[prost(string, tag = "1")]
+    pub workload: ::prost::alloc::string::String,
+    /// An IP address.
+    #[prost(string, tag = "2")]
+    pub address: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "3")]
+    pub target_port: u32,
+    #[prost(uint32, tag = "4")]
+    pub mesh_port: u32,
+    /// A SPIFFE ID in the exporting mesh's trust domain.
+    #[prost(string, tag = "5")]
+    pub identity: ::prost::alloc::string::String,
+    /// `<region>/<zone>`, or empty.
+    #[prost(string, tag = "6")]
+    pub locality: ::prost::alloc::string::String,
+    #[prost(bool, tag = "7")]
+    pub is_healthy: bool,
+}
+impl ::prost::Name for ExportedEndpoint {
+    const NAME: &'static str = "ExportedEndpoint";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.ExportedEndpoint".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.ExportedEndpoint".into()
+    }
+}
+/// Generated client implementations.
+pub mod peering_link_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    #[derive(Debug, Clone)]
+    pub struct PeeringLinkClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl PeeringLinkClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> PeeringLinkClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> PeeringLinkClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            PeeringLinkClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Consumes an invitation, and creates the Peering for the caller's mesh. Needs no client
+        /// certificate.
+        pub async fn redeem_invitation(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RedeemInvitationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RedeemInvitationResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/maille.v1.PeeringLink/RedeemInvitation",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("maille.v1.PeeringLink", "RedeemInvitation"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Streams all that is exported to the caller's mesh, and then each change. The caller must be a
+        /// controller of a peered mesh. An idle stream has an empty update every two seconds.
+        pub async fn watch_exports(
+            &mut self,
+            request: impl tonic::IntoRequest<super::WatchExportsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::ExportUpdate>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/maille.v1.PeeringLink/WatchExports",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("maille.v1.PeeringLink", "WatchExports"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod peering_link_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with PeeringLinkServer.
+    #[async_trait]
+    pub trait PeeringLink: std::marker::Send + std::marker::Sync + 'static {
+        /// Consumes an invitation, and creates the Peering for the caller's mesh. Needs no client
+        /// certificate.
+        async fn redeem_invitation(
+            &self,
+            request: tonic::Request<super::RedeemInvitationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RedeemInvitationResponse>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the WatchExports method.
+        type WatchExportsStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::ExportUpdate, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Streams all that is exported to the caller's mesh, and then each change. The caller must be a
+        /// controller of a peered mesh. An idle stream has an empty update every two seconds.
+        async fn watch_exports(
+            &self,
+            request: tonic::Request<super::WatchExportsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<Self::WatchExportsStream>,
+            tonic::Status,
+        >;
+    }
+    #[derive(Debug)]
+    pub struct PeeringLinkServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> PeeringLinkServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for PeeringLinkServer<T>
+    where
+        T: PeeringLink,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/maille.v1.PeeringLink/RedeemInvitation" => {
+                    #[allow(non_camel_case_types)]
+                    struct RedeemInvitationSvc<T: PeeringLink>(pub Arc<T>);
+                    impl<
+                        T: PeeringLink,
+                    > tonic::server::UnaryService<super::RedeemInvitationRequest>
+                    for RedeemInvitationSvc<T> {
+                        type Response = super::RedeemInvitationResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RedeemInvitationRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as PeeringLink>::redeem_invitation(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RedeemInvitationSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/maille.v1.PeeringLink/WatchExports" => {
+                    #[allow(non_camel_case_types)]
+                    struct WatchExportsSvc<T: PeeringLink>(pub Arc<T>);
+                    impl<
+                        T: PeeringLink,
+                    > tonic::server::ServerStreamingService<super::WatchExportsRequest>
+                    for WatchExportsSvc<T> {
+                        type Response = super::ExportUpdate;
+                        type ResponseStream = T::WatchExportsStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::WatchExportsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as PeeringLink>::watch_exports(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = WatchExportsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for PeeringLinkServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "maille.v1.PeeringLink";
+    impl<T> tonic::server::NamedService for PeeringLinkServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

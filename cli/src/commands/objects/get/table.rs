@@ -9,7 +9,11 @@ use crate::printer::{Format, Printer, Rows, or_dash, print_data, truncated_list}
 /// Maximum number of lagging proxies listed in a cell.
 const MAX_LISTED: usize = 3;
 
-pub(super) async fn print(objects: &[api::Object], cluster: &Cluster, printer: Printer) -> Outcome {
+pub(in crate::commands) async fn print(
+    objects: &[api::Object],
+    cluster: &Cluster,
+    printer: Printer,
+) -> Outcome {
     let proxies = proxies_if_shown(cluster, printer).await?;
     let kinds = objects.chunk_by(|a, b| a.kind == b.kind);
     let tables: Vec<String> = kinds

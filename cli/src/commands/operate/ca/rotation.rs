@@ -31,6 +31,7 @@ struct RotationView {
     remaining_certificates: u64,
     remaining_until: String,
     late_controllers: Vec<String>,
+    lagging_peerings: Vec<String>,
 }
 
 pub(super) async fn rotate(abort: bool, cluster: &Cluster, printer: Printer) -> Outcome {
@@ -88,6 +89,7 @@ fn view(response: api::RotationResponse) -> RotationView {
         remaining_certificates: response.remaining,
         remaining_until: format_time(response.remaining_until),
         late_controllers: response.late_controllers,
+        lagging_peerings: response.lagging_peerings,
     }
 }
 
@@ -122,6 +124,10 @@ fn describe(rotation: &RotationView) -> String {
             format!("{signer} is the active root"),
             format!("{name} was prepared at {since} and becomes active once all proxies trust it"),
             match rotation.behind {
+                0 if !rotation.lagging_peerings.is_empty() => format!(
+                    "waiting for the proxies of the peered meshes {}; if one is gone, run `maille peering remove`",
+                    rotation.lagging_peerings.join(", ")
+                ),
                 0 => "all proxies trust it; it becomes active shortly".to_owned(),
                 behind => format!(
                     "waiting for {behind} of {}:",

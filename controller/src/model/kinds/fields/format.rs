@@ -60,6 +60,10 @@ pub(crate) enum StringFormat {
     Network,
     /// A SPIFFE ID, exact or with one `*` at the end.
     IdentityPattern,
+    /// A SPIFFE trust domain.
+    TrustDomain,
+    /// A host name or an IP address, with a port.
+    HostPort,
     /// `<region>` or `<region>/<zone>`.
     Locality,
     /// An RFC 3339 time, with its offset from UTC.
@@ -94,6 +98,8 @@ impl StringFormat {
             Self::Cidr6 => "IPv6 CIDR",
             Self::Network => "CIDR",
             Self::IdentityPattern => "SPIFFE ID, or a prefix ending in `*`",
+            Self::TrustDomain => "trust domain",
+            Self::HostPort => "`<host>:<port>`",
             Self::Locality => "`<region>` or `<region>/<zone>`",
             Self::Timestamp => "RFC 3339 time",
         }
@@ -200,6 +206,11 @@ impl StringFormat {
             }
             Self::ValuePattern => check_value_pattern(text),
             Self::IdentityPattern => check_identity(text),
+            Self::TrustDomain => {
+                let parsed = text.parse::<xds_api::spiffe::TrustDomain>();
+                parsed.map(drop).map_err(|error| error.to_string())
+            }
+            Self::HostPort => check_host_port(text),
             Self::Locality => check_locality(text),
             Self::Timestamp => require(text.parse::<jiff::Timestamp>().is_ok(), || {
                 format!("`{text}` is not an RFC 3339 time such as 2030-01-31T17:00:00Z")
@@ -356,6 +367,21 @@ fn check_identity(text: &str) -> Result<(), String> {
     require(is_well_formed && is_complete, || {
         format!(
             "`{text}` is not a valid SPIFFE ID; use spiffe://<trust domain>/ns/<namespace>/sa/<service account>, or a prefix ending in `*`"
+        )
+    })
+}
+
+fn check_host_port(text: &str) -> Result<(), String> {
+    let is_valid = text.rsplit_once(':').is_some_and(|(host, port)| {
+        let is_address = text.parse::<std::net::SocketAddr>().is_ok();
+        let is_wildcard = matches!(host, "0.0.0.0" | "[::]");
+        (is_address || StringFormat::Subdomain.check(host).is_ok())
+            && port.parse::<std::num::NonZeroU16>().is_ok()
+            && !is_wildcard
+    });
+    require(is_valid, || {
+        format!(
+            "`{text}` is not the address of a host, such as mesh.example.com:4700 or [::1]:4700"
         )
     })
 }

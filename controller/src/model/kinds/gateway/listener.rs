@@ -37,7 +37,8 @@ pub struct Listener {
     pub hostname: String,
     /// The TCP port.
     pub port: u16,
-    /// `HTTP`, `HTTPS`, `TLS` or `TCP`. Only `HTTPS` and `TLS` can share a port with each other.
+    /// `HTTP`, `HTTPS`, `TLS`, `TCP`, or `maille.dev/peering` for peered meshes. Only `HTTPS` and
+    /// `TLS` can share a port with each other.
     pub protocol: String,
     /// The TLS settings, which `HTTPS` and `TLS` require.
     #[serde(default, skip_serializing_if = "is_default")]

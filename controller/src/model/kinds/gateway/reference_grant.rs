@@ -21,16 +21,18 @@ pub struct ReferenceGrantSpec {
 }
 
 impl ReferenceGrantSpec {
-    /// Returns whether a `kind` in `namespace` may refer to an object of the core group in the
+    /// Returns whether a `kind` in `namespace` may refer to an object in the
     /// grant's namespace.
     pub fn permits(&self, kind: Kind, namespace: &str, target: &ObjectKey) -> bool {
         let (group, _) = kind.api_version().split_once('/').unwrap_or_default();
+        let target_version = target.kind().api_version().split_once('/');
+        let target_group = target_version.map_or("", |(group, _)| group);
         let is_referrer = |from: &GrantFrom| {
             from.group == group && from.kind == kind.name() && from.namespace == namespace
         };
         let is_target = |to: &GrantTo| {
             let name = to.name.as_ref();
-            to.group.is_empty()
+            to.group == target_group
                 && to.kind == target.kind().name()
                 && name.is_none_or(|name| *name == target.name.name)
         };

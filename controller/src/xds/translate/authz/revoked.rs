@@ -9,11 +9,12 @@ use xds_api::envoy::config::rbac::v3::{Policy, Principal, permission};
 use xds_api::google::api::expr::v1alpha1::constant::ConstantKind;
 use xds_api::google::api::expr::v1alpha1::expr::{Call, CreateList, ExprKind, Ident, Select};
 use xds_api::google::api::expr::v1alpha1::{Constant, Expr};
-use xds_api::maille::v1::Revoked;
+use xds_api::maille::v1::{PeeredDomain, PeeredTrust, Revoked};
 
 use super::{any_peer, authenticated_peer, rbac_policy};
 use crate::capabilities::Feature;
 use crate::model::Mesh;
+use crate::model::kinds::peering::PEERING_LEVEL;
 use crate::xds::scope::Dialect;
 use crate::xds::translate::messages::{
     METADATA_KEY, exact_matcher, extension, pack, string_struct,
@@ -33,14 +34,32 @@ fn certificates(mesh: &Mesh) -> impl Iterator<Item = &str> {
     certificates.map(|entry| entry.subject.as_str())
 }
 
-/// Builds the validator config for a sidecar's trust resource, or `None` if nothing is revoked.
-pub(crate) fn validator(mesh: &Mesh) -> Option<TypedExtensionConfig> {
+/// Returns the revocations that proxies enforce, in this mesh and in the peered ones.
+pub(crate) fn revoked_peers(mesh: &Mesh) -> Revoked {
     let digest = |text: &str| hex::decode(text).map(Bytes::from).ok();
-    let revoked = Revoked {
+    Revoked {
         certificates: certificates(mesh).filter_map(digest).collect(),
         identities: identities(mesh).map(str::to_owned).collect(),
+    }
+}
+
+/// Builds the validator config for a sidecar's trust resource, or `None` if nothing is revoked and
+/// no mesh is peered.
+pub(crate) fn validator(mesh: &Mesh) -> Option<TypedExtensionConfig> {
+    let (revoked, meshes) = (revoked_peers(mesh), mesh.peered_meshes());
+    if meshes.is_empty() || mesh.level() < PEERING_LEVEL {
+        return (revoked != Revoked::default()).then(|| extension(METADATA_KEY, pack(&revoked)));
+    }
+    let domains = meshes.iter().map(|peered| PeeredDomain {
+        trust_domain: peered.spec.trust_domain.clone(),
+        roots: peered.roots(),
+        revoked: peered.trust().and_then(|trust| trust.revoked.clone()),
+    });
+    let trust = PeeredTrust {
+        revoked: Some(revoked),
+        domains: domains.collect(),
     };
-    (revoked != Revoked::default()).then(|| extension(METADATA_KEY, pack(&revoked)))
+    Some(extension(METADATA_KEY, pack(&trust)))
 }
 
 /// Builds the deny policies for every port. Their names lack the `#` of user policies.

@@ -201,6 +201,10 @@ impl AppliedPolicy<'_> {
         } else {
             &rule.from
         };
+        let from: Vec<_> = from
+            .iter()
+            .filter_map(super::trust_domains::resolve)
+            .collect();
         let to = if rule.to.is_empty() {
             &any_operation[..]
         } else {

@@ -2,13 +2,32 @@
 //! service sets a traffic distribution.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use xds_api::envoy::config::endpoint::v3::LbEndpoint;
 use xds_api::maille::v1::{self, EndpointExtra};
 
-use crate::model::{MeshMode, ServiceEndpoint};
+use crate::model::{Mesh, MeshMode, ServiceEndpoint};
+use crate::xds::names::ServicePortRef;
+use crate::xds::translate::TranslatedResource;
 use crate::xds::translate::messages::metadata;
-use crate::xds::translate::upstream::{endpoint_at, health_status};
+use crate::xds::translate::upstream::{
+    assignment, endpoint_at, health_status, locality::prioritized,
+};
+
+/// Builds the EDS resource for clients at a location. Returns `None` if the port does not exist.
+pub(crate) fn translate(
+    mesh: &Mesh,
+    name: Arc<str>,
+    port: &ServicePortRef,
+    client: &str,
+) -> Option<TranslatedResource> {
+    mesh.service_port(&port.service, port.port)?;
+    let local = mesh.endpoints(&port.service, port.port);
+    let mut groups = prioritized(mesh, port, client, local, lb_endpoint);
+    groups.extend(super::remote::endpoints(mesh, port));
+    Some(assignment(name, groups))
+}
 
 /// Converts an endpoint. Returns `None` while its health is unknown, so that it gets no traffic.
 pub(crate) fn lb_endpoint(endpoint: &ServiceEndpoint) -> Option<LbEndpoint> {
@@ -23,6 +42,7 @@ pub(crate) fn lb_endpoint(endpoint: &ServiceEndpoint) -> Option<LbEndpoint> {
         identity: endpoint.identity.clone(),
         cluster: String::new(),
         network: String::new(),
+        remote: None,
     };
     Some(LbEndpoint {
         health_status: health as i32,

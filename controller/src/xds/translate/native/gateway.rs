@@ -20,6 +20,7 @@ use crate::model::kinds::GatewayParametersSpec;
 use crate::model::kinds::gateway::acme::ACME_LEVEL;
 use crate::model::kinds::gateway::listener::TLS_OPTIONS_LEVEL;
 use crate::model::kinds::gateway::{GATEWAY_EXTENSIONS_LEVEL, GATEWAY_LEVEL};
+use crate::model::kinds::peering::PEERING_LEVEL;
 use crate::xds::names::GatewayResource;
 use crate::xds::translate::gateway_policy::PolicySite;
 use crate::xds::translate::messages::metadata;
@@ -45,8 +46,9 @@ fn gateway_listener(mesh: &Mesh, name: Arc<str>, gateway: &ResolvedGateway) -> T
     let mut clusters = BTreeSet::new();
     let mut by_port = BTreeMap::<u16, Vec<v1::GatewayListener>>::new();
     for listener in gateway.served() {
-        let message = listener_message(mesh, gateway, listener, &mut clusters);
-        by_port.entry(listener.port).or_default().extend(message);
+        if let Some(message) = listener_message(mesh, gateway, listener, &mut clusters) {
+            by_port.entry(listener.port).or_default().push(message);
+        }
     }
     for listener in &gateway.listeners {
         // A passthrough listener without routes rejects every connection.
@@ -110,7 +112,16 @@ fn listener_message(
         ListenerProtocol::TlsPassthrough => Protocol::TlsPassthrough,
         ListenerProtocol::TlsTerminate => Protocol::TlsTerminate,
         ListenerProtocol::Tcp => Protocol::Tcp,
+        ListenerProtocol::Peering if mesh.level() < PEERING_LEVEL => return None,
+        ListenerProtocol::Peering => Protocol::Peering,
     };
+    let mut exported_clusters = Vec::new();
+    if protocol == Protocol::Peering {
+        for (service, spec) in mesh.exported_services() {
+            exported_clusters.extend(spec.ports.iter().map(|it| format!("{service}:{}", it.port)));
+        }
+        clusters.extend(exported_clusters.iter().map(|name| Arc::from(&**name)));
+    }
     let site = PolicySite {
         mesh,
         gateway: &gateway.name,
@@ -148,6 +159,7 @@ fn listener_message(
         policy,
         client_validation: validation.map(|it| client_validation(it, mesh.level())),
         http_policy: http_policy::merge(mesh, &policies.http, clusters),
+        exported_clusters,
         requires_tls13: listener.requires_tls13 && mesh.level() >= TLS_OPTIONS_LEVEL,
     })
 }

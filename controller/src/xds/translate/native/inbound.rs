@@ -14,6 +14,7 @@ use crate::xds::translate::authz::jwt::verification;
 use crate::xds::translate::authz::rules::{WorkloadRules, at_level};
 use crate::xds::translate::messages::metadata;
 use crate::xds::translate::rate_limits::WorkloadLimits;
+use crate::xds::translate::workload::declared::exported_ports;
 use crate::xds::translate::workload::declared::port_protocols;
 use crate::xds::translate::workload::{access_log, identity, mtls_mode, overrides};
 use crate::xds::translate::{TranslatedResource, WorkloadTracing};
@@ -39,7 +40,8 @@ pub(super) fn translate(
         protocols.entry(port).or_insert(Protocol::Detect);
     }
     let limits = WorkloadLimits::new(mesh, workload);
-    for port in limits.ports() {
+    let exported = exported_ports(mesh, workload, &labels);
+    for port in limits.ports().chain(exported.iter().copied()) {
         protocols.entry(port).or_insert(Protocol::Detect);
     }
     let ports = protocols.into_iter().map(|(port, protocol)| {
@@ -52,6 +54,11 @@ pub(super) fn translate(
             rules: port_rules,
             default_deny: rules.denies_by_default(Some(port)),
             audited_by: rules.audited_by(Some(port)),
+            exported_to: if exported.contains(&port) {
+                mesh.export_domains(&workload.namespace)
+            } else {
+                Vec::new()
+            },
             jwt: rules
                 .jwt
                 .for_port(port)

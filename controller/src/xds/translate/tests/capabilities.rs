@@ -202,6 +202,8 @@ fn example(feature: Feature) -> Option<[Command; 2]> {
             [puts(&service), puts(&(service.clone() + &policy))]
         }
         Feature::GatewayAuth => return None,
+        // These need a peered mesh. See `peering`.
+        Feature::ServiceExport | Feature::ServiceImport => return None,
         Feature::JwtClaims => {
             let spec = "rules: [{from: [{claims: [{name: sub, values: [ann]}]}]}]";
             added(manifest(Kind::AuthorizationPolicy, ("shop", "web"), spec))

@@ -1,5 +1,7 @@
 //! The effective traffic policy of a service port: its `TrafficPolicy` over the mesh defaults.
 
+use crate::model::Name;
+use crate::model::kinds::Failover;
 use crate::model::kinds::traffic_policy::{Algorithm, Balancer, Ejection, Limits, Retries};
 use crate::model::kinds::{Duration, SessionAffinity, TrafficPolicySpec};
 use crate::model::{Mesh, in_namespace};
@@ -46,6 +48,13 @@ pub(crate) fn policy(mesh: &Mesh, port: &ServicePortRef) -> PortPolicy {
         ejection: ejection.filter(|ejection| ejection.consecutive_errors > 0),
         limits: configured.limits.or(defaults.limits).unwrap_or_default(),
     }
+}
+
+/// Returns whether a Service port may use the endpoints of peered meshes.
+pub(crate) fn fails_over(mesh: &Mesh, service: &Name, port: u16) -> bool {
+    let service = service.clone();
+    let spec = matching_spec(mesh, &ServicePortRef { service, port });
+    spec.is_some_and(|spec| spec.failover == Failover::OtherClusters)
 }
 
 /// Returns the balancer for `sessionAffinity: ClientIP`, which pins a client address to an

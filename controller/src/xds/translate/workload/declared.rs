@@ -10,6 +10,7 @@ use xds_api::maille::v1::authorization_rule::Action;
 
 use super::protocols;
 use crate::model::kinds::ServicePort;
+use crate::model::kinds::peering::PEERING_LEVEL;
 use crate::model::{Kind, Mesh, Name, ObjectKey, in_namespace};
 use crate::xds::translate::authz::rbac::has_http_conditions;
 use crate::xds::translate::authz::rules::WorkloadRules;
@@ -62,6 +63,23 @@ pub(crate) fn port_protocols(
         }
     }
     by_port
+}
+
+/// Returns the ports of a workload to which an exported Service of its namespace leads.
+pub(crate) fn exported_ports(
+    mesh: &Mesh,
+    workload: &Name,
+    labels: &BTreeMap<String, String>,
+) -> BTreeSet<u16> {
+    if mesh.level() < PEERING_LEVEL || mesh.service_exports().is_empty() {
+        return BTreeSet::new();
+    }
+    let is_exported = |service: &Name| {
+        service.namespace == workload.namespace && mesh.exported_spec(service).is_some()
+    };
+    let ports = service_ports(mesh, workload, labels).into_iter();
+    let exported = ports.filter(|(service, ..)| is_exported(service));
+    exported.map(|(.., target)| target).collect()
 }
 
 /// Returns the Service ports that lead to a workload, each with the workload's port.

@@ -36,7 +36,8 @@ fn check_rule(change: fn(&mut Rule), cases: &[(&str, Outcome)]) {
         let found = [RuleAction::Allow, RuleAction::Deny].map(|action| {
             let mut tested = rule(action, "demo/tested");
             change(&mut tested);
-            let port = port(MtlsMode::Permissive, vec![tested]);
+            let mut port = port(MtlsMode::Permissive, vec![tested]);
+            port.exported_to = vec!["other.test".into(), "other.test.org".into()];
             let request = (!method.is_empty()).then(|| RequestAttributes {
                 method,
                 path: RequestPath::parse(path),
@@ -65,6 +66,7 @@ fn identity(text: &str) -> PeerIdentity {
         id: format!("spiffe://{trust_domain}/ns/{namespace}/sa/a").into(),
         namespace: namespace.into(),
         trust_domain: trust_domain.into(),
+        is_foreign: trust_domain != "mesh.test",
     }
 }
 
@@ -82,7 +84,7 @@ fn clients_match_by_trust_domain_exclusion_and_address() {
         |rule| rule.namespaces = vec!["shop".into()],
         &[
             ("peer=mesh.test/shop", MATCH),
-            ("peer=other.test/shop", NO_MATCH),
+            ("peer=other.test/shop", AMBIGUOUS),
         ],
     );
     check_rule(
@@ -90,7 +92,7 @@ fn clients_match_by_trust_domain_exclusion_and_address() {
         &[
             ("peer=mesh.test/shop", NO_MATCH),
             ("peer=mesh.test/bank method=", MATCH),
-            ("peer=other.test/shop", MATCH),
+            ("peer=other.test/shop", AMBIGUOUS),
             ("", AMBIGUOUS),
         ],
     );
@@ -106,8 +108,35 @@ fn clients_match_by_trust_domain_exclusion_and_address() {
         &[
             ("address=10.0.0.1 method=", MATCH),
             ("address=::ffff:10.0.0.1", MATCH),
+            ("address=10.0.0.1 peer=other.test/shop", AMBIGUOUS),
             ("address=::ffff:10.1.0.1", NO_MATCH),
             ("address=::1 x-forwarded-for=10.0.0.1", NO_MATCH),
+        ],
+    );
+}
+
+#[test]
+fn a_foreign_client_needs_an_export_and_a_rule_that_names_its_domain_or_nobody() {
+    check_rule(
+        |_| (),
+        &[
+            ("peer=other.test/shop", MATCH),
+            ("peer=unlisted.test/shop", NO_MATCH),
+        ],
+    );
+    check_rule(
+        |rule| rule.identities = vec![Pattern::new("spiffe://other.test/*")],
+        &[
+            ("peer=other.test/shop", MATCH),
+            ("peer=other.test.org/shop", NO_MATCH),
+        ],
+    );
+    check_rule(
+        |rule| rule.identities = ["*", "spiffe://other.test*"].map(Pattern::new).into(),
+        &[
+            ("peer=mesh.test/shop", MATCH),
+            ("peer=other.test/shop", AMBIGUOUS),
+            ("peer=other.test.org/shop", AMBIGUOUS),
         ],
     );
 }

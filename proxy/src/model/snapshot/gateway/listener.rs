@@ -3,9 +3,10 @@
 use super::{ClientValidation, GatewayCertificate, GatewayPolicy, HttpPolicy};
 use crate::model::snapshot::Backends;
 use serde::Serialize;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The listeners of one TCP port. They are all HTTP, one of TCP, or any mix of the TLS protocols.
+/// The listeners of one TCP port. They are all HTTP, a mix of the TLS protocols, or only one.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct GatewayPort {
@@ -51,6 +52,8 @@ pub(crate) enum ListenerProtocol {
     TlsTerminate,
     /// Opaque bytes.
     Tcp,
+    /// The mTLS of peered meshes, which is passed through to the endpoint in SNI.
+    Peering,
 }
 
 impl ListenerProtocol {
@@ -92,6 +95,12 @@ pub(crate) struct GatewayListener {
     /// Read with [`GatewayPort::validation`].
     #[serde(rename = "clientValidation", skip_serializing_if = "Option::is_none")]
     pub client_validation: Option<Arc<ClientValidation>>,
+    /// The clusters that a peering listener leads to, by their label in SNI.
+    #[serde(
+        rename = "exportedClusters",
+        skip_serializing_if = "BTreeMap::is_empty"
+    )]
+    pub exported_clusters: BTreeMap<String, Arc<str>>,
 }
 
 impl GatewayListener {

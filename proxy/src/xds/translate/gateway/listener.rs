@@ -13,6 +13,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, OnceLock};
 use xds_api::maille::v1;
 use xds_api::maille::v1::gateway_listener::Protocol;
+use xds_api::peering;
 
 /// The translator for the ports of one Gateway. Listeners share equal certificates and policies.
 pub(super) struct PortTranslator<'a> {
@@ -87,6 +88,8 @@ impl<'a> PortTranslator<'a> {
         let routes = each("routes", &proto.routes, |it| self.route(it))?;
         let policy = self.policies.policy(proto.policy.as_ref());
         let http_policy = self.http_policies.policy(proto.http_policy.as_ref());
+        let exported = proto.exported_clusters.iter();
+        let exported = exported.map(|name| (peering::label(name), name.as_str().into()));
         Ok(Arc::new(GatewayListener {
             id: proto.id.as_str().into(),
             protocol,
@@ -96,6 +99,7 @@ impl<'a> PortTranslator<'a> {
             policy: policy.within("policy")?,
             http_policy: http_policy.within("http_policy")?,
             requires_tls13: proto.requires_tls13,
+            exported_clusters: exported.collect(),
             client_validation: proto.client_validation.as_ref().map(client_validation),
         }))
     }
@@ -137,6 +141,7 @@ fn protocol(number: i32) -> Result<ListenerProtocol, ValidationError> {
         Ok(Protocol::TlsPassthrough) => Ok(ListenerProtocol::TlsPassthrough),
         Ok(Protocol::TlsTerminate) => Ok(ListenerProtocol::TlsTerminate),
         Ok(Protocol::Tcp) => Ok(ListenerProtocol::Tcp),
+        Ok(Protocol::Peering) => Ok(ListenerProtocol::Peering),
         Ok(Protocol::Unspecified) => invalid("protocol", "is not set"),
         Err(_) => invalid("protocol", format!("unknown value {number}")),
     }

@@ -75,6 +75,7 @@ fn translate(
         audited_by: audited_by(&proto.audited_by),
         jwt: verifier.within("jwt")?,
         auth_checks: auth::checks(&proto.auth_checks, trust_domain)?,
+        exported_to: Vec::new(),
     };
     Ok(GatewayPolicy {
         access: Arc::new(access),

@@ -1,0 +1,77 @@
+//! Peering RPCs: invite and accept. `Get` and `Delete` list and remove Peerings.
+
+use std::sync::Arc;
+
+use tonic::Status;
+use xds_api::maille::v1 as api;
+
+use super::Principal;
+use crate::consensus::{Consensus, accepted};
+use crate::model::{Command, State};
+use crate::peering::{self, Acceptance, Invitation};
+
+#[derive(Debug, Clone)]
+pub(super) struct PeeringHandler {
+    pub(super) consensus: Arc<dyn Consensus>,
+}
+
+impl PeeringHandler {
+    pub(super) async fn invite(
+        &self,
+        principal: &Principal,
+        request: api::InvitePeeringRequest,
+    ) -> Result<api::InvitePeeringResponse, Status> {
+        let (state, options) = (self.read().await?, request.options.unwrap_or_default());
+        if request.is_declarative {
+            return Ok(api::InvitePeeringResponse {
+                manifest: peering::own_manifest(&state, &options)?,
+                ..Default::default()
+            });
+        }
+        let Invitation { record, text } =
+            Invitation::new(&state, &options, request.lifetime_seconds)?;
+        let response = api::InvitePeeringResponse {
+            id: record.id.clone(),
+            invitation: text,
+            expires_at: record.expires_at,
+            manifest: String::new(),
+        };
+        // Not idempotent, like the creation of a join token.
+        let proposal = principal.proposal((String::new(), 0), Command::CreateToken(record));
+        accepted(self.consensus.propose(proposal).await?)?;
+        Ok(response)
+    }
+
+    pub(super) async fn accept(
+        &self,
+        principal: &Principal,
+        request: api::AcceptPeeringRequest,
+    ) -> Result<api::AcceptPeeringResponse, Status> {
+        let (state, options) = (self.read().await?, request.options.unwrap_or_default());
+        let acceptance = Acceptance::new(&state, &request.invitation, &options)?;
+        // A retried request would otherwise conflict with the Peering that it created.
+        let cached = principal.cached_response(&state, &request.client, request.sequence);
+        let applied = match cached.cloned() {
+            Some(cached) => cached,
+            None => {
+                let command = Command::WriteObjects(acceptance.redeem(&state).await?);
+                let proposal = principal.proposal((request.client, request.sequence), command);
+                self.consensus.propose(proposal).await?
+            }
+        };
+        Ok(api::AcceptPeeringResponse {
+            name: acceptance.name().to_owned(),
+            trust_domain: acceptance.trust_domain().to_owned(),
+            index: accepted(applied)?.index,
+        })
+    }
+
+    /// Reads the state, and fails if not every controller supports peerings.
+    async fn read(&self) -> Result<Arc<State>, Status> {
+        let state = self.consensus.read().await?;
+        match state.too_new(crate::model::Kind::Peering, r#"{"spec":{}}"#) {
+            Some((_, message)) => Err(Status::failed_precondition(format!("Peering: {message}"))),
+            None => Ok(state),
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! Detection for exports, imports and failover.
+
+use crate::model::kinds::route::ServiceKind;
+use crate::model::kinds::workload::UpstreamKind;
+use crate::model::kinds::{Failover, fields::metadata::selects};
+use crate::model::{AnyObject, Mesh, Name, ObjectKey, references};
+
+/// Returns the path of a field that sends traffic to other meshes.
+pub(super) fn remote_destination(object: &AnyObject) -> Option<String> {
+    match object {
+        AnyObject::TrafficPolicy(policy) => {
+            (policy.spec.failover != Failover::None).then(|| "spec.failover".to_owned())
+        }
+        AnyObject::Workload(workload) => {
+            let mut upstreams = workload.spec.upstreams.iter();
+            let index = upstreams.position(|it| it.service.kind == UpstreamKind::ServiceImport)?;
+            Some(format!("spec.upstreams[{index}].service.kind"))
+        }
+        _ => {
+            let index = object.route()?.rules().iter().position(|rule| {
+                let mut backends = rule.backend_refs.iter();
+                backends.any(|backend| backend.kind == ServiceKind::ServiceImport)
+            })?;
+            Some(format!("spec.rules[{index}].backendRefs"))
+        }
+    }
+}
+
+/// Returns the path and a warning for each import that an object names in vain.
+pub(super) fn missing_imports(mesh: &Mesh, object: &AnyObject) -> Vec<(String, String)> {
+    let names_import = match object {
+        AnyObject::TrafficPolicy(it) => it.spec.target_ref.kind == ServiceKind::ServiceImport,
+        _ => remote_destination(object).is_some(),
+    };
+    if !names_import {
+        return Vec::new();
+    }
+    let key = ObjectKey::new(object.kind(), super::gateways::name_of(object));
+    references::missing_imports(&mesh.with_object(object.clone()), &key)
+}
+
+/// Returns whether a workload is an endpoint of a ServiceExport's Service.
+pub(super) fn is_exported(mesh: &Mesh, export: &AnyObject, workload: &Name) -> bool {
+    let service = super::gateways::name_of(export);
+    let spec = mesh.exported_spec(&service);
+    service.namespace == workload.namespace
+        && spec.is_some_and(|spec| {
+            !spec.selector.is_empty() && selects(&spec.selector, &mesh.merged_labels(workload))
+        })
+}

@@ -1,0 +1,189 @@
+//! Tests of imports in the state machine, with the fixtures for other modules.
+
+#![allow(clippy::unwrap_used)]
+
+use serde_json::json;
+use xds_api::maille::v1::{ExportedEndpoint, ExportedPort, ExportedService, PeeringTrust};
+
+use super::*;
+use crate::model::tests::{TestLog, key_pair, service};
+use crate::model::{Command, Kind, ObjectKey, State};
+
+/// Returns the Peering `east`, with further fields of its spec.
+pub(crate) fn peering(mut spec: serde_json::Value) -> String {
+    static ROOTS: std::sync::LazyLock<String> = std::sync::LazyLock::new(root);
+    let defaults = json!({"trustDomain": "east", "roots": *ROOTS, "controllers": ["east:4700"]});
+    for (field, value) in defaults.as_object().unwrap() {
+        spec.as_object_mut()
+            .unwrap()
+            .entry(field)
+            .or_insert(value.clone());
+    }
+    let metadata = json!({"name": "east"});
+    json!({"apiVersion": "maille.dev/v1alpha1", "kind": "Peering", "metadata": metadata, "spec": spec})
+        .to_string()
+}
+
+/// Returns a new root certificate in PEM.
+pub(crate) fn root() -> String {
+    let mut params = rcgen::CertificateParams::default();
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let certificate = params.self_signed(&rcgen::KeyPair::generate().unwrap());
+    xds_api::runtime::pem::certificate(certificate.unwrap().der())
+}
+
+pub(crate) fn export(namespace: &str, name: &str) -> String {
+    format!(
+        "apiVersion: multicluster.x-k8s.io/v1alpha1\nkind: ServiceExport\nmetadata: {{name: {name}, namespace: {namespace}}}\n"
+    )
+}
+
+/// Returns the other mesh's export of one port, with one endpoint.
+pub(crate) fn remote(namespace: &str, name: &str, port: u32) -> ExportedService {
+    let endpoint = ExportedEndpoint {
+        workload: format!("{name}-1"),
+        address: "10.0.0.7".to_owned(),
+        target_port: 8080,
+        mesh_port: 4743,
+        identity: format!("spiffe://east/ns/{namespace}/sa/{name}"),
+        locality: "us/a".to_owned(),
+        is_healthy: true,
+    };
+    ExportedService {
+        namespace: namespace.to_owned(),
+        name: name.to_owned(),
+        ports: vec![ExportedPort {
+            name: String::new(),
+            port,
+            app_protocol: "http".to_owned(),
+            endpoints: vec![endpoint],
+        }],
+        has_client_affinity: false,
+    }
+}
+
+/// Runs an update for the current version of the Peering `east`.
+pub(crate) fn update_link(log: &mut TestLog, update: UpdateLink) {
+    let peered = log.state.mesh().peered_mesh("east");
+    log.run(Command::UpdateLink(UpdateLink {
+        peering: "east".to_owned(),
+        expected: peered.map_or(0, |it| it.changed_at),
+        ..update
+    }));
+}
+
+pub(crate) fn peered_log() -> TestLog {
+    let mut log = TestLog::new();
+    log.set_level(3);
+    log.put(&peering(json!({}))).into_result().unwrap();
+    log
+}
+
+fn full_update() -> UpdateLink {
+    UpdateLink {
+        trust: Some(PeeringTrust {
+            roots: vec!["root".into()],
+            ..PeeringTrust::default()
+        }),
+        acked_roots: vec!["hash".into()],
+        status: Some(LinkStatus {
+            is_connected: true,
+            since: 7,
+            problem: String::new(),
+        }),
+        services: vec![remote("default", "web", 81), remote("shop", "db", 80)],
+        ..UpdateLink::default()
+    }
+}
+
+/// Returns each import with its ports, and checks that exactly these have virtual IPs.
+fn imports(log: &TestLog) -> Vec<String> {
+    let mesh = log.state.mesh();
+    let addressed = mesh.vips().keys().filter(|it| imported_name(it).is_some());
+    assert!(addressed.eq(mesh.import_specs().keys()));
+    let described = mesh.import_specs().iter().map(|(name, spec)| {
+        let ports: Vec<u16> = spec.ports.iter().map(|port| port.port).collect();
+        format!("{} {ports:?}", imported_name(name).unwrap())
+    });
+    described.collect()
+}
+
+#[test]
+fn an_import_has_the_ports_of_all_exports_and_survives_a_snapshot() {
+    let mut log = peered_log();
+    log.put(&(service("web") + &export("default", "web")));
+    assert_eq!(imports(&log), ["default/web [80]"]);
+    update_link(&mut log, full_update());
+    assert_eq!(imports(&log), ["default/web [80, 81]", "shop/db [80]"]);
+    let key = ObjectKey::new(Kind::ServiceExport, Name::new("default", "web"));
+    let conditions = log.state.mesh().peering_conditions(&key);
+    assert!(conditions.iter().any(|it| it.reason == "PortConflict"));
+
+    let bytes: Vec<u8> = log.state.encode().flatten().collect();
+    assert_eq!(State::decode(&bytes[..]).unwrap(), log.state);
+    log.delete(Kind::Service, "default", "web");
+    assert_eq!(imports(&log), ["default/web [81]", "shop/db [80]"]);
+    let conditions = log.state.mesh().peering_conditions(&key);
+    assert_eq!(conditions[0].reason, "NoService");
+}
+
+#[test]
+fn a_changed_peering_discards_what_it_no_longer_allows() {
+    let check = |spec, expected: &[&str], keeps_trust: bool| {
+        let mut log = peered_log();
+        update_link(&mut log, full_update());
+        let expected_version = log.state.mesh().peered_mesh("east").unwrap().changed_at;
+        log.put(&peering(spec)).into_result().unwrap();
+        let late = log.run(Command::UpdateLink(UpdateLink {
+            peering: "east".to_owned(),
+            expected: expected_version,
+            ..full_update()
+        }));
+        assert!(late.into_result().is_err());
+        assert_eq!(imports(&log), expected);
+        let peered = log.state.mesh().peered_mesh("east").unwrap();
+        assert_eq!(peered.roots() == ["root"], keeps_trust);
+        log.delete(Kind::Peering, "maille-system", "east");
+        assert!(imports(&log).is_empty() && log.state.mesh().links.is_empty());
+    };
+    check(
+        json!({"importNamespaces": ["shop"]}),
+        &["shop/db [80]"],
+        true,
+    );
+    check(
+        json!({"roots": root()}),
+        &["default/web [81]", "shop/db [80]"],
+        false,
+    );
+    check(json!({"trustDomain": "north"}), &[], false);
+}
+
+#[test]
+fn a_peering_needs_level_3_and_a_trust_domain_of_its_own() {
+    let problem = |log: &mut TestLog, manifest: &str| {
+        let rejection = log.put(manifest).into_result().unwrap_err();
+        rejection.problems[0].message.clone()
+    };
+    let text = problem(&mut TestLog::new(), &peering(json!({})));
+    assert!(text.contains("feature level 3"), "{text}");
+    let text = problem(
+        &mut peered_log(),
+        &peering(json!({"trustDomain": "test.mesh"})),
+    );
+    assert!(text.contains("both meshes"), "{text}");
+    let second = peering(json!({})).replace(r#""name":"east""#, r#""name":"again""#);
+    assert!(problem(&mut peered_log(), &second).contains("already has"));
+    let leaf = crate::manifest::read_bytes(peering(json!({"roots": key_pair().1})).as_bytes());
+    assert_eq!(leaf.problems[0].path, "spec.roots");
+}
+
+#[test]
+fn the_command_matches_its_level_3_bytes() {
+    // Snapshots store the same messages.
+    let golden = include_str!("../golden/level3/command_update_link.hex").trim();
+    let command = Command::UpdateLink(full_update());
+    assert_eq!(hex::encode(command.encode()), golden);
+    let decoded = Command::decode(hex::decode(golden).unwrap().into());
+    assert_eq!(decoded.unwrap(), command);
+}

@@ -1,0 +1,218 @@
+//! The leader's side of one link: follows the other mesh's exports, and commits them.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::Status;
+use tracing::{debug, info, warn};
+use xds_api::maille::v1::WatchExportsRequest;
+
+use super::importer::Importer;
+use super::{HEARTBEAT_INTERVAL, dial};
+use crate::consensus::{LeaderConsensus, accepted};
+use crate::fleet::ClientsBackend;
+use crate::identity::{ServerTls, now};
+use crate::model::peering::{LinkStatus, PeeredMesh, UpdateLink};
+use crate::model::{Command, Proposal, State};
+use crate::security::pki::fingerprint;
+
+/// A stream is dead after three missed heartbeats.
+const IDLE_TIMEOUT: Duration = HEARTBEAT_INTERVAL.saturating_mul(3);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// A link counts as down after this long without a stream. An election on either side is shorter.
+const DOWN_AFTER: Duration = Duration::from_secs(5);
+/// The shortest time between two reports of a link that stays down.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+/// The shortest time between two writes, which bounds what another mesh can add to the log.
+const WRITE_INTERVAL: Duration = Duration::from_millis(20);
+/// The waiting updates that are committed together.
+const MAX_BATCH: usize = 64;
+/// While proxies have yet to ACK new roots, each poll queries every controller.
+const ACK_POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// What all links need.
+#[derive(Debug)]
+pub(super) struct LinkContext {
+    pub consensus: Arc<dyn LeaderConsensus>,
+    pub clients: Arc<dyn ClientsBackend>,
+    pub tls: ServerTls,
+    pub author: String,
+}
+
+/// The link of one version of a Peering.
+#[derive(Debug)]
+pub(super) struct Link {
+    pub context: Arc<LinkContext>,
+    pub peering: String,
+    pub changed_at: u64,
+}
+
+impl Link {
+    /// Runs until it is dropped.
+    pub(super) async fn run(self) {
+        tokio::join!(self.follow(), self.confirm_roots());
+    }
+
+    async fn follow(&self) {
+        let (mut last_current, mut reported) = (Instant::now(), None::<Instant>);
+        loop {
+            let Err(problem) = self.import(&mut last_current).await;
+            debug!(
+                peering = self.peering,
+                problem, "no stream from the peered mesh"
+            );
+            if last_current.elapsed() >= DOWN_AFTER
+                && reported.is_none_or(|at| at < last_current || at.elapsed() >= REPORT_INTERVAL)
+                && self.report_down(last_current, problem).await.is_ok()
+            {
+                reported = Some(Instant::now());
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Follows one stream until it fails. `last_current` is when the imports were last up to date.
+    async fn import(&self, last_current: &mut Instant) -> Result<Infallible, String> {
+        let describe = |status: Status| dial::describe(&status);
+        let state = self.read().await.map_err(describe)?;
+        let peered = self.peered(&state).map_err(describe)?;
+        let watch = |mut client: dial::Client| async move {
+            client.watch_exports(WatchExportsRequest {}).await
+        };
+        let (roots, certificate) = (peered.roots(), self.context.tls.client_certificate());
+        let stream = dial::call_any(peered.spec, &roots, certificate, watch).await;
+        let mut stream = stream.map_err(|errors| format!("{errors}; check the addresses, and that the other mesh has a Peering for this one"))?.ready_chunks(MAX_BATCH);
+        let mut importer = Importer::new(state.mesh(), peered);
+        let mut status = peered.status().cloned().unwrap_or_default();
+        drop(state);
+        loop {
+            let updates = timeout(IDLE_TIMEOUT, stream.next()).await;
+            let updates = updates.map_err(|_| "the other mesh has stopped responding")?;
+            for update in updates.ok_or("the other mesh has closed the stream")? {
+                importer.receive(update.map_err(describe)?)?;
+            }
+            let mut commands = importer.take_changes();
+            let problem = importer.problem();
+            if importer.is_current() && (!status.is_connected || status.problem != problem) {
+                if !std::mem::replace(&mut status.is_connected, true) {
+                    info!(peering = self.peering, "connected to the peered mesh");
+                    status.since = now();
+                }
+                status.problem = problem;
+                commands.push(UpdateLink {
+                    status: Some(status.clone()),
+                    ..UpdateLink::default()
+                });
+            }
+            for command in commands {
+                self.commit(command).await.map_err(describe)?;
+                sleep(WRITE_INTERVAL).await;
+            }
+            if importer.is_current() {
+                *last_current = Instant::now();
+            }
+        }
+    }
+
+    /// Records that the link is down, and removes the imports once they have expired.
+    async fn report_down(&self, last_current: Instant, problem: String) -> Result<(), Status> {
+        let state = self.read().await?;
+        let peered = self.peered(&state)?;
+        let before = peered.status().filter(|status| !status.is_connected);
+        let silence = last_current.elapsed().as_secs().cast_signed();
+        let status = LinkStatus {
+            is_connected: false,
+            since: before.map_or(now() - silence, |before| before.since),
+            problem,
+        };
+        let limit = peered
+            .spec
+            .expire_after
+            .map(|it| it.get().as_secs().cast_signed());
+        let has_expired = limit.is_some_and(|limit| now() - status.since >= limit);
+        let imports = state
+            .mesh()
+            .imports_of(&self.peering)
+            .filter(|_| has_expired);
+        let removed: Vec<_> = imports.map(|(name, _)| name.clone()).collect();
+        if before == Some(&status) && removed.is_empty() {
+            return Ok(());
+        }
+        let (problem, expired_imports) = (&status.problem, removed.len());
+        warn!(
+            peering = self.peering,
+            problem, expired_imports, "the link to the peered mesh is down"
+        );
+        let command = UpdateLink {
+            status: Some(status),
+            removed,
+            ..UpdateLink::default()
+        };
+        self.commit(command).await
+    }
+
+    /// Records when all proxies trust the other mesh's roots, for which its rotation waits.
+    async fn confirm_roots(&self) {
+        loop {
+            sleep(ACK_POLL_INTERVAL).await;
+            if let Err(status) = self.confirm_roots_once().await {
+                debug!(peering = self.peering, %status, "cannot confirm the peered mesh's roots");
+            }
+        }
+    }
+
+    async fn confirm_roots_once(&self) -> Result<(), Status> {
+        let state = self.context.consensus.state().borrow().clone();
+        let peered = self.peered(&state)?;
+        let Some((link, trust)) = peered.link.zip(peered.trust()) else {
+            return Ok(());
+        };
+        let hash = |der: &Bytes| Bytes::copy_from_slice(&fingerprint(der));
+        let acked_roots: Vec<Bytes> = trust.roots.iter().map(hash).collect();
+        if acked_roots == link.acked_roots {
+            return Ok(());
+        }
+        let listed = self.context.clients.proxies().await?;
+        let mut proxies = listed.proxies.iter();
+        if !listed.silent_controllers.is_empty()
+            || !proxies.all(|proxy| proxy.has_acked(link.roots_changed_at))
+        {
+            return Ok(());
+        }
+        let command = UpdateLink {
+            acked_roots,
+            ..UpdateLink::default()
+        };
+        self.commit(command).await
+    }
+
+    async fn read(&self) -> Result<Arc<State>, Status> {
+        Ok(self.context.consensus.read().await?)
+    }
+
+    fn peered<'a>(&self, state: &'a State) -> Result<PeeredMesh<'a>, Status> {
+        let peered = state.mesh().peered_mesh(&self.peering);
+        let peered = peered.filter(|peered| peered.changed_at == self.changed_at);
+        peered.ok_or_else(|| Status::aborted("the Peering has changed"))
+    }
+
+    async fn commit(&self, command: UpdateLink) -> Result<(), Status> {
+        let proposal = Proposal {
+            author: self.context.author.clone(),
+            client: String::new(),
+            sequence: 0,
+            time_millis: 0,
+            command: Command::UpdateLink(UpdateLink {
+                peering: self.peering.clone(),
+                expected: self.changed_at,
+                ..command
+            }),
+        };
+        let applied = self.context.consensus.propose_as_leader(proposal).await?;
+        accepted(applied).map(drop)
+    }
+}
