@@ -6,6 +6,7 @@ pub(crate) mod cluster;
 mod divergence;
 mod conformance;
 mod feature_level;
+mod founding;
 mod membership;
 mod address_changes;
 mod peer_port;

@@ -303,6 +303,14 @@ impl Raft {
                     return Ok(node);
                 }
             }
+            // A peer that has only just become a member may not have listed this controller. If it
+            // is one of the founders, there may be no leader until it takes its place.
+            if token.is_empty() {
+                let responses = self.hello_peers(HELLO_TIMEOUT).await;
+                if let BootstrapStep::Member(node) = self.next_step(&responses, 1) {
+                    return Ok(node);
+                }
+            }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
