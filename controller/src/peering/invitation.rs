@@ -42,7 +42,7 @@ impl Invitation {
         lifetime_seconds: u32,
     ) -> Result<Self, Status> {
         let inviter = describe_mesh(state, options);
-        // This mesh stands in for the other, so that the options are validated now.
+        // Use this mesh as a placeholder for the other, so that the options are validated now.
         peering_for(&inviter, options)?;
         let spec = TokenSpec {
             purpose: TokenPurpose::Peering,

@@ -1,6 +1,6 @@
 //! Relays the mTLS of a peered mesh to the endpoint that its client chose, or to a controller.
 //!
-//! The gateway authenticates nobody. It therefore connects only to ports that do: the mesh ports of
+//! The gateway does not authenticate. So it connects only to ports that do: the mesh ports of
 //! the local endpoints of exported Services, and the controllers.
 
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! Trust roots by trust domain. They are never merged, or one mesh could forge another's identities.
+//! Trust roots by trust domain. Merging them would let one mesh forge another's identities.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
