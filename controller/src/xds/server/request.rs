@@ -42,6 +42,18 @@ impl XdsRequest {
         }
     }
 
+    /// Returns the number of resource names in the request.
+    pub(super) fn name_count(&self) -> usize {
+        match self {
+            Self::Delta(request) => {
+                request.resource_names_subscribe.len()
+                    + request.resource_names_unsubscribe.len()
+                    + request.initial_resource_versions.len()
+            }
+            Self::Sotw(request) => request.resource_names.len(),
+        }
+    }
+
     /// Fills in the type URL that a single-type service implies, and rejects any other.
     pub(super) fn fill_type_url(&mut self, service: &Service) -> Result<(), Status> {
         let Some(kind) = service.kind else {

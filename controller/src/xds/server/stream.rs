@@ -13,6 +13,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use http::HeaderMap;
 use http_body::{Body, Frame};
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::watch;
 use tonic::{Code, Status, Streaming};
 use tracing::{debug, info, warn};
@@ -41,6 +42,9 @@ pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// A client that does not read or acknowledge for this long is dead or stuck. It can reconnect with
 /// its current state.
 pub(super) const STUCK_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Requests with more names take tens of milliseconds to process and to answer.
+const MANY_NAMES: usize = 10_000;
 
 /// The state of a running stream.
 #[derive(Debug)]
@@ -127,14 +131,19 @@ impl XdsStream {
             self.poll_shared()?;
         }
         // Requests come in bursts, so read all available ones before responding.
+        let mut names = 0;
         while let Poll::Ready(request) = self.requests.poll_next_unpin(context) {
-            self.on_message(request.transpose(), now)?;
+            let request = request.transpose();
+            if let Ok(Some(request)) = &request {
+                names += request.name_count();
+            }
+            process_names(names, || self.on_message(request, now))?;
         }
         if now >= self.expires {
             let text = "the client certificate of this stream has expired; renew it and reconnect";
             return Err(Status::unauthenticated(text).into());
         }
-        let response = match self.next_response() {
+        let response = match process_names(names, || self.next_response()) {
             None if now >= self.next_heartbeat => self.heartbeat(now)?,
             response => response,
         };
@@ -332,6 +341,17 @@ impl XdsStream {
 impl Drop for XdsStream {
     fn drop(&mut self) {
         self.shared.metrics.streams.dec();
+    }
+}
+
+/// Runs `work`, whose cost grows with `names`. Before long work, the thread hands its other tasks
+/// and the polling of sockets to another thread, so that other clients do not wait for it.
+fn process_names<T>(names: usize, work: impl FnOnce() -> T) -> T {
+    let has_workers = || Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
+    if names > MANY_NAMES && has_workers() {
+        tokio::task::block_in_place(work)
+    } else {
+        work()
     }
 }
 

@@ -26,9 +26,8 @@ const MAX_GROWTH_KIB: u64 = 96 * 1024;
 /// Time for well-behaved clients to get a change during any abuse, in a debug build on a busy
 /// machine.
 const ACK_TIMEOUT: Duration = Duration::from_secs(5);
-/// The interval of changes for well-behaved clients. One that reads nothing for a minute would be
-/// disconnected too.
-const ROUND_INTERVAL: Duration = Duration::from_secs(10);
+/// The interval of changes for well-behaved clients, so that some coincide with each abuse.
+const ROUND_INTERVAL: Duration = Duration::from_millis(250);
 
 /// One controller, and a client certificate for the service account `abuser_tls`.
 struct Fixture {

@@ -6,7 +6,8 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use bytes::{BufMut, Bytes, BytesMut};
 use maille_tests::xds_stream::{self, XdsStream};
-use tokio::task::JoinSet;
+use prost::Message;
+use tokio::task::{JoinSet, spawn_blocking};
 use tonic::Status;
 use xds_api::envoy::service::discovery::v3::DeltaDiscoveryRequest;
 use xds_api::generated::google::rpc;
@@ -273,15 +274,21 @@ async fn another_node(fixture: &Fixture, _: &str) -> anyhow::Result<String> {
 }
 
 async fn many_names(fixture: &Fixture, node: &str) -> anyhow::Result<String> {
-    let mut stream = open_subscribed(fixture, node).await?;
     let batches = (0..20).map(|batch| {
         let names: Vec<String> = (0..50_000)
             .map(|number| format!("out/n-{batch}-{number}.bench:80"))
             .collect();
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
-        xds_stream::subscribe(TypeUrl::Listener, &names)
+        let request = xds_stream::subscribe(TypeUrl::Listener, &names).encode_to_vec();
+        framed(0, request.len(), &request)
     });
-    send_and_await_close(&mut stream, batches).await
+    // This takes seconds, and the task also runs the well-behaved clients.
+    let batches = spawn_blocking(|| batches.collect::<anyhow::Result<Vec<_>>>()).await??;
+    let mut stream = open_subscribed(fixture, node).await?;
+    for batch in batches {
+        stream.send_raw(batch)?;
+    }
+    close_status(&mut stream).await
 }
 
 async fn long_names(fixture: &Fixture, node: &str) -> anyhow::Result<String> {
