@@ -3,6 +3,7 @@
 use crate::telemetry::metrics::Direction;
 use crate::telemetry::record::{Outcome, Record, RecordKind};
 use hashbrown::Equivalent;
+use std::hash::{Hash, Hasher};
 use std::net::IpAddr;
 use std::ops::Deref;
 use xds_api::maille::v1 as api;
@@ -14,7 +15,7 @@ const DEFAULT_ROUTE: &str = "default";
 ///
 /// `S` is the type of its strings. A lookup borrows them from the record, and only a new entry of
 /// the table copies them.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct FlowKey<S = Box<str>> {
     pub(super) direction: Direction,
     pub(super) kind: RecordKind,
@@ -32,6 +33,24 @@ pub(super) struct FlowKey<S = Box<str>> {
     operation: Option<S>,
     policy: Option<S>,
     audit: Option<S>,
+}
+
+/// Hashes only the attributes that have many values, because every request is hashed twice.
+impl<S: Hash> Hash for FlowKey<S> {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (self.address, self.port).hash(state);
+        let workload = self.workload.as_ref().map(|(_, name)| name);
+        let names = [
+            &self.identity,
+            &self.host,
+            &self.service,
+            &self.route,
+            &self.operation,
+        ];
+        for name in names.into_iter().flatten().chain(workload) {
+            name.hash(state);
+        }
+    }
 }
 
 impl<'a> FlowKey<&'a str> {

@@ -68,8 +68,13 @@ pub(crate) async fn serve_http1(
         if !has_request {
             return outgoing::shut_down(&server.connection).await;
         }
-        // Boxed, so that the task of an idle connection stays small.
-        if Box::pin(server.exchange(closing.as_mut())).await == Reuse::No {
+        // Boxed, so that the task of an idle connection stays small. Allocating first lets the
+        // compiler build the large future in place.
+        let exchange = Box::into_pin(Box::write(
+            Box::new_uninit(),
+            server.exchange(closing.as_mut()),
+        ));
+        if exchange.await == Reuse::No {
             return;
         }
     }
