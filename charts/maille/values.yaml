@@ -1,5 +1,5 @@
-# The mesh's SPIFFE trust domain. It is part of every identity and cannot be changed after
-# installation.
+# The mesh's SPIFFE trust domain. It is part of every identity. Keep this value after installation,
+# also after `maille ca change-trust-domain`.
 trustDomain: cluster.local
 # To use your own root CA, the name of a Secret in this namespace with `tls.crt` and `tls.key`, such
 # as one from cert-manager. If empty, the mesh generates a root CA. See docs/guides/certificates.md.

@@ -12,7 +12,7 @@ use crate::printer::{eprint, format_time, pluralize};
 /// The longest single long poll, so that progress can be printed in between.
 const MAX_POLL: Duration = Duration::from_secs(2);
 /// Maximum number of proxies listed in a progress line.
-const MAX_LISTED: usize = 3;
+pub(crate) const MAX_LISTED: usize = 3;
 
 /// The timeout if the user specifies none.
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);

@@ -5,6 +5,7 @@
 
 pub(crate) mod app;
 mod check;
+mod clusters;
 mod controllers;
 mod demo;
 pub(crate) mod janitor;
@@ -40,6 +41,9 @@ use sidecars::DemoContext;
 /// # Errors
 /// Fails if a component cannot start, a check fails, or cleanup fails.
 pub(crate) async fn run(args: &Dev, printer: Printer) -> Outcome {
+    if args.clusters == 2 {
+        return run_clusters(args).await;
+    }
     let namespaces = !args.no_netns && geteuid().is_root();
     if !args.no_netns && !namespaces {
         eprint("not running as root: using loopback with explicit listeners (same as --no-netns)");
@@ -77,12 +81,45 @@ pub(crate) async fn run(args: &Dev, printer: Printer) -> Outcome {
     } else {
         Layout::loopback(sets)?
     };
-    let run = RunDirectory::create(&root)?;
-    let mut janitor = janitor::start(&run)?;
-    let result = tokio::select! {
-        result = drive(args, printer, (&run, &layout), (envoy.as_deref(), python.as_deref())) => result,
+    let programs = (envoy.as_deref(), python.as_deref());
+    with_run_directory(args, &root, async |run| {
+        until_signal(args, drive(args, printer, (run, &layout), programs)).await
+    })
+    .await
+}
+
+async fn run_clusters(args: &Dev) -> Outcome {
+    let root = run_directory::root(args.directory.as_deref())?;
+    janitor::clean_abandoned(&root).await?;
+    with_run_directory(args, &root, async |first| {
+        with_run_directory(args, &root, async |second| {
+            until_signal(args, clusters::show([first, second], time_limit(args))).await
+        })
+        .await
+    })
+    .await
+}
+
+fn time_limit(args: &Dev) -> Option<Duration> {
+    args.seconds.map(|limit| Duration::from_secs(limit.into()))
+}
+
+async fn until_signal(args: &Dev, work: impl Future<Output = Outcome>) -> Outcome {
+    tokio::select! {
+        result = work => result,
         result = wait_for_signal(args.check) => result,
-    };
+    }
+}
+
+/// Runs `work` in a new directory, and then removes the directory and all that it records.
+async fn with_run_directory(
+    args: &Dev,
+    root: &Path,
+    work: impl AsyncFnOnce(&RunDirectory) -> Outcome,
+) -> Outcome {
+    let run = RunDirectory::create(root)?;
+    let mut janitor = janitor::start(&run)?;
+    let result = work(&run).await;
     eprint("cleaning up");
     let cleaned = janitor::clean(&run, args.keep).await;
     if args.keep {
@@ -113,8 +150,7 @@ async fn drive(
     if args.check {
         return check::run(args, &mut mesh, printer).await;
     }
-    let limit = args.seconds.map(|limit| Duration::from_secs(limit.into()));
-    tui::show(&mut mesh, limit).await
+    tui::show(&mut mesh, time_limit(args)).await
 }
 
 /// Waits for SIGINT, SIGTERM or SIGHUP: a normal exit for the demo, but an error for the checks.

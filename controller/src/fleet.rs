@@ -19,6 +19,7 @@ mod rebalance;
 
 pub(crate) use backend::{ClientsBackend, NamespaceFilter};
 pub(crate) use clients::ClusterClients;
+pub(crate) use convergence::certificate_holders;
 pub(crate) use partition::start_partition_detection;
 pub(crate) use peer_queries::LocalClients;
 pub(crate) use rebalance::start_rebalancing;

@@ -39,7 +39,7 @@ pub(crate) use injection_events::{EventPublisher, InjectionEventKind};
 pub(crate) use kube::Client;
 pub(crate) use reconcile::replicas::{ControllerStatefulSet, DesiredReplicas};
 pub(crate) use reconcile::secrets::{EnsureSecretsError, ensure_secrets};
-pub(crate) use reconcile::{ROOTS_CONFIG_MAP, start_reconcilers};
+pub(crate) use reconcile::{ROOTS_CONFIG_MAP, start_import_reconciler, start_reconcilers};
 pub(crate) use status::writer::AckSource;
 pub(crate) use sync::{K8sSyncMetrics, K8sSyncer};
 pub(crate) use validate::{ValidationResult, validate};

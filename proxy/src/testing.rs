@@ -161,7 +161,7 @@ impl Authority {
         TlsContext::new(
             vec![leaf.der().clone()],
             &key,
-            roots,
+            (roots, std::collections::BTreeSet::new()),
             &peered.collect(),
             Arc::default(),
         )

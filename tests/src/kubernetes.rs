@@ -26,6 +26,7 @@ mod applications;
 mod pod_watch;
 
 mod pods;
+mod relay;
 
 use std::future::pending;
 use std::path::{Path, PathBuf};

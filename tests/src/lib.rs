@@ -44,4 +44,4 @@ pub mod kubernetes;
 pub mod check;
 pub use clients::{admin, client, load};
 pub use servers::authorizer;
-pub use servers::{application, backend, collector, dns, issuer, opaque, tls};
+pub use servers::{application, backend, collector, dns, issuer, opaque, tls, wire};

@@ -8,3 +8,4 @@ pub mod opaque;
 pub mod collector;
 pub mod issuer;
 pub mod authorizer;
+pub mod wire;

@@ -53,6 +53,13 @@ rules:
   - apiGroups: [multicluster.x-k8s.io]
     resources: [serviceexports/status]
     verbs: [patch]
+  # Publish the imports of peered meshes, for the cluster's DNS.
+  - apiGroups: [multicluster.x-k8s.io]
+    resources: [serviceimports]
+    verbs: [get, list, watch, create, update, delete]
+  - apiGroups: [multicluster.x-k8s.io]
+    resources: [serviceimports/status]
+    verbs: [update]
   # Validate the service account tokens of pods.
   - apiGroups: [authentication.k8s.io]
     resources: [tokenreviews]

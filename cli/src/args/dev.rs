@@ -23,6 +23,10 @@ pub struct Dev {
     /// `--envoy` [default: target/peers/grpc-venv/bin/python in the checkout]
     #[arg(long, value_name = "PATH", requires = "envoy")]
     pub grpc: Option<PathBuf>,
+    /// With 2, run two small meshes on loopback instead. They peer, and a Service fails over from
+    /// one to the other and back.
+    #[arg(long, default_value_t = 1, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=2), conflicts_with_all = ["check", "envoy"])]
+    pub clusters: u8,
     /// Run the end-to-end checks instead of the demo. Exits with 0 if all checks pass, otherwise
     /// with 1.
     #[arg(long)]
@@ -52,7 +56,8 @@ pub struct Dev {
     /// Keep the logs and configuration after the demo exits.
     #[arg(long)]
     pub keep: bool,
-    /// Exit after this long, such as 90s. By default, the demo runs until Ctrl-C.
+    /// Exit after this long, such as 90s, once the demo has started, or has shown its failover. By
+    /// default, it runs until Ctrl-C.
     #[arg(long, conflicts_with = "check", value_name = "DURATION", value_parser = duration::seconds)]
     pub seconds: Option<u32>,
 }

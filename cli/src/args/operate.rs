@@ -210,6 +210,22 @@ pub enum CaAction {
     },
     /// Show the progress of a root CA rotation, and what it is waiting for.
     Rotation,
+    /// Change the trust domain, without restarts or failed requests.
+    ///
+    /// All proxies first accept the new name, and then renew their certificates. The earlier name
+    /// stays valid within this mesh, so policies and configuration files need no change. If the
+    /// command is interrupted, run it again.
+    ChangeTrustDomain {
+        /// The new trust domain, such as `east.example.com`.
+        name: String,
+        /// Do not wait for disconnected proxies. Those that still run reject the new certificates
+        /// until they reconnect.
+        #[arg(long)]
+        force: bool,
+        /// How long to wait for the proxies.
+        #[arg(long, default_value = "5m", value_name = "DURATION", value_parser = duration::positive_seconds)]
+        wait: Duration,
+    },
 }
 
 /// `maille ca revoke`

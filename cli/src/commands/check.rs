@@ -9,6 +9,7 @@ mod control_plane;
 mod crds;
 mod finding;
 mod gateway_api;
+mod imports;
 mod ingresses;
 mod mesh;
 mod network;
@@ -95,6 +96,10 @@ pub(super) async fn run(
             checks.push(Finding::from_result(CheckId::RootsSpread, trust));
             let plaintext = plaintext::finding(&kubernetes, cluster).await;
             checks.push(Finding::from_result(CheckId::PlaintextAllowed, plaintext));
+            let imports = imports::finding(&kubernetes, cluster).await.transpose();
+            checks.extend(
+                imports.map(|it| Finding::from_result(CheckId::ImportsPublished, it).or_warning()),
+            );
         }
         Err(failure) => {
             let reason = "no controller responded";

@@ -1,6 +1,7 @@
 //! The pages. Each fetches its data on one connection, and then renders it without IO.
 
 mod attention;
+mod peerings;
 mod control_plane;
 mod graph;
 mod list;

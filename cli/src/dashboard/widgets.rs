@@ -117,6 +117,16 @@ pub(super) fn table<'a>(
     }
 }
 
+/// Formats a number of seconds in the largest unit that it has at least twice.
+pub(super) fn duration(seconds: i64) -> String {
+    match seconds {
+        ..120 => format!("{} seconds", seconds.max(0)),
+        120..7_200 => format!("{} minutes", seconds / 60),
+        7_200..172_800 => format!("{} hours", seconds / 3_600),
+        _ => format!("{} days", seconds / 86_400),
+    }
+}
+
 /// Renders one headline figure.
 pub(super) fn tile(label: &str, value: &str, health: Health) -> Markup {
     html! { div .tile.(health.name()) { span .label { (label) } span .value { (value) } } }

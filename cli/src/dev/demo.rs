@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use super::namespaces::Host;
 
 pub(crate) use objects::{
-    NO_GUESTS, NO_STRANGERS, PRIVATE_PATH, check_objects, gateway_objects, objects, outage,
-    settings, test_object, to_yaml, upstreams,
+    NO_GUESTS, NO_STRANGERS, PRIVATE_PATH, check_objects, exporter_objects, gateway_objects,
+    importer_objects, objects, outage, settings, test_object, to_yaml, upstreams,
 };
 pub(crate) use proxyless::{FRESH_PROXYLESS, ProxylessApps, SPLIT, proxyless_apps};
 

@@ -47,6 +47,26 @@ pub(crate) struct DemoMesh {
 }
 
 impl DemoMesh {
+    /// Starts only the controllers.
+    pub(crate) async fn empty(
+        context: DemoContext,
+        sets: &'static [WorkloadSet],
+    ) -> Outcome<DemoMesh> {
+        eprint("starting a cluster of three controllers");
+        let controllers =
+            DemoCluster::bootstrap(&context.run, &context.layout, &context.launcher).await?;
+        Ok(DemoMesh {
+            sets,
+            context,
+            writer: controllers.cluster().client_id().to_string(),
+            controllers,
+            sidecars: BTreeMap::new(),
+            apps: BTreeMap::new(),
+            clients: 0,
+            sequence: 0,
+        })
+    }
+
     /// Starts the whole mesh. With `for_checks`, includes the workloads that only the checks need.
     pub(crate) async fn start(
         context: DemoContext,
@@ -69,19 +89,7 @@ impl DemoMesh {
                 namespaces.create_host(workload.name, workload.host).await?;
             }
         }
-        eprint("starting a cluster of three controllers");
-        let controllers =
-            DemoCluster::bootstrap(&context.run, &context.layout, &context.launcher).await?;
-        let mut mesh = DemoMesh {
-            sets,
-            context,
-            writer: controllers.cluster().client_id().to_string(),
-            controllers,
-            sidecars: BTreeMap::new(),
-            apps: BTreeMap::new(),
-            clients: 0,
-            sequence: 0,
-        };
+        let mut mesh = DemoMesh::empty(context, sets).await?;
         let mut objects = demo::objects(sets);
         objects.push(demo::settings(false, for_checks));
         objects.extend(demo::gateway_objects(mesh.context.layout.gateway().port()));

@@ -58,9 +58,16 @@ impl GatewayProxies {
             *cached = Some((Instant::now(), listed.proxies));
         }
         let proxies = cached.iter().flat_map(|(_, proxies)| proxies);
-        let own: Vec<&Proxy> = proxies.filter(|it| it.spiffe_id == identity).collect();
+        // A certificate may have any name of the trust domain.
+        let is_own = |proxy: &&Proxy| path(&proxy.spiffe_id).eq(path(identity));
+        let own: Vec<&Proxy> = proxies.filter(is_own).collect();
         blocker(&own, index).map_or(Ok(()), |text| Err(AttemptError::Waiting(text)))
     }
+}
+
+/// Returns the segments of a SPIFFE ID's path.
+fn path(identity: &str) -> impl Iterator<Item = &str> {
+    identity.split('/').skip(3)
 }
 
 /// Returns why the server must not validate a challenge yet. A registered proxy without a stream

@@ -3,6 +3,7 @@
 pub(super) mod revocations;
 pub(super) mod rotation;
 pub(super) mod tokens;
+pub(super) mod trust_domain;
 pub(super) mod unknown_identity;
 
 use std::pin::Pin;
@@ -97,14 +98,14 @@ async fn send_records(
         let Some(last) = records.last() else { break };
         from = last.number + 1;
         for record in records.iter().filter(|record| record.number < first) {
-            if matches_filter(record, request)
+            if matches_filter(state.mesh(), record, request)
                 && sender.send(Ok(record_view(record))).await.is_err()
             {
                 return Ok(());
             }
         }
     }
-    for record in recent.filter(|record| matches_filter(record, request)) {
+    for record in recent.filter(|record| matches_filter(state.mesh(), record, request)) {
         if sender.send(Ok(record_view(record))).await.is_err() {
             return Ok(());
         }
@@ -112,9 +113,14 @@ async fn send_records(
     Ok(())
 }
 
-fn matches_filter(record: &model::IssuanceRecord, request: &IssuanceLogRequest) -> bool {
+fn matches_filter(
+    mesh: &model::Mesh,
+    record: &model::IssuanceRecord,
+    request: &IssuanceLogRequest,
+) -> bool {
     record.number >= request.from
-        && (request.spiffe_id.is_empty() || record.spiffe_id == request.spiffe_id)
+        && (request.spiffe_id.is_empty()
+            || mesh.stored_identity(&record.spiffe_id) == mesh.stored_identity(&request.spiffe_id))
         && record.not_before + pki::BACKDATE_SECS >= request.since
 }
 

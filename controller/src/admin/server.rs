@@ -24,6 +24,7 @@ use xds_api::maille::v1::{
 use super::authority::revocations::RevocationHandler;
 use super::authority::rotation::RotationHandler;
 use super::authority::tokens::TokenHandler;
+use super::authority::trust_domain::TrustDomainHandler;
 use super::authority::{AuthorityHandler, RecordStream};
 use super::backends::{ChunkStream, ClusterBackend, ObjectBackend};
 use super::enforcement::checked_response;
@@ -89,6 +90,7 @@ pub(crate) struct AdminService {
     rollouts: RolloutHandler,
     peerings: PeeringHandler,
     rotation: RotationHandler,
+    trust_domain: TrustDomainHandler,
     authority: AuthorityHandler,
     authenticator: Authenticator,
     consensus: Arc<dyn Consensus>,
@@ -139,6 +141,10 @@ impl AdminService {
                 backends.authority.clone(),
                 Arc::clone(&backends.clients),
             ),
+            trust_domain: TrustDomainHandler {
+                consensus: Arc::clone(consensus),
+                clients: Arc::clone(&backends.clients),
+            },
             clients: backends.clients,
             taps: TapHandler::new(stage, authenticator.clone(), Arc::clone(&backends.traffic)),
             traffic: backends.traffic,
@@ -474,6 +480,15 @@ impl Admin for AdminService {
         let principal = self.authorize(&request, VIEW_AUTHORITY).await?;
         let principal = principal.scoped_to(VIEW_PROXIES).await?;
         self.rotation.describe(principal).await.map(Response::new)
+    }
+
+    async fn change_trust_domain(
+        &self,
+        request: Request<api::ChangeTrustDomainRequest>,
+    ) -> RpcResult<api::ChangeTrustDomainResponse> {
+        let principal = self.authorize(&request, ROTATE).await?;
+        let response = self.trust_domain.change(&principal, request.into_inner());
+        response.await.map(Response::new)
     }
 
     async fn proxies(&self, request: Request<ProxiesRequest>) -> RpcResult<ProxiesResponse> {

@@ -185,6 +185,7 @@ fn affected_services(old: &Mesh, new: &Mesh) -> BTreeSet<Name> {
             | MeshChange::Links
             | MeshChange::Roots
             | MeshChange::Level
+            | MeshChange::TrustDomain
             | MeshChange::Incarnation => {}
         }
     }

@@ -236,7 +236,7 @@ fn endpoint_json(mesh: &Mesh, port: u16, endpoint: &ServiceEndpoint) -> Value {
         "mesh": mesh_mode_name(endpoint.mesh),
         "meshPort": endpoint.mesh_port,
         "mtls": xds::mtls_at(mesh, &endpoint.name, endpoint.port),
-        "identity": endpoint.identity,
+        "identity": mesh.current_identity(&endpoint.identity),
         "locality": endpoint.locality,
     })
 }
@@ -281,7 +281,7 @@ fn workload_view(mesh: &Mesh, name: &Name) -> ObjectView {
     });
     let has_sidecar = instance.is_some_and(|instance| instance.mesh() != MeshMode::None);
     let identity = instance
-        .map(|instance| instance.identity.clone())
+        .map(|instance| mesh.current_identity(&instance.identity).into_owned())
         .unwrap_or_default();
     ObjectView {
         cells: vec![

@@ -1,6 +1,7 @@
 //! A controller's lifecycle: starts ports, storage, Raft, the CA and services, and stops them in
 //! reverse.
 
+use crate::k8s::start_import_reconciler;
 use std::sync::Arc;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -213,6 +214,7 @@ async fn start(
             .and_then(|it| context.gateway_support(it, &authority));
         let observer = context.observer(client, Arc::clone(&clients));
         observer.with_gateways(gateways).start(&stage);
+        start_import_reconciler(&stage, client, &context.consensus);
         if let (Some(listener), Some(injection)) = (ports.webhook, injection) {
             context.webhook(
                 &stage,

@@ -13,13 +13,16 @@ pub(super) fn find(mesh: &Mesh, object: &AnyObject) -> Vec<(String, String)> {
     let domain = mesh.trust_domain();
     let prefix = format!("spiffe://{domain}/");
     let peered = mesh.peered_meshes().into_iter();
-    let peered = peered.map(|it| format!("spiffe://{}/", it.spec.trust_domain));
-    let prefixes: Vec<String> = peered.chain([prefix.clone()]).collect();
+    let known = peered
+        .map(|it| it.spec.trust_domain.as_str())
+        .chain(mesh.local_domains());
+    let prefixes: Vec<String> = known.map(|name| format!("spiffe://{name}/")).collect();
     let target = policy.spec.target_ref.as_ref();
     let is_at_gateway = target.is_some_and(|target| target.kind != TargetKind::Service);
-    let others = match prefixes.len() {
-        1 => "",
-        _ => ", or a trust domain from `maille peering list`",
+    let others = if mesh.peered_meshes().is_empty() {
+        ""
+    } else {
+        ", or a trust domain from `maille peering list`"
     };
     let mut found = Vec::new();
     for (rule_index, rule) in policy.spec.rules.iter().enumerate() {
@@ -31,7 +34,12 @@ pub(super) fn find(mesh: &Mesh, object: &AnyObject) -> Vec<(String, String)> {
             }
             let in_domains = |identity: &str| {
                 let mut domains = from.trust_domains.iter();
-                domains.any(|domain| may_match(identity, &format!("spiffe://{domain}/")))
+                let forms = mesh.equivalent_identities(identity);
+                domains.any(|domain| {
+                    forms
+                        .iter()
+                        .any(|it| may_match(it, &format!("spiffe://{domain}/")))
+                })
             };
             for (path, identity) in items(&at, "identities", &from.identities) {
                 if !from.trust_domains.is_empty() && !in_domains(identity) {
@@ -42,7 +50,7 @@ pub(super) fn find(mesh: &Mesh, object: &AnyObject) -> Vec<(String, String)> {
                 }
             }
             for (path, name) in items(&at, "trustDomains", &from.trust_domains) {
-                if name != domain && mesh.peered_domain(name).is_none() {
+                if !mesh.is_local_domain(name) && mesh.peered_domain(name).is_none() {
                     let text = format!(
                         "`{name}` matches no client because no Peering has this trust domain; see `maille peering list`"
                     );

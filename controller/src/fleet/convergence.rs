@@ -34,9 +34,14 @@ pub(super) fn evaluate_trust(
     now: i64,
 ) -> AwaitLiveResponse {
     let mut offline = disconnected(state.mesh(), &streams);
-    let known = streams.iter().chain(&offline);
-    let known: BTreeSet<&str> = known.map(|client| client.node.as_str()).collect();
-    let holders = certificate_holders(state, &known, now);
+    // A certificate comes with the roots at issuance, and is backdated by five minutes.
+    let changed = state.mesh().roots().iter().map(|root| root.since).max();
+    let holders = certificate_holders(
+        state,
+        streams.iter().chain(&offline),
+        changed.unwrap_or(i64::MIN),
+        now,
+    );
     offline.extend(holders);
     summarize(streams, offline, state.mesh().roots_changed_at(), visible)
 }
@@ -101,7 +106,7 @@ pub(super) fn disconnected(mesh: &Mesh, streams: &[Proxy]) -> Vec<Proxy> {
     let proxy = |(name, entry): (&Name, &Arc<InstanceEntry>)| Proxy {
         node: name.to_string(),
         kind: expected_agent(&entry.instance).to_owned(),
-        spiffe_id: entry.instance.identity.clone(),
+        spiffe_id: mesh.current_identity(&entry.instance.identity).into_owned(),
         ..Default::default()
     };
     let registered = mesh.instances().iter();
@@ -114,16 +119,20 @@ pub(super) fn disconnected(mesh: &Mesh, streams: &[Proxy]) -> Vec<Proxy> {
         .collect()
 }
 
-/// Returns the holders of a valid certificate that are not `known`, such as sleeping or partitioned
-/// hosts that have not received the newest root.
-fn certificate_holders(state: &State, known: &BTreeSet<&str>, now: i64) -> Vec<Proxy> {
+/// Returns the holders of a valid certificate from up to `issued_by` that are not `known`, such as
+/// sleeping or partitioned hosts. Times are in Unix seconds.
+pub(crate) fn certificate_holders<'a>(
+    state: &State,
+    known: impl Iterator<Item = &'a Proxy>,
+    issued_by: i64,
+    now: i64,
+) -> Vec<Proxy> {
     let mesh = state.mesh();
-    let changed = mesh.roots().iter().map(|root| root.since).max();
-    let controller = controller_identity(mesh.trust_domain());
+    let known: BTreeSet<&str> = known.map(|client| client.node.as_str()).collect();
+    let controller = controller_identity(mesh.original_domain());
     let mut holders = BTreeMap::new();
     for record in state.valid_certificates(now) {
-        // A certificate comes with the roots at issuance, and is backdated by five minutes.
-        if record.spiffe_id == controller || Some(record.not_before) > changed {
+        if mesh.stored_identity(&record.spiffe_id) == controller || record.not_before > issued_by {
             continue;
         }
         let node = match record.workload.as_str() {

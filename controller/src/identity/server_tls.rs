@@ -1,9 +1,12 @@
 //! TLS for the xDS and identity port. Presents the controller's mesh certificate, and accepts mesh
 //! clients, anonymous clients and the controllers of peered meshes.
 
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use xds_api::peering::CONTROLLER_SERVER_NAME;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use rustls::RootCertStore;
@@ -20,7 +23,7 @@ use crate::security::tls::{ALPN_H2, RotatingCertificate};
 #[derive(Debug, Clone)]
 pub(crate) struct ServerTls {
     config: Arc<ServerConfig>,
-    certificate: Arc<RotatingCertificate>,
+    certificates: Arc<OwnCertificates>,
     client_verifier: Arc<MeshClientVerifier>,
 }
 
@@ -33,12 +36,12 @@ impl Default for ServerTls {
 impl ServerTls {
     /// Creates the state without a certificate or roots.
     pub(crate) fn new() -> Self {
-        let certificate = RotatingCertificate::empty();
+        let certificates = Arc::new(OwnCertificates::default());
         let client_verifier = Arc::new(MeshClientVerifier::default());
-        let config = tls::server_config(client_verifier.clone(), certificate.clone(), ALPN_H2);
+        let config = tls::server_config(client_verifier.clone(), certificates.clone(), ALPN_H2);
         Self {
             config,
-            certificate,
+            certificates,
             client_verifier,
         }
     }
@@ -52,18 +55,19 @@ impl ServerTls {
     /// HTTP/1.1, which API servers use.
     pub(crate) fn webhook_config(&self) -> Arc<ServerConfig> {
         let clients = WebPkiClientVerifier::no_client_auth();
-        tls::server_config(clients, self.certificate.clone(), tls::ALPN_HTTP1)
+        tls::server_config(clients, self.certificates.local.clone(), tls::ALPN_HTTP1)
     }
 
-    /// Returns the server certificate.
-    pub(super) fn certificate(&self) -> &RotatingCertificate {
-        &self.certificate
+    /// Replaces the certificates for this mesh's clients and for peered meshes.
+    pub(super) fn set_certificates(&self, local: Arc<CertifiedKey>, peering: Arc<CertifiedKey>) {
+        self.certificates.peering.replace(peering);
+        self.certificates.local.replace(local);
     }
 
     /// Whether handshakes can succeed.
     #[cfg(test)]
     pub(crate) fn is_ready(&self) -> bool {
-        self.certificate.is_set()
+        self.certificates.local.is_set()
     }
 
     /// Replaces the roots against which clients are verified.
@@ -84,7 +88,7 @@ impl ServerTls {
 
     /// Returns the certificate with which this controller also calls peered meshes.
     pub(crate) fn client_certificate(&self) -> Arc<RotatingCertificate> {
-        self.certificate.clone()
+        self.certificates.peering.clone()
     }
 
     /// Verifies a client chain against this mesh's roots, as of `time` in Unix seconds.
@@ -98,6 +102,24 @@ impl ServerTls {
         let time = UnixTime::since_unix_epoch(time);
         let verifier = self.client_verifier.local()?;
         verifier.verify_client_cert(leaf, issuers, time).map(drop)
+    }
+}
+
+/// The controller's certificates, which differ after a change of the trust domain. Its own proxies
+/// expect the original name, and peered meshes the current one.
+#[derive(Debug, Default)]
+struct OwnCertificates {
+    local: Arc<RotatingCertificate>,
+    peering: Arc<RotatingCertificate>,
+}
+
+impl ResolvesServerCert for OwnCertificates {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        if hello.server_name() == Some(CONTROLLER_SERVER_NAME) {
+            self.peering.resolve(hello)
+        } else {
+            self.local.resolve(hello)
+        }
     }
 }
 

@@ -17,7 +17,8 @@ use super::bootstrap_server::{SecretsRequestError, secrets_for_token};
 use super::issue::IssueError;
 use super::service_account::TokenReviewError;
 use crate::consensus::ConsensusError;
-use crate::model::State;
+use crate::model::kinds::peering::PEERING_LEVEL;
+use crate::model::{Mesh, State};
 use crate::security::tls::Caller;
 
 /// Far above the size of a CSR and a token.
@@ -52,7 +53,7 @@ impl Identity for IdentityService {
             ));
         }
         Ok(Response::new(BundleResponse {
-            trust_domain: state.mesh().trust_domain().to_owned(),
+            trust_domain: state.mesh().original_domain().to_owned(),
             roots: roots(&state),
         }))
     }
@@ -63,6 +64,10 @@ impl Identity for IdentityService {
     ) -> Result<Response<CertifyResponse>, Status> {
         let caller = request.extensions().get::<Caller>().cloned();
         let message = request.into_inner();
+        check_level(
+            self.authority.consensus().state().borrow().mesh(),
+            message.level,
+        )?;
         let input = CertifyInput {
             csr: &message.csr,
             token: &message.join_token,
@@ -115,6 +120,17 @@ impl Identity for IdentityService {
             }
         }
     }
+}
+
+/// Fails for a caller that would discard its certificate because of the trust domain in it.
+fn check_level(mesh: &Mesh, level: u32) -> Result<(), Status> {
+    if level >= PEERING_LEVEL || mesh.trust_domain() == mesh.original_domain() {
+        return Ok(());
+    }
+    Err(Status::failed_precondition(format!(
+        "the mesh has changed its trust domain to {}, which needs a proxy with feature level {PEERING_LEVEL}; upgrade this proxy",
+        mesh.trust_domain()
+    )))
 }
 
 fn secrets_status(error: &SecretsRequestError) -> Status {

@@ -124,7 +124,7 @@ fn granted_identity(
     service_account: &str,
 ) -> Result<String, TokenError> {
     let invalid = |error: xds_api::spiffe::SpiffeError| TokenError::Request(error.to_string());
-    let domain: TrustDomain = state.mesh().trust_domain().parse().map_err(invalid)?;
+    let domain: TrustDomain = state.mesh().original_domain().parse().map_err(invalid)?;
     let id = SpiffeId::workload(&domain, namespace, service_account).map_err(invalid)?;
     if id.as_str() == controller_identity(domain.as_str()) {
         return Err(TokenError::Request(format!(

@@ -9,6 +9,7 @@ mod backoff;
 pub(super) mod replicas;
 mod roots;
 pub(super) mod secrets;
+mod service_imports;
 mod webhooks;
 
 use std::path::Path;
@@ -27,10 +28,10 @@ use tokio_stream::wrappers::WatchStream;
 use tracing::{info, warn};
 
 use crate::config::InjectionConfig;
-use crate::consensus::Consensus;
+use crate::consensus::{Consensus, ConsensusError};
 use crate::k8s::client::cache::{NamespaceCache, WatchCache};
 use crate::k8s::client::timeout::with_request_timeout;
-use crate::model::State;
+use crate::model::{Name, State};
 use crate::security::peer_ca::InitError;
 use crate::security::pki;
 use crate::util::supervise::Stage;
@@ -58,6 +59,16 @@ enum K8sReconcileError {
     /// This controller's copy of the cluster's secrets is unusable.
     #[error("cannot issue a certificate")]
     Certificate(#[from] InitError),
+    #[error(transparent)]
+    Consensus(#[from] ConsensusError),
+    #[error(
+        "the cluster has no ServiceImport CRD, so its DNS cannot serve `clusterset.local`; install the CRDs of the Multi-Cluster Services API"
+    )]
+    NoImportCrd,
+    #[error(
+        "the ServiceImport {0} belongs to another controller; delete it, or leave its namespace out of `importNamespaces`"
+    )]
+    ForeignImport(Name),
 }
 
 /// One reconcile loop.
@@ -69,7 +80,7 @@ struct Reconciler {
     reconcile: Box<dyn Fn() -> BoxFuture<'static, Result<(), K8sReconcileError>> + Send + Sync>,
 }
 
-/// Starts all reconcilers, which are active while this controller is the leader. `secrets` is the
+/// Starts the reconcilers, which are active while this controller is the leader. `secrets` is the
 /// directory of the cluster's secrets.
 pub(crate) fn start_reconcilers(
     stage: &Stage,
@@ -105,6 +116,35 @@ pub(crate) fn start_reconcilers(
     for reconciler in reconcilers.into_iter().chain(cni_repair) {
         stage.spawn_until_stopped(reconciler.name, reconciler.run(consensus.leader_watch()));
     }
+}
+
+/// Starts the reconciler of the ServiceImports. Unlike the others, it also runs on controllers that
+/// have no webhook.
+pub(crate) fn start_import_reconciler(
+    stage: &Stage,
+    client: &Client,
+    consensus: &Arc<dyn Consensus>,
+) {
+    let (state, imports) = (
+        consensus.state(),
+        service_imports::watch(stage, client.clone()),
+    );
+    let triggers = stream::select(service_imports::changes(&state), imports.changes());
+    let writer = Arc::new(service_imports::ImportWriter::default());
+    let client = with_request_timeout(client);
+    let log = Arc::clone(consensus);
+    let reconciler = Reconciler::new("ServiceImports", triggers, move || {
+        let (writer, log, client) = (Arc::clone(&writer), Arc::clone(&log), client.clone());
+        let (mut state, live) = (state.borrow().clone(), imports.snapshot());
+        async move {
+            // A new leader that is still applying its log would delete objects.
+            if !live.is_empty() {
+                state = log.read().await?;
+            }
+            writer.reconcile(client, state.mesh().clone(), live).await
+        }
+    });
+    stage.spawn_until_stopped(reconciler.name, reconciler.run(consensus.leader_watch()));
 }
 
 fn admin_certificate(client: Client, secrets: Arc<Path>) -> Reconciler {

@@ -64,14 +64,29 @@ pub(super) fn desired_status(
         Kind::Gateway => gateway::gateway_status(key, entry, context),
         Kind::ListenerSet => gateway::listener_set_status(key, entry, context),
         Kind::ReferenceGrant => None,
+        _ if is_unclaimed_export(key, entry, context.state) => None,
         _ => resource_status(key, entry, context),
     }
+}
+
+/// Returns whether an object is an export in a mesh without Peerings, on which the mesh has never
+/// reported. It may be meant for another implementation of the Multi-Cluster Services API, which
+/// has no condition `Accepted`.
+fn is_unclaimed_export(key: &ObjectKey, entry: &ResourceEntry, state: &State) -> bool {
+    let mut conditions = entry.data["status"]["conditions"]
+        .as_array()
+        .into_iter()
+        .flatten();
+    key.kind() == Kind::ServiceExport
+        && state.mesh().peerings().is_empty()
+        && !conditions.any(|condition| condition["type"] == "Accepted")
 }
 
 /// Whether ACKs are needed: the object is committed, and this generation has not been `Live` yet.
 pub(super) fn awaits_acks(key: &ObjectKey, entry: &ResourceEntry, state: &State) -> bool {
     !key.kind().api_version().starts_with(GATEWAY_API)
         && !has_been_live(entry)
+        && !is_unclaimed_export(key, entry, state)
         && matches!(
             object_status(key, entry, state),
             Some(ObjectStatus::Committed)

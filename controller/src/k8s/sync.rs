@@ -116,10 +116,10 @@ impl K8sSyncer {
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
         // Service account identities need the trust domain, which the cluster's first entry sets.
-        let ready = states.wait_for(|state| !state.mesh().trust_domain().is_empty());
+        let ready = states.wait_for(|state| !state.mesh().original_domain().is_empty());
         let Ok(trust_domain) = ready
             .await
-            .map(|state| state.mesh().trust_domain().to_owned())
+            .map(|state| state.mesh().original_domain().to_owned())
         else {
             return;
         };

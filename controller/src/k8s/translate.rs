@@ -8,6 +8,7 @@ pub(super) mod reference_grant;
 pub(super) mod routes;
 pub(super) mod topology;
 
+use crate::model::kinds::{DEFAULT_AFFINITY_SECONDS, KubernetesOnly, OtherPort};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -95,6 +96,7 @@ pub(super) fn service(service: &core::Service) -> Option<ObservedObject> {
             service_type: ServiceType::ClusterIP,
             selector,
             exposure: exposure(service, &ports),
+            kubernetes_only: kubernetes_only(spec),
             ports,
             cluster_ips: addresses.filter_map(|item| item.parse().ok()).collect(),
             publish_not_ready_addresses: spec.publish_not_ready_addresses.unwrap_or(false),
@@ -110,6 +112,25 @@ pub(super) fn service(service: &core::Service) -> Option<ObservedObject> {
         source: source(&service.metadata)?,
         manager: manager(&service.metadata),
     })
+}
+
+fn kubernetes_only(spec: &core::ServiceSpec) -> KubernetesOnly {
+    let other_port = |port: &core::ServicePort| {
+        Some(OtherPort {
+            name: port.name.clone().unwrap_or_default(),
+            port: port.port.try_into().ok()?,
+            protocol: port.protocol.clone().filter(|name| name != "TCP")?,
+        })
+    };
+    let other_ports = spec.ports.iter().flatten().filter_map(other_port);
+    let affinity = spec.session_affinity_config.as_ref();
+    let seconds = affinity.and_then(|it| it.client_ip.as_ref()?.timeout_seconds?.try_into().ok());
+    KubernetesOnly {
+        other_ports: other_ports.take(MAX_SERVICE_PORTS).collect(),
+        affinity_seconds: seconds
+            .filter(|it| *it != DEFAULT_AFFINITY_SECONDS)
+            .unwrap_or(0),
+    }
 }
 
 /// Returns the field manager of an object's last change, other than to its status.

@@ -108,6 +108,7 @@ impl State {
             Command::UpdateAcme(command) => Ok(self.update_acme(command)),
             Command::UpdateLink(command) => self.update_link(command),
             Command::RedeemInvitation(command) => self.redeem_invitation(command, &author),
+            Command::SetTrustDomain(command) => self.set_trust_domain(command),
             Command::Tick => Ok(ApplyResult::default()),
         }
     }

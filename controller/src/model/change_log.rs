@@ -53,6 +53,7 @@ impl ChangeLog {
                 | MeshChange::Roots
                 | MeshChange::Revocations
                 | MeshChange::Level
+                | MeshChange::TrustDomain
                 | MeshChange::Incarnation => {}
             }
         }

@@ -13,7 +13,7 @@ use super::{
     codec::{DecodeError, check_enum, decode_strict, expect_version, take, take_u16, take_u32},
     kinds::AccessLog,
     policies::key_sets::UpdateKeySet,
-    security::acme::UpdateAcme,
+    security::{acme::UpdateAcme, trust_domain::SetTrustDomain},
 };
 
 /// A command with its author and deduplication data.
@@ -81,6 +81,8 @@ pub(crate) enum Command {
     UpdateLink(UpdateLink),
     /// Consumes an invitation and creates its Peering. From feature level 3, as invitations are.
     RedeemInvitation(RedeemInvitation),
+    /// Adds a name to the trust domain, or makes one current. From feature level 3.
+    SetTrustDomain(SetTrustDomain),
 }
 
 /// Initializes the cluster.
@@ -89,7 +91,7 @@ pub(crate) struct Initialize {
     /// Generated at bootstrap.
     #[prost(string, tag = "1")]
     pub cluster_id: String,
-    /// Part of every SPIFFE id. Immutable.
+    /// The original trust domain.
     #[prost(string, tag = "2")]
     pub trust_domain: String,
     /// Generated at bootstrap and increased by every restore. Native clients reset when it changes.
@@ -381,6 +383,7 @@ impl Command {
             Self::UpdateAcme(payload) => (22, payload.encode_to_vec()),
             Self::UpdateLink(payload) => (23, payload.encode_to_vec()),
             Self::RedeemInvitation(payload) => (24, payload.encode_to_vec()),
+            Self::SetTrustDomain(payload) => (25, payload.encode_to_vec()),
         };
         let mut bytes = BytesMut::with_capacity(payload.len() + 4);
         bytes.put_u16(number);
@@ -392,7 +395,7 @@ impl Command {
     /// Decodes a command. Fails on an unknown command or version, or a malformed payload.
     pub(crate) fn decode(mut bytes: Bytes) -> Result<Self, DecodeError> {
         let number = take_u16(&mut bytes, "a command")?;
-        if !(1..=24).contains(&number) {
+        if !(1..=25).contains(&number) {
             return Err(DecodeError::Unknown {
                 what: "command",
                 number: number.into(),
@@ -427,6 +430,7 @@ impl Command {
             22 => Self::UpdateAcme(decode_strict(bytes, "UpdateAcme")?),
             23 => Self::UpdateLink(decode_strict(bytes, "UpdateLink")?),
             24 => Self::RedeemInvitation(decode_strict(bytes, "RedeemInvitation")?),
+            25 => Self::SetTrustDomain(decode_strict(bytes, "SetTrustDomain")?),
             _ => Self::Tick,
         };
         command.check_enums()?;

@@ -88,6 +88,7 @@ pub(crate) use route::tcp::TcpRouteSpec;
 pub(crate) use route::tls::TlsRouteSpec;
 pub(crate) use secret::{ConfigMapSpec, SecretSpec};
 pub(crate) use service::exposure::Exposure;
+pub(crate) use service::kubernetes_only::{DEFAULT_AFFINITY_SECONDS, KubernetesOnly, OtherPort};
 pub(crate) use service::{
     AppProtocol, InternalTrafficPolicy, PortRef, ServicePort, ServiceSpec, ServiceType,
     SessionAffinity, TrafficDistribution, TransportProtocol,

@@ -3,6 +3,7 @@
 mod diff;
 mod tables;
 
+use super::security::trust_domain::AddedDomains;
 use std::{net::IpAddr, sync::Arc};
 
 use imbl::{OrdMap, OrdSet};
@@ -52,7 +53,8 @@ pub(crate) struct Mesh {
     pub(super) level: u32,
     /// The level before [`Mesh::at_level`] replaced it.
     pub(super) replaced_level: Option<u32>,
-    pub(super) trust_domain: Arc<str>,
+    pub(super) original_domain: Arc<str>,
+    pub(super) added_domains: Option<Arc<AddedDomains>>,
     pub(super) roots: Arc<Vec<Root>>,
     pub(super) roots_changed_at: u64,
     pub(super) revocations: Revocations,
@@ -127,11 +129,6 @@ impl Mesh {
             replaced_level: Some(self.cluster_level()),
             ..self.clone()
         }
-    }
-
-    /// Returns the trust domain, which is empty until the cluster is initialized.
-    pub(crate) fn trust_domain(&self) -> &str {
-        &self.trust_domain
     }
 
     /// Returns the trust roots, oldest first, so that the bundle does not depend on which one is

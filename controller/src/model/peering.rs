@@ -5,6 +5,7 @@
 
 mod link;
 mod exports;
+mod merge;
 mod imports;
 mod conditions;
 
@@ -47,7 +48,7 @@ impl Mesh {
         for (name, entry) in self.peerings() {
             let spec = &entry.object.spec;
             let mut domains = meshes.iter().map(|it| it.spec.trust_domain.as_str());
-            if spec.trust_domain != self.trust_domain()
+            if !self.is_local_domain(&spec.trust_domain)
                 && !domains.any(|it| it == spec.trust_domain)
             {
                 meshes.push(PeeredMesh {

@@ -5,3 +5,4 @@ pub(crate) mod issuance;
 pub(crate) mod revocation;
 pub(crate) mod token;
 pub(crate) mod trust;
+pub(crate) mod trust_domain;

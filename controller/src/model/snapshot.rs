@@ -248,7 +248,8 @@ impl State {
         self.mesh.index = row.index;
         self.mesh.incarnation = row.incarnation;
         self.mesh.level = row.level;
-        self.mesh.trust_domain = row.trust_domain.into();
+        self.mesh.original_domain = row.trust_domain.into();
+        self.mesh.added_domains = row.added_domains.map(Arc::new);
         self.mesh.roots = Arc::new(row.roots);
         self.mesh.roots_changed_at = row.roots_changed_at;
         self.mesh.revoked_at = row.revoked_at;
@@ -362,7 +363,8 @@ fn mesh_rows(mesh: &Mesh) -> impl Iterator<Item = EncodedRow> + '_ {
         index: mesh.index,
         incarnation: mesh.incarnation,
         level: mesh.level,
-        trust_domain: mesh.trust_domain.to_string(),
+        trust_domain: mesh.original_domain.to_string(),
+        added_domains: mesh.added_domains.as_deref().cloned(),
         roots: mesh.roots.to_vec(),
         roots_changed_at: mesh.roots_changed_at,
         k8s_namespaces: mesh.k8s_namespaces.iter().cloned().collect(),

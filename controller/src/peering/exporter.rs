@@ -2,13 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use xds_api::maille::v1::{
-    ExportUpdate, ExportedEndpoint, ExportedPort, ExportedService, PeeringTrust,
-};
+use xds_api::maille::v1::{ExportUpdate, ExportedEndpoint, ExportedService, PeeringTrust};
 
 use super::batches;
 use crate::model::kinds::gateway::listener::Listener;
-use crate::model::kinds::{ServicePort, SessionAffinity, peering::PEERING_PROTOCOL};
+use crate::model::kinds::peering::PEERING_PROTOCOL;
 use crate::model::peering::PeeredMesh;
 use crate::model::{Health, Mesh, MeshMode, Name, ServiceEndpoint, in_namespace};
 use crate::security::pki::fingerprint;
@@ -89,34 +87,25 @@ fn named(service: &Name) -> ExportedService {
 }
 
 fn export(mesh: &Mesh, service: &Name) -> Option<ExportedService> {
-    let spec = mesh.exported_spec(service)?;
-    let port = |port: &ServicePort| {
-        let mut endpoints = mesh.endpoints(service, port.port);
+    let mut export = mesh.local_export(service)?;
+    for port in &mut export.ports {
+        let mut endpoints = mesh.endpoints(service, port.port.try_into().ok()?);
         endpoints.retain(|endpoint| endpoint.mesh == MeshMode::Native);
         xds::retain_eligible(mesh, service, &mut endpoints);
-        let protocol = serde_json::json!(port.app_protocol);
-        ExportedPort {
-            name: port.name.clone(),
-            port: port.port.into(),
-            app_protocol: protocol.as_str().unwrap_or_default().to_owned(),
-            endpoints: endpoints.into_iter().filter_map(endpoint).collect(),
-        }
-    };
-    Some(ExportedService {
-        ports: spec.ports.iter().map(port).collect(),
-        has_client_affinity: spec.session_affinity == SessionAffinity::ClientIP,
-        ..named(service)
-    })
+        let endpoints = endpoints.into_iter().filter_map(|it| endpoint(mesh, it));
+        port.endpoints = endpoints.collect();
+    }
+    Some(export)
 }
 
-fn endpoint(endpoint: ServiceEndpoint) -> Option<ExportedEndpoint> {
+fn endpoint(mesh: &Mesh, endpoint: ServiceEndpoint) -> Option<ExportedEndpoint> {
     (endpoint.health != Health::Unknown).then_some(())?;
     Some(ExportedEndpoint {
         address: endpoint.addresses.first()?.to_string(),
         workload: endpoint.name.name,
         target_port: endpoint.port.into(),
         mesh_port: endpoint.mesh_port.into(),
-        identity: endpoint.identity,
+        identity: mesh.current_identity(&endpoint.identity).into_owned(),
         locality: endpoint.locality,
         is_healthy: endpoint.health == Health::Healthy,
     })

@@ -171,8 +171,14 @@ impl Importer {
                 && (port.name.is_empty() || StringFormat::Label.check(&port.name).is_ok())
                 && is_text(&port.app_protocol)
         });
-        if !has_valid_ports || numbers.len() > MAX_PORTS {
+        let mut others = service.other_ports.iter();
+        let has_valid_others = others.len() <= MAX_PORTS
+            && others.all(|it| is_port(it.port) && is_text(&it.name) && is_text(&it.protocol));
+        if !has_valid_ports || !has_valid_others || numbers.len() > MAX_PORTS {
             return Err("its ports are invalid, or too many".to_owned());
+        }
+        if !is_text(&service.created) || !is_text(&service.traffic_distribution) {
+            return Err("it is malformed".to_owned());
         }
         let before = self.services.get(name);
         let others = self.endpoint_count - before.map_or(0, |it| endpoint_count(it));

@@ -311,8 +311,9 @@ fn authenticate<T>(request: &Request<T>, state: &State) -> Result<SpiffeId, Stat
     };
     let leaf = Caller::leaf_from(request.extensions()).ok_or_else(unauthenticated)?;
     let id = leaf.spiffe_id().ok_or_else(unauthenticated)?;
+    let id = state.mesh().stored_identity(id);
     let id: SpiffeId = id.parse().map_err(|_| unauthenticated())?;
-    if id.service_account().is_none() || id.trust_domain() != state.mesh().trust_domain() {
+    if id.service_account().is_none() || id.trust_domain() != state.mesh().original_domain() {
         return Err(Status::permission_denied(format!(
             "{id} is not a workload of this mesh"
         )));

@@ -49,7 +49,7 @@ fn summary(mesh: &Mesh, name: &Name, mut party: Party) -> Option<WorkloadSummary
     let (addresses, healthy) = match mesh.instance(name) {
         Some(instance) if instance.slice_service().is_some() => return None,
         Some(instance) => {
-            party.identity.clone_from(&instance.identity);
+            party.identity = mesh.current_identity(&instance.identity).into_owned();
             (instance.addresses.clone(), instance.is_healthy())
         }
         None => {

@@ -1,6 +1,7 @@
 //! Names the ends of a flow. A proxy knows its peer's address and identity, and the mesh knows
 //! which pod of which Deployment that is.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::net::IpAddr;
 
@@ -33,7 +34,7 @@ impl FlowResolver {
         flow: &mut Flow,
     ) {
         if direction == Direction::Inbound {
-            let reported = flow.client.take().unwrap_or_default();
+            let reported = with_current_identity(mesh, flow.client.take());
             let found = find_client(mesh, &reported).map(|name| workload_party(mesh, name));
             let client = self
                 .remember(&reported, found)
@@ -42,7 +43,7 @@ impl FlowResolver {
             flow.server = None;
             flow.service = service_at(mesh, local, flow.port).unwrap_or_default();
         } else {
-            let reported = flow.server.take().unwrap_or_default();
+            let reported = with_current_identity(mesh, flow.server.take());
             let name = Name::new(&*reported.namespace, &*reported.name);
             let exists = mesh.instance(&name).is_some() || mesh.workload(&name).is_some();
             let found = exists.then(|| workload_party(mesh, &name));
@@ -74,6 +75,15 @@ impl FlowResolver {
         self.known.insert(reported.clone(), found.clone());
         Some(found)
     }
+}
+
+/// A proxy reports the name of the trust domain that it saw in a certificate or in its config.
+fn with_current_identity(mesh: &Mesh, reported: Option<Party>) -> Party {
+    let mut party = reported.unwrap_or_default();
+    if let Cow::Owned(current) = mesh.current_identity(&party.identity) {
+        party.identity = current;
+    }
+    party
 }
 
 /// Describes a pod or a host's workload, without its identity.
@@ -170,7 +180,8 @@ fn find_client<'a>(mesh: &'a Mesh, reported: &Party) -> Option<&'a Name> {
     let address: Option<IpAddr> = reported.address.parse().ok();
     let pod = address.and_then(|address| mesh.pod_at(&address));
     let pod = pod.map(|entry| &entry.instance);
-    let has_identity = |instance: &&Instance| instance.identity == reported.identity;
+    let stored = mesh.stored_identity(&reported.identity);
+    let has_identity = |instance: &&Instance| instance.identity == stored;
     if let Some(pod) = pod.filter(|pod| reported.identity.is_empty() || has_identity(pod)) {
         return Some(&pod.name);
     }

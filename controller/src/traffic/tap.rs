@@ -270,6 +270,10 @@ fn identities(mesh: &Mesh, selector: &TrafficSelector, visibility: &Visibility) 
                 .map(|party| party.identity),
         );
     }
+    let equivalents = identities
+        .iter()
+        .flat_map(|it| mesh.equivalent_identities(it));
+    let mut identities: BTreeSet<String> = equivalents.collect();
     if identities.len() > MAX_PEERS {
         identities.clear();
     }

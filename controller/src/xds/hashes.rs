@@ -155,7 +155,7 @@ fn envoy_resources(
 pub(crate) fn all_names(mesh: &Mesh, kind: TypeUrl) -> BTreeSet<Arc<str>> {
     match kind {
         TypeUrl::Listener => listener_names(mesh),
-        TypeUrl::Secret => BTreeSet::from([names::roots_secret(mesh.trust_domain())]),
+        TypeUrl::Secret => BTreeSet::from([names::roots_secret(mesh.original_domain())]),
         TypeUrl::Extension => BTreeSet::new(),
         TypeUrl::Cluster | TypeUrl::Endpoints => ports(mesh).map(|port| port.resource()).collect(),
         TypeUrl::Route => {

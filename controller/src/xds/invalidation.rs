@@ -272,16 +272,15 @@ fn diff_keys(older: &Mesh, newer: &Mesh) -> Invalidation {
     let mut changed = peering::add_changes(&meshes, &changes, &mut keys);
     for change in changes {
         match change {
-            MeshChange::Incarnation | MeshChange::Level => return Invalidation::All,
+            MeshChange::Incarnation | MeshChange::Level | MeshChange::TrustDomain => {
+                return Invalidation::All;
+            }
             // Revocations appear in all trust bundles, in every Envoy's rules, and in endpoints.
             MeshChange::Revocations => return Invalidation::All,
             MeshChange::Links if peering::links_differ(&meshes) => return Invalidation::All,
             MeshChange::Links | MeshChange::Import(_) => {}
             MeshChange::Roots => {
                 keys.insert(InvalidationKey::TrustRoots);
-                if older.trust_domain() != newer.trust_domain() {
-                    return Invalidation::All;
-                }
             }
             MeshChange::Object(key) => match key.kind() {
                 // These are rare, and may affect every workload.

@@ -25,7 +25,9 @@ pub(super) fn watch_tls_context(
             let latest = own_roots(&snapshots.borrow_and_update());
             if latest.as_ref().map(Arc::as_ptr) != roots.as_ref().map(Arc::as_ptr) {
                 // A new context replaces all connections, which a revocation does not need.
-                is_outdated |= peered_roots(latest.as_deref()) != peered_roots(roots.as_deref());
+                let (new, old) = (latest.as_deref(), roots.as_deref());
+                is_outdated |=
+                    peered_roots(new) != peered_roots(old) || added_names(new) != added_names(old);
                 roots = latest;
                 roots
                     .iter()
@@ -68,6 +70,10 @@ fn peered_roots(roots: Option<&Roots>) -> Vec<(&str, &[Vec<u8>])> {
     certificates.collect()
 }
 
+fn added_names(roots: Option<&Roots>) -> &[Arc<str>] {
+    roots.map_or(&[], |roots| &roots.names.added)
+}
+
 fn update_deny_list(deny: &DenyList, roots: &Arc<Roots>) {
     let connections = deny.replace(roots.clone());
     if connections > 0 {
@@ -86,5 +92,12 @@ fn tls_context(
     let (chain, key) = (credentials.chain.clone(), credentials.key());
     let local = (**credentials.root_store()).clone();
     let peered = roots.map(|it| it.peered.clone()).unwrap_or_default();
-    TlsContext::new(chain, &key, local, &peered, deny.clone())
+    let names = added_names(roots).iter().chain([&credentials.trust_domain]);
+    TlsContext::new(
+        chain,
+        &key,
+        (local, names.cloned().collect()),
+        &peered,
+        deny.clone(),
+    )
 }

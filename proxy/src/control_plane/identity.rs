@@ -18,9 +18,11 @@ pub(crate) use credentials::Credentials;
 pub(crate) use pod::PodIdentity;
 pub(crate) use renewal::now;
 pub(crate) use renewal::{Identity, IdentitySettings, start};
-pub(crate) use verify::{SpiffeVerifier, tls13_signature_methods};
+pub(crate) use verify::{
+    SpiffeVerifier, spiffe_id_of, spiffe_path, tls13_signature_methods, trust_domain,
+};
 #[cfg(test)]
-pub(crate) use {key::PrivateKey, store::IdentityStore, verify::spiffe_id_of};
+pub(crate) use {key::PrivateKey, store::IdentityStore};
 
 /// Returns the SPIFFE ID of the trust domain's controllers.
 pub(crate) fn controller_id(trust_domain: &str) -> String {

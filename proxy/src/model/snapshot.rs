@@ -36,7 +36,9 @@ pub(crate) use inbound::{
     AccessLogFormat, CertificateRule, ExplicitListener, HeaderRule, InboundPort, InboundResource,
     MtlsMode, Pattern, Rule, RuleAction, RuleConditions, TracingConfig,
 };
-pub(crate) use listener::{Host, Listener, PeeredDomain, Protocol, Revocations, Roots, SniRoute};
+pub(crate) use listener::{
+    DomainNames, Host, Listener, PeeredDomain, Protocol, Revocations, Roots, SniRoute,
+};
 pub(crate) use rate_limit::{
     RateLimit, RateLimitKey, RateLimitMatch, RateLimitPolicy, RateLimitReplicas,
 };

@@ -25,7 +25,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::{Acceptor, ProducesTickets};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, CommonState, HandshakeKind, RootCertStore, ServerConfig};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncBufReadExt;
@@ -149,12 +149,13 @@ pub(crate) struct TlsContext {
 }
 
 impl TlsContext {
-    /// Creates a context from a leaf-first `chain` and the `roots` of this workload's trust domain.
-    /// It also trusts the `peered` meshes. Pass the same `deny` list across renewals.
+    /// Creates a context from a leaf-first `chain` and the `roots` of this workload's trust domain,
+    /// which may have `other_names`. It also trusts the `peered` meshes. Pass the same `deny` list
+    /// across renewals.
     pub(crate) fn new(
         chain: Vec<CertificateDer<'static>>,
         key: &PrivateKeyDer<'static>,
-        roots: RootCertStore,
+        (roots, mut other_names): (RootCertStore, BTreeSet<Arc<str>>),
         peered: &BTreeMap<Arc<str>, PeeredDomain>,
         deny: Arc<DenyList>,
     ) -> Result<Self, TlsError> {
@@ -168,11 +169,8 @@ impl TlsContext {
             .load_private_key(key.clone_key())
             .map_err(TlsError::Certificate)?;
         let certificate = Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, key)));
-        let bundles = Arc::new(TrustBundles::new(
-            identity.trust_domain.clone(),
-            roots,
-            peered,
-        ));
+        other_names.insert(identity.trust_domain.clone());
+        let bundles = Arc::new(TrustBundles::new(other_names, roots, peered));
         let verifier = ClientVerifier::new(bundles.clone(), deny.clone(), &provider);
         let mut server = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])
@@ -210,7 +208,11 @@ impl TlsContext {
     ) -> Result<Arc<ClientConfig>, TlsError> {
         let untrusted = || TlsError::Peer(format!("the trust domain of {expected} is not trusted"));
         let roots = self.bundles.roots_for(expected).ok_or_else(untrusted)?;
-        let verifier = SpiffeVerifier::new(roots.clone(), expected.clone(), &self.provider);
+        let verifier = SpiffeVerifier::new(
+            roots.clone(),
+            self.bundles.equivalents(expected),
+            &self.provider,
+        );
         let mut client = ClientConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(TlsError::Certificate)?
@@ -252,7 +254,7 @@ impl TlsContext {
         let (socket, state) = tls.get_ref();
         let alpn = Alpn::negotiated(state).ok_or(TlsError::Protocol)?;
         let mut peer = verify_peer(state, socket, &self.deny)?;
-        peer.is_foreign = peer.trust_domain != self.identity.trust_domain;
+        peer.is_foreign = !self.bundles.is_local(&peer.trust_domain);
         Ok(AcceptedTls {
             alpn,
             peer,

@@ -390,9 +390,7 @@ impl XdsState {
         if let Some(unchanged) = stored.filter(|stored| stored.body == *body) {
             return Ok(unchanged.value.clone());
         }
-        // The identity is `spiffe://<trust domain>/...`.
-        let trust_domain = self.identity.split('/').nth(2).unwrap_or_default();
-        translate_gateway(kind, name, body, trust_domain).map_err(|invalid| invalid.to_string())
+        translate_gateway(kind, name, body).map_err(|invalid| invalid.to_string())
     }
 
     fn remove(&mut self, kind: TypeUrl, name: &Arc<str>) {

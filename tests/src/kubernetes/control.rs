@@ -26,15 +26,19 @@ impl Kubernetes {
         self.spawn_component("etcd", &self.programs.etcd.clone(), &etcd)
     }
 
-    /// Waits for the API server, then starts the controller manager and the scheduler.
-    pub(super) async fn start_control_plane(&mut self) -> anyhow::Result<()> {
-        let directory = self.sandbox.directory().to_owned();
+    async fn await_api_server(&mut self) -> anyhow::Result<()> {
         let client = self.client().await?;
         self.ready("the API server responds", async |_| {
             let request = http::Request::get("/readyz").body(Vec::new())?;
             Ok(client.request_text(request).await.map(drop)?)
         })
-        .await?;
+        .await
+    }
+
+    /// Waits for the API server, then starts the controller manager and the scheduler.
+    pub(super) async fn start_control_plane(&mut self) -> anyhow::Result<()> {
+        let directory = self.sandbox.directory().to_owned();
+        self.await_api_server().await?;
         let kubeconfig = |name: &str| self.pki.kubeconfig(name).to_string_lossy().into_owned();
         let (manager, scheduler) = (kubeconfig("controller-manager"), kubeconfig("scheduler"));
         let file = |name: &str| self.pki.file(name).to_string_lossy().into_owned();
@@ -92,6 +96,17 @@ impl Kubernetes {
     /// Starts the API server, initially or after [`Kubernetes::kill_component`]. Fails if it cannot
     /// be run.
     pub fn start_api_server(&mut self) -> anyhow::Result<()> {
+        self.start_api_server_with(&[])
+    }
+
+    /// Restarts the API server with further flags. Fails if it does not become ready.
+    pub async fn restart_api_server(&mut self, flags: &[(&str, &str)]) -> anyhow::Result<()> {
+        self.kill_component("kube-apiserver").await?;
+        self.start_api_server_with(flags)?;
+        self.await_api_server().await
+    }
+
+    fn start_api_server_with(&mut self, flags: &[(&str, &str)]) -> anyhow::Result<()> {
         let file = |name: &str| self.pki.file(name).to_string_lossy().into_owned();
         let api = to_flags(&[
             ("bind-address", "0.0.0.0"),
@@ -127,6 +142,7 @@ impl Kubernetes {
             ("kubelet-preferred-address-types", "InternalIP"),
             ("profiling", "false"),
         ]);
+        let api = [api, to_flags(flags)].concat();
         self.spawn_component("kube-apiserver", &self.programs.apiserver.clone(), &api)
     }
 

@@ -84,6 +84,22 @@ impl Kubernetes {
         self.start_kubelet()
     }
 
+    /// Replaces CoreDNS with a `program` that also serves `clusterset.local` from the
+    /// ServiceImports. Fails if it cannot start.
+    pub async fn serve_clusterset_dns(&mut self, program: &Path) -> anyhow::Result<()> {
+        self.kill_component("coredns").await?;
+        let file = self.sandbox.directory().join("configuration/Corefile");
+        let config = std::fs::read_to_string(&file)?
+            .replace("cluster.local", "cluster.local clusterset.local")
+            .replace(
+                "pods insecure",
+                "pods insecure\n    multicluster clusterset.local",
+            );
+        std::fs::write(&file, config)?;
+        let args = ["-conf".to_owned(), file.to_string_lossy().into_owned()];
+        self.spawn_component("coredns", program, &args)
+    }
+
     /// Starts the kubelet, kube-proxy and CoreDNS, and waits until the node is ready.
     pub(super) async fn start_node(&mut self) -> anyhow::Result<()> {
         let directory = self.sandbox.directory().to_owned();

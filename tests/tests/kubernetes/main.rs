@@ -18,6 +18,7 @@ mod ingress;
 mod injection;
 mod install;
 mod members;
+mod peering;
 mod policies;
 mod rbac;
 mod routes;

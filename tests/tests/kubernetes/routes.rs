@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use crate::sync::{SETTLE_TIMEOUT, controllers};
 
-const SHOP: &str = "shop";
+pub(crate) const SHOP: &str = "shop";
 
 pub(crate) async fn define_all(cluster: &Kubernetes) -> anyhow::Result<()> {
     cluster.install_crds(Crds::GatewayApi).await?;
@@ -37,7 +37,7 @@ async fn committed_names(controllers: &Cluster, kind: &str) -> anyhow::Result<Ve
     Ok(names.map(str::to_owned).collect())
 }
 
-async fn wait_for_committed(
+pub(crate) async fn wait_for_committed(
     controllers: &Cluster,
     kind: &str,
     names: &[&str],
@@ -66,7 +66,7 @@ fn format_conditions(list: &Value) -> String {
 }
 
 /// Waits until an object in `shop` has the `expected` conditions for its current generation.
-async fn wait_for_status(
+pub(crate) async fn wait_for_status(
     cluster: &Kubernetes,
     kind: &str,
     name: &str,
@@ -109,7 +109,7 @@ fn backend_refs(backends: &[(&str, u32)]) -> Value {
     backends.collect::<Vec<_>>().into()
 }
 
-fn route(name: &str, service: &str, rules: &Value) -> String {
+pub(crate) fn route(name: &str, service: &str, rules: &Value) -> String {
     route_of("HTTPRoute", name, service, json!({"rules": rules}))
 }
 
@@ -119,7 +119,7 @@ fn route_of(kind: &str, name: &str, service: &str, mut spec: Value) -> String {
     object_in(SHOP, kind, name, &spec)
 }
 
-async fn create_services(cluster: &Kubernetes, services: &[&str]) -> anyhow::Result<()> {
+pub(crate) async fn create_services(cluster: &Kubernetes, services: &[&str]) -> anyhow::Result<()> {
     cluster.kubectl(&["create", "namespace", SHOP]).await?;
     let services = services
         .iter()
@@ -637,72 +637,3 @@ async fn check_other_route_kinds(
     })
     .await
 }
-
-#[test]
-fn a_peering_and_an_export_applied_with_kubectl_report_their_state() -> anyhow::Result<()> {
-    Kubernetes::control_plane_only(async |cluster| {
-        let controllers = controllers(cluster).await?;
-        create_services(cluster, &["web"]).await?;
-        cluster.install_crds(Crds::Maille).await?;
-        cluster.apply(SERVICE_EXPORT_CRD).await?;
-        let established = ["wait", "--for=condition=Established", "crd", "--all"];
-        cluster.kubectl(&established).await?;
-        let mut export: Value =
-            serde_json::from_str(&object_in(SHOP, "ServiceExport", "web", &Value::Null))?;
-        export
-            .as_object_mut()
-            .context("not an object")?
-            .remove("spec");
-        cluster.apply(&export.to_string()).await?;
-        let conditions = |ready: &str| {
-            format!(
-                "Accepted=True/Accepted Valid=True/Valid Ready={ready} Conflict=False/NoConflicts Live=True/Acknowledged"
-            )
-        };
-        wait_for_status(
-            cluster,
-            "serviceexports",
-            "web",
-            &conditions("False/NoPeering"),
-        )
-        .await?;
-
-        let other = Cluster::bootstrap_in("east.test", 1, |_| ()).await?;
-        let manifest = ["peering", "manifest"];
-        cluster.apply(&other.cli(&manifest).await?.stdout).await?;
-        other
-            .apply(&controllers.cli(&manifest).await?.stdout)
-            .await?;
-        let connected = "Accepted=True/Accepted Connected=True/Connected Live=True/Acknowledged";
-        wait_for_status(cluster, "peerings", "east.test", connected).await?;
-        wait_for_status(
-            cluster,
-            "serviceexports",
-            "web",
-            &conditions("True/Exported"),
-        )
-        .await?;
-        wait_for_committed(&other, "serviceimports", &["web"]).await?;
-        cluster
-            .kubectl(&["delete", "serviceexport", "web", "-n", SHOP])
-            .await?;
-        wait_for_committed(&other, "serviceimports", &[]).await
-    })
-}
-
-/// The names and the subresource of the Multi-Cluster Services API's CRD, with any fields.
-const SERVICE_EXPORT_CRD: &str = "
-apiVersion: apiextensions.k8s.io/v1
-kind: CustomResourceDefinition
-metadata: {name: serviceexports.multicluster.x-k8s.io}
-spec:
-  group: multicluster.x-k8s.io
-  scope: Namespaced
-  names: {kind: ServiceExport, plural: serviceexports}
-  versions:
-    - name: v1alpha1
-      served: true
-      storage: true
-      subresources: {status: {}}
-      schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}
-";

@@ -3,7 +3,7 @@
 mod access;
 mod failover;
 mod outage;
-mod wire;
+mod trust_domain;
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -14,10 +14,9 @@ use maille_tests::cluster::Cluster;
 use maille_tests::gateway::{gateway_spec, listener};
 use maille_tests::mesh::{Mesh, NAMESPACE, object, policy, send_line, service};
 use maille_tests::sidecar::{Sidecar, SidecarKind, SidecarSpec};
+use maille_tests::wire::Wire;
 use maille_tests::{ports, wait};
 use serde_json::{Value, json};
-
-use wire::Wire;
 
 const TIMEOUT: Duration = Duration::from_secs(45);
 
@@ -37,6 +36,11 @@ impl Site {
     /// Starts a mesh that others reach directly, or through this many gateways.
     async fn start(cluster: Cluster, gateways: usize) -> anyhow::Result<Site> {
         let mesh = Mesh::start_on(cluster, [SidecarKind::Native; 2], "http", &["web"]).await?;
+        Site::around(mesh, gateways).await
+    }
+
+    /// Completes a mesh that has the server `web`.
+    async fn around(mesh: Mesh, gateways: usize) -> anyhow::Result<Site> {
         let mut site = Site {
             mesh,
             gateways: Vec::new(),

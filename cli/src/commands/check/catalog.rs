@@ -65,6 +65,7 @@ checks! {
         IngressesServed "ingresses-served" "every Ingress of Maille's classes has an address"
         RootsSpread "roots-spread" "webhooks and namespaces have the current roots"
         PlaintextAllowed "plain-text-taken" as "plaintext-allowed" "strict mTLS blocks no webhook or external client"
+        ImportsPublished "imports-published" "every import from a peered mesh has a ServiceImport"
     }
     Mesh {
         ControllersRespond "controllers-answer" as "controllers-respond" "every listed controller responds"

@@ -63,8 +63,7 @@ pub(super) async fn findings(cluster: &Cluster, namespace: Option<&str>) -> Vec<
         working,
     ];
     checks.extend(replicated.map(|finding| finding.unknown_if(survey.staleness())));
-    let lifetime = authority.ok().map(|item| item.leaf_lifetime_seconds.into());
-    checks.extend(proxies::findings(cluster, lifetime, now).await);
+    checks.extend(proxies::findings(cluster, authority.ok().as_ref(), now).await);
     checks
 }
 

@@ -2,6 +2,7 @@
 
 mod revocation;
 mod rotation;
+mod trust_domain;
 
 use jiff::Timestamp;
 use serde::Serialize;
@@ -90,6 +91,13 @@ pub(in crate::commands) async fn run(args: &Ca, cluster: &Cluster, printer: Prin
         CaAction::Unrevoke { subject } => revocation::unrevoke(subject, cluster, printer).await,
         CaAction::Rotate { abort } => rotation::rotate(*abort, cluster, printer).await,
         CaAction::Rotation => rotation::show(cluster, printer).await,
+        CaAction::ChangeTrustDomain { name, force, wait } => {
+            let request = api::ChangeTrustDomainRequest {
+                trust_domain: name.clone(),
+                force: *force,
+            };
+            trust_domain::change(&request, *wait, cluster, printer).await
+        }
     }
 }
 

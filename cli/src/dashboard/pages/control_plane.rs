@@ -1,4 +1,5 @@
-//! The page of the control plane: Raft members, proxies that lag, certificates and rollouts.
+//! The page of the control plane: Raft members, peerings, lagging proxies, certificates and
+//! rollouts.
 
 use futures_util::join;
 use jiff::Timestamp;
@@ -37,6 +38,7 @@ pub(in crate::dashboard) async fn control_plane(
         .call("cannot read the control plane's state", fetch)
         .await?;
     let members = source.cluster().members().await;
+    let peerings = super::peerings::fetch(source).await;
     let status = health.map(|health| health.status.unwrap_or_default());
     let lagging: Vec<&api::Proxy> = proxies.proxies.iter().filter(|it| is_lagging(it)).collect();
     let live = html! {
@@ -46,6 +48,7 @@ pub(in crate::dashboard) async fn control_plane(
             (widgets::tile("Lagging", &lagging.len().to_string(), if lagging.is_empty() { Health::Healthy } else { Health::Degraded }))
         }
         (section("Controllers", &members, controllers))
+        (section("Peered meshes", &peerings, |it| super::peerings::table(it)))
         (lagging_proxies(location, &lagging))
         (section("Certificates", &authority, |it| certificates(it, &proxies.proxies)))
         (section("Staged rollout", &status, rollout))
@@ -171,11 +174,10 @@ fn certificates(authority: &api::AuthorityResponse, proxies: &[api::Proxy]) -> M
 }
 
 fn remaining(seconds: i64) -> Markup {
-    match seconds {
-        ..=0 => Health::Failing.badge("expired"),
-        1..7_200 => html! { (seconds / 60) " minutes" },
-        7_200..172_800 => html! { (seconds / 3_600) " hours" },
-        _ => html! { (seconds / 86_400) " days" },
+    if seconds > 0 {
+        html! { (widgets::duration(seconds)) }
+    } else {
+        Health::Failing.badge("expired")
     }
 }
 

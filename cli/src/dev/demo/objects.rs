@@ -31,6 +31,34 @@ pub(crate) fn check_objects(sets: &[WorkloadSet]) -> Vec<Value> {
     objects
 }
 
+/// Returns the objects of the mesh that shares its API.
+pub(crate) fn exporter_objects() -> Vec<Value> {
+    let export = object(
+        "multicluster.x-k8s.io/v1alpha1",
+        "ServiceExport",
+        "api",
+        json!({}),
+    );
+    vec![api_service(), export]
+}
+
+/// Returns the objects of the mesh whose API fails over.
+pub(crate) fn importer_objects() -> Vec<Value> {
+    let spec = json!({"targetRef": {"name": "api"}, "failover": "OtherClusters"});
+    vec![
+        api_service(),
+        object(MAILLE_API, "TrafficPolicy", "api", spec),
+    ]
+}
+
+fn api_service() -> Value {
+    service(
+        "api",
+        json!({"app": "api"}),
+        &[("http", HTTP.number, Some("http"))],
+    )
+}
+
 /// Builds the failure that the demo's user can start: a third of the calls to the greeter fail, and
 /// so do the pages that need them.
 pub(crate) fn outage() -> Value {

@@ -1,5 +1,6 @@
 //! Revocation RPCs: revoke a certificate or an identity, list revocations, and lift them.
 
+use crate::model::Mesh;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -92,7 +93,9 @@ impl RevocationHandler {
                 ));
             }
         };
-        if requested.spiffe_id == controller_identity(state.mesh().trust_domain()) {
+        if state.mesh().stored_identity(&requested.spiffe_id)
+            == controller_identity(state.mesh().original_domain())
+        {
             return Err(Status::invalid_argument(
                 "cannot revoke the controllers' identity or certificates, because sidecars could \
                  no longer receive updates. Remove the controller with `maille members remove` \
@@ -113,7 +116,7 @@ impl RevocationHandler {
         Ok(api::RevokeResponse {
             index,
             warnings: warnings.collect(),
-            revocation: Some(to_proto(&committed)),
+            revocation: Some(to_proto(state.mesh(), &committed)),
         })
     }
 
@@ -124,7 +127,10 @@ impl RevocationHandler {
     ) -> Result<api::UnrevokeResponse, Status> {
         let subject = match RevocationSubject::parse(&request.subject)? {
             RevocationSubject::Digest(digest) => digest,
-            RevocationSubject::Identity(id) => id.to_string(),
+            RevocationSubject::Identity(id) => {
+                let state = self.consensus.read().await?;
+                state.mesh().stored_identity(id.as_str()).into_owned()
+            }
             RevocationSubject::Serial(serial) => {
                 let state = self.consensus.read().await?;
                 let mut entries = state.mesh().revocations().values();
@@ -137,13 +143,15 @@ impl RevocationHandler {
         });
         let proposal = principal.proposal((request.client, request.sequence), command);
         let index = accepted(self.consensus.propose(proposal).await?)?.index;
+        let state = self.consensus.state().borrow().clone();
+        let subject = state.mesh().current_identity(&subject).into_owned();
         Ok(api::UnrevokeResponse { index, subject })
     }
 
     pub(in crate::admin) async fn list(&self) -> Result<api::RevocationsResponse, Status> {
         let state = self.consensus.read().await?;
         let entries = state.mesh().revocations().values();
-        let mut revocations: Vec<_> = entries.map(|entry| to_proto(entry)).collect();
+        let mut revocations: Vec<_> = entries.map(|entry| to_proto(state.mesh(), entry)).collect();
         revocations.sort_by_key(|entry| entry.revoked_at);
         Ok(api::RevocationsResponse { revocations })
     }
@@ -167,14 +175,16 @@ impl RevocationHandler {
 }
 
 fn for_identity(state: &State, id: &SpiffeId, seconds: u32) -> Result<Revocation, Status> {
-    let trust_domain = state.mesh().trust_domain();
-    if id.trust_domain() != trust_domain {
+    let mesh = state.mesh();
+    let (trust_domain, original) = (mesh.trust_domain(), mesh.original_domain());
+    if !mesh.is_local_domain(id.trust_domain()) {
         return Err(Status::invalid_argument(format!(
             "{id} is not an identity of this mesh: a workload is \
              spiffe://{trust_domain}/ns/<namespace>/sa/<service account>, and an administrator is \
-             spiffe://{trust_domain}/admin/<name>"
+             spiffe://{original}/admin/<name>"
         )));
     }
+    let id = mesh.stored_identity(id.as_str());
     Ok(Revocation {
         subject: id.to_string(),
         spiffe_id: id.to_string(),
@@ -292,10 +302,10 @@ fn successors(state: &State, revocation: &Revocation) -> Vec<String> {
     valid
 }
 
-fn to_proto(revocation: &Revocation) -> api::Revocation {
+fn to_proto(mesh: &Mesh, revocation: &Revocation) -> api::Revocation {
     api::Revocation {
-        subject: revocation.subject.clone(),
-        spiffe_id: revocation.spiffe_id.clone(),
+        subject: mesh.current_identity(&revocation.subject).into_owned(),
+        spiffe_id: mesh.current_identity(&revocation.spiffe_id).into_owned(),
         serial: revocation.serial.clone(),
         reason: revocation.reason.clone(),
         author: revocation.author.clone(),

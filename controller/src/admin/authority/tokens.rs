@@ -48,8 +48,11 @@ impl TokenHandler {
             TokenError::NoRoot => Status::unavailable(error.to_string()),
             _ => Status::invalid_argument(error.to_string()),
         })?;
-        let (id, expires_at, spiffe_id) =
-            (token.id.clone(), token.expires_at, token.spiffe_id.clone());
+        let (id, expires_at, spiffe_id) = (
+            token.id.clone(),
+            token.expires_at,
+            state.mesh().current_identity(&token.spiffe_id).into_owned(),
+        );
         // Not idempotent: the secret is never stored, so a retry cannot return the first token. It
         // creates another, and the first expires unused.
         let proposal = principal.proposal((String::new(), 0), Command::CreateToken(token));
@@ -73,7 +76,7 @@ impl TokenHandler {
                 TokenPurpose::Peering | TokenPurpose::Unspecified => Purpose::Unspecified,
             }
             .into(),
-            spiffe_id: token.spiffe_id.clone(),
+            spiffe_id: state.mesh().current_identity(&token.spiffe_id).into_owned(),
             expires_at: token.expires_at,
             used_at: token.used_at,
             author: token.author.clone(),

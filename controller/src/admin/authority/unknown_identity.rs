@@ -27,7 +27,7 @@ pub(in crate::admin) async fn warning(
     principal: &Principal,
     revocation: &Revocation,
 ) -> Option<String> {
-    let id = revocation.spiffe_id.as_str();
+    let id = &*state.mesh().current_identity(&revocation.spiffe_id);
     let undo = format!("to undo this revocation, run `maille ca unrevoke {id}`");
     if revocation.is_certificate() {
         return None;
@@ -64,7 +64,8 @@ async fn other_identities(
     id: &str,
 ) -> Option<(BTreeSet<String>, bool)> {
     let recent = state.issuance().records_from(0);
-    let mut known: BTreeSet<String> = recent.map(|record| record.spiffe_id.clone()).collect();
+    let current = |id: &str| state.mesh().current_identity(id).into_owned();
+    let mut known: BTreeSet<String> = recent.map(|record| current(&record.spiffe_id)).collect();
     let deadline = Instant::now() + SEARCH_TIMEOUT;
     let mut from = 0;
     while !known.contains(id) {
@@ -75,7 +76,7 @@ async fn other_identities(
             return Some((known, true));
         };
         from = last.number + 1;
-        known.extend(records.into_iter().map(|record| record.spiffe_id));
+        known.extend(records.iter().map(|record| current(&record.spiffe_id)));
     }
     None
 }

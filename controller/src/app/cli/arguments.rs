@@ -78,7 +78,7 @@ pub(in crate::app) struct Init {
     /// Directory to create for the secrets: the peer CA and the key-encryption key
     #[arg(long, value_name = "DIR")]
     pub(in crate::app) secrets: PathBuf,
-    /// SPIFFE trust domain of the mesh; it is part of every identity and cannot be changed later
+    /// SPIFFE trust domain of the mesh; it is part of every identity
     #[arg(long, value_name = "DOMAIN")]
     pub(in crate::app) trust_domain: String,
     /// Store the secrets and the administrator certificate in Kubernetes (run this in a pod)

@@ -56,7 +56,8 @@ pub enum AppError {
     /// The configuration and the secrets have different trust domains.
     #[error(
         "the configuration's trustDomain is {configured}, but the secrets in {secrets} were \
-         created for {actual}; correct trustDomain, or use the matching secrets"
+         created for {actual}; set trustDomain to that name, also after `maille ca \
+         change-trust-domain`, or use the matching secrets"
     )]
     TrustDomain {
         configured: String,

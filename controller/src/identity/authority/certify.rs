@@ -110,9 +110,11 @@ impl Authority {
         entitlement: Entitlement,
         state: Arc<State>,
     ) -> Result<IssuedCertificate, IssueError> {
-        if let Some(requested) = key.other_uri(&entitlement.spiffe_id) {
+        let spiffe_id = state.mesh().current_identity(&entitlement.spiffe_id);
+        let spiffe_id = spiffe_id.into_owned();
+        if let Some(requested) = key.other_uri(&spiffe_id) {
             return Err(IssueError::IdentityMismatch {
-                caller: entitlement.spiffe_id,
+                caller: spiffe_id,
                 reason: entitlement.reason,
                 requested: requested.to_owned(),
             });
@@ -124,7 +126,7 @@ impl Authority {
         }
         let issuer = self.current_issuer()?;
         let grant = LeafGrant {
-            spiffe_id: &entitlement.spiffe_id,
+            spiffe_id: &spiffe_id,
             dns: Vec::new(),
             workload: entitlement.workload.unwrap_or_else(|| workload.to_owned()),
             pod_uid: entitlement.pod_uid,
@@ -146,7 +148,7 @@ impl Authority {
         }
         recorded?;
         Ok(IssuedCertificate {
-            spiffe_id: entitlement.spiffe_id,
+            spiffe_id,
             chain: vec![draft.leaf, issuer.certificate.clone()],
             not_before: draft.validity.not_before,
             not_after: draft.validity.not_after,
@@ -335,18 +337,19 @@ fn successor_entitlement(state: &State, leaf: &CertificateInfo) -> Result<Entitl
     let parsed: SpiffeId = id
         .parse()
         .map_err(|error: xds_api::spiffe::SpiffeError| reject(error.to_string()))?;
-    if parsed.trust_domain() != state.mesh().trust_domain() || parsed.service_account().is_none() {
+    let mesh = state.mesh();
+    if !mesh.is_local_domain(parsed.trust_domain()) || parsed.service_account().is_none() {
         return Err(reject(format!("{id} is not a workload of this mesh")));
     }
-    if id == controller_identity(state.mesh().trust_domain()) {
+    if id == controller_identity(parsed.trust_domain()) {
         return Err(reject(
             "controllers issue their own certificates".to_owned(),
         ));
     }
-    check_pod_exists(state.mesh(), leaf)?;
+    check_pod_exists(mesh, leaf)?;
     Ok(Entitlement {
         rate_limit_key: leaf.holder(),
-        spiffe_id: id.to_owned(),
+        spiffe_id: mesh.stored_identity(id).into_owned(),
         workload: Some(leaf.common_name.clone()),
         pod_uid: leaf.unit.clone(),
         reason: format!("renewal of {}", leaf.serial),

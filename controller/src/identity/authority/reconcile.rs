@@ -1,6 +1,7 @@
 //! The CA's reconcile loop. Runs when the state or the leader changes, and on a timer. Every step
 //! is idempotent.
 
+use rustls::sign::CertifiedKey;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,6 +61,8 @@ struct ReconcileState {
     roots_changed_at: u64,
     /// The period, in Unix seconds, in which the server certificate needs no renewal.
     server_fresh: Range<i64>,
+    /// The trust domain at the time of that certificate.
+    trust_domain: String,
 }
 
 impl ReconcileState {
@@ -91,8 +94,11 @@ pub(super) async fn run(inner: Arc<Inner>, stopping: CancellationToken) {
         };
         let revision = state.trust_revision();
         let cluster_id = state.cluster_id().to_owned();
+        let trust_domain = state.mesh().trust_domain().to_owned();
         let is_changed = |state: &Arc<State>| {
-            state.trust_revision() != revision || state.cluster_id() != cluster_id
+            state.trust_revision() != revision
+                || state.cluster_id() != cluster_id
+                || state.mesh().trust_domain() != trust_domain
         };
         tokio::select! {
             () = stopping.cancelled() => return,
@@ -134,8 +140,10 @@ impl Inner {
         if self.issuer_is_due(state, now) {
             self.renew_issuer(state, now).await?;
         }
-        if !progress.server_fresh.contains(&now) {
+        let trust_domain = state.mesh().trust_domain();
+        if !progress.server_fresh.contains(&now) || progress.trust_domain != trust_domain {
             progress.server_fresh = self.renew_server_cert(state, now).await?;
+            trust_domain.clone_into(&mut progress.trust_domain);
         }
         Ok(())
     }
@@ -226,8 +234,27 @@ impl Inner {
         let Some(issuing) = self.issuing.load_full() else {
             return Ok(0..0);
         };
+        let (original, current) = (state.mesh().original_domain(), state.mesh().trust_domain());
+        let (own, fresh) = self.issue_own(state, &issuing, original, now).await?;
+        let for_peerings = if current == original {
+            Arc::clone(&own)
+        } else {
+            self.issue_own(state, &issuing, current, now).await?.0
+        };
+        self.server_tls.set_certificates(own, for_peerings);
+        Ok(fresh)
+    }
+
+    /// Issues a controller's leaf under one name of the trust domain.
+    async fn issue_own(
+        &self,
+        state: &State,
+        issuing: &IssuingCa,
+        trust_domain: &str,
+        now: i64,
+    ) -> Result<(Arc<CertifiedKey>, Range<i64>), ReconcileError> {
         let key = P256Key::generate()?;
-        let spiffe_id = controller_identity(state.mesh().trust_domain());
+        let spiffe_id = controller_identity(trust_domain);
         let grant = LeafGrant {
             spiffe_id: &spiffe_id,
             dns: issue::server_dns_names(&self.settings.dns_names),
@@ -240,13 +267,13 @@ impl Inner {
         // state.
         let lifetime = self.leaf_lifetime(state.mesh()).as_secs().cast_signed();
         let info = key.spki();
-        let draft = issue::sign_leaf(state, &issuing, grant, &key, info, lifetime, now)?;
+        let draft = issue::sign_leaf(state, issuing, grant, &key, info, lifetime, now)?;
         self.issuance_writer.record(&draft.record, "", &[]).await?;
         let mut chain = vec![draft.leaf, issuing.certificate.clone()];
         // A client may know only the previous root, from an older token or from its disk.
         chain.extend(issuing.cross_signed.clone());
-        self.server_tls.certificate().set(chain, key);
-        Ok(draft.validity.not_before..draft.renew_at)
+        let certified = Arc::new(CertifiedKey::new(chain, Arc::new(key)));
+        Ok((certified, draft.validity.not_before..draft.renew_at))
     }
 
     /// Logs an error unless it repeats the last one, because a failed step is retried twice a
@@ -329,8 +356,8 @@ mod tests {
                 .reconcile(&state, true, &mut progress, now)
                 .await
                 .unwrap();
-            let server = inner.server_tls.certificate();
-            let presented = ResolvesClientCert::resolve(server, &[], &[]).unwrap();
+            let server = inner.server_tls.client_certificate();
+            let presented = ResolvesClientCert::resolve(&*server, &[], &[]).unwrap();
             assert_eq!(
                 2,
                 presented.cert.len(),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
+use http::StatusCode;
 use imbl::OrdMap;
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -16,7 +17,7 @@ use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
 use tracing::{info, warn};
 
-use super::watch::list_and_watch;
+use super::watch::{has_status, list_and_watch};
 use crate::model::kinds::StringFormat;
 use crate::util::supervise::Stage;
 use crate::util::telemetry::error_chain;
@@ -33,7 +34,7 @@ pub(crate) struct WatchCache<K: Clone>(watch::Receiver<CachedObjects<K>>);
 
 impl<K> WatchCache<K>
 where
-    K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + Sync + 'static,
+    K: Resource + Clone + DeserializeOwned + Debug + Send + Sync + 'static,
 {
     /// Watches until the stage stops. `key_fn` returns an object's key, or `None` to skip the
     /// object.
@@ -42,10 +43,23 @@ where
         client: Client,
         config: watcher::Config,
         key_fn: fn(&K) -> Option<String>,
+    ) -> Self
+    where
+        K: Resource<DynamicType = ()>,
+    {
+        Self::start_with(stage, Api::all(client), config, key_fn)
+    }
+
+    /// Like [`Self::start`], for a kind whose CRD may not be installed.
+    pub(crate) fn start_with(
+        stage: &Stage,
+        api: Api<K>,
+        config: watcher::Config,
+        key_fn: fn(&K) -> Option<String>,
     ) -> Self {
         let (sender, receiver) = watch::channel(CachedObjects::new());
-        let name = format!("kubernetes: {}", K::plural(&()));
-        stage.spawn_until_stopped(&name, reflect(Api::all(client), config, key_fn, sender));
+        let name = format!("kubernetes: {}", plural(&api));
+        stage.spawn_until_stopped(&name, reflect(api, config, key_fn, sender));
         Self(receiver)
     }
 
@@ -60,6 +74,14 @@ where
     }
 }
 
+fn plural<K: Resource>(api: &Api<K>) -> String {
+    api.resource_url()
+        .rsplit('/')
+        .next()
+        .unwrap_or_default()
+        .to_owned()
+}
+
 /// Publishes the objects after each complete list and each change, until the future is dropped.
 pub(crate) async fn reflect<K>(
     api: Api<K>,
@@ -67,24 +89,27 @@ pub(crate) async fn reflect<K>(
     key_fn: fn(&K) -> Option<String>,
     sender: watch::Sender<CachedObjects<K>>,
 ) where
-    K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + 'static,
+    K: Resource + Clone + DeserializeOwned + Debug + Send + 'static,
 {
+    let kind = plural(&api);
     let mut events = std::pin::pin!(list_and_watch(api, config));
     let mut listed = CachedObjects::new();
     let mut is_failing = false;
     while let Some(event) = events.next().await {
         let event = match event {
             Ok(event) => event,
+            // The CRD is not installed.
+            Err(error) if has_status(&error, StatusCode::NOT_FOUND) => continue,
             Err(error) => {
                 if !std::mem::replace(&mut is_failing, true) {
                     let error = error_chain(&error);
-                    warn!(kind = &*K::plural(&()), %error, "cannot watch this kind in Kubernetes; keeping the cached objects");
+                    warn!(kind, %error, "cannot watch this kind in Kubernetes; keeping the cached objects");
                 }
                 continue;
             }
         };
         if std::mem::take(&mut is_failing) {
-            info!(kind = &*K::plural(&()), "watch resumed");
+            info!(kind, "watch resumed");
         }
         match event {
             Event::Init => listed = CachedObjects::new(),

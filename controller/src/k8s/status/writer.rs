@@ -23,7 +23,6 @@ use crate::k8s::client::timeout::with_request_timeout;
 use crate::k8s::client::watch::{WatchedKind, api_resource};
 use crate::k8s::gateways::deployed::DeployedGateways;
 use crate::k8s::sync::resource_index::{ResourceEntries, ResourceEntry};
-use crate::model::peering::import_name;
 use crate::model::{Kind, Mesh, MeshChange, MeshMode, ObjectKey, State};
 use crate::util::telemetry::error_chain;
 
@@ -260,9 +259,8 @@ fn affects_status(change: &MeshChange, meshes: [&Mesh; 2]) -> bool {
     match change {
         MeshChange::Object(_) | MeshChange::Links => true,
         MeshChange::Import(service) => {
-            let import = import_name(service);
-            let exporters = meshes.map(|mesh| mesh.remote_exports(service).len());
-            meshes[0].service(&import) != meshes[1].service(&import) || exporters[0] != exporters[1]
+            let [before, after] = meshes.map(|mesh| mesh.export_descriptions(service));
+            before != after
         }
         MeshChange::Instance(name) => {
             let [before, after] = meshes.map(|mesh| {

@@ -1,7 +1,7 @@
 //! Finalizes an upgrade when a resource that is meant for the mesh needs the new feature level.
 //!
-//! Services, pods, Namespaces and other controllers' Gateways exist without the user asking the
-//! mesh for a new feature, so they never end the rollback window.
+//! Services, pods, Namespaces, other controllers' Gateways and ServiceExports exist without the
+//! user asking the mesh for a new feature, so they never end the rollback window.
 
 use std::time::Duration;
 
@@ -55,6 +55,7 @@ fn find_newer(entries: &ResourceEntries, state: &State) -> Option<ObjectKey> {
         let class = entry.data["spec"]["gatewayClassName"].as_str();
         state.is_finalized_by_object(key.kind(), json)
             && state.may_sync(key)
+            && key.kind() != Kind::ServiceExport
             && (!key.kind().is_gateway_kind()
                 || entry.has_gateways
                 || class.is_some_and(is_our_class))
@@ -101,6 +102,7 @@ mod tests {
         let gateway = |class: &str| json!({"gatewayClassName": class, "listeners": listeners});
         check(Kind::Gateway, &gateway("maille"), true);
         check(Kind::Gateway, &gateway("other"), false);
+        check(Kind::ServiceExport, &json!({}), false);
         check(
             Kind::GatewayClass,
             &json!({"controllerName": CONTROLLER_NAME}),

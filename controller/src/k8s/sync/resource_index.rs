@@ -239,12 +239,16 @@ pub(crate) fn mesh_metadata(key: &ObjectKey, metadata: &ObjectMeta) -> Metadata 
     let created = metadata.creation_timestamp.as_ref();
     let created = created.map(|time| time.0.to_string());
     let kind = key.kind();
-    let is_ordered = kind.is_route() || matches!(kind, Kind::BackendTlsPolicy | Kind::ListenerSet);
+    let is_ordered = kind.is_route()
+        || matches!(
+            kind,
+            Kind::BackendTlsPolicy | Kind::ListenerSet | Kind::ServiceExport
+        );
     Metadata {
         name: key.name.name.clone(),
         namespace: key.name.namespace.clone(),
         labels: metadata.labels.clone().unwrap_or_default(),
-        // Only Gateway API's kinds are ordered by age.
+        // Only these kinds are ordered by age.
         creation_timestamp: created.filter(|_| is_ordered),
         ..Metadata::default()
     }

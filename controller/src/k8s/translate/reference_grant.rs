@@ -1,6 +1,8 @@
 //! Gateway API `ReferenceGrant`s, which permit routes to use a Service of another namespace as a
 //! backend.
 
+use crate::model::kinds::peering::MULTICLUSTER_GROUP;
+use crate::model::peering::imported_name;
 use std::collections::BTreeMap;
 
 use kube::api::DynamicObject;
@@ -48,9 +50,14 @@ impl ReferenceGrants {
         }
     }
 
-    /// Whether routes in namespace `from` may reference `service`. `None` until the grants are
-    /// synced.
+    /// Whether routes in namespace `from` may reference `service`, which may stand for an import.
+    /// `None` until the grants are synced.
     pub(crate) fn permits(&self, kind: Kind, from: &str, service: &Name) -> Option<bool> {
+        let imported = imported_name(service);
+        let (to_group, to_kind, service) = match &imported {
+            Some(name) => (MULTICLUSTER_GROUP, Kind::ServiceImport, name),
+            None => ("", Kind::Service, service),
+        };
         let local = self.by_name.iter();
         let mut local = local.filter(|(name, _)| name.namespace == service.namespace);
         let permits = local.any(|(_, grant)| {
@@ -61,8 +68,9 @@ impl ReferenceGrants {
             });
             let to_matches = entries(grant, "to").any(|entry| {
                 let name = entry["name"].as_str().unwrap_or_default();
-                let core = entry["group"].as_str().unwrap_or_default().is_empty();
-                core && entry["kind"] == "Service" && (name.is_empty() || name == service.name)
+                entry["group"].as_str().unwrap_or_default() == to_group
+                    && entry["kind"] == to_kind.name()
+                    && (name.is_empty() || name == service.name)
             });
             from_matches && to_matches
         });

@@ -7,6 +7,7 @@
 //! than skip a filter. The whole route is rejected only if a rule's matches are invalid, because
 //! the affected requests are then unknown.
 
+use crate::model::kinds::peering::MULTICLUSTER_GROUP;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
@@ -96,7 +97,7 @@ pub(crate) fn apply_grants(mut object: AnyObject, grants: &ReferenceGrants) -> R
         // Validation limits external backends to those that the route's namespace may reach.
         let needs_grant = is_producer
             && service.namespace != name.namespace
-            && backend.kind == ServiceKind::Service;
+            && backend.kind != ServiceKind::ExternalService;
         if needs_grant && backend.refused != Some(BackendRejection::InvalidKind) {
             let granted = grants.permits(kind, &name.namespace, &service);
             is_known &= granted.is_some();
@@ -230,7 +231,11 @@ fn normalize(
         for (position, backend) in backends(raw) {
             let kind = backend["kind"].as_str().unwrap_or("Service");
             let group = backend["group"].as_str().unwrap_or_default();
-            if is_external_service(backend) || (kind == "Service" && matches!(group, "" | "core")) {
+            let is_service = matches!(
+                (group, kind),
+                ("" | "core", "Service") | (MULTICLUSTER_GROUP, "ServiceImport")
+            );
+            if is_service || is_external_service(backend) {
                 continue;
             }
             let mut placeholder = json!({"name": PLACEHOLDER, "port": port(backend).unwrap_or(1)});

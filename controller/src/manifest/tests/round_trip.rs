@@ -138,12 +138,13 @@ fn every_type_rejects_unknown_fields() {
 }
 
 /// Fields that occur only in stored objects. Users do not write them.
-const OBSERVED: [&str; 7] = [
+const OBSERVED: [&str; 8] = [
     "clusterIPs",
     "creationTimestamp",
     "exposure",
     "internalTrafficPolicy",
     "keyId",
+    "kubernetesOnly",
     "problem",
     "refused",
 ];

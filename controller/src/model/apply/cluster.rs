@@ -21,7 +21,7 @@ impl State {
             ));
         }
         self.cluster_id = command.cluster_id.as_str().into();
-        self.mesh.trust_domain = command.trust_domain.as_str().into();
+        self.mesh.original_domain = command.trust_domain.as_str().into();
         self.mesh.incarnation = command.incarnation;
         self.touch_mesh();
         Ok(ApplyResult::default())

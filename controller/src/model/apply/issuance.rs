@@ -40,7 +40,7 @@ impl State {
             if !certificate.token.is_empty() {
                 let token =
                     next.use_token(&certificate.token, TokenPurpose::Workload, &record.serial)?;
-                if token.spiffe_id != record.spiffe_id {
+                if token.spiffe_id != next.mesh.stored_identity(&record.spiffe_id) {
                     let message = format!(
                         "token {} grants {}, not {}",
                         token.id, token.spiffe_id, record.spiffe_id

@@ -12,12 +12,17 @@ impl State {
     pub(crate) fn too_new(&self, kind: Kind, json: &str) -> Option<(String, String)> {
         let (path, level) = feature_levels::unsupported_field(kind, json, self.mesh.level)?;
         let feature = if path == "spec" { "kind" } else { "field" };
-        let remedy = self.upgrade_blocker().map_or_else(
-            || "run `maille upgrade finalize`".to_owned(),
-            |blocker| blocker.to_string(),
-        );
+        let remedy = self.upgrade_remedy();
         let message = format!("this {feature} needs feature level {level}: {remedy}");
         Some((path.to_owned(), message))
+    }
+
+    /// Returns what must happen before the feature level can rise.
+    pub(crate) fn upgrade_remedy(&self) -> String {
+        self.upgrade_blocker().map_or_else(
+            || "run `maille upgrade finalize`".to_owned(),
+            |blocker| blocker.to_string(),
+        )
     }
 
     /// Fails unless the mesh's feature level allows the objects that a command writes.

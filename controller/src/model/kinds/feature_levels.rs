@@ -34,6 +34,11 @@ const FIELDS: &[GatedField] = &[
         level: 2,
     },
     GatedField {
+        kind: Kind::Service,
+        path: "spec.kubernetesOnly",
+        level: 3,
+    },
+    GatedField {
         kind: Kind::MeshSettings,
         path: "spec.tap",
         level: 2,

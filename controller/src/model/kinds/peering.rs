@@ -19,8 +19,8 @@ pub(crate) const PEERING_PROTOCOL: &str = "maille.dev/peering";
 const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Connects this mesh to another one, which needs a Peering for this one in turn. Each then trusts
-/// the other's identities, and imports the Services that the other exports. `maille peering` creates
-/// both objects.
+/// the other's identities, and imports the Services that the other exports. `maille peering`
+/// creates both objects.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 #[schemars(transform = ordered::<Self>)]

@@ -2,13 +2,14 @@
 //! workloads that match the selector.
 
 pub(crate) mod exposure;
+pub(crate) mod kubernetes_only;
 
 use std::{collections::BTreeMap, net::IpAddr};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Exposure, StringFormat, is_default, labels, ordered};
+use super::{Exposure, KubernetesOnly, StringFormat, is_default, labels, ordered};
 
 /// A named set of workloads. A Service has one virtual IP per address family and the DNS name
 /// `<service>.<namespace>.mesh`. Its endpoints are the workloads in its namespace that match its
@@ -56,6 +57,10 @@ pub struct ServiceSpec {
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(skip)]
     pub exposure: Exposure,
+    /// What a Kubernetes Service has besides. Users do not set it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(skip)]
+    pub kubernetes_only: KubernetesOnly,
 }
 
 impl ServiceSpec {

@@ -25,6 +25,8 @@ pub(crate) enum MeshChange {
     Revocations,
     /// The feature level changed, which may affect the translation of everything.
     Level,
+    /// The names of the trust domain.
+    TrustDomain,
     /// The history was restarted, which invalidates everything that clients have.
     Incarnation,
 }
@@ -40,9 +42,12 @@ impl Mesh {
         if self.level != newer.level {
             changes.push(MeshChange::Level);
         }
-        if self.roots_changed_at != newer.roots_changed_at
-            || self.trust_domain != newer.trust_domain
+        if self.original_domain != newer.original_domain
+            || self.added_domains != newer.added_domains
         {
+            changes.push(MeshChange::TrustDomain);
+        }
+        if self.roots_changed_at != newer.roots_changed_at {
             changes.push(MeshChange::Roots);
         }
         if self.revocations != newer.revocations || self.revoked_at != newer.revoked_at {

@@ -1,8 +1,10 @@
 //! The status conditions of Peerings, of ServiceExports, and of policies that fail over.
 
 use jiff::Timestamp;
+use xds_api::maille::v1::ExportedService;
 
-use super::imports::{local_port, to_spec};
+use super::imports::to_spec;
+use super::merge::conflict;
 use crate::model::kinds::{Failover, ServicePort};
 use crate::model::references::conditions::Condition;
 use crate::model::{Kind, Mesh, MeshMode, Name, ObjectKey};
@@ -54,12 +56,14 @@ impl Mesh {
     }
 
     fn export_conditions(&self, service: &Name) -> Vec<Condition> {
-        let Some(spec) = self.exported_spec(service) else {
+        let Some((spec, export)) = self.exported_spec(service).zip(self.local_export(service))
+        else {
             let (reason, message) = if self.services().contains_key(service) {
                 let text = "has `internalTrafficPolicy: Local`, and no node of it has other meshes' clients; remove that field";
                 ("InvalidServiceType", text)
             } else {
-                ("NoService", "does not exist; apply it")
+                let text = "does not exist, is an ExternalName Service or has no TCP port; apply one with a TCP port";
+                ("NoService", text)
             };
             let message = format!("Service {service} {message}");
             return vec![Condition::failed("Valid", reason, message)];
@@ -71,14 +75,10 @@ impl Mesh {
             },
             |(reason, message)| Condition::failed("Ready", reason, message),
         );
-        let conflict = self.port_conflict(service, &spec.ports).map_or_else(
-            || Condition::failed("Conflict", "NoConflicts", String::new()),
-            |message| Condition {
-                is_true: true,
-                ..Condition::failed("Conflict", "PortConflict", message)
-            },
-        );
-        vec![Condition::ok("Valid"), ready, conflict]
+        let conflict = self.conflict_condition(service, &export);
+        let mut conditions = vec![Condition::ok("Valid"), ready, conflict];
+        conditions.extend(unsupported_part(&export));
+        conditions
     }
 
     /// Returns why no other mesh can call an exported Service.
@@ -102,18 +102,20 @@ impl Mesh {
         })
     }
 
-    fn port_conflict(&self, service: &Name, ports: &[ServicePort]) -> Option<String> {
-        let sorted = |mut ports: Vec<ServicePort>| {
-            ports.sort_by_key(|port| port.port);
-            ports
-        };
-        let local = sorted(ports.iter().map(local_port).collect());
+    fn conflict_condition(&self, service: &Name, local: &ExportedService) -> Condition {
         let mut exports = self.remote_exports(service).into_iter();
-        let (peered, _) = exports.find(|(_, export)| sorted(to_spec(export).ports) != local)?;
-        Some(format!(
-            "the Service has other ports or protocols in the mesh `{}`, so some calls to the import may fail; declare the same in both",
+        let found = exports.find_map(|(peered, remote)| Some((peered, conflict(local, remote)?)));
+        let Some((peered, (reason, subject))) = found else {
+            return Condition::failed("Conflict", "NoConflicts", String::new());
+        };
+        let message = format!(
+            "the Service has {subject} in the mesh `{}`, so some calls to the import may fail; declare the same in both",
             peered.spec.trust_domain
-        ))
+        );
+        Condition {
+            is_true: true,
+            ..Condition::failed("Conflict", reason, message)
+        }
     }
 
     fn failover_condition(&self, policy: &Name) -> Option<Condition> {
@@ -135,4 +137,23 @@ impl Mesh {
             Condition::failed("FailoverReady", "NotImported", message)
         })
     }
+}
+
+/// Reports the calls to an import that cannot work, although Kubernetes describes them.
+fn unsupported_part(export: &ExportedService) -> Option<Condition> {
+    let (reason, message) = match export.other_ports.first() {
+        _ if export.is_headless => (
+            "HeadlessService",
+            "the cluster's DNS has no addresses for a headless import, so only routes and failover reach it; export a Service with a cluster IP".to_owned(),
+        ),
+        Some(port) => (
+            "UnsupportedProtocol",
+            format!("the mesh carries only TCP, so the import's {} port {} does not work", port.protocol, port.port),
+        ),
+        None => return None,
+    };
+    Some(Condition {
+        is_true: true,
+        ..Condition::failed("PartiallySupported", reason, message)
+    })
 }

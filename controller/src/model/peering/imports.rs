@@ -82,24 +82,9 @@ impl Mesh {
         }
     }
 
-    /// Updates a Service's import. It has the ports of all exports. Where they differ, this mesh's
-    /// export wins, and then the first Peering by name.
+    /// Updates a Service's import.
     pub(in crate::model) fn derive_import(&mut self, service: &Name) {
-        let local = self.exported_spec(service).map(|spec| ServiceSpec {
-            ports: spec.ports.iter().map(local_port).collect(),
-            session_affinity: spec.session_affinity,
-            ..ServiceSpec::default()
-        });
-        let remote = self.imports.get(service).into_iter().flatten();
-        let specs = local.into_iter().chain(remote.map(|(_, it)| to_spec(it)));
-        let merged = specs.reduce(|mut merged, spec| {
-            for port in spec.ports {
-                if merged.port(port.port).is_none() {
-                    merged.ports.push(port);
-                }
-            }
-            merged
-        });
+        let merged = self.merged_export(service).as_ref().map(to_spec);
         let name = import_name(service);
         if merged.as_ref() != self.import_specs.get(&name).map(|spec| &**spec) {
             match merged {
@@ -107,14 +92,6 @@ impl Mesh {
                 None => self.import_specs.remove(&name),
             };
         }
-    }
-}
-
-/// Returns a port without its target, which differs between meshes.
-pub(super) fn local_port(port: &ServicePort) -> ServicePort {
-    ServicePort {
-        target_port: None,
-        ..port.clone()
     }
 }
 

@@ -58,7 +58,7 @@ pub(crate) fn remote(namespace: &str, name: &str, port: u32) -> ExportedService 
             app_protocol: "http".to_owned(),
             endpoints: vec![endpoint],
         }],
-        has_client_affinity: false,
+        ..ExportedService::default()
     }
 }
 
@@ -125,6 +125,30 @@ fn an_import_has_the_ports_of_all_exports_and_survives_a_snapshot() {
     assert_eq!(imports(&log), ["default/web [81]", "shop/db [80]"]);
     let conditions = log.state.mesh().peering_conditions(&key);
     assert_eq!(conditions[0].reason, "NoService");
+}
+
+#[test]
+fn the_oldest_export_decides_conflicts() {
+    let export = |created: &str, ports: &[(&str, u32)]| {
+        let port = |&(name, port): &(&str, u32)| ExportedPort {
+            name: name.to_owned(),
+            port,
+            ..ExportedPort::default()
+        };
+        ExportedService {
+            created: created.to_owned(),
+            is_headless: created == "2020",
+            ports: ports.iter().map(port).collect(),
+            ..remote("shop", "db", 1)
+        }
+    };
+    let mut mesh = Mesh::default();
+    mesh.put_import("a", export("", &[("admin", 1), ("metrics", 4)]));
+    mesh.put_import("b", export("2021", &[("sql", 2), ("admin", 3)]));
+    let name = mesh.put_import("c", export("2020", &[("sql", 1)]));
+    let merged = mesh.merged_export(&name).unwrap();
+    let expected = export("2020", &[("sql", 1), ("admin", 3), ("metrics", 4)]);
+    assert_eq!(merged, expected);
 }
 
 #[test]

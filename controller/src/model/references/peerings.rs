@@ -17,7 +17,11 @@ impl ReferenceChecker<'_> {
         let duplicate = others.find(|(_, other)| other.object.spec.trust_domain == *domain);
         let message = if domain == self.mesh.trust_domain() {
             format!(
-                "both meshes have the trust domain `{domain}`, so their identities could not be told apart; install one with another trust domain"
+                "both meshes have the trust domain `{domain}`, so their identities could not be told apart; give each its own with `maille ca change-trust-domain`"
+            )
+        } else if self.mesh.is_local_domain(domain) {
+            format!(
+                "`{domain}` is another name of this mesh's trust domain, and its policies may still use it; change the other mesh's trust domain too, with `maille ca change-trust-domain`"
             )
         } else if let Some((other, _)) = duplicate {
             format!(

@@ -83,7 +83,7 @@ impl Mesh {
         if self.revocations.is_empty() {
             return None;
         }
-        let by_identity = self.revocations.get(spiffe_id);
+        let by_identity = self.revocations.get(&*self.stored_identity(spiffe_id));
         let found = by_identity.or_else(|| self.revocations.get(&hex::encode(leaf_sha256)));
         found.map(|revocation| &**revocation)
     }

@@ -1,5 +1,6 @@
 //! Protobuf messages of the snapshot rows that are not model types. Field numbers never change.
 
+use crate::model::security::trust_domain::AddedDomains;
 use bytes::Bytes;
 
 use crate::model::{Instance, K8sSource, Name, ObjectKey, Root};
@@ -22,6 +23,9 @@ pub(super) struct MeshRow {
     pub(super) k8s_namespaces: Vec<String>,
     #[prost(uint64, tag = "8")]
     pub(super) revoked_at: u64,
+    /// From feature level 3.
+    #[prost(message, optional, tag = "9")]
+    pub(super) added_domains: Option<AddedDomains>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -1,5 +1,6 @@
 //! The parts that all rustls configurations and certificate verifiers share.
 
+use rustls::server::ResolvesServerCert;
 use std::sync::{Arc, LazyLock};
 
 use rustls::crypto::WebPkiSupportedAlgorithms;
@@ -8,7 +9,7 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::{ClientConfig, ConfigBuilder, RootCertStore, ServerConfig, WantsVerifier};
 use rustls_pki_types::CertificateDer;
 
-use super::{RotatingCertificate, VERSIONS, provider};
+use super::{VERSIONS, provider};
 
 /// The signature algorithms that the provider can verify.
 pub(crate) static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> =
@@ -47,7 +48,7 @@ pub(crate) use signature_methods;
 /// Returns the configuration of a port that speaks the ALPN protocol `alpn`.
 pub(crate) fn server_config(
     clients: Arc<dyn ClientCertVerifier>,
-    certificate: Arc<RotatingCertificate>,
+    certificate: Arc<dyn ResolvesServerCert>,
     alpn: &[u8],
 ) -> Arc<ServerConfig> {
     let mut config = ServerConfig::builder_with_provider(provider())

@@ -25,8 +25,12 @@ impl RotatingCertificate {
 
     /// Replaces the certificate. `chain` starts with the leaf and omits the root.
     pub(crate) fn set(&self, chain: Vec<CertificateDer<'static>>, key: P256Key) {
-        self.current
-            .store(Some(Arc::new(CertifiedKey::new(chain, Arc::new(key)))));
+        self.replace(Arc::new(CertifiedKey::new(chain, Arc::new(key))));
+    }
+
+    /// Replaces the certificate with one that may be shared.
+    pub(crate) fn replace(&self, certified: Arc<CertifiedKey>) {
+        self.current.store(Some(certified));
     }
 
     /// Whether there is a certificate.

@@ -179,7 +179,7 @@ impl LrsStream {
             return;
         };
         let party = Party {
-            identity: self.client.identity.clone(),
+            identity: mesh.current_identity(&self.client.identity).into_owned(),
             ..workload_party(mesh, &self.client.workload)
         };
         let flows = report.loads.iter();

@@ -42,7 +42,7 @@ pub(in crate::xds) fn authorize(
         return denied(format!("{id} is not a workload identity"));
     };
     let trust_domain = mesh.trust_domain();
-    if id.trust_domain() != trust_domain {
+    if !mesh.is_local_domain(id.trust_domain()) {
         return denied(format!("{id} is not in the trust domain {trust_domain:?}"));
     }
     let node = node
@@ -62,6 +62,7 @@ pub(in crate::xds) fn authorize(
             claim.service_account
         ));
     }
+    let spiffe_id = mesh.stored_identity(spiffe_id);
     let workload = Name::new(claim.namespace.as_str(), claim.workload.as_str());
     if let Some(expected) = identity(mesh, &workload).filter(|expected| *expected != spiffe_id) {
         let text = format!("the workload {workload} belongs to {expected}, not to {id}");
@@ -73,7 +74,7 @@ pub(in crate::xds) fn authorize(
         max_level: (dialect == Dialect::Native).then(|| client_level(&claim)),
         supports_access_log: dialect != Dialect::Envoy || is_recent_envoy(&claim.agent_version),
         workload,
-        identity: spiffe_id.to_owned(),
+        identity: spiffe_id.into_owned(),
         certificate: leaf.sha256,
     };
     check_not_revoked(mesh, &client)?;

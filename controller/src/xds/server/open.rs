@@ -79,7 +79,7 @@ pub(super) async fn open(
         agent: claim.agent,
         version: claim.agent_version,
         max_level: client_identity.max_level.unwrap_or(0),
-        spiffe_id: client_identity.identity,
+        spiffe_id: leaf.spiffe_id().unwrap_or_default().to_owned(),
         certificate_not_after: not_after,
     };
     let handle = shared.clients.register(client, drain.clone());

@@ -117,7 +117,7 @@ impl TrafficStream {
 
     fn party(&self, mesh: &Mesh) -> Party {
         Party {
-            identity: self.client.identity.clone(),
+            identity: mesh.current_identity(&self.client.identity).into_owned(),
             ..workload_party(mesh, &self.client.workload)
         }
     }

@@ -24,7 +24,7 @@ pub(crate) struct PolicySite<'a> {
 impl PolicySite<'_> {
     /// Translates policies. Returns `None` if they restrict nothing.
     pub(crate) fn translate(&self, policies: &GatewayPolicies<'_>) -> Option<v1::GatewayPolicy> {
-        let authorization = WorkloadRules::from_policies(&policies.authorization);
+        let authorization = WorkloadRules::from_policies(self.mesh, &policies.authorization);
         // The JWT rule is first, so that a missing token is reported as such.
         let mut rules = Vec::from_iter(policies.jwt.map(|(name, spec)| deny_rule(name, spec)));
         rules.extend(at_level(authorization.for_port(self.port), self.mesh));

@@ -94,8 +94,10 @@ pub(crate) fn identities(
     endpoints: impl IntoIterator<Item = ServiceEndpoint>,
 ) -> BTreeSet<String> {
     let identities = endpoints.into_iter().map(|endpoint| endpoint.identity);
-    let mut identities: BTreeSet<String> =
-        identities.filter(|identity| !identity.is_empty()).collect();
+    let mut identities: BTreeSet<String> = identities
+        .filter(|identity| !identity.is_empty())
+        .flat_map(|identity| mesh.equivalent_identities(&identity))
+        .collect();
     if identities.is_empty() {
         identities.insert(unmatchable_identity(mesh));
     }
@@ -104,5 +106,5 @@ pub(crate) fn identities(
 
 /// Returns a SPIFFE ID that no certificate has.
 pub(crate) fn unmatchable_identity(mesh: &Mesh) -> String {
-    format!("spiffe://{}/nobody", mesh.trust_domain())
+    format!("spiffe://{}/nobody", mesh.original_domain())
 }

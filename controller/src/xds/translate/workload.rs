@@ -26,7 +26,7 @@ pub(crate) fn identity(mesh: &Mesh, workload: &Name) -> Option<String> {
     let account = mesh.workload(workload)?.service_account.as_deref();
     Some(format!(
         "spiffe://{}/ns/{}/sa/{}",
-        mesh.trust_domain(),
+        mesh.original_domain(),
         workload.namespace,
         account.unwrap_or(DEFAULT_SERVICE_ACCOUNT)
     ))

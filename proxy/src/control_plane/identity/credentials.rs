@@ -33,9 +33,9 @@ pub(crate) enum CredentialError {
 
 /// The workload's certificate, key and trust roots, with a prebuilt TLS config. TLS 1.3 only.
 pub(crate) struct Credentials {
-    /// The certificate's SPIFFE ID.
+    /// The workload's SPIFFE ID, under the original name of the trust domain.
     pub identity: Arc<str>,
-    /// The trust domain of the identity.
+    /// The original name of the trust domain, which the controllers' identity has.
     pub trust_domain: Arc<str>,
     /// The leaf first, then the issuing certificate.
     pub chain: Vec<CertificateDer<'static>>,
@@ -130,6 +130,15 @@ impl Credentials {
         }
     }
 
+    /// Returns the SPIFFE ID in the certificate, which may have a later name of the trust domain.
+    pub(crate) fn certified_identity(&self) -> &str {
+        let found = self
+            .chain
+            .first()
+            .and_then(|leaf| super::spiffe_id_of(leaf).ok());
+        found.unwrap_or(&self.identity)
+    }
+
     /// Returns the private key for building a TLS config. It must never be logged or sent.
     pub(crate) fn key(&self) -> PrivateKeyDer<'static> {
         self.key.der()
@@ -177,7 +186,7 @@ fn controller_config(
     root_store: Arc<RootCertStore>,
     trust_domain: &str,
 ) -> ClientConfig {
-    let expected = super::controller_id(trust_domain).into();
+    let expected = vec![super::controller_id(trust_domain).into()];
     let verifier = SpiffeVerifier::new(root_store, expected, &PROVIDER);
     let mut config = client_builder(Arc::new(verifier))
         .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
@@ -201,7 +210,7 @@ pub(super) fn anonymous_config(
     roots: &[CertificateDer<'static>],
     trust_domain: &str,
 ) -> Arc<ClientConfig> {
-    let expected = super::controller_id(trust_domain).into();
+    let expected = vec![super::controller_id(trust_domain).into()];
     let verifier = SpiffeVerifier::new(Arc::new(build_root_store(roots)), expected, &PROVIDER);
     without_client_auth(Arc::new(verifier))
 }

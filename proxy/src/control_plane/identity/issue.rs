@@ -18,6 +18,7 @@ use xds_api::join_token::JoinToken;
 use xds_api::maille::v1::identity_client::IdentityClient;
 use xds_api::maille::v1::{BundleRequest, CertifyRequest, CertifyResponse};
 use xds_api::mesh_version::MeshVersion;
+use xds_api::node::LEVEL;
 
 /// Timeout of one RPC. Issuance waits for a Raft commit. A longer wait means that quorum is lost,
 /// which affects every controller.
@@ -229,6 +230,10 @@ async fn certify(
     key: &PrivateKey,
 ) -> Result<Credentials, IssueError> {
     let channel = connect(controller, tls).await?;
+    let request = CertifyRequest {
+        level: LEVEL,
+        ..request
+    };
     let sent_at = SystemTime::now();
     let issued = call(controller, IdentityClient::new(channel).certify(request)).await?;
     warn_on_skew(controller, sent_at, issued.server_time_millis);

@@ -13,6 +13,7 @@ use crate::control_plane::controllers::Controllers;
 use crate::model::snapshot::Snapshot;
 use crate::util::supervise::Tasks;
 use rustls::pki_types::CertificateDer;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -32,6 +33,8 @@ const JOIN_BACKOFF: Backoff = Backoff::jittered(Duration::from_millis(100), Dura
 const MAX_SLEEP: Duration = Duration::from_secs(30);
 /// Backoff between attempts to persist a certificate, mostly for a full disk.
 const STORE_BACKOFF: Backoff = Backoff::jittered(Duration::from_secs(1), Duration::from_secs(60));
+/// The delay before a renewal for a changed trust domain. It spreads the requests of a whole mesh.
+const DOMAIN_CHANGE_DELAY: Range<Duration> = Duration::from_secs(1)..Duration::from_secs(5);
 /// How long to wait for the disk before using a new certificate anyway.
 const STORE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -147,7 +150,7 @@ pub(crate) fn start(
     let valid = current.clone().filter(|current| now() < current.not_after);
     match (&valid, &current) {
         (Some(valid), _) => {
-            info!(identity = %valid.identity, not_after = %rfc3339(valid.not_after), "using the stored certificate");
+            info!(identity = valid.certified_identity(), not_after = %rfc3339(valid.not_after), "using the stored certificate");
         }
         (None, Some(expired)) => {
             info!(identity = %expired.identity, not_after = %rfc3339(expired.not_after), "the stored certificate has expired; a controller may still renew it");
@@ -294,6 +297,7 @@ impl Renewer {
 
     /// Waits until renewal is due or the roots change.
     async fn next_trigger(&mut self, current: &Arc<Credentials>) -> RenewalTrigger {
+        let mut renew_early_at = None;
         loop {
             let rejected = self.rejected_version;
             let update = newer_roots(&self.snapshots.borrow_and_update(), current, rejected);
@@ -305,7 +309,12 @@ impl Renewer {
             }
             let remaining = u64::try_from(current.renew_at - now()).unwrap_or(0);
             let until = |at: Instant| at.saturating_duration_since(Instant::now());
-            let remaining = Duration::from_secs(remaining).max(until(self.throttled_until));
+            let mut remaining = Duration::from_secs(remaining);
+            if has_former_domain(&self.snapshots.borrow(), current) {
+                let delayed = || Instant::now() + rand::random_range(DOMAIN_CHANGE_DELAY);
+                remaining = remaining.min(until(*renew_early_at.get_or_insert_with(delayed)));
+            }
+            let remaining = remaining.max(until(self.throttled_until));
             if remaining.is_zero() {
                 return RenewalTrigger::Scheduled;
             }
@@ -442,7 +451,7 @@ impl Renewer {
         self.error_tx.send_replace(None);
         self.persist(&credentials).await;
         info!(
-            identity = %credentials.identity,
+            identity = credentials.certified_identity(),
             not_after = %rfc3339(credentials.not_after),
             renew_at = %rfc3339(credentials.renew_at),
             "using a new certificate"
@@ -487,6 +496,18 @@ fn newer_roots(
     let is_newer = version > current.roots_version.max(rejected_version);
     let is_valid = now() < current.not_after;
     (differs && is_newer && is_valid).then_some(TrustBundleUpdate { roots, version })
+}
+
+/// Returns whether the mesh has changed its trust domain since it issued a certificate.
+fn has_former_domain(snapshot: &Snapshot, current: &Credentials) -> bool {
+    let version = MeshVersion {
+        incarnation: snapshot.incarnation,
+        index: snapshot.index,
+    };
+    let roots = snapshot.roots.get(&current.trust_domain);
+    let name = roots.and_then(|roots| roots.names.current.as_deref());
+    let is_newer = version >= current.roots_version;
+    name.is_some_and(|name| is_newer && name != super::trust_domain(current.certified_identity()))
 }
 
 /// Formats Unix seconds for the log. A time that is out of range stays a number.

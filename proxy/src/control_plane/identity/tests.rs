@@ -639,6 +639,7 @@ fn snapshot_with_roots(index: u64, roots: &[&CertificateDer<'_>]) -> Arc<Snapsho
         ..Snapshot::default()
     };
     let roots = Roots {
+        names: crate::model::snapshot::DomainNames::default(),
         peered: Default::default(),
         trust_domain: TRUST_DOMAIN.into(),
         certificates: roots.iter().map(|root| root.to_vec()).collect(),

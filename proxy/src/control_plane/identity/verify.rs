@@ -63,13 +63,24 @@ pub(crate) fn spiffe_id_of<'a>(leaf: &'a CertificateDer<'_>) -> Result<&'a str, 
     }
 }
 
-/// Checks that a leaf has exactly this identity. The error describes the identity found instead.
+/// Returns the trust domain of `spiffe://<trust domain>/<path>`.
+pub(crate) fn trust_domain(identity: &str) -> &str {
+    identity.split('/').nth(2).unwrap_or_default()
+}
+
+/// Returns the path of `spiffe://<trust domain>/<path>`.
+pub(crate) fn spiffe_path(identity: &str) -> &str {
+    identity.splitn(4, '/').nth(3).unwrap_or_default()
+}
+
+/// Checks that a leaf from the mesh's CA has this identity, under any name of the trust domain. The
+/// error describes the identity found instead.
 pub(super) fn check_identity(
     leaf: Option<&CertificateDer<'_>>,
     expected: &str,
 ) -> Result<(), String> {
     match leaf.ok_or(LeafError::NoCertificate).and_then(spiffe_id_of) {
-        Ok(found) if found == expected => Ok(()),
+        Ok(found) if spiffe_path(found) == spiffe_path(expected) => Ok(()),
         Ok(found) => Err(found.to_owned()),
         Err(error) => Err(format!("a certificate without an identity ({error})")),
     }
@@ -79,14 +90,15 @@ pub(super) fn check_identity(
 #[derive(Debug)]
 pub(crate) struct SpiffeVerifier {
     roots: Arc<RootCertStore>,
-    expected: Arc<str>,
+    /// The ID under each name of its trust domain.
+    expected: Vec<Arc<str>>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl SpiffeVerifier {
     pub(crate) fn new(
         roots: Arc<RootCertStore>,
-        expected: Arc<str>,
+        expected: Vec<Arc<str>>,
         provider: &CryptoProvider,
     ) -> Self {
         Self {
@@ -115,10 +127,12 @@ impl ServerCertVerifier for SpiffeVerifier {
             self.algorithms.all,
         )?;
         match spiffe_id_of(end_entity) {
-            Ok(found) if found == &*self.expected => Ok(ServerCertVerified::assertion()),
+            Ok(found) if self.expected.iter().any(|it| **it == *found) => {
+                Ok(ServerCertVerified::assertion())
+            }
             Ok(found) => Err(Error::General(format!(
                 "the server's identity is {found}, expected {}",
-                self.expected
+                self.expected.join(" or ")
             ))),
             Err(error) => Err(Error::General(error.to_string())),
         }

@@ -85,7 +85,7 @@ fn matches_identity(rule: &Rule, client: ClientAttributes<'_>) -> bool {
         return false;
     }
     let has_identity = |list: &[Pattern]| list.iter().any(|pattern| pattern.matches(&peer.id));
-    let is_local = peer.trust_domain == rule.trust_domain;
+    let is_local = !peer.is_foreign;
     // A denied namespace is denied in every mesh, but an excepted one only in this mesh.
     let in_namespaces = rule.namespaces.contains(&peer.namespace) && (is_local || denies);
     let is_excepted = conditions.not_namespaces.contains(&peer.namespace) && is_local;

@@ -25,7 +25,6 @@ fn rule(action: RuleAction, policy: &str) -> Rule {
         identities: Vec::new(),
         namespaces: Vec::new(),
         methods: Vec::new(),
-        trust_domain: "mesh.test".into(),
         conditions: Default::default(),
         paths: Vec::new(),
     }

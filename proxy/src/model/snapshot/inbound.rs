@@ -89,9 +89,6 @@ pub(crate) struct Rule {
     pub identities: Vec<Pattern>,
     /// Namespaces of the peer's identity. Plaintext matches only an empty list.
     pub namespaces: Vec<Arc<str>>,
-    /// The trust domain of the rule's namespaces, which is the workload's.
-    #[serde(skip)]
-    pub trust_domain: Arc<str>,
     /// HTTP methods.
     pub methods: Vec<Arc<str>>,
     /// Paths of requests, without their query.

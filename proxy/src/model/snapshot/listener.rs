@@ -119,6 +119,25 @@ pub(crate) struct Roots {
     /// The peered meshes, by trust domain.
     #[serde(skip)]
     pub peered: BTreeMap<Arc<str>, PeeredDomain>,
+    /// The other names of the trust domain.
+    #[serde(skip)]
+    pub names: DomainNames,
+}
+
+/// The names that a trust domain has gained by being changed.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct DomainNames {
+    /// An identity is the same under each.
+    pub added: Vec<Arc<str>>,
+    /// The name in new certificates. `None` means the original one.
+    pub current: Option<Arc<str>>,
+}
+
+impl Roots {
+    /// Returns all names of the trust domain.
+    pub(crate) fn local_names(&self) -> impl Iterator<Item = &Arc<str>> {
+        std::iter::once(&self.trust_domain).chain(&self.names.added)
+    }
 }
 
 /// The trust in a peered mesh, which applies only to the identities of its trust domain.

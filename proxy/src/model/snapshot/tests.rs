@@ -67,7 +67,6 @@ fn a_rule_shows_its_patterns_as_text() {
         namespaces: vec!["shop".into()],
         methods: vec!["GET".into()],
         paths: vec![Pattern::new("/admin")],
-        trust_domain: "mesh.test".into(),
         conditions: Default::default(),
     };
     let expected = json!({
@@ -84,6 +83,7 @@ fn a_rule_shows_its_patterns_as_text() {
 #[test]
 fn roots_are_a_list_of_fingerprints() {
     let roots = Roots {
+        names: crate::model::snapshot::DomainNames::default(),
         peered: Default::default(),
         trust_domain: "mesh.test".into(),
         certificates: vec![b"abc".to_vec()],

@@ -1,6 +1,7 @@
 //! Trust roots by trust domain. Merging them would let one mesh forge another's identities.
 
-use std::collections::BTreeMap;
+use crate::control_plane::identity::{spiffe_path, trust_domain};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rustls::RootCertStore;
@@ -10,11 +11,15 @@ use crate::model::snapshot::PeeredDomain;
 
 /// The roots of this workload's mesh and of the peered meshes.
 #[derive(Debug)]
-pub(super) struct TrustBundles(BTreeMap<Arc<str>, Arc<RootCertStore>>);
+pub(super) struct TrustBundles {
+    by_domain: BTreeMap<Arc<str>, Arc<RootCertStore>>,
+    /// The names of this workload's trust domain.
+    local_names: BTreeSet<Arc<str>>,
+}
 
 impl TrustBundles {
     pub(super) fn new(
-        local_domain: Arc<str>,
+        local_names: BTreeSet<Arc<str>>,
         local_roots: RootCertStore,
         peered: &BTreeMap<Arc<str>, PeeredDomain>,
     ) -> Self {
@@ -24,18 +29,34 @@ impl TrustBundles {
             store.add_parsable_certificates(roots.map(|der| CertificateDer::from(&der[..])));
             (name.clone(), Arc::new(store))
         });
-        let mut stores: BTreeMap<_, _> = stores.collect();
-        stores.insert(local_domain, Arc::new(local_roots));
-        Self(stores)
+        let local_roots = Arc::new(local_roots);
+        let local = local_names
+            .iter()
+            .map(|name| (name.clone(), local_roots.clone()));
+        Self {
+            by_domain: stores.chain(local).collect(),
+            local_names,
+        }
+    }
+
+    pub(super) fn is_local(&self, trust_domain: &str) -> bool {
+        self.local_names.contains(trust_domain)
+    }
+
+    /// Returns a SPIFFE ID under every name of its trust domain.
+    pub(super) fn equivalents(&self, identity: &Arc<str>) -> Vec<Arc<str>> {
+        let domain = trust_domain(identity);
+        let others = self
+            .local_names
+            .iter()
+            .filter(|name| ***name != *domain && self.is_local(domain));
+        let path = spiffe_path(identity);
+        let others = others.map(|name| format!("spiffe://{name}/{path}").into());
+        std::iter::once(identity.clone()).chain(others).collect()
     }
 
     /// Returns the roots that may vouch for a SPIFFE ID.
     pub(super) fn roots_for(&self, identity: &str) -> Option<&Arc<RootCertStore>> {
-        self.0.get(trust_domain(identity))
+        self.by_domain.get(trust_domain(identity))
     }
-}
-
-/// Returns the trust domain of `spiffe://<trust domain>/…`.
-pub(super) fn trust_domain(identity: &str) -> &str {
-    identity.split('/').nth(2).unwrap_or_default()
 }

@@ -2,8 +2,8 @@
 //! longer peered, and aborts their open connections.
 
 use super::TlsError;
-use super::bundles::trust_domain;
 use super::socket::{AbortSignal, AbortableSocket};
+use crate::control_plane::identity::trust_domain;
 use crate::model::snapshot::Roots;
 use aws_lc_rs::digest::{SHA256, digest};
 use parking_lot::{Mutex, MutexGuard};
@@ -47,7 +47,7 @@ impl Inner {
             peered.is_none_or(|it| it.revoked.contains(certificate, identity))
         };
         roots.revoked.contains(certificate, identity)
-            || (*domain != *roots.trust_domain && is_denied_abroad())
+            || (roots.local_names().all(|name| **name != *domain) && is_denied_abroad())
     }
 }
 

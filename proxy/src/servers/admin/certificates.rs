@@ -1,6 +1,6 @@
 //! The `/certificates` page: public details of the current certificate and the trust roots.
 
-use crate::control_plane::identity::Credentials;
+use crate::control_plane::identity::{Credentials, trust_domain};
 use aws_lc_rs::digest::{SHA256, digest};
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -12,8 +12,8 @@ pub(super) fn certificates(credentials: Option<&Credentials>) -> Value {
         return Value::Null;
     };
     json!({
-        "identity": *current.identity,
-        "trustDomain": *current.trust_domain,
+        "identity": current.certified_identity(),
+        "trustDomain": trust_domain(current.certified_identity()),
         "notBefore": time(current.not_before),
         "notAfter": time(current.not_after),
         "renewAt": time(current.renew_at),

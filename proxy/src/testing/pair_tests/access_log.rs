@@ -42,7 +42,6 @@ fn deny_secret() -> Rule {
         identities: Vec::new(),
         namespaces: Vec::new(),
         methods: Vec::new(),
-        trust_domain: "mesh.test".into(),
         conditions: Default::default(),
         paths: vec![crate::model::snapshot::Pattern::new("/secret*")],
     }

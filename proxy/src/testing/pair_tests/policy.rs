@@ -21,7 +21,6 @@ fn deny(path: &str) -> Rule {
         identities: vec![Pattern::new(CLIENT)],
         namespaces: Vec::new(),
         methods: Vec::new(),
-        trust_domain: "mesh.test".into(),
         conditions: Default::default(),
         paths: if path.is_empty() {
             Vec::new()

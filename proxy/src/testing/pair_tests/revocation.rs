@@ -31,6 +31,7 @@ fn revoke(proxy: &TestProxy, identities: &[&str]) -> usize {
     };
     let tls_context = proxy.shared.tls_context.borrow().clone().unwrap();
     tls_context.deny_list().replace(Arc::new(Roots {
+        names: crate::model::snapshot::DomainNames::default(),
         trust_domain: "mesh.test".into(),
         certificates: Vec::new(),
         revoked: Arc::new(revoked),

@@ -11,22 +11,19 @@ use std::time::Duration;
 use xds_api::auth::ALL_HEADERS;
 use xds_api::maille::v1::{self, auth_check, external_auth};
 
-pub(super) fn checks(
-    list: &[v1::AuthCheck],
-    trust_domain: &str,
-) -> Result<Vec<Arc<AuthCheck>>, ValidationError> {
-    let item = |(index, proto)| check(proto, trust_domain).within_item("auth_checks", index);
+pub(super) fn checks(list: &[v1::AuthCheck]) -> Result<Vec<Arc<AuthCheck>>, ValidationError> {
+    let item = |(index, proto)| check(proto).within_item("auth_checks", index);
     list.iter().enumerate().map(item).collect()
 }
 
-fn check(proto: &v1::AuthCheck, trust_domain: &str) -> Result<Arc<AuthCheck>, ValidationError> {
+fn check(proto: &v1::AuthCheck) -> Result<Arc<AuthCheck>, ValidationError> {
     let method = match required("method", proto.method.as_ref())? {
         auth_check::Method::External(it) => AuthMethod::External(external(it).within("external")?),
         auth_check::Method::Basic(it) => AuthMethod::Basic(basic(it).within("basic")?),
     };
     Ok(Arc::new(AuthCheck {
         policy: proto.policy.as_str().into(),
-        requests: rules(&proto.requests, trust_domain).within("requests")?,
+        requests: rules(&proto.requests).within("requests")?,
         method,
     }))
 }

@@ -23,23 +23,21 @@ use xds_api::gateway::listener_name;
 use xds_api::maille::v1;
 use xds_api::type_url::TypeUrl;
 
-/// Decodes and validates a Gateway's LDS resource, or one of its RDS resources. The namespaces in
-/// authorization rules belong to `trust_domain`.
+/// Decodes and validates a Gateway's LDS resource, or one of its RDS resources.
 pub(in crate::xds) fn translate_gateway(
     kind: TypeUrl,
     name: &Arc<str>,
     body: &Bytes,
-    trust_domain: &str,
 ) -> Result<ResourceValue, ValidationError> {
     let body = body.clone();
     Ok(if kind == TypeUrl::Listener {
-        ResourceValue::Gateway(gateway(name, body, trust_domain)?.into())
+        ResourceValue::Gateway(gateway(name, body)?.into())
     } else {
-        ResourceValue::Shard(shard::translate(name, body, trust_domain)?.into())
+        ResourceValue::Shard(shard::translate(name, body)?.into())
     })
 }
 
-fn gateway(name: &str, body: Bytes, trust_domain: &str) -> Result<Gateway, ValidationError> {
+fn gateway(name: &str, body: Bytes) -> Result<Gateway, ValidationError> {
     let listener: Listener = decode(body)?;
     unsupported::check(&listener)?;
     check_name("name", &listener.name, name)?;
@@ -47,7 +45,7 @@ fn gateway(name: &str, body: Bytes, trust_domain: &str) -> Result<Gateway, Valid
     let proto: v1::Gateway = metadata(listener.metadata)?;
     let claimed = listener_name(&proto.namespace, &proto.name);
     check_name("namespace and name", &claimed, name)?;
-    let mut translator = PortTranslator::new(trust_domain);
+    let mut translator = PortTranslator::default();
     let ports = each("ports", &proto.ports, |port| translator.port(port))?;
     let mut numbers = HashSet::new();
     if let Some(twice) = ports.iter().find(|port| !numbers.insert(port.port)) {

@@ -28,12 +28,10 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<InboundResource,
     let claimed = format!("in/{namespace}/{workload}");
     check_name("namespace and workload", &claimed, name)?;
     not_empty("identity", &inbound.identity)?;
-    // The identity is `spiffe://<trust domain>/...`.
-    let trust_domain = inbound.identity.split('/').nth(2).unwrap_or_default();
     let default = InboundPort {
         protocol: Protocol::Detect,
         mtls: mtls("default_mtls", inbound.default_mtls)?,
-        rules: rules(&inbound.default_rules, trust_domain).within("default_rules")?,
+        rules: rules(&inbound.default_rules).within("default_rules")?,
         default_deny: inbound.default_deny,
         audited_by: audited_by(&inbound.default_audited_by),
         jwt: None,
@@ -42,7 +40,7 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<InboundResource,
     };
     let mut ports = HashMap::new();
     for (index, proto) in inbound.ports.iter().enumerate() {
-        let (number, port) = inbound_port(proto, trust_domain).within_item("ports", index)?;
+        let (number, port) = inbound_port(proto).within_item("ports", index)?;
         if ports.insert(number, Arc::new(port)).is_some() {
             return invalid("ports", format!("{number} is listed twice"));
         }
@@ -69,15 +67,12 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<InboundResource,
     })
 }
 
-fn inbound_port(
-    proto: &v1::InboundPort,
-    trust_domain: &str,
-) -> Result<(u16, InboundPort), ValidationError> {
+fn inbound_port(proto: &v1::InboundPort) -> Result<(u16, InboundPort), ValidationError> {
     let number = port("port", proto.port)?;
     let port = InboundPort {
         protocol: protocol("protocol", proto.protocol)?,
         mtls: mtls("mtls", proto.mtls)?,
-        rules: rules(&proto.rules, trust_domain).within("rules")?,
+        rules: rules(&proto.rules).within("rules")?,
         default_deny: proto.default_deny,
         audited_by: audited_by(&proto.audited_by),
         jwt: proto
@@ -86,7 +81,7 @@ fn inbound_port(
             .map(jwt::verifier)
             .transpose()
             .within("jwt")?,
-        auth_checks: super::auth::checks(&proto.auth_checks, trust_domain)?,
+        auth_checks: super::auth::checks(&proto.auth_checks)?,
         exported_to: strings(&proto.exported_to),
     };
     Ok((number, port))
@@ -134,18 +129,14 @@ fn mtls(field: &str, number: i32) -> Result<MtlsMode, ValidationError> {
     }
 }
 
-pub(super) fn rules(
-    list: &[v1::AuthorizationRule],
-    trust_domain: &str,
-) -> Result<Vec<Rule>, ValidationError> {
+pub(super) fn rules(list: &[v1::AuthorizationRule]) -> Result<Vec<Rule>, ValidationError> {
     let rule = |(index, proto)| {
-        rule(proto, trust_domain)
-            .map_err(|error: ValidationError| error.within(&format!("[{index}]")))
+        rule(proto).map_err(|error: ValidationError| error.within(&format!("[{index}]")))
     };
     list.iter().enumerate().map(rule).collect()
 }
 
-fn rule(proto: &v1::AuthorizationRule, trust_domain: &str) -> Result<Rule, ValidationError> {
+fn rule(proto: &v1::AuthorizationRule) -> Result<Rule, ValidationError> {
     use v1::authorization_rule::Action as ProtoAction;
     let action = match ProtoAction::try_from(proto.action) {
         Ok(ProtoAction::Allow) => RuleAction::Allow,
@@ -161,7 +152,6 @@ fn rule(proto: &v1::AuthorizationRule, trust_domain: &str) -> Result<Rule, Valid
         policy: proto.policy.as_str().into(),
         identities: patterns("identities", &proto.identities)?,
         namespaces: strings(&proto.namespaces),
-        trust_domain: trust_domain.into(),
         methods: strings(&proto.methods),
         paths: patterns("paths", &proto.paths)?,
         conditions: conditions.within("conditions")?.unwrap_or_default(),

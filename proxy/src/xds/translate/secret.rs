@@ -4,7 +4,7 @@ use super::strict::{
     FieldContext, METADATA, ValidationError, check_name, decode, invalid, required, unpack,
 };
 use super::unsupported;
-use crate::model::snapshot::{PeeredDomain, Revocations, Roots};
+use crate::model::snapshot::{DomainNames, PeeredDomain, Revocations, Roots};
 use bytes::Bytes;
 use prost::Name;
 use rustls::pki_types::CertificateDer;
@@ -30,7 +30,7 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Roots, Validatio
     unsupported::check(&context).within("validation_context")?;
     let extension = context.custom_validator_config.map(extension).transpose();
     let extension = extension.within("validation_context.custom_validator_config")?;
-    let (revoked, peered) = extension.unwrap_or_default();
+    let (revoked, peered, names) = extension.unwrap_or_default();
     let field = "validation_context.trusted_ca.inline_bytes";
     let source = context.trusted_ca.and_then(|source| source.specifier);
     let Specifier::InlineBytes(pem) = required(field, source)? else {
@@ -45,6 +45,7 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Roots, Validatio
             certificates,
             revoked: Arc::new(revoked),
             peered,
+            names,
         }),
         Ok(_) => invalid(field, "contains no certificate"),
         Err(error) => invalid(field, format!("is not valid PEM: {error}")),
@@ -53,16 +54,20 @@ pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Roots, Validatio
 
 type PeeredDomains = BTreeMap<Arc<str>, PeeredDomain>;
 
-/// Returns the mesh's revocations and its peered meshes.
+/// Returns the mesh's revocations, its peered meshes, and the names of its trust domain.
 fn extension(
     config: TypedExtensionConfig,
-) -> Result<(Revocations, PeeredDomains), ValidationError> {
+) -> Result<(Revocations, PeeredDomains, DomainNames), ValidationError> {
     if config.name != METADATA {
         return invalid("name", format!("is {:?}, expected {METADATA}", config.name));
     }
     let any = required("typed_config", config.typed_config)?;
     if any.type_url != v1::PeeredTrust::type_url() {
-        return Ok((revoked(unpack(any)?)?, PeeredDomains::new()));
+        return Ok((
+            revoked(unpack(any)?)?,
+            PeeredDomains::new(),
+            DomainNames::default(),
+        ));
     }
     let trust: v1::PeeredTrust = unpack(any)?;
     let domains = trust.domains.into_iter().enumerate();
@@ -70,6 +75,12 @@ fn extension(
     Ok((
         revoked(trust.revoked.unwrap_or_default()).within("revoked")?,
         domains.collect::<Result<_, _>>()?,
+        DomainNames {
+            added: trust.added_names.into_iter().map(Arc::from).collect(),
+            current: Some(trust.current_name)
+                .filter(|it| !it.is_empty())
+                .map(Arc::from),
+        },
     ))
 }
 

@@ -38,6 +38,7 @@ fn problems_of_an_installation_are_reported() -> anyhow::Result<()> {
         strict_mtls(cluster, &in_namespace("shop")).await?;
         broken_sidecars(cluster, &in_namespace("shop")).await?;
         rejected_pods(cluster, &in_namespace("guarded")).await?;
+        crate::peering::check_unpublished_import(cluster, &check).await?;
 
         let port =
             json!({"op": "replace", "path": "/webhooks/0/clientConfig/service/port", "value": 1});

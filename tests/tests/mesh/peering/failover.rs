@@ -2,6 +2,9 @@
 
 use tokio::task::JoinSet;
 
+use maille_tests::binaries::Binaries;
+use maille_tests::process;
+
 use super::*;
 
 /// 200 requests a second.
@@ -122,4 +125,19 @@ async fn no_request_fails_across_a_failover_leaders_gateways_and_rotations() -> 
     .await?;
     west.await_text("peering list", "connected").await?;
     east.await_text("peering list", "connected").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_demo_with_two_clusters_shows_a_failover() -> anyhow::Result<()> {
+    let arguments = ["dev", "--clusters", "2", "--seconds", "0"];
+    let output = process::run(&Binaries::get().cli(), &arguments, ROTATION_TIMEOUT).await?;
+    let (before, after) = output.stdout.split_once("stopping api").unwrap_or_default();
+    ensure!(
+        output.code == Some(0)
+            && before.contains("east   0")
+            && after.contains("west   0")
+            && after.contains("\n0 of "),
+        "{output:?}"
+    );
+    Ok(())
 }

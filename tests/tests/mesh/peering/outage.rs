@@ -1,5 +1,7 @@
 //! A cut link, and a control plane that is down.
 
+use crate::traffic::dashboard::Dashboard;
+use crate::traffic::user::User;
 use maille_tests::{binaries::Binaries, cluster::TRUST_DOMAIN, process};
 
 use super::*;
@@ -37,6 +39,13 @@ async fn a_cut_link_is_reported_spares_local_traffic_and_heals() -> anyhow::Resu
     west.await_text("check", "east.test: the link is down since")
         .await?;
     ensure!(west.run("check").await.is_err());
+    let cluster = &west.mesh.cluster;
+    let dashboard = Dashboard::start(&User::new(cluster, cluster.credentials.directory())).await?;
+    let page = dashboard.page("control-plane").await?;
+    ensure!(
+        page.contains("east.test") && page.contains("the link is down since"),
+        page
+    );
     west.await_text("ca rotation", "peered meshes east.test")
         .await?;
     ensure!(send_line(west.service, "POST /").await?.status == 200);

@@ -41,7 +41,7 @@ impl Dashboard {
     }
 
     /// Returns the HTML of a page, such as `graph?ns=shop`.
-    pub(super) async fn page(&self, path: &str) -> anyhow::Result<String> {
+    pub(crate) async fn page(&self, path: &str) -> anyhow::Result<String> {
         let (host, token) = self.url["http://".len()..]
             .split_once('/')
             .context("no token")?;

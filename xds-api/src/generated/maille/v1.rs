@@ -1910,7 +1910,8 @@ impl ::prost::Name for Revoked {
         "type.googleapis.com/maille.v1.Revoked".into()
     }
 }
-/// Takes the place of `Revoked` in a mesh that has peerings. From feature level 3.
+/// Takes the place of `Revoked` in a mesh that has peerings, or has changed its trust domain. From
+/// feature level 3.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PeeredTrust {
     /// This mesh's own revocations.
@@ -1918,6 +1919,13 @@ pub struct PeeredTrust {
     pub revoked: ::core::option::Option<Revoked>,
     #[prost(message, repeated, tag = "2")]
     pub domains: ::prost::alloc::vec::Vec<PeeredDomain>,
+    /// The names of this mesh's trust domain besides the one in the resource's name. An identity is the
+    /// same under each.
+    #[prost(string, repeated, tag = "3")]
+    pub added_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The name in new certificates. A proxy whose certificate has another one renews it.
+    #[prost(string, tag = "4")]
+    pub current_name: ::prost::alloc::string::String,
 }
 impl ::prost::Name for PeeredTrust {
     const NAME: &'static str = "PeeredTrust";
@@ -5153,6 +5161,44 @@ impl ::prost::Name for RotateResponse {
         "type.googleapis.com/maille.v1.RotateResponse".into()
     }
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangeTrustDomainRequest {
+    #[prost(string, tag = "1")]
+    pub trust_domain: ::prost::alloc::string::String,
+    /// Uses the name in certificates even if some proxies have not confirmed that they accept it.
+    #[prost(bool, tag = "2")]
+    pub force: bool,
+}
+impl ::prost::Name for ChangeTrustDomainRequest {
+    const NAME: &'static str = "ChangeTrustDomainRequest";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.ChangeTrustDomainRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.ChangeTrustDomainRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangeTrustDomainResponse {
+    /// Whether new certificates have the name.
+    #[prost(bool, tag = "1")]
+    pub is_current: bool,
+    /// The proxies that do not accept the name yet. Once it is current, the connected proxies whose
+    /// certificate lacks it.
+    #[prost(message, optional, tag = "2")]
+    pub waiting: ::core::option::Option<AwaitLiveResponse>,
+}
+impl ::prost::Name for ChangeTrustDomainResponse {
+    const NAME: &'static str = "ChangeTrustDomainResponse";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.ChangeTrustDomainResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.ChangeTrustDomainResponse".into()
+    }
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RotationRequest {}
 impl ::prost::Name for RotationRequest {
@@ -6675,6 +6721,31 @@ pub mod admin_client {
             req.extensions_mut().insert(GrpcMethod::new("maille.v1.Admin", "Rotation"));
             self.inner.unary(req, path, codec).await
         }
+        /// Takes the next steps of a change of the trust domain. Call it until it waits for no proxy.
+        pub async fn change_trust_domain(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ChangeTrustDomainRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeTrustDomainResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/maille.v1.Admin/ChangeTrustDomain",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("maille.v1.Admin", "ChangeTrustDomain"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Lists the xDS clients of all controllers.
         pub async fn proxies(
             &mut self,
@@ -7034,7 +7105,10 @@ pub mod admin_server {
         ) -> std::result::Result<
             tonic::Response<super::FinalizeUpgradeResponse>,
             tonic::Status,
-        >;
+        > {
+            drop(request);
+            Err(tonic::Status::unimplemented("the server does not implement this method"))
+        }
         async fn create_token(
             &self,
             request: tonic::Request<super::CreateTokenRequest>,
@@ -7109,6 +7183,17 @@ pub mod admin_server {
             tonic::Response<super::RotationResponse>,
             tonic::Status,
         >;
+        /// Takes the next steps of a change of the trust domain. Call it until it waits for no proxy.
+        async fn change_trust_domain(
+            &self,
+            request: tonic::Request<super::ChangeTrustDomainRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeTrustDomainResponse>,
+            tonic::Status,
+        > {
+            drop(request);
+            Err(tonic::Status::unimplemented("the server does not implement this method"))
+        }
         /// Lists the xDS clients of all controllers.
         async fn proxies(
             &self,
@@ -7121,7 +7206,10 @@ pub mod admin_server {
         ) -> std::result::Result<
             tonic::Response<super::EnforcementGapsResponse>,
             tonic::Status,
-        >;
+        > {
+            drop(request);
+            Err(tonic::Status::unimplemented("the server does not implement this method"))
+        }
         /// Waits until every live client has ACKed a mesh index. Returns early on a NACK or a timeout.
         async fn await_live(
             &self,
@@ -7181,7 +7269,10 @@ pub mod admin_server {
         ) -> std::result::Result<
             tonic::Response<super::InvitePeeringResponse>,
             tonic::Status,
-        >;
+        > {
+            drop(request);
+            Err(tonic::Status::unimplemented("the server does not implement this method"))
+        }
         /// Redeems another mesh's invitation, which creates a Peering in each mesh.
         async fn accept_peering(
             &self,
@@ -7189,7 +7280,10 @@ pub mod admin_server {
         ) -> std::result::Result<
             tonic::Response<super::AcceptPeeringResponse>,
             tonic::Status,
-        >;
+        > {
+            drop(request);
+            Err(tonic::Status::unimplemented("the server does not implement this method"))
+        }
     }
     #[derive(Debug)]
     pub struct AdminServer<T> {
@@ -8424,6 +8518,51 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RotationSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/maille.v1.Admin/ChangeTrustDomain" => {
+                    #[allow(non_camel_case_types)]
+                    struct ChangeTrustDomainSvc<T: Admin>(pub Arc<T>);
+                    impl<
+                        T: Admin,
+                    > tonic::server::UnaryService<super::ChangeTrustDomainRequest>
+                    for ChangeTrustDomainSvc<T> {
+                        type Response = super::ChangeTrustDomainResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ChangeTrustDomainRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::change_trust_domain(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ChangeTrustDomainSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -9858,6 +9997,10 @@ pub struct CertifyRequest {
     /// The current certificate, if it has expired and so cannot be presented in a TLS handshake.
     #[prost(message, optional, tag = "5")]
     pub lapsed: ::core::option::Option<LapsedCertificate>,
+    /// The highest feature level that the caller supports. A mesh that has changed its trust domain
+    /// requires at least 3, from which callers accept a certificate under any of its names.
+    #[prost(uint32, tag = "6")]
+    pub level: u32,
 }
 impl ::prost::Name for CertifyRequest {
     const NAME: &'static str = "CertifyRequest";
@@ -12692,6 +12835,21 @@ pub struct ExportedService {
     /// Whether the Service has `sessionAffinity: ClientIP`.
     #[prost(bool, tag = "4")]
     pub has_client_affinity: bool,
+    /// When the ServiceExport was created in Kubernetes, as RFC 3339 in UTC. Empty on hosts. Where
+    /// exports differ, the oldest wins.
+    #[prost(string, tag = "5")]
+    pub created: ::prost::alloc::string::String,
+    /// The other fields only describe the Service to Kubernetes, in its ServiceImport.
+    #[prost(bool, tag = "6")]
+    pub is_headless: bool,
+    /// 0 for the default of Kubernetes.
+    #[prost(uint32, tag = "7")]
+    pub affinity_timeout_seconds: u32,
+    /// As in a Service, or empty.
+    #[prost(string, tag = "8")]
+    pub traffic_distribution: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "9")]
+    pub other_ports: ::prost::alloc::vec::Vec<ExportedOtherPort>,
 }
 impl ::prost::Name for ExportedService {
     const NAME: &'static str = "ExportedService";
@@ -12701,6 +12859,27 @@ impl ::prost::Name for ExportedService {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "type.googleapis.com/maille.v1.ExportedService".into()
+    }
+}
+/// A port that the mesh does not carry.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExportedOtherPort {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub port: u32,
+    /// `UDP` or `SCTP`.
+    #[prost(string, tag = "3")]
+    pub protocol: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ExportedOtherPort {
+    const NAME: &'static str = "ExportedOtherPort";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.ExportedOtherPort".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.ExportedOtherPort".into()
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]

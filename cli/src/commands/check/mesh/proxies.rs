@@ -22,21 +22,44 @@ const CHECKS: [CheckId; 6] = [
     CheckId::CertificatesRenew,
 ];
 
-/// Runs the checks. `lifetime` is that of workload certificates in seconds, if it is known.
-pub(super) async fn findings(cluster: &Cluster, lifetime: Option<i64>, now: i64) -> Vec<Finding> {
+/// Runs the checks. `authority` describes the CA, if it could be read.
+pub(super) async fn findings(
+    cluster: &Cluster,
+    authority: Option<&api::AuthorityResponse>,
+    now: i64,
+) -> Vec<Finding> {
+    let lifetime = authority.map(|it| i64::from(it.leaf_lifetime_seconds));
     let response = cluster
         .call(async |mut client| Ok(client.proxies(api::ProxiesRequest {}).await?.into_inner()))
         .await;
-    let mut findings = match response {
-        Ok(response) => evaluate(&response, lifetime.unwrap_or_default(), now),
+    let response = match response {
+        Ok(response) => response,
         Err(status) => return CHECKS.map(|id| Finding::from_status(id, &status)).into(),
     };
+    let mut findings = evaluate(&response, lifetime.unwrap_or_default(), now);
+    if let Some(failed) = authority.and_then(|it| left_behind(&response, &it.trust_domain)) {
+        findings.retain(|finding| finding.id != failed.id);
+        findings.push(failed);
+    }
     if lifetime.is_none() {
         findings.retain(|finding| finding.id != CheckId::CertificatesRenew);
         let reason = "the certificate lifetime is unknown";
         findings.push(Finding::unknown(CheckId::CertificatesRenew, reason));
     }
     findings
+}
+
+/// Fails for older proxies in a mesh that has changed its trust domain.
+fn left_behind(response: &api::ProxiesResponse, trust_domain: &str) -> Option<Finding> {
+    let prefix = format!("spiffe://{trust_domain}/");
+    let older = response.proxies.iter().filter(|it| it.older_level != 0);
+    let stranded = older.filter(|it| !it.spiffe_id.starts_with(&prefix));
+    let nodes: Vec<String> = stranded.map(|it| it.node.clone()).collect();
+    let remedy = format!(
+        "the proxy is too old to accept the new trust domain {trust_domain}, so its connections fail; restart the workload with the current sidecar version"
+    );
+    (!nodes.is_empty())
+        .then(|| Finding::from_offenders(CheckId::ProxyFeatureLevel, &nodes, "", &remedy))
 }
 
 fn evaluate(response: &api::ProxiesResponse, lifetime: i64, now: i64) -> Vec<Finding> {
@@ -237,5 +260,16 @@ mod tests {
         };
         let label = "shop/old (maille-proxy) at feature level 1: ";
         assert!(warned.detail.starts_with(label), "{}", warned.detail);
+    }
+
+    #[test]
+    fn an_older_proxy_fails_after_a_change_of_the_trust_domain() {
+        let response = response(vec![api::Proxy {
+            spiffe_id: "spiffe://old/ns/a/sa/b".to_owned(),
+            older_level: 2,
+            ..Default::default()
+        }]);
+        assert!(left_behind(&response, "old").is_none());
+        assert!(left_behind(&response, "new").is_some_and(|it| it.is_failed()));
     }
 }

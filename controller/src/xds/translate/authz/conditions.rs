@@ -83,20 +83,16 @@ pub(crate) fn has_networks(rule: &AuthorizationRule) -> bool {
 }
 
 /// Returns the patterns of `notIdentities` and `notNamespaces`.
-pub(crate) fn excluded_patterns(trust_domain: &str, rule: &AuthorizationRule) -> Vec<MatchPattern> {
+pub(crate) fn excluded_patterns(mesh: &Mesh, rule: &AuthorizationRule) -> Vec<MatchPattern> {
     let Some(conditions) = &rule.conditions else {
         return Vec::new();
     };
     let (identities, namespaces) = (&conditions.not_identities, &conditions.not_namespaces);
-    identity_patterns(trust_domain, identities, namespaces).concat()
+    identity_patterns(mesh, identities, namespaces).concat()
 }
 
 /// Builds the principals for a rule's conditions on the client. All must match.
-pub(super) fn principals(
-    trust_domain: &str,
-    rule: &AuthorizationRule,
-    denies: bool,
-) -> Vec<Principal> {
+pub(super) fn principals(mesh: &Mesh, rule: &AuthorizationRule, denies: bool) -> Vec<Principal> {
     let Some(conditions) = &rule.conditions else {
         return Vec::new();
     };
@@ -104,7 +100,7 @@ pub(super) fn principals(
     let one_of = |ids: Vec<Principal>| to_principal(Identifier::OrIds(principal::Set { ids }));
     let none_of = |ids: Vec<Principal>| to_principal(Identifier::NotId(Box::new(one_of(ids))));
     let mut all = Vec::new();
-    let excluded = excluded_patterns(trust_domain, rule);
+    let excluded = excluded_patterns(mesh, rule);
     if !excluded.is_empty() {
         if !denies {
             // Otherwise an excluded client could connect in plaintext.

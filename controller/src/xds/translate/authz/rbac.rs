@@ -82,7 +82,7 @@ fn policies(
     };
     applied.retain(|rule| rule.action() == action);
     let client = RbacClient::new(mesh, dialect);
-    let translate = |rule: &AuthorizationRule| policy(mesh.trust_domain(), rule, filter, client);
+    let translate = |rule: &AuthorizationRule| policy(mesh, rule, filter, client);
     let mut policies = BTreeMap::new();
     for (number, rule) in applied.iter().enumerate() {
         let Some(mut translated) = translate(rule) else {
@@ -128,7 +128,7 @@ pub(crate) fn deny_all() -> Rbac {
 /// Translates one rule. An opaque connection has no visible requests, so a deny rule with
 /// conditions on them denies it, and such an allow rule is dropped (`None`).
 fn policy(
-    trust_domain: &str,
+    mesh: &Mesh,
     rule: &AuthorizationRule,
     filter: &AuthzName,
     client: RbacClient,
@@ -140,7 +140,7 @@ fn policy(
     } else {
         return None;
     };
-    let peers = peer_principal(trust_domain, rule, filter.is_deny);
+    let peers = peer_principal(mesh, rule, filter.is_deny);
     Some(rbac_policy(permission, vec![peers]))
 }
 
@@ -265,15 +265,15 @@ pub(super) fn permission_set(rules: Vec<permission::Rule>) -> permission::Set {
 
 /// Builds a rule's principal. A peer without a verified certificate has no identity, so it matches
 /// no rule with `identities` or `namespaces`.
-fn peer_principal(trust_domain: &str, rule: &AuthorizationRule, denies: bool) -> Principal {
+fn peer_principal(mesh: &Mesh, rule: &AuthorizationRule, denies: bool) -> Principal {
     let one_of = |patterns: Vec<MatchPattern>| {
         let names = patterns.into_iter().map(string_matcher);
         let ids = names.map(authenticated_peer).collect();
         to_principal(principal::Identifier::OrIds(principal::Set { ids }))
     };
-    let lists = source_patterns(trust_domain, rule);
+    let lists = source_patterns(mesh, rule);
     let mut ids: Vec<Principal> = lists.into_iter().map(one_of).collect();
-    ids.extend(conditions::principals(trust_domain, rule, denies));
+    ids.extend(conditions::principals(mesh, rule, denies));
     if ids.is_empty() {
         return any_peer();
     }
@@ -282,25 +282,26 @@ fn peer_principal(trust_domain: &str, rule: &AuthorizationRule, denies: bool) ->
 
 /// Returns a rule's source patterns. A peer must match one pattern in each list. Without lists,
 /// every peer does, including anonymous ones.
-pub(crate) fn source_patterns(
-    trust_domain: &str,
-    rule: &AuthorizationRule,
-) -> Vec<Vec<MatchPattern>> {
-    identity_patterns(trust_domain, &rule.identities, &rule.namespaces)
+pub(crate) fn source_patterns(mesh: &Mesh, rule: &AuthorizationRule) -> Vec<Vec<MatchPattern>> {
+    identity_patterns(mesh, &rule.identities, &rule.namespaces)
 }
 
 /// Returns the patterns of identities and those of namespaces, without empty lists.
 pub(super) fn identity_patterns(
-    trust_domain: &str,
+    mesh: &Mesh,
     identities: &[String],
     namespaces: &[String],
 ) -> Vec<Vec<MatchPattern>> {
     let identity = |value: &String| pattern(value, "spiffe://");
-    let namespace =
-        |name: &String| MatchPattern::Prefix(format!("spiffe://{trust_domain}/ns/{name}/"));
+    let namespace = |name| {
+        let prefixes = mesh
+            .local_domains()
+            .map(move |it| format!("spiffe://{it}/ns/{name}/"));
+        prefixes.map(MatchPattern::Prefix)
+    };
     let lists = [
         identities.iter().map(identity).collect::<Vec<_>>(),
-        namespaces.iter().map(namespace).collect(),
+        namespaces.iter().flat_map(namespace).collect(),
     ];
     lists.into_iter().filter(|list| !list.is_empty()).collect()
 }

@@ -20,11 +20,11 @@ use crate::xds::translate::messages::{
     METADATA_KEY, exact_matcher, extension, pack, string_struct,
 };
 
-/// Returns the revoked workload identities, sorted.
-pub(crate) fn identities(mesh: &Mesh) -> impl Iterator<Item = &str> {
+/// Returns the revoked workload identities, under every name of the trust domain.
+pub(crate) fn identities(mesh: &Mesh) -> impl Iterator<Item = String> {
     let entries = mesh.revocations().values();
     let identities = entries.filter(|entry| !entry.is_certificate() && !entry.is_administrator());
-    identities.map(|entry| entry.subject.as_str())
+    identities.flat_map(|entry| mesh.equivalent_identities(&entry.subject))
 }
 
 /// Returns the hex SHA-256 digests of the revoked certificates, sorted.
@@ -39,15 +39,15 @@ pub(crate) fn revoked_peers(mesh: &Mesh) -> Revoked {
     let digest = |text: &str| hex::decode(text).map(Bytes::from).ok();
     Revoked {
         certificates: certificates(mesh).filter_map(digest).collect(),
-        identities: identities(mesh).map(str::to_owned).collect(),
+        identities: identities(mesh).collect(),
     }
 }
 
-/// Builds the validator config for a sidecar's trust resource, or `None` if nothing is revoked and
-/// no mesh is peered.
+/// Builds the validator config for a sidecar's trust resource, or `None` if the roots alone are
+/// enough.
 pub(crate) fn validator(mesh: &Mesh) -> Option<TypedExtensionConfig> {
     let (revoked, meshes) = (revoked_peers(mesh), mesh.peered_meshes());
-    if meshes.is_empty() || mesh.level() < PEERING_LEVEL {
+    if (meshes.is_empty() && mesh.added_domains().is_empty()) || mesh.level() < PEERING_LEVEL {
         return (revoked != Revoked::default()).then(|| extension(METADATA_KEY, pack(&revoked)));
     }
     let domains = meshes.iter().map(|peered| PeeredDomain {
@@ -58,6 +58,8 @@ pub(crate) fn validator(mesh: &Mesh) -> Option<TypedExtensionConfig> {
     let trust = PeeredTrust {
         revoked: Some(revoked),
         domains: domains.collect(),
+        added_names: mesh.added_domains().to_vec(),
+        current_name: mesh.trust_domain().to_owned(),
     };
     Some(extension(METADATA_KEY, pack(&trust)))
 }
@@ -65,7 +67,7 @@ pub(crate) fn validator(mesh: &Mesh) -> Option<TypedExtensionConfig> {
 /// Builds the deny policies for every port. Their names lack the `#` of user policies.
 pub(crate) fn policies(mesh: &Mesh, dialect: Dialect) -> BTreeMap<String, Policy> {
     let mut policies = BTreeMap::new();
-    let names = identities(mesh).map(exact_matcher);
+    let names = identities(mesh).map(|it| exact_matcher(&it));
     let principals: Vec<Principal> = names.map(authenticated_peer).collect();
     if !principals.is_empty() {
         let policy = rbac_policy(permission::Rule::Any(true), principals);

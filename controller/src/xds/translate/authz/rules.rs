@@ -1,5 +1,6 @@
 //! Expands a workload's authorization policies into native rules for each port.
 
+use super::trust_domains::{resolve, with_all_names};
 use std::collections::{BTreeMap, BTreeSet};
 
 use xds_api::maille::v1;
@@ -40,6 +41,7 @@ struct AppliedPolicy<'a> {
 /// The authorization policies of one workload.
 #[derive(Debug)]
 pub(crate) struct WorkloadRules<'a> {
+    mesh: &'a Mesh,
     /// Sorted with deny policies first, then by name.
     policies: Vec<AppliedPolicy<'a>>,
     /// The mesh default, which applies if there is no allow policy.
@@ -70,6 +72,7 @@ impl<'a> WorkloadRules<'a> {
         let settings = mesh.settings().map(|entry| &entry.object.spec);
         let default = settings.map(|settings| settings.default_authorization);
         Self {
+            mesh,
             policies,
             default: default.unwrap_or_default(),
             jwt: WorkloadJwtPolicies::new(mesh, workload, labels),
@@ -80,7 +83,10 @@ impl<'a> WorkloadRules<'a> {
 
     /// Collects the policies of a Gateway's listener or route. The mesh default does not apply to
     /// those: the backends enforce it.
-    pub(crate) fn from_policies(listed: &[(&Name, &'a AuthorizationPolicySpec)]) -> Self {
+    pub(crate) fn from_policies(
+        mesh: &'a Mesh,
+        listed: &[(&Name, &'a AuthorizationPolicySpec)],
+    ) -> Self {
         let applied = listed.iter().map(|&(name, spec)| AppliedPolicy {
             name: name.to_string(),
             spec,
@@ -89,6 +95,7 @@ impl<'a> WorkloadRules<'a> {
         let mut policies: Vec<AppliedPolicy<'a>> = applied.collect();
         policies.sort_by_key(|policy| policy.spec.action != Action::Deny);
         Self {
+            mesh,
             policies,
             default: DefaultAuthorization::Allow,
             jwt: WorkloadJwtPolicies::default(),
@@ -141,7 +148,7 @@ impl<'a> WorkloadRules<'a> {
         rules.extend(denied.map(|(_, rule)| rule.clone()));
         for policy in self.policies.iter().filter(|policy| policy.covers(port)) {
             for rule in &policy.spec.rules {
-                rules.extend(policy.expand(rule, port));
+                rules.extend(policy.expand(self.mesh, rule, port));
             }
         }
         rules
@@ -194,17 +201,20 @@ impl AppliedPolicy<'_> {
     }
 
     /// Returns one rule for each pair of source and operation that applies to a port.
-    fn expand(&self, rule: &AuthorizationRule, port: Option<u16>) -> Vec<v1::AuthorizationRule> {
+    fn expand(
+        &self,
+        mesh: &Mesh,
+        rule: &AuthorizationRule,
+        port: Option<u16>,
+    ) -> Vec<v1::AuthorizationRule> {
         let (any_source, any_operation) = ([Source::default()], [Operation::default()]);
         let from = if rule.from.is_empty() {
             &any_source[..]
         } else {
             &rule.from
         };
-        let from: Vec<_> = from
-            .iter()
-            .filter_map(super::trust_domains::resolve)
-            .collect();
+        let from: Vec<_> = from.iter().map(|it| with_all_names(mesh, it)).collect();
+        let from: Vec<_> = from.iter().filter_map(|it| resolve(it)).collect();
         let to = if rule.to.is_empty() {
             &any_operation[..]
         } else {

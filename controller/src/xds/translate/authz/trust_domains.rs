@@ -1,8 +1,28 @@
-//! Rewrites `trustDomains` as identity patterns, which every client can enforce.
+//! Rewrites `trustDomains`, and the names of the mesh's own trust domain, as identity patterns,
+//! which every client can enforce.
 
+use crate::model::Mesh;
 use std::borrow::Cow;
 
 use crate::model::kinds::authorization_policy::Source;
+
+/// Returns a source that matches the mesh's workloads under every name of its trust domain.
+pub(super) fn with_all_names<'a>(mesh: &Mesh, source: &'a Source) -> Cow<'a, Source> {
+    if mesh.added_domains().is_empty() {
+        return Cow::Borrowed(source);
+    }
+    let mut source = source.clone();
+    for list in [&mut source.identities, &mut source.not_identities] {
+        let patterns = list.iter().flat_map(|it| mesh.equivalent_identities(it));
+        *list = patterns.collect();
+    }
+    let domains = &mut source.trust_domains;
+    if domains.iter().any(|name| mesh.is_local_domain(name)) {
+        domains.retain(|name| !mesh.is_local_domain(name));
+        domains.extend(mesh.local_domains().map(str::to_owned));
+    }
+    Cow::Owned(source)
+}
 
 /// Returns an equivalent source without `trustDomains`, or `None` if it can match no client.
 pub(super) fn resolve(source: &Source) -> Option<Cow<'_, Source>> {

@@ -103,15 +103,15 @@ impl<'a> OpaqueRules<'a> {
         };
         let is_allowed = match &self.allow_rules {
             Some(rules) => rules.iter().any(matches),
-            None => self.trust_domain_ids().contains(set),
+            None => covers(self.trust_domain_ids()),
         };
         let is_revoked = matches!(set, NameSet::Exact(name)
-            if revoked::identities(self.mesh).any(|id| id == name.as_str()));
+            if revoked::identities(self.mesh).any(|id| id == *name));
         is_allowed && !is_revoked && !self.deny_rules.iter().any(matches)
     }
 
     fn excluded_ids(&self, rule: &AuthorizationRule) -> Vec<NameSet> {
-        let patterns = conditions::excluded_patterns(self.mesh.trust_domain(), rule);
+        let patterns = conditions::excluded_patterns(self.mesh, rule);
         patterns
             .into_iter()
             .filter_map(NameSet::from_pattern)
@@ -124,13 +124,13 @@ impl<'a> OpaqueRules<'a> {
                 .iter()
                 .flat_map(|rule| self.matched_ids(rule))
                 .collect(),
-            None => vec![self.trust_domain_ids()],
+            None => self.trust_domain_ids(),
         }
     }
 
     fn denied(&self) -> Vec<NameSet> {
         let deny_rules = self.deny_rules.iter();
-        let revoked = revoked::identities(self.mesh).map(|id| NameSet::Exact(id.to_owned()));
+        let revoked = revoked::identities(self.mesh).map(NameSet::Exact);
         deny_rules
             .flat_map(|rule| self.matched_ids(rule))
             .chain(revoked)
@@ -138,9 +138,8 @@ impl<'a> OpaqueRules<'a> {
     }
 
     fn allows_anonymous(&self) -> bool {
-        let matches_anyone = |rule: &AuthorizationRule| {
-            rbac::source_patterns(self.mesh.trust_domain(), rule).is_empty()
-        };
+        let matches_anyone =
+            |rule: &AuthorizationRule| rbac::source_patterns(self.mesh, rule).is_empty();
         // An excluded client must not get in by using plaintext.
         let allows_anyone =
             |rule: &AuthorizationRule| matches_anyone(rule) && self.excluded_ids(rule).is_empty();
@@ -149,14 +148,18 @@ impl<'a> OpaqueRules<'a> {
             && self.allow_rules.as_ref().is_none_or(is_allowed)
     }
 
-    fn trust_domain_ids(&self) -> NameSet {
-        NameSet::Prefix(format!("spiffe://{}/", self.mesh.trust_domain()))
+    fn trust_domain_ids(&self) -> Vec<NameSet> {
+        let prefixes = self
+            .mesh
+            .local_domains()
+            .map(|it| format!("spiffe://{it}/"));
+        prefixes.map(NameSet::Prefix).collect()
     }
 
     /// Returns the identities in this trust domain that match all of a rule's source lists.
     fn matched_ids(&self, rule: &AuthorizationRule) -> Vec<NameSet> {
-        let lists = rbac::source_patterns(self.mesh.trust_domain(), rule).into_iter();
-        lists.fold(vec![self.trust_domain_ids()], |matched, list| {
+        let lists = rbac::source_patterns(self.mesh, rule).into_iter();
+        lists.fold(self.trust_domain_ids(), |matched, list| {
             let list: Vec<NameSet> = list.into_iter().filter_map(NameSet::from_pattern).collect();
             let mut both = Vec::new();
             for set in &matched {

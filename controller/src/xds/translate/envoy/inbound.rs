@@ -288,7 +288,7 @@ fn to_strings(texts: &[&str]) -> Vec<String> {
 }
 
 fn links(mesh: &Mesh, ports: &[InboundPort]) -> Vec<ResourceRef> {
-    let mut links = vec![(TypeUrl::Secret, names::roots_secret(mesh.trust_domain()))];
+    let mut links = vec![(TypeUrl::Secret, names::roots_secret(mesh.original_domain()))];
     for port in ports {
         links.push((TypeUrl::Cluster, port.cluster().into()));
         let mut rules = Vec::new();

@@ -11,7 +11,7 @@ use xds_api::envoy::extensions::transport_sockets::tls::v3::{
 };
 use xds_api::envoy::r#type::matcher::v3::string_matcher::MatchPattern;
 
-use super::tls::uri_san;
+use super::tls::{domain_san, uri_san};
 use crate::model::{Mesh, Name};
 use crate::xds::names;
 use crate::xds::translate::TranslatedResource;
@@ -19,8 +19,10 @@ use crate::xds::translate::authz::validation_secret;
 use crate::xds::translate::upstream::identities;
 
 pub(super) fn translate(mesh: &Mesh, name: Arc<str>) -> Option<TranslatedResource> {
-    if name == names::roots_secret(mesh.trust_domain()) {
-        return validation_context(mesh, name, Vec::new());
+    if name == names::roots_secret(mesh.original_domain()) {
+        // Envoy appends these to the listener's matcher for the original name.
+        let added = mesh.added_domains().iter().map(|it| domain_san(it));
+        return validation_context(mesh, name, added.collect());
     }
     let (namespace, service) = name.strip_prefix("peers/")?.split_once('/')?;
     let service = Name::new(namespace, service);

@@ -49,14 +49,14 @@ pub(super) fn upstream(service: &Name, alpn: &[&str]) -> TransportSocket {
     transport_socket(TLS_SOCKET, &context)
 }
 
-/// Builds a mesh port socket that accepts any certificate from this trust domain.
+/// Builds a mesh port socket that accepts any certificate from this trust domain. Its later
+/// names are in the secret, because a change to the listener would close connections.
 pub(super) fn accept_trust_domain(mesh: &Mesh, alpn: &[&str]) -> TransportSocket {
-    let domain = format!("spiffe://{}/", mesh.trust_domain());
     let in_trust_domain = CertificateValidationContext {
-        match_typed_subject_alt_names: vec![uri_san(MatchPattern::Prefix(domain))],
+        match_typed_subject_alt_names: vec![domain_san(mesh.original_domain())],
         ..Default::default()
     };
-    let roots = names::roots_secret(mesh.trust_domain());
+    let roots = names::roots_secret(mesh.original_domain());
     let validation = CombinedCertificateValidationContext {
         default_validation_context: Some(in_trust_domain),
         validation_context_sds_secret_config: Some(ads_secret(&roots)),
@@ -103,6 +103,11 @@ pub(super) fn uri_san(pattern: MatchPattern) -> SubjectAltNameMatcher {
         san_type: SanType::Uri as i32,
         matcher: Some(string_matcher(pattern)),
     }
+}
+
+/// Builds a matcher for all SPIFFE IDs of a trust domain.
+pub(super) fn domain_san(name: &str) -> SubjectAltNameMatcher {
+    uri_san(MatchPattern::Prefix(format!("spiffe://{name}/")))
 }
 
 fn common_context(validation: ValidationContextType, alpn: &[&str]) -> CommonTlsContext {

@@ -11,7 +11,7 @@ use crate::xds::translate::authz::{revoked, validation_secret};
 
 /// Translates `roots/<trust domain>`. Returns `None` until a root exists.
 pub(super) fn translate(mesh: &Mesh, name: Arc<str>) -> Option<TranslatedResource> {
-    if name != names::roots_secret(mesh.trust_domain()) {
+    if name != names::roots_secret(mesh.original_domain()) {
         return None;
     }
     let context = CertificateValidationContext {

@@ -7,7 +7,7 @@ use crate::model::{Mesh, Name, in_namespace};
 
 /// Returns the SPIFFE ID of a Gateway's proxies.
 pub(crate) fn gateway_identity(mesh: &Mesh, gateway: &Name) -> String {
-    let (domain, account) = (mesh.trust_domain(), service_account(&gateway.name));
+    let (domain, account) = (mesh.original_domain(), service_account(&gateway.name));
     format!("spiffe://{domain}/ns/{}/sa/{account}", gateway.namespace)
 }
 

@@ -16,23 +16,15 @@ use xds_api::maille::v1::gateway_listener::Protocol;
 use xds_api::peering;
 
 /// The translator for the ports of one Gateway. Listeners share equal certificates and policies.
-pub(super) struct PortTranslator<'a> {
-    policies: PolicyTranslator<'a>,
+#[derive(Default)]
+pub(super) struct PortTranslator {
+    policies: PolicyTranslator,
     http_policies: HttpPolicyTranslator,
     certificates: HashMap<Vec<u8>, Arc<GatewayCertificate>>,
     listener_ids: HashSet<String>,
 }
 
-impl<'a> PortTranslator<'a> {
-    pub(super) fn new(trust_domain: &'a str) -> Self {
-        Self {
-            policies: PolicyTranslator::new(trust_domain),
-            http_policies: HttpPolicyTranslator::default(),
-            certificates: HashMap::new(),
-            listener_ids: HashSet::new(),
-        }
-    }
-
+impl PortTranslator {
     pub(super) fn port(
         &mut self,
         proto: &v1::GatewayPort,

@@ -12,20 +12,13 @@ use std::sync::Arc;
 use xds_api::maille::v1;
 
 /// The translator for one resource. Equal policies share their rules, JWT keys and token cache.
-pub(super) struct PolicyTranslator<'a> {
-    trust_domain: &'a str,
+#[derive(Default)]
+pub(super) struct PolicyTranslator {
     /// By the encoded message.
     translated: HashMap<Vec<u8>, Arc<GatewayPolicy>>,
 }
 
-impl<'a> PolicyTranslator<'a> {
-    pub(super) fn new(trust_domain: &'a str) -> Self {
-        Self {
-            trust_domain,
-            translated: HashMap::new(),
-        }
-    }
-
+impl PolicyTranslator {
     pub(super) fn policy(
         &mut self,
         proto: Option<&v1::GatewayPolicy>,
@@ -37,7 +30,7 @@ impl<'a> PolicyTranslator<'a> {
         if let Some(known) = self.translated.get(&encoded) {
             return Ok(Some(Arc::clone(known)));
         }
-        let policy = Arc::new(translate(proto, self.trust_domain)?);
+        let policy = Arc::new(translate(proto)?);
         self.translated.insert(encoded, Arc::clone(&policy));
         Ok(Some(policy))
     }
@@ -58,10 +51,7 @@ impl<'a> PolicyTranslator<'a> {
     }
 }
 
-fn translate(
-    proto: &v1::GatewayPolicy,
-    trust_domain: &str,
-) -> Result<GatewayPolicy, ValidationError> {
+fn translate(proto: &v1::GatewayPolicy) -> Result<GatewayPolicy, ValidationError> {
     let is_scoped = |it: &v1::RateLimitPolicy| !it.ports.is_empty() || !it.matches.is_empty();
     if proto.rate_limits.iter().any(is_scoped) {
         return invalid("rate_limits", "must not have ports or matches");
@@ -70,11 +60,11 @@ fn translate(
     let access = InboundPort {
         protocol: Protocol::Detect,
         mtls: MtlsMode::Permissive,
-        rules: rules(&proto.rules, trust_domain).within("rules")?,
+        rules: rules(&proto.rules).within("rules")?,
         default_deny: proto.default_deny,
         audited_by: audited_by(&proto.audited_by),
         jwt: verifier.within("jwt")?,
-        auth_checks: auth::checks(&proto.auth_checks, trust_domain)?,
+        auth_checks: auth::checks(&proto.auth_checks)?,
         exported_to: Vec::new(),
     };
     Ok(GatewayPolicy {

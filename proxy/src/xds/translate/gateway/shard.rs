@@ -18,17 +18,13 @@ use xds_api::envoy::config::route::v3 as envoy;
 use xds_api::gateway::{ANY_HOST, HTTP_POLICY_KEY, POLICY_KEY, shard_of};
 use xds_api::maille::v1;
 
-pub(super) fn translate(
-    name: &Arc<str>,
-    body: Bytes,
-    trust_domain: &str,
-) -> Result<Shard, ValidationError> {
+pub(super) fn translate(name: &Arc<str>, body: Bytes) -> Result<Shard, ValidationError> {
     let configuration: envoy::RouteConfiguration = decode(body)?;
     check_name("name", &configuration.name, name)?;
     let mut translator = ShardTranslator {
         number: name.rsplit('/').next().and_then(|it| it.parse().ok()),
         shard: Shard::default(),
-        policies: PolicyTranslator::new(trust_domain),
+        policies: PolicyTranslator::default(),
         http_policies: HttpPolicyTranslator::default(),
         clusters: BTreeSet::new(),
         listeners: BTreeSet::new(),
@@ -45,17 +41,17 @@ pub(super) fn translate(
     Ok(shard)
 }
 
-struct ShardTranslator<'a> {
+struct ShardTranslator {
     /// The number at the end of the name.
     number: Option<u8>,
     shard: Shard,
-    policies: PolicyTranslator<'a>,
+    policies: PolicyTranslator,
     http_policies: HttpPolicyTranslator,
     clusters: BTreeSet<Arc<str>>,
     listeners: BTreeSet<Arc<str>>,
 }
 
-impl ShardTranslator<'_> {
+impl ShardTranslator {
     fn add_virtual_host(&mut self, proto: envoy::VirtualHost) -> Result<(), ValidationError> {
         let (mut policies, mut http_policies) = (Vec::new(), Vec::new());
         let routes = each("routes", proto.routes, |mut rule: envoy::Route| {

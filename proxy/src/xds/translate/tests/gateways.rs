@@ -8,7 +8,7 @@ use xds_api::gateway::{POLICY_KEY, SHARDS, shard_of};
 
 fn read_gateway<M: Served>(name: &str, message: &M) -> Result<ResourceValue, String> {
     let body = Bytes::from(message.encode_to_vec());
-    let translated = translate_gateway(M::TYPE, &Arc::from(name), &body, "mesh.test");
+    let translated = translate_gateway(M::TYPE, &Arc::from(name), &body);
     translated.map_err(|invalid| invalid.to_string())
 }
 

@@ -82,7 +82,6 @@ fn translates_every_field() {
         [Pattern::Exact("/a".into()), Pattern::Prefix("/b/".into())]
     );
     assert_eq!((&*rule.methods[0], &*rule.namespaces[0]), ("PUT", "bank"));
-    assert_eq!(&*rule.trust_domain, "mesh.test");
     assert_eq!(rule.conditions.not_networks[0].to_string(), "10.0.0.0/8");
     let other = found.port(81);
     assert_eq!(

@@ -3,29 +3,34 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use maille_tests::opaque;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
-/// In each direction.
-const DELAY: Duration = Duration::from_millis(20);
+use super::opaque;
 
-pub(super) struct Wire {
-    pub(super) address: SocketAddr,
+/// The delay in each direction.
+pub const DELAY: Duration = Duration::from_millis(20);
+
+/// A relay to one address.
+#[derive(Debug)]
+pub struct Wire {
+    /// Where it listens.
+    pub address: SocketAddr,
     is_cut: watch::Sender<bool>,
 }
 
 impl Wire {
-    pub(super) async fn to(target: SocketAddr) -> std::io::Result<Wire> {
+    /// Starts a relay. Fails if it cannot listen.
+    pub async fn to(target: SocketAddr) -> std::io::Result<Wire> {
         let (is_cut, state) = watch::channel(false);
         let address = opaque::serve(move |client| relay(client, target, state.clone())).await?;
         Ok(Wire { address, is_cut })
     }
 
     /// While the wire is cut, its connections are silent. They break when it heals.
-    pub(super) fn set_cut(&self, is_cut: bool) {
+    pub fn set_cut(&self, is_cut: bool) {
         self.is_cut.send_replace(is_cut);
     }
 }

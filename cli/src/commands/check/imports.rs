@@ -1,0 +1,66 @@
+//! Finds the imports that have no ServiceImport in Kubernetes, and so no name in the cluster's DNS.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+use xds_api::maille::v1 as api;
+
+use super::{CheckId, Finding};
+use crate::cluster::{Client, Cluster};
+use crate::failure::Outcome;
+use crate::kubernetes::Kubernetes;
+
+const PUBLISHED: &str = "/apis/multicluster.x-k8s.io/v1alpha1/serviceimports?labelSelector=app.kubernetes.io/managed-by%3Dmaille-controller";
+
+/// Returns `None` if the mesh has no Peering. An import needs no object in a namespace that the
+/// cluster lacks.
+pub(super) async fn finding(
+    kubernetes: &Kubernetes,
+    cluster: &Cluster,
+) -> Outcome<Option<Finding>> {
+    // Older controllers do not know the kind, and other checks report unreachable ones.
+    if get_all(cluster, "Peering")
+        .await
+        .unwrap_or_default()
+        .is_empty()
+    {
+        return Ok(None);
+    }
+    let field = |object: &Value, name: &str| {
+        object["metadata"][name]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned()
+    };
+    let namespaces = kubernetes.list("/api/v1/namespaces").await?;
+    let namespaces: BTreeSet<String> = namespaces.iter().map(|it| field(it, "name")).collect();
+    let published = kubernetes.list(PUBLISHED).await?;
+    let published = published
+        .iter()
+        .map(|it| format!("{}/{}", field(it, "namespace"), field(it, "name")));
+    let published: BTreeSet<String> = published.collect();
+    let imports = get_all(cluster, "ServiceImport").await?.into_iter();
+    let imports = imports.filter(|it| namespaces.contains(&it.namespace));
+    let names = imports.map(|it| format!("{}/{}", it.namespace, it.name));
+    Ok(Some(Finding::from_offenders(
+        CheckId::ImportsPublished,
+        &names
+            .filter(|name| !published.contains(name))
+            .collect::<Vec<_>>(),
+        "every import has a ServiceImport",
+        "the cluster's DNS cannot serve the import; install the ServiceImport CRD, or delete another controller's object of that name",
+    )))
+}
+
+async fn get_all(cluster: &Cluster, kind: &str) -> Outcome<Vec<api::Object>> {
+    let request = api::GetRequest {
+        kind: kind.to_owned(),
+        all_namespaces: true,
+        ..Default::default()
+    };
+    let call = async |mut client: Client| client.get(request.clone()).await;
+    Ok(cluster
+        .request("cannot read the imports", call)
+        .await?
+        .objects)
+}
