@@ -20,7 +20,8 @@ DIST ?= target/dist
 GO_VET := CGO_ENABLED=0 go vet -trimpath -gcflags=all=-dwarf=false .
 
 .PHONY: dev test test-system test-kubernetes test-all build-tests lint lint-release lint-scripts \
-	conformance demo-kubernetes bench fuzz release install uninstall deb images dist publish \
+	conformance conformance-multicluster demo-kubernetes \
+	bench fuzz release install uninstall deb images dist publish \
 	version setup setup-system setup-bench
 # Ctrl-C must reach `maille dev`, which cleans up.
 .NOTPARALLEL:
@@ -47,7 +48,7 @@ test-all: export MAILLE_TEST_FULL = 1
 test-all: setup-system lint build-tests
 	@tests/setup release
 	@tests/run core interop kubernetes release
-	@$(MAKE) conformance
+	@$(MAKE) conformance conformance-multicluster
 
 # No `main.rs` and no doc comment holds a test, so these are not compiled as tests.
 build-tests: setup
@@ -81,6 +82,13 @@ conformance: setup-system
 	tests/peers/fetch etcd coredns gateway-api kubernetes conformance
 	@$(BUILD) --quiet
 	@$(BIN)/examples/conformance $(ARGS)
+
+# The conformance suite of the Multi-Cluster Services API, on two clusters. ARGS: its options, such
+# as `--ginkgo.focus=SRV`.
+conformance-multicluster: setup-system
+	tests/peers/fetch etcd coredns gateway-api kubernetes multicluster
+	@$(BUILD) --quiet
+	@$(BIN)/examples/conformance-multicluster $(ARGS)
 
 demo-kubernetes: setup-system
 	tests/peers/fetch etcd coredns kubernetes

@@ -34,6 +34,8 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of offsets within the reporting interval, over which the workloads are spread.
 const PHASES: u32 = 10;
 const GENERATION: u64 = 1;
+/// Below the number of instances that one certificate may register at once.
+const WORKLOADS_PER_ACCOUNT: usize = 50;
 
 /// Workloads that each have a Service of their name. Dropping this stops their reports, and lets
 /// their leases expire.
@@ -69,6 +71,43 @@ impl SyntheticMesh {
             mesh.spawn("traffic reporting", stream.run());
         }
         wait_for_edges(cluster, &graph).await?;
+        Ok(mesh)
+    }
+
+    /// Registers `replicas` workloads that report nothing, for each of the Services `service-0`,
+    /// `service-1` and so on. Fails if the controller rejects one.
+    pub async fn idle(
+        cluster: &Cluster,
+        namespace: &str,
+        services: usize,
+        replicas: usize,
+    ) -> anyhow::Result<SyntheticMesh> {
+        let mut mesh = SyntheticMesh {
+            tasks: JoinSet::new(),
+        };
+        let workloads = (0..services * replicas).map(|number| SyntheticWorkload {
+            namespace: namespace.to_owned(),
+            name: format!("workload-{number}"),
+            app: format!("service-{}", number / replicas),
+            account: format!("account-{}", number / WORKLOADS_PER_ACCOUNT),
+            address: format!("127.9.{}.{}", number / 250, number % 250 + 1),
+        });
+        let workloads: Vec<SyntheticWorkload> = workloads.collect();
+        let yaml: Vec<String> = workloads
+            .iter()
+            .step_by(replicas)
+            .map(service_yaml)
+            .collect();
+        cluster.apply(&yaml.join("---\n")).await?;
+        for members in workloads.chunks(WORKLOADS_PER_ACCOUNT) {
+            let caller = identity::obtain(cluster, namespace, &members[0].account).await?;
+            let address = cluster.controllers[0].address("xds");
+            let channel = identity::channel(caller.tls(b"h2")?, address).await?;
+            try_join_all(members.iter().map(|it| register(channel.clone(), it))).await?;
+            for workload in members {
+                mesh.spawn("lease renewal", renew(channel.clone(), workload.clone()));
+            }
+        }
         Ok(mesh)
     }
 
@@ -111,7 +150,7 @@ impl SyntheticMesh {
 }
 
 fn service_yaml(workload: &SyntheticWorkload) -> String {
-    let (namespace, name) = (&workload.namespace, &workload.name);
+    let (namespace, name) = (&workload.namespace, &workload.app);
     format!(
         "apiVersion: v1
 kind: Service
@@ -133,7 +172,7 @@ async fn register(channel: Channel, workload: &SyntheticWorkload) -> anyhow::Res
         namespace: workload.namespace.clone(),
         name: workload.name.clone(),
         addresses: vec![workload.address.clone()],
-        labels: [("app".to_owned(), workload.name.clone())].into(),
+        labels: [("app".to_owned(), workload.app.clone())].into(),
         ports: vec![port],
         mesh: api::Mesh::Native.into(),
         mesh_port: 4743,

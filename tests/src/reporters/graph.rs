@@ -23,6 +23,8 @@ const WORKLOADS: &str = "gateway web checkout api cart catalog orders pricing in
 pub(super) struct SyntheticWorkload {
     pub(super) namespace: String,
     pub(super) name: String,
+    /// The name of its Service.
+    pub(super) app: String,
     pub(super) account: String,
     pub(super) address: String,
 }
@@ -114,6 +116,7 @@ fn workload(namespaces: usize, index: usize) -> SyntheticWorkload {
     SyntheticWorkload {
         namespace: nth_name(NAMESPACES, index % namespaces),
         name: nth_name(WORKLOADS, position),
+        app: nth_name(WORKLOADS, position),
         account: nth_name("apps", position / WORKLOADS_PER_ACCOUNT),
         // RFC 2544 reserves 198.18.0.0/15 for benchmarks.
         address: format!("198.18.{}.{}", index / 250, index % 250 + 1),
