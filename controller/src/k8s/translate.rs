@@ -1,5 +1,5 @@
-//! Translation of Services and Pods into the mesh's model. Omits what the mesh cannot carry:
-//! non-TCP ports and ExternalName Services.
+//! Translation of Services and Pods into the mesh's model. Omits ExternalName Services, and
+//! sets aside the ports that the mesh cannot carry.
 
 pub(super) mod endpoint_slices;
 mod exposure;
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn service_retains_only_what_the_mesh_can_carry() {
+    fn service_separates_what_the_mesh_can_carry() {
         let ports = json!([
             {"name": "http", "port": 80, "targetPort": "web", "appProtocol": "http"},
             {"name": "odd", "port": 81, "targetPort": 8081, "appProtocol": "mongo"},
@@ -352,6 +352,7 @@ mod tests {
                     {"name": "odd", "port": 81, "targetPort": 8081},
                 ],
                 "clusterIPs": ["10.96.0.7", "fd00:96::7"],
+                "kubernetesOnly": {"otherPorts": [{"name": "dns", "port": 53, "protocol": "UDP"}]},
             })
         );
     }
