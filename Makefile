@@ -66,6 +66,7 @@ lint-release:
 	$(TOOLS) actionlint
 	$(TOOLS) cargo-deny --locked check licenses bans sources
 
+# Only `make test-all` vets the cert-manager peer, which takes minutes to compile.
 lint-scripts: setup-system
 	shellcheck $(SCRIPTS)
 	tests/peers/fetch browser
@@ -73,6 +74,8 @@ lint-scripts: setup-system
 	tests/browser/node_modules/.bin/tsc --project tests/browser
 	for each in go-mux jose otel-collector porcupine; do \
 		(cd tests/peers/$$each && $(GO_VET) && test -z "$$(gofmt -l .)") || exit; done
+	test -z "$$(gofmt -l tests/peers/cert-manager)"
+	$(if $(MAILLE_TEST_FULL),cd tests/peers/cert-manager && $(GO_VET))
 	tests/peers/fetch django
 	target/peers/django-venv/bin/ruff check --no-cache tests/peers/django
 
