@@ -19,6 +19,8 @@ mod product;
 
 mod crds;
 
+mod cert_manager;
+
 mod volumes;
 
 mod applications;
@@ -39,6 +41,7 @@ use crate::process::{self, Process, ProcessOutput};
 use crate::wait;
 
 pub use applications::{caller, namespaced_list, server, server_pod};
+pub use cert_manager::CERT_MANAGER;
 pub use crds::Crds;
 pub use image::Image;
 pub use pod_watch::{PodWatcher, WatchedPod};

@@ -11,6 +11,8 @@ pub mod ports;
 
 pub mod binaries;
 
+pub mod guide;
+
 pub mod process;
 
 pub mod help;

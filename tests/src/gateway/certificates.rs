@@ -47,6 +47,11 @@ impl TestAuthority {
         pem::certificate(&self.root)
     }
 
+    /// Returns the root's private key as PKCS #8 PEM.
+    pub fn key_pem(&self) -> String {
+        self.issuer.key().serialize_pem()
+    }
+
     /// Issues a certificate for a new P-256 key.
     pub fn issue(&self, host: &str) -> anyhow::Result<TestCertificate> {
         self.sign(host, KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?)

@@ -5,6 +5,7 @@
 
 mod calls;
 mod catalog_of_workloads;
+mod cert_manager;
 mod check;
 mod cli;
 mod cni;
