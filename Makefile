@@ -72,7 +72,7 @@ lint-scripts: setup-system
 	tests/peers/fetch browser
 	tests/browser/node_modules/.bin/eslint --config tests/browser/eslint.config.js cli/src tests/browser tests/peers/node
 	tests/browser/node_modules/.bin/tsc --project tests/browser
-	for each in go-mux jose otel-collector porcupine; do \
+	for each in go-mux jose otel-collector porcupine spiffe; do \
 		(cd tests/peers/$$each && $(GO_VET) && test -z "$$(gofmt -l .)") || exit; done
 	test -z "$$(gofmt -l tests/peers/cert-manager)"
 	$(if $(MAILLE_TEST_FULL),cd tests/peers/cert-manager && $(GO_VET))

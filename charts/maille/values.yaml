@@ -4,6 +4,39 @@ trustDomain: cluster.local
 # To use your own root CA, the name of a Secret in this namespace with `tls.crt` and `tls.key`, such
 # as one from cert-manager. If empty, the mesh generates a root CA. See docs/guides/certificates.md.
 rootSecret: ""
+# Have your company's CA sign the mesh's root, whose key never leaves the controllers. Set either
+# `certManager.name` or `vault.address`. See docs/guides/external-ca.md.
+externalCA:
+  # The lifetime to request.
+  lifetime: 365d
+  # How long before its expiry the root is renewed. If empty, a third of its lifetime.
+  renewBefore: ""
+  certManager:
+    # An Issuer must be in this namespace.
+    name: ""
+    kind: Issuer
+    group: cert-manager.io
+  vault:
+    address: ""
+    path: pki/root/sign-intermediate
+    namespace: ""
+    # The PEM certificate of the CA of Vault's TLS, unless that is a public one.
+    caCertificate: ""
+    # The controllers log in to this `kubernetes` or `jwt` auth method with a service account token.
+    authMount: kubernetes
+    role: maille
+    audience: vault
+# Publish the mesh's roots for SPIFFE verifiers, at the Service `maille-bundle`. See
+# docs/guides/spiffe.md.
+bundleEndpoint:
+  enabled: false
+  # The type of the Service: ClusterIP, LoadBalancer or NodePort.
+  service: ClusterIP
+  # How often clients should poll. A new root waits three times as long before it signs.
+  refreshHint: 5m
+  # The name of a TLS Secret in this namespace, for the profile `https_web`. If empty, the profile is
+  # `https_spiffe`.
+  tlsSecret: ""
 # The cluster's DNS domain.
 clusterDomain: cluster.local
 

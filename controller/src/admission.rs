@@ -26,6 +26,7 @@ mod settings;
 mod skip;
 mod uninject;
 mod update;
+mod workload_api;
 
 pub(crate) use files::{InjectFileError, InjectionReport, inject_file, uninject_file};
 pub(crate) use inject::Injector;

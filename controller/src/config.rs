@@ -8,12 +8,18 @@ use serde::Serialize;
 use crate::util::telemetry::LogFormat;
 
 mod admission;
+mod bundle_endpoint;
+mod external_ca;
 mod gateways;
 mod naming;
 mod reader;
 mod resolve;
 
 pub(crate) use admission::{InjectionConfig, PullPolicy, WebhookConfig};
+pub(crate) use bundle_endpoint::{BundleEndpointConfig, ServerCertificateFiles};
+pub(crate) use external_ca::{
+    CertManagerConfig, ExternalCaConfig, SignerConfig, VaultConfig, VaultLogin,
+};
 pub(crate) use gateways::GatewaysConfig;
 pub(crate) use naming::parse_trust_domain;
 pub(crate) use naming::split_ordinal;
@@ -67,6 +73,12 @@ pub(crate) struct Config {
     pub keep_issuance_seconds: u64,
     /// A user-supplied root CA, used instead of one generated at bootstrap.
     pub root: Option<RootFiles>,
+    /// The CA that signs the mesh's roots automatically.
+    #[serde(rename = "externalCA", skip_serializing_if = "Option::is_none")]
+    pub external_ca: Option<ExternalCaConfig>,
+    /// The SPIFFE bundle endpoint, if enabled.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bundle_endpoint: Option<BundleEndpointConfig>,
     /// The Kubernetes cluster that the controllers watch, if any.
     pub kubernetes: Option<KubernetesConfig>,
     /// The admission webhook, if enabled.
@@ -99,6 +111,18 @@ pub(crate) struct ListenAddresses {
     pub admin: std::net::SocketAddr,
     /// Health and metrics.
     pub health: std::net::SocketAddr,
+}
+
+impl ListenAddresses {
+    /// Returns each address with the name of its field.
+    fn named(&self) -> [(&'static str, std::net::SocketAddr); 4] {
+        [
+            ("xds", self.xds),
+            ("peers", self.peers),
+            ("admin", self.admin),
+            ("health", self.health),
+        ]
+    }
 }
 
 /// Addresses at which clients and peers reach this controller.

@@ -13,7 +13,9 @@ mod expired;
 mod issuance_writer;
 mod csr;
 mod root;
+mod external_chain;
 mod rotation;
+mod external;
 mod seal;
 mod secret_keys;
 mod service;
@@ -21,9 +23,13 @@ mod server_tls;
 mod tokens;
 mod trial;
 
-pub(crate) use authority::{Authority, AuthoritySettings, CaState, TrustProgress};
+pub(crate) use authority::{
+    Authority, AuthoritySettings, CaState, ExternalCa, RootSigner, TrustProgress,
+};
 pub(crate) use bootstrap_client::{ServerTrust, TrustBootstrapError, fetch_secrets};
 pub(crate) use csr::VerifiedCsr;
+pub(crate) use external::SigningRequest;
+pub(crate) use external_chain::check_trust_domain;
 pub(crate) use root::check_kek;
 pub(crate) use rotation::{RootUsage, RotationError, inactive_root};
 pub(crate) use seal::Keyring;

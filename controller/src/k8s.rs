@@ -8,6 +8,7 @@
 //! - `gateways` provisions the Deployments and Services of ingress gateways.
 //! - `ingresses` serves `Ingress` objects, by committing their translation.
 //! - `auth` does token review (TokenReview) and access review (SubjectAccessReview).
+//! - `cert_manager` has an issuer of cert-manager sign the mesh's roots.
 //! - `reconcile` maintains the objects that the controllers own.
 //! - `validate` and `injection_events` serve the admission webhook.
 //!
@@ -16,6 +17,7 @@
 //! (`identity`) and sidecar injection (`admission`) are elsewhere.
 
 mod auth;
+mod cert_manager;
 mod client;
 mod gateways;
 mod ingresses;
@@ -30,6 +32,7 @@ mod validate;
 
 pub(crate) use auth::access_review::AccessReviewer;
 pub(crate) use auth::token_review::K8sTokenReviewer;
+pub(crate) use cert_manager::CertManagerSigner;
 pub(crate) use client::cache::NamespaceCache;
 pub(crate) use client::resource_policy::ResourceList;
 pub(crate) use client::resource_policy::{ResourcePolicies, ResourcePolicy};

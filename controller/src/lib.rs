@@ -17,6 +17,8 @@ mod raft;
 mod identity;
 mod registration;
 mod http_client;
+mod vault;
+mod bundle_endpoint;
 mod jwks;
 mod k8s;
 mod admission;

@@ -45,6 +45,7 @@ pub(crate) use response::{
 pub(crate) use rollout::Rollout;
 pub(crate) use security::issuance::IssuanceRecord;
 pub(crate) use security::revocation::{Revocation, Revocations};
+pub(crate) use security::root_request::{EXTERNAL_CA_LEVEL, RootRequest, SetRootRequest};
 pub(crate) use security::token::{InvalidToken, TokenPurpose, TokenRecord};
 pub(crate) use security::trust::{Issuer, Root, RootPhase, SealedSecret};
 pub(crate) use services::endpoint::ServiceEndpoint;

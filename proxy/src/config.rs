@@ -16,6 +16,7 @@ mod traffic;
 mod users;
 mod values;
 mod workload;
+mod workload_api;
 
 pub use agent::{AgentConfig, AgentKind};
 pub use errors::{FieldError, InvalidConfig};
@@ -30,6 +31,7 @@ pub use values::{
     DnsLabel, DnsSubdomain, Egress, HostPort, LogFormat, ProtocolSetting, Redirection,
 };
 pub use workload::{PortConfig, WorkloadConfig};
+pub use workload_api::WorkloadApiConfig;
 pub use workloads::ProxyConfig;
 
 use fields::FieldReader;
@@ -113,6 +115,9 @@ pub struct Config {
     pub probes: Vec<ContainerProbe>,
     /// The agent's settings, which a sidecar ignores.
     pub agent: AgentConfig,
+    /// The SPIFFE Workload API for the application, if it is enabled.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub workload_api: Option<WorkloadApiConfig>,
     /// The Gateway that the proxy serves, if it is an ingress gateway.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gateway: Option<GatewayConfig>,
@@ -180,6 +185,7 @@ struct PerWorkload {
     data_directory: PathBuf,
     workload: WorkloadConfig,
     agent: AgentConfig,
+    workload_api: Option<WorkloadApiConfig>,
 }
 
 /// Parses and validates the top-level fields of a configuration file.
@@ -232,6 +238,7 @@ fn read_config(mut fields: FieldReader<'_>) -> Option<ProxyConfig> {
         &data_directory,
         workload.as_ref().filter(|_| !multiple),
     );
+    let workload_api = read_workload_api(&mut fields, multiple, is_gateway);
     let gateway = fields.optional_mapping("gateway");
     let gateway = gateway.and_then(GatewayConfig::read);
     if let (Some(gateway), Some(workload)) = (&gateway, &mut workload) {
@@ -274,6 +281,7 @@ fn read_config(mut fields: FieldReader<'_>) -> Option<ProxyConfig> {
         log_format,
         probes: probes.clone(),
         agent: entry.agent,
+        workload_api: entry.workload_api,
         gateway: gateway.clone(),
     };
     if multiple {
@@ -285,6 +293,7 @@ fn read_config(mut fields: FieldReader<'_>) -> Option<ProxyConfig> {
         data_directory: data_directory.clone(),
         workload: workload?,
         agent,
+        workload_api,
     };
     Some(ProxyConfig::Single(Box::new(build(entry))))
 }
@@ -311,6 +320,20 @@ fn read_workload(
         workloads::WorkloadLayout::Single
     };
     WorkloadConfig::read(workload, layout).map(|read| read.workload)
+}
+
+fn read_workload_api(
+    fields: &mut FieldReader<'_>,
+    multiple: bool,
+    is_gateway: bool,
+) -> Option<WorkloadApiConfig> {
+    let config = WorkloadApiConfig::read(fields, &UidSet::default())?;
+    if is_gateway {
+        fields.error("workloadApi", "cannot be combined with gateway; remove it");
+    } else if multiple {
+        fields.error("workloadApi", "must be set per workload");
+    }
+    Some(config)
 }
 
 fn read_data_directory(fields: &mut FieldReader<'_>, is_gateway: bool) -> PathBuf {

@@ -159,7 +159,8 @@ pub fn service(name: &str, (key, value): (&str, &str)) -> String {
 /// A gRPC server app with its sidecar or agent.
 #[derive(Debug)]
 pub struct GrpcServer {
-    sidecar: Sidecar,
+    /// The agent.
+    pub sidecar: Sidecar,
     _program: Process,
 }
 

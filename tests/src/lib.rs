@@ -15,6 +15,10 @@ pub mod guide;
 
 pub mod process;
 
+pub mod company_ca;
+
+pub mod vault;
+
 pub mod help;
 
 pub mod proc_stats;

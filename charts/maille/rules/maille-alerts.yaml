@@ -66,13 +66,25 @@ groups:
             log, and give it the same key-encryption key as the other controllers. See
             docs/concepts/identity.md.
       - alert: MailleRootExpiring
-        expr: min(maille_controller_root_end_seconds) - time() < 30 * 86400
+        # An external CA may grant only a few weeks at a time, and has a day to renew the root.
+        expr: >-
+          min(maille_controller_root_end_seconds) - time() < 30 * 86400
+          unless min(maille_controller_root_renewal_seconds) + 86400 > time()
         labels: {severity: warning}
         annotations:
           summary: The root certificate expires within 30 days.
           description: >-
             All mesh traffic fails when the root expires. Rotate it with `maille ca rotate`, or
             check a rotation in progress with `maille ca rotation`. See docs/guides/certificates.md.
+      - alert: MailleRootRenewalFailing
+        expr: max(maille_controller_root_renewal_failing) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The external CA has not signed the next root certificate.
+          description: >-
+            The mesh keeps working until its root expires. `maille ca rotation` shows the cause. See
+            docs/guides/external-ca.md.
       - alert: MailleIssuerExpiring
         # Renewal is due two days before expiry.
         expr: maille_controller_issuer_end_seconds - time() < 86400

@@ -74,6 +74,40 @@ root:
   certificate: /etc/maille-root/tls.crt
   key: /etc/maille-root/tls.key
 {{- end }}
+{{- if or .Values.externalCA.certManager.name .Values.externalCA.vault.address }}
+externalCA:
+  lifetime: {{ .Values.externalCA.lifetime }}
+  {{- with .Values.externalCA.renewBefore }}
+  renewBefore: {{ . }}
+  {{- end }}
+  {{- if .Values.externalCA.certManager.name }}
+  certManager:
+    {{- toYaml .Values.externalCA.certManager | nindent 4 }}
+  {{- end }}
+  {{- if .Values.externalCA.vault.address }}
+  vault:
+    address: {{ .Values.externalCA.vault.address | quote }}
+    path: {{ .Values.externalCA.vault.path | quote }}
+    {{- with .Values.externalCA.vault.namespace }}
+    namespace: {{ . | quote }}
+    {{- end }}
+    {{- if .Values.externalCA.vault.caCertificate }}
+    caFile: /etc/maille/vault-ca.pem
+    {{- end }}
+    jwt:
+      mount: {{ .Values.externalCA.vault.authMount | quote }}
+      role: {{ .Values.externalCA.vault.role | quote }}
+      tokenFile: /etc/maille-vault/token
+  {{- end }}
+{{- end }}
+{{- if .Values.bundleEndpoint.enabled }}
+bundleEndpoint:
+  refreshHint: {{ .Values.bundleEndpoint.refreshHint }}
+  {{- if .Values.bundleEndpoint.tlsSecret }}
+  certificate: /etc/maille-bundle/tls.crt
+  key: /etc/maille-bundle/tls.key
+  {{- end }}
+{{- end }}
 {{- with .Values.configuration }}
 {{ toYaml . }}
 {{- end }}

@@ -196,6 +196,12 @@ rules:
     resources: [secrets]
     resourceNames: [maille-admin]
     verbs: [patch]
+  {{- if .Values.externalCA.certManager.name }}
+  # The requests for the mesh's roots.
+  - apiGroups: [cert-manager.io]
+    resources: [certificaterequests]
+    verbs: [create, get, delete]
+  {{- end }}
   # Let a stopping controller distinguish a scale-down from a restart.
   - apiGroups: [apps]
     resources: [statefulsets]

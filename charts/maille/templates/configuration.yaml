@@ -11,3 +11,6 @@ metadata:
 data:
   controller.yaml: |
     {{- include "maille.configuration" . | nindent 4 }}
+  {{- with .Values.externalCA.vault.caCertificate }}
+  vault-ca.pem: {{ . | quote }}
+  {{- end }}

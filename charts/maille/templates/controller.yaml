@@ -135,6 +135,10 @@ spec:
               containerPort: 4704
             - name: webhook
               containerPort: 8443
+            {{- if .Values.bundleEndpoint.enabled }}
+            - name: bundle
+              containerPort: 4705
+            {{- end }}
           # A controller exits by itself after a fatal error. It stays live without a quorum,
           # because a restart would not help.
           livenessProbe:
@@ -183,6 +187,16 @@ spec:
               mountPath: /etc/maille-root
               readOnly: true
             {{- end }}
+            {{- if .Values.externalCA.vault.address }}
+            - name: vault
+              mountPath: /etc/maille-vault
+              readOnly: true
+            {{- end }}
+            {{- if .Values.bundleEndpoint.tlsSecret }}
+            - name: bundle
+              mountPath: /etc/maille-bundle
+              readOnly: true
+            {{- end }}
             - name: run
               mountPath: /run/maille
             - name: data
@@ -196,6 +210,23 @@ spec:
             name: maille-config
         {{- with .Values.rootSecret }}
         - name: root
+          secret:
+            secretName: {{ . }}
+            # 0440
+            defaultMode: 288
+        {{- end }}
+        {{- if .Values.externalCA.vault.address }}
+        # With its own audience, Vault cannot use the token against the API server.
+        - name: vault
+          projected:
+            sources:
+              - serviceAccountToken:
+                  audience: {{ .Values.externalCA.vault.audience | quote }}
+                  expirationSeconds: 600
+                  path: token
+        {{- end }}
+        {{- with .Values.bundleEndpoint.tlsSecret }}
+        - name: bundle
           secret:
             secretName: {{ . }}
             # 0440

@@ -19,6 +19,9 @@ spec:
         - port: admin
         - port: webhook
         - port: health
+        {{- if .Values.bundleEndpoint.enabled }}
+        - port: bundle
+        {{- end }}
     - ports:
         - port: peers
       from:

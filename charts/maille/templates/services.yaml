@@ -75,3 +75,22 @@ spec:
     - name: xds
       port: 4700
 {{- end }}
+{{- if .Values.bundleEndpoint.enabled }}
+---
+# For SPIFFE verifiers outside the mesh. It serves only the mesh's root certificates.
+apiVersion: v1
+kind: Service
+metadata:
+  name: maille-bundle
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "maille.labels" . | nindent 4 }}
+spec:
+  type: {{ .Values.bundleEndpoint.service }}
+  selector:
+    {{- include "maille.selector" . | nindent 4 }}
+  ports:
+    - name: https
+      port: 443
+      targetPort: bundle
+{{- end }}

@@ -204,9 +204,26 @@ pub enum CaAction {
     /// phase waits for.
     Rotate {
         /// Abort the rotation and remove the new root. This is possible only until the new root
-        /// starts signing.
+        /// starts signing. Also withdraws a request to an external CA.
         #[arg(long)]
         abort: bool,
+        /// Generate a self-signed root, although an external CA signed the current one.
+        #[arg(long, conflicts_with = "abort")]
+        self_signed: bool,
+    },
+    /// Print a certificate signing request for the next root CA, for your own CA to sign.
+    ///
+    /// The key is generated in the cluster and never leaves it. The request is for the same key
+    /// until `maille ca import` or `maille ca rotate --abort`. See `docs/guides/external-ca.md`.
+    Request,
+    /// Rotate to the root CA that your own CA has signed.
+    ///
+    /// Takes the certificate for `maille ca request`, and those of the CAs above it, in any order.
+    /// If one is unusable, nothing changes.
+    Import {
+        /// Certificates in PEM or DER, or `-` for standard input.
+        #[arg(required = true, value_name = "FILE")]
+        files: Vec<PathBuf>,
     },
     /// Show the progress of a root CA rotation, and what it is waiting for.
     Rotation,

@@ -248,6 +248,23 @@ fn a_custom_root_is_mounted_at_the_configured_path() {
 }
 
 #[test]
+fn only_one_source_of_the_root_is_accepted() {
+    let (issuer, vault) = (
+        json!({"name": "company"}),
+        json!({"address": "https://vault"}),
+    );
+    for values in [
+        json!({"rootSecret": "own", "externalCA": {"certManager": issuer}}),
+        json!({"rootSecret": "own", "externalCA": {"vault": vault}}),
+        json!({"externalCA": {"certManager": issuer, "vault": vault}}),
+    ] {
+        let error = render(&values).unwrap_err().to_string();
+        assert!(error.contains("cannot be combined"), "{error}");
+    }
+    render(&json!({"externalCA": {"vault": vault}})).unwrap();
+}
+
+#[test]
 fn user_annotations_override_the_charts() {
     let overrides = json!({"podAnnotations": {"prometheus.io/scrape": "false"}});
     let items = render(&overrides).unwrap();

@@ -59,6 +59,7 @@ impl AuthorityHandler {
             issued: state.issuance().count(),
             chain_head: hex::encode(state.issuance().head()),
             leaf_lifetime_seconds: u32::try_from(leaf_lifetime.as_secs()).unwrap_or(u32::MAX),
+            external_ca: self.authority.external_status(&state),
         })
     }
 
@@ -131,8 +132,10 @@ pub(super) fn root_view(root: &Root) -> Result<Certificate, Status> {
         RootPhase::Prepared => api::RootPhase::Prepared,
         RootPhase::Retiring => api::RootPhase::Retiring,
     };
+    let external_chain = root.external_chain.iter().map(|der| certificate(der, ""));
     Ok(Certificate {
         phase: phase.into(),
+        external_chain: external_chain.collect::<Result<_, _>>()?,
         ..certificate(&root.certificate, "")?
     })
 }
@@ -150,6 +153,7 @@ fn certificate(der: &Bytes, controller: &str) -> Result<Certificate, Status> {
         der: der.clone(),
         fingerprint: hex::encode(info.sha256),
         phase: api::RootPhase::Active.into(),
+        external_chain: Vec::new(),
     })
 }
 

@@ -482,6 +482,24 @@ impl Admin for AdminService {
         self.rotation.describe(principal).await.map(Response::new)
     }
 
+    async fn request_root(
+        &self,
+        request: Request<api::RequestRootRequest>,
+    ) -> RpcResult<api::RequestRootResponse> {
+        let principal = self.authorize(&request, ROTATE).await?;
+        let response = self.rotation.request_root(&principal).await;
+        response.map(Response::new)
+    }
+
+    async fn import_root(
+        &self,
+        request: Request<api::ImportRootRequest>,
+    ) -> RpcResult<RotateResponse> {
+        let principal = self.authorize(&request, ROTATE).await?;
+        let response = self.rotation.import_root(&principal, request.into_inner());
+        response.await.map(Response::new)
+    }
+
     async fn change_trust_domain(
         &self,
         request: Request<api::ChangeTrustDomainRequest>,

@@ -180,6 +180,8 @@ async fn fixture_with(reviewer: Option<Arc<dyn K8sRbac>>) -> Fixture {
         leaf_lifetime: Duration::from_secs(3600),
         renew_expired_for: Duration::from_secs(7200),
         root: None,
+        external_ca: None,
+        bundle_refresh: None,
         dns_names: Vec::new(),
         token_reviewer: None,
     };

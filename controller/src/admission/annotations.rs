@@ -33,6 +33,8 @@ pub(super) const INJECTED_CONTAINERS: [&str; 3] =
 pub(super) const IDENTITY_VOLUME: &str = "maille-identity";
 /// The volume with the sidecar's state.
 pub(super) const DATA_VOLUME: &str = "maille-data";
+/// The volume with the socket of the SPIFFE Workload API.
+pub(super) const WORKLOAD_API_VOLUME: &str = "maille-workload-api";
 
 /// The proxy's port for probes and metrics.
 pub(super) const METRICS_PORT: u16 = ports::PROXY_METRICS;

@@ -4,6 +4,7 @@ use serde_json::Value;
 
 use super::annotations::{
     DATA_VOLUME, IDENTITY_VOLUME, INJECTED_CONTAINERS, SETTING_PREFIX, SIDECAR, SIDECAR_PORTS,
+    WORKLOAD_API_VOLUME,
 };
 use super::envoy::ADMIN_PORT;
 use super::settings::{SettingError, SidecarKind, SidecarSettings};
@@ -58,7 +59,9 @@ pub(super) fn conflicts(spec: &Value, settings: &SidecarSettings) -> Vec<Setting
         }
     }
     for volume in items(&spec["volumes"]) {
-        if let Some(name @ (IDENTITY_VOLUME | DATA_VOLUME)) = volume["name"].as_str() {
+        if let Some(name @ (IDENTITY_VOLUME | DATA_VOLUME | WORKLOAD_API_VOLUME)) =
+            volume["name"].as_str()
+        {
             let text = "this name is reserved for the sidecar; choose another name".to_owned();
             problems.push(problem(format!("volume {name}"), text));
         }

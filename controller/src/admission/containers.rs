@@ -7,6 +7,7 @@ use super::annotations::{
 };
 use super::proxy_config::{DATA_PATH, IDENTITY_PATH};
 use super::settings::{SidecarKind, SidecarSettings};
+use super::workload_api;
 use crate::identity::AUDIENCE;
 use crate::k8s::ROOTS_CONFIG_MAP;
 
@@ -113,12 +114,13 @@ pub(super) fn proxy_container(
     set("livenessProbe", http_probe("/live", 10));
     // A short period, because it restarts within seconds after a crash.
     set("readinessProbe", http_probe("/ready", 2));
-    let mounts = json!([
-        {"name": IDENTITY_VOLUME, "mountPath": IDENTITY_PATH, "readOnly": true},
-        {"name": DATA_VOLUME, "mountPath": DATA_PATH},
+    let mut mounts = vec![
+        json!({"name": IDENTITY_VOLUME, "mountPath": IDENTITY_PATH, "readOnly": true}),
+        json!({"name": DATA_VOLUME, "mountPath": DATA_PATH}),
         mask_api_token(),
-    ]);
-    set("volumeMounts", mounts);
+    ];
+    mounts.extend(settings.workload_api.then(|| workload_api::mount(false)));
+    set("volumeMounts", mounts.into());
     if settings.native_sidecar {
         set("restartPolicy", json!("Always"));
     }

@@ -39,7 +39,9 @@ impl GatewayPods for Injector {
         gateway: &str,
         annotations: &BTreeMap<String, String>,
     ) -> Result<Value, String> {
-        let settings = gateway_settings(self.settings.clone(), annotations)?;
+        let mut settings = gateway_settings(self.settings.clone(), annotations)?;
+        // A gateway has no application.
+        settings.workload_api = false;
         let account = service_account(gateway);
         let configuration = proxy_config::render_gateway(&self.mesh, &settings, &account, gateway);
         let mut proxy = proxy_container(&settings, &configuration, false);

@@ -20,7 +20,7 @@ use super::settings::{
 };
 use super::skip::{SkipReason, ineligible_reason, is_copied, is_injected, items};
 use super::undo::UndoRecord;
-use super::{containers as parts, envoy, order, pre_stop, probes, uninject};
+use super::{containers as parts, envoy, order, pre_stop, probes, uninject, workload_api};
 use crate::config::InjectionConfig;
 use crate::k8s::ResourcePolicy;
 use crate::model::kinds::mesh_settings::VipRange;
@@ -264,6 +264,9 @@ impl Injector {
 
         pre_stop::add(pod, &mut original, settings);
         let settings = &*settings;
+        if settings.workload_api {
+            workload_api::add(pod);
+        }
         let mut probes = probes::rewrite(pod, &mut original);
         if settings.sidecar == SidecarKind::Envoy {
             probes.push(envoy::readiness_probe());

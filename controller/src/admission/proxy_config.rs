@@ -70,6 +70,13 @@ pub(super) fn render(
     for (name, section) in settings.native_only.sections() {
         line(name, escaped_json(&Value::Object(section)));
     }
+    if settings.workload_api {
+        let mut section = json!({"socket": super::workload_api::socket_path()});
+        if let Some(lifetime) = settings.workload_api_lifetime {
+            section["lifetime"] = json!(format!("{}s", lifetime.as_secs()));
+        }
+        line("workloadApi", escaped_json(&section));
+    }
     if !settings.native_sidecar {
         line("drainDelay", escaped_json(&json!(CLASSIC_DRAIN_DELAY)));
     }

@@ -73,6 +73,10 @@ pub(super) struct SidecarSettings {
     pub(super) stop_delay: u32,
     /// The inbound access log format, if specified.
     pub(super) access_log: Option<String>,
+    /// Whether the sidecar serves the SPIFFE Workload API to the other containers.
+    pub(super) workload_api: bool,
+    /// The lifetime of that API's certificates, if specified.
+    pub(super) workload_api_lifetime: Option<std::time::Duration>,
 }
 
 /// An invalid or conflicting injection setting.
@@ -114,6 +118,8 @@ impl SidecarSettings {
             wait_before_exit: 0,
             stop_delay: DEFAULT_STOP_DELAY,
             access_log: None,
+            workload_api: false,
+            workload_api_lifetime: None,
         };
         let mut problems = Vec::new();
         for (name, value) in &injection.defaults {

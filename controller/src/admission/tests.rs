@@ -907,3 +907,42 @@ proptest! {
         prop_assert_eq!(patched, pod);
     }
 }
+
+#[test]
+fn the_workload_api_reaches_every_application_container_and_can_be_removed() {
+    let own = json!([{"name": "SPIFFE_ENDPOINT_SOCKET", "value": "unix:///spire/agent.sock"}]);
+    let mut pod = web();
+    pod["spec"]["initContainers"] = json!([{"name": "migrate", "image": "web:7", "env": own}]);
+    pod["metadata"]["annotations"] = json!({
+        "config.maille.dev/workload-api": "enabled",
+        "config.maille.dev/workload-api-lifetime": "10m",
+    });
+    let (output, _) = injected(&injector(|_| ()), &pod);
+    let (app, inits) = (
+        &output["spec"]["containers"][0],
+        &output["spec"]["initContainers"],
+    );
+    let named = |name: &str| {
+        inits
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|it| it["name"] == name)
+            .unwrap()
+    };
+    let socket = "/var/run/maille/spiffe/workload.sock";
+    assert_eq!(app["env"][0]["value"], format!("unix://{socket}"));
+    assert_eq!(named("migrate")["env"], own);
+    for container in [app, named("migrate")] {
+        assert_eq!(
+            container["volumeMounts"],
+            json!([workload_api::mount(true)])
+        );
+    }
+    let configuration = named("maille-proxy")["args"][2].as_str().unwrap();
+    assert!(
+        configuration.contains(socket) && configuration.contains("600s"),
+        "{configuration}"
+    );
+    assert_eq!(uninject::uninject(&output).unwrap().0, pod);
+}

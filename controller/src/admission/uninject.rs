@@ -5,19 +5,22 @@ use serde_json::Value;
 
 use super::annotations::{
     ACCESS_LOG, DATA_VOLUME, IDENTITY_VOLUME, INJECTED, INJECTED_CONTAINERS, METRICS_PORT,
-    ORIGINAL, REDIRECTION,
+    ORIGINAL, REDIRECTION, WORKLOAD_API_VOLUME,
 };
 use super::order::positions;
 use super::patch::PatchBuilder;
-use super::pre_stop;
 use super::skip::is_injected;
 use super::undo::UndoRecord;
+use super::{pre_stop, workload_api};
 
 /// The names of the items that `inject` may add to each list.
 const ADDED: [(&str, &[&str]); 3] = [
     ("initContainers", &INJECTED_CONTAINERS),
     ("containers", &INJECTED_CONTAINERS),
-    ("volumes", &[IDENTITY_VOLUME, DATA_VOLUME]),
+    (
+        "volumes",
+        &[IDENTITY_VOLUME, DATA_VOLUME, WORKLOAD_API_VOLUME],
+    ),
 ];
 
 /// Returns the pod without its sidecar and the equivalent patch, or `None` if it is not injected.
@@ -31,6 +34,7 @@ pub(crate) fn uninject(pod: &Value) -> Option<(Value, Patch)> {
 
 pub(super) fn undo(pod: &mut PatchBuilder) {
     let original = UndoRecord::from_pod(pod.value());
+    workload_api::remove(pod);
     for (list, names) in ADDED {
         for index in positions(pod, list, names).into_iter().rev() {
             pod.remove(&["spec", list, &index.to_string()]);

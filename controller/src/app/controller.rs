@@ -151,6 +151,7 @@ async fn start(
     let tls = ServerTls::new();
     let authority = context.authority(&stage, secrets.into_kek(), &tls);
     let partitioned = context.watch_readiness(&stage, &authority);
+    context.bundle_endpoint(&stage, ports.bundle, &tls)?;
 
     let (leases, registration) = context.registration(&supervisor.stage("registration"));
 

@@ -106,6 +106,16 @@ impl Collector for AlertGauges {
             let help = "Expiry of this controller's issuing certificate, in Unix seconds";
             gauge(out, "issuer_end_seconds", help, expiry)?;
         }
+        if let Some(external) = self.authority.external_status(&state) {
+            let help = "1 if the root CA's renewal by an external CA has failed or waits for an import, otherwise 0";
+            let is_failing = !external.failure.is_empty();
+            gauge(out, "root_renewal_failing", help, is_failing.into())?;
+            if !external.signer.is_empty() {
+                let help = "When the external CA is asked to renew the root CA, in Unix seconds";
+                let time = external.renew_at.try_into().unwrap_or(0);
+                gauge(out, "root_renewal_seconds", help, time)?;
+            }
+        }
         encode_listeners(out, state.mesh())
     }
 }

@@ -123,12 +123,7 @@ pub(super) fn read_webhook(
         let text = "requires `kubernetes`, because the Kubernetes API server calls the webhook";
         file.reject("webhook", line, text);
     }
-    let used = [
-        ("xds", other_ports.xds),
-        ("peers", other_ports.peers),
-        ("admin", other_ports.admin),
-        ("health", other_ports.health),
-    ];
+    let used = other_ports.named();
     check_overlaps(listen, &used, |text| fields.reject("listen", line, text));
     let service = fields.string("service");
     fields.finish();

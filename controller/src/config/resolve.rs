@@ -13,6 +13,7 @@ use super::naming;
 use super::reader::{FieldReader, read_document};
 use super::{
     Config, FieldError, KubernetesConfig, ListenAddresses, LogConfig, RootFiles, admission,
+    bundle_endpoint, external_ca,
 };
 use crate::manifest::duration::parse_setting;
 use crate::util::telemetry::{LogFormat, check_level};
@@ -91,6 +92,8 @@ fn read(mut file: FieldReader, host: &str) -> Option<Config> {
     let keep_issuance = duration("keepIssuance", KEEP_ISSUANCE_RANGE, "1h to 87600h");
     let root = read_root(&mut file);
     let kubernetes = read_kubernetes(&mut file);
+    let external_ca = external_ca::read(&mut file, root.is_some(), kubernetes.is_some());
+    let bundle_endpoint = bundle_endpoint::read(&mut file, &listen);
     let webhook = admission::read_webhook(&mut file, &listen, kubernetes.is_some());
     let has_gateways = kubernetes.iter().any(|section| section.gateways.is_some());
     let injection = admission::read_injection(&mut file, webhook.is_some() || has_gateways);
@@ -119,6 +122,8 @@ fn read(mut file: FieldReader, host: &str) -> Option<Config> {
         renew_expired_for_seconds: renew_expired_for.unwrap_or(RENEW_EXPIRED_FOR).as_secs(),
         keep_issuance_seconds: keep_issuance.unwrap_or(KEEP_ISSUANCE).as_secs(),
         root,
+        external_ca,
+        bundle_endpoint,
         kubernetes,
         webhook,
         injection,
@@ -281,7 +286,7 @@ fn read_count(file: &mut FieldReader, name: &str, default: u32, max: Option<u32>
 }
 
 /// Reads a duration within a range. `range_text` describes the range in error messages.
-fn read_duration(
+pub(super) fn read_duration(
     file: &mut FieldReader,
     name: &str,
     range: RangeInclusive<Duration>,

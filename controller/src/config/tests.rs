@@ -271,3 +271,51 @@ fn invalid_yaml_is_rejected_with_its_line() {
     );
     check("name: c1\nname: c2\n", &["is not valid YAML"]);
 }
+
+#[test]
+fn an_external_ca_is_read_in_the_forms_that_vault_shows() {
+    let vault = "address: 'https://vault:8200/', path: /v1/pki/root/sign-intermediate";
+    let login = "jwt: {mount: auth/east/, role: mesh, tokenFile: /token}";
+    let config = resolve(&format!(
+        "{MINIMAL}externalCA: {{vault: {{{vault}, {login}}}}}"
+    ))
+    .unwrap();
+    let yaml = config.to_yaml();
+    for line in [
+        "vault:8200",
+        "path: pki/root/",
+        "mount: east\n",
+        "lifetimeSeconds: 31536000",
+    ] {
+        assert!(yaml.contains(line) && !yaml.contains("8200/"), "{yaml}");
+    }
+}
+
+#[test]
+fn an_external_ca_that_cannot_work_is_rejected() {
+    let check = |section: &str, expected: &[&str]| check(&format!("{MINIMAL}{section}"), expected);
+    check(
+        "externalCA: {lifetime: 1d}",
+        &["7d to 3650d", "exactly one of `vault`"],
+    );
+    check(
+        "externalCA: {vault: {address: vault, path: pki/sign/web}}",
+        &[
+            "must be a URL",
+            "cannot sign a CA",
+            "exactly one of `tokenFile`",
+        ],
+    );
+    check(
+        "root: {certificate: a, key: b}\nexternalCA: {renewBefore: 365d, certManager: {name: a}}",
+        &[
+            "conflicts with `root`",
+            "less than `lifetime`",
+            "requires the section `kubernetes`",
+        ],
+    );
+    check(
+        "bundleEndpoint: {listen: '127.0.0.1:4700', key: a}",
+        &["listen.xds already uses", "set both"],
+    );
+}

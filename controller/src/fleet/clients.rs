@@ -76,7 +76,7 @@ fn certificate_expiries(state: &State, proxies: &[Proxy]) -> BTreeMap<String, i6
         return expiries;
     }
     for record in state.issuance().records_from(0) {
-        if nodes.contains(record.workload.as_str()) {
+        if nodes.contains(record.workload.as_str()) && !record.is_for_application() {
             let expiry = expiries.entry(record.workload.clone()).or_insert(0);
             *expiry = record.not_after.max(*expiry);
         }

@@ -131,7 +131,8 @@ pub(crate) fn certificate_holders<'a>(
     let known: BTreeSet<&str> = known.map(|client| client.node.as_str()).collect();
     let controller = controller_identity(mesh.original_domain());
     let mut holders = BTreeMap::new();
-    for record in state.valid_certificates(now) {
+    let valid = state.valid_certificates(now);
+    for record in valid.filter(|record| !record.is_for_application()) {
         if mesh.stored_identity(&record.spiffe_id) == controller || record.not_before > issued_by {
             continue;
         }

@@ -2,7 +2,9 @@
 //! certificate, and issues workload certificates.
 
 mod certify;
+mod application;
 mod rotation;
+mod external_renewal;
 mod reconcile;
 
 use std::sync::Arc;
@@ -25,8 +27,8 @@ use crate::util::supervise::Stage;
 use crate::util::telemetry::Metrics;
 
 pub(crate) use certify::CertifyInput;
-#[cfg(test)]
 pub(crate) use certify::IssuedCertificate;
+pub(crate) use external_renewal::{ExternalCa, RootSigner};
 pub(crate) use rotation::TrustProgress;
 
 /// Lifetime of an issuing certificate in seconds. Several renewals can fail before it expires.
@@ -45,6 +47,10 @@ pub(crate) struct AuthoritySettings {
     pub renew_expired_for: Duration,
     /// A user-supplied root, read when the mesh needs a root.
     pub root: Option<RootFiles>,
+    /// The CA that signs the mesh's roots, unless that is done by hand or not at all.
+    pub external_ca: Option<ExternalCa>,
+    /// The polling interval of the SPIFFE bundle endpoint's clients, if there is that endpoint.
+    pub bundle_refresh: Option<Duration>,
     /// DNS names by which clients outside the mesh reach this controller.
     pub dns_names: Vec<String>,
     /// Verifier of pod tokens. `None` without Kubernetes.

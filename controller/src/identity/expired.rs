@@ -122,6 +122,7 @@ pub(super) fn check_not_superseded(
     }
     let newer = state.issuance().records_from(0).find(|record| {
         record.workload == claim.workload
+            && !record.is_for_application()
             && state.mesh().stored_identity(&record.spiffe_id) == claim.spiffe_id
             && record.not_after >= now
             && record.not_before >= leaf.validity.not_before

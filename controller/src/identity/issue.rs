@@ -16,6 +16,10 @@ use crate::security::pki;
 use crate::security::pki::{CertificateError, CertificatePurpose, P256Key, SubjectNames, Validity};
 use crate::util::rate_limit::RateLimited;
 
+/// The subject's organization in an application's certificate, which controllers reject. No other
+/// certificate of the mesh's CA has an organization.
+pub(super) const APPLICATION_ORGANIZATION: &str = "Maille application";
+
 /// A leaf is renewed at a random time between these fractions of its lifetime. The server picks it,
 /// to spread the renewals of workloads that started together.
 const RENEW_FROM: f64 = 0.4;
@@ -99,6 +103,8 @@ pub(super) struct IssuingCa {
     pub(super) root_sha256: [u8; 32],
     /// That root, cross-signed by the previous one, for clients that know only the previous root.
     pub(super) cross_signed: Option<CertificateDer<'static>>,
+    /// The certificates that lead from it to an external CA's root.
+    pub(super) external_chain: Vec<CertificateDer<'static>>,
 }
 
 /// A signed leaf that is not recorded yet.
@@ -114,10 +120,9 @@ pub(super) struct SignedLeaf {
 #[derive(Debug)]
 pub(super) struct LeafGrant<'a> {
     pub(super) spiffe_id: &'a str,
-    pub(super) dns: Vec<String>,
+    /// The names besides the SPIFFE ID.
+    pub(super) names: SubjectNames,
     pub(super) workload: String,
-    /// Empty unless the subject is a pod.
-    pub(super) pod_uid: String,
     pub(super) reason: String,
     pub(super) controller: &'a str,
 }
@@ -172,11 +177,8 @@ pub(super) fn sign_leaf(
         ));
     }
     let names = SubjectNames {
-        common_name: grant.workload.clone(),
-        unit: grant.pod_uid,
         uris: vec![grant.spiffe_id.to_owned()],
-        dns: grant.dns,
-        ..SubjectNames::default()
+        ..grant.names
     };
     let (ca, ca_key) = (&issuer.certificate, &issuer.key);
     let leaf = pki::issue(&names, CertificatePurpose::Leaf, validity, key, ca, ca_key)?;

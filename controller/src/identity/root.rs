@@ -16,6 +16,8 @@ use crate::security::pki::{CertificateError, KeyError, P256Key, SubjectNames, Va
 
 /// A root is rotated before it expires.
 const ROOT_LIFETIME: i64 = 10 * 365 * 86_400;
+/// RFC 5280, appendix A.1. External CAs enforce it.
+const MAX_COMMON_NAME_LEN: usize = 64;
 
 /// A failure to generate, import or unseal the root.
 #[derive(Debug, thiserror::Error)]
@@ -70,7 +72,7 @@ impl UnsealedRoot {
             certificate: Bytes::copy_from_slice(&self.certificate),
             phase: phase as i32,
             since: now(),
-            cross_signed: Bytes::new(),
+            ..Root::default()
         }
     }
 
@@ -117,15 +119,27 @@ pub(super) fn import_or_generate(
     Ok(root)
 }
 
-fn generate(trust_domain: &str) -> Result<UnsealedRoot, RootError> {
-    let key = P256Key::generate()?;
-    // Give each root a unique name, because some clients look up issuers by name.
-    let suffix = hex::encode(&pki::fingerprint(key.spki())[..4]);
-    let names = SubjectNames {
-        common_name: format!("Maille root {suffix} of {trust_domain}"),
+/// Returns a short, public name for a root's key.
+pub(super) fn key_id(key: &P256Key) -> String {
+    hex::encode(&pki::fingerprint(key.spki())[..4])
+}
+
+/// Returns the names of a root. Its subject is unique, because some clients look up issuers by
+/// name.
+pub(super) fn root_names(key: &P256Key, trust_domain: &str) -> SubjectNames {
+    let mut common_name = format!("Maille root {} of {trust_domain}", key_id(key));
+    // A trust domain is ASCII.
+    common_name.truncate(MAX_COMMON_NAME_LEN);
+    SubjectNames {
+        common_name,
         uris: vec![format!("spiffe://{trust_domain}")],
         ..SubjectNames::default()
-    };
+    }
+}
+
+fn generate(trust_domain: &str) -> Result<UnsealedRoot, RootError> {
+    let key = P256Key::generate()?;
+    let names = root_names(&key, trust_domain);
     let validity = Validity::starting_at(now(), ROOT_LIFETIME);
     let certificate = pki::self_signed(&names, validity, &key)?;
     Ok(UnsealedRoot { certificate, key })

@@ -8,11 +8,12 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::root::{self, RootError};
+use super::external_chain::ChainError;
+use super::root::{self, RootError, UnsealedRoot};
 use super::seal::Keyring;
 use crate::config::RootFiles;
 use crate::model::command::SetTrust;
-use crate::model::{Root, RootPhase, SealedSecret, State};
+use crate::model::{EXTERNAL_CA_LEVEL, Root, RootPhase, SealedSecret, State};
 use crate::security::pki;
 
 /// Seconds for which a root is retained after its last certificate expires.
@@ -39,6 +40,27 @@ pub(crate) enum RotationError {
          again"
     )]
     SameFiles,
+    /// Only an external CA may replace the root, and none is configured.
+    #[error(
+        "an external CA signed the current root; get the next one with `maille ca request` and \
+         `maille ca import`, or leave that CA with `maille ca rotate --self-signed`"
+    )]
+    SignedByHand,
+    /// The leader would replace a self-signed root at once.
+    #[error(
+        "{0} signs the roots; to leave it, first remove `externalCA` from all controllers' configuration"
+    )]
+    HasSigner(String),
+    #[error("an external CA needs feature level {EXTERNAL_CA_LEVEL}: {0}")]
+    Level(String),
+    #[error(
+        "no request is pending: it has been imported or aborted; create one with `maille ca \
+         request`, and have that signed"
+    )]
+    NoRequest,
+    /// The external CA's certificate was rejected.
+    #[error(transparent)]
+    Chain(#[from] ChainError),
     /// A root could not be generated, imported or unsealed.
     #[error(transparent)]
     Root(#[from] RootError),
@@ -64,7 +86,10 @@ pub(super) fn next_step(state: &State, now: i64) -> RotationStep {
     };
     match inactive_root(state) {
         None => match pki::parse(&active.certificate) {
-            Ok(info) if info.validity.needs_renewal(now) => RotationStep::Prepare,
+            // A root from an external CA is renewed by a request to that CA.
+            Ok(info) if info.validity.needs_renewal(now) && !active.is_external() => {
+                RotationStep::Prepare
+            }
             _ => RotationStep::Wait,
         },
         Some(new) if new.phase() == RootPhase::Prepared => RotationStep::Activate,
@@ -119,8 +144,18 @@ pub(super) fn prepare(
     if inactive_root(state).is_some() {
         return Err(RotationError::InProgress);
     }
-    let current = root::unseal(state, keyring)?;
     let new = root::import_or_generate(state.mesh().trust_domain(), files, extra_dns)?;
+    add_root(state, keyring, &new, Vec::new())
+}
+
+/// Adds `new` as the prepared root of a mesh that has only an active one.
+pub(super) fn add_root(
+    state: &State,
+    keyring: &Keyring,
+    new: &UnsealedRoot,
+    external_chain: Vec<Bytes>,
+) -> Result<SetTrust, RotationError> {
+    let current = root::unseal(state, keyring)?;
     if new.certificate == current.certificate {
         return Err(RotationError::SameFiles);
     }
@@ -135,6 +170,7 @@ pub(super) fn prepare(
     let mut trust = current_trust(state);
     trust.roots.push(Root {
         cross_signed: Bytes::copy_from_slice(&cross_signed),
+        external_chain,
         ..new.to_root(RootPhase::Prepared)
     });
     trust.sealed.push(new.seal(&data_key, state.cluster_id())?);

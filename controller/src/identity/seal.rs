@@ -155,9 +155,13 @@ impl DataKey {
         state: &State,
         name: &str,
     ) -> Result<Zeroizing<Vec<u8>>, SealError> {
-        let sealed = find(state, name)?;
+        self.open(find(state, name)?)
+    }
+
+    /// Decrypts the output of `seal`.
+    pub(super) fn open(&self, sealed: &SealedSecret) -> Result<Zeroizing<Vec<u8>>, SealError> {
         if sealed.sealed_by != self.id {
-            return Err(SealError::Decrypt(name.to_owned()));
+            return Err(SealError::Decrypt(sealed.name.clone()));
         }
         decrypt(&self.bytes, sealed)
     }

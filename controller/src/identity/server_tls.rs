@@ -15,6 +15,7 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DistinguishedName, Error, ServerConfig};
 
+use super::issue::APPLICATION_ORGANIZATION;
 use crate::security::pki;
 use crate::security::tls;
 use crate::security::tls::{ALPN_H2, RotatingCertificate};
@@ -56,6 +57,11 @@ impl ServerTls {
     pub(crate) fn webhook_config(&self) -> Arc<ServerConfig> {
         let clients = WebPkiClientVerifier::no_client_auth();
         tls::server_config(clients, self.certificates.local.clone(), tls::ALPN_HTTP1)
+    }
+
+    /// Returns the certificate that has the current trust domain, for outside clients.
+    pub(crate) fn public_certificate(&self) -> Arc<dyn ResolvesServerCert> {
+        self.certificates.peering.clone()
     }
 
     /// Replaces the certificates for this mesh's clients and for peered meshes.
@@ -100,9 +106,19 @@ impl ServerTls {
     ) -> Result<(), Error> {
         let time = Duration::from_secs(time.max(0).unsigned_abs());
         let time = UnixTime::since_unix_epoch(time);
+        reject_application(leaf)?;
         let verifier = self.client_verifier.local()?;
         verifier.verify_client_cert(leaf, issuers, time).map(drop)
     }
+}
+
+/// Fails for a certificate from the Workload API, which gives no access to the control plane.
+fn reject_application(leaf: &CertificateDer<'_>) -> Result<(), Error> {
+    let leaf = pki::parse(leaf).map_err(|_| CertificateError::BadEncoding)?;
+    if leaf.organization == APPLICATION_ORGANIZATION {
+        return Err(CertificateError::ApplicationVerificationFailure.into());
+    }
+    Ok(())
 }
 
 /// The controller's certificates, which differ after a change of the trust domain. Its own proxies
@@ -159,6 +175,7 @@ impl ClientCertVerifier for MeshClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
+        reject_application(leaf)?;
         let verifier = self.peered(leaf).map_or_else(|| self.local(), Ok)?;
         verifier.verify_client_cert(leaf, intermediates, now)
     }

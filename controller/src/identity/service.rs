@@ -2,17 +2,18 @@
 //! authorized ones.
 
 use std::path::PathBuf;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use tonic::{Request, Response, Status};
 use tracing::{info, warn};
 use xds_api::maille::v1::identity_server::{Identity, IdentityServer};
 use xds_api::maille::v1::{
-    BundleRequest, BundleResponse, CertifyRequest, CertifyResponse, SecretsRequest, SecretsResponse,
+    BundleRequest, BundleResponse, CertifyApplicationRequest, CertifyRequest, CertifyResponse,
+    SecretsRequest, SecretsResponse,
 };
 
-use super::authority::{Authority, CertifyInput};
+use super::authority::{Authority, CertifyInput, IssuedCertificate};
 use super::bootstrap_server::{SecretsRequestError, secrets_for_token};
 use super::issue::IssueError;
 use super::service_account::TokenReviewError;
@@ -81,20 +82,24 @@ impl Identity for IdentityService {
             info!(?remote, workload = message.workload, refusal = %error, "cannot issue a certificate");
             issue_status(&error)
         })?;
-        let chain = issued.chain.iter().map(|der| Bytes::copy_from_slice(der));
-        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
-        let millis = since_epoch.unwrap_or_default().as_millis();
-        Ok(Response::new(CertifyResponse {
-            spiffe_id: issued.spiffe_id,
-            chain: chain.collect(),
-            roots: roots(&issued.state),
-            not_before: issued.not_before,
-            not_after: issued.not_after,
-            renew_at: issued.renew_at,
-            server_time_millis: i64::try_from(millis).unwrap_or(i64::MAX),
-            incarnation: issued.state.mesh().incarnation(),
-            index: issued.state.mesh().index(),
-        }))
+        Ok(Response::new(to_response(issued)))
+    }
+
+    async fn certify_application(
+        &self,
+        request: Request<CertifyApplicationRequest>,
+    ) -> Result<Response<CertifyResponse>, Status> {
+        let (leaf, message) = (Caller::leaf_from(request.extensions()), request.get_ref());
+        let lifetime = Duration::from_secs(message.lifetime_seconds.into());
+        let issued = self
+            .authority
+            .certify_application(&message.csr, leaf, lifetime);
+        let issued = issued.await.map_err(|error| {
+            let workload = leaf.map(|leaf| &leaf.common_name);
+            info!(workload, refusal = %error, "cannot issue a certificate for an application");
+            issue_status(&error)
+        })?;
+        Ok(Response::new(to_response(issued)))
     }
 
     async fn secrets(
@@ -119,6 +124,23 @@ impl Identity for IdentityService {
                 Err(secrets_status(&error))
             }
         }
+    }
+}
+
+fn to_response(issued: IssuedCertificate) -> CertifyResponse {
+    let chain = issued.chain.iter().map(|der| Bytes::copy_from_slice(der));
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
+    let millis = since_epoch.unwrap_or_default().as_millis();
+    CertifyResponse {
+        spiffe_id: issued.spiffe_id,
+        chain: chain.collect(),
+        roots: roots(&issued.state),
+        not_before: issued.not_before,
+        not_after: issued.not_after,
+        renew_at: issued.renew_at,
+        server_time_millis: i64::try_from(millis).unwrap_or(i64::MAX),
+        incarnation: issued.state.mesh().incarnation(),
+        index: issued.state.mesh().index(),
     }
 }
 

@@ -1,7 +1,9 @@
 //! Tests of the CA on a single-node cluster: issuance, rejections and sealing.
 #![allow(clippy::unwrap_used)]
 
+mod application;
 mod disk;
+mod external;
 mod import;
 mod expired;
 mod names;
@@ -45,6 +47,8 @@ fn settings() -> AuthoritySettings {
         leaf_lifetime: Duration::from_secs(24 * 3600),
         renew_expired_for: Duration::from_secs(72 * 3600),
         root: None,
+        external_ca: None,
+        bundle_refresh: None,
         dns_names: Vec::new(),
         token_reviewer: None,
     }

@@ -109,6 +109,7 @@ impl State {
             Command::UpdateLink(command) => self.update_link(command),
             Command::RedeemInvitation(command) => self.redeem_invitation(command, &author),
             Command::SetTrustDomain(command) => self.set_trust_domain(command),
+            Command::SetRootRequest(command) => self.set_root_request(command),
             Command::Tick => Ok(ApplyResult::default()),
         }
     }

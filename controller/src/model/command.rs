@@ -13,7 +13,7 @@ use super::{
     codec::{DecodeError, check_enum, decode_strict, expect_version, take, take_u16, take_u32},
     kinds::AccessLog,
     policies::key_sets::UpdateKeySet,
-    security::{acme::UpdateAcme, trust_domain::SetTrustDomain},
+    security::{acme::UpdateAcme, root_request::SetRootRequest, trust_domain::SetTrustDomain},
 };
 
 /// A command with its author and deduplication data.
@@ -83,6 +83,8 @@ pub(crate) enum Command {
     RedeemInvitation(RedeemInvitation),
     /// Adds a name to the trust domain, or makes one current. From feature level 3.
     SetTrustDomain(SetTrustDomain),
+    /// Changes the request that waits for an external CA. From feature level 3.
+    SetRootRequest(SetRootRequest),
 }
 
 /// Initializes the cluster.
@@ -384,6 +386,7 @@ impl Command {
             Self::UpdateLink(payload) => (23, payload.encode_to_vec()),
             Self::RedeemInvitation(payload) => (24, payload.encode_to_vec()),
             Self::SetTrustDomain(payload) => (25, payload.encode_to_vec()),
+            Self::SetRootRequest(payload) => (26, payload.encode_to_vec()),
         };
         let mut bytes = BytesMut::with_capacity(payload.len() + 4);
         bytes.put_u16(number);
@@ -395,7 +398,7 @@ impl Command {
     /// Decodes a command. Fails on an unknown command or version, or a malformed payload.
     pub(crate) fn decode(mut bytes: Bytes) -> Result<Self, DecodeError> {
         let number = take_u16(&mut bytes, "a command")?;
-        if !(1..=25).contains(&number) {
+        if !(1..=26).contains(&number) {
             return Err(DecodeError::Unknown {
                 what: "command",
                 number: number.into(),
@@ -431,6 +434,7 @@ impl Command {
             23 => Self::UpdateLink(decode_strict(bytes, "UpdateLink")?),
             24 => Self::RedeemInvitation(decode_strict(bytes, "RedeemInvitation")?),
             25 => Self::SetTrustDomain(decode_strict(bytes, "SetTrustDomain")?),
+            26 => Self::SetRootRequest(decode_strict(bytes, "SetRootRequest")?),
             _ => Self::Tick,
         };
         command.check_enums()?;

@@ -297,6 +297,7 @@ impl State {
         self.time_millis = row.time_millis;
         self.cluster_id = row.cluster_id.into();
         self.trust_revision = row.trust_revision;
+        self.root_request = row.root_request.map(Arc::new);
         self.issuance.count = row.issued;
         self.issuance.head = row.chain_head;
         self.vip_pool.next_v4 = row.next_vip_v4;
@@ -416,6 +417,7 @@ fn state_rows(state: &State) -> impl Iterator<Item = EncodedRow> + '_ {
         time_millis: state.time_millis,
         cluster_id: state.cluster_id.to_string(),
         trust_revision: state.trust_revision,
+        root_request: state.root_request().cloned(),
         issued: state.issuance.count,
         chain_head: state.issuance.head.clone(),
         next_vip_v4: state.vip_pool.next_v4,

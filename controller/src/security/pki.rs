@@ -9,6 +9,7 @@ mod key;
 pub(crate) use crate::model::codec::sha256 as fingerprint;
 pub(crate) use certificate::{
     BACKDATE_SECS, CertificateError, CertificateInfo, CertificatePurpose, SubjectNames, Validity,
-    cross_signed, issue, now, parse, parse_pem, self_signed, to_pem, trust_bundle,
+    ca_request, cross_signed, issue, now, parse, parse_pem, self_signed, self_signed_like, to_pem,
+    trust_bundle,
 };
 pub(crate) use key::{KeyError, P256Key};

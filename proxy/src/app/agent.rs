@@ -5,7 +5,8 @@ use super::shutdown::Signals;
 use crate::config::{AgentKind, Config, ProxyConfig};
 use crate::control_plane::registration::RegistrationState;
 use crate::servers::agent;
-use crate::servers::agent::{AgentSocket, CertificateFiles, LoopbackListener, Relay};
+use crate::servers::agent::{CertificateFiles, LoopbackListener, Relay};
+use crate::servers::local_socket::LocalSocket;
 use crate::telemetry::logging::LogLevel;
 use crate::util::drain::Drain;
 use crate::util::handover::Handover;
@@ -36,10 +37,10 @@ pub(super) async fn serve(
     let workload = common.workloads.first().cloned();
     let workload = workload.context("no workload is configured")?;
     let socket = match settings.abstract_socket() {
-        Some(name) => AgentSocket::bind_abstract(name),
-        None => AgentSocket::bind(&settings.socket),
+        Some(name) => LocalSocket::bind_abstract(name),
+        None => LocalSocket::bind(&settings.socket),
     };
-    let socket = socket?;
+    let socket = socket.context("agent.socket")?;
     let loopback = settings.port.map(LoopbackListener::bind).transpose()?;
     common.start_dns(&FdStore::default()).await?;
     let awaiting = workload.clone().await_certificate(certificate);

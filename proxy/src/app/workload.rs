@@ -13,6 +13,7 @@ use crate::model::jwt::KeyRefreshQueue;
 use crate::model::snapshot::{DestinationResolver, Snapshot};
 use crate::protocol::tls::ClientKeys;
 use crate::servers::admin;
+use crate::servers::workload_api;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::traffic::TrafficMonitor;
 use crate::util::files;
@@ -111,7 +112,7 @@ impl RunningWorkload {
         let traffic = TrafficMonitor::default();
         let observed = traffic.clone();
         metrics.observe_activity(move || observed.activity());
-        Ok(Self {
+        let workload = Self {
             addresses: watch::Sender::new(config.workload.addresses.clone()),
             config,
             controllers,
@@ -122,7 +123,28 @@ impl RunningWorkload {
             limiter: RateLimiter::default(),
             handover,
             tasks: tasks.clone(),
-        })
+        };
+        workload.start_workload_api()?;
+        Ok(workload)
+    }
+
+    fn start_workload_api(&self) -> anyhow::Result<()> {
+        let Some(config) = &self.config.workload_api else {
+            return Ok(());
+        };
+        let sources = workload_api::IdentitySources {
+            application: identity::start_application(
+                self.controllers.clone(),
+                self.identity.clone(),
+                &self.config.data_directory,
+                config.lifetime,
+                &self.tasks,
+            ),
+            proxy: self.identity.credentials(),
+            snapshots: self.xds.snapshots().clone(),
+        };
+        workload_api::start(config, self.config.pod.is_some(), sources, &self.tasks)
+            .context("workloadApi.socket")
     }
 
     /// Returns `<namespace>/<name>`.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 
 /// The kernel's limit on a Unix socket path, excluding the trailing NUL.
-const MAX_SOCKET_PATH: usize = 107;
+pub(super) const MAX_SOCKET_PATH: usize = 107;
 /// The default socket name in the data directory.
 const SOCKET_FILE: &str = "agent.sock";
 /// The prefix of an abstract socket name, which has no file.

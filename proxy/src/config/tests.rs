@@ -333,3 +333,32 @@ fn errors_never_quote_an_inline_join_token() {
         assert!(!error.contains("SECRET"), "{error}");
     }
 }
+
+#[test]
+fn each_workload_needs_its_own_workload_api_socket() {
+    let parse = |text: &str| format!("controllers: c1:4700\n{text}").parse::<ProxyConfig>();
+    let check = |text: &str, expected: &str| {
+        let error = parse(text).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    };
+    check(
+        &format!("{WORKLOAD}\nworkloadApi: {{socket: 'unix:///a'}}"),
+        "without `unix://`",
+    );
+    let two = |socket: &str| {
+        format!(
+            "workloads:
+- {{namespace: shop, name: a, users: 1000, workloadApi: {{socket: /a}}}}
+- {{namespace: shop, name: b, users: 1001, workloadApi: {{socket: {socket}}}}}"
+        )
+    };
+    check(&two("/a"), "the same workloadApi.socket");
+    check(
+        &format!("{}\nworkloadApi: {{socket: /c}}", two("/b")),
+        "must be set per workload",
+    );
+    let config = parse(&two("/b")).unwrap();
+    let users = &config.workloads()[1].workload_api.as_ref().unwrap().users;
+    assert!(users.contains(1001) && !users.contains(1000));
+    assert_eq!(config.to_yaml().parse::<ProxyConfig>().unwrap(), config);
+}

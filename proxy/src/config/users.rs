@@ -38,6 +38,11 @@ impl UidSet {
         self.0.is_empty()
     }
 
+    /// Returns whether the set has a user.
+    pub fn contains(&self, uid: u32) -> bool {
+        self.0.iter().any(|range| range.contains(&uid))
+    }
+
     /// Returns the ranges in ascending order.
     pub fn ranges(&self) -> &[RangeInclusive<u32>] {
         &self.0

@@ -5,6 +5,7 @@ use super::fields::FieldReader;
 use super::health::HealthCheck;
 use super::users::UidSet;
 use super::values::{ConfigAddress, DnsLabel, DnsSubdomain, ProtocolSetting};
+use super::workload_api::WorkloadApiConfig;
 use super::workloads::WorkloadLayout;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -62,6 +63,7 @@ pub(super) struct ParsedWorkload {
     pub(super) workload: WorkloadConfig,
     pub(super) join_token: Option<JoinTokenSource>,
     pub(super) data_directory: Option<PathBuf>,
+    pub(super) workload_api: Option<WorkloadApiConfig>,
 }
 
 /// One or more addresses, comma-separated as in Kubernetes: `10.0.0.7,fd00::7`.
@@ -108,6 +110,10 @@ impl WorkloadConfig {
                 fields.string("dataDir"),
             ),
         };
+        let workload_api = match layout {
+            WorkloadLayout::Single | WorkloadLayout::Pod => None,
+            WorkloadLayout::Multiple => WorkloadApiConfig::read(&mut fields, &users),
+        };
         let labels = fields.labels("labels").into_iter().collect();
         let addresses: Option<Vec<Addresses>> = fields.strings("addresses");
         let flatten = |items: Vec<Addresses>| items.into_iter().flat_map(|item| item.0).collect();
@@ -138,6 +144,7 @@ impl WorkloadConfig {
             workload,
             join_token,
             data_directory,
+            workload_api,
         })
     }
 

@@ -108,6 +108,8 @@ struct WorkloadView<'a> {
     join_token: Option<&'a JoinTokenSource>,
     #[serde(rename = "dataDir")]
     data_directory: &'a Path,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    workload_api: Option<&'a super::WorkloadApiConfig>,
 }
 
 impl<'a> ResolvedView<'a> {
@@ -115,7 +117,14 @@ impl<'a> ResolvedView<'a> {
         let mut shared = serde_json::to_value(first)
             .expect("strings, numbers and lists always serialize to JSON");
         if let Some(fields) = shared.as_object_mut() {
-            for key in ["workload", "joinToken", "joinTokenFile", "dataDir", "agent"] {
+            for key in [
+                "workload",
+                "joinToken",
+                "joinTokenFile",
+                "dataDir",
+                "agent",
+                "workloadApi",
+            ] {
                 fields.remove(key);
             }
         }
@@ -123,6 +132,7 @@ impl<'a> ResolvedView<'a> {
             workload: &config.workload,
             join_token: config.join_token.as_ref(),
             data_directory: &config.data_directory,
+            workload_api: config.workload_api.as_ref(),
         };
         Self {
             data_directory,
@@ -168,6 +178,7 @@ pub(super) fn read(fields: &mut FieldReader<'_>, data_directory: &Path) -> Vec<P
         let directory = read.data_directory.unwrap_or_else(default);
         PerWorkload {
             join_token: read.join_token,
+            workload_api: read.workload_api,
             agent: AgentConfig::placeholder(&directory),
             data_directory: directory,
             workload,
@@ -195,6 +206,13 @@ fn conflicts(first: &PerWorkload, second: &PerWorkload) -> Vec<String> {
         let directory = first.data_directory.display();
         errors.push(format!(
             "{a} and {b} have the same dataDir {directory}; give each its own"
+        ));
+    }
+    if let (Some(first), Some(second)) = (&first.workload_api, &second.workload_api)
+        && first.socket == second.socket
+    {
+        errors.push(format!(
+            "{a} and {b} have the same workloadApi.socket; give each its own"
         ));
     }
     if let Some(users) = first.workload.users.first_overlap(&second.workload.users) {

@@ -1,6 +1,7 @@
 //! Workload identity: the private key, which never leaves the host, the certificate and the trust
 //! roots.
 
+mod application;
 mod credentials;
 mod issue;
 mod bootstrap;
@@ -13,6 +14,7 @@ mod tests;
 mod verify;
 mod requested_id;
 
+pub(crate) use application::{ApplicationCertificate, start_application};
 pub(crate) use bootstrap::{JoinMethod, TokenSource};
 pub(crate) use credentials::Credentials;
 pub(crate) use pod::PodIdentity;

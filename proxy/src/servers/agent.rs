@@ -9,7 +9,6 @@
 //! independent of the relayed ones, and does not show what the Envoy or gRPC app subscribes to.
 
 mod certificate;
-mod executor;
 mod files;
 mod loopback;
 mod failover;
@@ -18,7 +17,6 @@ mod response;
 mod replay;
 mod secrets;
 mod serve;
-mod socket;
 #[cfg(test)]
 mod tests;
 mod upstream;
@@ -28,4 +26,3 @@ pub(crate) use files::CertificateFiles;
 pub(crate) use loopback::LoopbackListener;
 pub(crate) use relay::Relay;
 pub(crate) use serve::{AgentSettings, start};
-pub(crate) use socket::AgentSocket;

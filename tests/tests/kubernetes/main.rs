@@ -11,6 +11,7 @@ mod cli;
 mod cni;
 mod demo;
 mod endpoints;
+mod external_ca;
 mod gateway_pods;
 mod smoke;
 mod hosts;

@@ -15,12 +15,15 @@ const DESCRIPTORS: &str = "descriptors.bin";
 
 /// The methods that released server traits have gained. Implementations of those traits must keep
 /// compiling.
-const ADDED_METHODS: [&str; 5] = [
+const ADDED_METHODS: [&str; 8] = [
     "accept_peering",
+    "certify_application",
     "change_trust_domain",
     "enforcement_gaps",
     "finalize_upgrade",
+    "import_root",
     "invite_peering",
+    "request_root",
 ];
 
 /// Compiles the `.proto` files under `protos` into the existing directory `target`: one Rust file

@@ -8,6 +8,8 @@ pub const CONTROLLER_PEERS: u16 = 4701;
 pub const CONTROLLER_ADMIN: u16 = 4702;
 /// The controller's port for health and metrics.
 pub const CONTROLLER_HEALTH: u16 = 4704;
+/// The controller's port for the SPIFFE bundle endpoint.
+pub const CONTROLLER_BUNDLE: u16 = 4705;
 /// The port of the admission webhook.
 pub const WEBHOOK: u16 = 8443;
 

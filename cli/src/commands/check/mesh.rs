@@ -4,6 +4,7 @@ mod controllers;
 mod enforcement;
 mod members;
 mod proxies;
+mod roots;
 mod survey;
 
 use std::time::Duration;
@@ -16,12 +17,9 @@ use super::finding::{add_unknown, list_first};
 use super::{CheckId, Finding, POLL_INTERVAL, Scope};
 use crate::cluster::{Cluster, Credentials, RENEWAL};
 use crate::commands::operate::finalize::{UpgradePhase, UpgradeView};
-use crate::printer::pluralize;
 use crate::util::retry::{poll_until, try_poll_until};
 use survey::Survey;
 
-/// A root that expires within this time must be rotated now.
-const ROOT_WARNING_SECONDS: i64 = 30 * 24 * 3600;
 /// A new member writes its record and its issuing certificate within a second or two.
 const MEMBER_INFO_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -48,9 +46,14 @@ pub(super) async fn findings(cluster: &Cluster, namespace: Option<&str>) -> Vec<
     };
     checks.extend(controllers::findings(&survey, gap.as_deref()));
     let now = Timestamp::now().as_second();
-    let roots = match &authority {
-        Ok(response) => roots(response, now),
-        Err(status) => Finding::from_status(CheckId::RootsValid, status),
+    let [roots, renewal] = match &authority {
+        Ok(response) => [
+            roots::validity(response, now),
+            roots::renewal(response, cluster).await,
+        ],
+        Err(status) => {
+            [CheckId::RootsValid, CheckId::RootsRenew].map(|id| Finding::from_status(id, status))
+        }
     };
     let services = services(cluster, namespace).await;
     let [enforced, working] = enforcement::findings(cluster).await;
@@ -58,6 +61,7 @@ pub(super) async fn findings(cluster: &Cluster, namespace: Option<&str>) -> Vec<
         rollout(&first.status),
         upgrade(&survey),
         roots,
+        renewal,
         services,
         enforced,
         working,
@@ -153,73 +157,4 @@ async fn services(cluster: &Cluster, namespace: Option<&str>) -> Finding {
         ),
     )
     .or_warning()
-}
-
-/// Checks that the active root does not expire soon. A retiring root may expire.
-fn roots(authority: &api::AuthorityResponse, now: i64) -> Finding {
-    let soon = now + ROOT_WARNING_SECONDS;
-    let in_phase = |phase: api::RootPhase| {
-        let roots = authority.roots.iter();
-        roots.filter(move |root| root.phase() == phase)
-    };
-    let expiring = in_phase(api::RootPhase::Active)
-        .filter(|root| root.not_after < soon)
-        .map(|root| root.subject.as_str())
-        .collect::<Vec<_>>();
-    let has_successor = in_phase(api::RootPhase::Prepared).next().is_some();
-    let remedy = if has_successor {
-        "`maille ca rotation` shows what the rotation is waiting for"
-    } else {
-        "rotate it with `maille ca rotate`"
-    };
-    let rotation_note = if has_successor || in_phase(api::RootPhase::Retiring).next().is_some() {
-        "; a rotation is in progress, see `maille ca rotation`"
-    } else {
-        ""
-    };
-    Finding::new(
-        CheckId::RootsValid,
-        expiring.is_empty() && !authority.roots.is_empty(),
-        format!(
-            "{}, {} issued{rotation_note}",
-            pluralize(authority.roots.len(), "root", "roots"),
-            pluralize(authority.issued, "certificate", "certificates")
-        ),
-        if authority.roots.is_empty() {
-            "the mesh has no root CA yet".to_string()
-        } else {
-            format!("{} expires within 30 days; {remedy}", expiring.join(", "))
-        },
-    )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_expiring_root_is_reported_until_another_is_active() {
-        use api::RootPhase::{Active, Prepared, Retiring};
-        let check = |phases: [(api::RootPhase, i64); 2], expected: Option<&str>| {
-            let root = |(phase, not_after): (api::RootPhase, i64)| api::Certificate {
-                phase: phase.into(),
-                not_after,
-                ..Default::default()
-            };
-            let authority = api::AuthorityResponse {
-                roots: phases.map(root).into(),
-                ..Default::default()
-            };
-            let found = roots(&authority, 0);
-            assert_eq!(found.passed(), expected.is_none(), "{found:?}");
-            assert!(found.detail.contains(expected.unwrap_or("2 roots")));
-        };
-        let late = 10 * ROOT_WARNING_SECONDS;
-        check([(Active, 5), (Active, late)], Some("`maille ca rotate`"));
-        check(
-            [(Active, 5), (Prepared, late)],
-            Some("`maille ca rotation`"),
-        );
-        check([(Retiring, 5), (Active, late)], None);
-    }
 }

@@ -1,5 +1,6 @@
 //! `maille ca`: trust roots, root rotation, issuance log verification and revocation.
 
+mod external;
 mod revocation;
 mod rotation;
 mod trust_domain;
@@ -40,6 +41,9 @@ struct CertificateView {
     not_after: String,
     fingerprint: String,
     pem: String,
+    /// For a root: the external CA's certificate for it, then that CA's chain.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    external_chain: Vec<Self>,
 }
 
 #[derive(Serialize)]
@@ -89,7 +93,11 @@ pub(in crate::commands) async fn run(args: &Ca, cluster: &Cluster, printer: Prin
         CaAction::Revoke(args) => revocation::revoke(args, cluster, printer).await,
         CaAction::Revoked => revocation::list(cluster, printer).await,
         CaAction::Unrevoke { subject } => revocation::unrevoke(subject, cluster, printer).await,
-        CaAction::Rotate { abort } => rotation::rotate(*abort, cluster, printer).await,
+        CaAction::Rotate { abort, self_signed } => {
+            rotation::rotate(*abort, *self_signed, cluster, printer).await
+        }
+        CaAction::Request => external::request(cluster, printer).await,
+        CaAction::Import { files } => external::import(files, cluster, printer).await,
         CaAction::Rotation => rotation::show(cluster, printer).await,
         CaAction::ChangeTrustDomain { name, force, wait } => {
             let request = api::ChangeTrustDomainRequest {
@@ -132,9 +140,13 @@ async fn roots(pem: bool, cluster: &Cluster, printer: Printer) -> Outcome {
         let entries = authority
             .roots
             .iter()
-            .map(|root| match root.phase {
-                "active" => ("root".to_owned(), root),
-                phase => (format!("root, {phase}"), root),
+            .flat_map(|root| {
+                let purpose = match root.phase {
+                    "active" => "root".to_owned(),
+                    phase => format!("root, {phase}"),
+                };
+                let chain = root.external_chain.iter();
+                std::iter::once((purpose, root)).chain(chain.map(|it| ("external".to_owned(), it)))
             })
             .chain(
                 authority
@@ -160,7 +172,8 @@ async fn roots(pem: bool, cluster: &Cluster, printer: Printer) -> Outcome {
     })
 }
 
-fn certificate(certificate: api::Certificate) -> CertificateView {
+fn certificate(mut certificate: api::Certificate) -> CertificateView {
+    let external_chain = std::mem::take(&mut certificate.external_chain).into_iter();
     CertificateView {
         phase: match certificate.phase() {
             api::RootPhase::Active => "active",
@@ -174,6 +187,7 @@ fn certificate(certificate: api::Certificate) -> CertificateView {
         not_before: format_time(certificate.not_before),
         not_after: format_time(certificate.not_after),
         fingerprint: certificate.fingerprint,
+        external_chain: external_chain.map(self::certificate).collect(),
     }
 }
 

@@ -282,13 +282,15 @@ fn unused_tokens<'a>(state: &'a State, creator: &str) -> Vec<&'a str> {
     valid.map(|token| token.id.as_str()).collect()
 }
 
-/// Returns the serial numbers of the valid certificates that descend from this one by renewal.
+/// Returns the serial numbers of the valid certificates that were requested with this one, directly
+/// or not.
 fn successors(state: &State, revocation: &Revocation) -> Vec<String> {
     let mut lineage = BTreeSet::from([revocation.serial.as_str()]);
     let mut valid = Vec::new();
     for record in state.issuance().records_from(0) {
-        let renewed = record.reason.strip_prefix("renewal of ");
-        if renewed.is_none_or(|serial| !lineage.contains(serial)) {
+        let mut prefixes = ["renewal of ", IssuanceRecord::APPLICATION_REASON].into_iter();
+        let parent = prefixes.find_map(|prefix| record.reason.strip_prefix(prefix));
+        if parent.is_none_or(|serial| !lineage.contains(serial)) {
             continue;
         }
         lineage.insert(&record.serial);

@@ -1,7 +1,8 @@
-//! Root CA rotation RPCs: start, abort and progress.
+//! Root CA rotation RPCs: start, abort, progress, and the exchange with an external CA.
 
 use std::sync::Arc;
 
+use rustls_pki_types::CertificateDer;
 use tonic::Status;
 use xds_api::maille::v1 as api;
 
@@ -10,7 +11,7 @@ use crate::admin::Principal;
 use crate::consensus::accepted;
 use crate::fleet::ClientsBackend;
 use crate::identity::{Authority, RootUsage, RotationError, inactive_root, now};
-use crate::model::{Command, RootPhase};
+use crate::model::{Command, Root, RootPhase, RootRequest, SetRootRequest, State};
 
 #[derive(Debug, Clone)]
 pub(in crate::admin) struct RotationHandler {
@@ -35,12 +36,8 @@ impl RotationHandler {
         let applied = match cached.cloned() {
             Some(cached) => cached,
             None => {
-                let trust = if request.abort {
-                    self.authority.cancel_rotation(&state)
-                } else {
-                    self.authority.prepare_root(&state)
-                };
-                let command = Command::SetTrust(trust.map_err(|error| to_status(&error))?);
+                let command = self.rotation_command(&state, &request);
+                let command = command.map_err(|error| to_status(&error))?;
                 let idempotency_key = (request.client, request.sequence);
                 consensus
                     .propose(principal.proposal(idempotency_key, command))
@@ -49,6 +46,79 @@ impl RotationHandler {
         };
         let index = accepted(applied)?.index;
         Ok(api::RotateResponse { index })
+    }
+
+    fn rotation_command(
+        &self,
+        state: &State,
+        request: &api::RotateRequest,
+    ) -> Result<Command, RotationError> {
+        let other = inactive_root(state).map(Root::phase);
+        if request.abort {
+            if state.root_request().is_some() && other != Some(RootPhase::Prepared) {
+                return Ok(replace_request(state, None));
+            }
+            return self.authority.cancel_rotation(state).map(Command::SetTrust);
+        }
+        let external = self.authority.external_status(state).unwrap_or_default();
+        if request.self_signed && !external.signer.is_empty() {
+            return Err(RotationError::HasSigner(external.signer));
+        }
+        if other.is_none() && !request.self_signed {
+            if !external.signer.is_empty() {
+                // Without a failure on record, the leader does not wait for its backoff.
+                let mut request = self.authority.root_request(state)?;
+                request.failure.clear();
+                return Ok(replace_request(state, Some(request)));
+            }
+            if state.mesh().active_root().is_some_and(Root::is_external) {
+                return Err(RotationError::SignedByHand);
+            }
+        }
+        self.authority.prepare_root(state).map(Command::SetTrust)
+    }
+
+    pub(in crate::admin) async fn request_root(
+        &self,
+        principal: &Principal,
+    ) -> Result<api::RequestRootResponse, Status> {
+        let state = self.authority.consensus().read().await?;
+        let request = self.authority.root_request(&state);
+        let request = request.map_err(|error| to_status(&error))?;
+        let csr = self.authority.csr(&state, &request);
+        let csr = csr.map_err(|error| to_status(&error))?;
+        if state.root_request().is_none() {
+            let command = replace_request(&state, Some(request));
+            self.commit(principal, command).await?;
+        }
+        Ok(api::RequestRootResponse { csr })
+    }
+
+    pub(in crate::admin) async fn import_root(
+        &self,
+        principal: &Principal,
+        request: api::ImportRootRequest,
+    ) -> Result<api::RotateResponse, Status> {
+        let state = self.authority.consensus().read().await?;
+        // A retry finds the result of the first call.
+        let signed = inactive_root(&state).filter(|root| root.phase() == RootPhase::Prepared);
+        let signed = signed.and_then(|root| root.external_chain.first());
+        if signed.is_some_and(|signed| request.certificates.contains(signed)) {
+            let index = state.mesh().roots_changed_at();
+            return Ok(api::RotateResponse { index });
+        }
+        let certificates = request.certificates.iter().map(|der| der[..].into());
+        let certificates: Vec<CertificateDer<'_>> = certificates.collect();
+        let trust = self.authority.import_root(&state, &certificates);
+        let command = Command::SetTrust(trust.map_err(|error| to_status(&error))?);
+        let index = self.commit(principal, command).await?;
+        Ok(api::RotateResponse { index })
+    }
+
+    /// Proposes a command whose precondition replaces an idempotency key. Returns the mesh index.
+    async fn commit(&self, principal: &Principal, command: Command) -> Result<u64, Status> {
+        let proposal = principal.proposal((String::new(), 0), command);
+        Ok(accepted(self.authority.consensus().propose(proposal).await?)?.index)
     }
 
     /// Reports the current progress. Lists only the lagging clients that the principal may view.
@@ -60,6 +130,8 @@ impl RotationHandler {
         let active = state.mesh().active_root().map(root_view).transpose()?;
         let mut response = api::RotationResponse {
             active,
+            external_ca: self.authority.external_status(&state),
+            activate_after: self.authority.activation_time(&state).unwrap_or(0),
             ..Default::default()
         };
         let Some(other) = inactive_root(&state) else {
@@ -81,9 +153,18 @@ impl RotationHandler {
     }
 }
 
+fn replace_request(state: &State, request: Option<RootRequest>) -> Command {
+    let expected_id = state.root_request().map(|pending| pending.id.clone());
+    Command::SetRootRequest(SetRootRequest {
+        expected_id: expected_id.unwrap_or_default(),
+        request,
+    })
+}
+
 fn to_status(error: &RotationError) -> Status {
     match error {
         RotationError::Root(_) => Status::internal(error.to_string()),
+        RotationError::Chain(_) => Status::invalid_argument(error.to_string()),
         _ => Status::failed_precondition(error.to_string()),
     }
 }

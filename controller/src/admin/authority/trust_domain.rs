@@ -1,6 +1,7 @@
 //! The RPC that changes the trust domain: all proxies first accept the new name, and then
 //! certificates get it.
 
+use crate::identity::check_trust_domain;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,6 +44,10 @@ impl TrustDomainHandler {
         proxies.retain(|it| it.kind == NATIVE_AGENT && !it.controller.is_empty());
         if state.mesh().trust_domain() != name.as_str() {
             check_levels(&state, &proxies)?;
+            for root in state.mesh().roots() {
+                let permitted = check_trust_domain(&root.external_chain, name.as_str());
+                permitted.map_err(|error| Status::failed_precondition(error.to_string()))?;
+            }
             if !state.mesh().is_local_domain(name.as_str()) {
                 self.commit(principal, &name, false).await?;
                 state = self.consensus.read().await?;

@@ -7,6 +7,7 @@ async fn rotate(fixture: &Fixture, client: &str, abort: bool) -> Result<u64, Sta
         abort,
         client: client.to_owned(),
         sequence: 1,
+        self_signed: false,
     };
     let response = fixture.service.rotate(as_root(request)).await;
     response.map(|response| response.into_inner().index)

@@ -15,6 +15,9 @@ use crate::util::telemetry::check_level;
 
 /// The proxy's limit for `drainTimeout`.
 const MAX_DRAIN_TIMEOUT: Duration = Duration::from_secs(3_600);
+/// The proxy's limits for `workloadApi.lifetime`.
+const WORKLOAD_API_LIFETIME: std::ops::RangeInclusive<Duration> =
+    Duration::from_secs(60)..=Duration::from_secs(48 * 3_600);
 /// The proxy's limit for `workers`.
 const MAX_WORKERS: u32 = 64;
 
@@ -364,6 +367,29 @@ pub(super) const SETTINGS: &[Setting] = &[
         meaning: "The access log format. The sidecar logs each inbound request and opaque connection to standard output (`docs/reference/access-log.md`).",
         read: |settings, text| {
             settings.access_log = Some(one_of(text, &AccessLog::NAMES)?);
+            Ok(())
+        },
+    },
+    Setting {
+        name: "workload-api",
+        linkerd: &[],
+        form: "`enabled` or `disabled`",
+        default: "`disabled`",
+        meaning: "Whether the pod's containers can fetch a certificate with the pod's identity from the SPIFFE Workload API (`docs/guides/spiffe.md`).",
+        read: |settings, text| assign(&mut settings.workload_api, toggle(text)),
+    },
+    Setting {
+        name: "workload-api-lifetime",
+        linkerd: &[],
+        form: "duration, from `1m` to `48h`",
+        default: "`1h`",
+        meaning: "The lifetime of the Workload API's certificates, capped at that of the mesh's own.",
+        read: |settings, text| {
+            let lifetime = bounded_duration(text, *WORKLOAD_API_LIFETIME.end())?;
+            if !WORKLOAD_API_LIFETIME.contains(&lifetime) {
+                return Err(format!("`{text}` is too short; use at least `1m`"));
+            }
+            settings.workload_api_lifetime = Some(lifetime);
             Ok(())
         },
     },

@@ -47,6 +47,8 @@ pub enum AppError {
     #[error("cannot set up the secrets in Kubernetes")]
     KubernetesSecrets(#[from] crate::k8s::EnsureSecretsError),
     #[error(transparent)]
+    BundleCertificate(#[from] crate::bundle_endpoint::CertificateFileError),
+    #[error(transparent)]
     Init(#[from] InitError),
     #[error("the `injection` section of the configuration is invalid:\n{}", indented_lines(.0))]
     Injection(Vec<SettingError>),
@@ -131,6 +133,7 @@ impl AppError {
             | Self::Kubernetes(_)
             | Self::KubernetesSecrets(_)
             | Self::Init(_)
+            | Self::BundleCertificate(_)
             | Self::Port { .. }
             | Self::Refused { .. }
             | Self::Read { .. } => 3,

@@ -15,13 +15,16 @@ use crate::admin::{
 use crate::admission::Injector;
 use crate::app::gauges::AlertGauges;
 use crate::app::{AppError, readiness};
-use crate::config::Config;
+use crate::bundle_endpoint;
+use crate::config::{Config, ExternalCaConfig, SignerConfig};
 use crate::consensus::Consensus;
 use crate::fleet::{self, ClusterClients, LocalClients};
-use crate::identity::{Authority, AuthoritySettings, Keyring, ServerTls, TokenReviewer};
+use crate::identity::{
+    Authority, AuthoritySettings, ExternalCa, Keyring, ServerTls, TokenReviewer,
+};
 use crate::k8s::{
-    AccessReviewer, Client, GatewaySupport, K8sSyncMetrics, K8sSyncer, K8sTokenReviewer,
-    ResourcePolicies,
+    AccessReviewer, CertManagerSigner, Client, GatewaySupport, K8sSyncMetrics, K8sSyncer,
+    K8sTokenReviewer, ResourcePolicies,
 };
 use crate::registration::{Leases, RegistrationService};
 use crate::security::audit::Audit;
@@ -31,6 +34,7 @@ use crate::traffic::Traffic;
 use crate::util::health::Readiness;
 use crate::util::supervise::Stage;
 use crate::util::telemetry::Metrics;
+use crate::vault::VaultSigner;
 use crate::xds::{LoadReportService, XdsServer};
 
 /// The dependencies shared by all components.
@@ -56,6 +60,24 @@ impl AppContext {
         );
         authority.register_metrics(&self.metrics);
         authority
+    }
+
+    /// Starts the SPIFFE bundle endpoint, if it is enabled.
+    pub(in crate::app) fn bundle_endpoint(
+        &self,
+        stage: &Stage,
+        listener: Option<TcpListener>,
+        tls: &ServerTls,
+    ) -> Result<(), AppError> {
+        let Some((listener, config)) = listener.zip(self.config.bundle_endpoint.as_ref()) else {
+            return Ok(());
+        };
+        let certificate = match &config.files {
+            Some(files) => bundle_endpoint::follow_files(stage, files)?,
+            None => tls.public_certificate(),
+        };
+        bundle_endpoint::serve(stage, listener, config, certificate, self.consensus.state());
+        Ok(())
     }
 
     /// Starts the readiness checks. Returns a watch of whether this controller is partitioned.
@@ -184,7 +206,22 @@ impl AppContext {
     }
 }
 
+/// A valid configuration has `kubernetes` if it has `certManager`.
+fn external_ca(config: &ExternalCaConfig, kubernetes: Option<Client>) -> Option<ExternalCa> {
+    Some(ExternalCa {
+        signer: match config.signer.clone() {
+            SignerConfig::Vault(vault) => Arc::new(VaultSigner(vault)),
+            SignerConfig::CertManager(it) => Arc::new(CertManagerSigner::new(kubernetes?, it)),
+        },
+        lifetime: Duration::from_secs(config.lifetime_seconds),
+        renew_before: config.renew_before_seconds.map(Duration::from_secs),
+    })
+}
+
 fn authority_settings(config: &Config, kubernetes: Option<Client>) -> AuthoritySettings {
+    let external_ca = config.external_ca.as_ref();
+    let external_ca = external_ca.and_then(|it| self::external_ca(it, kubernetes.clone()));
+    let bundle_endpoint = config.bundle_endpoint.as_ref();
     let accounts =
         kubernetes.map(|client| Arc::new(K8sTokenReviewer::new(client)) as Arc<dyn TokenReviewer>);
     let webhook = config.webhook.iter();
@@ -193,6 +230,8 @@ fn authority_settings(config: &Config, kubernetes: Option<Client>) -> AuthorityS
         leaf_lifetime: Duration::from_secs(config.leaf_lifetime_seconds),
         renew_expired_for: Duration::from_secs(config.renew_expired_for_seconds),
         root: config.root.clone(),
+        external_ca,
+        bundle_refresh: bundle_endpoint.map(|it| Duration::from_secs(it.refresh_hint_seconds)),
         dns_names: webhook.map(|webhook| webhook.service.clone()).collect(),
         token_reviewer: accounts,
     }

@@ -19,12 +19,13 @@ pub(in crate::app) struct Ports {
     pub(in crate::app) admin: TcpListener,
     pub(in crate::app) health: TcpListener,
     pub(in crate::app) webhook: Option<TcpListener>,
+    pub(in crate::app) bundle: Option<TcpListener>,
 }
 
 impl Ports {
     pub(in crate::app) fn bind_all(config: &Config) -> Result<Self, AppError> {
         let listen = &config.listen;
-        let webhook = config.webhook.as_ref();
+        let (webhook, bundle) = (config.webhook.as_ref(), config.bundle_endpoint.as_ref());
         Ok(Self {
             xds: listen_async("listen.xds", listen.xds)?,
             peers: listen_std("listen.peers", listen.peers)?,
@@ -32,6 +33,9 @@ impl Ports {
             health: listen_async("listen.health", listen.health)?,
             webhook: webhook
                 .map(|webhook| listen_async("webhook.listen", webhook.listen))
+                .transpose()?,
+            bundle: bundle
+                .map(|bundle| listen_async("bundleEndpoint.listen", bundle.listen))
                 .transpose()?,
         })
     }

@@ -17,7 +17,7 @@ use crate::identity::tokens::{self, TokenError};
 use crate::identity::{controller_identity, now};
 use crate::model::{InvalidToken, Mesh, Name, State, TokenPurpose};
 use crate::security::pki;
-use crate::security::pki::CertificateInfo;
+use crate::security::pki::{CertificateInfo, SubjectNames};
 
 /// A generous limit for `<namespace>/<workload>`.
 const MAX_WORKLOAD_LEN: usize = 320;
@@ -51,7 +51,7 @@ pub(crate) struct CertifyInput<'a> {
 #[derive(Debug, Clone)]
 pub(crate) struct IssuedCertificate {
     pub spiffe_id: String,
-    /// The leaf, then the issuing certificate.
+    /// The leaf, the issuing certificate, and any that lead to an external CA.
     pub chain: Vec<CertificateDer<'static>>,
     /// Start of the validity period, in Unix seconds.
     pub not_before: i64,
@@ -63,20 +63,30 @@ pub(crate) struct IssuedCertificate {
     pub state: Arc<State>,
 }
 
+/// The holder of a new certificate's key.
+#[derive(Clone, Copy)]
+pub(super) enum Holder<'a> {
+    Proxy,
+    Application {
+        names: &'a SubjectNames,
+        lifetime: Duration,
+    },
+}
+
 /// The identity that a caller may have, and why.
-struct Entitlement {
+pub(super) struct Entitlement {
     /// The rate limit key. The caller cannot choose any part of it.
-    rate_limit_key: String,
-    spiffe_id: String,
+    pub(super) rate_limit_key: String,
+    pub(super) spiffe_id: String,
     /// `<namespace>/<workload>`, if the credential fixes it. A caller that could change its name
     /// with each certificate would evade the rate limit.
-    workload: Option<String>,
+    pub(super) workload: Option<String>,
     /// Empty for a host.
-    pod_uid: String,
-    reason: String,
-    token_id: String,
+    pub(super) pod_uid: String,
+    pub(super) reason: String,
+    pub(super) token_id: String,
     /// SHA-256 of the certificate being renewed. Empty unless this is a renewal.
-    renewed_sha256: Vec<u8>,
+    pub(super) renewed_sha256: Vec<u8>,
 }
 
 impl Authority {
@@ -92,7 +102,8 @@ impl Authority {
         let key = VerifiedCsr::parse(input.csr)?;
         validate_workload(input.workload)?;
         let (entitlement, state) = self.authenticate(input, &key).await?;
-        let issued = self.issue(input.workload, &key, entitlement, state).await;
+        let (workload, holder) = (input.workload, Holder::Proxy);
+        let issued = self.issue(workload, holder, &key, entitlement, state).await;
         let Err(IssueError::Token(_)) = issued else {
             return issued;
         };
@@ -100,12 +111,13 @@ impl Authority {
         // controller whose response was lost.
         let state = self.inner.consensus.read().await?;
         let entitlement = token_entitlement(&state, input.token, &key)?;
-        self.issue(input.workload, &key, entitlement, state).await
+        self.issue(workload, holder, &key, entitlement, state).await
     }
 
-    async fn issue(
+    pub(super) async fn issue(
         &self,
         workload: &str,
+        holder: Holder<'_>,
         key: &VerifiedCsr,
         entitlement: Entitlement,
         state: Arc<State>,
@@ -125,15 +137,26 @@ impl Authority {
             return Err(IssueError::Revoked(revocation.rejection_message()));
         }
         let issuer = self.current_issuer()?;
+        let workload = entitlement.workload.unwrap_or_else(|| workload.to_owned());
+        let max_lifetime = self.leaf_lifetime(state.mesh());
+        let (names, lifetime) = match holder {
+            Holder::Proxy => {
+                let names = SubjectNames {
+                    common_name: workload.clone(),
+                    unit: entitlement.pod_uid,
+                    ..SubjectNames::default()
+                };
+                (names, max_lifetime)
+            }
+            Holder::Application { names, lifetime } => (names.clone(), lifetime.min(max_lifetime)),
+        };
         let grant = LeafGrant {
             spiffe_id: &spiffe_id,
-            dns: Vec::new(),
-            workload: entitlement.workload.unwrap_or_else(|| workload.to_owned()),
-            pod_uid: entitlement.pod_uid,
+            names,
+            workload,
             reason: entitlement.reason,
             controller: &self.inner.settings.controller,
         };
-        let lifetime = self.leaf_lifetime(state.mesh());
         let interval = REFILL_INTERVAL.min(lifetime / 100);
         let (limiter, writer) = (&self.inner.rate_limiter, &self.inner.issuance_writer);
         limiter.try_acquire(&entitlement.rate_limit_key, interval, Instant::now())?;
@@ -147,9 +170,11 @@ impl Authority {
             limiter.refund(&entitlement.rate_limit_key);
         }
         recorded?;
+        let mut chain = vec![draft.leaf, issuer.certificate.clone()];
+        chain.extend_from_slice(&issuer.external_chain);
         Ok(IssuedCertificate {
             spiffe_id,
-            chain: vec![draft.leaf, issuer.certificate.clone()],
+            chain,
             not_before: draft.validity.not_before,
             not_after: draft.validity.not_after,
             renew_at: draft.renew_at,
@@ -192,7 +217,7 @@ impl Authority {
         }
     }
 
-    async fn authenticate_renewal(
+    pub(super) async fn authenticate_renewal(
         &self,
         leaf: Option<&CertificateInfo>,
         state: Arc<State>,

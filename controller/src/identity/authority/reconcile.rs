@@ -1,6 +1,7 @@
 //! The CA's reconcile loop. Runs when the state or the leader changes, and on a timer. Every step
 //! is idempotent.
 
+use crate::identity::external_chain;
 use rustls::sign::CertifiedKey;
 use std::ops::Range;
 use std::sync::Arc;
@@ -198,7 +199,9 @@ impl Inner {
             let certificate = root.issue_intermediate(&names, term, &key)?;
             (certificate, pki::fingerprint(&root.certificate))
         };
-        let cross_signed = state.mesh().active_root().map(|root| &root.cross_signed);
+        let active = state.mesh().active_root();
+        let external_chain = active.map(|root| external_chain::presented(&root.external_chain));
+        let cross_signed = active.map(|root| &root.cross_signed);
         let cross_signed = cross_signed.filter(|cross_signed| !cross_signed.is_empty());
         let serial = pki::parse(&certificate)?.serial;
         let issuer = Issuer {
@@ -218,6 +221,7 @@ impl Inner {
             validity: term,
             root_sha256: root,
             cross_signed: cross_signed.map(|der| CertificateDer::from(der.to_vec())),
+            external_chain: external_chain.unwrap_or_default(),
         })));
         self.state.send_replace(CaState::Issuing);
         info!(serial, "ready to issue certificates");
@@ -255,11 +259,15 @@ impl Inner {
     ) -> Result<(Arc<CertifiedKey>, Range<i64>), ReconcileError> {
         let key = P256Key::generate()?;
         let spiffe_id = controller_identity(trust_domain);
+        let workload = format!("maille-system/{}", self.settings.controller);
         let grant = LeafGrant {
             spiffe_id: &spiffe_id,
-            dns: issue::server_dns_names(&self.settings.dns_names),
-            workload: format!("maille-system/{}", self.settings.controller),
-            pod_uid: String::new(),
+            names: pki::SubjectNames {
+                common_name: workload.clone(),
+                dns: issue::server_dns_names(&self.settings.dns_names),
+                ..pki::SubjectNames::default()
+            },
+            workload,
             reason: "controller".to_owned(),
             controller: &self.settings.controller,
         };
@@ -323,6 +331,8 @@ mod tests {
             leaf_lifetime: Duration::from_secs(24 * 3600),
             renew_expired_for: Duration::ZERO,
             root: None,
+            external_ca: None,
+            bundle_refresh: None,
             dns_names: Vec::new(),
             token_reviewer: None,
         };

@@ -14,7 +14,7 @@ use crate::consensus::ConsensusError;
 use crate::identity::now;
 use crate::identity::rotation::{self, RotationError, RotationStep};
 use crate::model::command::SetTrust;
-use crate::model::{Command, State};
+use crate::model::{Command, RootPhase, State};
 use crate::util::rate_limit::RepeatFilter;
 use crate::util::supervise::Stage;
 use crate::util::telemetry::error_chain;
@@ -24,6 +24,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Delay between the last ACK of the new root and its activation. A proxyless gRPC application
 /// reloads its certificate files every ten seconds.
 const SETTLE_DELAY: Duration = Duration::from_secs(15);
+/// The number of polls that a client of the bundle endpoint gets before a new root signs (SPIFFE
+/// Federation, section 4.1).
+const BUNDLE_REFRESHES: i64 = 3;
 
 /// Source of the number of clients that do not trust the newest root yet.
 pub(crate) trait TrustProgress: Debug + Send + Sync {
@@ -33,7 +36,7 @@ pub(crate) trait TrustProgress: Debug + Send + Sync {
 
 /// A failed rotation step, which is retried.
 #[derive(Debug, thiserror::Error)]
-enum RotationStepError {
+pub(super) enum RotationStepError {
     #[error(transparent)]
     Rotation(#[from] RotationError),
     #[error(transparent)]
@@ -49,10 +52,12 @@ struct TrustedSince {
 }
 
 impl Authority {
-    /// Starts the task that completes rotations, and begins one when the root nears expiry.
+    /// Starts the tasks that complete rotations, and begin one when the root nears expiry.
     pub(crate) fn start_rotation(&self, stage: &Stage, progress: Arc<dyn TrustProgress>) {
         let task = run(Arc::clone(&self.inner), progress);
         stage.spawn_until_stopped("roots", task);
+        let renewal = super::external_renewal::run(Arc::clone(&self.inner));
+        stage.spawn_until_stopped("external CA", renewal);
     }
 
     /// Builds the command that adds a new root, generated or imported, to the trust bundle.
@@ -60,6 +65,12 @@ impl Authority {
     /// Fails if a rotation is in progress or no new root is available.
     pub(crate) fn prepare_root(&self, state: &State) -> Result<SetTrust, RotationError> {
         self.inner.prepare_root(state)
+    }
+
+    /// Returns the earliest time at which a prepared root signs, in Unix seconds, if outside
+    /// verifiers poll for it.
+    pub(crate) fn activation_time(&self, state: &State) -> Option<i64> {
+        self.inner.activation_time(state)
     }
 
     /// Builds the command that removes the prepared root.
@@ -88,6 +99,13 @@ async fn run(inner: Arc<Inner>, progress: Arc<dyn TrustProgress>) {
 }
 
 impl Inner {
+    fn activation_time(&self, state: &State) -> Option<i64> {
+        let interval = self.settings.bundle_refresh?.as_secs().cast_signed();
+        let prepared = rotation::inactive_root(state)?;
+        (prepared.phase() == RootPhase::Prepared)
+            .then_some(prepared.since + BUNDLE_REFRESHES * interval)
+    }
+
     fn prepare_root(&self, state: &State) -> Result<SetTrust, RotationError> {
         let files = self.settings.root.as_ref();
         rotation::prepare(state, &self.keyring, files, &self.settings.dns_names)
@@ -101,6 +119,7 @@ impl Inner {
         let state = self.consensus.state().borrow().clone();
         let (step, message) = match rotation::next_step(&state, now()) {
             RotationStep::Wait => return Ok(()),
+            RotationStep::Prepare if self.settings.external_ca.is_some() => return Ok(()),
             RotationStep::Prepare => {
                 let message = "the root CA is nearing expiry; added a new root to the trust bundle";
                 (self.prepare_root(&state)?, message)
@@ -108,6 +127,7 @@ impl Inner {
             RotationStep::Activate => {
                 if !state.mesh().lagging_peerings().is_empty()
                     || !is_settled(state.trust_revision(), progress, trusted).await
+                    || self.activation_time(&state) > Some(now())
                 {
                     return Ok(());
                 }

@@ -37,6 +37,14 @@ impl State {
         }
         self.check_roots(&command.roots)?;
         self.trust_revision += 1;
+        // An external root results from the pending request, which must not yield another.
+        let is_new = |root: &&Root| {
+            let mut known = self.mesh.roots.iter();
+            known.all(|known| known.certificate != root.certificate)
+        };
+        if command.roots.iter().filter(is_new).any(Root::is_external) {
+            self.root_request = None;
+        }
         let sealed = command
             .sealed
             .iter()

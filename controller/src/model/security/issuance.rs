@@ -34,7 +34,7 @@ pub(crate) struct IssuanceRecord {
     /// The issuing controller.
     #[prost(string, tag = "8")]
     pub controller: String,
-    /// `token <id>` or `renewal of <serial>`.
+    /// Such as `token <id>` or `renewal of <serial>`.
     #[prost(string, tag = "9")]
     pub reason: String,
     /// `<namespace>/<workload>`.
@@ -53,6 +53,15 @@ pub(crate) struct IssuanceRecord {
 }
 
 impl IssuanceRecord {
+    /// The start of the `reason` of an application's certificate. The serial number of the
+    /// workload certificate that requested it follows.
+    pub(crate) const APPLICATION_REASON: &str = "Workload API of ";
+
+    /// Whether an application holds the certificate, and not a proxy.
+    pub(crate) fn is_for_application(&self) -> bool {
+        self.reason.starts_with(Self::APPLICATION_REASON)
+    }
+
     /// Whether the certificate chains to `root`. True if the record names no root.
     pub(crate) fn chains_to(&self, root: &Root) -> bool {
         self.root_sha256.is_empty() || self.root_sha256[..] == root.sha256()

@@ -31,12 +31,21 @@ pub(crate) struct Root {
     /// be empty.
     #[prost(bytes = "bytes", tag = "4")]
     pub cross_signed: Bytes,
+    /// An external CA's certificate for this root's subject and key, then those of the CAs above
+    /// it (DER). The mesh itself trusts none of them. From feature level 3.
+    #[prost(bytes = "bytes", repeated, tag = "5")]
+    pub external_chain: Vec<Bytes>,
 }
 
 impl Root {
     /// Returns the SHA-256 of the DER certificate.
     pub(crate) fn sha256(&self) -> [u8; 32] {
         sha256(&self.certificate)
+    }
+
+    /// Returns whether an external CA has signed this root.
+    pub(crate) fn is_external(&self) -> bool {
+        !self.external_chain.is_empty()
     }
 }
 

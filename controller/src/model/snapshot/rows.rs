@@ -3,7 +3,7 @@
 use crate::model::security::trust_domain::AddedDomains;
 use bytes::Bytes;
 
-use crate::model::{Instance, K8sSource, Name, ObjectKey, Root};
+use crate::model::{Instance, K8sSource, Name, ObjectKey, Root, RootRequest};
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct MeshRow {
@@ -80,6 +80,9 @@ pub(super) struct StateRow {
     pub(super) next_vip_v6: u64,
     #[prost(uint64, tag = "9")]
     pub(super) observed_term: u64,
+    /// From feature level 3.
+    #[prost(message, optional, tag = "10")]
+    pub(super) root_request: Option<RootRequest>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

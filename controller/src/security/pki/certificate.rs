@@ -4,13 +4,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, DnValue,
-    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyUsagePurpose, PublicKeyData, SanType, SerialNumber,
-    SigningKey,
+    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyUsagePurpose, PublicKeyData, SanType,
+    SerialNumber, SigningKey,
 };
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use x509_parser::der_parser::asn1_rs::Tag;
-use x509_parser::extensions::GeneralName;
+use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::prelude::{AttributeTypeAndValue, FromDer, X509Certificate};
 use xds_api::runtime::pem;
 
@@ -46,7 +46,7 @@ pub enum CertificateError {
 pub(crate) enum CertificatePurpose {
     /// Signs intermediates and the next root. The peer CA's root also signs leaves.
     Root,
-    /// Certifies a root's key for verifiers that trust only the previous root.
+    /// Certifies a root's key for verifiers that trust only the previous root, or an external CA.
     CrossSigned,
     /// Signs leaves.
     Intermediate,
@@ -243,9 +243,9 @@ pub(crate) fn cross_signed(
     };
     let sign = || {
         let issuer = Issuer::from_ca_cert_der(old_root, old_root_key)?;
-        let names = SubjectNames::default();
-        let mut params = params(&names, CertificatePurpose::CrossSigned, validity)?;
-        params.distinguished_name = subject(root)?;
+        let (names, purpose) = (SubjectNames::default(), CertificatePurpose::CrossSigned);
+        let mut params = params(&names, purpose, validity)?;
+        copy_identity(root, &mut params)?;
         params.signed_by(key, &issuer)
     };
     let result = sign().map(|certificate| certificate.der().clone());
@@ -255,8 +255,43 @@ pub(crate) fn cross_signed(
     })
 }
 
-/// Returns the subject with its original string encodings, because chain building compares bytes.
-fn subject(certificate: &CertificateDer<'_>) -> Result<DistinguishedName, rcgen::Error> {
+/// Creates a self-signed root with the subject and the key of a subordinate CA. A certificate that
+/// the key signs then chains to both. Of `names`, only the SANs are used.
+pub(crate) fn self_signed_like(
+    subordinate: &CertificateDer<'_>,
+    names: &SubjectNames,
+    validity: Validity,
+    key: &impl SigningKey,
+) -> Result<CertificateDer<'static>, CertificateError> {
+    let sign = || {
+        let mut params = params(names, CertificatePurpose::Root, validity)?;
+        copy_identity(subordinate, &mut params)?;
+        params.self_signed(key)
+    };
+    let result = sign().map(|certificate| certificate.der().clone());
+    result.map_err(|source| create_error(names, source))
+}
+
+/// Creates a PKCS#10 request, in PEM, for a CA that signs intermediates.
+pub(crate) fn ca_request(
+    names: &SubjectNames,
+    key: &impl SigningKey,
+) -> Result<String, CertificateError> {
+    let sign = || {
+        let mut params = params(names, CertificatePurpose::CrossSigned, Validity::default())?;
+        params.serial_number = None;
+        params.use_authority_key_identifier_extension = false;
+        params.serialize_request(key)?.pem()
+    };
+    sign().map_err(|source| create_error(names, source))
+}
+
+/// Copies the fields by which verifiers find an issuer: its key identifier, and its subject with
+/// the original string encodings, because chain building compares bytes.
+fn copy_identity(
+    certificate: &CertificateDer<'_>,
+    params: &mut CertificateParams,
+) -> Result<(), rcgen::Error> {
     let invalid = || rcgen::Error::CouldNotParseCertificate;
     let (_, certificate) = X509Certificate::from_der(certificate).map_err(|_| invalid())?;
     let mut name = DistinguishedName::new();
@@ -271,7 +306,13 @@ fn subject(certificate: &CertificateDer<'_>) -> Result<DistinguishedName, rcgen:
         };
         name.push(DnType::from_oid(&kind), value);
     }
-    Ok(name)
+    params.distinguished_name = name;
+    for extension in certificate.iter_extensions() {
+        if let ParsedExtension::SubjectKeyIdentifier(id) = extension.parsed_extension() {
+            params.key_identifier_method = KeyIdMethod::PreSpecified(id.0.to_vec());
+        }
+    }
+    Ok(())
 }
 
 fn create_error(names: &SubjectNames, source: rcgen::Error) -> CertificateError {

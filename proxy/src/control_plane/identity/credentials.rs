@@ -139,7 +139,8 @@ impl Credentials {
         found.unwrap_or(&self.identity)
     }
 
-    /// Returns the private key for building a TLS config. It must never be logged or sent.
+    /// Returns the private key for building a TLS config. It must never be logged, and only
+    /// an application's own key may be sent to it.
     pub(crate) fn key(&self) -> PrivateKeyDer<'static> {
         self.key.der()
     }

@@ -16,7 +16,9 @@ use tonic::{Code, Status};
 use tracing::warn;
 use xds_api::join_token::JoinToken;
 use xds_api::maille::v1::identity_client::IdentityClient;
-use xds_api::maille::v1::{BundleRequest, CertifyRequest, CertifyResponse};
+use xds_api::maille::v1::{
+    BundleRequest, CertifyApplicationRequest, CertifyRequest, CertifyResponse,
+};
 use xds_api::mesh_version::MeshVersion;
 use xds_api::node::LEVEL;
 
@@ -198,6 +200,27 @@ pub(super) async fn renew(
         ..CertifyRequest::default()
     };
     certify(controller, tls, request, requested, key).await
+}
+
+/// Requests a certificate for the application of the workload that holds `current`.
+pub(super) async fn certify_application(
+    controller: &HostPort,
+    current: &Credentials,
+    lifetime: Duration,
+    key: &PrivateKey,
+) -> Result<Credentials, IssueError> {
+    let request = CertifyApplicationRequest {
+        csr: key.csr()?.into(),
+        lifetime_seconds: lifetime.as_secs().try_into().unwrap_or(u32::MAX),
+    };
+    let mut client = IdentityClient::new(connect(controller, current.controller_tls()).await?);
+    let issued = call(controller, client.certify_application(request)).await?;
+    let requested = RequestedId {
+        identity: Arc::clone(&current.identity),
+        trust_domain: Arc::clone(&current.trust_domain),
+        workload: String::new(),
+    };
+    parse_response(controller, issued, &requested, key)
 }
 
 /// Fetches the controller's roots, and returns those whose hash the token pins.

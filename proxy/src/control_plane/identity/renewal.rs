@@ -30,7 +30,7 @@ const RENEW_BACKOFF: Backoff = Backoff::jittered(Duration::from_secs(1), Duratio
 /// Backoff without a valid certificate, while the workload is waiting for one.
 const JOIN_BACKOFF: Backoff = Backoff::jittered(Duration::from_millis(100), Duration::from_secs(5));
 /// Bounds a sleep, because timers stop while a host is suspended but certificates still expire.
-const MAX_SLEEP: Duration = Duration::from_secs(30);
+pub(super) const MAX_SLEEP: Duration = Duration::from_secs(30);
 /// Backoff between attempts to persist a certificate, mostly for a full disk.
 const STORE_BACKOFF: Backoff = Backoff::jittered(Duration::from_secs(1), Duration::from_secs(60));
 /// The delay before a renewal for a changed trust domain. It spreads the requests of a whole mesh.
@@ -511,7 +511,7 @@ fn has_former_domain(snapshot: &Snapshot, current: &Credentials) -> bool {
 }
 
 /// Formats Unix seconds for the log. A time that is out of range stays a number.
-fn rfc3339(seconds: i64) -> String {
+pub(super) fn rfc3339(seconds: i64) -> String {
     jiff::Timestamp::from_second(seconds)
         .map_or_else(|_| seconds.to_string(), |time| time.to_string())
 }

@@ -78,6 +78,13 @@ impl IdentityStore {
         }
     }
 
+    /// Creates a store for the certificate that the Workload API gives to the application.
+    pub(super) fn for_application(directory: &Path) -> Self {
+        Self {
+            path: directory.join("application-identity"),
+        }
+    }
+
     /// Loads the stored credentials, even if they have expired. Returns `None` if there are none.
     pub(crate) fn load(&self) -> Result<Option<Credentials>, StoreError> {
         let Some(body) = files::read(&self.path, FORMAT)?.map(Zeroizing::new) else {

@@ -1,13 +1,13 @@
 //! The agent's gRPC server: accepts connections on the socket and the port, and routes each RPC.
 
-use super::executor::SupervisedExecutor;
 use super::failover::ClientHistory;
 use super::files::CertificateFiles;
 use super::loopback::LoopbackListener;
 use super::relay::{CONNECTION_WINDOW, Relay, STREAM_WINDOW};
 use super::secrets::SdsService;
-use super::socket::AgentSocket;
 use crate::control_plane::identity::Identity;
+use crate::servers::executor::SupervisedExecutor;
+use crate::servers::local_socket::LocalSocket;
 use crate::util::supervise::{ReadinessGuard, Tasks};
 use ::http::{Request, Response};
 use hyper::body::Incoming;
@@ -36,7 +36,7 @@ const SDS_PREFIX: &str = "/envoy.service.secret.v3.SecretDiscoveryService/";
 #[derive(Debug)]
 pub(crate) struct AgentSettings {
     /// The Unix socket to serve on.
-    pub socket: AgentSocket,
+    pub socket: LocalSocket,
     /// An additional loopback port to serve on.
     pub loopback: Option<LoopbackListener>,
     /// The identity whose certificate SDS serves.
@@ -76,7 +76,7 @@ pub(crate) fn start(
 }
 
 async fn serve(
-    socket: AgentSocket,
+    socket: LocalSocket,
     loopback: Option<LoopbackListener>,
     router: AgentRouter,
     listening: ReadinessGuard,
@@ -86,7 +86,7 @@ async fn serve(
     drop(listening);
     loop {
         tokio::select! {
-            stream = socket.accept() => spawn_connection(stream, &connections, &router, &tasks),
+            stream = socket.accept_trusted() => spawn_connection(stream, &connections, &router, &tasks),
             stream = accept(loopback.as_ref()) => spawn_connection(stream, &connections, &router, &tasks),
         }
     }

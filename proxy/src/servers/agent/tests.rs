@@ -4,11 +4,12 @@
 mod relay;
 mod secrets;
 
-use super::{AgentSettings, AgentSocket, Relay, start};
+use super::{AgentSettings, Relay, start};
 use crate::config::HostPort;
 use crate::control_plane::controllers::Controllers;
 use crate::control_plane::identity::{Credentials, Identity};
 use crate::control_plane::registration::RegistrationState;
+use crate::servers::local_socket::LocalSocket;
 use crate::telemetry::metrics::Metrics;
 use crate::testing::fakes::{TestCa, spiffe};
 use crate::util::supervise::{Readiness, Tasks, tasks};
@@ -47,7 +48,7 @@ impl TestAgent {
         let (readiness, metrics) = (Readiness::default(), Metrics::new());
         let controllers = Controllers::new(controllers);
         let settings = AgentSettings {
-            socket: AgentSocket::bind(&path).unwrap(),
+            socket: LocalSocket::bind(&path).unwrap(),
             loopback: None,
             relay: Relay::new(
                 controllers,

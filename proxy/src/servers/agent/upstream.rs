@@ -1,7 +1,6 @@
 //! The controller connection that relayed RPCs share. It is opened on demand, and reopened to
 //! another controller after it closes.
 
-use super::executor::SupervisedExecutor;
 use super::relay::{CONNECTION_WINDOW, STREAM_WINDOW};
 use super::replay::ReplayBody;
 use crate::config::HostPort;
@@ -10,6 +9,7 @@ use crate::control_plane::controllers::{
 };
 use crate::control_plane::identity::Credentials;
 use crate::control_plane::registration::RegistrationState;
+use crate::servers::executor::SupervisedExecutor;
 use crate::telemetry::logging::describe;
 use crate::util::log_throttle::LogThrottle;
 use crate::util::supervise::Tasks;

@@ -137,6 +137,33 @@ tests:
             labels: 'ALERTS{alertname="MailleRootExpiring", alertstate="firing",
               severity="warning"}'
 
+  - name: the automatic renewal of a short root becomes a day overdue
+    interval: 1m
+    input_series:
+      - {series: 'maille_controller_root_end_seconds{pod="c1"}', values: '864000x6'}
+      - {series: 'maille_controller_root_renewal_seconds{pod="c1"}', values: '-86070x6'}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="MailleRootExpiring"}', eval_time: 5m, exp_samples: []}
+      - expr: ALERTS{alertname="MailleRootExpiring"}
+        eval_time: 6m
+        exp_samples:
+          - value: 1
+            labels: 'ALERTS{alertname="MailleRootExpiring", alertstate="firing",
+              severity="warning"}'
+
+  - name: the external CA does not sign
+    interval: 1m
+    input_series:
+      - {series: 'maille_controller_root_renewal_failing{pod="c1"}', values: '0x5 1x20'}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="MailleRootRenewalFailing"}', eval_time: 5m, exp_samples: []}
+      - expr: ALERTS{alertname="MailleRootRenewalFailing"}
+        eval_time: 22m
+        exp_samples:
+          - value: 1
+            labels: 'ALERTS{alertname="MailleRootRenewalFailing", alertstate="firing",
+              severity="warning"}'
+
   - name: an issuer expires in a day and 5 minutes
     interval: 1m
     input_series:

@@ -1,6 +1,10 @@
 //! Root CA rotation under traffic: no request fails, a proxy that lacks the new root blocks the
 //! rotation and is named, and the rotation survives a leader failure.
 
+mod by_hand;
+mod spiffe;
+mod vault;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,6 +17,7 @@ use maille_tests::cluster::Cluster;
 use maille_tests::grpc_apps::{self, GrpcCall, GrpcServer, call_until};
 use maille_tests::mesh::{NAMESPACE, await_ok, object, send_line, service};
 use maille_tests::sidecar::{Sidecar, SidecarKind, SidecarSpec};
+use maille_tests::tier::short_or_full;
 use maille_tests::{ports, wait};
 use rustix::process::Signal;
 use serde_json::json;
@@ -25,8 +30,6 @@ const LEAF_LIFETIME: &str = "1m";
 const STATUS_TIMEOUT: Duration = Duration::from_secs(60);
 /// Covers an ACK, the settle time, the lifetime of the old root's last certificate, and clock skew.
 const ROTATION_TIMEOUT: Duration = Duration::from_secs(300);
-/// The interval between requests to one listener, each on a new connection.
-const REQUEST_INTERVAL: Duration = Duration::from_millis(50);
 /// The interval between runs of the gRPC client.
 const GRPC_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -65,9 +68,11 @@ async fn start_server(
     Ok((application, sidecar))
 }
 
-/// Sends requests until `stop` is set, and returns their number.
+/// Sends requests, each on a new connection, until `stop` is set, and returns their number.
 async fn send_requests(listen: SocketAddr, stop: Arc<AtomicBool>) -> anyhow::Result<u64> {
-    let (mut calls, mut interval) = (0, tokio::time::interval(REQUEST_INTERVAL));
+    // Four listeners make 200 requests a second in the full tier.
+    let interval = Duration::from_millis(short_or_full(50, 20));
+    let (mut calls, mut interval) = (0, tokio::time::interval(interval));
     while !stop.load(Ordering::Relaxed) {
         interval.tick().await;
         let response = send_line(listen, "GET /").await;
@@ -112,36 +117,96 @@ async fn wait_for_laggard(cluster: &Cluster, node: &str) -> anyhow::Result<()> {
     .await
 }
 
+/// Waits until the root `before` no longer signs and, with `is_retired`, is no longer trusted.
+async fn wait_for_next_root(
+    cluster: &Cluster,
+    before: &api::Certificate,
+    is_retired: bool,
+) -> anyhow::Result<api::Certificate> {
+    wait::until("the root is replaced", ROTATION_TIMEOUT, async || {
+        let status = rotation(cluster).await?;
+        let active = status.active.clone().context("no root")?;
+        let other = status.other.as_ref().map(|root| &root.fingerprint);
+        let is_trusted = other == Some(&before.fingerprint);
+        let is_replaced = active.fingerprint != before.fingerprint && !(is_retired && is_trusted);
+        ensure!(
+            is_replaced,
+            "{} is active, beside {other:?}",
+            active.subject
+        );
+        Ok(active)
+    })
+    .await
+}
+
+/// Traffic among native sidecars, Envoys and a proxyless gRPC server.
+struct MixedTraffic {
+    stop: Arc<AtomicBool>,
+    load: JoinSet<anyhow::Result<u64>>,
+    grpc: GrpcServer,
+    _servers: [(Application, Sidecar); 2],
+    _clients: [Sidecar; 2],
+}
+
+impl MixedTraffic {
+    async fn start(cluster: &Cluster) -> anyhow::Result<Self> {
+        let native = start_server(cluster, SidecarKind::Native, "native").await?;
+        let envoy = start_server(cluster, SidecarKind::Envoy, "envoy").await?;
+        let grpc_spec = grpc_apps::plan("program", SidecarKind::Grpc);
+        let grpc = GrpcServer::start(cluster, grpc_spec, GrpcLibrary::C).await?;
+        let services = ["native", "envoy", "program"];
+        let (native_client, by_native) =
+            start_client(cluster, SidecarKind::Native, &services).await?;
+        let (envoy_client, by_envoy) =
+            start_client(cluster, SidecarKind::Envoy, &services[..2]).await?;
+        let opaque = [&by_native[..2], &by_envoy[..]].concat();
+        for listen in &opaque {
+            await_ok(*listen).await?;
+        }
+        let grpc_call = GrpcCall::plain(GrpcLibrary::C, by_native[2]).with_args("--count 20");
+        call_until(&grpc_call, "succeeds", |counts| counts.ok == 20).await?;
+
+        let (stop, mut load) = (Arc::new(AtomicBool::new(false)), JoinSet::new());
+        for listen in opaque {
+            load.spawn(send_requests(listen, Arc::clone(&stop)));
+        }
+        load.spawn(send_grpc_calls(grpc_call, Arc::clone(&stop)));
+        Ok(Self {
+            stop,
+            load,
+            grpc,
+            _servers: [native, envoy],
+            _clients: [native_client, envoy_client],
+        })
+    }
+
+    /// Returns the chain that the gRPC server presents, in PEM.
+    fn workload_chain(&self) -> anyhow::Result<String> {
+        let home = self.grpc.sidecar.config_path().with_file_name("data");
+        Ok(std::fs::read_to_string(
+            home.join("certificates/certificate.pem"),
+        )?)
+    }
+
+    /// Fails if a request has failed.
+    async fn finish(mut self) -> anyhow::Result<()> {
+        self.stop.store(true, Ordering::Relaxed);
+        while let Some(calls) = self.load.join_next().await {
+            let calls = calls?.context("a request failed")?;
+            ensure!(calls > 0, "no request was sent");
+            println!("{calls} requests succeeded");
+        }
+        Ok(())
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_root_rotation_waits_for_native_envoy_and_grpc_clients_and_loses_no_call()
 -> anyhow::Result<()> {
     let mut cluster =
         Cluster::bootstrap_with(3, |config| config["leafLifetime"] = json!(LEAF_LIFETIME)).await?;
-    let _native = start_server(&cluster, SidecarKind::Native, "native").await?;
-    let _envoy = start_server(&cluster, SidecarKind::Envoy, "envoy").await?;
     let (_, stopped) = start_server(&cluster, SidecarKind::Envoy, "stopped").await?;
-    let grpc_spec = grpc_apps::plan("program", SidecarKind::Grpc);
-    let _grpc = GrpcServer::start(&cluster, grpc_spec, GrpcLibrary::C).await?;
-    let (_by_native, by_native) = start_client(
-        &cluster,
-        SidecarKind::Native,
-        &["native", "envoy", "program"],
-    )
-    .await?;
-    let (_by_envoy, by_envoy) =
-        start_client(&cluster, SidecarKind::Envoy, &["native", "envoy"]).await?;
-    let opaque = [&by_native[..2], &by_envoy[..]].concat();
-    for listen in &opaque {
-        await_ok(*listen).await?;
-    }
-    let grpc_call = GrpcCall::plain(GrpcLibrary::C, by_native[2]).with_args("--count 20");
-    call_until(&grpc_call, "succeeds", |counts| counts.ok == 20).await?;
-
-    let (stop, mut load) = (Arc::new(AtomicBool::new(false)), JoinSet::new());
-    for listen in opaque {
-        load.spawn(send_requests(listen, Arc::clone(&stop)));
-    }
-    load.spawn(send_grpc_calls(grpc_call, Arc::clone(&stop)));
+    let traffic = MixedTraffic::start(&cluster).await?;
 
     let before = rotation(&cluster).await?.active.context("no root")?;
     let envoy = stopped.envoy.as_ref().context("Envoy is not running")?;
@@ -156,19 +221,6 @@ async fn a_root_rotation_waits_for_native_envoy_and_grpc_clients_and_loses_no_ca
     cluster.kill(leader).await?;
     wait_for_laggard(&cluster, &stopped.node()).await?;
     envoy.signal(Signal::CONT)?;
-    wait::until("only the new root remains", ROTATION_TIMEOUT, async || {
-        let status = rotation(&cluster).await?;
-        let active = status.active.as_ref().context("no root")?;
-        let is_new = active.fingerprint != before.fingerprint;
-        ensure!(is_new && status.other.is_none(), "{status:?}");
-        anyhow::Ok(())
-    })
-    .await?;
-
-    stop.store(true, Ordering::Relaxed);
-    while let Some(calls) = load.join_next().await {
-        let calls = calls?.context("a request failed")?;
-        ensure!(calls > 0, "no request was sent");
-    }
-    Ok(())
+    wait_for_next_root(&cluster, &before, true).await?;
+    traffic.finish().await
 }

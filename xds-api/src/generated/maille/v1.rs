@@ -5083,6 +5083,9 @@ pub struct AuthorityResponse {
     pub chain_head: ::prost::alloc::string::String,
     #[prost(uint32, tag = "7")]
     pub leaf_lifetime_seconds: u32,
+    /// Absent unless an external CA is configured, has signed the active root, or has been asked to.
+    #[prost(message, optional, tag = "8")]
+    pub external_ca: ::core::option::Option<ExternalCa>,
 }
 impl ::prost::Name for AuthorityResponse {
     const NAME: &'static str = "AuthorityResponse";
@@ -5094,7 +5097,33 @@ impl ::prost::Name for AuthorityResponse {
         "type.googleapis.com/maille.v1.AuthorityResponse".into()
     }
 }
+/// The state of the root's renewal by an external CA.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExternalCa {
+    /// The CA that this controller is configured to ask. Empty if requests are signed by hand.
+    #[prost(string, tag = "1")]
+    pub signer: ::prost::alloc::string::String,
+    /// When the active root is due for renewal, in Unix seconds. 0 if no external CA signed it.
+    #[prost(int64, tag = "2")]
+    pub renew_at: i64,
+    /// When the pending request was created, in Unix seconds. 0 if there is none.
+    #[prost(int64, tag = "3")]
+    pub requested_at: i64,
+    /// Why the pending request has not yielded a root yet. Empty unless an attempt has failed.
+    #[prost(string, tag = "4")]
+    pub failure: ::prost::alloc::string::String,
+}
+impl ::prost::Name for ExternalCa {
+    const NAME: &'static str = "ExternalCa";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.ExternalCa".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.ExternalCa".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Certificate {
     #[prost(string, tag = "1")]
     pub subject: ::prost::alloc::string::String,
@@ -5114,6 +5143,9 @@ pub struct Certificate {
     /// Set only for a root.
     #[prost(enumeration = "RootPhase", tag = "8")]
     pub phase: i32,
+    /// For a root, the external CA's certificate for its key, followed by that CA's chain.
+    #[prost(message, repeated, tag = "9")]
+    pub external_chain: ::prost::alloc::vec::Vec<Certificate>,
 }
 impl ::prost::Name for Certificate {
     const NAME: &'static str = "Certificate";
@@ -5135,6 +5167,9 @@ pub struct RotateRequest {
     pub client: ::prost::alloc::string::String,
     #[prost(uint64, tag = "3")]
     pub sequence: u64,
+    /// Generates a self-signed root, even if an external CA signs the mesh's roots.
+    #[prost(bool, tag = "4")]
+    pub self_signed: bool,
 }
 impl ::prost::Name for RotateRequest {
     const NAME: &'static str = "RotateRequest";
@@ -5159,6 +5194,50 @@ impl ::prost::Name for RotateResponse {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "type.googleapis.com/maille.v1.RotateResponse".into()
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RequestRootRequest {}
+impl ::prost::Name for RequestRootRequest {
+    const NAME: &'static str = "RequestRootRequest";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.RequestRootRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.RequestRootRequest".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RequestRootResponse {
+    /// PKCS#10, PEM.
+    #[prost(string, tag = "1")]
+    pub csr: ::prost::alloc::string::String,
+}
+impl ::prost::Name for RequestRootResponse {
+    const NAME: &'static str = "RequestRootResponse";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.RequestRootResponse".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.RequestRootResponse".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImportRootRequest {
+    /// DER: the signed certificate and those of the CAs above it, in any order.
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub certificates: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+impl ::prost::Name for ImportRootRequest {
+    const NAME: &'static str = "ImportRootRequest";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.ImportRootRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.ImportRootRequest".into()
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5237,6 +5316,12 @@ pub struct RotationResponse {
     /// The Peerings whose meshes have not yet confirmed that they trust the prepared root.
     #[prost(string, repeated, tag = "8")]
     pub lagging_peerings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "9")]
+    pub external_ca: ::core::option::Option<ExternalCa>,
+    /// The prepared root does not sign before this time, in Unix seconds, so that the clients of the
+    /// SPIFFE bundle endpoint fetch it first. 0 without that endpoint.
+    #[prost(int64, tag = "10")]
+    pub activate_after: i64,
 }
 impl ::prost::Name for RotationResponse {
     const NAME: &'static str = "RotationResponse";
@@ -6721,6 +6806,54 @@ pub mod admin_client {
             req.extensions_mut().insert(GrpcMethod::new("maille.v1.Admin", "Rotation"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns a certificate signing request for the next root, for an external CA. Generates the key
+        /// unless a request is pending.
+        pub async fn request_root(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RequestRootRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RequestRootResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/maille.v1.Admin/RequestRoot",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("maille.v1.Admin", "RequestRoot"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Starts a rotation to the certificate that an external CA issued for the pending request.
+        pub async fn import_root(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ImportRootRequest>,
+        ) -> std::result::Result<tonic::Response<super::RotateResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/maille.v1.Admin/ImportRoot",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("maille.v1.Admin", "ImportRoot"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Takes the next steps of a change of the trust domain. Call it until it waits for no proxy.
         pub async fn change_trust_domain(
             &mut self,
@@ -7183,6 +7316,26 @@ pub mod admin_server {
             tonic::Response<super::RotationResponse>,
             tonic::Status,
         >;
+        /// Returns a certificate signing request for the next root, for an external CA. Generates the key
+        /// unless a request is pending.
+        async fn request_root(
+            &self,
+            request: tonic::Request<super::RequestRootRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RequestRootResponse>,
+            tonic::Status,
+        > {
+            drop(request);
+            Err(tonic::Status::unimplemented("the server does not implement this method"))
+        }
+        /// Starts a rotation to the certificate that an external CA issued for the pending request.
+        async fn import_root(
+            &self,
+            request: tonic::Request<super::ImportRootRequest>,
+        ) -> std::result::Result<tonic::Response<super::RotateResponse>, tonic::Status> {
+            drop(request);
+            Err(tonic::Status::unimplemented("the server does not implement this method"))
+        }
         /// Takes the next steps of a change of the trust domain. Call it until it waits for no proxy.
         async fn change_trust_domain(
             &self,
@@ -8518,6 +8671,92 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RotationSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/maille.v1.Admin/RequestRoot" => {
+                    #[allow(non_camel_case_types)]
+                    struct RequestRootSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::RequestRootRequest>
+                    for RequestRootSvc<T> {
+                        type Response = super::RequestRootResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RequestRootRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::request_root(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RequestRootSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/maille.v1.Admin/ImportRoot" => {
+                    #[allow(non_camel_case_types)]
+                    struct ImportRootSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::ImportRootRequest>
+                    for ImportRootSvc<T> {
+                        type Response = super::RotateResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ImportRootRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::import_root(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ImportRootSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -10012,6 +10251,25 @@ impl ::prost::Name for CertifyRequest {
         "type.googleapis.com/maille.v1.CertifyRequest".into()
     }
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CertifyApplicationRequest {
+    /// PKCS#10, DER, P-256.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub csr: ::prost::bytes::Bytes,
+    /// Capped at the lifetime of workload certificates. At least 60.
+    #[prost(uint32, tag = "2")]
+    pub lifetime_seconds: u32,
+}
+impl ::prost::Name for CertifyApplicationRequest {
+    const NAME: &'static str = "CertifyApplicationRequest";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.CertifyApplicationRequest".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.CertifyApplicationRequest".into()
+    }
+}
 /// An expired certificate, with proof that the caller holds its key.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LapsedCertificate {
@@ -10037,7 +10295,7 @@ impl ::prost::Name for LapsedCertificate {
 pub struct CertifyResponse {
     #[prost(string, tag = "1")]
     pub spiffe_id: ::prost::alloc::string::String,
-    /// DER, the leaf first, then the issuing certificate.
+    /// DER, the leaf first, then the issuing certificate, then any that lead to an external root CA.
     #[prost(bytes = "bytes", repeated, tag = "2")]
     pub chain: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
     /// DER.
@@ -10209,6 +10467,33 @@ pub mod identity_client {
                 .insert(GrpcMethod::new("maille.v1.Identity", "Certify"));
             self.inner.unary(req, path, codec).await
         }
+        /// Issues a certificate with the caller's identity for its application, which uses the SPIFFE
+        /// Workload API. The caller authenticates with the connection's client certificate. Controllers
+        /// do not accept the result as a client certificate.
+        pub async fn certify_application(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CertifyApplicationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CertifyResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/maille.v1.Identity/CertifyApplication",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("maille.v1.Identity", "CertifyApplication"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Returns the cluster's secrets to a new controller. The caller authenticates with a controller
         /// join token, which is consumed by joining and not by this RPC.
         pub async fn secrets(
@@ -10262,6 +10547,16 @@ pub mod identity_server {
             &self,
             request: tonic::Request<super::CertifyRequest>,
         ) -> std::result::Result<tonic::Response<super::CertifyResponse>, tonic::Status>;
+        /// Issues a certificate with the caller's identity for its application, which uses the SPIFFE
+        /// Workload API. The caller authenticates with the connection's client certificate. Controllers
+        /// do not accept the result as a client certificate.
+        async fn certify_application(
+            &self,
+            request: tonic::Request<super::CertifyApplicationRequest>,
+        ) -> std::result::Result<tonic::Response<super::CertifyResponse>, tonic::Status> {
+            drop(request);
+            Err(tonic::Status::unimplemented("the server does not implement this method"))
+        }
         /// Returns the cluster's secrets to a new controller. The caller authenticates with a controller
         /// join token, which is consumed by joining and not by this RPC.
         async fn secrets(
@@ -10416,6 +10711,51 @@ pub mod identity_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CertifySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/maille.v1.Identity/CertifyApplication" => {
+                    #[allow(non_camel_case_types)]
+                    struct CertifyApplicationSvc<T: Identity>(pub Arc<T>);
+                    impl<
+                        T: Identity,
+                    > tonic::server::UnaryService<super::CertifyApplicationRequest>
+                    for CertifyApplicationSvc<T> {
+                        type Response = super::CertifyResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CertifyApplicationRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Identity>::certify_application(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CertifyApplicationSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -1,13 +1,22 @@
 //! Root CA rotation: starts it, aborts it and shows its progress.
 
+use crate::printer::eprint;
+use std::time::Duration;
+
 use serde::Serialize;
 use xds_api::generated::maille::v1 as api;
 
 use super::{CertificateView, certificate};
 use crate::cluster::{Client, Cluster};
 use crate::convergence;
-use crate::failure::Outcome;
-use crate::printer::{Printer, format_time, pluralize};
+use crate::failure::{Failure, Outcome};
+use crate::printer::{Printer, format_time, one_line, pluralize, with_progress};
+use crate::util::retry::try_poll_until;
+
+const CANNOT_START: &str = "cannot start the root CA rotation";
+/// Longer than a controller's first attempt at the external CA.
+const SIGNING_TIMEOUT: Duration = Duration::from_secs(45);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Serialize)]
 struct RotateOutput {
@@ -32,37 +41,104 @@ struct RotationView {
     remaining_until: String,
     late_controllers: Vec<String>,
     lagging_peerings: Vec<String>,
+    /// The prepared root does not sign before this time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    activate_after: Option<String>,
+    #[serde(rename = "externalCA", skip_serializing_if = "Option::is_none")]
+    external_ca: Option<ExternalCaView>,
 }
 
-pub(super) async fn rotate(abort: bool, cluster: &Cluster, printer: Printer) -> Outcome {
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ExternalCaView {
+    /// Empty if requests are signed by hand.
+    signer: String,
+    renew_at: Option<String>,
+    requested_at: Option<String>,
+    failure: String,
+}
+
+pub(super) async fn rotate(
+    abort: bool,
+    self_signed: bool,
+    cluster: &Cluster,
+    printer: Printer,
+) -> Outcome {
     let request = api::RotateRequest {
         abort,
+        self_signed,
         client: cluster.client_id().to_string(),
         sequence: 1,
     };
     let call = async |mut client: Client| client.rotate(request.clone()).await;
-    let context = if abort {
-        "cannot abort the root CA rotation"
-    } else {
-        "cannot start the root CA rotation"
+    if abort {
+        let response = cluster.request("cannot abort the root CA rotation", call);
+        let index = response.await?.index;
+        let message = "root CA rotation aborted; the mesh keeps its current root\n";
+        return printer.text(&RotateOutput { index }, || message.to_owned());
+    }
+    let index = cluster.request(CANNOT_START, call).await?.index;
+    wait_for_signature(cluster).await?;
+    print_started(index, printer)
+}
+
+/// Waits until an external CA, if the controllers have asked one, has signed the new root.
+async fn wait_for_signature(cluster: &Cluster) -> Outcome {
+    let is_waiting = |status: &api::RotationResponse| {
+        let external = status
+            .external_ca
+            .as_ref()
+            .filter(|_| status.other.is_none());
+        external.filter(|it| it.requested_at != 0).cloned()
     };
-    let response = cluster.request(context, call).await?;
-    let output = RotateOutput {
-        index: response.index,
+    let is_done = |status: &_| is_waiting(status).is_none_or(|it| !it.failure.is_empty());
+    let polling = try_poll_until(
+        SIGNING_TIMEOUT,
+        POLL_INTERVAL,
+        async || fetch(cluster).await,
+        is_done,
+    );
+    let status = with_progress("the external CA", polling).await?;
+    let Some(external) = is_waiting(&status) else {
+        // A CA shortens the lifetime to its own, or to its maximum, without an error.
+        if let Some((ca, root)) = status
+            .external_ca
+            .zip(status.other)
+            .filter(|(ca, _)| !ca.signer.is_empty())
+        {
+            eprint(&format!(
+                "{} has signed a root that expires at {}",
+                ca.signer,
+                format_time(root.not_after)
+            ));
+        }
+        return Ok(());
     };
-    let message = if abort {
-        "root CA rotation aborted; the mesh keeps its current root\n"
-    } else {
-        "root CA rotation started. The new root starts signing once all proxies trust it, and the old root is removed after its last certificate expires. Both steps are automatic.\n`maille ca rotation` shows the progress; `maille ca rotate --abort` aborts the rotation until the new root starts signing\n"
+    let cause = match external.failure.as_str() {
+        "" => format!(
+            "{} has not responded yet, or the leader lacks `externalCA`",
+            external.signer
+        ),
+        failure => failure.to_owned(),
     };
-    printer.text(&output, || message.to_owned())
+    Err(Failure::failed(format!("{CANNOT_START}: {cause}")).hint(
+        "the controllers keep trying, and `maille ca rotation` shows the outcome; `maille ca rotate --abort` withdraws the request",
+    ))
+}
+
+pub(super) fn print_started(index: u64, printer: Printer) -> Outcome {
+    let message = "root CA rotation started. The new root starts signing once all proxies trust it, and the old root is removed after its last certificate expires. Both steps are automatic.\n`maille ca rotation` shows the progress; `maille ca rotate --abort` aborts the rotation until the new root starts signing\n";
+    printer.text(&RotateOutput { index }, || message.to_owned())
+}
+
+async fn fetch(cluster: &Cluster) -> Outcome<api::RotationResponse> {
+    let call = async |mut client: Client| client.rotation(api::RotationRequest {}).await;
+    let context = "cannot read the root CA rotation status";
+    cluster.request(context, call).await
 }
 
 pub(super) async fn show(cluster: &Cluster, printer: Printer) -> Outcome {
-    let call = async |mut client: Client| client.rotation(api::RotationRequest {}).await;
-    let response = cluster
-        .request("cannot read the root CA rotation status", call)
-        .await?;
+    let response = fetch(cluster).await?;
     let unreachable = response
         .trust
         .iter()
@@ -90,7 +166,34 @@ fn view(response: api::RotationResponse) -> RotationView {
         remaining_until: format_time(response.remaining_until),
         late_controllers: response.late_controllers,
         lagging_peerings: response.lagging_peerings,
+        activate_after: optional_time(response.activate_after),
+        external_ca: response.external_ca.map(|external| ExternalCaView {
+            signer: external.signer,
+            renew_at: optional_time(external.renew_at),
+            requested_at: optional_time(external.requested_at),
+            failure: external.failure,
+        }),
     }
+}
+
+fn optional_time(unix_seconds: i64) -> Option<String> {
+    (unix_seconds != 0).then(|| format_time(unix_seconds))
+}
+
+fn describe_external(external: &ExternalCaView) -> String {
+    let is_by_hand = external.signer.is_empty();
+    let line = match (&external.requested_at, &external.renew_at) {
+        _ if !external.failure.is_empty() => external.failure.clone(),
+        (Some(time), _) if is_by_hand => {
+            format!("the request from {time} waits for `maille ca import`")
+        }
+        (None, Some(time)) if is_by_hand => {
+            format!("renew it from {time}, with `maille ca request`")
+        }
+        (None, Some(time)) => format!("{} renews it at {time}", external.signer),
+        _ => format!("waiting for {} to sign the next root", external.signer),
+    };
+    one_line(&line) + "\n"
 }
 
 fn describe_laggard(proxy: &api::Proxy) -> String {
@@ -107,12 +210,18 @@ fn describe(rotation: &RotationView) -> String {
     let (signer, since) = (&active.subject, &rotation.since);
     let Some(other) = &rotation.other else {
         let until = &active.not_after;
+        let external = rotation.external_ca.as_ref().map(describe_external);
         return format!(
-            "no rotation in progress: {signer} is the active root and expires at {until}\n"
+            "no rotation in progress: {signer} is the active root and expires at {until}\n{}",
+            external.unwrap_or_default()
         );
     };
     let name = &other.subject;
     let mut lines = match other.phase {
+        "retiring" if rotation.remaining_certificates == 0 => vec![
+            format!("{signer} has been the active root since {since}"),
+            format!("{name} has no valid certificates left, and will be removed shortly"),
+        ],
         "retiring" => vec![
             format!("{signer} has been the active root since {since}"),
             format!(
@@ -128,7 +237,12 @@ fn describe(rotation: &RotationView) -> String {
                     "waiting for the proxies of the peered meshes {}; if one is gone, run `maille peering remove`",
                     rotation.lagging_peerings.join(", ")
                 ),
-                0 => "all proxies trust it; it becomes active shortly".to_owned(),
+                0 => match &rotation.activate_after {
+                    Some(time) => format!(
+                        "all proxies trust it; the clients of the bundle endpoint have until {time} to fetch it"
+                    ),
+                    None => "all proxies trust it; it becomes active shortly".to_owned(),
+                },
                 behind => format!(
                     "waiting for {behind} of {}:",
                     pluralize(rotation.proxies, "proxy", "proxies")

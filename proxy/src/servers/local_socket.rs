@@ -1,4 +1,4 @@
-//! The agent's Unix socket, restricted to its own user.
+//! The Unix sockets of the agent and of the Workload API.
 //!
 //! A file system socket replaces a stale one and is removed on exit. An abstract socket is a name
 //! in the network namespace and has no file mode, so clients are checked by peer credentials.
@@ -21,10 +21,10 @@ const BACKLOG: i32 = 64;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SocketError {
     /// The path exists and is not a socket.
-    #[error("{path} exists and is not a socket; set agent.socket to another path")]
+    #[error("{path} exists and is not a socket; configure another path")]
     NotASocket { path: PathBuf },
-    /// Another agent is listening on the path.
-    #[error("another process is listening on {path}; stop it, or set agent.socket to another path")]
+    /// Another proxy is listening on the path.
+    #[error("another process is listening on {path}; stop it, or configure another path")]
     AlreadyListening { path: PathBuf },
     /// Another agent has bound the abstract name.
     #[error(
@@ -43,7 +43,7 @@ pub(crate) enum SocketError {
 
 /// A listening Unix socket. Dropping it removes the path, unless another process has replaced it.
 #[derive(Debug)]
-pub(crate) struct AgentSocket {
+pub(crate) struct LocalSocket {
     listener: UnixListener,
     path: PathBuf,
     /// The device and inode of the socket file. `None` for an abstract socket.
@@ -59,17 +59,25 @@ fn io_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Socke
     }
 }
 
-impl AgentSocket {
+impl LocalSocket {
     /// Binds a path, which has mode 0600 before any client can connect.
     pub(crate) fn bind(path: &Path) -> Result<Self, SocketError> {
+        Self::bind_with_mode(path, Mode::RUSR | Mode::WUSR)
+    }
+
+    /// Binds a path that every user can connect to. The caller must authorize them.
+    pub(super) fn bind_public(path: &Path) -> Result<Self, SocketError> {
+        Self::bind_with_mode(path, Mode::from_raw_mode(0o666))
+    }
+
+    fn bind_with_mode(path: &Path, mode: Mode) -> Result<Self, SocketError> {
         remove_stale(path)?;
         let address = SockAddr::unix(path).map_err(io_error("build the address of", path))?;
         let socket = new_socket(path)?;
         socket.bind(&address).map_err(io_error("bind", path))?;
         // There is no race: clients cannot connect before `listen`.
-        let private = Mode::RUSR | Mode::WUSR;
-        rustix::fs::chmod(path, private)
-            .map_err(|error| io_error("restrict permissions of", path)(error.into()))?;
+        rustix::fs::chmod(path, mode)
+            .map_err(|error| io_error("set the permissions of", path)(error.into()))?;
         let stat = lstat(path).map_err(io_error("stat", path))?;
         Self::listening(socket, path.to_owned(), Some(file_id(&stat)))
     }
@@ -105,22 +113,30 @@ impl AgentSocket {
         })
     }
 
-    /// Accepts the next connection from a permitted user. An abstract socket has no mode to enforce
-    /// this.
-    pub(super) async fn accept(&self) -> Stream {
-        let own = rustix::process::geteuid().as_raw();
+    /// Accepts the next connection, and returns it with its client's UID.
+    pub(super) async fn accept(&self) -> (Stream, u32) {
         loop {
             let stream = net::accept_unix(&self.listener).await;
-            match stream.peer_cred().map(|peer| peer.uid()) {
-                Ok(uid) if is_trusted_uid(uid, own) => return stream,
-                Ok(uid) => {
-                    warn!(
-                        uid,
-                        own, "rejected a connection to the agent socket from another user"
-                    );
-                }
+            match stream.peer_cred() {
+                Ok(peer) => return (stream, peer.uid()),
                 Err(error) => debug!(%error, "client disconnected before its user was identified"),
             }
+        }
+    }
+
+    /// Accepts the next connection from this user or root. An abstract socket has no mode to
+    /// enforce this.
+    pub(super) async fn accept_trusted(&self) -> Stream {
+        let own = rustix::process::geteuid().as_raw();
+        loop {
+            let (stream, uid) = self.accept().await;
+            if is_trusted_uid(uid, own) {
+                return stream;
+            }
+            warn!(
+                uid,
+                own, "rejected a connection to the agent socket from another user"
+            );
         }
     }
 
@@ -129,14 +145,14 @@ impl AgentSocket {
     }
 }
 
-impl Drop for AgentSocket {
+impl Drop for LocalSocket {
     fn drop(&mut self) {
         let Some(bound) = self.bound else {
             return;
         };
         let is_ours = lstat(&self.path).is_ok_and(|stat| file_id(&stat) == bound);
         if is_ours && let Err(error) = fs::remove_file(&self.path) {
-            warn!(path = %self.path.display(), %error, "cannot remove the agent socket");
+            warn!(path = %self.path.display(), %error, "cannot remove the socket");
         }
     }
 }
@@ -188,7 +204,7 @@ mod tests {
     async fn socket_is_private_and_removed_on_drop() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("agent.sock");
-        let socket = AgentSocket::bind(&path).unwrap();
+        let socket = LocalSocket::bind(&path).unwrap();
         let stat = fs::metadata(&path).unwrap();
         assert!(stat.file_type().is_socket());
         assert_eq!(stat.mode() & 0o777, 0o600);
@@ -203,15 +219,15 @@ mod tests {
         let path = directory.path().join("agent.sock");
         // Close without unlinking, as after `kill -9`.
         drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
-        let live = AgentSocket::bind(&path).unwrap();
+        let live = LocalSocket::bind(&path).unwrap();
         assert!(matches!(
-            AgentSocket::bind(&path),
+            LocalSocket::bind(&path),
             Err(SocketError::AlreadyListening { .. })
         ));
         drop(live);
         fs::write(&path, "a file").unwrap();
         assert!(matches!(
-            AgentSocket::bind(&path),
+            LocalSocket::bind(&path),
             Err(SocketError::NotASocket { .. })
         ));
     }
@@ -220,9 +236,9 @@ mod tests {
     async fn drop_keeps_a_socket_that_another_process_created() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("agent.sock");
-        let old = AgentSocket::bind(&path).unwrap();
+        let old = LocalSocket::bind(&path).unwrap();
         fs::remove_file(&path).unwrap();
-        let _new = AgentSocket::bind(&path).unwrap();
+        let _new = LocalSocket::bind(&path).unwrap();
         drop(old);
         assert!(path.exists());
     }
@@ -230,10 +246,10 @@ mod tests {
     #[tokio::test]
     async fn abstract_name_is_exclusive_until_dropped() {
         let name = format!("maille-test-{}", std::process::id());
-        let socket = AgentSocket::bind_abstract(&name).unwrap();
-        let error = AgentSocket::bind_abstract(&name).unwrap_err();
+        let socket = LocalSocket::bind_abstract(&name).unwrap();
+        let error = LocalSocket::bind_abstract(&name).unwrap_err();
         assert!(error.to_string().contains("is in use"), "{error}");
         drop(socket);
-        AgentSocket::bind_abstract(&name).unwrap();
+        LocalSocket::bind_abstract(&name).unwrap();
     }
 }
