@@ -25,12 +25,14 @@ const SERVICES: [(&str, u16); 6] = [
     ("db-next", 5432),
 ];
 /// Kinds that examples show and Maille does not read.
-const FOREIGN_KINDS: [&str; 6] = [
+const FOREIGN_KINDS: [&str; 8] = [
+    "Canary",
     "Certificate",
     "Deployment",
     "IngressClass",
     "NetworkPolicy",
     "RoleBinding",
+    "Rollout",
     "ServiceAccount",
 ];
 const TIMEOUT: Duration = Duration::from_secs(60);
