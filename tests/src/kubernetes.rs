@@ -21,6 +21,10 @@ mod crds;
 
 mod cert_manager;
 
+mod prometheus;
+
+mod flagger;
+
 mod volumes;
 
 mod applications;
@@ -43,10 +47,12 @@ use crate::wait;
 pub use applications::{caller, namespaced_list, server, server_pod};
 pub use cert_manager::CERT_MANAGER;
 pub use crds::Crds;
+pub use flagger::FLAGGER;
 pub use image::Image;
 pub use pod_watch::{PodWatcher, WatchedPod};
 pub use pods::{connect_from, find_process};
 pub use product::{chart, helm};
+pub use prometheus::PROMETHEUS;
 pub use settings::NODE_ADDRESS;
 
 use binaries::KubeBinaries as Programs;

@@ -30,8 +30,8 @@ impl Kubernetes {
         self.spawn_component(CERT_MANAGER, &program, &flags)
     }
 
-    /// Creates or updates a CA ClusterIssuer, and waits until it is ready. `certificate` is PEM, and
-    /// may be followed by its chain. Fails if cert-manager rejects the certificate or the key.
+    /// Creates or updates a CA ClusterIssuer, and waits until it is ready. `certificate` is PEM,
+    /// and may be followed by its chain. Fails if cert-manager rejects the certificate or the key.
     pub async fn create_ca_issuer(
         &self,
         name: &str,

@@ -9,6 +9,7 @@ mod cert_manager;
 mod check;
 mod cli;
 mod cni;
+mod delivery;
 mod demo;
 mod endpoints;
 mod external_ca;
