@@ -68,6 +68,9 @@ impl ReplayableRequest {
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct AttemptLimits {
     pub(super) timeout: Option<Duration>,
+    /// The request's deadline. The attempt must not expire after the request's own timer, or the
+    /// timeout would not be attributed to its endpoint.
+    pub(super) deadline: Option<Instant>,
     /// Whether the retry policy would send the request elsewhere if its connection broke. If so,
     /// the attempt is also abandoned if the endpoint's sidecar stops responding.
     pub(super) may_fail_over: bool,
@@ -105,9 +108,10 @@ pub(super) async fn send_attempt(
             // Boxed, so that it takes no space in the tasks of other requests.
             Some(limits) => Either::Right(Box::pin(limits.enforce(sending))),
         };
-        match limits.timeout {
+        let own = limits.timeout.and_then(|it| Instant::now().checked_add(it));
+        match own.into_iter().chain(limits.deadline).min() {
             None => sending.await,
-            Some(timeout) => match tokio::time::timeout(timeout, sending).await {
+            Some(deadline) => match tokio::time::timeout_at(deadline, sending).await {
                 Ok(result) => result,
                 Err(_) => Err(Failure::Timeout.into()),
             },

@@ -82,6 +82,7 @@ impl RequestSender<'_> {
         loop {
             let mut limits = AttemptLimits {
                 timeout: per_try_timeout,
+                deadline: self.deadline,
                 may_fail_over: retries < max_retries
                     && should_retry::<()>(policy, &Err(Failure::Reset)),
             };
@@ -147,21 +148,10 @@ impl RequestSender<'_> {
             cluster,
             ..
         } = *self;
-        // Apply the deadline per attempt, so that a timeout is attributed to the endpoint that had
-        // the request.
-        let time_until = |until: Instant| until.saturating_duration_since(Instant::now());
         let auth = original.parts.extensions.get::<ConnectionAuth>();
         let mut remaining = MAX_FAILOVER_ENDPOINTS;
         let (mut resent, mut refreshed) = (false, false);
         loop {
-            let limits = AttemptLimits {
-                timeout: limits
-                    .timeout
-                    .into_iter()
-                    .chain(self.deadline.map(time_until))
-                    .min(),
-                ..limits
-            };
             let lease = self.pick(auth, tried).ok_or(Failure::NoEndpoint)?;
             record.attempt(&lease.state.endpoint);
             // The first attempt at an endpoint has yet to learn which release it runs.
