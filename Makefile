@@ -49,6 +49,7 @@ test-all: setup-system lint build-tests
 	@tests/setup release
 	@tests/run core interop kubernetes release
 	@$(MAKE) conformance conformance-multicluster
+	@$(MAKE) conformance ARGS=--node-mode
 
 # No `main.rs` and no doc comment holds a test, so these are not compiled as tests.
 build-tests: setup
@@ -80,7 +81,8 @@ lint-scripts: setup-system
 	target/peers/django-venv/bin/ruff check --no-cache tests/peers/django
 
 # Gateway API's conformance suite. ARGS: its options, such as `--run-test=MeshBasic`, or
-# `--unmeshed-backends` for only the gateway tests, with backends that have no sidecar.
+# `--unmeshed-backends` for only the gateway tests, with backends that have no sidecar, or
+# `--node-mode` for only the mesh tests, with the node daemon.
 conformance: setup-system
 	tests/peers/fetch etcd coredns gateway-api kubernetes conformance
 	@$(BUILD) --quiet

@@ -100,6 +100,14 @@ cni:
   # NET_ADMIN. Install the `maille-cni` chart first. See docs/guides/cni.md.
   enabled: false
 
+node:
+  # Let namespaces and pods with the label maille.dev/sidecar=node use the node daemon instead of a
+  # sidecar. Install the `maille-node` chart too. This lets the controllers label and annotate pods.
+  # See docs/guides/node-mode.md.
+  enabled: false
+  # The namespace of that chart. Only cluster administrators may be able to create pods there.
+  namespace: maille-node
+
 gateways:
   # Run an ingress gateway for each Gateway of the class `maille`, which the controllers create once
   # the Gateway API CRDs are installed. This lets the controllers read Secrets, and create

@@ -159,6 +159,11 @@ pub enum Command {
     /// Run `maille install-cni | kubectl apply -f -` before
     /// `maille install --set cni.enabled=true`.
     InstallCni(install::InstallCni),
+    /// Print the manifests of the node daemon, which meshes pods without sidecars.
+    ///
+    /// Run `maille install-node | kubectl apply -f -` after
+    /// `maille install --set node.enabled=true`.
+    InstallNode(install::InstallNode),
     /// Print upgrade manifests, merging new values over the installed ones.
     ///
     /// Example: `maille upgrade | kubectl apply -f -`

@@ -46,6 +46,11 @@ impl Chart {
         Chart::named("maille-cni")
     }
 
+    /// Returns the chart of the node daemon.
+    pub(crate) fn node() -> Chart {
+        Chart::named("maille-node")
+    }
+
     /// Returns the kinds of policy among the chart's CRDs.
     pub(crate) fn policy_kinds(&self) -> Vec<&'static str> {
         let lines = self.files.iter().flat_map(|(_, text)| text.lines());

@@ -17,6 +17,7 @@ mod version;
 
 use crate::args::install::UpgradeAction;
 use crate::args::{Arguments, Command};
+use crate::chart::Chart;
 use crate::cluster::{Cluster, is_in_kubernetes};
 use crate::failure::Outcome;
 use crate::kubernetes::Kubernetes;
@@ -58,7 +59,12 @@ pub async fn run(mut arguments: Arguments) -> Outcome {
         Command::DevApp(args) => dev::app::run(&args.app).await,
 
         Command::Install(args) => install::install(args, kubernetes, printer),
-        Command::InstallCni(args) => install::install_cni(args, printer),
+        Command::InstallCni(args) => {
+            install::install_daemon_set(&Chart::cni(), &args.namespace, &args.given, printer)
+        }
+        Command::InstallNode(args) => {
+            install::install_daemon_set(&Chart::node(), &args.namespace, &args.given, printer)
+        }
         Command::Upgrade(args) => match args.action {
             Some(UpgradeAction::Finalize) => finalize::run(&open().await?, printer).await,
             None => install::upgrade(args, kubernetes, printer).await,

@@ -10,6 +10,8 @@ mod client;
 mod forward;
 mod proxy;
 
+use crate::util::json::ValueExt;
+use futures_util::{AsyncBufReadExt, Stream};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -132,6 +134,30 @@ impl Kubernetes {
                 _ => return Ok(items),
             }
         }
+    }
+
+    /// Streams the lines of a container's log.
+    pub(crate) async fn log_lines(
+        &self,
+        pod: &Value,
+        container: &str,
+        follow: bool,
+    ) -> Outcome<impl Stream<Item = std::io::Result<String>> + use<>> {
+        let [namespace, name] = ["namespace", "name"].map(|key| pod["metadata"][key].text());
+        let path = format!(
+            "/api/v1/namespaces/{namespace}/pods/{name}/log?container={container}&follow={follow}"
+        );
+        let call = async {
+            let request = Request::get(&path)
+                .body(Vec::new())
+                .map_err(kube::Error::HttpError)?;
+            self.with_timeout(self.client.request_stream(request)).await
+        };
+        let context = format!("cannot read the log of {namespace}/{name}");
+        Ok(call
+            .await
+            .map_err(|error| api_failure(&context, error))?
+            .lines())
     }
 
     /// Posts an object, as review APIs require. Fails if the server does not respond, or rejects

@@ -123,7 +123,7 @@ mod tests {
         };
         check(
             "in",
-            &["install", "install-cni", "inject"],
+            &["install", "install-cni", "install-node", "inject"],
             NO_FILE_COMPLETION,
         );
         check("members tr", &["transfer"], NO_FILE_COMPLETION);

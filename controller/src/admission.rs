@@ -4,6 +4,7 @@
 //! and preserve unknown fields. `settings` is the table of pod and namespace annotations. `files`
 //! injects workloads in YAML files. `server` is the webhook, which uses this controller's local
 //! state and needs no leader or quorum. `gateway_pod` builds a gateway's pod from the same parts.
+//! `node` has the pods that the node daemon meshes instead.
 
 mod conflicts;
 mod containers;
@@ -13,6 +14,7 @@ mod files;
 mod gateway_pod;
 mod inject;
 mod annotations;
+mod node;
 mod order;
 mod undo;
 mod pre_stop;
@@ -29,7 +31,8 @@ mod update;
 mod workload_api;
 
 pub(crate) use files::{InjectFileError, InjectionReport, inject_file, uninject_file};
-pub(crate) use inject::Injector;
+pub(crate) use inject::{InjectionContext, Injector};
+pub(crate) use node::NodePlan;
 pub(crate) use server::{AdmissionMetrics, AdmissionServer, MeshView};
 pub(crate) use settings::{SettingError, settings_help};
 pub(crate) use uninject::uninject;

@@ -15,7 +15,7 @@ mod naming;
 mod reader;
 mod resolve;
 
-pub(crate) use admission::{InjectionConfig, PullPolicy, WebhookConfig};
+pub(crate) use admission::{InjectionConfig, NodeDaemonConfig, PullPolicy, WebhookConfig};
 pub(crate) use bundle_endpoint::{BundleEndpointConfig, ServerCertificateFiles};
 pub(crate) use external_ca::{
     CertManagerConfig, ExternalCaConfig, SignerConfig, VaultConfig, VaultLogin,

@@ -8,6 +8,7 @@ mod service_account;
 mod authority;
 mod bootstrap_client;
 mod bootstrap_server;
+mod grant;
 mod issue;
 mod expired;
 mod issuance_writer;
@@ -22,6 +23,8 @@ mod service;
 mod server_tls;
 mod tokens;
 mod trial;
+mod vault;
+pub(crate) mod bundle_endpoint;
 
 pub(crate) use authority::{
     Authority, AuthoritySettings, CaState, ExternalCa, RootSigner, TrustProgress,
@@ -38,6 +41,7 @@ pub(crate) use server_tls::ServerTls;
 pub(crate) use service::IdentityService;
 pub(crate) use service_account::{AUDIENCE, ServiceAccount, TokenReviewError, TokenReviewer};
 pub(crate) use tokens::{TokenError, TokenSpec, new_token};
+pub(crate) use vault::VaultSigner;
 #[cfg(test)]
 pub(crate) use {authority::CertifyInput, authority::IssuedCertificate, issue::IssueError};
 

@@ -9,6 +9,7 @@
 //! - `ingresses` serves `Ingress` objects, by committing their translation.
 //! - `auth` does token review (TokenReview) and access review (SubjectAccessReview).
 //! - `cert_manager` has an issuer of cert-manager sign the mesh's roots.
+//! - `node_pods` watches and labels the pods of a node, for its daemon.
 //! - `reconcile` maintains the objects that the controllers own.
 //! - `validate` and `injection_events` serve the admission webhook.
 //!
@@ -22,6 +23,7 @@ mod client;
 mod gateways;
 mod ingresses;
 mod injection_events;
+mod node_pods;
 mod reconcile;
 mod status;
 #[cfg(test)]
@@ -40,6 +42,7 @@ pub(crate) use client::{K8sClientError, connect};
 pub(crate) use gateways::{GatewayPods, GatewaySupport};
 pub(crate) use injection_events::{EventPublisher, InjectionEventKind};
 pub(crate) use kube::Client;
+pub(crate) use node_pods::{NodeApi, NodePods, PodObject};
 pub(crate) use reconcile::replicas::{ControllerStatefulSet, DesiredReplicas};
 pub(crate) use reconcile::secrets::{EnsureSecretsError, ensure_secrets};
 pub(crate) use reconcile::{ROOTS_CONFIG_MAP, start_import_reconciler, start_reconcilers};

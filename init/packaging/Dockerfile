@@ -6,6 +6,3 @@ RUN apt-get update \
  && rm -rf /var/lib/apt/lists/*
 COPY maille-init /usr/bin/
 ENTRYPOINT ["/usr/bin/maille-init"]
-# The process does not handle signals and can be killed safely. With SIGKILL, a pod that is deleted
-# while it waits for the sidecar terminates immediately.
-STOPSIGNAL SIGKILL

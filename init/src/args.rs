@@ -85,6 +85,10 @@ pub struct CommandLine {
     /// waiting every 10 seconds.
     #[arg(long, group = "action")]
     pub await_proxy: bool,
+    /// Act on this network namespace instead of the current one.
+    #[arg(long, value_name = "FILE")]
+    pub netns: Option<PathBuf>,
+
     /// A subcommand to run instead of redirecting traffic.
     #[command(subcommand)]
     pub command: Option<Command>,
@@ -96,6 +100,15 @@ pub enum Command {
     /// Install maille-init as a chained CNI plugin on this node, and reinstall it whenever the CNI
     /// configuration changes.
     Cni(Cni),
+    /// Wait until the node daemon has started this pod's proxy, unless the pod has left the mesh.
+    #[command(hide = true)]
+    Gate {
+        /// The pod's labels, from the downward API.
+        labels: PathBuf,
+    },
+    /// Run a program in a sandbox, for the node daemon.
+    #[command(hide = true)]
+    Sandbox(crate::sandbox::SandboxArgs),
     /// Write the man pages to a directory.
     #[command(hide = true)]
     Man {
@@ -212,6 +225,15 @@ pub struct Args {
     /// address. Required by the sidecar setting clientAddress.preservePorts.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = false, action = ArgAction::Set)]
     pub preserve_source: bool,
+
+    /// Pod mode: leave the connections that are already open as they are, for a pod that is running.
+    #[arg(long)]
+    pub keep_connections: bool,
+
+    /// Pod mode: inbound ports that are redirected only while the application listens on them, so
+    /// that TCP probes give true results.
+    #[arg(long, value_name = "PORTS", value_delimiter = ',')]
+    pub probe_ports: Vec<PortRange>,
 
     /// Print the rules and routes for a machine that has none of Maille's yet, in iptables syntax
     /// unless --backend=nftables is set. Changes nothing and needs no privileges.

@@ -5,10 +5,10 @@
 //! writes and the container runtime passes on.
 
 mod conflist;
-mod namespace;
 pub mod installer;
 mod request;
 
+use crate::namespace;
 use std::io::Read;
 
 use crate::{

@@ -11,6 +11,8 @@ pub mod error;
 pub mod nftables;
 pub mod render;
 
+pub mod namespace;
+pub mod sandbox;
 pub mod args;
 pub mod system;
 

@@ -1,5 +1,7 @@
 //! The `maille-init` binary. Runs one action or CNI call, and exits with a documented code.
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::{
     env,
     fmt::Display,
@@ -16,8 +18,10 @@ use maille_init::{
     args::{Command, CommandLine},
     cni,
     error::InitError,
-    ready,
+    namespace, ready, sandbox,
 };
+use signal_hook::consts::SIGTERM;
+use signal_hook::flag::register_conditional_shutdown;
 
 /// How often to log why the proxy is not ready.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -30,12 +34,19 @@ fn main() -> ExitCode {
         write_output(io::stdout(), outcome.stdout);
         return ExitCode::from(outcome.code);
     }
+    exit_on_sigterm();
     let cli = CommandLine::parse();
     let log = |text: &str| write_output(io::stderr(), format!("maille-init: {text}\n"));
+    let proxy = SocketAddr::from((Ipv4Addr::LOCALHOST, cli.args.metrics_port));
     let result = match &cli.command {
         Some(Command::Cni(node)) => cni::installer::run(node, log),
         Some(Command::Man { directory }) => write_man_pages(directory),
-        None => apply::run(&cli.args),
+        Some(Command::Gate { labels }) => {
+            ready::wait_at_gate(proxy, labels, LOG_INTERVAL, log);
+            Ok(apply::Outcome::default())
+        }
+        Some(Command::Sandbox(args)) => Err(sandbox::run(args)),
+        None => enter_namespace(cli.netns.as_deref()).and_then(|()| apply::run(&cli.args)),
     };
     match result {
         Ok(outcome) => {
@@ -44,8 +55,7 @@ fn main() -> ExitCode {
             }
             write_output(io::stdout(), &outcome.stdout);
             if cli.await_proxy {
-                let address = SocketAddr::from((Ipv4Addr::LOCALHOST, cli.args.metrics_port));
-                ready::wait_until_ready(address, LOG_INTERVAL, log);
+                ready::wait_until_ready(proxy, LOG_INTERVAL, log);
             }
             ExitCode::from(outcome.code)
         }
@@ -54,6 +64,19 @@ fn main() -> ExitCode {
             ExitCode::from(error.exit_code())
         }
     }
+}
+
+/// A container's first process ignores a signal without a handler, so a pod that is deleted while it
+/// waits for its proxy would use up its grace period.
+fn exit_on_sigterm() {
+    let always = Arc::new(AtomicBool::new(true));
+    register_conditional_shutdown(SIGTERM, 128 + SIGTERM, always).ok();
+}
+
+fn enter_namespace(path: Option<&Path>) -> Result<(), InitError> {
+    let Some(path) = path else { return Ok(()) };
+    let context = format!("cannot enter the network namespace {}", path.display());
+    namespace::enter(path).map_err(InitError::io(context))
 }
 
 fn write_man_pages(directory: &Path) -> Result<apply::Outcome, InitError> {

@@ -4,7 +4,8 @@
 use ipnet::IpNet;
 
 use crate::plan::{
-    Chain, Family, GUARD_CHAIN, Plan, PortRange, Rule, SOURCE_CHAIN, Target, Transport, ZONE_CHAIN,
+    Chain, Family, GUARD_CHAIN, OUTBOUND_GUARD_CHAIN, Plan, PortRange, Rule, SOURCE_CHAIN, Target,
+    Transport, ZONE_CHAIN,
 };
 
 /// Matches the segment that opens a TCP connection.
@@ -118,7 +119,7 @@ fn hook(chain: &Chain) -> String {
     let (kind, priority) = match chain.name {
         ZONE_CHAIN => ("filter", -300),
         SOURCE_CHAIN => ("route", -150),
-        GUARD_CHAIN => ("filter", 0),
+        GUARD_CHAIN | OUTBOUND_GUARD_CHAIN => ("filter", 0),
         _ => ("nat", -101),
     };
     let hook = chain.hook.to_lowercase();
@@ -145,6 +146,7 @@ fn line(rule: &Rule, ports: Option<&PortRange>) -> String {
         transport(rule, ports),
         word(rule.syn, SYN),
         word(rule.local_destination, "fib daddr type local"),
+        word(rule.has_socket, "socket transparent 0"),
         word(rule.foreign_source, "fib saddr type != local"),
         rule.uid.map(|uid| format!("meta skuid {uid}")),
         rule.gid.map(|gid| format!("meta skgid {gid}")),

@@ -19,6 +19,8 @@ pub const OUTBOUND_CHAIN: &str = "MAILLE_OUTBOUND";
 pub const INBOUND_CHAIN: &str = "MAILLE_INBOUND";
 /// The chain that INPUT jumps to, in the `filter` table.
 pub const GUARD_CHAIN: &str = "MAILLE_GUARD";
+/// The chain that OUTPUT jumps to, in the `filter` table.
+pub const OUTBOUND_GUARD_CHAIN: &str = "MAILLE_OUTBOUND_GUARD";
 /// The standard DNS port.
 pub const DNS_PORT: u16 = 53;
 /// A multiport match takes fifteen ports; a range counts twice (iptables-extensions(8)).
@@ -189,6 +191,10 @@ pub struct RedirectSettings {
     pub routes: bool,
     /// Whether the proxy may connect to the application from the caller's address.
     pub preserve_source: bool,
+    /// Whether the application may already have outbound connections, which must not break.
+    pub keep_connections: bool,
+    /// Inbound ports that are redirected only while the application listens on them.
+    pub probe_ports: Vec<PortRange>,
 }
 
 /// TCP or UDP.
@@ -244,6 +250,8 @@ pub struct Rule {
     pub syn: bool,
     /// Matches local destinations, which excludes forwarded traffic.
     pub local_destination: bool,
+    /// Matches packets for which a local socket exists.
+    pub has_socket: bool,
     /// The source is not an address of this host.
     pub foreign_source: bool,
     /// The mark of the packet's connection.
@@ -266,6 +274,7 @@ impl Rule {
             gid: None,
             syn: false,
             local_destination: false,
+            has_socket: false,
             foreign_source: false,
             connection_mark: None,
             target,
@@ -312,7 +321,10 @@ pub fn plan(settings: &RedirectSettings, family: Family) -> Plan {
     let inbound = inbound(settings, family);
     let guarded = inbound.as_ref().filter(|_| settings.mode == Mode::Pod);
     let guard = guarded.map(guard);
-    let chains = [outbound(settings, family), inbound, guard]
+    let outbound = outbound(settings, family);
+    let guarded = outbound.as_ref().filter(|_| settings.keep_connections);
+    let outbound_guard = guarded.map(outbound_guard);
+    let chains = [outbound, inbound, guard, outbound_guard]
         .into_iter()
         .flatten()
         .chain(source::chains(settings))
@@ -387,7 +399,11 @@ fn outbound(settings: &RedirectSettings, family: Family) -> Option<Chain> {
             &settings.skip_outbound,
             Target::Return,
         ));
-        rules.push(Rule::tcp("outbound", to_proxy));
+        rules.push(Rule {
+            // Conntrack would take the next packet of an open connection for a new one.
+            syn: settings.keep_connections,
+            ..Rule::tcp("outbound", to_proxy)
+        });
     }
     let redirects = rules
         .iter()
@@ -444,6 +460,17 @@ fn inbound(settings: &RedirectSettings, family: Family) -> Option<Chain> {
         source: Some(net),
         ..Rule::tcp("skip-source", Target::Return)
     }));
+    // Without a listener, the kernel refuses the connection as it would without the mesh.
+    let probed = ports("probe-ports", &settings.probe_ports, to_proxy.clone());
+    rules.extend(probed.into_iter().map(|rule| Rule {
+        has_socket: true,
+        ..rule
+    }));
+    rules.extend(ports(
+        "closed-probe-ports",
+        &settings.probe_ports,
+        Target::Return,
+    ));
     match settings.mode {
         Mode::Pod => rules.push(Rule::tcp("inbound", to_proxy)),
         Mode::Host if settings.inbound.is_empty() => return None,
@@ -468,13 +495,6 @@ fn inbound(settings: &RedirectSettings, family: Family) -> Option<Chain> {
 /// of a flow. If that is not a SYN, it skips the inbound chain, and a later SYN would bypass the
 /// proxy.
 fn guard(inbound: &Chain) -> Chain {
-    let rules = inbound.rules.iter().map(|rule| Rule {
-        target: match rule.target {
-            Target::Redirect(_) => Target::Drop,
-            _ => rule.target.clone(),
-        },
-        ..rule.clone()
-    });
     Chain {
         name: GUARD_CHAIN,
         hook: "INPUT",
@@ -483,8 +503,37 @@ fn guard(inbound: &Chain) -> Chain {
             syn: true,
             ..Rule::tcp("guard", Target::Jump(GUARD_CHAIN))
         },
-        rules: rules.collect(),
+        rules: dropping(inbound).collect(),
     }
+}
+
+/// Plans the same for outbound connections, if only SYNs are redirected.
+fn outbound_guard(outbound: &Chain) -> Chain {
+    // Some kernels still show the original interface here.
+    let redirected = Rule {
+        local_destination: true,
+        ..Rule::new("redirected", Target::Return)
+    };
+    Chain {
+        name: OUTBOUND_GUARD_CHAIN,
+        hook: "OUTPUT",
+        jump: Rule {
+            syn: true,
+            ..Rule::tcp("guard", Target::Jump(OUTBOUND_GUARD_CHAIN))
+        },
+        rules: [redirected].into_iter().chain(dropping(outbound)).collect(),
+    }
+}
+
+/// Returns a chain's rules, but drops the packets that it would redirect.
+fn dropping(chain: &Chain) -> impl Iterator<Item = Rule> {
+    chain.rules.iter().map(|rule| Rule {
+        target: match rule.target {
+            Target::Redirect(_) => Target::Drop,
+            _ => rule.target.clone(),
+        },
+        ..rule.clone()
+    })
 }
 
 /// Packs port ranges into as few rules as the multiport match allows.

@@ -1,5 +1,6 @@
 //! Waits for the proxy to become ready, so that containers that start later can use it.
 
+use std::{fs, path::Path};
 use std::{
     io::{self, Read, Write},
     net::{SocketAddr, TcpStream},
@@ -11,25 +12,52 @@ use std::{
 const POLL_BOUNDS: (Duration, Duration) = (Duration::from_millis(2), Duration::from_secs(1));
 /// The timeout of one probe. A running proxy responds immediately unless the CPUs are saturated.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The start of the line in a pod's labels that says that the node daemon is responsible for it.
+const STEP_LABEL: &str = "maille.dev/node-proxy=";
 /// More than any readiness response needs.
 const MAX_RESPONSE_BYTES: u64 = 16 * 1_024;
 
 /// Blocks until the readiness endpoint at `address` reports ready, and logs the reason every
 /// `interval`. There is no timeout, because a proxy that exits is restarted.
-pub fn wait_until_ready(address: SocketAddr, interval: Duration, mut log: impl FnMut(&str)) {
+pub fn wait_until_ready(address: SocketAddr, interval: Duration, log: impl FnMut(&str)) {
+    wait(interval, log, || describe(address, "the sidecar"));
+}
+
+/// Like [`wait_until_ready`], for the proxy that the node daemon starts once the pod's traffic is
+/// redirected. Also returns if the file with the pod's `labels` shows that it has left the mesh.
+pub fn wait_at_gate(address: SocketAddr, labels: &Path, interval: Duration, log: impl FnMut(&str)) {
+    let is_enrolled = |text: String| text.lines().any(|line| line.starts_with(STEP_LABEL));
+    wait(interval, log, || {
+        if !fs::read_to_string(labels).map_or(true, is_enrolled) {
+            return None;
+        }
+        let (subject, reason) = describe(address, "the node daemon's proxy")?;
+        Some((
+            subject,
+            format!("{reason}; see the pod's events, and check that maille-node runs on this node"),
+        ))
+    });
+}
+
+/// Returns the proxy's name and why it is not ready, or `None` if it is.
+fn describe(address: SocketAddr, name: &str) -> Option<(String, String)> {
+    let reason = probe(address).unwrap_or_else(|error| Some(format!("no response: {error}")));
+    Some((format!("{name} at {address}"), reason?))
+}
+
+fn wait(
+    interval: Duration,
+    mut log: impl FnMut(&str),
+    check: impl Fn() -> Option<(String, String)>,
+) {
     let started = Instant::now();
     let mut last_log = started;
-    loop {
-        let reason = match probe(address) {
-            Ok(None) => return,
-            Ok(Some(reason)) => reason,
-            Err(error) => format!("no response: {error}"),
-        };
+    while let Some((subject, reason)) = check() {
         let waited = started.elapsed();
         if last_log.elapsed() >= interval {
             let seconds = waited.as_secs();
             log(&format!(
-                "the sidecar at {address} is not ready after {seconds} s: {reason}"
+                "{subject} is not ready after {seconds} s: {reason}"
             ));
             last_log = Instant::now();
         }

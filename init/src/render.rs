@@ -4,8 +4,8 @@
 use std::{collections::BTreeMap, fmt::Write};
 
 use crate::plan::{
-    Chain, GUARD_CHAIN, INBOUND_CHAIN, OUTBOUND_CHAIN, Plan, Rule, SOURCE_CHAIN, Target, Transport,
-    ZONE_CHAIN,
+    Chain, GUARD_CHAIN, INBOUND_CHAIN, OUTBOUND_CHAIN, OUTBOUND_GUARD_CHAIN, Plan, Rule,
+    SOURCE_CHAIN, Target, Transport, ZONE_CHAIN,
 };
 
 /// The built-in chains that jump to Maille's chains.
@@ -13,7 +13,7 @@ const HOOKS: [&str; 3] = ["OUTPUT", "PREROUTING", "INPUT"];
 /// Maille's chains, by table.
 const TABLES: [(&str, &[&str]); 4] = [
     ("nat", &[OUTBOUND_CHAIN, INBOUND_CHAIN]),
-    ("filter", &[GUARD_CHAIN]),
+    ("filter", &[GUARD_CHAIN, OUTBOUND_GUARD_CHAIN]),
     ("raw", &[ZONE_CHAIN]),
     ("mangle", &[SOURCE_CHAIN]),
 ];
@@ -116,6 +116,9 @@ pub fn rule(rule: &Rule) -> String {
     }
     if rule.local_destination {
         words.push("-m addrtype --dst-type LOCAL".to_owned());
+    }
+    if rule.has_socket {
+        words.push("-m socket --nowildcard".to_owned());
     }
     if rule.foreign_source {
         words.push("-m addrtype ! --src-type LOCAL".to_owned());

@@ -84,6 +84,8 @@ prop_compose! {
             skip_inbound, skip_outbound, skip_destinations, skip_sources,
             routes: true,
             preserve_source: false,
+            keep_connections: false,
+            probe_ports: Vec::new(),
         }
     }
 }

@@ -11,6 +11,7 @@ mod ready;
 mod shutdown;
 mod sidecar;
 mod hot_restart;
+mod node_proxy;
 
 pub use hot_restart::GatewayStartup;
 pub use join::JoinError;
@@ -27,6 +28,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
+use tracing::{Instrument, error_span};
 
 /// The name of the blocking pool's threads, which resolve hosts and write files.
 const BLOCKING_THREAD_NAME: &str = "blocking";
@@ -38,6 +40,12 @@ const BLOCKING_THREADS: usize = 16;
 pub fn run_sidecar(configs: ProxyConfig, fd_store: FdStore) -> anyhow::Result<()> {
     let first = configs.workloads().first();
     let first = first.context("no workload is configured")?.clone();
+    if first.node.is_some() {
+        return run(&first.clone(), 1, async |log| {
+            let span = error_span!("workload", name = first.workload.node());
+            node_proxy::serve(first, log).instrument(span).await
+        });
+    }
     let workloads = configs.workloads().len();
     if !first.client_address.preserve_ports.is_empty() {
         crate::util::net::acquire_capability()?;

@@ -7,6 +7,7 @@ mod gateway;
 mod health;
 mod workloads;
 mod listen;
+mod node;
 mod pod;
 mod probes;
 mod errors;
@@ -23,6 +24,7 @@ pub use errors::{FieldError, InvalidConfig};
 pub use gateway::{GatewayConfig, KeyStorage};
 pub use health::{HealthCheck, HealthProbe};
 pub use listen::{BindAddress, ListenConfig};
+pub use node::NodeProxyConfig;
 pub use pod::PodConfig;
 pub use probes::{ContainerProbe, HttpGetAction, ProbeAction, ProbeKind, ProbeScheme};
 pub use traffic::{ClientAddress, ForwardedFor, HttpLimits};
@@ -118,6 +120,9 @@ pub struct Config {
     /// The SPIFFE Workload API for the application, if it is enabled.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub workload_api: Option<WorkloadApiConfig>,
+    /// Present if the node daemon runs the proxy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub node: Option<NodeProxyConfig>,
     /// The Gateway that the proxy serves, if it is an ingress gateway.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gateway: Option<GatewayConfig>,
@@ -239,6 +244,9 @@ fn read_config(mut fields: FieldReader<'_>) -> Option<ProxyConfig> {
         workload.as_ref().filter(|_| !multiple),
     );
     let workload_api = read_workload_api(&mut fields, multiple, is_gateway);
+    // Not a setting for users, so an error does not list it.
+    let node = (pod.is_some() && fields.has("node")).then(|| fields.mapping("node"));
+    let node = node.map(NodeProxyConfig::read);
     let gateway = fields.optional_mapping("gateway");
     let gateway = gateway.and_then(GatewayConfig::read);
     if let (Some(gateway), Some(workload)) = (&gateway, &mut workload) {
@@ -282,6 +290,7 @@ fn read_config(mut fields: FieldReader<'_>) -> Option<ProxyConfig> {
         probes: probes.clone(),
         agent: entry.agent,
         workload_api: entry.workload_api,
+        node: node.clone(),
         gateway: gateway.clone(),
     };
     if multiple {

@@ -13,6 +13,8 @@ mod protocol;
 mod data_path;
 mod xds;
 mod servers;
+pub mod node;
+
 pub mod app;
 
 pub use util::{handover, net::FdStore};

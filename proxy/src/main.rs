@@ -72,6 +72,9 @@ enum Command {
         #[arg(long, default_value = "127.0.0.1:4792", value_name = "ADDRESS")]
         envoy_admin: SocketAddr,
     },
+    /// Run the node daemon. The chart maille-node does this.
+    #[command(hide = true)]
+    Node(maille_proxy::node::NodeArgs),
     /// Validate a configuration and print it with defaults applied.
     ///
     /// If the configuration is invalid, prints all errors and exits with code 2.
@@ -155,6 +158,7 @@ fn main() -> ExitCode {
                 exit_code(app::run_agent(config, envoy_admin))
             })
         }
+        Command::Node(args) => exit_code(maille_proxy::node::run(&args)),
         Command::CheckConfig(settings) => with_config(&settings, Ok, |config| {
             print(io::stdout(), config.to_yaml());
             ExitCode::SUCCESS

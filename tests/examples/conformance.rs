@@ -18,6 +18,8 @@ const VALUES: &str = "--set=image.tag=dev,image.pullPolicy=Never,storage.memory=
 const SUITE_DIR: &str = "target/peers/conformance";
 /// The option that runs only the gateway profiles, with backends outside the mesh.
 const UNMESHED_OPTION: &str = "--unmeshed-backends";
+/// The option that runs only the mesh profiles, with the node daemon instead of sidecars.
+const NODE_OPTION: &str = "--node-mode";
 /// The image that the suite's mesh manifests name.
 const MESH_ECHO_IMAGE: &str = "registry.k8s.io/gateway-api/echo-advanced:v1.5.1";
 /// The images that its gateway manifests name. Only the UDP tests call CoreDNS, but its pod must be
@@ -97,8 +99,14 @@ async fn prepare(cluster: &Kubernetes) -> anyhow::Result<()> {
     cluster.kubectl(&wait).await?;
     let gateways =
         format!("--set=gateways.enabled=true,gateways.externalIPRanges={{{STATIC_RANGE}}}");
-    let manifests = cluster.maille(&["install", VALUES, &gateways]).await?;
+    let node = format!("--set=node.enabled={}", has_option(NODE_OPTION));
+    let manifests = cluster
+        .maille(&["install", VALUES, &gateways, &node])
+        .await?;
     cluster.apply(&manifests).await?;
+    if has_option(NODE_OPTION) {
+        cluster.install_node_daemon("log.level=info").await?;
+    }
     cluster.maille(&["check"]).await.map(drop)
 }
 
@@ -115,21 +123,30 @@ async fn gateway_features(cluster: &Kubernetes) -> anyhow::Result<Vec<String>> {
 
 /// Returns the suite's profiles and features, followed by the user's own options.
 async fn suite_options(cluster: &Kubernetes) -> anyhow::Result<Vec<String>> {
-    let (unmeshed, extra): (Vec<_>, Vec<_>) = std::env::args()
-        .skip(1)
-        .partition(|option| option == UNMESHED_OPTION);
+    let is_own = |option: &String| [UNMESHED_OPTION, NODE_OPTION].contains(&&**option);
+    let extra = std::env::args().skip(1).filter(|option| !is_own(option));
     let mut features = gateway_features(cluster).await?;
-    let mut profiles = GATEWAY_PROFILES.to_owned();
-    let mut options = Vec::new();
-    if unmeshed.is_empty() {
-        features.extend(MESH_FEATURES.map(str::to_owned));
-        profiles.push_str(",MESH-HTTP,MESH-GRPC");
-        options.push("--namespace-labels=maille.dev/inject=enabled".to_owned());
+    let (mut profiles, mut options) = (Vec::new(), Vec::new());
+    let mut label = "maille.dev/sidecar=node";
+    if has_option(NODE_OPTION) {
+        options.push("-test.run=^TestConformance$/^Mesh".to_owned());
+    } else {
+        profiles.push(GATEWAY_PROFILES);
+        label = "maille.dev/inject=enabled";
     }
-    options.push(format!("--conformance-profiles={profiles}"));
+    if !has_option(UNMESHED_OPTION) {
+        features.extend(MESH_FEATURES.map(str::to_owned));
+        profiles.push("MESH-HTTP,MESH-GRPC");
+        options.push(format!("--namespace-labels={label}"));
+    }
+    options.push(format!("--conformance-profiles={}", profiles.join(",")));
     options.push(format!("--supported-features={}", features.join(",")));
     options.extend(extra);
     Ok(options)
+}
+
+fn has_option(name: &str) -> bool {
+    std::env::args().any(|option| option == name)
 }
 
 async fn save_controller_logs(cluster: &Kubernetes) -> anyhow::Result<()> {

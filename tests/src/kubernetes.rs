@@ -29,6 +29,7 @@ mod volumes;
 
 mod applications;
 
+mod node_daemon;
 mod pod_watch;
 
 mod pods;
@@ -49,8 +50,9 @@ pub use cert_manager::CERT_MANAGER;
 pub use crds::Crds;
 pub use flagger::FLAGGER;
 pub use image::Image;
+pub use node_daemon::{find_by_arguments, find_proxy};
 pub use pod_watch::{PodWatcher, WatchedPod};
-pub use pods::{connect_from, find_process};
+pub use pods::{connect_from, find_process, listen_in};
 pub use product::{chart, helm};
 pub use prometheus::PROMETHEUS;
 pub use settings::NODE_ADDRESS;

@@ -15,3 +15,4 @@ pub mod rate_limit;
 pub mod spiffe;
 pub mod traffic;
 pub(crate) mod convergence;
+pub mod enrolment;

@@ -72,7 +72,7 @@ spec:
                     values: [virtual-kubelet]
       tolerations:
         - operator: Exists
-      # The process does not handle signals, and can be killed safely at any time.
+      # The process can be killed safely at any time.
       terminationGracePeriodSeconds: 1
       securityContext:
         seccompProfile:

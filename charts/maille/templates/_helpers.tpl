@@ -65,6 +65,15 @@ injection:
   nativeSidecars: {{ .Values.injector.nativeSidecars }}
   cni: {{ .Values.cni.enabled }}
   linkerdCompat: {{ .Values.injector.linkerdCompat }}
+  {{- if .Values.node.enabled }}
+  nodeDaemon:
+    namespace: {{ .Values.node.namespace }}
+    excludedNamespaces:
+      - {{ .Release.Namespace }}
+      {{- range .Values.injector.excludedNamespaces }}
+      - {{ . }}
+      {{- end }}
+  {{- end }}
   {{- with .Values.injector.defaults }}
   defaults:
     {{- toYaml . | nindent 4 }}
@@ -178,6 +187,21 @@ object.spec.?hostNetwork.orValue(false)
 || object.spec.?os.?name.orValue('') == 'windows'
 || object.spec.?nodeSelector[?'kubernetes.io/os'].orValue('') == 'windows'
 || object.spec.?schedulerName.orValue('') == 'fargate-scheduler'
+{{- end }}
+
+{{- /* The conditions of the webhooks for the node mode. */ -}}
+{{- define "maille.enrollable" -}}
+failurePolicy: {{ .Values.injector.failurePolicy }}
+matchConditions:
+  - name: wanted
+    expression: >-
+      {{- include "maille.said" . | nindent 6 }}
+      .orValue('enabled') != 'disabled'
+  - name: possible
+    expression: >-
+      !(
+      {{- include "maille.impossible" . | nindent 6 }}
+      )
 {{- end }}
 
 {{- define "maille.validation" -}}

@@ -139,6 +139,20 @@ rules:
     verbs: [create, patch]
   {{- end }}
   {{- end }}
+  {{- if .Values.node.enabled }}
+  # Record the enrolment of pods, unless a NetworkPolicy would cut them off, and notice when the
+  # node daemon is uninstalled.
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [patch]
+  - apiGroups: [networking.k8s.io]
+    resources: [networkpolicies]
+    verbs: [list, watch]
+  - apiGroups: [apps]
+    resources: [daemonsets]
+    resourceNames: [maille-node]
+    verbs: [get]
+  {{- end }}
   {{- if .Values.injector.enabled }}
   # Maintain the injector's caBundle, copy a namespace's inject annotation to its label, and record
   # events for pods.

@@ -40,6 +40,27 @@ webhooks:
           !(
           {{- include "maille.impossible" . | nindent 10 }}
           )
+  {{- if .Values.node.enabled }}
+  # A pod of the node mode gets an init container that waits until it is enrolled.
+  - name: namespace.node.maille.dev
+    {{- include "maille.injection" . | nindent 4 }}
+    {{- include "maille.enrollable" . | nindent 4 }}
+    namespaceSelector:
+      matchExpressions:
+        - key: maille.dev/sidecar
+          operator: Exists
+        {{- include "maille.excluded" . | nindent 8 }}
+  - name: pod.node.maille.dev
+    {{- include "maille.injection" . | nindent 4 }}
+    {{- include "maille.enrollable" . | nindent 4 }}
+    namespaceSelector:
+      matchExpressions:
+        {{- include "maille.excluded" . | nindent 8 }}
+    objectSelector:
+      matchExpressions:
+        - key: maille.dev/sidecar
+          operator: Exists
+  {{- end }}
   # A pod that requests a sidecar but cannot have one gets a warning. It is admitted even if no
   # controller responds.
   - name: namespace.refrain.maille.dev
@@ -141,6 +162,7 @@ webhooks:
       - name: concerned
         expression: >-
           (has(object.metadata.labels) && 'maille.dev/inject' in object.metadata.labels)
+          || (has(object.metadata.labels) && 'maille.dev/sidecar' in object.metadata.labels)
           || (has(object.metadata.annotations) && object.metadata.annotations.exists(name, name.contains('maille.dev/')))
           {{- if .Values.injector.linkerdCompat }}
           || (has(object.metadata.labels) && 'linkerd.io/inject' in object.metadata.labels)

@@ -68,6 +68,17 @@ pub struct InstallCni {
     pub namespace: String,
 }
 
+/// `maille install-node`
+#[derive(Args, Debug)]
+pub struct InstallNode {
+    #[command(flatten)]
+    pub given: ValueArgs,
+    /// The namespace of the DaemonSet, as in the control plane's value `node.namespace`. Use a
+    /// dedicated namespace: it is created and deleted with the daemon.
+    #[arg(short, long, value_name = "NAME", default_value = "maille-node")]
+    pub namespace: String,
+}
+
 /// `maille upgrade`
 #[derive(Args, Debug)]
 #[command(args_conflicts_with_subcommands = true)]

@@ -121,6 +121,7 @@ fn prints_json(command: &Command) -> bool {
     match command {
         Command::Install(_)
         | Command::InstallCni(_)
+        | Command::InstallNode(_)
         | Command::Uninstall(_)
         | Command::Inject(_)
         | Command::Uninject(_)

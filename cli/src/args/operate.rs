@@ -327,6 +327,12 @@ pub enum ProxyAction {
     Status,
     /// Show the sidecar's metrics in the Prometheus text format.
     Metrics,
+    /// Show the log of a pod's proxy, which is its sidecar or is run by the node daemon.
+    Logs {
+        /// Keep printing new lines.
+        #[arg(short, long)]
+        follow: bool,
+    },
     /// Show the sidecar's log filter, or set it until the next restart.
     LogLevel {
         /// A level (`info`) or a filter (`info,maille_proxy::xds=debug`).

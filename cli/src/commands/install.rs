@@ -9,9 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 use crate::args::KubernetesArgs;
-use crate::args::install::{
-    ControlPlaneValues, CrdArgs, Install, InstallCni, Uninstall, Upgrade, ValueArgs,
-};
+use crate::args::install::{ControlPlaneValues, CrdArgs, Install, Uninstall, Upgrade, ValueArgs};
 use crate::chart::{Chart, Manifest, ValueOverrides, overlay};
 use crate::failure::{Exit, Failure, Outcome};
 use crate::kubernetes::Kubernetes;
@@ -48,11 +46,15 @@ pub(super) fn install(args: &Install, target: &KubernetesArgs, printer: Printer)
     print(&manifests, printer)
 }
 
-pub(super) fn install_cni(args: &InstallCni, printer: Printer) -> Outcome {
-    let (chart, namespace) = (Chart::cni(), &args.namespace);
+pub(super) fn install_daemon_set(
+    chart: &Chart,
+    namespace: &str,
+    given: &ValueArgs,
+    printer: Printer,
+) -> Outcome {
     require_dedicated(namespace)?;
-    let overrides = apply_overrides(Value::Null, &args.given)?;
-    // The plugin writes to host directories on the nodes.
+    let overrides = apply_overrides(Value::Null, given)?;
+    // Its pods write to host directories on the nodes.
     let mut manifests = vec![namespace_manifest(namespace, "privileged")?];
     manifests.extend(chart.render(&overrides, namespace)?);
     warn(&overlay(chart.values("values.yaml")?, overrides));

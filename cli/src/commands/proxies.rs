@@ -33,6 +33,8 @@ struct ProxyView {
     resource_bytes: u64,
     connected_at: String,
     older_level: u32,
+    /// Whether the node daemon runs the proxy.
+    is_node_proxy: bool,
 }
 
 pub(super) async fn run(args: &Proxies, cluster: &Cluster, printer: Printer) -> Outcome {
@@ -83,6 +85,7 @@ fn to_view(proxy: api::Proxy) -> ProxyView {
         resource_bytes: proxy.resource_bytes,
         connected_at: format_time(proxy.connected_at),
         older_level: proxy.older_level,
+        is_node_proxy: proxy.is_node_proxy,
     }
 }
 
@@ -103,6 +106,7 @@ fn table(proxies: &[ProxyView]) -> Rows {
         "bytes",
         "connected",
         "outdated feature level",
+        "runs in",
     ]);
     for proxy in proxies {
         rows.push([
@@ -122,6 +126,12 @@ fn table(proxies: &[ProxyView]) -> Rows {
                 0 => or_dash(""),
                 level => level.to_string(),
             },
+            if proxy.is_node_proxy {
+                "node daemon"
+            } else {
+                "workload"
+            }
+            .to_owned(),
         ]);
     }
     rows

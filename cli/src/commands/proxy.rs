@@ -1,5 +1,6 @@
 //! `maille proxy`: queries the admin port of one sidecar, on this machine or in a pod.
 
+mod logs;
 mod target;
 
 use http::{Method, StatusCode};
@@ -37,6 +38,21 @@ pub(super) async fn run(args: &Proxy, cluster: &KubernetesArgs, printer: Printer
         ProxyAction::Metrics => {
             print_data(&request(&sidecar, Method::GET, "/metrics", String::new()).await?)
         }
+        ProxyAction::Logs { follow } => match &sidecar {
+            AdminTarget::Pod(port) => {
+                logs::print(
+                    &Kubernetes::open(cluster).await?,
+                    &args.namespace,
+                    port.pod(),
+                    *follow,
+                )
+                .await
+            }
+            AdminTarget::Address(_) => {
+                Err(Failure::new(Exit::Usage, "`maille proxy logs` needs --pod")
+                    .hint("on a host, read the sidecar's log with `journalctl`"))
+            }
+        },
         ProxyAction::LogLevel { filter: None } => {
             let filter = request(&sidecar, Method::GET, "/log-level", String::new()).await?;
             print_data(&format!("{}\n", filter.trim_end()))

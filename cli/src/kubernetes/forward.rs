@@ -40,6 +40,11 @@ impl PodPort {
         }
     }
 
+    /// Returns the name of the pod.
+    pub(crate) fn pod(&self) -> &str {
+        &self.name
+    }
+
     /// Opens a connection. If nothing listens in the pod, the connection opens and closes
     /// immediately.
     ///

@@ -1,6 +1,8 @@
 //! Helpers that read a pod's mesh status from its Kubernetes object.
 
 use serde_json::Value;
+use xds_api::enrolment::STEP_LABEL;
+use xds_api::maille::v1::Enrolment;
 
 use crate::util::json::ValueExt;
 
@@ -17,6 +19,11 @@ pub(crate) fn is_injected(pod: &Value) -> bool {
     pod["metadata"]["annotations"]
         .get(INJECTED_ANNOTATION)
         .is_some()
+}
+
+/// Returns the step of a pod that the node daemon is responsible for.
+pub(crate) fn enrolment(pod: &Value) -> Option<Enrolment> {
+    Enrolment::from_label(pod["metadata"]["labels"][STEP_LABEL].as_str()?)
 }
 
 /// Returns whether injection is supported: not on the host network, Windows or Fargate.

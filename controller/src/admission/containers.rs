@@ -1,6 +1,7 @@
 //! The containers and volumes that are injected into a pod.
 
 use serde_json::{Map, Value, json};
+use xds_api::enrolment::GATE_CONTAINER;
 
 use super::annotations::{
     DATA_VOLUME, IDENTITY_VOLUME, INIT_CONTAINER, METRICS_PORT, PROXY_CONTAINER,
@@ -18,6 +19,7 @@ const DATA_LIMIT: &str = "64Mi";
 /// Where Kubernetes mounts its API token unless the path is taken. The sidecar must not get the
 /// application's permissions.
 const API_TOKEN_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+const GATE_PATH: &str = "/var/run/maille/pod";
 const NOBODY_UID: u32 = 65_534;
 /// An absolute path, because a scratch image may have no `PATH`.
 const AWAIT_COMMAND: [&str; 2] = ["/usr/bin/maille-proxy", "await"];
@@ -77,16 +79,40 @@ pub(super) fn init_container(settings: &SidecarSettings, await_proxy: bool) -> V
 /// Returns the init container that blocks the pod until it has verified the CNI plugin's
 /// redirection.
 pub(super) fn verify_container(settings: &SidecarSettings) -> Value {
-    let mut security = restricted_context(settings);
-    // It needs a different UID, because the sidecar's own traffic is never redirected.
-    let is_proxy_uid = settings.uid == NOBODY_UID;
-    security["runAsUser"] = json!(NOBODY_UID - u32::from(is_proxy_uid));
+    let security = redirected_context(settings);
     let mut container = container(INIT_CONTAINER, &settings.init_image, settings, security);
     let mut arguments = redirect_args(settings);
     arguments.insert(0, "--verify".to_owned());
     container.insert("args".to_owned(), json!(arguments));
     container.insert("volumeMounts".to_owned(), json!([mask_api_token()]));
     Value::Object(container)
+}
+
+/// Returns the init container that blocks the pod until the node daemon has meshed it, and the volume
+/// in which it reads the pod's labels.
+pub(super) fn gate(settings: &SidecarSettings) -> (Value, Value) {
+    let security = redirected_context(settings);
+    let mut container = container(GATE_CONTAINER, &settings.init_image, settings, security);
+    container.insert(
+        "args".to_owned(),
+        json!(["gate", format!("{GATE_PATH}/labels")]),
+    );
+    let mount = |path| json!({"name": GATE_CONTAINER, "mountPath": path, "readOnly": true});
+    container.insert(
+        "volumeMounts".to_owned(),
+        json!([GATE_PATH, API_TOKEN_PATH].map(mount)),
+    );
+    let labels = json!({"path": "labels", "fieldRef": {"fieldPath": "metadata.labels"}});
+    let volume = json!({"name": GATE_CONTAINER, "downwardAPI": {"items": [labels]}});
+    (Value::Object(container), volume)
+}
+
+/// Returns an unprivileged security context with another UID than the proxy's, whose own traffic is
+/// never redirected.
+fn redirected_context(settings: &SidecarSettings) -> Value {
+    let mut security = restricted_context(settings);
+    security["runAsUser"] = json!(NOBODY_UID - u32::from(settings.uid == NOBODY_UID));
+    security
 }
 
 /// Returns the sidecar, or the agent for an Envoy. With `blocks_start`, the next container starts

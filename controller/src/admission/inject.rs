@@ -21,7 +21,7 @@ use super::settings::{
 use super::skip::{SkipReason, ineligible_reason, is_copied, is_injected, items};
 use super::undo::UndoRecord;
 use super::{containers as parts, envoy, order, pre_stop, probes, uninject, workload_api};
-use crate::config::InjectionConfig;
+use crate::config::{InjectionConfig, NodeDaemonConfig};
 use crate::k8s::ResourcePolicy;
 use crate::model::kinds::mesh_settings::VipRange;
 
@@ -39,6 +39,7 @@ pub(crate) struct Injector {
     /// Whether the CNI plugin redirects traffic.
     cni: bool,
     linkerd: bool,
+    pub(super) node_daemon: Option<NodeDaemonConfig>,
 }
 
 /// The inputs of injection besides the pod.
@@ -89,12 +90,16 @@ impl Injector {
             native_sidecars: injection.native_sidecars,
             cni: injection.cni,
             linkerd: injection.linkerd_compat,
+            node_daemon: injection.node_daemon.clone(),
         })
     }
 
     /// Injects a pod or a pod template. In one that is already injected, it rewrites the probes
     /// that were added since, and moves the injected containers back into position.
     pub(crate) fn inject(&self, pod: &Value, context: InjectionContext<'_>) -> InjectOutcome {
+        if let Some(outcome) = self.admit_to_node(pod, context) {
+            return outcome;
+        }
         match self.skip_reason(pod, context) {
             Ok(None) => {}
             Ok(Some(skip)) => return InjectOutcome::Skipped(skip),
@@ -147,12 +152,13 @@ impl Injector {
         let location = "the namespace";
         let mut settings = self.settings.clone();
         settings.apply_annotations(annotations, location, self.linkerd, &mut problems);
+        problems.extend(self.validate_mode(namespace, &settings));
         problems
     }
 
     /// Returns why the pod does not opt in, if it does not. The pod takes precedence over its
     /// namespace, annotations over labels, and Maille's keys over Linkerd's.
-    fn skip_reason(
+    pub(super) fn skip_reason(
         &self,
         pod: &Value,
         context: InjectionContext<'_>,
@@ -185,7 +191,7 @@ impl Injector {
         Ok((!context.is_file).then_some(SkipReason::NotRequested))
     }
 
-    fn resolve_settings(
+    pub(super) fn resolve_settings(
         &self,
         pod: &Value,
         namespace: &Value,
@@ -331,7 +337,7 @@ fn runs_to_completion(pod: &Value) -> bool {
     policy.is_some_and(|policy| policy != "Always")
 }
 
-fn with_resources(mut container: Value, resources: &Value) -> Value {
+pub(super) fn with_resources(mut container: Value, resources: &Value) -> Value {
     if !resources.is_null() {
         container["resources"] = resources.clone();
     }

@@ -43,6 +43,11 @@ pub(super) struct ProxiedProbe {
 }
 
 impl ProxiedProbe {
+    /// Returns the port of a probe that only opens a connection.
+    pub(super) fn tcp_port(&self) -> Option<u64> {
+        self.action.get("tcp")?["port"].as_u64()
+    }
+
     /// Creates a probe that is not taken from a container's spec, with a timeout of one second.
     pub(super) fn new(
         container: &str,
@@ -88,6 +93,11 @@ pub(super) fn rewrite(pod: &mut PatchBuilder, original: &mut UndoRecord) -> Vec<
         probes.push(probe);
     }
     probes
+}
+
+/// Returns the probes that would be rewritten.
+pub(super) fn list(spec: &Value) -> Vec<ProxiedProbe> {
+    find(spec).into_iter().map(|found| found.probe).collect()
 }
 
 /// Returns the paths, within a container, of the probes and hooks that may be rewritten.

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use xds_api::enrolment::STEP_LABEL;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -242,10 +243,12 @@ impl AdmissionServer {
         };
         let (reply, outcome, reason) = match outcome {
             InjectOutcome::Injected {
-                patch, warnings, ..
+                pod: injected,
+                patch,
+                warnings,
             } => {
                 debug!(namespace = review.namespace, pod, "injected");
-                let mut notes = vec!["sidecar injected".to_owned()];
+                let mut notes = vec![summary(&injected).to_owned()];
                 notes.extend_from_slice(&warnings);
                 publish(InjectionEventKind::Injected, notes.join("; "));
                 let reply = review.allow().with_patch(&patch).warn(warnings);
@@ -355,6 +358,13 @@ pub(super) async fn inject_with_fallback(
             Ok(inject(&fresh.await?))
         }
         outcome => Ok(outcome),
+    }
+}
+
+fn summary(injected: &Value) -> &'static str {
+    match injected["metadata"]["labels"].get(STEP_LABEL) {
+        Some(_) => "the node daemon will run the proxy",
+        None => "sidecar injected",
     }
 }
 

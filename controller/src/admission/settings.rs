@@ -7,6 +7,7 @@ mod values;
 
 use std::collections::BTreeMap;
 use std::fmt;
+use xds_api::enrolment::NODE_MODE;
 
 use serde_json::{Map, Value, json};
 
@@ -165,6 +166,10 @@ impl SidecarSettings {
             None => {}
             Some("native") => self.sidecar = SidecarKind::Native,
             Some("envoy") => self.sidecar = SidecarKind::Envoy,
+            Some(NODE_MODE) => {
+                let text = "`node` must be a label, not an annotation".to_owned();
+                problems.push(problem(SIDECAR, text));
+            }
             Some(other) => {
                 let text = format!("`{other}` is not valid; use `native` or `envoy`");
                 problems.push(problem(SIDECAR, text));

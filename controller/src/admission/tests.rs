@@ -31,11 +31,12 @@ fn injection() -> InjectionConfig {
         native_sidecars: true,
         cni: false,
         linkerd_compat: false,
+        node_daemon: None,
         defaults: BTreeMap::new(),
     }
 }
 
-fn injector(change: impl FnOnce(&mut InjectionConfig)) -> Injector {
+pub(super) fn injector(change: impl FnOnce(&mut InjectionConfig)) -> Injector {
     let mut injection = injection();
     change(&mut injection);
     Injector::new(&injection, "test.mesh").unwrap()

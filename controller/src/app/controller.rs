@@ -1,6 +1,7 @@
 //! A controller's lifecycle: starts ports, storage, Raft, the CA and services, and stops them in
 //! reverse.
 
+use crate::k8s::NamespaceCache;
 use crate::k8s::start_import_reconciler;
 use std::sync::Arc;
 
@@ -187,6 +188,14 @@ async fn start(
         ))
         .add_service(LinkService::server(&stage, context.consensus.clone()))
         .add_service(identity);
+    let webhook_client = context
+        .kubernetes
+        .clone()
+        .filter(|_| ports.webhook.is_some());
+    let namespaces = webhook_client.map(|client| NamespaceCache::start(&stage, client));
+    let injection = (injector.as_ref(), namespaces.as_ref());
+    let (sealer, proxies) = (authority.key_sealer(), Arc::clone(&clients));
+    let others = context.with_node_service(others, &stage, injection, sealer, proxies);
     let services = xds.service(others.add_service(registration));
     mesh_port::serve(&stage, ports.xds, tls.config(), &context, &audit, services);
     authority.start_rotation(&stage, Arc::clone(&clients) as _);
@@ -216,10 +225,12 @@ async fn start(
         let observer = context.observer(client, Arc::clone(&clients));
         observer.with_gateways(gateways).start(&stage);
         start_import_reconciler(&stage, client, &context.consensus);
-        if let (Some(listener), Some(injection)) = (ports.webhook, injection) {
+        if let (Some(listener), Some(injection), Some(namespaces)) =
+            (ports.webhook, injection, namespaces)
+        {
             context.webhook(
                 &stage,
-                client,
+                (client, namespaces),
                 listener,
                 injection,
                 &tls,

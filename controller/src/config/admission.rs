@@ -1,5 +1,6 @@
 //! Sidecar injection configuration: the `webhook` and `injection` sections.
 
+use crate::model::kinds::StringFormat;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -57,8 +58,21 @@ pub(crate) struct InjectionConfig {
     pub cni: bool,
     /// Whether Linkerd's annotations are also honoured.
     pub linkerd_compat: bool,
+    /// Present if pods may use the node daemon (chart `maille-node`) instead of a sidecar.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub node_daemon: Option<NodeDaemonConfig>,
     /// `config.maille.dev/*` settings without the prefix.
     pub defaults: BTreeMap<String, String>,
+}
+
+/// The settings of the node mode.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct NodeDaemonConfig {
+    /// The namespace of the DaemonSet. Whoever can create pods there can act as any node.
+    pub namespace: String,
+    /// Namespaces whose pods are never enrolled.
+    pub excluded_namespaces: Vec<String>,
 }
 
 /// A Kubernetes `imagePullPolicy`.
@@ -165,6 +179,9 @@ pub(super) fn read_injection(file: &mut FieldReader, required: bool) -> Option<I
     let native_sidecars = fields.boolean("nativeSidecars");
     let cni = fields.boolean("cni");
     let linkerd_compat = fields.boolean("linkerdCompat");
+    let node_daemon = fields
+        .optional_section("nodeDaemon")
+        .and_then(read_node_daemon);
     let defaults = fields.string_map("defaults");
     fields.finish();
     Some(InjectionConfig {
@@ -177,7 +194,24 @@ pub(super) fn read_injection(file: &mut FieldReader, required: bool) -> Option<I
         native_sidecars: native_sidecars.unwrap_or(true),
         cni: cni.unwrap_or(false),
         linkerd_compat: linkerd_compat.unwrap_or(false),
+        node_daemon,
         defaults,
+    })
+}
+
+fn read_node_daemon(mut fields: FieldReader) -> Option<NodeDaemonConfig> {
+    let parse = |text: &str| StringFormat::Label.check(text).map(|()| text.to_owned());
+    let namespace = fields.required(
+        "namespace",
+        "set it to the namespace of the chart maille-node",
+    );
+    let excluded = fields
+        .strings("excludedNamespaces")
+        .map(|list| list.parse_each(|text| parse(text)));
+    fields.finish();
+    Some(NodeDaemonConfig {
+        namespace: namespace?.parse(parse)?,
+        excluded_namespaces: excluded.unwrap_or_default(),
     })
 }
 

@@ -1,8 +1,10 @@
 //! xDS clients of all controllers, for the admin API.
 
+use crate::model::Name;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
+use xds_api::enrolment::STEP_LABEL;
 
 use futures_util::future::{BoxFuture, join};
 use tokio::time::Instant;
@@ -118,6 +120,14 @@ impl ClientsBackend for ClusterClients {
             proxy.certificate_not_after = expiry.unwrap_or_default();
         }
         proxies.extend(absent);
+        for proxy in &mut proxies {
+            let name = proxy
+                .node
+                .split_once('/')
+                .map(|(namespace, name)| Name::new(namespace, name));
+            let pod = name.and_then(|name| state.mesh().instance(&name));
+            proxy.is_node_proxy = pod.is_some_and(|pod| pod.labels.contains_key(STEP_LABEL));
+        }
         proxies.sort_by(|a, b| a.node.cmp(&b.node));
         let age = self.raft.staleness();
         Ok(ProxiesResponse {

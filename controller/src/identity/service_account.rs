@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 pub(crate) const AUDIENCE: &str = "maille";
 
 /// The pod identity that a token proves.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct ServiceAccount {
     pub namespace: String,
     /// Name of the service account.

@@ -4,6 +4,7 @@
 mod application;
 mod disk;
 mod external;
+mod grant;
 mod import;
 mod expired;
 mod names;
@@ -72,6 +73,12 @@ fn start(cluster: &Arc<FakeConsensus>, kek: [u8; 32], settings: AuthoritySetting
 impl TestCa {
     async fn ready() -> Self {
         Self::ready_with(settings()).await
+    }
+
+    async fn at_current_level() -> Self {
+        let (ca, level) = (Self::ready().await, xds_api::node::LEVEL);
+        ca.write(Command::SetLevel(crate::model::command::SetLevel { level }));
+        ca
     }
 
     async fn ready_with(settings: AuthoritySettings) -> Self {

@@ -11,6 +11,7 @@ pub(super) mod topology;
 use crate::model::kinds::{DEFAULT_AFFINITY_SECONDS, KubernetesOnly, OtherPort};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use xds_api::enrolment::STEP_LABEL;
 
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -209,6 +210,8 @@ pub(super) fn pod(pod: &core::Pod, trust_domain: &str, locality: &str) -> Option
         _ => MeshMode::None,
     };
     let is_meshed = mesh != MeshMode::None;
+    // The node daemon's proxy needs its config before it gets traffic, and after.
+    let has_proxy = is_meshed || (pod.labels().contains_key(STEP_LABEL) && !is_host_network);
     if addresses.is_empty() && !(is_meshed && spec.node_name.is_some()) {
         return None;
     }
@@ -230,7 +233,7 @@ pub(super) fn pod(pod: &core::Pod, trust_domain: &str, locality: &str) -> Option
         mesh: mesh as i32,
         mesh_port: if is_meshed { MESH_PORT } else { 0 },
         locality: locality.to_owned(),
-        identity: if is_meshed { identity } else { String::new() },
+        identity: if has_proxy { identity } else { String::new() },
         generation: 0,
         envoy: (mesh == MeshMode::Envoy).then(|| envoy_listeners(&addresses)),
         other_ports: Some(health as i32),

@@ -239,6 +239,8 @@ impl ClientRegistry {
             refused_through: progress.refused_through,
             older_level: progress.older_level.unwrap_or(0),
             max_level: client.max_level,
+            // The admin API sets it from the mesh.
+            is_node_proxy: false,
         }
     }
 

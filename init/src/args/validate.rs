@@ -55,6 +55,8 @@ impl Args {
             skip_sources: self.skip_sources.clone(),
             routes: !self.no_routes,
             preserve_source: self.preserve_source,
+            keep_connections: self.keep_connections,
+            probe_ports: self.probe_ports.clone(),
         })
     }
 
@@ -118,6 +120,9 @@ impl Args {
             }
             Mode::Host if !self.skip_outbound_ports.is_empty() => {
                 errors.push("--skip-outbound-ports requires --mode=pod: host mode redirects outbound traffic only to virtual IPs".to_owned());
+            }
+            Mode::Host if self.keep_connections || !self.probe_ports.is_empty() => {
+                errors.push("--keep-connections and --probe-ports require --mode=pod".to_owned());
             }
             Mode::Pod | Mode::Host => {}
         }

@@ -51,7 +51,11 @@ impl Components {
         log: LogLevel,
         readiness: Readiness,
     ) -> anyhow::Result<Self> {
-        let (tasks, task_exits) = tasks();
+        let (mut tasks, task_exits) = tasks();
+        // The node daemon's proxies share one log.
+        if let Some(config) = configs.workloads().iter().find(|it| it.node.is_some()) {
+            tasks = tasks.for_workload(&config.workload.node());
+        }
         let metrics = Metrics::new();
         let configuration = configs.to_yaml();
         let (workloads, admin_workloads) = match configs {

@@ -6,6 +6,7 @@ use super::workload::RunningWorkload;
 use crate::config::{BindAddress, Config, Egress};
 use crate::data_path::auth::subscribe_to_authorizers;
 use crate::data_path::inbound;
+use crate::data_path::inbound::KubeletProbes;
 use crate::data_path::inbound::{Inbound, InboundDemux};
 use crate::data_path::outbound;
 use crate::data_path::outbound::{Outbound, OutboundDemux, SourceResolver, UidMap};
@@ -132,11 +133,16 @@ impl DataPath {
                 ServedWorkloads::Multiple(source_resolver(states, &components.metrics)?, workloads)
             }
         };
+        let configs = components.workloads.iter().map(|it| &it.config);
+        let node_workload = configs
+            .filter(|it| it.node.is_some())
+            .map(|it| it.workload.node())
+            .next();
         Ok(Self {
             config: components.config.clone(),
             workloads: Arc::new(workloads),
             metrics: components.metrics.clone(),
-            access_log: AccessLog::new(&components.metrics, &components.tasks),
+            access_log: AccessLog::new(&components.metrics, &components.tasks, node_workload),
             tasks: components.tasks.clone(),
             fd_store,
             handover: components.handover.clone(),
@@ -296,6 +302,7 @@ impl DataPath {
             locality: workload.locality(),
             dns: dns.clone(),
             client_address: self.config.client_address.clone(),
+            kubelet: KubeletProbes::new(&workload.config).map(Arc::new),
             log_throttle: workload.rejection_log.clone(),
         };
         let metrics = self.config.listen.metrics.iter();
@@ -355,6 +362,11 @@ impl DataPath {
             })?,
             // Saved for the next process, because the workload has no alternative.
             outbound: bind("listen.outbound", &listen.outbound, |address| {
+                if self.config.node.is_some() {
+                    return self
+                        .handover
+                        .listen(address, self.config.workers, PortScope::Internal);
+                }
                 Ok(vec![self.fd_store.listen(address, multiple)?])
             })?,
         })

@@ -60,6 +60,9 @@ impl RunningProxy {
     pub(super) async fn run(mut self, mut signals: Signals) -> anyhow::Result<()> {
         let keep_running = tokio::select! {
             signal = signals.next() => {
+                if self.config.node.is_some() {
+                    return self.leave().await;
+                }
                 info!(signal, "draining; send a second signal to exit immediately");
                 false
             }
@@ -95,20 +98,33 @@ impl RunningProxy {
         Ok(())
     }
 
-    /// Drains a gateway whose successor has its ports and its workload's name, so that there is
+    /// Drains a proxy whose successor has its ports and its workload's name, so that there is
     /// nobody to notify.
     async fn retire(&self, mut signals: Signals) -> anyhow::Result<()> {
         info!("replaced by a successor; draining");
         self.registrations.iter().for_each(Registration::abandon);
+        let node = self.config.node.as_ref();
+        let limit = node.map_or(self.config.drain_timeout, |node| node.drain_timeout);
         // The first signal asks for a drain, as it always does.
         let second_signal = async {
             signals.next().await;
             signals.next().await
         };
         tokio::select! {
-            () = self.drain_connections(self.config.drain_timeout) => {}
+            () = self.drain_connections(limit) => {}
             signal = second_signal => warn!(signal, "exiting immediately"),
         }
+        self.tasks.stop().await;
+        info!("stopped");
+        Ok(())
+    }
+
+    /// Serves the open connections of a pod that leaves the mesh, for as long as they last. The node
+    /// daemon kills a proxy that must stop sooner.
+    async fn leave(&self) -> anyhow::Result<()> {
+        info!("the pod is leaving the mesh; draining");
+        self.handover.resign();
+        self.drain_connections(Duration::MAX).await;
         self.tasks.stop().await;
         info!("stopped");
         Ok(())
@@ -151,7 +167,7 @@ impl RunningProxy {
         self.handover.close_duplicates();
         let left = self.drain.drain(limit).await;
         if left > 0 {
-            warn!(left, limit = ?self.config.drain_timeout, "drain timed out with connections still open");
+            warn!(left, ?limit, "drain timed out with connections still open");
         }
     }
 

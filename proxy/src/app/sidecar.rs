@@ -22,6 +22,9 @@ use xds_api::maille::v1::Mesh;
 /// The time allowed for a committed registration to reach the callers' proxies. The push takes
 /// some 20 ms at the 99th percentile; the rest is margin for a busy host.
 const PROPAGATION_DELAY: Duration = Duration::from_millis(500);
+/// The application of a node proxy keeps running during a drain. A connection that closes just as it
+/// sends a request would fail that request.
+const IDLE_GRACE: Duration = Duration::from_secs(5);
 
 /// Runs the sidecar.
 pub(super) async fn serve(
@@ -62,7 +65,7 @@ pub(super) async fn start(
     let registration = components
         .registration
         .wait_for("the workload's registration");
-    let drain = Drain::default();
+    let drain = Drain::with_idle_grace(components.config.node.as_ref().map(|_| IDLE_GRACE));
     let mut listeners = Vec::new();
     for (workload, conditions) in components.workloads.iter().zip(conditions) {
         listeners.push(conditions.listeners);

@@ -153,6 +153,15 @@ impl ContainerProbe {
 }
 
 impl ProbeAction {
+    /// Returns the application's port.
+    pub fn port(&self) -> u16 {
+        match self {
+            Self::Http(HttpGetAction { port, .. })
+            | Self::Tcp { port }
+            | Self::Grpc { port, .. } => *port,
+        }
+    }
+
     fn read(fields: &mut FieldReader<'_>) -> Option<Self> {
         fields.at_most_one_of(&ACTION_KINDS);
         if !ACTION_KINDS.iter().any(|kind| fields.has(kind)) {

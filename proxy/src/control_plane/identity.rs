@@ -17,7 +17,7 @@ mod requested_id;
 pub(crate) use application::{ApplicationCertificate, start_application};
 pub(crate) use bootstrap::{JoinMethod, TokenSource};
 pub(crate) use credentials::Credentials;
-pub(crate) use pod::PodIdentity;
+pub(crate) use pod::{PodIdentity, token_credentials};
 pub(crate) use renewal::now;
 pub(crate) use renewal::{Identity, IdentitySettings, start};
 pub(crate) use verify::{

@@ -9,6 +9,7 @@ mod authorize;
 mod demux;
 mod connection;
 mod interop;
+mod kubelet;
 mod mesh;
 mod opaque;
 mod open_request;
@@ -19,6 +20,7 @@ mod request;
 
 pub(crate) use authenticate::authenticate as authenticate_request;
 pub(crate) use demux::InboundDemux;
+pub(crate) use kubelet::KubeletProbes;
 pub(crate) use open_request::{Admission, OpenRequest, ReceivedHead};
 pub(crate) use rate_limit::{acquire_tokens, wait_for_tokens};
 
@@ -62,6 +64,8 @@ pub(crate) struct InboundSettings {
     pub multi_workload: bool,
     /// How the application learns the address of its client.
     pub client_address: ClientAddress,
+    /// The pod's probes, if they arrive at the application's ports.
+    pub kubelet: Option<Arc<KubeletProbes>>,
     /// Rate limit for logging rejections, shared by all workers.
     pub log_throttle: Arc<LogThrottle<String>>,
     /// Receives the issuers of tokens with an unknown key.

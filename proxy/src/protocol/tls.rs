@@ -194,6 +194,16 @@ impl TlsContext {
         &self.deny
     }
 
+    /// Returns an acceptor that presents the workload's certificate, and asks for none.
+    pub(crate) fn anonymous_acceptor(&self) -> tokio_rustls::TlsAcceptor {
+        let config = ServerConfig::builder_with_provider(self.provider.clone())
+            .with_safe_default_protocol_versions()
+            .expect("the provider has suites for the default versions")
+            .with_no_client_auth()
+            .with_cert_resolver(self.certificate.clone());
+        Arc::new(config).into()
+    }
+
     /// Returns this workload's identity.
     pub(crate) fn identity(&self) -> &PeerIdentity {
         &self.identity

@@ -7,6 +7,7 @@
 //! and never delays a request.
 
 mod line;
+mod shared_output;
 mod writer;
 
 pub(crate) use writer::AccessLog;

@@ -19,6 +19,7 @@ pub struct Drain {
     /// Cancelled when only late work remains.
     closing: CancellationToken,
     announced: CancellationToken,
+    idle_grace: Option<Duration>,
 }
 
 /// A guard that delays the drain while work is in flight. Cheap to clone; every clone counts.
@@ -28,6 +29,19 @@ pub struct DrainGuard {
 }
 
 impl Drain {
+    /// Creates a drain in which an idle HTTP/1 connection waits this long for a last request.
+    pub fn with_idle_grace(idle_grace: Option<Duration>) -> Self {
+        Self {
+            idle_grace,
+            ..Self::default()
+        }
+    }
+
+    /// Returns that time, if there is one.
+    pub fn idle_grace(&self) -> Option<Duration> {
+        self.idle_grace
+    }
+
     /// Records that the drain will start once the peers know of it.
     pub fn announce(&self) {
         self.announced.cancel();

@@ -1,5 +1,5 @@
-//! Hot restart of a gateway on a host: passes its listening sockets and private keys to the next
-//! process, so that no connection is refused.
+//! Hot restart of a gateway on a host, or of the node daemon's proxies: passes the listening sockets
+//! and private keys to the next process, so that no connection is refused.
 //!
 //! There are two ways. In a takeover, the successor gets them from the running gateway
 //! (`successors`, `predecessor`) and stands by until it is ready. Then the predecessor stops
@@ -162,6 +162,13 @@ impl Handover {
         let keys = state.keys.lock();
         keys.write();
         keys.descriptor().into_iter().for_each(|it| state.store(it));
+    }
+
+    /// Closes the listeners as if a successor had taken over, although none follows.
+    pub fn resign(&self) {
+        if let Some(state) = &self.0 {
+            state.phase.send_replace(Phase::Replaced);
+        }
     }
 
     /// Polls an accept loop only while this process is the one that accepts connections.

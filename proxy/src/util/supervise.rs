@@ -76,7 +76,7 @@ impl Tasks {
     pub fn for_workload(&self, workload: &str) -> Self {
         Self {
             // An error-level span is enabled at every log level.
-            span: error_span!("workload", name = workload),
+            span: error_span!(parent: None, "workload", name = workload),
             ..self.clone()
         }
     }

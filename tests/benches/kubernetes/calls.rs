@@ -126,7 +126,7 @@ pub(crate) async fn request_overhead(
 }
 
 /// Sends the load and returns the latency of each request.
-async fn request_latencies(side: &mut Testbed) -> anyhow::Result<Vec<Duration>> {
+pub(crate) async fn request_latencies(side: &mut Testbed) -> anyhow::Result<Vec<Duration>> {
     let mut tick = tokio::time::interval(Duration::from_secs(1) / RATE);
     let started = Instant::now();
     let mut times = Vec::new();

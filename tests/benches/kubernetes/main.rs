@@ -1,6 +1,6 @@
 //! Kubernetes benchmark of meshed against plain pods in one cluster and one run: pod startup,
 //! endpoint propagation, request overhead, memory, admission, outages and scale. Run it with `make
-//! bench ARGS=kubernetes`.
+//! bench ARGS=kubernetes`. `ARGS="kubernetes node-mode"` compares the node mode with sidecars instead.
 #![allow(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 use std::time::Duration;
@@ -16,6 +16,7 @@ mod calls;
 mod scale;
 mod memory;
 mod metrics;
+mod node_mode;
 mod outage;
 mod ready;
 mod testbed;
@@ -27,13 +28,15 @@ use testbed::Testbed;
 const MESHED: &str = "meshed";
 const ENVOY: &str = "envoy";
 const PLAIN: &str = "plain";
+/// The namespace of the node mode.
+const NODE: &str = "node";
 const SYSTEM: &str = "maille-system";
 const CONTROLLERS: [&str; 3] = [
     "maille-controller-0",
     "maille-controller-1",
     "maille-controller-2",
 ];
-const VALUES: &str = "--set=image.tag=dev,image.pullPolicy=Never,storage.class=-,injector.envoyImage=localhost/envoy:dev";
+const VALUES: &str = "--set=image.tag=dev,image.pullPolicy=Never,storage.class=-,node.enabled=true,injector.envoyImage=localhost/envoy:dev";
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time for ready sidecars to release their startup memory, and for the node to become idle.
 const SETTLE_TIME: Duration = Duration::from_secs(15);
@@ -42,6 +45,9 @@ fn main() -> anyhow::Result<()> {
     Kubernetes::exclusive(async |cluster| {
         set_up(cluster).await?;
         table::header();
+        if std::env::args().any(|argument| argument == "node-mode") {
+            return node_mode::compare(cluster).await;
+        }
         ready::compare(cluster).await?;
         let mut plain = Testbed::open(cluster, PLAIN).await?;
         let mut meshed = Testbed::open(cluster, MESHED).await?;

@@ -48,7 +48,7 @@ pub(crate) async fn compare(cluster: &Kubernetes) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn pod() -> Value {
+pub(crate) fn pod() -> Value {
     let mut pod = server_pod("ready");
     // The pod has no clients that need time to learn of its shutdown.
     pod["metadata"]["annotations"] = json!({"config.maille.dev/stop-delay-seconds": "0"});
@@ -95,18 +95,25 @@ async fn alternate(
     plain: &Value,
     meshed: &Value,
 ) -> anyhow::Result<[f64; 2]> {
+    let [plain, meshed] = medians(cluster, [(PLAIN, plain), (MESHED, meshed)]).await?;
+    Ok([plain, meshed - plain])
+}
+
+/// Returns the median startup times of two pods, each in its namespace, in milliseconds.
+pub(crate) async fn medians(
+    cluster: &Kubernetes,
+    sides: [(&str, &Value); 2],
+) -> anyhow::Result<[f64; 2]> {
     let mut times = [Vec::new(), Vec::new()];
     for number in 0..ROUNDS {
         let name = format!("ready-{number}");
         let phase = KUBELET_PERIOD * u32::try_from(number)? / u32::try_from(ROUNDS)?;
-        let sides = [(PLAIN, plain), (MESHED, meshed)];
         for ((namespace, pod), times) in sides.into_iter().zip(&mut times) {
             tokio::time::sleep(phase).await;
             times.push(time_to_ready(cluster, namespace, &name, pod).await?);
         }
     }
-    let [plain, meshed] = times.map(|times| quantile(&times, 0.5));
-    Ok([plain, meshed - plain])
+    Ok(times.map(|times| quantile(&times, 0.5)))
 }
 
 async fn time_to_ready(

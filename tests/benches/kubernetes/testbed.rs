@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::Api;
 use kube::api::{Patch, PatchParams, WatchEvent, WatchParams};
-use maille_tests::kubernetes::{Kubernetes, find_process, server_pod};
+use maille_tests::kubernetes::{Kubernetes, find_process, find_proxy, server_pod};
 use maille_tests::proc_stats;
 use maille_tests::wait;
 use rustix::process::Pid;
@@ -85,7 +85,7 @@ impl Testbed {
             PLAIN => Vec::new(),
             _ => names
                 .iter()
-                .map(|name| find_process(name, "maille-proxy"))
+                .map(|name| find_proxy(cluster, namespace, name))
                 .collect::<anyhow::Result<_>>()?,
         };
         let [caller, one, two] = names;

@@ -60,6 +60,19 @@ impl Kubernetes {
         self.load_image(&base).await
     }
 
+    /// Kills the container runtime and every process of every pod, as a crash of the node would, and
+    /// starts the runtime again. Fails if it does not respond.
+    pub async fn restart_runtime(&mut self) -> anyhow::Result<()> {
+        self.kill_component("containerd").await?;
+        for pid in super::find_by_arguments(self, "") {
+            // A container's first process takes the others with it.
+            rustix::process::kill_process(pid, rustix::process::Signal::KILL).ok();
+        }
+        let file = self.directory().join("configuration/containerd.toml");
+        let args = ["--config".to_owned(), file.to_string_lossy().into_owned()];
+        self.spawn_component("containerd", &self.programs.containerd.clone(), &args)
+    }
+
     fn start_kubelet(&mut self) -> anyhow::Result<()> {
         let directory = self.sandbox.directory();
         let text = |path: &Path| path.to_string_lossy().into_owned();

@@ -1,7 +1,8 @@
 //! Access to pods from the node: their processes and network namespaces.
 
 use std::fs::{self, File};
-use std::net::{SocketAddr, TcpStream};
+use std::io;
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -39,15 +40,23 @@ pub fn find_process(pod: &str, program: &str) -> anyhow::Result<Pid> {
 /// Connects from the network namespace of `pid`. The socket stays in that namespace on any thread.
 /// Fails if the pod is gone, or the connection does.
 pub fn connect_from(pid: Pid, to: SocketAddr) -> anyhow::Result<TcpStream> {
-    let network = NetNamespace::from(File::open(format!("/proc/{}/ns/net", pid.as_raw_pid()))?);
-    let open = || {
-        network.enter()?;
-        TcpStream::connect_timeout(&to, CONNECT_TIMEOUT)
-    };
-    // A network namespace is per thread, so the calling thread stays in its own.
-    let opened = std::thread::scope(|scope| scope.spawn(open).join());
-    let stream = opened.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+    let stream = in_network(pid, || TcpStream::connect_timeout(&to, CONNECT_TIMEOUT))?;
     stream.set_nodelay(true)?;
     stream.set_nonblocking(true)?;
     Ok(stream)
+}
+
+/// Listens in the network namespace of `pid`. Fails if the pod is gone, or the port is in use.
+pub fn listen_in(pid: Pid, port: u16) -> anyhow::Result<TcpListener> {
+    let listener = in_network(pid, || TcpListener::bind(("0.0.0.0", port)))?;
+    listener.set_nonblocking(true)?;
+    Ok(listener)
+}
+
+fn in_network<T: Send>(pid: Pid, open: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+    let network = NetNamespace::from(File::open(format!("/proc/{}/ns/net", pid.as_raw_pid()))?);
+    let open = || network.enter().and_then(|()| open());
+    // A network namespace is per thread, so the calling thread stays in its own.
+    let opened = std::thread::scope(|scope| scope.spawn(open).join());
+    opened.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }

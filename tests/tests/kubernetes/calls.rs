@@ -4,3 +4,4 @@ mod envoy;
 mod faults;
 mod gateway;
 pub(crate) mod getting_started;
+mod node_mode;

@@ -124,6 +124,13 @@ async fn helm_and_the_cli_render_the_same_objects() -> anyhow::Result<()> {
         compare("maille", &["install", "--no-crds"], values(overrides)).await?;
     }
     compare("maille-crds", &["install", "--crds"], json!({})).await?;
+    let daemon = json!({"drainSeconds": 60, "log": {"format": "json"}});
+    compare(
+        "maille-node",
+        &["install-node", "--namespace", SYSTEM],
+        daemon,
+    )
+    .await?;
     let plugin = json!({"remove": true, "seLinuxType": "a", "image": {"pullSecrets": ["one"]}});
     let command = ["install-cni", "--namespace", SYSTEM];
     compare("maille-cni", &command, plugin).await

@@ -134,7 +134,6 @@ mod full_tier {
             cluster
                 .create_ca_issuer("company", &chain, &ca.read("issuer.key")?)
                 .await?;
-            cluster.maille(&["ca", "rotate"]).await?;
             let first = next_root(cluster, &Value::Null).await?;
             verify_identity(&ca, &first).await?;
             let second = next_root(cluster, &first).await?;

@@ -144,7 +144,7 @@ fn release(overrides: Value) -> Value {
 
 #[tokio::test]
 async fn invalid_values_are_rejected_with_the_reason() -> anyhow::Result<()> {
-    for name in ["maille", "maille-crds", "maille-cni"] {
+    for name in ["maille", "maille-crds", "maille-cni", "maille-node"] {
         let lint = json!({"path": chart(name), "strict": true, "namespace": SYSTEM});
         let linted = helm("lint", lint).await?;
         ensure!(linted["errors"] == json!([]), "{linted}");

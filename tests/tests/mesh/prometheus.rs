@@ -27,8 +27,10 @@ const RULE_TESTS: &str = "tests/tests/mesh/prometheus/alert_tests.yaml";
 /// A rate needs two scrapes, a second apart. The rest is for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Prefixes of the metrics that may have no data: only controllers on Kubernetes export them.
-const KUBERNETES_METRICS: [&str; 2] = [
+/// Prefixes of the metrics that may have no data: only controllers on Kubernetes or with an external
+/// CA export them.
+const OPTIONAL_METRICS: [&str; 3] = [
+    "maille_controller_root_renewal_",
     "maille_controller_injection",
     "maille_controller_kubernetes_",
 ];
@@ -72,7 +74,7 @@ async fn every_query_and_rule_works_on_a_real_mesh() -> anyhow::Result<()> {
         let row = format!("| `{}` |", name.trim_end_matches("_bucket"));
         ensure!(reference.contains(&row), "{name} is not in the reference");
         let has_series = !prometheus.query(name).await?.is_empty();
-        ensure!(has_series || needs_kubernetes(name), "{name} has no series");
+        ensure!(has_series || is_optional(name), "{name} has no series");
     }
     Ok(())
 }
@@ -207,7 +209,7 @@ async fn without_data<'a>(
         for expression in &query.expressions {
             let result = prometheus.query(expression).await?;
             is_satisfied |= result.iter().any(|series| query.can_display(series));
-            is_satisfied |= metric_names(expression).all(needs_kubernetes);
+            is_satisfied |= metric_names(expression).all(is_optional);
         }
         if !is_satisfied {
             remaining.push(*query);
@@ -221,8 +223,8 @@ fn metric_names(text: &str) -> impl Iterator<Item = &str> {
     words.filter(|word| word.starts_with("maille_"))
 }
 
-fn needs_kubernetes(metric: &str) -> bool {
-    let mut prefixes = KUBERNETES_METRICS.into_iter();
+fn is_optional(metric: &str) -> bool {
+    let mut prefixes = OPTIONAL_METRICS.into_iter();
     prefixes.any(|prefix| metric.starts_with(prefix))
 }
 

@@ -12,7 +12,7 @@ use super::{output_of, run};
 
 pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
 pub(super) const IMAGES: [&str; 3] = ["maille-controller", "maille-proxy", "maille-init"];
-pub(super) const CHARTS: [&str; 3] = ["maille-crds", "maille-cni", "maille"];
+pub(super) const CHARTS: [&str; 4] = ["maille-crds", "maille-cni", "maille-node", "maille"];
 const NATIVE: &str = if cfg!(target_arch = "aarch64") {
     "arm64"
 } else {

@@ -44,6 +44,7 @@ pub(super) fn call(name: &str, arguments: &[Value]) -> Result<Value, String> {
         ("lt", [left, right]) => Value::from(compare(left, right)?.is_lt()),
         ("gt", [left, right]) => Value::from(compare(left, right)?.is_gt()),
         ("default", [default, value]) => if is_truthy(value) { value } else { default }.clone(),
+        ("add", [left, right]) => Value::from(as_integer(left).saturating_add(as_integer(right))),
         ("int", [value]) => Value::from(as_integer(value)),
         ("printf", [Value::String(format), values @ ..]) => Value::from(printf(format, values)?),
         ("quote", [Value::Null]) => Value::from(""),
@@ -59,8 +60,8 @@ pub(super) fn call(name: &str, arguments: &[Value]) -> Result<Value, String> {
             indent(&to_text(value)?, as_integer(width))?
         )),
         (
-            "not" | "eq" | "ne" | "lt" | "gt" | "default" | "int" | "printf" | "quote" | "toYaml"
-            | "indent" | "nindent" | "base" | "trimSuffix",
+            "not" | "eq" | "ne" | "lt" | "gt" | "default" | "add" | "int" | "printf" | "quote"
+            | "toYaml" | "indent" | "nindent" | "base" | "trimSuffix",
             _,
         ) => {
             let count = arguments.len();

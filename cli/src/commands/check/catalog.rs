@@ -99,6 +99,8 @@ checks! {
         NamespacesUnderstood "namespaces-understood" "namespaces have valid injection settings"
         PodsAdmitted "pods-admitted" "no quota or admission rule rejects meshed pods"
         PodsInjected "pods-injected" "every pod with injection enabled has a sidecar"
+        PodsEnrolled "pods-enrolled" "the node daemon has meshed every pod of the node mode"
+        EnrolmentComplete "enrolment-complete" "no enrolled pod has plaintext connections, or can restart outside the mesh"
         SidecarsReady "sidecars-ready" "every sidecar is ready"
         SidecarsCurrent "sidecars-current" "every sidecar runs the current image"
         MeshPortOpen "mesh-port-open" "no NetworkPolicy blocks sidecars"

@@ -182,7 +182,11 @@ pub(super) fn is_skipped(pod: &Value, port: u64) -> bool {
         let bounds = (first.parse::<u64>(), last.parse::<u64>());
         matches!(bounds, (Ok(first), Ok(last)) if (first..=last).contains(&port))
     };
-    let mut skipped = arguments.filter_map(|one| one.strip_prefix(SKIP_INBOUND_FLAG));
+    let skipped = arguments.filter_map(|one| one.strip_prefix(SKIP_INBOUND_FLAG));
+    // The node daemon keeps the arguments of its pods.
+    let annotated = pod["metadata"]["annotations"]["config.maille.dev/skip-inbound-ports"].as_str();
+    let mut skipped =
+        skipped.chain(annotated.filter(|_| crate::kubernetes::pod::enrolment(pod).is_some()));
     skipped.any(|ranges| ranges.split(',').any(covers))
 }
 

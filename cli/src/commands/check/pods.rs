@@ -1,8 +1,10 @@
 //! Checks of pods and their sidecars, through the Kubernetes API.
 
 mod admitted;
+mod node;
 mod scrapers;
 
+use crate::kubernetes::pod::enrolment;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use serde_json::{Map, Value, json};
 
@@ -121,6 +123,7 @@ pub(super) async fn findings(target: &ProxyCheck<'_>) -> Vec<Finding> {
         (Ok(namespaces), Ok(configuration)) => {
             let settings = &configuration["injection"];
             findings.extend(injection(target, settings, namespaces, &pods).await);
+            findings.extend(node::findings(kubernetes, settings, namespaces, &pods).await);
         }
         (Err(failure), _) | (_, Err(failure)) => {
             findings.push(Finding::from_failure(CheckId::PodsInjected, failure));
@@ -247,7 +250,9 @@ fn probe_namespace(namespace: &Value) -> Option<Value> {
 /// Finds pods that were created before injection was enabled, or while no injector responded.
 fn missing_sidecars(injection: &InjectionPolicy<'_>, pods: &[Value]) -> Finding {
     let failing = pods.iter().filter(|pod| {
-        !is_injected(pod) && injection.should_inject(&pod["metadata"]["namespace"], pod)
+        !is_injected(pod)
+            && enrolment(pod).is_none()
+            && injection.should_inject(&pod["metadata"]["namespace"], pod)
     });
     Finding::from_offenders(
         CheckId::PodsInjected,
@@ -261,6 +266,11 @@ fn unready_sidecars(meshed: &[&Value]) -> Finding {
     let is_proxy_ready = |pod: &Value| {
         container_statuses(pod).any(|one| one["name"] == "maille-proxy" && one["ready"] == true)
     };
+    let meshed: Vec<&Value> = meshed
+        .iter()
+        .copied()
+        .filter(|pod| enrolment(pod).is_none())
+        .collect();
     let failing = meshed
         .iter()
         .filter(|pod| !is_ready(pod) && !is_proxy_ready(pod));

@@ -70,14 +70,14 @@ const PAGE_HEADER: &str = "\
 
 These annotations control [sidecar injection](../guides/sidecar-injection.md) on Kubernetes. Set
 them on a pod (in a workload, on its pod template), or on a namespace to cover all of its pods. They
-are read when a pod is created, so restart existing pods after a change.
+are read when a pod is created, so restart existing pods after a change, except in the node mode.
 
 ## Enabling injection
 
 | Annotation | Value | Description |
 |---|---|---|
 | `maille.dev/inject` | `enabled` or `disabled` | Whether the pod gets a sidecar. Also accepted as a label. |
-| `maille.dev/sidecar` | `native` or `envoy` | The proxy to inject: Maille's own (the default) or Envoy. |
+| `maille.dev/sidecar` | `native` or `envoy` | The proxy to inject: Maille's own (the default) or Envoy. As a label with the value `node`, it selects the [node mode](../guides/node-mode.md) instead. |
 
 ## Sidecar settings
 

@@ -47,7 +47,7 @@ pub enum AppError {
     #[error("cannot set up the secrets in Kubernetes")]
     KubernetesSecrets(#[from] crate::k8s::EnsureSecretsError),
     #[error(transparent)]
-    BundleCertificate(#[from] crate::bundle_endpoint::CertificateFileError),
+    BundleCertificate(#[from] crate::identity::bundle_endpoint::CertificateFileError),
     #[error(transparent)]
     Init(#[from] InitError),
     #[error("the `injection` section of the configuration is invalid:\n{}", indented_lines(.0))]

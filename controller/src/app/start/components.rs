@@ -15,12 +15,12 @@ use crate::admin::{
 use crate::admission::Injector;
 use crate::app::gauges::AlertGauges;
 use crate::app::{AppError, readiness};
-use crate::bundle_endpoint;
 use crate::config::{Config, ExternalCaConfig, SignerConfig};
 use crate::consensus::Consensus;
 use crate::fleet::{self, ClusterClients, LocalClients};
 use crate::identity::{
-    Authority, AuthoritySettings, ExternalCa, Keyring, ServerTls, TokenReviewer,
+    Authority, AuthoritySettings, ExternalCa, Keyring, ServerTls, TokenReviewer, VaultSigner,
+    bundle_endpoint,
 };
 use crate::k8s::{
     AccessReviewer, CertManagerSigner, Client, GatewaySupport, K8sSyncMetrics, K8sSyncer,
@@ -34,7 +34,6 @@ use crate::traffic::Traffic;
 use crate::util::health::Readiness;
 use crate::util::supervise::Stage;
 use crate::util::telemetry::Metrics;
-use crate::vault::VaultSigner;
 use crate::xds::{LoadReportService, XdsServer};
 
 /// The dependencies shared by all components.

@@ -1,7 +1,11 @@
 //! Starts the admission webhook and the reconcilers that register it with the API server.
 
+use crate::identity::KeySealer;
+use crate::k8s::{K8sTokenReviewer, NodeApi};
+use crate::node::{NodeBackends, NodeService};
 use std::net::IpAddr;
 use std::sync::Arc;
+use tonic::service::Routes;
 
 use tokio::net::TcpListener;
 
@@ -42,16 +46,42 @@ fn resolvers(text: &str) -> Vec<IpAddr> {
 }
 
 impl AppContext {
+    /// Adds the service for node daemons to `routes`, if the node mode is enabled.
+    pub(in crate::app) fn with_node_service(
+        &self,
+        routes: Routes,
+        stage: &Stage,
+        (injector, namespaces): (Option<&Injector>, Option<&NamespaceCache>),
+        sealer: KeySealer,
+        proxies: Arc<dyn AckSource>,
+    ) -> Routes {
+        let backends = || {
+            let (client, injection) = (self.kubernetes.as_ref()?, self.config.injection.as_ref()?);
+            Some(NodeBackends {
+                namespace: injection.node_daemon.as_ref()?.namespace.clone(),
+                injector: injector?.clone(),
+                namespaces: namespaces?.clone(),
+                api: NodeApi::start(stage, client.clone()),
+                reviewer: K8sTokenReviewer::new(client.clone()),
+                sealer,
+                states: self.consensus.state(),
+            })
+        };
+        match backends() {
+            Some(backends) => routes.add_service(NodeService::server(stage, backends, proxies)),
+            None => routes,
+        }
+    }
+
     pub(in crate::app) fn webhook(
         &self,
         stage: &Stage,
-        client: &Client,
+        (client, namespaces): (&Client, NamespaceCache),
         listener: TcpListener,
         (injector, resource_policies): (Injector, ResourcePolicies),
         tls: &ServerTls,
         proxies: Arc<dyn AckSource>,
     ) {
-        let namespaces = NamespaceCache::start(stage, client.clone());
         k8s::start_reconcilers(
             stage,
             client,

@@ -263,7 +263,13 @@ impl Authority {
     ) -> Result<(Entitlement, Arc<State>), IssueError> {
         let reviewer = self.inner.settings.token_reviewer.as_ref();
         let reviewer = reviewer.ok_or(TokenReviewError::NoKubernetes)?;
-        let account = reviewer.review(input.account_token.to_owned()).await?;
+        let account = match self
+            .key_sealer()
+            .review_grant(&state, input.account_token, now())
+        {
+            Some(granted) => granted?,
+            None => reviewer.review(input.account_token.to_owned()).await?,
+        };
         let ServiceAccount {
             namespace,
             name,

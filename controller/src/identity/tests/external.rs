@@ -77,7 +77,7 @@ impl TestCa {
 
 #[tokio::test]
 async fn faults_anywhere_in_the_chain_are_named() {
-    let ca = TestCa::ready().await;
+    let ca = TestCa::at_current_level().await;
     let (company, csr) = (Company::new(|_| ()), ca.request_root());
     let check = |chain: Vec<_>, expected: &str| {
         let error = ca.import_error(&chain);
@@ -136,7 +136,7 @@ async fn faults_anywhere_in_the_chain_are_named() {
 
 #[tokio::test]
 async fn the_companys_other_cas_cannot_issue_mesh_identities() {
-    let (ca, company) = (TestCa::ready().await, Company::new(|_| ()));
+    let (ca, company) = (TestCa::at_current_level().await, Company::new(|_| ()));
     let chain = company.sign(&ca.request_root(), |_| ());
     let state = ca.activate_external(&chain);
     assert_eq!(state.root_request(), None);
@@ -182,7 +182,7 @@ async fn the_companys_other_cas_cannot_issue_mesh_identities() {
 #[tokio::test]
 async fn renewal_follows_the_earliest_expiry_and_never_generates_a_root() {
     let (ca, company) = (
-        TestCa::ready().await,
+        TestCa::at_current_level().await,
         Company::new(|it| set_validity(it, 0, 30)),
     );
     let state = ca.activate_external(&company.sign(&ca.request_root(), |_| ()));
@@ -195,6 +195,8 @@ async fn renewal_follows_the_earliest_expiry_and_never_generates_a_root() {
     let mut trust = rotation::retire(&state);
     trust.expected_revision = 0;
     let retired = FakeConsensus::new();
+    let level = state.mesh().level();
+    retired.write(Command::SetLevel(crate::model::command::SetLevel { level }));
     retired.write(Command::SetTrust(trust));
     let late = now() + 29 * DAY;
     assert_eq!(

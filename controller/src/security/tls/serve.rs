@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
@@ -40,26 +41,37 @@ pub(crate) struct Http2Limits {
 /// A handle that drains a request's connection. Stored in every request's extensions. Cheap to
 /// clone.
 #[derive(Debug, Clone)]
-pub(crate) struct DrainHandle(CancellationToken);
+pub(crate) struct DrainHandle {
+    drain: CancellationToken,
+    is_authenticated: Arc<AtomicBool>,
+}
 
 impl DrainHandle {
     /// Creates a handle that also drains when `stopping` is cancelled.
     pub(crate) fn new(stopping: &CancellationToken) -> Self {
-        Self(stopping.child_token())
+        Self {
+            drain: stopping.child_token(),
+            is_authenticated: Arc::default(),
+        }
+    }
+
+    /// Lifts the lifetime of a connection without a certificate, whose client has sent a token.
+    pub(crate) fn set_authenticated(&self) {
+        self.is_authenticated.store(true, Ordering::Relaxed);
     }
 
     /// Sends GOAWAY. Requests still running after a few seconds are aborted.
     pub(crate) fn start_drain(&self) {
-        self.0.cancel();
+        self.drain.cancel();
     }
 
     pub(crate) fn is_draining(&self) -> bool {
-        self.0.is_cancelled()
+        self.drain.is_cancelled()
     }
 
     /// Waits until the connection starts draining or the server stops.
     pub(crate) async fn draining(&self) {
-        self.0.cancelled().await;
+        self.drain.cancelled().await;
     }
 }
 
@@ -139,7 +151,11 @@ pub(crate) async fn serve<S, B>(
 async fn drain_after(drain: DrainHandle, after: Duration) {
     tokio::select! {
         () = drain.draining() => {}
-        () = tokio::time::sleep(after) => drain.start_drain(),
+        () = tokio::time::sleep(after) => {
+            if !drain.is_authenticated.load(Ordering::Relaxed) {
+                drain.start_drain();
+            }
+        }
     }
 }
 

@@ -93,6 +93,25 @@ impl ContainerProbes {
         let probe = self.by_path.get(path.strip_prefix(PATH_PREFIX)?)?;
         Some(probe.join_or_start())
     }
+
+    /// Runs a probe whose action `matches`, if there is one.
+    pub(crate) fn run_matching(
+        &self,
+        matches: impl Fn(&ProbeAction) -> bool,
+    ) -> Option<Shared<BoxFuture<'static, ProbeResult>>> {
+        let candidates = self
+            .by_path
+            .values()
+            .filter(|it| matches(&it.config.action));
+        // Several probes may share an action. The kubelet enforces the timeout of each.
+        let probe = candidates.max_by_key(|it| it.config.timeout)?;
+        Some(probe.join_or_start())
+    }
+
+    /// Returns the actions of all probes.
+    pub(crate) fn actions(&self) -> impl Iterator<Item = &ProbeAction> {
+        self.by_path.values().map(|probe| &probe.config.action)
+    }
 }
 
 impl ProbeRunner {

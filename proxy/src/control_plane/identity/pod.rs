@@ -4,11 +4,14 @@ use super::credentials::Credentials;
 use super::issue::{self, RequestedId};
 use super::key::PrivateKey;
 use crate::control_plane::controllers::Controllers;
+use rustls::ClientConfig;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::{self, PemObject};
 use std::error::Error;
 use std::io;
+use std::path::Path;
 use std::path::PathBuf;
+use std::sync::Arc;
 use tokio::sync::watch;
 use tracing::warn;
 use zeroize::Zeroizing;
@@ -26,7 +29,7 @@ pub(crate) struct PodIdentity {
 
 /// The reason why a mounted file is unusable.
 #[derive(Debug, thiserror::Error)]
-enum MountError {
+pub(crate) enum MountError {
     #[error("cannot read {path}")]
     File { path: PathBuf, source: io::Error },
     #[error("{path} contains no token")]
@@ -37,6 +40,25 @@ enum MountError {
         "{path} contains no certificate; check the ConfigMap `maille-roots`, which the leader controller writes to each namespace"
     )]
     NoRoots { path: PathBuf },
+}
+
+/// Reads a pod's token, and builds a TLS config that verifies the controllers, for a client that
+/// has no certificate.
+pub(crate) fn token_credentials(
+    token: &Path,
+    roots: &Path,
+    trust_domain: &str,
+) -> Result<(Zeroizing<String>, Arc<ClientConfig>), MountError> {
+    let files = PodIdentity {
+        identity: String::new(),
+        token: token.to_owned(),
+        roots: roots.to_owned(),
+    };
+    let (token, roots) = files.read()?;
+    Ok((
+        token,
+        super::credentials::anonymous_config(&roots, trust_domain),
+    ))
 }
 
 impl PodIdentity {

@@ -103,7 +103,17 @@ impl InboundCaller {
 
     /// Responds to a request from a client without a sidecar.
     pub(super) async fn respond(&self, port: u16, request: Request<Body>) -> Response<Body> {
+        if let Some(probes) = self.kubelet(port).filter(|it| it.is_probe(port, &request)) {
+            // Boxed, because few requests are probes.
+            return Box::pin(probes.respond(port, request)).await;
+        }
         self.serve(port, request).await.0
+    }
+
+    /// Returns the pod's probes, if this client may be the kubelet.
+    pub(super) fn kubelet(&self, port: u16) -> Option<&Arc<super::KubeletProbes>> {
+        let probes = self.inbound.settings.kubelet.as_ref();
+        probes.filter(|probes| probes.may_probe(self.addrs.client.ip(), port))
     }
 
     /// Responds to a peer's request. If the application fails to respond, resets the stream, so
@@ -281,6 +291,10 @@ pub(super) struct PortHandler {
 }
 
 impl Handler for PortHandler {
+    fn shutdown_grace(&self) -> Option<std::time::Duration> {
+        self.caller.inbound.shared.drain.idle_grace()
+    }
+
     /// Handles a request. A client without a sidecar always gets a response rather than a reset.
     async fn handle(&self, mut request: Request<Body>) -> Result<Response<Body>, Reason> {
         if self.pooled {

@@ -70,6 +70,10 @@ impl OutboundConnection {
 }
 
 impl Handler for OutboundConnection {
+    fn shutdown_grace(&self) -> Option<std::time::Duration> {
+        self.outbound.shared.drain.idle_grace()
+    }
+
     /// Handles a request. An application always gets a response rather than a reset.
     async fn handle(&self, mut request: Request<Body>) -> Result<Response<Body>, Reason> {
         let started = Instant::now();

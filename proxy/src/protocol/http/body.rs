@@ -146,6 +146,16 @@ impl Body {
         }
     }
 
+    /// Creates a body with this content, followed by trailers.
+    pub(crate) fn with_trailers(bytes: Bytes, trailers: HeaderMap) -> Self {
+        let (sender, frames) = mpsc::unbounded_channel();
+        for frame in [Frame::data(bytes), Frame::trailers(trailers)] {
+            // Cannot fail, because the receiver is in scope.
+            sender.send(frame).ok();
+        }
+        Self::buffered(frames)
+    }
+
     /// Creates a body that reads from an HTTP/2 stream.
     pub fn http2(stream: RecvBody) -> Self {
         Self::from_stream(stream, None, None)

@@ -1,6 +1,7 @@
 //! The access log's queue and writer thread.
 
 use super::line;
+use super::shared_output::SharedOutput;
 use crate::model::snapshot::AccessLogFormat;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::record::Record;
@@ -50,9 +51,19 @@ enum Queued {
 }
 
 impl AccessLog {
-    /// Creates a log that writes to stdout and flushes at shutdown.
-    pub(crate) fn new(metrics: &Metrics, tasks: &Tasks) -> Self {
-        let log = Self::with_output(metrics, io::stdout());
+    /// Creates a log that writes to stdout and flushes at shutdown. If other proxies write there too,
+    /// each line names the `workload`.
+    pub(crate) fn new(metrics: &Metrics, tasks: &Tasks, workload: Option<String>) -> Self {
+        let log = match workload {
+            Some(workload) => Self::with_output(
+                metrics,
+                SharedOutput {
+                    workload,
+                    output: io::stdout(),
+                },
+            ),
+            None => Self::with_output(metrics, io::stdout()),
+        };
         let (stopping, flusher) = (tasks.stopping(), log.clone());
         tasks.spawn_vital("access log", async move {
             stopping.cancelled().await;

@@ -108,7 +108,7 @@ impl TakeOver {
                 if TcpListener::bind(admin).is_err_and(|it| it.kind() == ErrorKind::AddrInUse) {
                     return Err(TakeOverError::Silent { path, admin });
                 }
-                info!("found no gateway to take over from; starting normally");
+                info!("found no proxy to take over from; starting normally");
                 Ok(None)
             }
             (connected, _) => {

@@ -5620,6 +5620,9 @@ pub struct Proxy {
     /// The highest feature level that a native proxy supports; 0 for other clients.
     #[prost(uint32, tag = "16")]
     pub max_level: u32,
+    /// Whether the node daemon runs the proxy, and not the pod.
+    #[prost(bool, tag = "17")]
+    pub is_node_proxy: bool,
 }
 impl ::prost::Name for Proxy {
     const NAME: &'static str = "Proxy";
@@ -10851,6 +10854,473 @@ pub mod identity_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "maille.v1.Identity";
     impl<T> tonic::server::NamedService for IdentityServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NodeReport {
+    /// The daemon's projected service account token, in the first message only.
+    #[prost(string, tag = "1")]
+    pub token: ::prost::alloc::string::String,
+    /// Whether the daemon's pod is being deleted.
+    #[prost(bool, tag = "2")]
+    pub is_terminating: bool,
+    /// The pods that this daemon is responsible for, by UID. During an upgrade, a node has two daemons.
+    #[prost(btree_map = "string, message", tag = "3")]
+    pub pods: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        NodePodStatus,
+    >,
+}
+impl ::prost::Name for NodeReport {
+    const NAME: &'static str = "NodeReport";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.NodeReport".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.NodeReport".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodePodStatus {
+    /// The last step that is complete, if any.
+    #[prost(enumeration = "Enrolment", optional, tag = "1")]
+    pub reached: ::core::option::Option<i32>,
+    /// Why the assigned step is not complete.
+    #[prost(string, tag = "2")]
+    pub error: ::prost::alloc::string::String,
+    /// The open connections that bypass the proxy, because they predate the enrolment.
+    #[prost(uint32, tag = "3")]
+    pub plaintext_connections: u32,
+}
+impl ::prost::Name for NodePodStatus {
+    const NAME: &'static str = "NodePodStatus";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.NodePodStatus".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.NodePodStatus".into()
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NodeAssignment {
+    /// By UID. The proxy of any other pod is stopped.
+    #[prost(btree_map = "string, message", tag = "1")]
+    pub pods: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        NodePod,
+    >,
+    /// The mesh's trust roots, PEM.
+    #[prost(string, tag = "2")]
+    pub roots: ::prost::alloc::string::String,
+}
+impl ::prost::Name for NodeAssignment {
+    const NAME: &'static str = "NodeAssignment";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.NodeAssignment".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.NodeAssignment".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodePod {
+    /// `<namespace>/<name>`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(enumeration = "Enrolment", tag = "2")]
+    pub step: i32,
+    /// Absent while the pod's settings are invalid. The previous ones then stay in effect.
+    #[prost(message, optional, tag = "3")]
+    pub settings: ::core::option::Option<NodeProxySettings>,
+    /// Proves the pod's identity in place of its service account token, for a few minutes.
+    #[prost(string, tag = "4")]
+    pub grant: ::prost::alloc::string::String,
+    /// Closes the connections that bypass the proxy.
+    #[prost(bool, tag = "5")]
+    pub close_plaintext: bool,
+}
+impl ::prost::Name for NodePod {
+    const NAME: &'static str = "NodePod";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.NodePod".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.NodePod".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodeProxySettings {
+    /// The proxy's configuration, with the variables and escapes of a container's arguments.
+    #[prost(string, tag = "1")]
+    pub configuration: ::prost::alloc::string::String,
+    /// The arguments of `maille-init` for an enrolled pod.
+    #[prost(string, repeated, tag = "2")]
+    pub redirection: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The proxy's user, as the pod sees it.
+    #[prost(uint32, tag = "3")]
+    pub uid: u32,
+    #[prost(uint64, tag = "4")]
+    pub memory_limit_bytes: u64,
+    /// 0 means no limit.
+    #[prost(uint32, tag = "5")]
+    pub cpu_limit_millis: u32,
+}
+impl ::prost::Name for NodeProxySettings {
+    const NAME: &'static str = "NodeProxySettings";
+    const PACKAGE: &'static str = "maille.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "maille.v1.NodeProxySettings".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "type.googleapis.com/maille.v1.NodeProxySettings".into()
+    }
+}
+/// The steps by which a pod enters the mesh, and in reverse leaves it. Every pod of a namespace
+/// redirects its outbound traffic before any redirects its inbound traffic, so that strict mTLS
+/// rejects nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Enrolment {
+    /// The proxy accepts no connections. It exits after its last one, and then the rules are removed.
+    Leaving = 0,
+    /// The proxy is ready, but gets no traffic.
+    Standby = 1,
+    /// Peers connect with mTLS, and outbound traffic is redirected.
+    Outbound = 2,
+    /// Inbound traffic is redirected too.
+    Enrolled = 3,
+}
+impl Enrolment {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Leaving => "ENROLMENT_LEAVING",
+            Self::Standby => "ENROLMENT_STANDBY",
+            Self::Outbound => "ENROLMENT_OUTBOUND",
+            Self::Enrolled => "ENROLMENT_ENROLLED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ENROLMENT_LEAVING" => Some(Self::Leaving),
+            "ENROLMENT_STANDBY" => Some(Self::Standby),
+            "ENROLMENT_OUTBOUND" => Some(Self::Outbound),
+            "ENROLMENT_ENROLLED" => Some(Self::Enrolled),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod node_daemon_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    #[derive(Debug, Clone)]
+    pub struct NodeDaemonClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl NodeDaemonClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> NodeDaemonClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> NodeDaemonClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            NodeDaemonClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Sends the pods of the caller's node, and again after each change. Each message of either side
+        /// has the complete state.
+        pub async fn pods(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::NodeReport>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::NodeAssignment>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/maille.v1.NodeDaemon/Pods",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut().insert(GrpcMethod::new("maille.v1.NodeDaemon", "Pods"));
+            self.inner.streaming(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod node_daemon_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with NodeDaemonServer.
+    #[async_trait]
+    pub trait NodeDaemon: std::marker::Send + std::marker::Sync + 'static {
+        /// Server streaming response type for the Pods method.
+        type PodsStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::NodeAssignment, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Sends the pods of the caller's node, and again after each change. Each message of either side
+        /// has the complete state.
+        async fn pods(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::NodeReport>>,
+        ) -> std::result::Result<tonic::Response<Self::PodsStream>, tonic::Status>;
+    }
+    #[derive(Debug)]
+    pub struct NodeDaemonServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> NodeDaemonServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for NodeDaemonServer<T>
+    where
+        T: NodeDaemon,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/maille.v1.NodeDaemon/Pods" => {
+                    #[allow(non_camel_case_types)]
+                    struct PodsSvc<T: NodeDaemon>(pub Arc<T>);
+                    impl<
+                        T: NodeDaemon,
+                    > tonic::server::StreamingService<super::NodeReport> for PodsSvc<T> {
+                        type Response = super::NodeAssignment;
+                        type ResponseStream = T::PodsStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<tonic::Streaming<super::NodeReport>>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as NodeDaemon>::pods(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PodsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for NodeDaemonServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "maille.v1.NodeDaemon";
+    impl<T> tonic::server::NamedService for NodeDaemonServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

@@ -1,6 +1,7 @@
 //! The tables of traffic on the page of a Service or a workload.
 
 use std::cmp::Reverse;
+use xds_api::enrolment::STEP_LABEL;
 
 use maud::{Markup, html};
 use xds_api::maille::v1::{Mesh, MeshEvent, TrafficRow};
@@ -156,6 +157,7 @@ pub(super) fn endpoints(location: &Location, data: &ResourceData) -> Markup {
         let party = PartyView::of(workload.party.as_ref());
         let figures = by_pod.get(&party).cloned().unwrap_or_default();
         let sidecar = match workload.party.as_ref().map(|party| party.mesh()) {
+            Some(Mesh::Native) if workload.labels.contains_key(STEP_LABEL) => "node daemon",
             Some(Mesh::Native) => "native",
             Some(Mesh::Envoy) => "Envoy",
             Some(Mesh::Grpc) => "proxyless gRPC",

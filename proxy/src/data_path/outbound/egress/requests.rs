@@ -17,6 +17,10 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 impl Handler for EgressConnection {
+    fn shutdown_grace(&self) -> Option<std::time::Duration> {
+        self.outbound.shared.drain.idle_grace()
+    }
+
     async fn handle(&self, mut request: Request<Body>) -> Result<Response<Body>, Reason> {
         let started = Instant::now();
         strip_hop_by_hop(request.headers_mut());

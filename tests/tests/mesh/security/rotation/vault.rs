@@ -31,6 +31,7 @@ async fn an_unreachable_vault_is_reported_and_stops_no_workload() -> anyhow::Res
     wait::until("the metric reports it", STATUS_TIMEOUT, async || {
         let metrics = send_line(cluster.controllers[0].address("health"), "GET /metrics").await?;
         ensure!(format!("{metrics:?}").contains("maille_controller_root_renewal_failing 1"));
+        ensure!(format!("{metrics:?}").contains("maille_controller_root_renewal_seconds "));
         Ok(())
     })
     .await
@@ -38,7 +39,7 @@ async fn an_unreachable_vault_is_reported_and_stops_no_workload() -> anyhow::Res
 
 #[tokio::test(flavor = "multi_thread")]
 async fn controllers_that_disagree_about_the_external_ca_are_reported() -> anyhow::Result<()> {
-    let vault = json!({"address": format!("http://{}", ports::free()), "path": "pki/sign", "tokenFile": "/dev/null"});
+    let vault = json!({"address": format!("http://{}", ports::free()), "path": "pki/root/sign-intermediate", "tokenFile": "/dev/null"});
     let is_first = AtomicBool::new(true);
     let configure = |config: &mut serde_json::Value| {
         if is_first.swap(false, Ordering::Relaxed) {

@@ -12,9 +12,10 @@ use futures_util::future::BoxFuture;
 use http::{Request, Response, StatusCode};
 use serde_json::{Value, json};
 
+use super::authority::RootSigner;
+use super::external::SigningRequest;
 use crate::config::{VaultConfig, VaultLogin};
 use crate::http_client::{Dialer, HttpClient};
-use crate::identity::{RootSigner, SigningRequest};
 use crate::security::pki;
 
 /// The default of Vault's own client is a minute, but `maille ca rotate` waits for the outcome.

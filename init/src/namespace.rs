@@ -33,7 +33,7 @@ const TOOL_CAPABILITIES: [CapabilitySet; 3] = [
 ///
 /// A pod with `hostUsers: false` has its own user namespace, which this process enters too. The
 /// kernel accepts an iptables owner match only from there, and reads its IDs as the pod sees them.
-pub(super) fn enter(path: &Path) -> io::Result<()> {
+pub fn enter(path: &Path) -> io::Result<()> {
     let network = File::open(path)?;
     move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network))?;
     if let Some(owner) = foreign_owner(&network)? {

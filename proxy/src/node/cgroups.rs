@@ -1,0 +1,144 @@
+//! A child cgroup of the container for each pod's proxies, so that one that exceeds its memory limit
+//! takes no other with it.
+
+use rustix::process::{Pid, Signal, kill_process};
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+use xds_api::maille::v1::NodeProxySettings;
+
+const MOUNT: &str = "/sys/fs/cgroup";
+/// The child for the container's own processes. With cgroup v2, a parent may have none.
+const OWN_CHILD: &str = "daemon";
+const POD_PREFIX: &str = "proxy-";
+/// The kernel's default period of a CPU quota.
+const CPU_PERIOD_MICROS: u64 = 100_000;
+
+/// The directories of the container's cgroup.
+#[derive(Debug)]
+pub(super) enum Cgroups {
+    V1 { memory: PathBuf, cpu: PathBuf },
+    V2(PathBuf),
+}
+
+impl Cgroups {
+    /// Finds the cgroup of this process, and enables limits for its children.
+    pub(super) fn open() -> io::Result<Self> {
+        let membership = fs::read_to_string("/proc/self/cgroup")?;
+        if !Path::new(MOUNT).join("cgroup.controllers").exists() {
+            let [memory, cpu] = ["memory", "cpu"].map(|it| own_directory(&membership, it));
+            return Ok(Self::V1 {
+                memory: memory?,
+                cpu: cpu?,
+            });
+        }
+        let mut directory = own_directory(&membership, "")?;
+        if directory.ends_with(OWN_CHILD) {
+            directory.pop();
+        }
+        let own = directory.join(OWN_CHILD);
+        fs::create_dir_all(&own)?;
+        for pid in processes(&directory) {
+            // A probe may have exited since.
+            fs::write(own.join("cgroup.procs"), pid.to_string()).ok();
+        }
+        fs::write(directory.join("cgroup.subtree_control"), "+memory +cpu")?;
+        Ok(Self::V2(directory))
+    }
+
+    fn parents(&self) -> Vec<&Path> {
+        match self {
+            Self::V1 { memory, cpu } => vec![memory, cpu],
+            Self::V2(directory) => vec![directory],
+        }
+    }
+
+    fn of_pod(&self, uid: &str) -> Vec<PathBuf> {
+        let child = |parent: &Path| parent.join(format!("{POD_PREFIX}{uid}"));
+        self.parents().into_iter().map(child).collect()
+    }
+
+    /// Creates or updates a pod's cgroup, and returns its directories.
+    pub(super) fn configure(
+        &self,
+        uid: &str,
+        settings: &NodeProxySettings,
+    ) -> io::Result<Vec<PathBuf>> {
+        let (memory_file, cpu_file, unlimited) = match self {
+            Self::V1 { .. } => ("memory.limit_in_bytes", "cpu.cfs_quota_us", "-1"),
+            Self::V2(_) => ("memory.max", "cpu.max", "max"),
+        };
+        let quota = match u64::from(settings.cpu_limit_millis) {
+            0 => unlimited.to_owned(),
+            // The kernel's minimum is a millisecond.
+            millis => (millis.max(10) * CPU_PERIOD_MICROS / 1_000).to_string(),
+        };
+        let directories = self.of_pod(uid);
+        directories.iter().try_for_each(fs::create_dir_all)?;
+        if let (Some(memory), Some(cpu)) = (directories.first(), directories.last()) {
+            fs::write(
+                memory.join(memory_file),
+                settings.memory_limit_bytes.to_string(),
+            )?;
+            // A kernel may lack CPU quotas, which matters only if one is set.
+            if settings.cpu_limit_millis != 0 || cpu.join(cpu_file).exists() {
+                fs::write(cpu.join(cpu_file), quota)?;
+            }
+        }
+        Ok(directories)
+    }
+
+    /// Kills this container's proxies of a pod, including those that are draining.
+    pub(super) fn kill(&self, uid: &str) {
+        let pids = self.of_pod(uid).into_iter().flat_map(|it| processes(&it));
+        for pid in pids.filter_map(Pid::from_raw) {
+            kill_process(pid, Signal::KILL).ok();
+        }
+    }
+
+    /// Returns the UIDs of the pods that have a cgroup, each with whether a proxy runs in it.
+    pub(super) fn pods(&self) -> Vec<(String, bool)> {
+        let parent = self.parents().into_iter().take(1);
+        let entries = parent.flat_map(fs::read_dir).flatten().flatten();
+        let describe = |entry: fs::DirEntry| {
+            let uid = entry
+                .file_name()
+                .to_str()?
+                .strip_prefix(POD_PREFIX)?
+                .to_owned();
+            Some((uid, !processes(&entry.path()).is_empty()))
+        };
+        entries.filter_map(describe).collect()
+    }
+
+    /// Removes a pod's cgroup, unless it still has a process.
+    pub(super) fn remove(&self, uid: &str) {
+        for directory in self.of_pod(uid) {
+            fs::remove_dir(directory).ok();
+        }
+    }
+}
+
+fn processes(directory: &Path) -> Vec<i32> {
+    let text = fs::read_to_string(directory.join("cgroup.procs")).unwrap_or_default();
+    text.lines().filter_map(|line| line.parse().ok()).collect()
+}
+
+/// Returns this process's directory in the hierarchy of a v1 controller, or for `""` in the unified
+/// one. Runtimes mount either the whole hierarchy or only the container's part.
+fn own_directory(membership: &str, controller: &str) -> io::Result<PathBuf> {
+    let path = membership.lines().find_map(|line| {
+        let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
+        controllers
+            .split(',')
+            .any(|it| it == controller)
+            .then_some(path)
+    });
+    let mount = Path::new(MOUNT).join(controller);
+    let nested = mount.join(path.unwrap_or_default().trim_start_matches('/'));
+    let own = std::process::id().cast_signed();
+    let found = [nested, mount]
+        .into_iter()
+        .find(|it| processes(it).contains(&own));
+    found
+        .ok_or_else(|| io::Error::other(format!("{MOUNT}/{controller} does not list this process")))
+}

@@ -1,0 +1,51 @@
+//! A pod's redirection at each step of its enrolment, which `maille-init` installs.
+
+use super::sandbox::Sandbox;
+use anyhow::{Context, ensure};
+use std::process::Stdio;
+use std::time::Duration;
+use tokio::process::Command;
+use xds_api::maille::v1::Enrolment;
+
+pub(super) const INIT: &str = "/usr/bin/maille-init";
+/// It takes a tenth of a second, unless it waits for the lock of iptables.
+const TIMEOUT: Duration = Duration::from_secs(30);
+const SKIP_INBOUND: &str = "--skip-inbound-ports=1-65535";
+const SKIP_OUTBOUND: &str = "--skip-outbound-ports=1-65535";
+
+/// Returns the arguments for a step, or `None` if the pod needs no rules. Rules that exist are
+/// disabled and not removed, because the connections that they redirected would stall.
+pub(super) fn arguments(
+    enrolled: &[String],
+    step: Enrolment,
+    has_rules: bool,
+) -> Option<Vec<String>> {
+    let skipped: &[&str] = match step {
+        Enrolment::Enrolled => &[],
+        Enrolment::Outbound => &[SKIP_INBOUND],
+        Enrolment::Standby | Enrolment::Leaving if has_rules => &[SKIP_INBOUND, SKIP_OUTBOUND],
+        Enrolment::Standby | Enrolment::Leaving => return None,
+    };
+    let skipped = skipped.iter().map(ToString::to_string);
+    Some(enrolled.iter().cloned().chain(skipped).collect())
+}
+
+/// Returns whether rules with these arguments redirect both directions.
+pub(super) fn is_complete(arguments: &[String]) -> bool {
+    arguments.iter().all(|it| it != SKIP_INBOUND)
+}
+
+/// Installs the rules, or with `None` removes them.
+pub(super) async fn apply(sandbox: &Sandbox, arguments: Option<&[String]>) -> anyhow::Result<()> {
+    let mut command = Command::new(INIT);
+    command.arg("--netns").arg(sandbox.netns_path());
+    command.args(arguments.unwrap_or(&["--remove".to_owned()]));
+    let output = command.stdin(Stdio::null()).kill_on_drop(true).output();
+    let output = tokio::time::timeout(TIMEOUT, output).await;
+    let output = output
+        .context("maille-init timed out")?
+        .context("cannot run maille-init")?;
+    let message = String::from_utf8_lossy(&output.stderr).replace('\n', " ");
+    ensure!(output.status.success(), "{}", message.trim());
+    Ok(())
+}
