@@ -9,8 +9,8 @@ BINARIES := maille maille-controller maille-proxy maille-init
 # With the whole workspace and its examples selected, features unify as they do for the tests, and
 # nothing is compiled twice.
 BUILD := cargo build --workspace --bins --examples
-SCRIPTS := .ci/run tests/bench tests/fuzz tests/run tests/setup tests/peers/fetch \
-	tests/fixtures/record \
+SCRIPTS := .ci/run tests/bench tests/fuzz tests/run tests/setup tests/skew-clock \
+	tests/peers/fetch tests/fixtures/record \
 	$(addprefix cli/packaging/,build common deb dist images index man oci publish sbom sysroot)
 # tests/setup installs tools there.
 TOOLS := PATH="$(CURDIR)/target/tools/bin:$$PATH"
@@ -50,6 +50,7 @@ test-all: setup-system lint build-tests
 	@tests/run core interop kubernetes release
 	@$(MAKE) conformance conformance-multicluster
 	@$(MAKE) conformance ARGS=--node-mode
+	@CASES=counts $(MAKE) bench ARGS=proxies
 
 # No `main.rs` and no doc comment holds a test, so these are not compiled as tests.
 build-tests: setup

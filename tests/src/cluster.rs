@@ -49,6 +49,22 @@ impl Controller {
         text.parse().expect("listeners are written as ip:port")
     }
 
+    /// Returns the PID. Fails if the controller is not running.
+    pub fn pid(&self) -> anyhow::Result<u32> {
+        let pid = self.process.as_ref().and_then(Process::pid);
+        pid.with_context(|| format!("{} is not running", self.name))
+    }
+
+    /// Reads a metric without labels, such as `raft_term`. Fails if it is missing.
+    pub async fn gauge(&self, name: &str) -> anyhow::Result<u64> {
+        let metrics = client::get(self.address("health"), "/metrics").await?;
+        let prefix = format!("maille_controller_{name} ");
+        let value = metrics.body.lines().find_map(|it| it.strip_prefix(&prefix));
+        Ok(value
+            .with_context(|| format!("{name} is missing"))?
+            .parse()?)
+    }
+
     /// Returns the data directory. Panics if the config has none.
     pub fn data_dir(&self) -> PathBuf {
         self.config["dataDir"]

@@ -46,6 +46,20 @@ struct StoredIdentity {
 }
 
 impl TestIdentity {
+    /// Combines a key with the certificate that was issued for it.
+    pub(crate) fn new(
+        account: &str,
+        issued: CertifyResponse,
+        key: &KeyPair,
+    ) -> anyhow::Result<Self> {
+        let chain = issued.chain.iter();
+        Ok(TestIdentity {
+            account: account.to_owned(),
+            chain: chain.map(|der| der.to_vec().into()).collect(),
+            key: PrivateKeyDer::try_from(key.serialize_der()).map_err(anyhow::Error::msg)?,
+        })
+    }
+
     /// Opens an mTLS connection, without verifying the server, which the test started. Fails if the
     /// server rejects it.
     pub async fn connect(
@@ -107,14 +121,7 @@ pub async fn obtain(
         ..CertifyRequest::default()
     };
     let response = certify(server, request).await?.context("certifying")?;
-    let chain = response.chain.into_iter();
-    Ok(TestIdentity {
-        account: account.to_owned(),
-        chain: chain
-            .map(|der| CertificateDer::from(der.to_vec()))
-            .collect(),
-        key: PrivateKeyDer::try_from(key.serialize_der()).map_err(anyhow::Error::msg)?,
-    })
+    TestIdentity::new(account, response, &key)
 }
 
 /// Builds a DER CSR for a new key, with an identity and a host as SANs. Fails if a name is not
@@ -132,14 +139,14 @@ pub async fn certify(
     server: SocketAddr,
     request: CertifyRequest,
 ) -> anyhow::Result<Result<CertifyResponse, Status>> {
-    let channel = channel(config(None, b"h2")?, server).await?;
+    let channel = channel(anonymous()?, server).await?;
     let response = IdentityClient::new(channel).certify(request).await;
     Ok(response.map(tonic::Response::into_inner))
 }
 
 /// Fetches the mesh's trust roots as PEM. Fails if the controller is unreachable or has none.
 pub async fn roots(server: SocketAddr) -> anyhow::Result<String> {
-    let channel = channel(config(None, b"h2")?, server).await?;
+    let channel = channel(anonymous()?, server).await?;
     let bundle = IdentityClient::new(channel)
         .bundle(BundleRequest {})
         .await?;
@@ -153,6 +160,11 @@ pub async fn channel(tls: Arc<ClientConfig>, server: SocketAddr) -> anyhow::Resu
         .connect_with_connector(ControllerConnector { tls, server })
         .await
         .with_context(|| format!("connecting to {server}"))
+}
+
+/// Builds the TLS config of a client that has no certificate yet.
+pub(crate) fn anonymous() -> anyhow::Result<Arc<ClientConfig>> {
+    config(None, b"h2")
 }
 
 type ClientCert = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);

@@ -15,6 +15,7 @@ pub mod guide;
 
 pub mod process;
 
+pub mod clock;
 pub mod company_ca;
 
 pub mod vault;
@@ -35,7 +36,9 @@ pub mod fleet;
 
 pub mod reporters;
 
+pub mod grpc_stream;
 pub mod xds_stream;
+pub mod simulation;
 
 pub mod sidecar;
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Context;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Returns the user and system CPU time of a process's live threads. Fails if it has exited.
 pub fn cpu(pid: u32) -> anyhow::Result<Duration> {
@@ -93,6 +94,24 @@ pub fn reset_peak(pid: u32) -> anyhow::Result<()> {
 /// Returns the anonymous resident memory in KiB. Fails if the process has exited.
 pub fn anonymous(pid: u32) -> anyhow::Result<u64> {
     field(pid, "smaps_rollup", "Anonymous:")
+}
+
+/// Returns the number of open file descriptors. Fails if the process has exited.
+pub fn descriptors(pid: u32) -> anyhow::Result<usize> {
+    let open = std::fs::read_dir(format!("/proc/{pid}/fd"));
+    let open = open.with_context(|| format!("process {pid} has exited"))?;
+    Ok(open.count())
+}
+
+/// Raises the open file limit of this process and its children to the hard limit, and returns it.
+pub fn raise_open_files() -> anyhow::Result<u64> {
+    let limit = getrlimit(Resource::Nofile);
+    let raised = Rlimit {
+        current: limit.maximum,
+        ..limit
+    };
+    setrlimit(Resource::Nofile, raised).context("cannot raise the open file limit")?;
+    Ok(limit.maximum.unwrap_or(u64::MAX))
 }
 
 fn field(pid: u32, file: &str, name: &str) -> anyhow::Result<u64> {

@@ -25,6 +25,7 @@ use xds_api::traffic::WINDOW_SECONDS;
 use crate::cluster::Cluster;
 use crate::{identity, wait};
 use flows::FlowSource;
+pub(crate) use flows::log_normal;
 use graph::{CallGraph, PORT, SyntheticWorkload};
 
 /// A third of a lease.

@@ -1,39 +1,46 @@
-//! Low-level xDS client: one stream on a dedicated TLS connection, with its own gRPC framing. Used
-//! by tests that send invalid input and by benchmarks that need cheap clients.
+//! Low-level xDS client: one stream on a dedicated TLS connection. Used by tests that send invalid
+//! input and by benchmarks that need cheap clients.
 
 use std::net::SocketAddr;
+use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
 use anyhow::Context;
-use bytes::{Buf, BufMut, Bytes, BytesMut};
-use h2::client::ResponseFuture;
-use h2::{Ping, PingPong, RecvStream, SendStream};
-use http::{Method, Request};
-use prost::Message;
+use h2::{Ping, PingPong};
 use rustls::ClientConfig;
 use tokio::task::JoinHandle;
-use tonic::{Code, Status};
+use tonic::Status;
 use xds_api::envoy::config::core::v3::Node;
 use xds_api::envoy::service::discovery::v3::{DeltaDiscoveryRequest, DeltaDiscoveryResponse};
 use xds_api::type_url::TypeUrl;
 
+use crate::grpc_stream::GrpcStream;
 use crate::identity;
 
 /// The gRPC method of delta ADS.
 pub const DELTA_ADS_PATH: &str =
     "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources";
-/// The gRPC message prefix: a one-byte compression flag and a four-byte length.
-const PREFIX_LEN: usize = 5;
 
 /// A delta ADS stream. Unread responses fill the HTTP/2 flow control window and block the server.
 #[derive(Debug)]
 pub struct XdsStream {
-    requests: SendStream<Bytes>,
-    head: Option<ResponseFuture>,
-    body: Option<RecvStream>,
-    buffer: BytesMut,
+    stream: GrpcStream,
     pings: PingPong,
     driver: JoinHandle<()>,
+}
+
+impl Deref for XdsStream {
+    type Target = GrpcStream;
+
+    fn deref(&self) -> &GrpcStream {
+        &self.stream
+    }
+}
+
+impl DerefMut for XdsStream {
+    fn deref_mut(&mut self) -> &mut GrpcStream {
+        &mut self.stream
+    }
 }
 
 impl Drop for XdsStream {
@@ -52,18 +59,8 @@ impl XdsStream {
             .ping_pong()
             .context("the ping handle is already taken")?;
         let driver = tokio::spawn(async move { drop(connection.await) });
-        let request = Request::builder()
-            .method(Method::POST)
-            .uri(format!("http://maille-controller{DELTA_ADS_PATH}"))
-            .header("content-type", "application/grpc")
-            .header("te", "trailers");
-        let mut send = send.ready().await?;
-        let (head, requests) = send.send_request(request.body(())?, false)?;
         Ok(XdsStream {
-            requests,
-            head: Some(head),
-            body: None,
-            buffer: BytesMut::new(),
+            stream: GrpcStream::open(send, DELTA_ADS_PATH).await?,
             pings,
             driver,
         })
@@ -80,68 +77,9 @@ impl XdsStream {
         pong.map(drop).context("no response to the ping")
     }
 
-    /// Sends one message. Fails if the stream is closed.
-    pub fn send(&mut self, message: &impl Message) -> anyhow::Result<()> {
-        let mut bytes = BytesMut::with_capacity(PREFIX_LEN + message.encoded_len());
-        bytes.put_u8(0);
-        bytes.put_u32(u32::try_from(message.encoded_len())?);
-        message.encode(&mut bytes)?;
-        self.send_raw(bytes.freeze())
-    }
-
-    /// Sends bytes without gRPC framing. Fails if the stream is closed.
-    pub fn send_raw(&mut self, bytes: Bytes) -> anyhow::Result<()> {
-        self.requests
-            .send_data(bytes, false)
-            .context("sending on an xDS stream")
-    }
-
-    /// Half-closes the stream.
-    pub fn close(&mut self) -> anyhow::Result<()> {
-        self.requests
-            .send_data(Bytes::new(), true)
-            .context("closing an xDS stream")
-    }
-
-    /// Receives the bytes of the next message.
-    ///
-    /// # Errors
-    /// The status with which the server closed the stream, or `Unknown` if the connection failed.
-    pub async fn next(&mut self) -> Result<Bytes, Status> {
-        if let Some(head) = self.head.take() {
-            let response = head.await.map_err(to_status)?;
-            if let Some(status) = Status::from_header_map(response.headers()) {
-                return Err(status);
-            }
-            self.body = Some(response.into_body());
-        }
-        let body = self
-            .body
-            .as_mut()
-            .ok_or_else(|| Status::unknown("the stream was already rejected"))?;
-        loop {
-            if let Some(message) = take_message(&mut self.buffer) {
-                return Ok(message);
-            }
-            let Some(data) = body.data().await else {
-                let trailers = body.trailers().await.map_err(to_status)?;
-                let status = trailers.and_then(|trailers| Status::from_header_map(&trailers));
-                return Err(
-                    status.unwrap_or_else(|| Status::unknown("the stream closed without a status"))
-                );
-            };
-            let data = data.map_err(to_status)?;
-            body.flow_control()
-                .release_capacity(data.len())
-                .map_err(to_status)?;
-            self.buffer.extend_from_slice(&data);
-        }
-    }
-
-    /// Receives and decodes the next response. Fails like [`XdsStream::next`].
+    /// Receives and decodes the next response. Fails like [`GrpcStream::next`].
     pub async fn response(&mut self) -> Result<DeltaDiscoveryResponse, Status> {
-        let bytes = self.next().await?;
-        DeltaDiscoveryResponse::decode(bytes).map_err(|error| Status::data_loss(error.to_string()))
+        self.message().await
     }
 
     /// Waits until the server closes the stream, and returns the status. ACKs no response.
@@ -152,21 +90,6 @@ impl XdsStream {
             }
         }
     }
-}
-
-/// Removes a complete message from the buffer, if there is one.
-fn take_message(buffer: &mut BytesMut) -> Option<Bytes> {
-    let prefix: [u8; PREFIX_LEN] = buffer.get(..PREFIX_LEN)?.try_into().ok()?;
-    let length = u32::from_be_bytes([prefix[1], prefix[2], prefix[3], prefix[4]]) as usize;
-    if buffer.len() < PREFIX_LEN + length {
-        return None;
-    }
-    buffer.advance(PREFIX_LEN);
-    Some(buffer.split_to(length).freeze())
-}
-
-fn to_status(error: h2::Error) -> Status {
-    Status::new(Code::Unknown, format!("the connection failed: {error}"))
 }
 
 /// Returns the xDS node of a native sidecar without a locality.

@@ -32,7 +32,7 @@ pub(crate) const ALL: [Case; 9] = [
     case("tcp-bulk", TcpBulk, 2),
 ];
 
-const fn case(name: &'static str, kind: LoadProtocol, workers: usize) -> Case {
+pub(crate) const fn case(name: &'static str, kind: LoadProtocol, workers: usize) -> Case {
     Case {
         name,
         kind,

@@ -1,9 +1,9 @@
 //! Proxy benchmark: CPU per 1,000 requests through a pair of sidecars over mTLS, alternating with
-//! pairs of a bare relay, Envoy and HAProxy in one run. It then measures the optional features.
-//! Run it with `make bench ARGS=proxies`.
+//! pairs of a bare relay, Envoy and HAProxy in one run. It then counts instructions and system
+//! calls, and measures the optional features. Run it with `make bench ARGS=proxies`.
 //!
 //! - `BASELINE_PROXY` names older `maille-proxy` binaries, separated by `:`, to compare with.
-//! - `CASES` limits the run to some rows of the table, `baseline` or `features`.
+//! - `CASES` limits the run to some rows of the table, `counts`, `baseline` or `features`.
 //! - `PEERS` limits the peers to `envoy` or `haproxy`. The bare relay always runs.
 #![allow(clippy::print_stdout, reason = "a benchmark prints its results")]
 
@@ -19,6 +19,7 @@ use crate::pair::{Addresses, ProxyPair};
 
 mod cases;
 mod certificates;
+mod counts;
 mod envoy;
 mod features;
 mod haproxy;
@@ -46,6 +47,9 @@ async fn main() -> anyhow::Result<()> {
     if !cases.is_empty() {
         print_table(&cases, directory.path(), backend).await?;
     }
+    if is_selected("CASES", "counts") {
+        counts::run(directory.path(), backend).await?;
+    }
     features::run(directory.path(), backend).await
 }
 
@@ -71,14 +75,17 @@ async fn print_table(cases: &[Case], directory: &Path, backend: Addresses) -> an
     }
     println!("\nCPU ms per 1,000 requests (requests a second), medians of {ROUNDS} rounds");
     let names = pairs.iter().map(|pair| format!("{:>18}", pair.name));
-    println!("{:14}{}  maille / bare", "", String::from_iter(names));
+    let peers = pairs[1..]
+        .iter()
+        .map(|it| format!("{:>14}", format!("/ {}", it.name)));
+    println!("{:14}{}", "", String::from_iter(names.chain(peers)));
     for case in cases {
         print_row(&pairs, *case).await?;
     }
     Ok(())
 }
 
-/// Runs one load on the pairs in turn. The ratio is the median of the rounds' ratios.
+/// Runs one load on the pairs in turn. Maille's ratio to each peer is the median of the rounds'.
 async fn print_row(pairs: &[ProxyPair], case: Case) -> anyhow::Result<()> {
     let mut rounds = Vec::new();
     for _ in 0..ROUNDS {
@@ -94,9 +101,13 @@ async fn print_row(pairs: &[ProxyPair], case: Case) -> anyhow::Result<()> {
         let rate = median(rounds.iter().map(|round| round[pair].rate));
         format!("{:>18}", format!("{cpu:.1} ({rate:.0})"))
     });
-    let ratios = rounds.iter().map(|it| it[0].cpu_millis / it[1].cpu_millis);
-    let (cells, ratio) = (String::from_iter(cells), median(ratios));
-    println!("{:14}{cells}{ratio:>15.2}", case.name);
+    let ratios = (1..pairs.len()).map(|peer| {
+        let ratios = rounds
+            .iter()
+            .map(|it| it[0].cpu_millis / it[peer].cpu_millis);
+        format!("{:>14.2}", median(ratios))
+    });
+    println!("{:14}{}", case.name, String::from_iter(cells.chain(ratios)));
     Ok(())
 }
 

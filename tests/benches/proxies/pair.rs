@@ -46,6 +46,7 @@ pub(crate) struct Sample {
     /// CPU time per 1,000 requests.
     pub(crate) cpu_millis: f64,
     pub(crate) rate: f64,
+    pub(crate) requests: u64,
 }
 
 /// A pair under measurement. Dropping it kills its child processes.
@@ -55,7 +56,7 @@ pub(crate) struct ProxyPair {
     /// The bearer token of every request.
     pub(crate) token: Option<String>,
     children: Vec<Child>,
-    pids: Vec<u32>,
+    pub(crate) pids: Vec<u32>,
 }
 
 impl ProxyPair {
@@ -115,6 +116,7 @@ impl ProxyPair {
         Ok(Sample {
             cpu_millis: spent.as_secs_f64() * 1e6 / report.succeeded as f64,
             rate: report.rate(),
+            requests: report.succeeded,
         })
     }
 

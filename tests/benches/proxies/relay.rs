@@ -2,13 +2,16 @@
 
 use std::path::Path;
 
+use anyhow::Context;
 use maille_tests::ports;
 
 use crate::pair::{Addresses, ProxyPair};
 
 /// Starts the pairs in front of `backend`.
 pub(crate) fn start(directory: &Path, backend: Addresses) -> anyhow::Result<ProxyPair> {
-    let program = Path::new(env!("CARGO_BIN_EXE_bare-relay"));
+    let program =
+        std::env::var_os("BARE_RELAY").context("BARE_RELAY is not set; use `make bench`")?;
+    let program = Path::new(&program);
     let certificates = directory.to_string_lossy();
     let entry = Addresses::free();
     let mut pair = ProxyPair::new("bare relay", entry);

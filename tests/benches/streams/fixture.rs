@@ -2,13 +2,10 @@
 
 use std::path::PathBuf;
 
-use anyhow::Context;
 use maille_tests::cluster::Cluster;
 use maille_tests::identity;
 use maille_tests::proc_stats;
-use maille_tests::process::Process;
 use maille_tests::sidecar::{Sidecar, SidecarKind, SidecarSpec};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::{Value, json};
 
 /// The controller that all streams connect to.
@@ -57,27 +54,13 @@ impl Fixture {
 
     /// Returns the PID of the target controller.
     pub(crate) fn pid(&self) -> anyhow::Result<u32> {
-        let process = self.cluster.controllers[TARGET].process.as_ref();
-        process
-            .and_then(Process::pid)
-            .context("the target controller is not running")
+        self.cluster.controllers[TARGET].pid()
     }
 
     /// Returns its resident memory in KiB.
     pub(crate) fn memory(&self) -> anyhow::Result<u64> {
         proc_stats::memory(self.pid()?)
     }
-}
-
-/// Raises the open file limit, which the controller and the generators inherit. Each stream needs a
-/// descriptor in both.
-pub(crate) fn raise_open_files() -> anyhow::Result<()> {
-    let limit = getrlimit(Resource::Nofile);
-    let raised = Rlimit {
-        current: limit.maximum,
-        ..limit
-    };
-    setrlimit(Resource::Nofile, raised).context("cannot raise the open file limit")
 }
 
 const SERVICE: &str = "

@@ -43,7 +43,7 @@ fn main() -> anyhow::Result<()> {
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn bench() -> anyhow::Result<()> {
-    fixture::raise_open_files()?;
+    maille_tests::proc_stats::raise_open_files()?;
     let sizes = std::env::var("STREAMS").unwrap_or_else(|_| SIZES.to_owned());
     let (envoys, changes) = (
         env_number("ENVOYS", ENVOYS)?,

@@ -32,9 +32,7 @@ async fn main() -> anyhow::Result<()> {
         Err(_) => retention,
     };
     let cluster = Cluster::bootstrap(1).await?;
-    let process = cluster.controllers[0].process.as_ref();
-    let pid = process.and_then(|process| process.pid());
-    let pid = pid.context("the controller is not running")?;
+    let pid = cluster.controllers[0].pid()?;
     let memory = || proc_stats::anonymous(pid).map(|kib| kib as f64 * 1024.0 / MEGABYTE);
 
     println!("Traffic of {WORKLOADS} workloads and {EDGES} edges, reported for {seconds} s");

@@ -154,7 +154,7 @@ fn outcomes(edge: &CallEdge, end: Duration, period: Duration) -> Vec<(&'static s
 }
 
 /// Spreads exactly `count` observations in a bell curve over the logarithmic buckets.
-fn log_normal(median: Duration, count: u64) -> LatencyHistogram {
+pub(crate) fn log_normal(median: Duration, count: u64) -> LatencyHistogram {
     let mut middle = LatencyHistogram::default();
     middle.observe(median);
     let first = middle.buckets[0] - BUCKETS / 2;

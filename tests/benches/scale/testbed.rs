@@ -1,0 +1,176 @@
+//! The controllers, the simulated API server and the generators of one run.
+
+use std::time::Duration;
+
+use anyhow::ensure;
+use futures_util::future::try_join_all;
+use maille_tests::cluster::Cluster;
+use maille_tests::simulation::{Observations, SimulatedApiServer, SimulatedPod, Topology};
+use maille_tests::{proc_stats, wait};
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::generator::{self, Generator};
+
+pub(crate) const CONTROLLERS: usize = 3;
+/// Each second, one pod in this many is replaced.
+const CHURN_DIVISOR: u32 = 1_000;
+const PROXIES_PER_GENERATOR: u32 = 8_000;
+/// The time between two exchanges with the generators.
+const ROUND: Duration = Duration::from_millis(200);
+/// Limits the proxies that start at once, so that only the restart is a storm.
+const STARTING_PROXIES: usize = 200;
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(300);
+
+pub(crate) struct Testbed {
+    generators: Vec<Generator>,
+    pub(crate) cluster: Cluster,
+    api: SimulatedApiServer,
+    topology: Topology,
+    /// The slots below this have a proxy.
+    proxies: u32,
+    /// The number of replacements so far, and the time of the next.
+    replaced: u64,
+    next_replacement: Instant,
+}
+
+impl Testbed {
+    /// Starts everything, and waits until all proxies have their configuration and report.
+    pub(crate) async fn start(topology: Topology, proxies: u32) -> anyhow::Result<Self> {
+        let (pods, services) = (topology.pods, topology.services());
+        let rate = rate(topology);
+        println!(
+            "\n{pods} pods, {services} Services, {proxies} proxies, {rate} pods replaced a second"
+        );
+        let api = SimulatedApiServer::start(topology).await?;
+        let watch_api =
+            |config: &mut Value| config["kubernetes"] = json!({"kubeconfig": api.kubeconfig()});
+        let mut cluster = Cluster::prepare(CONTROLLERS, watch_api).await?;
+        let started = Instant::now();
+        (0..CONTROLLERS).try_for_each(|index| cluster.start(index))?;
+        await_pods(&cluster, pods).await?;
+        println!(
+            "  all controllers have all pods after {:.1?}",
+            started.elapsed()
+        );
+        let addresses = Vec::from_iter(cluster.controllers.iter().map(|it| it.address("xds")));
+        let generators = (0..proxies.div_ceil(PROXIES_PER_GENERATOR))
+            .map(|_| Generator::start(topology, &addresses));
+        let mut testbed = Self {
+            generators: generators.collect::<anyhow::Result<_>>()?,
+            cluster,
+            api,
+            topology,
+            proxies,
+            replaced: 0,
+            next_replacement: Instant::now(),
+        };
+        print!("  without proxies,");
+        crate::print_memory(&testbed)?;
+        testbed.start_proxies().await?;
+        testbed.next_replacement = Instant::now();
+        Ok(testbed)
+    }
+
+    async fn start_proxies(&mut self) -> anyhow::Result<()> {
+        let (started, mut slots) = (Instant::now(), 0..self.proxies);
+        let mut seen = Observations::default();
+        while !slots.is_empty() || seen.not_reporting > 0 {
+            ensure!(
+                started.elapsed() < STARTUP_TIMEOUT,
+                "{} proxies are not started, and {} do not report: {:?}",
+                slots.len(),
+                seen.not_reporting,
+                seen.errors
+            );
+            let next = slots
+                .by_ref()
+                .take(STARTING_PROXIES.saturating_sub(seen.starting));
+            let pods: Vec<SimulatedPod> = next.map(|slot| self.api.pod(slot)).collect();
+            seen = self.exchange(&pods).await?;
+            sleep(ROUND).await;
+        }
+        println!(
+            "  all proxies are ready after a further {:.1?}",
+            started.elapsed()
+        );
+        Ok(())
+    }
+
+    /// Replaces pods at a steady rate for one round, and returns what the proxies have seen.
+    pub(crate) async fn churn(&mut self) -> anyhow::Result<Observations> {
+        let (end, mut pods) = (Instant::now() + ROUND, Vec::new());
+        while self.next_replacement < end {
+            sleep_until(self.next_replacement).await;
+            pods.push(self.api.replace(self.topology.churned_slot(self.replaced)));
+            self.replaced += 1;
+            self.next_replacement += Duration::from_secs(1) / rate(self.topology);
+        }
+        if pods.is_empty() {
+            sleep_until(end).await;
+        }
+        self.exchange(&pods).await
+    }
+
+    async fn exchange(&mut self, pods: &[SimulatedPod]) -> anyhow::Result<Observations> {
+        let (count, proxies) = (self.generators.len(), self.proxies);
+        let exchanges = self
+            .generators
+            .iter_mut()
+            .enumerate()
+            .map(|(index, generator)| {
+                let is_its =
+                    |pod: &SimulatedPod| pod.slot < proxies && pod.slot as usize % count == index;
+                generator.exchange(pods.iter().copied().filter(is_its).collect())
+            });
+        Ok(generator::merge(try_join_all(exchanges).await?))
+    }
+
+    /// Kills and starts all controllers. Returns the time of a change that every proxy needs, which
+    /// is made in between.
+    pub(crate) async fn restart_controllers(&mut self) -> anyhow::Result<u64> {
+        let processes = self.cluster.controllers.iter_mut();
+        try_join_all(processes.filter_map(|it| Some(it.process.take()?.kill()))).await?;
+        let changed = self.api.replace(Topology::SHARED_SLOT);
+        (0..CONTROLLERS).try_for_each(|index| self.cluster.start(index))?;
+        Ok(changed.created)
+    }
+
+    /// Returns the highest Raft term.
+    pub(crate) async fn term(&self) -> anyhow::Result<u64> {
+        let terms = gauges(&self.cluster, "raft_term").await?;
+        Ok(terms.into_iter().max().unwrap_or_default())
+    }
+
+    /// Returns the CPU time of each controller, and then that of the whole simulation.
+    pub(crate) fn cpu(&self) -> anyhow::Result<Vec<Duration>> {
+        let generators = self.generators.iter().filter_map(|it| it.child.id());
+        let simulation = generators.chain([std::process::id()]).map(proc_stats::cpu);
+        let controllers = self.cluster.controllers.iter();
+        let controllers = controllers.map(|it| proc_stats::cpu(it.pid()?));
+        controllers.chain([simulation.sum()]).collect()
+    }
+}
+
+/// Returns the number of pods that are replaced each second.
+fn rate(topology: Topology) -> u32 {
+    topology.pods.div_ceil(CHURN_DIVISOR)
+}
+
+async fn await_pods(cluster: &Cluster, pods: u32) -> anyhow::Result<()> {
+    wait::until_slow(
+        "all controllers have all pods",
+        STARTUP_TIMEOUT,
+        async || {
+            let counts = gauges(cluster, "mesh_instances").await?;
+            ensure!(counts.iter().all(|it| *it == u64::from(pods)), "{counts:?}");
+            Ok(())
+        },
+    )
+    .await
+}
+
+/// Reads a gauge of each controller.
+async fn gauges(cluster: &Cluster, name: &str) -> anyhow::Result<Vec<u64>> {
+    try_join_all(cluster.controllers.iter().map(|it| it.gauge(name))).await
+}

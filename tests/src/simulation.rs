@@ -1,0 +1,15 @@
+//! A simulated Kubernetes cluster for real controllers: an API server, and sidecars that use the
+//! control plane as real ones do but carry no traffic. A real API server would need both cores for
+//! a tenth of the pods.
+
+mod topology;
+mod api_server;
+mod dial;
+mod reports;
+mod proxy;
+mod fleet;
+
+pub use api_server::SimulatedApiServer;
+pub use fleet::SimulatedFleet;
+pub use proxy::Observations;
+pub use topology::{SimulatedPod, Topology, unix_millis};
