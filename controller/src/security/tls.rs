@@ -6,6 +6,7 @@ mod connect;
 mod rotating;
 mod serve;
 mod handshake_limit;
+mod handshake_queue;
 
 use std::sync::Arc;
 

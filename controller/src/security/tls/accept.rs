@@ -6,13 +6,13 @@ use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use http::Extensions;
 use rustls::ServerConfig;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
@@ -20,9 +20,10 @@ use tonic::transport::server::Connected;
 use tracing::{debug, warn};
 
 use super::handshake_limit::{HandshakeLimiter, HandshakePermit};
+use super::handshake_queue::HandshakeQueue;
 use crate::security::pki;
 use crate::security::pki::CertificateInfo;
-use crate::util::rate_limit::{Rate, TokenBucket};
+use crate::util::rate_limit::Rate;
 use crate::util::supervise::Stage;
 
 /// Timeout from accept to the end of the handshake, including the wait for a slot. Even an
@@ -41,9 +42,9 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 pub(crate) struct AcceptLimits {
     /// Concurrent handshakes. Each costs CPU, and ten thousand would starve everything else.
     pub handshakes: usize,
-    /// The sustained rate of new connections.
+    /// The sustained rate of handshakes.
     pub per_second: u32,
-    /// The burst of new connections allowed after an idle period.
+    /// The burst of handshakes allowed after an idle period.
     pub burst: u32,
 }
 
@@ -133,7 +134,18 @@ pub(crate) fn accept(
 ) -> ReceiverStream<io::Result<TlsConnection>> {
     let (ready, connections) = mpsc::channel(READY_QUEUE);
     let acceptor = TlsAcceptor::from(config);
-    let task = run(stage.clone(), name, listener, acceptor, limits, ready);
+    let queue = Arc::new(HandshakeQueue::default());
+    let task = run(
+        stage.clone(),
+        name,
+        listener,
+        acceptor,
+        queue.clone(),
+        ready,
+    );
+    stage.spawn_until_stopped(&format!("{name} handshakes"), async move {
+        queue.dispatch(limits.handshakes, limits.rate()).await;
+    });
     stage.spawn_until_stopped(&format!("{name} accept"), task);
     ReceiverStream::new(connections)
 }
@@ -143,19 +155,12 @@ async fn run(
     name: &'static str,
     listener: TcpListener,
     acceptor: TlsAcceptor,
-    limits: AcceptLimits,
+    queue: Arc<HandshakeQueue>,
     ready: mpsc::Sender<io::Result<TlsConnection>>,
 ) {
     let limiter = HandshakeLimiter::new(name);
-    let slots = Arc::new(Semaphore::new(limits.handshakes));
-    let rate = limits.rate();
-    let mut bucket = TokenBucket::default();
     let stopping = stage.stopping();
     loop {
-        let delay = bucket.reserve(rate, Instant::now());
-        if !delay.is_zero() {
-            tokio::time::sleep(delay).await;
-        }
         let reservation = limiter.reserve().await;
         let (socket, remote) = match listener.accept().await {
             Ok(accepted) => accepted,
@@ -169,11 +174,11 @@ async fn run(
             continue;
         };
         let (acceptor, ready, stopping) = (acceptor.clone(), ready.clone(), stopping.clone());
-        let slots = Arc::clone(&slots);
+        let queue = Arc::clone(&queue);
         stage.spawn("handshake", async move {
             let result = tokio::select! {
                 () = stopping.cancelled() => return,
-                result = handshake(acceptor, &slots, permit, socket, remote) => result,
+                result = handshake(acceptor, &queue, permit, socket, remote) => result,
             };
             match result {
                 // An error means that the server has stopped taking connections.
@@ -186,7 +191,7 @@ async fn run(
 
 async fn handshake(
     acceptor: TlsAcceptor,
-    slots: &Semaphore,
+    queue: &HandshakeQueue,
     permit: HandshakePermit,
     socket: TcpStream,
     remote: SocketAddr,
@@ -198,10 +203,12 @@ async fn handshake(
         if socket.peek(&mut [0]).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        let slot = slots
-            .acquire()
-            .await
-            .expect("the semaphore is never closed");
+        let slot = tokio::select! {
+            biased;
+            // This interest ignores the unread ClientHello, but reports a close.
+            _ = socket.ready(Interest::PRIORITY) => return Err(io::ErrorKind::UnexpectedEof.into()),
+            slot = queue.slot() => slot,
+        };
         let mut accepting = pin!(acceptor.accept(socket));
         match tokio::time::timeout(SLOT_TIME, accepting.as_mut()).await {
             Ok(result) => result,
@@ -278,9 +285,12 @@ pub(super) mod tests {
     use tokio::io::AsyncWriteExt;
     use tokio_rustls::TlsConnector;
 
+    use std::time::Instant;
+
     use super::*;
     use crate::security::pki::{CertificatePurpose, P256Key, SubjectNames, Validity};
     use crate::security::tls::{RotatingCertificate, VERSIONS, provider};
+    use crate::util::rate_limit::TokenBucket;
     use crate::util::supervise::Supervisor;
 
     /// Returns configs for a server named `server` and a client that trusts it.

@@ -8,12 +8,17 @@ use maille_tests::identity;
 use maille_tests::mesh::service;
 use serde_json::json;
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 /// The accept rate, followed by the burst size.
 const PER_SECOND: u32 = 20;
 const BURST: u32 = 10;
 /// The number of simultaneous connection attempts.
 const CONNECTIONS: u32 = 90;
+/// The time in which the rate admits a quarter of them.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Ten times what the rate needs for all.
+const STORM_TIMEOUT: Duration = Duration::from_secs(45);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_connection_storm_is_accepted_at_the_configured_rate() -> anyhow::Result<()> {
@@ -73,4 +78,33 @@ async fn a_connection_storm_is_accepted_at_the_configured_rate() -> anyhow::Resu
         "there was an election: {terms:?}, {after:?}"
     );
     Ok(())
+}
+
+/// After an outage, more proxies wait than a controller admits within their timeout.
+#[tokio::test(flavor = "multi_thread")]
+async fn clients_that_time_out_and_retry_all_get_through() -> anyhow::Result<()> {
+    let cluster = Cluster::bootstrap_with(1, |config| {
+        config["acceptPerSecond"] = json!(PER_SECOND);
+        config["acceptBurst"] = json!(BURST);
+    })
+    .await?;
+    let tls = identity::obtain(&cluster, "bench", "storm")
+        .await?
+        .tls(b"h2")?;
+    let server = cluster.controllers[0].address("xds");
+    let mut storm = JoinSet::new();
+    for _ in 0..CONNECTIONS {
+        let tls = tls.clone();
+        storm.spawn(async move {
+            let connect =
+                || identity::connect_tls(server, tls.clone(), "maille-controller".to_owned());
+            while !matches!(timeout(CLIENT_TIMEOUT, connect()).await, Ok(Ok(_))) {}
+        });
+    }
+    let finished = timeout(STORM_TIMEOUT, async {
+        while storm.join_next().await.is_some() {}
+    });
+    finished
+        .await
+        .with_context(|| format!("{} clients are still waiting", storm.len()))
 }
