@@ -1,8 +1,9 @@
 //! The xDS server: delta ADS for native proxies, and all other protocol variants.
 //!
 //! `translate` turns the mesh into resources, and `cache` shares them. `session` is one stream's
-//! state, `server` its IO, and `clients` the registry of all streams. `loads` and `traffic` receive
-//! reports. Identities are in `identity`, and the mesh's state is in `model`.
+//! state, `server` its IO, and `clients` the registry of all streams. `interest` finds those that a
+//! change affects. `loads` and `traffic` receive reports. Identities are in `identity`, and the
+//! mesh's state is in `model`.
 
 mod cache;
 mod invalidation;
@@ -10,6 +11,7 @@ mod hashes;
 mod names;
 mod dependencies;
 mod wildcard;
+mod interest;
 mod clients;
 mod scope;
 mod server;

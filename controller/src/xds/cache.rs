@@ -12,6 +12,7 @@ use std::sync::Arc;
 use xds_api::mesh_version::MeshVersion;
 use xds_api::type_url::TypeUrl;
 
+use super::interest::SnapshotPosition;
 use super::invalidation::{ChangeSet, Invalidation, InvalidationKey, NamePattern, invalidate};
 use super::names::ServicePortRef;
 use super::scope::{ClientContext, Dialect, Scope};
@@ -83,6 +84,19 @@ impl MeshSnapshot {
             key_count,
             wildcards,
         })
+    }
+
+    pub(super) fn position(&self) -> SnapshotPosition {
+        SnapshotPosition {
+            sequence: self.sequence,
+            mesh_index: self.version.index,
+        }
+    }
+
+    /// Returns the resources that may differ from those of the previous snapshot.
+    pub(super) fn last_change(&self) -> &Invalidation {
+        let last = self.recent.back();
+        last.map_or(&Invalidation::All, |(_, changes)| changes.invalidation())
     }
 
     /// Returns whether this snapshot was built from `state`.
@@ -170,9 +184,8 @@ impl ResourceCache {
     /// unchanged.
     pub(crate) fn publish(&self, state: &State) -> Option<Arc<MeshSnapshot>> {
         let published = Arc::new(self.published().successor(state.mesh())?);
-        let (_, changes) = published.recent.back()?;
         let mut inner = self.write();
-        match changes.invalidation() {
+        match published.last_change() {
             Invalidation::Keys(keys) => {
                 for (scope, tables) in &mut inner.scopes {
                     let evict = |key| evict(tables, scope.dialect, key);

@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 use futures_util::task::AtomicWaker;
 use xds_api::maille::v1::Proxy;
 
+use super::cache::MeshSnapshot;
+use super::interest::{Interest, InterestIndex, SnapshotPosition, StreamId};
 use super::session::Session;
 use crate::capabilities::LimitedClient;
 use crate::security::pki;
@@ -46,6 +48,8 @@ pub(crate) struct ClientInfo {
 /// The mutable state of a stream.
 #[derive(Debug)]
 struct StreamProgress {
+    /// The last snapshot that the indexes below take into account.
+    position: SnapshotPosition,
     clean_through: u64,
     answered_through: u64,
     refused_through: u64,
@@ -61,8 +65,25 @@ struct StreamProgress {
     wake_at: Instant,
 }
 
+impl StreamProgress {
+    /// Counts the changes up to `position` as acknowledged, if all earlier ones are. None of them
+    /// may affect the client.
+    fn skip_to(&mut self, position: SnapshotPosition) {
+        if position.sequence <= self.position.sequence {
+            return;
+        }
+        for through in [&mut self.clean_through, &mut self.answered_through] {
+            if *through == self.position.mesh_index {
+                *through = position.mesh_index;
+            }
+        }
+        self.position = position;
+    }
+}
+
 #[derive(Debug)]
 struct StreamRecord {
+    id: StreamId,
     client: ClientInfo,
     drain: DrainHandle,
     connected_at: i64,
@@ -89,7 +110,9 @@ impl StreamRecord {
 pub(crate) struct ClientRegistry {
     controller: String,
     next_id: AtomicU64,
-    records: Mutex<BTreeMap<u64, Arc<StreamRecord>>>,
+    records: Mutex<BTreeMap<StreamId, Arc<StreamRecord>>>,
+    /// No other lock may be taken while this one is held.
+    interests: Mutex<InterestIndex>,
 }
 
 impl ClientRegistry {
@@ -98,6 +121,7 @@ impl ClientRegistry {
             controller: controller.to_owned(),
             next_id: AtomicU64::new(0),
             records: Mutex::default(),
+            interests: Mutex::default(),
         }
     }
 
@@ -109,6 +133,7 @@ impl ClientRegistry {
     ) -> StreamHandle {
         let now = Instant::now();
         let progress = StreamProgress {
+            position: SnapshotPosition::default(),
             clean_through: 0,
             answered_through: 0,
             refused_through: 0,
@@ -121,6 +146,7 @@ impl ClientRegistry {
             wake_at: now,
         };
         let record = Arc::new(StreamRecord {
+            id: self.next_id.fetch_add(1, Ordering::Relaxed),
             client,
             drain,
             connected_at: pki::now(),
@@ -129,12 +155,12 @@ impl ClientRegistry {
             notified: AtomicBool::new(true),
             waker: AtomicWaker::new(),
         });
-        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        self.records().insert(id, record.clone());
+        self.records().insert(record.id, record.clone());
         StreamHandle {
             registry: self.clone(),
-            id,
             record,
+            interest: Interest::none(),
+            interest_revision: None,
         }
     }
 
@@ -169,6 +195,16 @@ impl ClientRegistry {
             record.notify();
         }
         shed_streams.len()
+    }
+
+    /// Wakes the streams that a snapshot may affect. Call it for each snapshot, after publishing.
+    pub(crate) fn notify_affected(&self, published: &MeshSnapshot) {
+        let (position, change) = (published.position(), published.last_change());
+        let affected = self.interests.lock().publish(position, change);
+        let records = self.records();
+        let affected = Vec::from_iter(affected.iter().filter_map(|id| records.get(id).cloned()));
+        drop(records);
+        affected.iter().for_each(|record| record.notify());
     }
 
     pub(crate) fn notify_all(&self) {
@@ -218,7 +254,10 @@ impl ClientRegistry {
     }
 
     fn proxy(&self, record: &StreamRecord) -> Proxy {
-        let progress = record.progress();
+        let mut progress = record.progress();
+        if let Some(position) = self.interests.lock().unaffected_through(record.id) {
+            progress.skip_to(position);
+        }
         let client = &record.client;
         Proxy {
             node: client.node.clone(),
@@ -249,7 +288,7 @@ impl ClientRegistry {
         self.records().values().cloned().collect()
     }
 
-    fn records(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<StreamRecord>>> {
+    fn records(&self) -> MutexGuard<'_, BTreeMap<StreamId, Arc<StreamRecord>>> {
         self.records.lock()
     }
 }
@@ -258,8 +297,10 @@ impl ClientRegistry {
 #[derive(Debug)]
 pub(crate) struct StreamHandle {
     registry: Arc<ClientRegistry>,
-    id: u64,
     record: Arc<StreamRecord>,
+    /// The stream's entry in the index, and the session's revision of it.
+    interest: Interest,
+    interest_revision: Option<u64>,
 }
 
 impl StreamHandle {
@@ -279,12 +320,43 @@ impl StreamHandle {
         self.record.notified.swap(false, Ordering::AcqRel)
     }
 
-    /// Records the session's progress once it has nothing more to send, and its next wake-up time.
-    pub(crate) fn update(&self, session: &Session, now: Instant, wake_at: Instant) {
+    /// Pauses a session that has nothing to send, until a change affects it or until `wake_at`.
+    pub(crate) fn pause(&mut self, session: &Session, now: Instant, wake_at: Instant) {
+        self.record_progress(session, now, wake_at);
+        let (id, revision) = (self.record.id, Some(session.interest_revision()));
+        if std::mem::replace(&mut self.interest_revision, revision) != revision {
+            let old = std::mem::replace(&mut self.interest, session.interest());
+            self.registry
+                .interests
+                .lock()
+                .update(id, &old, &self.interest);
+        }
+        let is_paused = self
+            .registry
+            .interests
+            .lock()
+            .pause(id, session.examined().sequence);
+        if !is_paused {
+            self.record.notify();
+        }
+    }
+
+    /// Resumes a session, if it is paused. It skips the changes that have not affected it, and must
+    /// then advance to the published snapshot.
+    pub(crate) fn resume(&self, session: &mut Session) {
+        let mut progress = self.record.progress();
+        if let Some(position) = self.registry.interests.lock().resume(self.record.id) {
+            progress.skip_to(position);
+            session.skip_to(position);
+        }
+    }
+
+    fn record_progress(&self, session: &Session, now: Instant, wake_at: Instant) {
         let (acks, nack) = (session.acks(), session.nack());
         let clean = session.is_idle() && nack.is_none();
         let mut progress = self.record.progress();
         let progressed = acks.acked_through() > progress.clean_through;
+        progress.position = session.examined();
         progress.clean_through = acks.acked_through();
         progress.answered_through = acks.answered_through();
         progress.refused_through = acks.nacked_through();
@@ -315,7 +387,11 @@ impl StreamHandle {
 
 impl Drop for StreamHandle {
     fn drop(&mut self) {
-        self.registry.records().remove(&self.id);
+        let id = self.record.id;
+        self.registry.records().remove(&id);
+        let mut interests = self.registry.interests.lock();
+        interests.update(id, &self.interest, &Interest::none());
+        interests.resume(id);
     }
 }
 

@@ -21,6 +21,7 @@ struct GraphNode {
 #[derive(Debug, Default, Clone)]
 pub(crate) struct DependencyGraph {
     nodes: [BTreeMap<Arc<str>, GraphNode>; TypeUrl::ALL.len()],
+    revision: u64,
 }
 
 /// Looks up the resources that a resource currently refers to.
@@ -31,6 +32,11 @@ pub(crate) trait LinkSource {
 impl DependencyGraph {
     pub(crate) fn contains(&self, kind: TypeUrl, name: &str) -> bool {
         self.nodes[kind.index()].contains_key(name)
+    }
+
+    /// Returns a number that changes whenever the set of reachable resources does.
+    pub(crate) fn revision(&self) -> u64 {
+        self.revision
     }
 
     /// Returns the approximate memory use in bytes, excluding the name strings.
@@ -59,6 +65,7 @@ impl DependencyGraph {
         let found = links.links(*kind, name);
         node.links = found.clone();
         changed.push(link.clone());
+        self.revision += 1;
         found.iter().for_each(|next| self.add(next, links, changed));
     }
 
@@ -78,6 +85,7 @@ impl DependencyGraph {
             .map(|node| node.links)
             .unwrap_or_default();
         changed.push(link.clone());
+        self.revision += 1;
         links.iter().for_each(|next| self.release(next, changed));
     }
 
@@ -117,8 +125,8 @@ impl DependencyGraph {
     }
 
     /// Returns all reachable resources.
-    pub(crate) fn all(&self) -> Vec<ResourceRef> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = ResourceRef> {
         let of_kind = |kind: TypeUrl| self.names(kind).map(move |name| (kind, name.clone()));
-        TypeUrl::ALL.into_iter().flat_map(of_kind).collect()
+        TypeUrl::ALL.into_iter().flat_map(of_kind)
     }
 }

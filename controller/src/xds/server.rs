@@ -241,8 +241,8 @@ async fn publish(
     loop {
         let state = states.borrow_and_update().clone();
         if let Some(published) = shared.cache.publish(&state) {
-            shared.published.send_replace(published);
-            shared.clients.notify_all();
+            shared.published.send_replace(published.clone());
+            shared.clients.notify_affected(&published);
             tokio::time::sleep(PUBLISH_INTERVAL).await;
         }
         tokio::select! {

@@ -12,6 +12,7 @@ use xds_api::type_url::TypeUrl;
 
 use super::cache::{MeshSnapshot, ResourceCache};
 use super::dependencies::{DependencyGraph, LinkSource};
+use super::interest::{Interest, SnapshotPosition};
 use super::names::{self, GatewayResource};
 use super::scope::{ClientContext, ClientIdentity, Dialect, Scope};
 use super::translate::{
@@ -189,6 +190,8 @@ pub(crate) struct Session {
     /// The roots of the wildcard (`*`) subscription: the client's own set and the shared one.
     wildcards: [WildcardSet; 2],
     published: Arc<MeshSnapshot>,
+    /// The last snapshot whose changes have been examined or skipped. Never before `published`.
+    examined: SnapshotPosition,
     acks: AckProgress,
     /// Whether the client is a native proxy that has resources from an earlier stream.
     is_resuming: bool,
@@ -205,6 +208,7 @@ impl Session {
             server: Server::new(),
             graph: DependencyGraph::default(),
             wildcards: Default::default(),
+            examined: published.position(),
             published,
             acks: AckProgress::default(),
             is_resuming: false,
@@ -287,13 +291,37 @@ impl Session {
         Ok(outcome.verdict)
     }
 
+    /// Returns the last snapshot whose changes have been examined or skipped.
+    pub(super) fn examined(&self) -> SnapshotPosition {
+        self.examined
+    }
+
+    /// Returns the changes that may affect the client.
+    pub(super) fn interest(&self) -> Interest {
+        Interest::new(self.client.dialect, &self.client.workload, self.graph.all())
+    }
+
+    /// Returns a number that changes whenever [`Self::interest`] may.
+    pub(super) fn interest_revision(&self) -> u64 {
+        self.graph.revision()
+    }
+
+    /// Skips the changes up to `position`, none of which affects the client.
+    pub(super) fn skip_to(&mut self, position: SnapshotPosition) {
+        if position.sequence > self.examined.sequence {
+            self.examined = position;
+            self.acks.record_idle(&self.server, position.mesh_index);
+        }
+    }
+
     /// Advances to a newer snapshot.
     pub(crate) fn advance(&mut self, cache: &ResourceCache, published: Arc<MeshSnapshot>) {
+        let examined = std::mem::replace(&mut self.examined, published.position());
         let previous = std::mem::replace(&mut self.published, published);
         let (dialect, workload) = (self.client.dialect, &self.client.workload);
         let changes = self
             .published
-            .changes_since(previous.sequence)
+            .changes_since(examined.sequence)
             .and_then(|sets| {
                 let changes = sets.map(|set| set.affected_names(dialect, workload));
                 changes.collect::<Option<Vec<_>>>()
@@ -307,7 +335,7 @@ impl Session {
                     changes.iter().any(|item| item.includes_workload()),
                 )
             }
-            None => (self.graph.all(), true),
+            None => (self.graph.all().collect(), true),
         };
         let view = ClientView::new(cache, &self.published, &self.client);
         let mut affected = Vec::new();

@@ -127,8 +127,13 @@ impl XdsStream {
         now: Instant,
     ) -> Result<Option<Response>, CloseReason> {
         // Register the waker first, so that no later notification is lost.
-        if self.handle.take_notified(context.waker()) {
-            self.poll_shared()?;
+        let is_notified = self.handle.take_notified(context.waker());
+        if is_notified && self.drain.is_draining() {
+            return Err(self.draining_status().into());
+        }
+        self.catch_up()?;
+        if is_notified && matches!(self.queries.has_changed(), Ok(true)) {
+            self.answer_query();
         }
         // Requests come in bursts, so read all available ones before responding.
         let mut names = 0;
@@ -149,23 +154,18 @@ impl XdsStream {
         };
         if response.is_none() {
             let wake_at = self.next_heartbeat.min(self.expires);
-            self.handle.update(&self.session, now, wake_at);
+            self.handle.pause(&self.session, now, wake_at);
         }
         Ok(response)
     }
 
-    /// Checks for draining, a new snapshot and a new query.
-    fn poll_shared(&mut self) -> Result<(), CloseReason> {
-        if self.drain.is_draining() {
-            return Err(self.draining_status().into());
-        }
+    /// Advances to the published snapshot, so that every request is answered from it.
+    fn catch_up(&mut self) -> Result<(), CloseReason> {
+        self.handle.resume(&mut self.session);
         if matches!(self.published.has_changed(), Ok(true)) {
             let published = self.published.borrow_and_update().clone();
             check_not_revoked(&published.mesh, self.session.client())?;
             self.session.advance(&self.shared.cache, published);
-        }
-        if matches!(self.queries.has_changed(), Ok(true)) {
-            self.answer_query();
         }
         Ok(())
     }

@@ -58,6 +58,37 @@ async fn proxy_receives_its_dependencies_and_then_only_changes() {
 }
 
 #[tokio::test]
+async fn unaffected_client_counts_as_current_until_it_owes_an_ack() {
+    let mut server = TestServer::start(Some(WEB)).await;
+    let mut client = server.proxy(&["out/web.shop:80"]).await;
+    let has_routes = client.ack_until(|state| state.resource_versions(TypeUrl::Route).len() == 1);
+    has_routes.await.unwrap();
+    let service = "apiVersion: v1\nkind: Service\nmetadata: {name: other}\nspec: {selector: {app: other}, ports: [{port: 80}]}";
+    server.put(service);
+    let unrelated = server.version().index;
+    server
+        .wait_for_client(|proxy| proxy.clean_through == unrelated)
+        .await;
+
+    server.set_health(2);
+    let unacknowledged = client.receive().await.unwrap();
+    assert_eq!(unacknowledged.kind, TypeUrl::Endpoints);
+    server.put(&service.replace("other", "last"));
+    // This listener shows that the stream has seen the last change.
+    client
+        .subscribe(TypeUrl::Listener, &["host/last.shop"])
+        .await
+        .unwrap();
+    let listeners = client.ack_until(|state| {
+        state
+            .resource_versions(TypeUrl::Listener)
+            .contains_key("host/last.shop")
+    });
+    listeners.await.unwrap();
+    assert_eq!(server.xds.proxies()[0].clean_through, unrelated);
+}
+
+#[tokio::test]
 async fn reconnecting_client_is_not_resent_resources() {
     let server = TestServer::start(Some(WEB)).await;
     let mut client = server.proxy(&["out/web.shop:80"]).await;
