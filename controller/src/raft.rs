@@ -46,7 +46,6 @@ use transport::network::{LocalIdentity, Network, PeerConnections};
 use transport::service;
 
 pub(crate) use self::core::Leadership;
-pub(crate) use leadership::clock::system_clock;
 pub(crate) use membership::members::MembershipError;
 pub(crate) use read::{Consistency, StateRead};
 pub(crate) use recovery::recover::RecoverySource;

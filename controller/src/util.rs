@@ -1,5 +1,6 @@
 //! Helpers for tasks, limits, logs and health, which know nothing of the mesh.
 
+pub(crate) mod clock;
 pub(crate) mod supervise;
 pub(crate) mod connection_limit;
 pub(crate) mod telemetry;

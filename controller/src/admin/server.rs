@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use jiff::Timestamp;
+use jiff::fmt::rfc2822::DateTimePrinter;
 use tonic::{Request, Response, Status, async_trait};
 use xds_api::maille::v1 as api;
 use xds_api::maille::v1::admin_server::{Admin, AdminServer};
@@ -322,8 +324,15 @@ impl Admin for AdminService {
 
     async fn health(&self, request: Request<HealthRequest>) -> RpcResult<HealthResponse> {
         self.authorize(&request, VIEW_CONTROLLERS).await?;
-        let health = self.health.health(request.into_inner()).await;
-        health.map(Response::new)
+        let health = self.health.health(request.into_inner()).await?;
+        let mut response = Response::new(health);
+        // `maille check` compares clocks by this header. hyper's own is cached, and stands still
+        // after the clock was set back.
+        let now = DateTimePrinter::new().timestamp_to_rfc9110_string(&Timestamp::now());
+        if let Some(date) = now.ok().and_then(|text| text.parse().ok()) {
+            response.metadata_mut().insert("date", date);
+        }
+        Ok(response)
     }
 
     async fn unhealthy_services(

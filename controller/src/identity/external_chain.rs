@@ -212,7 +212,7 @@ fn check_verifiable(certificate: &X509Certificate<'_>, below: u32) -> Result<(),
     if let Some(extension) = certificate.iter_extensions().find(is_unsupported) {
         return Err(Problem::Extension(extension.oid.to_id_string()));
     }
-    // Nobody verifies the signature of a root.
+    // No client verifies the signature of a root.
     let algorithm = certificate.signature_algorithm.algorithm.to_id_string();
     if WEAK_SIGNATURES.contains(&&*algorithm) && certificate.subject() != certificate.issuer() {
         return Err(Problem::WeakSignature);

@@ -2,7 +2,7 @@
 //! authorized ones.
 
 use std::path::PathBuf;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tonic::{Request, Response, Status};
@@ -21,6 +21,7 @@ use crate::consensus::ConsensusError;
 use crate::model::kinds::peering::PEERING_LEVEL;
 use crate::model::{Mesh, State};
 use crate::security::tls::Caller;
+use crate::util::clock;
 
 /// Far above the size of a CSR and a token.
 const MAX_REQUEST_BYTES: usize = 64 * 1024;
@@ -129,8 +130,6 @@ impl Identity for IdentityService {
 
 fn to_response(issued: IssuedCertificate) -> CertifyResponse {
     let chain = issued.chain.iter().map(|der| Bytes::copy_from_slice(der));
-    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
-    let millis = since_epoch.unwrap_or_default().as_millis();
     CertifyResponse {
         spiffe_id: issued.spiffe_id,
         chain: chain.collect(),
@@ -138,7 +137,7 @@ fn to_response(issued: IssuedCertificate) -> CertifyResponse {
         not_before: issued.not_before,
         not_after: issued.not_after,
         renew_at: issued.renew_at,
-        server_time_millis: i64::try_from(millis).unwrap_or(i64::MAX),
+        server_time_millis: clock::now_millis().cast_signed(),
         incarnation: issued.state.mesh().incarnation(),
         index: issued.state.mesh().index(),
     }

@@ -93,6 +93,13 @@ pub(crate) fn new_token(
             ));
         }
     };
+    let expires_at = now() + lifetime;
+    if expires_at <= state.time_seconds() {
+        return Err(TokenError::Request(format!(
+            "the token would already be expired, because an earlier wrong clock has left the cluster time {} s ahead; pass a longer `--lifetime`",
+            state.time_seconds() - now()
+        )));
+    }
     let secret: [u8; SECRET_LEN] = rand::random();
     let id = hex::encode(rand::random::<[u8; 6]>());
     let token = TokenRecord {
@@ -100,7 +107,7 @@ pub(crate) fn new_token(
         secret_sha256: Bytes::copy_from_slice(&pki::fingerprint(&secret)),
         purpose: spec.purpose as i32,
         spiffe_id: spiffe_id.clone(),
-        expires_at: now() + lifetime,
+        expires_at,
         ..TokenRecord::default()
     };
     let join_token = JoinToken {

@@ -82,7 +82,8 @@ fn verify_chain(
 ) -> Result<(), webpki::Error> {
     let anchors = [webpki::anchor_from_trusted_cert(root)?];
     let (leaf, issuers) = (EndEntityCert::try_from(leaf)?, [issuer]);
-    let (algorithms, now) = (webpki::ALL_VERIFICATION_ALGS, UnixTime::now());
+    let algorithms = webpki::ALL_VERIFICATION_ALGS;
+    let now = UnixTime::since_unix_epoch(std::time::Duration::from_secs(now().unsigned_abs()));
     for usage in [KeyUsage::server_auth(), KeyUsage::client_auth()] {
         leaf.verify_for_usage(algorithms, &anchors, &issuers, now, usage, None, None)?;
     }

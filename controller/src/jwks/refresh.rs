@@ -156,7 +156,7 @@ impl KeyRefresher {
             });
             tasks.insert(source.clone(), self.spawn(stage, plan));
         }
-        let now = jiff::Timestamp::now().as_second();
+        let now = crate::security::pki::now();
         let is_unused = |set: &KeySet| {
             let age = now.abs_diff(set.changed_at.max(set.failing_since));
             set.source.carried_by.is_empty()

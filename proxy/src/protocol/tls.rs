@@ -18,6 +18,7 @@ pub(crate) use verify::peer_identity;
 use crate::control_plane::identity::SpiffeVerifier;
 use crate::model::policy::PeerIdentity;
 use crate::model::snapshot::PeeredDomain;
+use crate::util::validity::with_clock_advice;
 use bundles::TrustBundles;
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
@@ -391,7 +392,7 @@ async fn with_timeout<T>(
 ) -> Result<T, TlsError> {
     match tokio::time::timeout(timeout, handshake).await {
         Err(_) => Err(TlsError::TimedOut(timeout)),
-        Ok(Err(error)) => Err(TlsError::Handshake(error.to_string())),
+        Ok(Err(error)) => Err(TlsError::Handshake(with_clock_advice(error).to_string())),
         Ok(Ok(stream)) => Ok(stream),
     }
 }

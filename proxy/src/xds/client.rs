@@ -72,23 +72,9 @@ pub(crate) fn start(
     tasks: &Tasks,
 ) -> XdsHandle {
     let disk = ConfigCache::new(&settings.directory);
-    let restored = identity.current().map(|credentials| {
-        let mut state = new_state(&settings, &credentials);
-        restore(&mut state, &disk, &credentials);
-        state.update_gateway(|gateway| gateway.inherit_keys(&settings.key_backup));
-        state
-    });
-    if let Some(state) = &restored {
-        publish.send_replace(state.snapshot());
-    }
     let xds = XdsHandle::new(publish);
-    if let Some(state) = &restored {
-        let is_on_demand =
-            |name: &&Arc<str>| !name.starts_with("in/") && !name.starts_with(RESOURCE_PREFIX);
-        let listeners = state.store().by_type(TypeUrl::Listener).keys();
-        let on_demand = listeners.filter(is_on_demand).cloned();
-        xds.shared.subscriptions.restore(on_demand);
-    }
+    let credentials = identity.current();
+    let restored = credentials.map(|it| restore_and_publish(&settings, &disk, &it, &xds));
     let stopping = tasks.stopping();
     let task = run_client(settings, identity, disk, restored, xds.clone(), stopping);
     tasks.spawn_vital("xds", task);
@@ -103,6 +89,25 @@ fn new_state(settings: &XdsSettings, credentials: &Credentials) -> XdsState {
     if let Some(gateway) = &settings.gateway {
         state.serve_gateway(&workload.namespace, gateway);
     }
+    state
+}
+
+/// Puts the cached config into effect.
+fn restore_and_publish(
+    settings: &XdsSettings,
+    disk: &ConfigCache,
+    credentials: &Credentials,
+    xds: &XdsHandle,
+) -> XdsState {
+    let mut state = new_state(settings, credentials);
+    restore(&mut state, disk, credentials);
+    state.update_gateway(|gateway| gateway.inherit_keys(&settings.key_backup));
+    xds.shared.snapshots.send_replace(state.snapshot());
+    let is_on_demand =
+        |name: &&Arc<str>| !name.starts_with("in/") && !name.starts_with(RESOURCE_PREFIX);
+    let listeners = state.store().by_type(TypeUrl::Listener).keys();
+    let on_demand = listeners.filter(is_on_demand).cloned();
+    xds.shared.subscriptions.restore(on_demand);
     state
 }
 
@@ -136,8 +141,16 @@ async fn run_client(
         () = stopping.cancelled() => return,
         credentials = identity.wait_for_credentials() => credentials,
     };
+    let state = match restored {
+        Some(state) => state,
+        // The certificate had only seemed expired, and so had the config.
+        None if identity.is_stored(&credentials) => {
+            restore_and_publish(&settings, &disk, &credentials, &xds)
+        }
+        None => new_state(&settings, &credentials),
+    };
     let mut task = ClientTask {
-        state: restored.unwrap_or_else(|| new_state(&settings, &credentials)),
+        state,
         credentials: identity.credentials(),
         settings,
         xds,

@@ -15,6 +15,7 @@ mod resource_limits;
 mod gateway;
 mod check;
 mod cli;
+mod clocks;
 mod controllers;
 mod grpc;
 mod input;

@@ -10,12 +10,13 @@ use tracing::error;
 use crate::app::cli::failure::BoxError;
 use crate::app::{AppError, RaftOptions};
 use crate::config::Config;
-use crate::raft::{AdvertisedAddresses, Raft, RaftError, RaftSettings, system_clock};
+use crate::raft::{AdvertisedAddresses, Raft, RaftError, RaftSettings};
 use crate::security::peer_ca::{ClusterSecrets, PeerTls};
 use crate::store::StoreError;
 use crate::store::directory::DataDirectory;
 use crate::store::file_system::Disk;
 use crate::store::log::OnFailure;
+use crate::util::clock;
 use crate::util::supervise::Supervisor;
 
 /// As documented in `app::EXIT_CODES`.
@@ -53,9 +54,10 @@ pub(in crate::app) async fn start(
     let stage = supervisor.stage("raft");
     peer_tls.start_renewal(&stage);
     let settings = settings(config, options, secrets, &directory)?;
-    let raft = Raft::start(settings, directory, listener, &peer_tls, stage)
+    let raft = Raft::start(settings, directory, listener, &peer_tls, stage.clone())
         .await
         .map_err(start_error)?;
+    stage.spawn_until_stopped("cluster time", raft.clone().follow_cluster_time());
     Ok(StartedRaft { raft, peer_tls })
 }
 
@@ -102,7 +104,7 @@ pub(in crate::app) fn settings(
         reserve: None,
         segment_bytes: RaftSettings::SEGMENT_BYTES,
         timing: options.timing,
-        clock: system_clock,
+        clock: clock::system_millis,
         open_log: options.open_log,
         on_failure: OnFailure(Arc::new(exit_process)),
     })

@@ -23,8 +23,8 @@ use crate::security::pki::{P256Key, Validity};
 use crate::util::rate_limit::RepeatFilter;
 use crate::util::telemetry::error_chain;
 
-/// Maximum interval between checks, because the wall clock may jump.
-const POLL_INTERVAL: Duration = Duration::from_secs(60);
+/// Maximum interval between checks, because a corrected clock can invalidate the certificates.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Retry interval after a failure, such as a write that found no leader, and until there is a
 /// certificate.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);

@@ -5,7 +5,7 @@ use std::path::Path;
 use super::sealed::{contains_secret, plaintext_keys, unsealed};
 use super::*;
 use crate::model::command::SetTrust;
-use crate::raft::{AdvertisedAddresses, OpenLog, Raft, RaftSettings, Timing, system_clock};
+use crate::raft::{AdvertisedAddresses, OpenLog, Raft, RaftSettings, Timing};
 use crate::security::peer_ca::{AdminCertificateSpec, AdminGrant, ClusterSecrets, PeerTls};
 use crate::store::directory::DataDirectory;
 use crate::store::file_system::Disk;
@@ -46,7 +46,7 @@ fn raft_settings(cluster: &str) -> RaftSettings {
         reserve: Some(0),
         segment_bytes: 1 << 20,
         timing: Timing::default(),
-        clock: system_clock,
+        clock: crate::util::clock::system_millis,
         open_log: OpenLog::segments(),
         on_failure: OnFailure(Arc::new(|error| panic!("{error}"))),
     }

@@ -1,26 +1,59 @@
-//! Timestamps for log entries. Committed time is monotonic and drives the expiry of tokens and
-//! records, so a single leader with a skewed clock must not be able to set it.
+//! The comparison of the controllers' clocks, and timestamps for log entries. Committed time is
+//! monotonic and drives the expiry of tokens and records, so a single leader with a skewed clock
+//! must not be able to set it.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use crate::raft::Raft;
 use crate::raft::core::RaftNode;
 use crate::raft::types::NodeId;
+use crate::util::clock;
 
 /// How far the leader's clock may differ from committed time before it consults the voters.
 /// Committed time advances every minute, so a larger gap means a new cluster, downtime or a wrong
 /// clock. A clock that lags would stall committed time.
-const MAX_DRIFT_MILLIS: u64 = 5 * 60 * 1000;
+const MAX_DRIFT_MILLIS: u64 = clock::TOLERANCE_MILLIS;
 /// How long a sample of the voters' clocks remains valid.
 const QUORUM_TIME_TTL: Duration = Duration::from_secs(60);
+/// The interval between comparisons of the clocks. After a step or a failure it is
+/// [`STEP_POLL_INTERVAL`].
+const COMPARISON_INTERVAL: Duration = Duration::from_secs(10);
+const STEP_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns this host's time in Unix milliseconds.
-pub(crate) fn system_clock() -> u64 {
-    let elapsed = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
-    elapsed.as_millis() as u64
+impl Raft {
+    /// Keeps this process's [`clock`] at the time of the majority of voters. Never returns.
+    pub(crate) async fn follow_cluster_time(self) {
+        let seconds_off = || clock::system_millis().abs_diff(clock::now_millis()) / 1000;
+        let is_wrong = clock::is_corrected;
+        let (mut next_comparison, mut was_wrong) = (Instant::now(), false);
+        loop {
+            let is_due = was_wrong || is_wrong() || Instant::now() >= next_comparison;
+            if is_due && self.compare_clocks().await {
+                next_comparison = Instant::now() + COMPARISON_INTERVAL;
+                match (std::mem::replace(&mut was_wrong, is_wrong()), was_wrong) {
+                    (false, true) => tracing::error!(
+                        seconds_off = seconds_off(),
+                        "this host's clock differs from the other controllers' clocks, so this controller uses their time; synchronize it, for example with NTP"
+                    ),
+                    (true, false) => tracing::info!("this host's clock is right again"),
+                    _ => {}
+                }
+            }
+            tokio::time::sleep(STEP_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns whether a majority agrees on the time.
+    async fn compare_clocks(&self) -> bool {
+        let Some(core) = self.core() else {
+            return false;
+        };
+        let mut controllers: BTreeSet<NodeId> = core.membership().voter_ids().collect();
+        controllers.insert(core.node);
+        let others = self.voter_clocks(&core, &controllers).await;
+        clock::synchronize(&others, controllers.len())
+    }
 }
 
 /// The leader's source of timestamps.
@@ -57,12 +90,6 @@ impl LeaderClock {
         let mut clocks = raft.voter_clocks(core, &voters).await;
         clocks.push(local);
         let time = quorum_median(clocks, voters.len())?;
-        if local.abs_diff(time) > MAX_DRIFT_MILLIS {
-            tracing::error!(
-                seconds_off = local.abs_diff(time) / 1000,
-                "this controller's clock differs from the other controllers' clocks, so its writes are stamped with their time; synchronize it, for example with NTP"
-            );
-        }
         self.quorum_sample = Some((Instant::now(), time));
         Some(time)
     }

@@ -7,12 +7,11 @@ use super::cluster::{
     NAMES, TestCluster, retry_until_ok, service_proposal, wait_until, write_service,
 };
 use crate::model::Command;
-use crate::raft::system_clock;
 
 const YEAR: u64 = 365 * 24 * 60 * 60 * 1000;
 
 fn ahead() -> u64 {
-    system_clock() + YEAR
+    crate::util::clock::system_millis() + YEAR
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -28,12 +27,12 @@ async fn leader_with_a_fast_clock_uses_the_quorum_time() {
     assert_eq!(leader.unwrap(), "c1");
     let applied = write_service(&raft, "by a clock that is wrong").await;
     let committed = cluster.wait_converged(applied.index).await.time_millis();
-    let skew = committed.abs_diff(system_clock());
+    let skew = committed.abs_diff(crate::util::clock::system_millis());
     assert!(skew < 60_000, "committed time is off by {skew} ms");
 }
 
 fn behind() -> u64 {
-    system_clock() - YEAR
+    crate::util::clock::system_millis() - YEAR
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -61,7 +60,7 @@ async fn time_advances_under_a_leader_with_a_slow_clock() {
             Err(format!("it is {now} still"))
         }
     });
-    let skew = later.await.abs_diff(system_clock());
+    let skew = later.await.abs_diff(crate::util::clock::system_millis());
     assert!(skew < 60_000, "committed time is off by {skew} ms");
 }
 
@@ -72,7 +71,7 @@ fn initially_unavailable() -> u64 {
     if CLOCK_UNAVAILABLE.load(Ordering::Relaxed) {
         0
     } else {
-        system_clock()
+        crate::util::clock::system_millis()
     }
 }
 

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use crate::model::command::{PutObject, WriteObjects};
 use crate::model::{ApplyResult, Command, Kind, Name, ObjectKey, Proposal, State};
-use crate::raft::{AdvertisedAddresses, NodeId, OpenLog, Raft, RaftSettings, Timing, system_clock};
+use crate::raft::{AdvertisedAddresses, NodeId, OpenLog, Raft, RaftSettings, Timing};
 use crate::security::peer_ca::{AdminCertificateSpec, AdminGrant, ClusterSecrets, PeerTls, init};
 use crate::store::directory::DataDirectory;
 use crate::store::file_system::{Disk, FileSystem};
@@ -47,7 +47,7 @@ pub(super) fn settings(name: &str, cluster: &str, expect: u32, peers: Vec<String
         reserve: Some(1),
         segment_bytes: 1 << 20,
         timing: Timing::default(),
-        clock: system_clock,
+        clock: crate::util::clock::system_millis,
         open_log: OpenLog::segments(),
         on_failure: OnFailure(Arc::new(|error| {
             eprintln!("raft failed: {}", error.full_text())

@@ -6,8 +6,8 @@ use prost::Message;
 use super::cluster::{NAMES, TestCluster, wait_until, write_until_compacted};
 use crate::model::command::{Issue, IssueCertificate};
 use crate::model::{Command, IssuanceRecord};
+use crate::raft::Raft;
 use crate::raft::storage::issuance_archive::RECORD_BYTES;
-use crate::raft::{Raft, system_clock};
 use crate::store::table::Table;
 
 /// Builds a command that issues a certificate that expired `seconds` ago.
@@ -15,7 +15,7 @@ fn expired_certificate(seconds: i64) -> Command {
     let record = IssuanceRecord {
         spiffe_id: "spiffe://mesh.local/ns/default/sa/web".to_owned(),
         serial: "01".to_owned(),
-        not_after: (system_clock() / 1000).cast_signed() - seconds,
+        not_after: (crate::util::clock::system_millis() / 1000).cast_signed() - seconds,
         ..IssuanceRecord::default()
     };
     let certificate = IssueCertificate {

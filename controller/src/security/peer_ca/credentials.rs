@@ -108,7 +108,7 @@ impl PeerTls {
     /// Renews the certificate if it is due at `now`, in Unix seconds.
     pub(super) fn renew_if_due(&self, now: i64) -> Result<(), SecretsError> {
         let issued_at = self.inner.issued_at.load(Ordering::Relaxed);
-        // A clock that was set back may be before the certificate's `notBefore`.
+        // A clock that was set back may have been far ahead.
         if (issued_at - BACKDATE_SECS..issued_at + RENEW_AFTER).contains(&now) {
             return Ok(());
         }
@@ -135,7 +135,12 @@ impl Inner {
         };
         let key_path = self.directory.join(names::CA_KEY);
         let key = P256Key::generate().map_err(|error| corrupt(&key_path, error))?;
-        let leaf = secrets.issue(&names, Validity::starting_at(now, LIFETIME), &key);
+        // A controller that starts with a wrong clock must reach the others to learn their time.
+        let validity = Validity {
+            not_before: now - LIFETIME,
+            not_after: now + LIFETIME,
+        };
+        let leaf = secrets.issue(&names, validity, &key);
         let leaf = leaf.map_err(|error| corrupt(&key_path, error))?;
         for verifier in [&self.peers, &self.admins] {
             verifier

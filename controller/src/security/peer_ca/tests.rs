@@ -94,12 +94,17 @@ async fn controller_of_another_cluster_is_rejected() {
 }
 
 #[tokio::test]
-async fn clock_jump_breaks_peer_tls_until_the_next_renewal_check() {
+async fn clock_jump_of_over_a_day_breaks_peer_tls_until_the_next_renewal_check() {
     let dir = tempfile::tempdir().unwrap();
     init_cluster(dir.path());
     let (one, two) = (load_tls(dir.path(), "c1"), load_tls(dir.path(), "c2"));
     let now = crate::security::pki::now();
-    for skew in [2 * 3600, -30 * 3600] {
+    for skew in [20 * 3600, -20 * 3600] {
+        one.renew_if_due(now + skew).unwrap();
+        let accepted = handshake(one.server.clone(), two.client.clone()).await;
+        accepted.unwrap();
+    }
+    for skew in [30 * 3600, -30 * 3600] {
         one.renew_if_due(now + skew).unwrap();
         let error = handshake(one.server.clone(), two.client.clone()).await;
         error.unwrap_err();

@@ -16,14 +16,14 @@ use xds_api::runtime::pem;
 
 use super::fingerprint;
 use crate::model::Mesh;
+use crate::util::clock;
 
 /// How far `not_before` is backdated, to tolerate clock skew.
 pub(crate) const BACKDATE_SECS: i64 = 300;
 
-/// Returns this host's time in Unix seconds.
+/// Returns the controller's time in Unix seconds.
 pub(crate) fn now() -> i64 {
-    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH);
-    elapsed.map_or(0, |elapsed| elapsed.as_secs().cast_signed())
+    (clock::now_millis() / 1000).cast_signed()
 }
 
 /// An error creating or parsing a certificate.

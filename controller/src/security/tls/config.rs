@@ -2,14 +2,17 @@
 
 use rustls::server::ResolvesServerCert;
 use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
+use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, ConfigBuilder, RootCertStore, ServerConfig, WantsVerifier};
-use rustls_pki_types::CertificateDer;
+use rustls_pki_types::{CertificateDer, UnixTime};
 
 use super::{VERSIONS, provider};
+use crate::util::clock;
 
 /// The signature algorithms that the provider can verify.
 pub(crate) static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> =
@@ -45,13 +48,24 @@ macro_rules! signature_methods {
 }
 pub(crate) use signature_methods;
 
+/// The time by which certificates are verified.
+#[derive(Debug)]
+struct ControllerTime;
+
+impl TimeProvider for ControllerTime {
+    fn current_time(&self) -> Option<UnixTime> {
+        let now = Duration::from_millis(clock::now_millis());
+        Some(UnixTime::since_unix_epoch(now))
+    }
+}
+
 /// Returns the configuration of a port that speaks the ALPN protocol `alpn`.
 pub(crate) fn server_config(
     clients: Arc<dyn ClientCertVerifier>,
     certificate: Arc<dyn ResolvesServerCert>,
     alpn: &[u8],
 ) -> Arc<ServerConfig> {
-    let mut config = ServerConfig::builder_with_provider(provider())
+    let mut config = ServerConfig::builder_with_details(provider(), Arc::new(ControllerTime))
         .with_protocol_versions(VERSIONS)
         .expect("aws-lc supports TLS 1.3")
         .with_client_cert_verifier(clients)
@@ -64,7 +78,7 @@ pub(crate) fn server_config(
 
 /// Starts the configuration of a client.
 pub(crate) fn client_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
-    ClientConfig::builder_with_provider(provider())
+    ClientConfig::builder_with_details(provider(), Arc::new(ControllerTime))
         .with_protocol_versions(VERSIONS)
         .expect("aws-lc supports TLS 1.3")
 }

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use http::{HeaderName, HeaderValue, header};
 use tonic::body::Body;
@@ -20,6 +20,7 @@ use super::memory_quota::StreamMemory;
 use super::request::{RequestDecoder, XdsRequest};
 use super::stream::{HEARTBEAT_INTERVAL, LoggedAnomalies, XdsStream};
 use crate::security::tls::DrainHandle;
+use crate::util::clock;
 use crate::xds::cache::MeshSnapshot;
 use crate::xds::clients::ClientInfo;
 use crate::xds::scope::Dialect;
@@ -167,11 +168,9 @@ fn check_not_ahead(claim: &NodeInfo, served: MeshVersion) -> Result<(), Status> 
 
 /// Returns the time remaining until a Unix timestamp in seconds.
 pub(in crate::xds) fn time_until(unix: i64) -> Duration {
-    let deadline = UNIX_EPOCH + Duration::from_secs(u64::try_from(unix).unwrap_or(0));
+    let deadline = Duration::from_secs(u64::try_from(unix).unwrap_or(0));
     // The certificate may have expired in the meantime.
-    deadline
-        .duration_since(SystemTime::now())
-        .unwrap_or_default()
+    deadline.saturating_sub(Duration::from_millis(clock::now_millis()))
 }
 
 fn response(stream: XdsStream, stale: bool) -> http::Response<Body> {

@@ -1,6 +1,7 @@
 //! Connections to a controller: TCP, TLS and HTTP/2, with their timeouts and keepalives.
 
 use crate::config::HostPort;
+use crate::util::validity::with_clock_advice;
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
@@ -110,7 +111,7 @@ async fn open(controller: &HostPort, tls: TlsConnector) -> io::Result<TlsStream<
     let socket = SockRef::from(&stream);
     socket.set_tcp_keepalive(&keepalive)?;
     socket.set_tcp_user_timeout(Some(TCP_USER_TIMEOUT))?;
-    tls.connect(name, stream).await
+    tls.connect(name, stream).await.map_err(with_clock_advice)
 }
 
 /// Opens TCP and TLS only, for callers that run HTTP/2 themselves.

@@ -15,7 +15,7 @@ use crate::util::supervise::Tasks;
 use rustls::pki_types::CertificateDer;
 use std::ops::Range;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
@@ -94,6 +94,8 @@ pub(crate) enum IdentityError {
 pub(crate) struct Identity {
     credentials: watch::Receiver<Option<Arc<Credentials>>>,
     last_error: watch::Receiver<Option<String>>,
+    /// The credentials that were on disk at startup, even if they had expired.
+    stored: Weak<Credentials>,
 }
 
 impl Identity {
@@ -104,6 +106,7 @@ impl Identity {
         Self {
             credentials,
             last_error,
+            stored: Weak::new(),
         }
     }
 
@@ -115,6 +118,11 @@ impl Identity {
     /// Returns the current credentials.
     pub(crate) fn current(&self) -> Option<Arc<Credentials>> {
         self.credentials.borrow().clone()
+    }
+
+    /// Returns whether these are the credentials that were on disk at startup.
+    pub(crate) fn is_stored(&self, credentials: &Arc<Credentials>) -> bool {
+        self.stored.as_ptr() == Arc::as_ptr(credentials)
     }
 
     /// Subscribes to the reason why there is no certificate, if that needs an operator's attention.
@@ -157,6 +165,7 @@ pub(crate) fn start(
         }
         (None, None) => {}
     }
+    let stored = current.as_ref().map_or_else(Weak::new, Arc::downgrade);
     let (credentials_tx, credentials) = watch::channel(valid);
     let (error_tx, last_error) = watch::channel(None);
     let renewer = Renewer {
@@ -177,6 +186,7 @@ pub(crate) fn start(
     Ok(Identity {
         credentials,
         last_error,
+        stored,
     })
 }
 
@@ -255,6 +265,14 @@ impl Renewer {
         }
     }
 
+    /// Uses a certificate again that had only seemed expired, because the clock was ahead.
+    fn reinstate_if_valid(&self, current: &Arc<Credentials>) {
+        if self.credentials_tx.borrow().is_none() && now() < current.not_after {
+            info!("the clock was set back, and the certificate is valid again");
+            self.credentials_tx.send_replace(Some(Arc::clone(current)));
+        }
+    }
+
     /// Backs off if a new certificate is already due, as happens when the host's clock is ahead.
     /// The controllers store a record of every issuance.
     fn throttle_if_due(&mut self, renewed: &Credentials) {
@@ -299,6 +317,7 @@ impl Renewer {
     async fn next_trigger(&mut self, current: &Arc<Credentials>) -> RenewalTrigger {
         let mut renew_early_at = None;
         loop {
+            self.reinstate_if_valid(current);
             let rejected = self.rejected_version;
             let update = newer_roots(&self.snapshots.borrow_and_update(), current, rejected);
             if let Some(update) = update {
@@ -358,7 +377,7 @@ impl Renewer {
 
     /// Retries renewal at all controllers. If the certificate has expired, falls back to joining
     /// again where possible. A pod falls back as soon as its key fails to authenticate it.
-    async fn renew(&self, current: &Credentials) -> Result<Credentials, IdentityError> {
+    async fn renew(&self, current: &Arc<Credentials>) -> Result<Credentials, IdentityError> {
         let requested = requested_id(&self.settings, Some(current), None)?;
         // All attempts use one key. If a response is lost, the newer certificate on record is for
         // this key, and does not look like another holder's.
@@ -367,6 +386,7 @@ impl Renewer {
         let mut expired_backoff = JOIN_BACKOFF;
         loop {
             let is_expired = now() >= current.not_after;
+            self.reinstate_if_valid(current);
             let (mut rejection, mut unauthenticated) = (None, false);
             for controller in self.settings.controllers.shuffled().await {
                 match issue::renew(&controller, current, is_expired, &requested, &key).await {

@@ -35,8 +35,8 @@ pub(crate) enum DialError {
         #[source]
         cause: TlsError,
     },
-    /// This workload has no certificate yet.
-    #[error("this workload has no certificate yet")]
+    /// This workload has no certificate yet, or it has expired.
+    #[error("this workload has no valid certificate")]
     NoCertificate,
     /// The HTTP/2 handshake failed.
     #[error("HTTP/2 handshake with {address} failed: {reason}")]
