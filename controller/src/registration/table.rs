@@ -69,7 +69,7 @@ impl LeaseTable {
             }
         }
         self.last_check = Some(now);
-        let mut current = HashMap::with_capacity(mesh.instances().len());
+        let mut current = HashMap::with_capacity(self.expires_at.len());
         let mut expired = Vec::new();
         let instances = mesh.instances().iter();
         // Pods have no leases, because Kubernetes reports their deletion.

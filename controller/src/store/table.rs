@@ -28,8 +28,9 @@ use super::high_water_mark::MarkFile;
 use super::log::{Completion, OnFailure};
 use writer::{PendingRows, TableJob, TableWriter};
 
-/// sled's page cache. The default is 1 GiB, but the tables are small and rarely read.
-const CACHE_BYTES: u64 = 16 << 20;
+/// sled's page cache. The default is 1 GiB, but the tables are rarely read. The issuance log fills
+/// any cache, which then takes several times its nominal size.
+const CACHE_BYTES: u64 = 1 << 20;
 /// Retries for the database lock. Threads of a database that this process just closed may hold it
 /// briefly.
 const LOCK_ATTEMPTS: u32 = 20;

@@ -186,17 +186,30 @@ fn find_client<'a>(mesh: &'a Mesh, reported: &Party) -> Option<&'a Name> {
         return Some(&pod.name);
     }
     let identity: SpiffeId = reported.identity.parse().ok()?;
-    let instances = in_namespace(mesh.instances(), identity.namespace()?);
-    let hosts = instances
-        .map(|(_, entry)| &entry.instance)
-        .filter(|it| !it.is_pod());
-    let hosts: Vec<&Instance> = hosts.filter(has_identity).collect();
+    let mut hosts = hosts_in(mesh, identity.namespace()?);
+    hosts.retain(has_identity);
     let has_address = |host: &&&Instance| host.ip_addresses().any(|it| Some(it) == address);
     let at_address: Vec<&Instance> = hosts.iter().filter(has_address).copied().collect();
     match (&hosts[..], &at_address[..]) {
         ([host], _) | (_, [host]) => Some(&host.name),
         _ => None,
     }
+}
+
+/// Returns the instances of a namespace that are not pods.
+fn hosts_in<'a>(mesh: &'a Mesh, namespace: &str) -> Vec<&'a Instance> {
+    // A host among pods needs a `Workload`, so the flows of a deleted pod need not scan them all.
+    let mut instances: Vec<&Instance> = if mesh.is_k8s_namespace(namespace) {
+        let workloads = in_namespace(mesh.workloads(), namespace);
+        workloads
+            .filter_map(|(name, _)| mesh.instance(name))
+            .collect()
+    } else {
+        let instances = in_namespace(mesh.instances(), namespace);
+        instances.map(|(_, entry)| &entry.instance).collect()
+    };
+    instances.retain(|instance| !instance.is_pod());
+    instances
 }
 
 /// Returns the first `<namespace>/<service>:<port>` that leads to a port of a workload.

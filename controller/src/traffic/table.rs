@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
@@ -17,20 +17,27 @@ use xds_api::maille::v1::Party;
 
 use super::history::Flows;
 use super::slot::Millis;
-use super::workload::WorkloadTraffic;
+use super::workload::{RECENT, WorkloadTraffic};
 use crate::model::Name;
+use crate::util::clock;
 use crate::util::telemetry::Metrics;
 
 /// Beyond this size, each recent history is limited to an equal share of it. Those below their
-/// share may still grow, so the table stays under twice the budget.
+/// share may still grow, so the table stays under twice the budget, unless
+/// [`MIN_SHARE_BYTES`] applies.
 const BUDGET_BYTES: usize = 19 << 20;
 /// Each archive is limited to an equal share of this size. If they cannot shrink that far, those of
 /// departed workloads are evicted.
 const ARCHIVE_BUDGET_BYTES: usize = 9 << 20;
 /// An archive of this size has a few hundred slots, which is enough for any chart.
 const MAX_ARCHIVE_BYTES: usize = 256 << 10;
-/// Includes workloads that have gone within the last 15 minutes. The load table has the same limit.
-const MAX_WORKLOADS: usize = 16_384;
+/// The share of a workload that the mesh knows, however many there are. It fits about 30 flows.
+const MIN_SHARE_BYTES: usize = 16 << 10;
+/// Half of a mesh of 100,000 pods, with a margin. The load table has the same limit.
+const MAX_WORKLOADS: usize = 65_536;
+/// The workloads without a stream that keep their recent history. The oldest of any further ones
+/// are archived early, so that pod churn cannot fill the table.
+const MAX_DISCONNECTED: usize = 8_192;
 /// A proxy counts through an outage of the control plane, and then reports one long period.
 const MAX_PERIOD: Millis = 7 * 24 * 3_600_000;
 /// The time between searches for expired data.
@@ -100,7 +107,7 @@ impl TrafficTable {
     pub(super) fn clock(&self) -> Clock {
         Clock {
             now: millis(self.started.elapsed()),
-            unix_now: millis(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()),
+            unix_now: clock::now_millis().cast_signed(),
             interval: millis(self.interval),
         }
     }
@@ -143,12 +150,18 @@ impl TrafficTable {
 
     fn sweep(&self, workloads: &mut Workloads, now: Millis) {
         let (_, archive_share) = workloads.shares();
-        let mut departed = Vec::new();
+        let (mut departed, archived_until) = (Vec::new(), workloads.last_surplus_report());
         for (name, history) in &workloads.histories {
             let mut history = history.lock();
-            self.change(&mut history, |it| {
-                it.expire(now - SWEEP_DELAY, archive_share)
-            });
+            let is_surplus = history
+                .disconnected_since()
+                .is_some_and(|it| Some(it) <= archived_until);
+            let time = if is_surplus {
+                now + RECENT
+            } else {
+                now - SWEEP_DELAY
+            };
+            self.change(&mut history, |it| it.expire(time, archive_share));
             if !history.is_active() {
                 departed.push((Reverse(history.last_archived()), name.clone()));
             }
@@ -179,6 +192,14 @@ impl TrafficTable {
 }
 
 impl Workloads {
+    /// Returns the time of the newest last report among the workloads beyond [`MAX_DISCONNECTED`].
+    fn last_surplus_report(&self) -> Option<Millis> {
+        let histories = self.histories.values();
+        let mut times = Vec::from_iter(histories.filter_map(|it| it.lock().disconnected_since()));
+        let surplus = times.len().checked_sub(MAX_DISCONNECTED + 1)?;
+        Some(*times.select_nth_unstable(surplus).1)
+    }
+
     /// Returns the size of one workload's recent history in a full table, and that of its archive.
     fn shares(&self) -> (usize, usize) {
         let count = self.histories.len();
@@ -224,6 +245,12 @@ impl Reporter {
     ) {
         let table = &self.table;
         let ((share, archive_share), is_full) = (table.swept().shares(), table.is_full());
+        // A client chooses its own name, so only the mesh's workloads may add to the budget.
+        let share = if party.mesh == 0 {
+            share
+        } else {
+            share.max(MIN_SHARE_BYTES)
+        };
         let mut history = self.history.lock();
         let now = millis(table.started.elapsed());
         table.change(&mut history, |history| {
@@ -254,4 +281,70 @@ impl Drop for Reporter {
 
 fn millis(duration: Duration) -> Millis {
     Millis::try_from(duration.as_millis()).unwrap_or(Millis::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use xds_api::maille::v1::{Direction, Flow, Mesh, TrafficStats};
+
+    use super::*;
+    use crate::traffic::Series;
+
+    const INTERVAL: Duration = Duration::from_secs(10);
+
+    fn open(table: &Arc<TrafficTable>, number: usize) -> Reporter {
+        table
+            .open(&Name::new("shop", format!("web-{number}")))
+            .unwrap()
+    }
+
+    /// Reports one request to each of the ports.
+    fn report(reporter: &Reporter, mesh: Mesh, ports: std::ops::Range<u32>) {
+        let flows = ports.map(|port| {
+            let flow = Flow {
+                port,
+                operation: "GET /items".repeat(10),
+                ..Flow::default()
+            };
+            let stats = TrafficStats {
+                requests: 1,
+                ..TrafficStats::default()
+            };
+            (Series::native(Direction::Outbound, flow, false), stats)
+        });
+        let party = Party {
+            mesh: mesh.into(),
+            ..Party::default()
+        };
+        reporter.record(party, INTERVAL, flows.collect());
+    }
+
+    #[test]
+    fn replaced_pods_do_not_fill_the_table() {
+        let table = Arc::new(TrafficTable::new(INTERVAL, &Metrics::new()));
+        let connected = open(&table, usize::MAX);
+        report(&connected, Mesh::Native, 1..2);
+        (0..2 * MAX_DISCONNECTED).for_each(|it| report(&open(&table, it), Mesh::Native, 1..2));
+        let workloads = &mut table.workloads.lock();
+        table.sweep(workloads, table.clock().now);
+        let recent = workloads.histories.len() - workloads.departed;
+        assert!((2..=MAX_DISCONNECTED + 1).contains(&recent), "{recent}");
+        assert_eq!(connected.history.lock().own.recent.slots().count(), 1);
+    }
+
+    #[test]
+    fn pods_of_a_large_mesh_keep_their_flows_apart() {
+        let table = Arc::new(TrafficTable::new(INTERVAL, &Metrics::new()));
+        let reporters = Vec::from_iter((0..8_000).map(|number| open(&table, number)));
+        reporters
+            .iter()
+            .for_each(|it| report(it, Mesh::Native, 0..15));
+        assert!(table.is_full());
+        report(&reporters[0], Mesh::Native, 15..20);
+        assert_eq!(table.folded.get(), 0);
+        report(&reporters[1], Mesh::None, 15..20);
+        assert_eq!(table.folded.get(), 5);
+    }
 }

@@ -130,6 +130,13 @@ impl WorkloadTraffic {
         self.tiers().any(|it| !it.recent.is_unused())
     }
 
+    /// Returns the end of the last recent period, if the workload has one but no stream.
+    pub(super) fn disconnected_since(&self) -> Option<Millis> {
+        let disconnected = self.tiers().filter(|_| self.own.recent.streams == 0);
+        let last_slots = disconnected.filter_map(|it| it.recent.slots().last());
+        last_slots.map(|slot| slot.end).max()
+    }
+
     /// Returns the end of the last archived period.
     pub(super) fn last_archived(&self) -> Option<Millis> {
         let slots = self.tiers().flat_map(|it| it.archive.slots());

@@ -16,7 +16,8 @@ pub(super) const BUCKET_WIDTH: Duration = Duration::from_secs(10);
 /// Concurrent streams per client. Usually one, plus an old one not yet known to be dead. A
 /// proxyless gRPC app has one per target.
 pub(super) const MAX_STREAMS: u32 = 64;
-const MAX_CLIENTS: usize = 16_384;
+/// Half of a mesh of 100,000 pods, with a margin. Departed clients make way for new ones.
+const MAX_CLIENTS: usize = 65_536;
 /// Client-target pairs in total. At 100 bytes a bucket, this is 100 MB if all are active for five
 /// minutes.
 const MAX_PAIRS: usize = 32_768;
@@ -106,6 +107,10 @@ impl LoadTable {
             client.streams += 1;
             agent.clone_into(&mut client.agent);
             return Ok(self.last_stream_id);
+        }
+        if self.clients.len() >= MAX_CLIENTS {
+            self.clients.retain(|_, client| client.streams > 0);
+            self.last_full = Some(now);
         }
         if self.clients.len() >= MAX_CLIENTS {
             return Err(LoadTableFull::Clients);

@@ -225,10 +225,22 @@ fn streams_per_workload_are_limited() {
 fn clients_are_limited() {
     let mut fixture = Fixture::new();
     let results = (0..).map(|number| fixture.connect(&format!("w{number}")));
-    assert_eq!(results.take_while(Result::is_ok).count(), 16_384);
+    assert_eq!(results.take_while(Result::is_ok).count(), 65_536);
     assert_eq!(fixture.connect("another"), Err(LoadTableFull::Clients));
     fixture.disconnect("w0");
     fixture.connect("another").unwrap();
+}
+
+#[test]
+fn replaced_pods_do_not_lock_out_new_ones() {
+    let mut fixture = Fixture::new();
+    for number in 0..70_000 {
+        let pod = format!("w{number}");
+        fixture.connect(&pod).unwrap();
+        fixture.report(&pod, &[80], 1);
+        fixture.disconnect(&pod);
+    }
+    assert_eq!(fixture.connect("new"), Ok(()));
 }
 
 #[test]
