@@ -33,6 +33,8 @@ pub(super) struct ReportStreams {
     loads: GrpcStream,
     traffic: GrpcStream,
     interval: Duration,
+    /// The start of the current period.
+    since: Instant,
 }
 
 impl ReportStreams {
@@ -41,6 +43,7 @@ impl ReportStreams {
         connection: &ControllerConnection,
         mut node: Node,
     ) -> anyhow::Result<Self> {
+        let since = Instant::now();
         node.client_features.push(SEND_ALL_CLUSTERS.to_owned());
         let mut loads = connection.open(LOADS_PATH).await?;
         loads.send(&LoadStatsRequest {
@@ -58,6 +61,7 @@ impl ReportStreams {
             loads,
             traffic,
             interval: Duration::from_millis(config.interval_millis),
+            since,
         })
     }
 
@@ -70,8 +74,9 @@ impl ReportStreams {
             tokio::select! {
                 _ = ticks.tick() => {
                     sequence += 1;
-                    self.loads.send(&load_report(peers, self.interval))?;
-                    self.traffic.send(&traffic_report(peers, self.interval, sequence))?;
+                    let period = std::mem::replace(&mut self.since, Instant::now()).elapsed();
+                    self.loads.send(&load_report(peers, period))?;
+                    self.traffic.send(&traffic_report(peers, period, sequence))?;
                 }
                 response = self.loads.next() => drop(response?),
                 response = self.traffic.next() => drop(response?),
