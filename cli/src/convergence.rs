@@ -17,6 +17,9 @@ pub(crate) const MAX_LISTED: usize = 3;
 /// The timeout if the user specifies none.
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The advice for a proxy's NACK.
+pub(crate) const REJECTION_HINT: &str = "the proxy keeps its previous configuration; if the error names an object, fix the object or revert its last change; see `maille proxies`";
+
 /// Implements `--wait`: waits as [`until_converged`] does if the user gave a `limit`.
 pub(crate) async fn if_requested(
     cluster: &Cluster,
@@ -29,8 +32,28 @@ pub(crate) async fn if_requested(
     }
 }
 
-/// Waits until every live client has acknowledged all changes up to `index`.
+/// Waits as [`await_acks`] does, and reports the result.
 pub(crate) async fn until_converged(cluster: &Cluster, index: u64, limit: Duration) -> Outcome {
+    report(&await_acks(cluster, index, limit).await?);
+    Ok(())
+}
+
+/// Prints the result of a successful wait.
+pub(crate) fn report(response: &api::AwaitLiveResponse) {
+    warn_unreachable(&response.silent_controllers);
+    eprint(&format!(
+        "acknowledged by {} of {}",
+        response.clients,
+        pluralize(response.clients, "proxy", "proxies")
+    ));
+}
+
+/// Waits until every live client has acknowledged all changes up to `index`.
+pub(crate) async fn await_acks(
+    cluster: &Cluster,
+    index: u64,
+    limit: Duration,
+) -> Outcome<api::AwaitLiveResponse> {
     let deadline = Instant::now() + limit;
     // A request must return well within `--timeout`.
     let poll_timeout = MAX_POLL.min(cluster.timeout() / 2);
@@ -44,13 +67,7 @@ pub(crate) async fn until_converged(cluster: &Cluster, index: u64, limit: Durati
         let call = async |mut client: Client| client.await_live(request).await;
         let response = cluster.request("cannot wait for the proxies", call).await?;
         if response.behind == 0 {
-            warn_unreachable(&response.silent_controllers);
-            eprint(&format!(
-                "acknowledged by {} of {}",
-                response.clients,
-                pluralize(response.clients, "proxy", "proxies")
-            ));
-            return Ok(());
+            return Ok(response);
         }
         if let Some(rejecting) = response.laggards.iter().find(|one| one.has_nacked(index)) {
             return Err(rejected(rejecting));
@@ -73,9 +90,7 @@ pub(crate) async fn until_converged(cluster: &Cluster, index: u64, limit: Durati
 
 fn rejected(proxy: &api::Proxy) -> Failure {
     let message = format!("{} rejected the change: {}", proxy.node, proxy.last_nack);
-    Failure::new(Exit::Failed, message).hint(
-        "the proxy keeps its previous configuration; if the error names an object, fix the object or revert its last change; see `maille proxies`",
-    )
+    Failure::new(Exit::Failed, message).hint(REJECTION_HINT)
 }
 
 fn timed_out(response: &api::AwaitLiveResponse, index: u64, limit: Duration) -> Failure {

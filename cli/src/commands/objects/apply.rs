@@ -1,12 +1,12 @@
 //! `maille apply`: applies the objects in files atomically.
 
+mod wait;
 mod staged;
 
 use xds_api::generated::maille::v1 as api;
 
 use crate::args::objects::{Apply, DryRun};
 use crate::cluster::{Client, Cluster};
-use crate::convergence;
 use crate::failure::Outcome;
 use crate::objects::{manifests, results};
 use crate::printer::Printer;
@@ -35,10 +35,10 @@ pub(in crate::commands) async fn run(args: &Apply, cluster: &Cluster, printer: P
     results::print(
         printer,
         response.index,
-        response.results,
+        response.results.clone(),
         response.warnings,
         request.dry_run,
     )?;
     let limit = args.wait.wait.filter(|_| !request.dry_run);
-    convergence::if_requested(cluster, response.index, limit).await
+    wait::if_requested(cluster, response.index, &response.results, limit).await
 }

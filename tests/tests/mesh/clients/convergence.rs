@@ -6,7 +6,7 @@ use std::process::{Output, Stdio};
 use anyhow::{Context, ensure};
 use maille_tests::binaries::Binaries;
 use maille_tests::check::Checker;
-use maille_tests::mesh::{Mesh, route, send_line};
+use maille_tests::mesh::{Mesh, object, route, send_line};
 use maille_tests::sidecar::SidecarKind;
 use rustix::process::Signal;
 use serde_json::json;
@@ -132,6 +132,18 @@ async fn an_envoy_nack_fails_the_wait_with_its_message() -> anyhow::Result<()> {
     Checker::for_hosts(&mesh.cluster)
         .fails("proxies-accept", &message)
         .await?;
+    // The rejection does not fail another object's wait, but it fails a repeated apply.
+    let other = object("Workload", "other", &json!({"serviceAccount": "other"}));
+    for _ in 0..2 {
+        let unrelated = apply(&mesh, &other, "30s").await?;
+        ensure!(unrelated.status.success(), "{unrelated:?}");
+    }
+    let repeated = apply(&mesh, &route("waited", &rules), "30s").await?;
+    let message = String::from_utf8_lossy(&repeated.stderr);
+    ensure!(
+        repeated.status.code() == Some(1) && message.contains(reason),
+        "{repeated:?}"
+    );
     // The previous config stays in effect.
     let response = send_line(listen, "GET /").await?;
     ensure!(response.header("x-mark") == "kept", "{response:?}");

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use xds_api::generated::maille::v1::{self as api, move_rollout_request::Step};
 
+use super::wait;
 use crate::args::objects::Apply;
 use crate::cluster::{Client, Cluster};
 use crate::commands::objects::rollout;
@@ -35,13 +36,9 @@ pub(super) async fn run(
     let started =
         manifests::send_change(cluster, context, &request.documents, has_namespace, call).await?;
     if started.id == 0 {
-        return results::print(
-            printer,
-            started.index,
-            started.results,
-            started.warnings,
-            false,
-        );
+        let (index, unchanged) = (started.index, started.results);
+        results::print(printer, index, unchanged.clone(), started.warnings, false)?;
+        return wait::if_requested(cluster, index, &unchanged, args.wait.wait).await;
     }
     // The user can still abort the rollout.
     results::warn(&started.warnings);
@@ -62,7 +59,7 @@ pub(super) async fn run(
         started.warnings,
         false,
     )?;
-    convergence::if_requested(cluster, finished.index, args.wait.wait).await
+    wait::if_requested(cluster, finished.index, &started.results, args.wait.wait).await
 }
 
 /// Checks that the percentages increase and end with 100, and returns all but the last.
