@@ -44,14 +44,29 @@ async fn repeated_leader_crashes_lose_no_acknowledged_write() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn broken_leader_connections_trigger_failover_without_election_timeout() {
-    let mut cluster = TestCluster::three_nodes(|_| ()).await;
+    let mut cluster = TestCluster::three_nodes(|settings| {
+        // The leader must not change before it crashes.
+        settings.timing.election_min = Duration::from_secs(1);
+        settings.timing.election_max = Duration::from_millis(1_200);
+    })
+    .await;
+    let enable_timers = |cluster: &TestCluster, enable: bool| {
+        for (_, raft) in cluster.running() {
+            raft.core().unwrap().engine.runtime_config().elect(enable);
+        }
+    };
     let leader = cluster.leader().await;
-    for (_, raft) in cluster.running() {
-        raft.core().unwrap().engine.runtime_config().elect(false);
-    }
+    let other = cluster.raft(other_than(&leader));
+    // Each follower that receives a write has an open replication stream.
+    let index = write_service(&other, "before").await.index;
+    cluster.wait_converged(index).await;
+    enable_timers(&cluster, false);
+    let term = other.status().term;
     cluster.crash(&leader);
-    let other = other_than(&leader);
-    write_service(&cluster.raft(other), "after").await;
+    wait_until("an election", || (other.status().term > term).then_some(())).await;
+    // Two delayed candidates can depose each other, and only the timers resolve that.
+    enable_timers(&cluster, true);
+    write_service(&other, "after").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
