@@ -160,6 +160,9 @@ impl History {
         // A slot that ends later may still count a series, if it was merged from older ones.
         let oldest = self.slots.front().map_or(Millis::MAX, |slot| slot.start);
         self.series.retain(|_, entry| entry.last_seen >= oldest);
+        // A departed workload stays for a day, and `bytes` does not count unused capacity.
+        self.slots.shrink_to(2 * self.slots.len());
+        self.series.shrink_to(2 * self.series.len());
         expired
     }
 
@@ -230,4 +233,29 @@ pub(super) fn has_errors(stats: &TrafficStats) -> bool {
     stats.total_failed() > 0
         || stats.total_denied() > 0
         || stats.status_counts().any(|(code, _)| is_error_status(code))
+}
+
+#[cfg(test)]
+mod tests {
+    use xds_api::maille::v1::{Direction, Flow};
+
+    use super::*;
+
+    #[test]
+    fn an_expired_history_releases_its_memory() {
+        let mut history = History::default();
+        for port in 0..20 {
+            let flow = Flow {
+                port,
+                ..Flow::default()
+            };
+            let series = Series::native(Direction::Outbound, flow, false);
+            let start = Millis::from(port) * SLOT_LENGTH;
+            let flows = vec![(series, TrafficStats::default())];
+            history.record(flows, (start, start + SLOT_LENGTH), true);
+        }
+        assert_eq!(history.expire(Millis::MAX).len(), 20);
+        let capacity = (history.slots.capacity(), history.series.capacity());
+        assert_eq!(capacity, (0, 0));
+    }
 }

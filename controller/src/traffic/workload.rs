@@ -79,6 +79,8 @@ impl WorkloadTraffic {
             if self.copies.len() >= MAX_COPIES {
                 self.copies.pop_front();
             }
+            // Few workloads have a second copy, and an entry is large.
+            self.copies.reserve_exact(1);
             self.copies.push_back((holders, Tiers::default()));
             self.copies.len() - 1
         });
@@ -93,6 +95,7 @@ impl WorkloadTraffic {
             copy.expire(now, archive_bytes / MAX_COPIES);
             !(copy.recent.is_unused() && copy.archive.is_unused())
         });
+        self.copies.shrink_to_fit();
     }
 
     /// Returns the histories that a query over `length` reads: without `live_tables` the workload's

@@ -1,5 +1,6 @@
 //! The Raft cluster: its members, failures and recovery.
 
+pub(crate) mod allocator;
 pub(crate) mod partition;
 pub(crate) mod cluster_formation;
 pub(crate) mod monotonic_versions;
