@@ -11,7 +11,7 @@ BINARIES := maille maille-controller maille-proxy maille-init
 BUILD := cargo build --workspace --bins --examples
 SCRIPTS := .ci/run tests/bench tests/fuzz tests/run tests/setup tests/skew-clock \
 	tests/peers/fetch tests/fixtures/record \
-	$(addprefix cli/packaging/,build common deb dist images index man oci publish sbom sysroot)
+	$(addprefix cli/packaging/,build common deb dist images index man oci pgo publish sbom sysroot)
 # tests/setup installs tools there.
 TOOLS := PATH="$(CURDIR)/target/tools/bin:$$PATH"
 ARCHITECTURES ?= amd64 arm64
@@ -50,7 +50,7 @@ test-all: setup-system lint build-tests
 	@tests/run core interop kubernetes release
 	@$(MAKE) conformance conformance-multicluster
 	@$(MAKE) conformance ARGS=--node-mode
-	@CASES=counts $(MAKE) bench ARGS=proxies
+	@CASES=counts $(MAKE) bench ARGS=proxies PGO=0
 
 # No `main.rs` and no doc comment holds a test, so these are not compiled as tests.
 build-tests: setup
@@ -108,7 +108,7 @@ bench: setup-bench release
 fuzz: setup
 	tests/fuzz $(or $(ARGS),600)
 
-# Statically linked binaries in target/release-bin.
+# Statically linked binaries in target/release-bin. PGO=1 builds a faster proxy, in twice the time.
 release:
 	@cli/packaging/build target/release-bin
 
@@ -132,6 +132,7 @@ images: release
 
 # A whole release in DIST; see docs/guides/release.md. BIN_amd64 and BIN_arm64 name directories
 # of binaries to package instead of building them.
+dist: export PGO ?= 1
 dist: TO_BUILD = $(foreach each,$(ARCHITECTURES),$(if $(BIN_$(each)),,$(each)))
 dist:
 	@tests/setup dist $(TO_BUILD)

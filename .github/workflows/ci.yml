@@ -50,7 +50,7 @@ jobs:
     runs-on: ubuntu-24.04
     # Unlike Ubuntu's, Debian's package sources have both architectures.
     container: rust:bookworm
-    timeout-minutes: 180
+    timeout-minutes: 240
     permissions:
       contents: write
       packages: write

@@ -20,8 +20,8 @@ pub(crate) struct Maille {
     pub(crate) pair: ProxyPair,
     /// Median startup time, with a certificate on disk and a reachable control plane.
     pub(crate) ready_millis: f64,
-    _cluster: Cluster,
-    _sidecars: [Sidecar; 2],
+    pub(crate) cluster: Cluster,
+    pub(crate) sidecars: [Sidecar; 2],
 }
 
 /// Starts the mesh in front of `backend`. It has the additional
@@ -70,8 +70,8 @@ pub(crate) async fn start(
     Ok(Maille {
         pair,
         ready_millis: times[STARTS / 2],
-        _cluster: cluster,
-        _sidecars: [client, server],
+        cluster,
+        sidecars: [client, server],
     })
 }
 

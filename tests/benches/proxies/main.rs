@@ -5,6 +5,7 @@
 //! - `BASELINE_PROXY` names older `maille-proxy` binaries, separated by `:`, to compare with.
 //! - `CASES` limits the run to some rows of the table, `counts`, `baseline` or `features`.
 //! - `PEERS` limits the peers to `envoy` or `haproxy`. The bare relay always runs.
+//! - `TRAINING` measures nothing, and only sends the loads of profile-guided optimization.
 #![allow(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 use std::path::Path;
@@ -26,6 +27,7 @@ mod haproxy;
 mod maille;
 mod pair;
 mod relay;
+mod training;
 
 /// Rounds in which the pairs alternate. They are short, because the machine's speed drifts.
 const ROUNDS: usize = 9;
@@ -42,6 +44,9 @@ async fn main() -> anyhow::Result<()> {
         grpc: http.address(),
         tcp: opaque::serve(backend::echo_nonzero).await?,
     };
+    if std::env::var_os("TRAINING").is_some() {
+        return training::run(backend).await;
+    }
     let mut cases = cases::ALL.to_vec();
     cases.retain(|case| is_selected("CASES", case.name));
     if !cases.is_empty() {
