@@ -1,5 +1,5 @@
-//! The loads from which `cli/packaging/pgo` records a profile. The compiler optimizes code that they
-//! do not reach for size, so they cover the gateway too.
+//! The loads from which `cli/packaging/pgo` records a profile. The compiler optimizes all other
+//! code for size, so the loads cover the gateway too.
 
 use std::time::{Duration, Instant};
 
