@@ -7,8 +7,8 @@ use std::process::ExitCode;
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// Overrides of those settings, which suit the proxy. The caches of a controller's twenty threads
-/// would otherwise grow by over a megabyte every five minutes.
+/// Smaller thread caches than in `.cargo/config.toml`, whose settings suit the proxy. The caches of
+/// a controller's twenty threads would otherwise grow by over a megabyte every five minutes.
 #[allow(unsafe_code, reason = "jemalloc reads a C string from this symbol")]
 #[unsafe(export_name = "_rjem_malloc_conf")]
 static MALLOC_CONF: &[u8; 43] = b"tcache_max:1024,tcache_gc_incr_bytes:65536\0";
