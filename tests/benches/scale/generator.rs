@@ -41,6 +41,8 @@ impl Generator {
                 "generate",
                 &serde_json::to_string(&(topology, controllers))?,
             ])
+            // A restart causes 100,000 errors, whose backtraces would take the controllers' CPU.
+            .env("RUST_LIB_BACKTRACE", "0")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .kill_on_drop(true)
