@@ -1,6 +1,7 @@
 //! On-demand names: the documented number is cached, and eviction keeps the memory bounded.
 
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
@@ -20,6 +21,7 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(120);
 const RESOLVERS: usize = 16;
 /// Attempts for each name, as in real resolvers.
 const MAX_ATTEMPTS: usize = 4;
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Queries every `RESOLVERS`-th name in `from..to` in sequence, retrying lost queries.
 async fn query_names(dns: SocketAddr, from: usize, to: usize) -> anyhow::Result<()> {
@@ -50,6 +52,19 @@ async fn resolve(dns: SocketAddr, from: usize, to: usize) -> anyhow::Result<()> 
     Ok(())
 }
 
+/// Resolves all names in `from..to`, and returns the proxy's lowest memory meanwhile, which a leak
+/// would raise. Samples vary by several MiB, because unused resources are removed in batches.
+async fn lowest_memory(mesh: &Mesh, from: usize, to: usize) -> anyhow::Result<u64> {
+    let mut resolving = pin!(resolve(mesh.caller.dns, from, to));
+    let mut lowest = u64::MAX;
+    loop {
+        lowest = lowest.min(mesh.caller.resident_kib()?);
+        if let Ok(result) = tokio::time::timeout(SAMPLE_INTERVAL, &mut resolving).await {
+            return result.map(|()| lowest);
+        }
+    }
+}
+
 fn entries<'a>(config: &'a Value, kind: &str) -> anyhow::Result<&'a Map<String, Value>> {
     config[kind]
         .as_object()
@@ -72,9 +87,10 @@ async fn only_the_most_recent_names_stay_cached() -> anyhow::Result<()> {
     let start = Instant::now();
     // A host and the listener of its port each count as a name.
     resolve(dns, 0, MAX_NAMES).await?;
-    let full = mesh.caller.resident_kib()?;
-    resolve(dns, MAX_NAMES, names).await?;
-    let (elapsed, after) = (start.elapsed(), mesh.caller.resident_kib()?);
+    let full = lowest_memory(&mesh, MAX_NAMES, 2 * MAX_NAMES).await?;
+    resolve(dns, 2 * MAX_NAMES, names - MAX_NAMES).await?;
+    let after = lowest_memory(&mesh, names - MAX_NAMES, names).await?;
+    let elapsed = start.elapsed();
     report_memory("10,000 names", before, full, after);
     eprintln!("10,000 names took {elapsed:?}");
     let config: Value =
@@ -98,8 +114,8 @@ async fn only_the_most_recent_names_stay_cached() -> anyhow::Result<()> {
     }
     ensure!(elapsed < RESOLVE_TIMEOUT, "resolving took {elapsed:?}");
     ensure!(
-        after < full + 8 * 1024,
-        "memory grew from {full} KiB with a full cache to {after} KiB after five times as many names"
+        after < full + 6 * 1024,
+        "memory grew from {full} KiB with a full cache to {after} KiB for the last names"
     );
     mesh.caller.wait_for_ack(&mesh.cluster, index).await?;
     Ok(())
