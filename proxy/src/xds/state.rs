@@ -340,11 +340,8 @@ impl XdsState {
         match self.decode(kind, name, &arrived.body) {
             Ok(value) => {
                 self.rejected.remove(&key);
-                let body = match self.gateway {
-                    // A slice would retain the buffer of its response, which can be a megabyte.
-                    Some(_) => Bytes::copy_from_slice(&arrived.body),
-                    None => arrived.body.clone(),
-                };
+                // A slice would retain the buffer of its response, which can be a megabyte.
+                let body = Bytes::copy_from_slice(&arrived.body);
                 let resource = StoredResource {
                     version: arrived.version.clone(),
                     body,
@@ -425,4 +422,23 @@ fn listeners(received: &Received) -> (Vec<Arc<str>>, Vec<Arc<str>>) {
     }
     let updated = received.resources.iter().map(|it| Arc::clone(&it.name));
     (updated.collect(), received.removed.clone())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::xds::tests::cluster;
+    use prost::Message;
+
+    #[test]
+    fn a_stored_resource_does_not_retain_its_response() {
+        let mut state = XdsState::new("web".into(), "in/shop/web".into(), "roots/mesh".into());
+        let arrived = ReceivedResource {
+            name: "shop/api:80".into(),
+            version: "1".into(),
+            body: cluster("shop/api:80").encode_to_vec().into(),
+        };
+        assert_eq!(state.apply(TypeUrl::Cluster, &arrived), Ok(()));
+        assert!(arrived.body.is_unique());
+    }
 }
