@@ -12,6 +12,7 @@ mod leadership;
 mod recovery;
 mod consensus;
 mod core;
+mod phase;
 mod propose;
 mod read;
 mod settings;
@@ -47,6 +48,7 @@ use transport::service;
 
 pub(crate) use self::core::Leadership;
 pub(crate) use membership::members::MembershipError;
+pub(crate) use phase::Phase;
 pub(crate) use read::{Consistency, StateRead};
 pub(crate) use recovery::recover::RecoverySource;
 pub(crate) use recovery::restore::{RestoreSummary, read_snapshot_chunks, restore};
@@ -116,8 +118,8 @@ struct Inner {
     queries: OnceLock<Arc<dyn PeerQueryHandler>>,
     /// The shares of mesh-wide rate limits, while this controller is the leader.
     shares: Mutex<ShareTable>,
-    /// A description of what bootstrap is waiting for.
-    waiting_for: watch::Sender<String>,
+    /// `Running` only while there is a `core`.
+    phase: watch::Sender<Phase>,
     /// Whether this controller believes that it is a learner waiting for promotion.
     is_catching_up: watch::Sender<bool>,
     match_indexes: MatchIndexes,
@@ -172,7 +174,7 @@ impl Raft {
             leases: OnceLock::new(),
             queries: OnceLock::new(),
             shares: Mutex::default(),
-            waiting_for: watch::Sender::new("the store to open".into()),
+            phase: watch::Sender::new(Phase::Starting),
             is_catching_up: watch::Sender::new(true),
             match_indexes: MatchIndexes::default(),
             removal_lock: tokio::sync::Mutex::default(),
@@ -236,9 +238,9 @@ impl Raft {
         }
     }
 
-    /// Subscribes to a description of what bootstrap is waiting for. Empty once this is a member.
-    pub(crate) fn waiting_for(&self) -> watch::Receiver<String> {
-        self.0.waiting_for.subscribe()
+    /// Subscribes to the phase of the local node.
+    pub(crate) fn phase(&self) -> watch::Receiver<Phase> {
+        self.0.phase.subscribe()
     }
 
     /// Subscribes to whether this controller is a learner whose log lags too far for promotion.
@@ -251,16 +253,15 @@ impl Raft {
     }
 
     fn require_core(&self) -> Result<Arc<RaftNode>, ConsensusError> {
-        self.core().ok_or_else(|| {
-            let waiting = self.0.waiting_for.borrow().clone();
-            ConsensusError::Unavailable(format!(
-                "this controller is not a cluster member yet; it is waiting for {waiting}"
-            ))
-        })
+        self.core()
+            .ok_or_else(|| ConsensusError::Unavailable(self.describe_phase()))
     }
 
-    /// Fails if this controller has not joined a cluster yet, and so knows no members. The error
-    /// says what it is waiting for.
+    fn describe_phase(&self) -> String {
+        format!("this controller is {}", *self.0.phase.borrow())
+    }
+
+    /// Fails if the local node is not running, and so knows no members. The error says why.
     pub(crate) fn ensure_joined(&self) -> Result<(), ConsensusError> {
         self.require_core().map(drop)
     }
@@ -284,6 +285,7 @@ impl Raft {
 
     /// Stops the node and closes the store. A leader should transfer leadership first.
     pub(crate) async fn stop(&self) {
+        self.0.phase.send_replace(Phase::Stopping);
         let core = self.0.core.send_replace(None);
         // Stop both concurrently: peer streams close with the engine, and its exit must not be
         // reported as a failure.

@@ -5,7 +5,7 @@ use tokio::sync::watch;
 
 use crate::consensus::wait_throttled;
 use crate::identity::{Authority, CaState};
-use crate::raft::Raft;
+use crate::raft::{Phase, Raft};
 use crate::util::health::Readiness;
 use crate::util::supervise::Stage;
 
@@ -18,8 +18,8 @@ pub(super) fn watch(
     partitioned: watch::Receiver<bool>,
 ) {
     let checks = ReadinessChecks { stage, ready };
-    checks.start("ready: member", raft.waiting_for(), |waiting| {
-        (!waiting.is_empty()).then(|| format!("not a cluster member yet; waiting for {waiting}"))
+    checks.start("ready: member", raft.phase(), |phase| {
+        (*phase != Phase::Running).then(|| phase.to_string())
     });
     checks.start("ready: voter", raft.catching_up(), |is_learner| {
         is_learner.then(|| "not a voter yet; the Raft log is still catching up".to_owned())

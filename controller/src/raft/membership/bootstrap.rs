@@ -24,7 +24,7 @@ use crate::raft::storage::{issuance_archive, payload};
 use crate::raft::transport::discovery;
 use crate::raft::transport::network::{ChannelKind, PeerConnections, with_timeout};
 use crate::raft::types::{NodeId, Payload, Peer};
-use crate::raft::{Raft, RaftError, RaftSettings, propose, take};
+use crate::raft::{Phase, Raft, RaftError, RaftSettings, propose, take};
 use crate::store::directory::{DataDirectory, DirectoryMembership};
 use crate::util::telemetry::error_chain;
 
@@ -54,7 +54,7 @@ impl Raft {
                     error = text,
                     "this controller cannot participate in the cluster"
                 );
-                self.0.waiting_for.send_replace(text.clone());
+                self.0.phase.send_replace(Phase::Failed(text.clone()));
                 self.fail(text);
                 stopping.cancelled().await;
             }
@@ -175,7 +175,7 @@ impl Raft {
             tracing::info!(node, "bootstrapped the cluster");
         }
         self.0.core.send_replace(Some(core.clone()));
-        self.0.waiting_for.send_replace(String::new());
+        self.0.phase.send_replace(Phase::Running);
         let stopping = self.0.stage.stopping();
         if let Some(queue) = take(&self.0.queue) {
             let batcher = propose::run(self.clone(), core.clone(), queue, stopping.clone());
@@ -248,7 +248,7 @@ impl Raft {
                 tracing::info!("waiting for {reason}");
             }
             round += 1;
-            self.0.waiting_for.send_replace(reason);
+            self.0.phase.send_replace(Phase::Joining(reason));
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -294,9 +294,9 @@ impl Raft {
             min_level: *LEVELS.start(),
             max_level: *LEVELS.end(),
         };
-        self.0.waiting_for.send_replace(
-            "a leader to accept the join request; if there is no leader for a long time, see docs/guides/backup-and-restore.md".into(),
-        );
+        let awaited = "a leader to accept the join request; if there is no leader for a long \
+                       time, see docs/guides/backup-and-restore.md";
+        self.0.phase.send_replace(Phase::Joining(awaited.into()));
         loop {
             for address in settings.other_peers() {
                 if let Some(node) = self.join_via(address, request.clone()).await? {

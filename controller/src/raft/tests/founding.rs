@@ -38,8 +38,13 @@ async fn a_founder_that_asked_to_join_still_takes_its_place() {
     cluster.configure = Box::new(|settings| settings.peers_are_members = true);
     cluster.start(second).await;
     cluster.start(third).await;
-    let waiting_for = cluster.raft(third).0.waiting_for.subscribe();
-    let is_joining = || waiting_for.borrow().contains("accept the join request");
+    let phase = cluster.raft(third).phase();
+    let is_joining = || {
+        phase
+            .borrow()
+            .to_string()
+            .contains("accept the join request")
+    };
     wait_until("a join request", || is_joining().then_some(())).await;
 
     cluster.stop(second, true).await;

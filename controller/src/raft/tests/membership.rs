@@ -34,11 +34,7 @@ async fn three_controllers_bootstrap_in_any_order_and_all_accept_writes() {
     }
     let waiting = cluster.raft("c1");
     wait_until("two of three to wait", || {
-        waiting
-            .waiting_for()
-            .borrow()
-            .contains("1 more")
-            .then_some(())
+        waiting.describe_phase().contains("1 more").then_some(())
     })
     .await;
     let message = waiting.ensure_joined().unwrap_err().to_string();
@@ -138,11 +134,7 @@ async fn controller_joins_by_token_becomes_voter_and_can_be_removed() {
     cluster.start("c5").await;
     let rejected = cluster.raft("c5");
     wait_until("the token's second use to be rejected", || {
-        rejected
-            .waiting_for()
-            .borrow()
-            .contains("used")
-            .then_some(())
+        rejected.describe_phase().contains("used").then_some(())
     })
     .await;
     cluster.stop("c5", true).await;

@@ -4,8 +4,8 @@
 use std::time::{Duration, Instant};
 
 use super::cluster::{
-    NAMES, TEST_TIMEOUT, TestCluster, has_service, other_than, retry_until_ok, service_proposal,
-    wait_until, write_service,
+    NAMES, TEST_TIMEOUT, TestCluster, has_service, other_than, rebind, retry_until_ok,
+    service_proposal, wait_until, write_service,
 };
 use crate::consensus::ConsensusError;
 use crate::raft::propose::{LeaderError, MAX_IN_FLIGHT};
@@ -152,6 +152,23 @@ async fn cluster_resumes_after_a_full_stop() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restarting_member_does_not_deny_its_membership() {
+    let mut cluster = TestCluster::three_nodes(|_| ()).await;
+    let stopped = cluster.raft("c1");
+    for name in NAMES {
+        cluster.stop(name, true).await;
+    }
+    let message = stopped.ensure_joined().unwrap_err().to_string();
+    assert!(message.ends_with("is stopping"), "{message}");
+
+    // A peer that does not answer delays the start, as a long log does.
+    let _silent = rebind(&cluster.nodes["c3"].address).await;
+    cluster.start("c2").await;
+    let message = cluster.raft("c2").ensure_joined().unwrap_err().to_string();
+    assert!(message.ends_with("loading its stored state"), "{message}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn directory_of_another_cluster_is_rejected() {
     let mut cluster = TestCluster::three_nodes(|_| ()).await;
     for name in NAMES {
@@ -161,7 +178,7 @@ async fn directory_of_another_cluster_is_rejected() {
     cluster.start("c1").await;
     let raft = cluster.raft("c1");
     let reason = wait_until("a rejection", || {
-        let reason = raft.waiting_for().borrow().clone();
+        let reason = raft.describe_phase();
         reason.contains("another cluster").then_some(reason)
     })
     .await;

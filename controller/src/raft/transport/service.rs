@@ -77,7 +77,7 @@ impl PeerService {
     fn core(&self) -> Result<Arc<RaftNode>, Status> {
         self.raft
             .core()
-            .ok_or_else(|| Status::unavailable("this controller is not a cluster member yet"))
+            .ok_or_else(|| Status::unavailable(self.raft.describe_phase()))
     }
 
     fn query_handler(&self) -> Result<&Arc<dyn PeerQueryHandler>, Status> {
