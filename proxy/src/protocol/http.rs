@@ -47,3 +47,7 @@ pub(crate) use large_heads::HeadReservation;
 pub(crate) use mesh::{Recipient, StreamInfo, StreamKind, restore_request};
 pub(crate) use serve::{send_final_response, serve_http2, serve_request};
 pub(crate) use upgrade::Upgrade;
+
+/// A request on its way through the proxy. Each `async fn` that takes a value reserves space for it
+/// up to twice, so without the box most of a request's future would be unused copies.
+pub(crate) type BoxedRequest = Box<http::Request<Body>>;

@@ -18,8 +18,8 @@ use crate::data_path::router::{ClientInfo, RecordedRequest};
 use crate::model::snapshot::ListenerProtocol;
 use crate::protocol::h1_syntax::Verbatim;
 use crate::protocol::http::{
-    Body, BodyRole, BodyWatch, ClientWatch, Failure, Handler, ResponseGuard, ResponseStyle,
-    Upgrade, strip_hop_by_hop,
+    Body, BodyRole, BodyWatch, BoxedRequest, ClientWatch, Failure, Handler, ResponseGuard,
+    ResponseStyle, Upgrade, strip_hop_by_hop,
 };
 use crate::telemetry::metrics::Direction;
 use crate::telemetry::record::Record;
@@ -70,7 +70,7 @@ pub(super) struct ConnectionHost {
 type Admitted<'a> = (AdmittedRequest<'a>, ClientInfo, RecordedRequest);
 
 impl Handler for EdgeHandler {
-    async fn handle(&self, request: Request<Body>) -> Result<Response<Body>, Reason> {
+    async fn handle(&self, request: BoxedRequest) -> Result<Response<Body>, Reason> {
         let watch = BodyWatch::new(&self.watch, BodyRole::Response);
         let Some((view, host)) = self.resolve(self.authority(&request)) else {
             self.count_rejection(Failure::Misdirected);
@@ -210,7 +210,7 @@ impl EdgeHandler {
         &self,
         view: &'a HostView,
         host: &ConnectionHost,
-        mut request: Request<Body>,
+        mut request: BoxedRequest,
         exchange: &mut Option<Box<PolicyExchange<'a>>>,
     ) -> ControlFlow<Response<Body>, Admitted<'a>> {
         let (shared, mut client) = (&self.client.server.shared, host.client.clone());

@@ -9,7 +9,7 @@ use super::request::InboundCaller;
 use crate::config::{Config, ProbeAction, ProbeScheme};
 use crate::control_plane::health::{ContainerProbes, ProbeFailure};
 use crate::protocol::detect::{DetectedProtocol, detect};
-use crate::protocol::http::{Body, Failure, Handler, ResponseStyle};
+use crate::protocol::http::{Body, BoxedRequest, Failure, Handler, ResponseStyle};
 use crate::protocol::tcp::Stream;
 use crate::protocol::transport::ClientKind;
 use bytes::Bytes;
@@ -71,7 +71,7 @@ impl KubeletProbes {
     }
 
     /// Runs the probe that a request stands for.
-    pub(super) async fn respond(&self, port: u16, request: Request<Body>) -> Response<Body> {
+    pub(super) async fn respond(&self, port: u16, request: BoxedRequest) -> Response<Body> {
         let denied = Failure::Denied.response(ResponseStyle::from_request(&request));
         if request.uri().path() == GRPC_METHOD {
             return self.check_grpc(port, request).await.unwrap_or(denied);
@@ -88,7 +88,7 @@ impl KubeletProbes {
         response
     }
 
-    async fn check_grpc(&self, port: u16, request: Request<Body>) -> Option<Response<Body>> {
+    async fn check_grpc(&self, port: u16, request: BoxedRequest) -> Option<Response<Body>> {
         let body = Limited::new(request.into_body(), MAX_GRPC_REQUEST_BYTES).collect();
         let body = timeout(HANDSHAKE_TIMEOUT, body)
             .await
@@ -188,7 +188,7 @@ struct ProbeHandler {
 }
 
 impl Handler for ProbeHandler {
-    async fn handle(&self, request: Request<Body>) -> Result<Response<Body>, Reason> {
+    async fn handle(&self, request: BoxedRequest) -> Result<Response<Body>, Reason> {
         Ok(self.probes.respond(self.port, request).await)
     }
 

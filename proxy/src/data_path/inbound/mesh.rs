@@ -130,7 +130,7 @@ async fn serve_stream(caller: &Arc<InboundCaller>, revision: Revision, stream: S
         // Boxed, so that requests need no space for it.
         return Box::pin(serve_tunnel(caller, port, body, respond, recipient)).await;
     }
-    let request = Request::from_parts(parts, Body::http2(body));
+    let request = Box::new(Request::from_parts(parts, Body::http2(body)));
     match HeadReservation::for_http2(request.uri(), request.headers(), &shared.limits) {
         Ok(reservation) => {
             let handle = |request| async move {

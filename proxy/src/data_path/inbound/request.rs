@@ -13,8 +13,8 @@ use crate::model::filter::{
 use crate::model::policy::PeerIdentity;
 use crate::model::snapshot::Protocol;
 use crate::protocol::http::{
-    Body, ConnectionAuth, FORWARDED_CLIENT_CERT, Failure, Handler, HttpClient, ResponseGuard,
-    ResponseStyle, strip_hop_by_hop, strip_response_hop_by_hop, strip_xfcc,
+    Body, BoxedRequest, ConnectionAuth, FORWARDED_CLIENT_CERT, Failure, Handler, HttpClient,
+    ResponseGuard, ResponseStyle, strip_hop_by_hop, strip_response_hop_by_hop, strip_xfcc,
 };
 use crate::protocol::transport;
 use crate::telemetry::metrics::Direction;
@@ -102,7 +102,7 @@ impl InboundCaller {
     }
 
     /// Responds to a request from a client without a sidecar.
-    pub(super) async fn respond(&self, port: u16, request: Request<Body>) -> Response<Body> {
+    pub(super) async fn respond(&self, port: u16, request: BoxedRequest) -> Response<Body> {
         if let Some(probes) = self.kubelet(port).filter(|it| it.is_probe(port, &request)) {
             // Boxed, because few requests are probes.
             return Box::pin(probes.respond(port, request)).await;
@@ -121,7 +121,7 @@ impl InboundCaller {
     pub(super) async fn respond_to_peer(
         &self,
         port: u16,
-        request: Request<Body>,
+        request: BoxedRequest,
     ) -> Result<Response<Body>, Reason> {
         let (response, failure) = self.serve(port, request).await;
         match failure.and_then(Failure::reset_reason) {
@@ -135,7 +135,7 @@ impl InboundCaller {
     async fn serve(
         &self,
         port: u16,
-        mut request: Request<Body>,
+        mut request: BoxedRequest,
     ) -> (Response<Body>, Option<Failure>) {
         let style = ResponseStyle::from_request(&request);
         let Some(view) = self.view(port) else {
@@ -181,7 +181,7 @@ impl InboundCaller {
     async fn forward(
         &self,
         view: &Arc<PortView>,
-        request: Request<Body>,
+        request: BoxedRequest,
         record: &mut Record,
     ) -> Result<Response<Body>, Failure> {
         let (mut head, mut body) = request.into_parts();
@@ -230,8 +230,9 @@ impl InboundCaller {
                 record.attempts = 1;
                 body.track(record, &self.inbound.shared.traffic);
                 let application = application(view, &mut head.version).ok_or(Failure::Connect)?;
+                let request = Box::new(Request::from_parts(head, body));
                 // The number of waiting requests is limited at their source.
-                let sending = application.exchange(Request::from_parts(head, body), || Ok(()));
+                let sending = application.exchange(request, || Ok(()));
                 sending.await.map_err(|error| error.failure())?
             }
             Err(stop) => stop.try_into()?,
@@ -296,7 +297,7 @@ impl Handler for PortHandler {
     }
 
     /// Handles a request. A client without a sidecar always gets a response rather than a reset.
-    async fn handle(&self, mut request: Request<Body>) -> Result<Response<Body>, Reason> {
+    async fn handle(&self, mut request: BoxedRequest) -> Result<Response<Body>, Reason> {
         if self.pooled {
             // One client's connection-based authentication must not apply to the others.
             request.extensions_mut().remove::<ConnectionAuth>();

@@ -8,14 +8,14 @@ use crate::data_path::router::{ClientInfo, OpaqueError, UpstreamConnection};
 use crate::model::filter::ClientIp;
 use crate::model::snapshot::{InUse, Protocol};
 use crate::protocol::detect::{DetectedProtocol, HEAD_START, detect_protocol, read_client_hello};
-use crate::protocol::http::{Body, Failure, Handler, strip_hop_by_hop, strip_xfcc};
+use crate::protocol::http::{Body, BoxedRequest, Failure, Handler, strip_hop_by_hop, strip_xfcc};
 use crate::protocol::tcp::Stream;
 use crate::protocol::transport;
 use crate::telemetry::metrics::Direction;
 use crate::telemetry::record::Party;
 use h2::Reason;
 use http::header::CONNECTION;
-use http::{HeaderValue, Request, Response};
+use http::{HeaderValue, Response};
 use parking_lot::Mutex;
 use std::future::pending;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -75,7 +75,7 @@ impl Handler for OutboundConnection {
     }
 
     /// Handles a request. An application always gets a response rather than a reset.
-    async fn handle(&self, mut request: Request<Body>) -> Result<Response<Body>, Reason> {
+    async fn handle(&self, mut request: BoxedRequest) -> Result<Response<Body>, Reason> {
         let started = Instant::now();
         let Some(binding) = self.binding_or_resolve().await else {
             let (router, last) = (&self.outbound.router, self.last_binding());
@@ -94,7 +94,7 @@ impl Handler for OutboundConnection {
         }
         let (router, destination) = (&self.outbound.router, &binding.listener.destination);
         Ok(router
-            .route(destination, &self.client, request, started)
+            .route(destination, &self.client, *request, started)
             .await)
     }
 

@@ -5,7 +5,7 @@ use super::endpoint::EndpointClient;
 use super::retry_policy::is_gateway_error;
 use crate::data_path::balance::{AttemptOutcome, CircuitPermit, EndpointLease};
 use crate::protocol::http::{
-    Body, ConnectionAuth, ExchangeError, Failure, RequestLimits, RetryBody, Upgrade, grpc_status,
+    Body, BoxedRequest, ExchangeError, Failure, RequestLimits, RetryBody, Upgrade, grpc_status,
 };
 use crate::telemetry::metrics::{InFlightGuard, is_grpc_server_error};
 use futures_util::future::Either;
@@ -36,9 +36,9 @@ impl ReplayableRequest {
         Self { parts, body }
     }
 
-    pub(super) fn request(&self) -> Request<Body> {
+    pub(super) fn request(&self) -> BoxedRequest {
         let body = self.body.as_ref().map_or_else(Body::empty, RetryBody::body);
-        Request::from_parts(self.parts.clone(), body)
+        Box::new(Request::from_parts(self.parts.clone(), body))
     }
 
     pub(super) fn is_upgrade(&self) -> bool {
@@ -76,13 +76,11 @@ pub(super) struct AttemptLimits {
     pub(super) may_fail_over: bool,
 }
 
-/// Sends a request to one endpoint. `auth` is the request's extension, and `original` is `None` for
-/// a mirrored request.
+/// Sends a request to one endpoint. `original` is `None` for a mirrored request.
 pub(super) async fn send_attempt(
     cluster: &ClusterBalancer,
     lease: EndpointLease<EndpointClient>,
-    request: Request<Body>,
-    auth: Option<&ConnectionAuth>,
+    request: BoxedRequest,
     limits: AttemptLimits,
     original: Option<&ReplayableRequest>,
 ) -> (Result<Response<Body>, ExchangeError>, Attempt) {
@@ -102,7 +100,7 @@ pub(super) async fn send_attempt(
     let (target, connect_timeout) = (&lease.state.data, cluster.connect_timeout());
     let result = {
         // Pinned, so that the large future is not copied.
-        let sending = pin!(target.exchange(request, auth, connect_timeout, queue, may_fail_over));
+        let sending = pin!(target.exchange(request, connect_timeout, queue, may_fail_over));
         let sending = match original.and_then(|it| it.parts.extensions.get::<RequestLimits>()) {
             None => Either::Left(sending),
             // Boxed, so that it takes no space in the tasks of other requests.

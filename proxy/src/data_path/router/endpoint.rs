@@ -6,7 +6,8 @@ use super::gateway::GatewayBackend;
 use crate::data_path::shared::WorkerContext;
 use crate::model::snapshot::{Endpoint, MeshProtocol};
 use crate::protocol::http::{
-    Body, ConnectionAuth, ExchangeError, Failure, HttpClient, TunnelError, exchange, tunnel,
+    Body, BoxedRequest, ConnectionAuth, ExchangeError, Failure, HttpClient, TunnelError, exchange,
+    tunnel,
 };
 use crate::protocol::tcp::Stream;
 use crate::protocol::tls::Alpn;
@@ -14,7 +15,7 @@ use crate::protocol::transport::{DialError, Http2Pool, MtlsConnector};
 use crate::telemetry::metrics::LocalityLoad;
 use crate::util::dns_client::DialledAddress;
 use crate::util::net::{ConnectError, Dialer};
-use http::{HeaderValue, Request, Response};
+use http::{HeaderValue, Response};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio_rustls::TlsStream;
@@ -100,20 +101,17 @@ impl EndpointClient {
         self.gateway.as_ref()?.tls.as_ref()
     }
 
-    /// Sends a request. `auth` is its extension, if any. See [`exchange`] for the callbacks.
-    // The caller looks it up, because borrowing the request here would keep its space in the task.
+    /// Sends a request. See [`exchange`] for the callbacks.
     pub(super) async fn exchange<Q>(
         &self,
-        request: Request<Body>,
-        auth: Option<&ConnectionAuth>,
+        mut request: BoxedRequest,
         timeout: Duration,
         queue: impl Fn() -> Result<Q, Failure>,
         may_fail_over: impl Fn() -> bool,
     ) -> Result<Response<Body>, ExchangeError> {
-        let request = match &self.gateway {
-            Some(backend) => backend.convert(request),
-            None => request,
-        };
+        if let Some(backend) = &self.gateway {
+            backend.convert(&mut request);
+        }
         if let Some(tls) = self.backend_tls() {
             // Boxed, so that it takes no space in the tasks of other requests.
             return Box::pin(tls.client.exchange(request, queue)).await;
@@ -125,7 +123,7 @@ impl EndpointClient {
                 tasks,
                 pinned_client,
             } => {
-                if auth.is_none() {
+                if request.extensions().get::<ConnectionAuth>().is_none() {
                     let port = Some(port);
                     return exchange(peer, timeout, tasks, port, request, queue, may_fail_over)
                         .await;

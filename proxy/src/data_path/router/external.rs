@@ -5,7 +5,7 @@ use super::Router;
 use super::endpoint::OpaqueError;
 use crate::config::HttpLimits;
 use crate::model::snapshot::ExternalCluster;
-use crate::protocol::http::{Body, ExchangeError, Failure, HttpClient, request_host};
+use crate::protocol::http::{Body, BoxedRequest, ExchangeError, Failure, HttpClient, request_host};
 use crate::protocol::tcp::Stream;
 use crate::protocol::tls::ExternalTlsClient;
 use crate::protocol::transport::{ExternalConnector, ExternalStream};
@@ -13,7 +13,7 @@ use crate::util::dns_client::{DialledAddress, HostResolver};
 use crate::util::log_throttle::LogThrottle;
 use crate::util::supervise::Tasks;
 use http::uri::Scheme;
-use http::{Request, Response, Uri, Version};
+use http::{Response, Uri, Version};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -78,7 +78,7 @@ impl ExternalClient {
     /// Sends a request to its host. See [`HttpClient::exchange`] for `queue`.
     pub(super) async fn exchange<Q>(
         &self,
-        mut request: Request<Body>,
+        mut request: BoxedRequest,
         queue: impl Fn() -> Result<Q, Failure>,
     ) -> Result<Response<Body>, ExchangeError> {
         let host = self.select_host(request_host(&request));

@@ -62,7 +62,7 @@ impl GatewayBackend {
     }
 
     /// Converts a request that has its target in origin form, and a `Host` header.
-    pub(super) fn convert(&self, mut request: Request<Body>) -> Request<Body> {
+    pub(super) fn convert(&self, request: &mut Request<Body>) {
         if let Some(target) = request.extensions_mut().remove::<PreservedTarget>()
             && *request.uri() == target.normalized
         {
@@ -80,12 +80,12 @@ impl GatewayBackend {
         if !needs_http1 && (self.is_http2 || request.extensions().get::<GrpcCall>().is_some()) {
             *request.version_mut() = Version::HTTP_2;
             if self.is_https
-                && let Some(uri) = https_uri(&request)
+                && let Some(uri) = https_uri(request)
             {
                 *request.uri_mut() = uri;
                 request.headers_mut().remove(HOST);
             }
-            return request;
+            return;
         }
         *request.version_mut() = Version::HTTP_11;
         // Some servers respond 411 to these methods without a length (RFC 9110 §8.6).
@@ -97,7 +97,6 @@ impl GatewayBackend {
             let length = request.headers_mut().entry(CONTENT_LENGTH);
             length.or_insert(HeaderValue::from_static("0"));
         }
-        request
     }
 }
 

@@ -122,7 +122,7 @@ impl MirrorRequest {
         let Ok(_permit) = self.cluster.try_request() else {
             return "overloaded";
         };
-        let request = Request::from_parts(self.parts, body);
+        let request = Box::new(Request::from_parts(self.parts, body));
         let Some(lease) = self.cluster.pick(Instant::now(), self.key, &[]) else {
             return "failed";
         };
@@ -130,7 +130,6 @@ impl MirrorRequest {
             &self.cluster,
             lease,
             request,
-            None,
             AttemptLimits::default(),
             None,
         );

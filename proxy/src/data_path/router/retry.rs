@@ -11,9 +11,11 @@ use super::session::SessionEndpoint;
 use super::spans::{end_attempt_span, start_attempt_span};
 use crate::data_path::balance::EndpointLease;
 use crate::model::snapshot::{Forward, RetryPolicy};
-use crate::protocol::http::{Body, ConnectionAuth, ExchangeError, Failure, grpc_status, is_grpc};
+use crate::protocol::http::{
+    Body, BoxedRequest, ConnectionAuth, ExchangeError, Failure, grpc_status, is_grpc,
+};
 use crate::telemetry::record::Record;
-use http::{Request, Response};
+use http::Response;
 use std::pin::pin;
 use tokio::time::{Instant, timeout_at};
 use xds_api::backoff::Backoff;
@@ -135,7 +137,7 @@ impl RequestSender<'_> {
     /// is resent once to the same endpoint. The outer error means that there is no endpoint.
     async fn send_with_failover(
         &self,
-        mut request: Request<Body>,
+        mut request: BoxedRequest,
         original: &ReplayableRequest,
         tried: &mut TriedEndpoints,
         limits: AttemptLimits,
@@ -157,8 +159,8 @@ impl RequestSender<'_> {
             // The first attempt at an endpoint has yet to learn which release it runs.
             record.is_reported_by_server = lease.state.data.is_native_sidecar();
             request.body_mut().track(record, &router.shared.traffic);
-            request = start_attempt_span(record, request);
-            let sending = send_attempt(cluster, lease, request, auth, limits, Some(original));
+            start_attempt_span(record, &mut request);
+            let sending = send_attempt(cluster, lease, request, limits, Some(original));
             let (mut result, attempt) = sending.await;
             record.is_reported_by_server = attempt.lease.state.data.reports_traffic();
             end_attempt_span(record, &mut result);
@@ -166,8 +168,7 @@ impl RequestSender<'_> {
                 Err(ExchangeError::Failed(failure))
                     if failure.is_safe_to_retry() && original.is_replayable() =>
                 {
-                    let unsent = Box::new(original.request());
-                    Err(ExchangeError::Unsent(unsent, failure))
+                    Err(ExchangeError::Unsent(original.request(), failure))
                 }
                 result => result,
             };
@@ -189,7 +190,7 @@ impl RequestSender<'_> {
                         }
                         remaining = MAX_FAILOVER_ENDPOINTS;
                     }
-                    request = *unsent;
+                    request = unsent;
                 }
                 result => return Ok((result.map_err(|error| error.failure()), attempt)),
             }

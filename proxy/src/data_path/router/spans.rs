@@ -24,14 +24,11 @@ impl Router {
     }
 }
 
-/// Starts the span of the record's latest attempt, and returns the request with its context.
-// The request is moved, because borrowing it would keep its space in the caller's future.
-#[inline]
-pub(super) fn start_attempt_span(record: &mut Record, mut request: Request<Body>) -> Request<Body> {
+/// Starts the span of the record's latest attempt, and adds its context to the request.
+pub(super) fn start_attempt_span(record: &mut Record, request: &mut Request<Body>) {
     if let Some(trace) = &mut record.trace {
         trace.start_attempt(SpanPeer::from(&record.server), request.headers_mut());
     }
-    request
 }
 
 /// Records the result of the latest attempt in its span.

@@ -5,6 +5,7 @@ pub(super) mod pool;
 pub(super) mod exchange;
 pub(super) mod tunnel;
 
+use super::BoxedRequest;
 use super::body::Body;
 use super::connection_auth::ConnectionAuth;
 use super::failure::{ExchangeError, Failure};
@@ -184,7 +185,7 @@ impl HttpClient {
     /// waits for a connection, and its result is held meanwhile.
     pub(crate) async fn exchange<Q>(
         self: &Arc<Self>,
-        mut request: Request<Body>,
+        mut request: BoxedRequest,
         queue: impl Fn() -> Result<Q, Failure>,
     ) -> Result<Response<Body>, ExchangeError> {
         request.body_mut().strip_forged_trailers();
@@ -211,7 +212,7 @@ impl HttpClient {
             // Boxed, because connecting takes more space than the rest of a request.
             None => match Box::pin(self.open_queued(&queue)).await {
                 Ok(opened) => opened,
-                Err(failure) => return Err(ExchangeError::Unsent(Box::new(request), failure)),
+                Err(failure) => return Err(ExchangeError::Unsent(request, failure)),
             },
         };
         let pool = self.pool.clone();
@@ -351,7 +352,7 @@ mod tests {
         ));
         let upload = Body::full(Bytes::from(vec![0; 16 * 1024 * 1024]));
         let request = Request::post("/").body(upload).unwrap();
-        let response = client.exchange(request, || Ok(())).await.unwrap();
+        let response = client.exchange(Box::new(request), || Ok(())).await.unwrap();
         assert_eq!(response.status(), 413);
         let body = response.into_body().collect().await.unwrap().to_bytes();
         assert_eq!(body.len(), 32 * 1024);
@@ -386,7 +387,7 @@ mod tests {
         );
         let client = HttpClient::mtls(connectors, TEST_TIMEOUT, HttpLimits::default(), tasks);
         let client = Arc::new(client);
-        let send = || client.exchange(Request::new(Body::empty()), || Ok(()));
+        let send = || client.exchange(Box::new(Request::new(Body::empty())), || Ok(()));
         tokio::select! {
             _ = send() => panic!("the request completed without a response"),
             accepted_tx = accepted_rx => accepted_tx.unwrap(),

@@ -1,5 +1,6 @@
 //! Local error responses. This is the only place that maps failures to HTTP and gRPC statuses.
 
+use super::BoxedRequest;
 use super::body::Body;
 use super::headers::{GRPC_STATUS, is_grpc};
 use crate::model::filter::FilterStop;
@@ -126,7 +127,7 @@ impl TryFrom<FilterStop> for Response<Body> {
 #[derive(Debug)]
 pub(crate) enum ExchangeError {
     /// The request was not sent, so it can go to another endpoint.
-    Unsent(Box<Request<Body>>, Failure),
+    Unsent(BoxedRequest, Failure),
     /// The request may have been processed.
     Failed(Failure),
 }

@@ -1,9 +1,10 @@
 //! The request handler trait of the HTTP servers, and the check of a request target.
 
+use super::BoxedRequest;
 use super::body::Body;
 use super::failure::{Failure, ResponseStyle};
 use h2::Reason;
-use http::{Method, Request, Response, Uri};
+use http::{Method, Response, Uri};
 use std::time::Duration;
 
 /// Responds to the requests of one connection.
@@ -13,7 +14,7 @@ pub(crate) trait Handler: Send + Sync + 'static {
     /// request, in HTTP/2 too.
     fn handle(
         &self,
-        request: Request<Body>,
+        request: BoxedRequest,
     ) -> impl Future<Output = Result<Response<Body>, Reason>> + Send;
 
     /// Counts a request that the server has rejected without calling [`Self::handle`].

@@ -1,5 +1,6 @@
 //! HTTP/2 server: serves connections, and sends responses on their streams.
 
+use super::BoxedRequest;
 use super::admission::{Admission, SharedSlots};
 use super::body::Body;
 use super::failure::{Failure, ResponseStyle};
@@ -113,7 +114,7 @@ impl<H: Handler> Http2Server<H> {
             return rejecting.await;
         }
         let is_extended = matches!(parts.extensions.get(), Some(Upgrade(Some(_))));
-        let request = Request::from_parts(parts, Body::http2(body));
+        let request = Box::new(Request::from_parts(parts, Body::http2(body)));
         let handle = |request| async move {
             let mut response = self.handler.handle(request).await?;
             drop(permits);
@@ -146,8 +147,8 @@ fn adapt_extended_connect(response: &mut Response<Body>) {
 pub(crate) async fn serve_request<F>(
     mut respond: SendResponse<Bytes>,
     recipient: Recipient,
-    mut request: Request<Body>,
-    handle: impl FnOnce(Request<Body>) -> F,
+    mut request: BoxedRequest,
+    handle: impl FnOnce(BoxedRequest) -> F,
 ) where
     F: Future<Output = Result<Response<Body>, Reason>>,
 {

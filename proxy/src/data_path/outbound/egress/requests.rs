@@ -4,7 +4,7 @@ use super::EGRESS_CONNECT_TIMEOUT;
 use super::connection::EgressConnection;
 use crate::model::snapshot::HostSource;
 use crate::protocol::http::{
-    Body, Failure, Handler, HttpClient, ResponseGuard, ResponseStyle, request_host,
+    Body, BoxedRequest, Failure, Handler, HttpClient, ResponseGuard, ResponseStyle, request_host,
     strip_hop_by_hop, strip_response_hop_by_hop, strip_xfcc,
 };
 use crate::telemetry::metrics::{Direction, RequestLabels};
@@ -21,7 +21,7 @@ impl Handler for EgressConnection {
         self.outbound.shared.drain.idle_grace()
     }
 
-    async fn handle(&self, mut request: Request<Body>) -> Result<Response<Body>, Reason> {
+    async fn handle(&self, mut request: BoxedRequest) -> Result<Response<Body>, Reason> {
         let started = Instant::now();
         strip_hop_by_hop(request.headers_mut());
         strip_xfcc(request.headers_mut());
@@ -39,7 +39,7 @@ impl Handler for EgressConnection {
         }
         let (router, destination) = (&self.outbound.router, &binding.listener.destination);
         Ok(router
-            .route(destination, &self.client, request, started)
+            .route(destination, &self.client, *request, started)
             .await)
     }
 
@@ -58,7 +58,7 @@ impl EgressConnection {
     /// Sends a request to the connection's original destination, unless that is denied.
     async fn send_unlisted(
         &self,
-        mut request: Request<Body>,
+        mut request: BoxedRequest,
         host: Option<Arc<str>>,
     ) -> Response<Body> {
         let style = ResponseStyle::from_request(&request);

@@ -3,6 +3,7 @@
 //! A request is never sent again here. Only the client's sidecar decides on retries.
 
 use crate::config::HttpLimits;
+use crate::protocol::http::BoxedRequest;
 use crate::protocol::http::body::Body;
 use crate::protocol::http::failure::{ExchangeError, Failure};
 use crate::protocol::http::handler::is_valid_target;
@@ -39,7 +40,7 @@ pub(crate) async fn exchange<Q>(
     timeout: Duration,
     tasks: &Tasks,
     port: Option<&HeaderValue>,
-    request: Request<Body>,
+    request: BoxedRequest,
     queue: impl Fn() -> Result<Q, Failure>,
     may_fail_over: impl Fn() -> bool,
 ) -> Result<Response<Body>, ExchangeError> {
@@ -49,7 +50,7 @@ pub(crate) async fn exchange<Q>(
     }
     let (lease, send) = match acquire_stream(peer, timeout, queue).await {
         Ok(ready) => ready,
-        Err(failure) => return Err(ExchangeError::Unsent(Box::new(request), failure)),
+        Err(failure) => return Err(ExchangeError::Unsent(request, failure)),
     };
     let mut exchange = H2Exchange::start(&lease, send, port, request, peer.limits())?;
     let unresponsive = async {
@@ -94,7 +95,7 @@ impl H2Exchange {
         lease: &StreamLease,
         mut send: SendRequest<Bytes>,
         port: Option<&HeaderValue>,
-        request: Request<Body>,
+        request: BoxedRequest,
         limits: HttpLimits,
     ) -> Result<Self, Failure> {
         let server = lease.server();

@@ -8,6 +8,7 @@ use super::outgoing::{self, Outgoing, WriteError};
 use crate::protocol::h1_syntax::{
     Head, SectionReader, SyntaxError, encode_request, parse_response,
 };
+use crate::protocol::http::BoxedRequest;
 use crate::protocol::http::body::Body;
 use crate::protocol::http::client::CheckIn;
 use crate::protocol::http::failure::Failure;
@@ -19,7 +20,7 @@ use crate::util::supervise::Tasks;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use http::header::{CONNECTION, CONTENT_LENGTH, HOST, UPGRADE};
-use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, request, response};
+use http::{HeaderValue, Method, Response, StatusCode, Uri, request, response};
 use http_body::Body as _;
 use std::future::poll_fn;
 use std::task::{Context, Poll, ready};
@@ -27,7 +28,7 @@ use std::task::{Context, Poll, ready};
 /// Sends `request`. If the connection can be reused after the response, `check_in` gets it.
 pub(in crate::protocol::http) async fn send(
     connection: Connection,
-    request: Request<Body>,
+    request: BoxedRequest,
     check_in: CheckIn,
     tasks: &Tasks,
 ) -> Result<Response<Body>, Failure> {
@@ -175,7 +176,7 @@ mod tests {
     #[test]
     fn an_empty_http2_post_gets_a_content_length() {
         for (method, expected) in [(Method::POST, Some(&0.into())), (Method::GET, None)] {
-            let (mut request, ()) = Request::new(()).into_parts();
+            let (mut request, ()) = http::Request::new(()).into_parts();
             request.method = method;
             request.extensions.insert(FromHttp2(ClientPings::default()));
             prepare(&mut request, true, None);

@@ -7,6 +7,7 @@ use super::outgoing;
 use super::response::{RequestContext, Reuse, finish, reject, respond, switch_protocols};
 use crate::config::HttpLimits;
 use crate::protocol::h1_syntax::{Framing, Head, SectionReader, has_token, parse_request};
+use crate::protocol::http::BoxedRequest;
 use crate::protocol::http::body::Body;
 use crate::protocol::http::connection_auth::ConnectionAuth;
 use crate::protocol::http::failure::{Failure, ResponseStyle};
@@ -174,7 +175,7 @@ impl<H: Handler> Http1Server<H> {
         .await
     }
 
-    fn build_request(&self, head: Head<Parts>) -> (Request<Body>, RequestContext) {
+    fn build_request(&self, head: Head<Parts>) -> (BoxedRequest, RequestContext) {
         let (mut parts, has_body) = (head.parts, head.framing != Framing::EMPTY);
         let mut exchange = RequestContext {
             method: parts.method.clone(),
@@ -198,7 +199,7 @@ impl<H: Handler> Http1Server<H> {
         if parts.version != Version::HTTP_10 {
             parts.extensions.insert(self.interim.clone());
         }
-        let mut request = Request::from_parts(parts, body);
+        let mut request = Box::new(Request::from_parts(parts, body));
         ConnectionAuth::mark(&mut request, &self.auth);
         (request, exchange)
     }
@@ -207,7 +208,7 @@ impl<H: Handler> Http1Server<H> {
     /// must close without it.
     async fn handle(
         &self,
-        request: Request<Body>,
+        request: BoxedRequest,
         exchange: &mut RequestContext,
         mut disconnected: Pin<&mut impl Future<Output = ()>>,
     ) -> Option<Response<Body>> {
