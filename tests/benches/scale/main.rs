@@ -22,7 +22,8 @@ use crate::testbed::{CONTROLLERS, Testbed};
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-const SIZES: &str = "100:100,10000:10000,100000:30000";
+/// Two cores can just drive the last size. On a larger machine, try `100000:30000`.
+const SIZES: &str = "100:100,10000:9000,100000:3000,100000:9000,100000:15000";
 const CHURN_SECONDS: u64 = 60;
 /// The descriptors of a controller that are not for proxies, with room for an uneven spread.
 const SPARE_DESCRIPTORS: u64 = 2_000;
