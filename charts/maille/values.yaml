@@ -99,6 +99,11 @@ injector:
   # The Envoy image for pods that request Envoy as their sidecar.
   envoyImage: ""
 
+# What happens to a change that could detach a policy while no controller responds: Fail rejects it,
+# and Ignore admits it without a warning. Only namespaces on which policies depend are affected. See
+# docs/reference/detached-policies.md.
+protectionFailurePolicy: Fail
+
 cni:
   # Redirect pod traffic with the CNI plugin, so that pods do not need an init container with
   # NET_ADMIN. Install the `maille-cni` chart first. See docs/guides/cni.md.

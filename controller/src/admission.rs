@@ -33,6 +33,7 @@ mod workload_api;
 pub(crate) use files::{InjectFileError, InjectionReport, inject_file, uninject_file};
 pub(crate) use inject::{InjectionContext, Injector};
 pub(crate) use node::NodePlan;
+pub(crate) use server::detachments::start_detachment_events;
 pub(crate) use server::{AdmissionMetrics, AdmissionServer, MeshView};
 pub(crate) use settings::{SettingError, settings_help};
 pub(crate) use uninject::uninject;

@@ -11,7 +11,7 @@
 //! - `cert_manager` has an issuer of cert-manager sign the mesh's roots.
 //! - `node_pods` watches and labels the pods of a node, for its daemon.
 //! - `reconcile` maintains the objects that the controllers own.
-//! - `validate`, `prediction` and `injection_events` serve the admission webhook.
+//! - `validate`, `prediction`, `injection_events` and `policy_events` serve the admission webhook.
 //!
 //! Only a complete list or a delete event removes an object, and a mass deletion needs a second
 //! list to confirm it. An unreachable or failing API server only pauses updates. Certificates
@@ -24,6 +24,7 @@ mod gateways;
 mod ingresses;
 mod injection_events;
 mod node_pods;
+mod policy_events;
 mod prediction;
 mod reconcile;
 mod status;
@@ -44,6 +45,7 @@ pub(crate) use gateways::{GatewayPods, GatewaySupport};
 pub(crate) use injection_events::{EventPublisher, InjectionEventKind};
 pub(crate) use kube::Client;
 pub(crate) use node_pods::{NodeApi, NodePods, PodObject};
+pub(crate) use policy_events::publish_detachment;
 pub(crate) use prediction::predict;
 pub(crate) use reconcile::replicas::{ControllerStatefulSet, DesiredReplicas};
 pub(crate) use reconcile::secrets::{EnsureSecretsError, ensure_secrets};

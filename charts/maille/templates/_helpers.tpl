@@ -228,7 +228,7 @@ clientConfig:
     path: /protection
 admissionReviewVersions: [v1]
 sideEffects: None
-timeoutSeconds: 3
+timeoutSeconds: 5
 failurePolicy: Ignore
 matchConditions:
   - name: by-user

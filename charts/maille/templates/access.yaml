@@ -78,15 +78,19 @@ rules:
   - apiGroups: [authorization.k8s.io]
     resources: [subjectaccessreviews]
     verbs: [create]
+  # Record events for pods, policies and Ingresses.
+  - apiGroups: [events.k8s.io]
+    resources: [events]
+    verbs: [create, patch]
   # Publish the root certificates in every namespace.
   - apiGroups: [""]
     resources: [configmaps]
     resourceNames: [maille-roots]
     verbs: [get, list, watch, create, patch]
-  # Maintain the validating webhook's caBundle, and detect whether the injector is installed.
+  # Maintain the validator's caBundle and the guard, and detect whether the injector is installed.
   - apiGroups: [admissionregistration.k8s.io]
     resources: [validatingwebhookconfigurations]
-    resourceNames: [maille-validator]
+    resourceNames: [maille-validator, maille-guard]
     verbs: [get, patch]
   - apiGroups: [admissionregistration.k8s.io]
     resources: [mutatingwebhookconfigurations]
@@ -127,16 +131,13 @@ rules:
     resources: [horizontalpodautoscalers]
     verbs: [get, list, watch, create, patch, delete]
   {{- if .Values.gateways.ingresses }}
-  # Watch Ingresses, and report their addresses and problems.
+  # Watch Ingresses, and report their addresses.
   - apiGroups: [networking.k8s.io]
     resources: [ingresses, ingressclasses]
     verbs: [get, list, watch]
   - apiGroups: [networking.k8s.io]
     resources: [ingresses/status]
     verbs: [patch]
-  - apiGroups: [events.k8s.io]
-    resources: [events]
-    verbs: [create, patch]
   {{- end }}
   {{- end }}
   {{- if .Values.node.enabled }}
@@ -154,8 +155,7 @@ rules:
     verbs: [get]
   {{- end }}
   {{- if .Values.injector.enabled }}
-  # Maintain the injector's caBundle, copy a namespace's inject annotation to its label, and record
-  # events for pods.
+  # Maintain the injector's caBundle, and copy a namespace's inject annotation to its label.
   - apiGroups: [admissionregistration.k8s.io]
     resources: [mutatingwebhookconfigurations]
     resourceNames: [maille-injector]
@@ -163,9 +163,6 @@ rules:
   - apiGroups: [""]
     resources: [namespaces]
     verbs: [patch]
-  - apiGroups: [events.k8s.io]
-    resources: [events]
-    verbs: [create, patch]
   {{- if .Values.cni.enabled }}
   # Evict pods that their node does not redirect, so that they are recreated.
   - apiGroups: [""]

@@ -204,7 +204,7 @@ webhooks:
     rules:
       - apiGroups: [discovery.k8s.io]
         apiVersions: [v1]
-        operations: [UPDATE, DELETE]
+        operations: [CREATE, UPDATE, DELETE]
         resources: [endpointslices]
     namespaceSelector:
       matchExpressions:
@@ -233,6 +233,20 @@ webhooks:
     namespaceSelector:
       matchExpressions:
         {{- include "maille.excluded" . | nindent 8 }}
+  - name: templates.protection.maille.dev
+    {{- include "maille.protection" . | nindent 4 }}
+      - name: changed
+        expression: >-
+          object.spec.template.?metadata.?labels.orValue({})
+          != oldObject.spec.template.?metadata.?labels.orValue({})
+    rules:
+      - apiGroups: [apps]
+        apiVersions: [v1]
+        operations: [UPDATE]
+        resources: [deployments, statefulsets, daemonsets]
+    namespaceSelector:
+      matchExpressions:
+        {{- include "maille.excluded" . | nindent 8 }}
   {{- if .Values.injector.enabled }}
   # Validates a namespace's sidecar settings. If no controller responds, invalid settings are
   # admitted, and the namespace's pods are rejected later.
@@ -255,3 +269,17 @@ webhooks:
           || (has(object.metadata.annotations) && object.metadata.annotations.exists(name, name.contains('linkerd.io/')))
           {{- end }}
   {{- end }}
+{{- if eq (.Values.protectionFailurePolicy | default "Fail") "Fail" }}
+---
+# The leader copies the protection webhooks here, for the namespaces on which policies depend. These
+# copies reject a change while no controller responds.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingWebhookConfiguration
+metadata:
+  name: maille-guard
+  labels:
+    {{- include "maille.labels" . | nindent 4 }}
+  annotations:
+    # Stops AKS from modifying the selectors, which the leader would restore.
+    admissions.enforcer/disabled: "true"
+{{- end }}

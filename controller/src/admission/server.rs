@@ -1,5 +1,6 @@
 //! The admission webhook server: HTTP/1.1 over TLS. Responds from this controller's local state.
 
+pub(super) mod detachments;
 mod protection;
 
 use std::convert::Infallible;
@@ -195,6 +196,7 @@ impl AdmissionServer {
                 Ok(review.allow().with_patch(&patch))
             }
             "/validate" => Ok(self.validate(&review).await),
+            "/guard" => Ok(review.allow()),
             "/protection" => {
                 let state = self.mesh.state.borrow().clone();
                 let warnings = protection::warnings(&review, state, &self.rbac).await;

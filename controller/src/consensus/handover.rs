@@ -1,6 +1,7 @@
 //! Writes a change within the [handovers](crate::model::policies::handover) that it needs.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all, try_join_all};
@@ -12,7 +13,7 @@ use xds_api::node::ENVOY_AGENT;
 
 use super::{Consensus, ConsensusError};
 use crate::model::policies::handover::Handover;
-use crate::model::{Command, Proposal};
+use crate::model::{Command, Proposal, State};
 use crate::util::clock::now_millis;
 
 /// How long a change waits for the servers' ACKs, which normally take milliseconds. The sync from
@@ -33,6 +34,8 @@ const MAX_NAMED: usize = 3;
 pub(crate) struct OpenHandovers {
     handovers: Vec<Handover>,
     warnings: Vec<String>,
+    /// The state for which they were planned, and the change.
+    basis: Option<(Arc<State>, Command)>,
 }
 
 impl OpenHandovers {
@@ -82,6 +85,7 @@ impl OpenHandovers {
             let lagging = open.handovers.iter().filter(|it| !it.withheld.is_empty());
             try_join_all(lagging.map(|it| commit(consensus, it.clone()))).await?;
         }
+        open.basis = Some((state, command.clone()));
         Ok(open)
     }
 
@@ -108,7 +112,15 @@ impl OpenHandovers {
     }
 
     /// Records that the change has been written, and returns the warnings for its author.
-    pub(crate) async fn finish(self, consensus: &dyn Consensus) -> Vec<String> {
+    pub(crate) async fn finish(mut self, consensus: &dyn Consensus) -> Vec<String> {
+        if let Some((basis, command)) = &self.basis
+            && let Ok(written) = consensus.read().await
+        {
+            let unplanned = basis.unplanned_policies(command, written.mesh());
+            self.warnings.extend(unplanned.iter().map(|policy| format!(
+                "{policy} has new servers through this change and a concurrent one, so requests can get past it until all proxies have both; see `maille proxies`"
+            )));
+        }
         let written = self.handovers.into_iter().map(|handover| Handover {
             is_written: true,
             ..handover

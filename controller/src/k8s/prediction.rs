@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use kube::api::DynamicObject;
+use kube::api::{DynamicObject, ObjectMeta};
 use serde::Deserialize;
 use serde_json::Value;
 use xds_api::node::PROTECTION_LEVEL;
@@ -40,7 +40,8 @@ pub(crate) fn predict(old: &Value, new: &Value, state: &State) -> Option<State> 
             });
         }
         "EndpointSlice" => {
-            let (mut index, old) = (SliceIndex::default(), EndpointSlice::deserialize(old).ok()?);
+            let mut index = SliceIndex::default();
+            let old = EndpointSlice::deserialize(old).unwrap_or_default();
             index.put(&old);
             let (listed, removed) = match EndpointSlice::deserialize(&new) {
                 Ok(new) => index.put(&new),
@@ -49,9 +50,32 @@ pub(crate) fn predict(old: &Value, new: &Value, state: &State) -> Option<State> 
             batch.pods = listed;
             batch.deleted_pods.extend(removed);
         }
+        "Deployment" | "StatefulSet" | "DaemonSet" => {
+            batch.pods = relabelled_pods(old, &new, state)?
+        }
         _ => add_object(&mut batch, object, new.is_null(), state)?,
     }
     Some(state.dry_run("", Command::Observe(batch)).0)
+}
+
+/// Returns the running pods of a workload, with the labels of its new template.
+fn relabelled_pods(old: &Value, new: &Value, state: &State) -> Option<Vec<Instance>> {
+    let labels = |workload: &Value| {
+        let metadata = ObjectMeta::deserialize(&workload["spec"]["template"]["metadata"]).ok()?;
+        Some(translate::labels(&metadata)).filter(|it| !it.is_empty())
+    };
+    let (mesh, former, current) = (state.mesh(), labels(old)?, labels(new)?);
+    let names = mesh.select(old["metadata"]["namespace"].as_str()?, &former);
+    let pods = names.iter().filter_map(|name| {
+        let mut pod = mesh
+            .instance(name)
+            .filter(|it| it.source.is_some())?
+            .clone();
+        pod.labels.retain(|key, _| !former.contains_key(key));
+        pod.labels.extend(current.clone());
+        Some(pod)
+    });
+    Some(pods.collect())
 }
 
 fn add_object(batch: &mut Observe, raw: &Value, is_deleted: bool, state: &State) -> Option<()> {
@@ -95,4 +119,47 @@ fn add_object(batch: &mut Observe, raw: &Value, is_deleted: bool, state: &State)
         None => batch.deleted_objects.push(key),
     }
     Some(())
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use serde_json::json;
+
+    use super::*;
+    use crate::model::K8sSource;
+    use crate::model::tests::{TestLog, instance};
+
+    #[test]
+    fn a_template_relabels_its_pods_and_keeps_their_other_labels() {
+        let labels = |labels: Value| serde_json::from_value(labels).unwrap();
+        let pod = |name: &str, app: &str| Instance {
+            labels: labels(json!({"app": app, "track": "stable", "hash": "1"})),
+            source: Some(K8sSource {
+                uid: name.to_owned(),
+                version: 1,
+            }),
+            ..instance(name, 1)
+        };
+        let mut log = TestLog::new();
+        log.run(Command::Observe(Observe {
+            namespaces: vec!["default".to_owned()],
+            pods: vec![pod("api-1", "api"), pod("web-1", "web")],
+            ..Observe::default()
+        }));
+        let deployment = |labels: Value| {
+            let spec = json!({"template": {"metadata": {"labels": labels}}});
+            json!({"kind": "Deployment", "metadata": {"namespace": "default"}, "spec": spec})
+        };
+        let old = deployment(json!({"app": "web", "track": "stable"}));
+        let after = predict(&old, &deployment(json!({"app": "web"})), &log.state).unwrap();
+        let pods = after.mesh().instances().values();
+        assert_eq!(
+            Vec::from_iter(pods.map(|it| it.instance.labels.clone())),
+            [
+                pod("api-1", "api").labels,
+                labels(json!({"app": "web", "hash": "1"}))
+            ]
+        );
+    }
 }

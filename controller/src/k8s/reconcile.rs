@@ -11,6 +11,7 @@ mod roots;
 pub(super) mod secrets;
 mod service_imports;
 mod webhooks;
+mod guard;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -49,6 +50,8 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay after a trigger, to coalesce changes.
 const DEBOUNCE: Duration = Duration::from_millis(10);
+/// The least interval between two searches of all policies. The state changes with every pod.
+const POLICY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A failed reconciliation.
 #[derive(Debug, thiserror::Error)]
@@ -109,6 +112,7 @@ pub(crate) fn start_reconcilers(
         admin_certificate(client.clone(), Arc::clone(&secrets)),
         user_certificates(client.clone(), secrets, csrs),
         webhook_ca_bundle(client.clone(), state.clone()),
+        policy_guard(client.clone(), state.clone()),
         root_config_maps(client.clone(), state, namespace_cache.clone(), config_maps),
         namespace_labels(client.clone(), namespace_cache, linkerd),
     ];
@@ -170,6 +174,16 @@ fn user_certificates(
 fn webhook_ca_bundle(client: Client, state: watch::Receiver<Arc<State>>) -> Reconciler {
     Reconciler::new("webhook caBundle", root_changes(&state), move || {
         webhooks::reconcile(client.clone(), bundle(&state))
+    })
+}
+
+fn policy_guard(client: Client, state: watch::Receiver<Arc<State>>) -> Reconciler {
+    let states =
+        tokio_stream::StreamExt::throttle(WatchStream::new(state.clone()), POLICY_INTERVAL);
+    let triggers = changes(states, |state| guard::namespaces(state.mesh()));
+    Reconciler::new("policy guard", triggers, move || {
+        let state = state.borrow().clone();
+        guard::reconcile(client.clone(), guard::namespaces(state.mesh()))
     })
 }
 
@@ -257,12 +271,20 @@ impl Reconciler {
 }
 
 fn root_changes(state: &watch::Receiver<Arc<State>>) -> impl Stream<Item = ()> + Send + use<> {
-    let mut last = 0;
-    let changes = WatchStream::new(state.clone());
-    changes.filter_map(move |state| {
-        let changed_at = state.mesh().roots_changed_at();
-        let is_new = std::mem::replace(&mut last, changed_at) != changed_at;
-        std::future::ready(is_new.then_some(()))
+    changes(WatchStream::new(state.clone()), |state| {
+        state.mesh().roots_changed_at()
+    })
+}
+
+/// Yields whenever a value that is derived from the state has changed.
+fn changes<T: Default + PartialEq + Send>(
+    states: impl Stream<Item = Arc<State>> + Send,
+    derive: fn(&State) -> T,
+) -> impl Stream<Item = ()> + Send {
+    let mut last = T::default();
+    states.filter_map(move |state| {
+        let previous = std::mem::replace(&mut last, derive(&state));
+        std::future::ready((previous != last).then_some(()))
     })
 }
 

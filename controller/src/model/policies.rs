@@ -11,6 +11,7 @@ pub(crate) mod hops;
 pub(crate) mod key_sets;
 pub(crate) mod policy_attachment;
 pub(crate) mod precedence;
+pub(crate) mod protective;
 pub(super) mod rate_limits;
 mod requests;
 pub(crate) mod rule_match;

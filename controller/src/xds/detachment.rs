@@ -1,13 +1,15 @@
 //! The protection that a change takes away from policies that it does not retarget.
 //!
 //! No kind of edit is special here. Each submodule compares what the policies cover in the mesh
-//! before and after: their `targets`, the ports of `servers`, the requests at `gateways`, and the
-//! connections of `backend_tls`. A comparison that cannot be exact reports a loss.
+//! before and after: their `targets`, the ports of `servers`, the requests at `gateways`, the
+//! connections of `backend_tls`, and the routes to `foreign_pods`. A comparison that cannot be exact
+//! reports a loss.
 //!
 //! A policy that displaces another is reported by `model::policies::displacement`.
 
 mod comparison;
 mod requests;
+mod foreign_pods;
 mod targets;
 mod servers;
 mod gateway_tables;
@@ -16,12 +18,14 @@ mod backend_tls;
 
 use std::collections::BTreeMap;
 
-use crate::model::{Mesh, ObjectKey};
+use crate::model::mesh::settings_name;
+use crate::model::{Kind, Mesh, ObjectKey};
 use comparison::Comparison;
 pub(crate) use targets::{policies_of_refused_rules, unresolved_targets};
 
 /// The limit on the policies that the warnings of one change name.
 const MAX_NAMED: usize = 100;
+const INCOMPLETE: &str = "the routes are too many to compare their policies completely; check that the change leaves no request unprotected";
 
 /// The policies that lose their target, or a part of it, by a change.
 #[derive(Debug, Default)]
@@ -49,6 +53,7 @@ impl Detachments {
         servers::compare(&mut comparison);
         gateways::compare(&mut comparison);
         backend_tls::compare(&mut comparison);
+        foreign_pods::compare(&mut comparison);
         self.is_incomplete |= comparison.is_exhausted();
         self.losses = comparison.into_losses();
     }
@@ -56,6 +61,18 @@ impl Detachments {
     /// Returns the policies that a warning names if the user may view them.
     pub(crate) fn policies(&self) -> Vec<&ObjectKey> {
         self.losses.keys().take(MAX_NAMED).collect()
+    }
+
+    /// Returns each of those policies with a warning about it. The `MeshSettings` stand for the
+    /// policies that were not compared.
+    pub(crate) fn describe(&self) -> Vec<(ObjectKey, String)> {
+        let losses = self.losses.iter().take(MAX_NAMED);
+        let warnings = losses.map(|(policy, loss)| (policy.clone(), format!("{policy} {loss}")));
+        let settings = ObjectKey::new(Kind::MeshSettings, settings_name());
+        let others = self
+            .is_incomplete
+            .then(|| (settings, INCOMPLETE.to_owned()));
+        warnings.chain(others).collect()
     }
 
     /// Returns a warning for each of the `visible` policies, and one for all others. Each starts
@@ -68,7 +85,7 @@ impl Detachments {
             warnings.push("a policy that cannot be named here loses some of its traffic; ask a user who may view all namespaces to run `maille check`".to_owned());
         }
         if self.is_incomplete {
-            warnings.push("the routes are too many to compare their policies completely; check that the change leaves no request unprotected".to_owned());
+            warnings.push(INCOMPLETE.to_owned());
         }
         warnings
     }

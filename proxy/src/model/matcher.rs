@@ -5,7 +5,7 @@ mod path;
 mod values;
 
 pub(crate) use method::RequestMethod;
-pub(crate) use path::{RequestPath, leading_slashes, may_equal, may_start_with};
+pub(crate) use path::{RequestPath, URL_OVERRIDES, leading_slashes, may_equal, may_start_with};
 pub(crate) use values::is_same_name;
 
 use crate::util::serialize::readable;

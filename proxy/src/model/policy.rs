@@ -73,7 +73,7 @@ impl<'a> RequestAttributes<'a> {
     pub(crate) fn new(head: &'a Parts, claims: Option<&'a Claims>) -> Self {
         Self {
             method: head.method.as_str(),
-            path: RequestPath::parse(head.uri.path()),
+            path: RequestPath::of(head),
             authority: head.uri.authority().map(Authority::as_str),
             headers: &head.headers,
             claims,

@@ -166,13 +166,14 @@ fn generate(scenario: &Scenario, seed: u64) -> Sequence<'_> {
                 Some(remedy) => disturbed.insert((remedy.verb(), name)),
                 None => disturbed.remove(&(action.verb(), name)),
             },
-            // kubectl needs no controller, but prints no warning without one. An edit that detaches
-            // a policy then takes effect silently, as `docs/reference/detached-policies.md` says.
-            Step::Edit(edit) if is_down => {
-                edit.switch && scenario.environment == Environment::Kubernetes
+            // Unlike `maille apply`, kubectl needs no controller.
+            Step::Edit(_) | Step::Undo
+                if is_down && scenario.environment != Environment::Kubernetes =>
+            {
+                false
             }
             Step::Edit(_) => true,
-            Step::Undo => !is_down && edits > 0,
+            Step::Undo => edits > 0,
         };
         if is_possible {
             edits += i32::from(matches!(step, Step::Edit(_)));

@@ -7,6 +7,7 @@ use maille_tests::lifecycle::{Sequences, run_on_kubernetes};
 const SAMPLE: &str = "
     lag caller; switch api to green; rename the rule of site; delete Secret shared/private
     give orders an unsupported filter; kill blue; delete HTTPRoute shop/reports
+    stop controller; delete HTTPRoute shop/reports; rename the rule of site; start controller
 ";
 
 #[test]

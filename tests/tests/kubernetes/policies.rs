@@ -2,6 +2,7 @@
 //! `maille tap` shows its effect on the applications of `traffic`.
 
 use anyhow::ensure;
+use maille_tests::check::Checker;
 use maille_tests::issuer::UNUSED_JWKS;
 use maille_tests::kubernetes::{Crds, Kubernetes};
 use maille_tests::mesh::object_in;
@@ -163,6 +164,7 @@ async fn check_detachment_is_reported(cluster: &Kubernetes) -> anyhow::Result<()
     )
     .await?;
     let rename = r#"[{"op":"replace","path":"/spec/rules/0/name","value":"other"}]"#;
+    let relabel = r#"[{"op":"add","path":"/spec/template/metadata/labels/track","value":"next"}]"#;
     for (line, expected) in [
         (
             &*format!("patch httproute {NAME} --type=json -p {rename}"),
@@ -176,6 +178,10 @@ async fn check_detachment_is_reported(cluster: &Kubernetes) -> anyhow::Result<()
             "no longer protects",
         ),
         ("label pods -l app=api team=other", ""),
+        (
+            &*format!("patch deployment api --type=json -p {relabel}"),
+            "",
+        ),
     ] {
         let mut words: Vec<&str> = line.split(' ').collect();
         words.extend(["-n", NAMESPACE, "--dry-run=server", "--warnings-as-errors"]);
@@ -190,8 +196,27 @@ async fn check_detachment_is_reported(cluster: &Kubernetes) -> anyhow::Result<()
             .map_or(expected.is_empty(), |it| it.contains(&warning));
         ensure!(is_expected, "{line}: {error:?}");
     }
-    let delete = ["-n", NAMESPACE, "delete", "jwtpolicy,httproute", NAME];
-    cluster.kubectl(&delete).await.map(drop)
+    let delete = async |kind| {
+        cluster
+            .kubectl(&["-n", NAMESPACE, "delete", kind, NAME])
+            .await
+    };
+    delete("httproute").await?;
+    let checker = Checker::for_kubernetes(cluster).with_args(&["--wait=0s"]);
+    let warning = format!("JWTPolicy {NAMESPACE}/{NAME} loses its target");
+    checker
+        .warns("policies-attached", &[&warning, "kubectl delete events"])
+        .await?;
+    delete("jwtpolicy").await?;
+    let events = [
+        "delete",
+        "events",
+        "--all-namespaces",
+        "--field-selector",
+        "reason=PolicyDetached",
+    ];
+    cluster.kubectl(&events).await?;
+    checker.passes("policies-attached").await.map(drop)
 }
 
 /// Creates an object, and waits until the conditions at the JSON pointer `conditions` accept it.

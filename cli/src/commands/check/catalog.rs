@@ -65,6 +65,7 @@ checks! {
         IngressesServed "ingresses-served" "every Ingress of Maille's classes has an address"
         IngressesProtected "ingresses-protected" "no request can get past the restrictions of an Ingress"
         RoutesParsed "routes-parsed" "no invalid route leaves its requests to other routes"
+        PoliciesAttached "policies-attached" "no recent change has taken traffic from a policy"
         RootsSpread "roots-spread" "webhooks and namespaces have the current roots"
         PlaintextAllowed "plain-text-taken" as "plaintext-allowed" "strict mTLS blocks no webhook or external client"
         ImportsPublished "imports-published" "every import from a peered mesh has a ServiceImport"

@@ -1,7 +1,7 @@
-//! Finds the Ingresses and routes whose requests may get past their restrictions, according to the
+//! Finds the Ingresses, routes and policies whose restrictions may miss requests, according to the
 //! events and the conditions that the controller has written.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 use xds_api::generated::maille::v1 as api;
@@ -16,6 +16,8 @@ use crate::util::json::ValueExt;
 
 const NETWORKING: &str = "/apis/networking.k8s.io/v1";
 const GATEWAY_API: &str = "/apis/gateway.networking.k8s.io/v1";
+/// The reporter of the events about detached policies.
+const POLICY_REPORTER: &str = "maille.dev/policies";
 
 /// `namespace` limits the checks. That of Ingresses is omitted if Maille has no IngressClass.
 pub(super) async fn findings(
@@ -45,9 +47,25 @@ pub(super) async fn findings(
     let findings = results
         .into_iter()
         .filter_map(|(id, result)| Some(Finding::from_result(id, result?)));
+    let detached = detached_policies(kubernetes, &scope).await;
+    let detached = Finding::from_result(CheckId::PoliciesAttached, detached).or_warning();
     findings
         .map(|it| it.or_warning_until_finalized(level))
+        .chain([detached])
         .collect()
+}
+
+/// Lists the controller's recent events about policies. A loss may be intended, so this only warns.
+async fn detached_policies(kubernetes: &Kubernetes, scope: &str) -> Outcome<Finding> {
+    let path = format!("/api/v1{scope}/events?fieldSelector=reportingComponent={POLICY_REPORTER}");
+    let events = kubernetes.list(&path).await?;
+    let warnings = BTreeSet::from_iter(events.iter().map(|it| it["message"].text().to_owned()));
+    Ok(Finding::from_offenders(
+        CheckId::PoliciesAttached,
+        &Vec::from_iter(warnings),
+        "no recent change has taken traffic from a policy",
+        "once that is undone or intended, run `kubectl delete events --all-namespaces --field-selector reason=PolicyDetached`",
+    ))
 }
 
 fn name_of(object: &Value) -> String {

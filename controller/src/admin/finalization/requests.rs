@@ -1,5 +1,7 @@
 //! The changes of a finalization to authorizers' checks, mirrors and timeouts.
 
+use std::collections::BTreeSet;
+
 use crate::model::kinds::route::http::external_auth::{AuthProtocol, find_external_auth};
 use crate::model::kinds::route::http::mirror::mirrors_backend_headers;
 use crate::model::kinds::{HttpRouteSpec, RouteSpec};
@@ -9,6 +11,7 @@ const READINGS: &str = "the authorizer must also allow the resolved path, an ove
 const ENVOY: &str = "Envoy responds with 403 to a POST that overrides its method and to another spelling of a listed header, such as `x_tenant`, and removes a forwarded host that differs from `Host`; change the clients that send those, or use the native proxy";
 const GRPC: &str = "a gRPC authorizer's `append: true` keeps the client's value, its last value of a repeated header wins, and its `host` replaces the request's; make sure that it does not append to a header that the application trusts";
 const FILTER: &str = "its `ExternalAuth` filter accepts only status 200, and sends only `Authorization` and `allowedHeaders`; list `Cookie` and the other headers that the authorizer reads, or use an ExternalAuthPolicy";
+const OVERRIDE: &str = "its paths also apply to the path in `X-Original-URL`, which checks send to the HTTP authorizer in this namespace; if it covers the authorizer's port, allow the checks by their client's identity, and with Envoy use no paths there";
 const TIMEOUT: &str = "`timeouts.backendRequest` also cuts off a response's body, and in Envoy includes the time to connect and to fail over; raise or remove it for streams and downloads, and keep it above the connect timeout";
 const MIRROR: &str = "Envoy stops mirroring the rule whose backends add request headers; move those headers to the rule's filters if the mirror may get them";
 
@@ -35,10 +38,45 @@ pub(super) fn find(mesh: &Mesh) -> Vec<(ObjectKey, String)> {
             add(Kind::HttpRoute, name.clone(), MIRROR);
         }
     }
+    let authorizers = authorizer_namespaces(mesh);
+    for (name, entry) in mesh.authorization_policies() {
+        let mut operations = entry.object.spec.rules.iter().flat_map(|it| &it.to);
+        if authorizers.contains(&name.namespace)
+            && operations.any(|it| !it.paths.is_empty() || !it.not_paths.is_empty())
+        {
+            add(Kind::AuthorizationPolicy, name.clone(), OVERRIDE);
+        }
+    }
+    for (name, entry) in mesh.jwt_policies() {
+        if authorizers.contains(&name.namespace) && !entry.object.spec.exempt.is_empty() {
+            add(Kind::JwtPolicy, name.clone(), OVERRIDE);
+        }
+    }
     for (name, entry) in mesh.grpc_routes() {
         if has_envoy && loses_mirror(&entry.object.spec) {
             add(Kind::GrpcRoute, name.clone(), MIRROR);
         }
+    }
+    found
+}
+
+/// Returns the namespaces of the HTTP authorizers. One without a `backendRef` is behind a route of
+/// its policy's host, and usually in the same namespace.
+fn authorizer_namespaces(mesh: &Mesh) -> BTreeSet<String> {
+    let mut found = BTreeSet::new();
+    for (name, entry) in mesh.external_auth_policies() {
+        let spec = &entry.object.spec;
+        let service = spec
+            .backend_ref
+            .as_ref()
+            .map_or(name.clone(), |it| it.service(name));
+        found.extend((spec.protocol == AuthProtocol::Http).then_some(service.namespace));
+    }
+    for (name, entry) in mesh.http_routes() {
+        let rules = entry.object.spec.rules.iter();
+        let filters = rules.filter_map(|it| find_external_auth(&it.filters));
+        let filters = filters.filter(|it| it.protocol == AuthProtocol::Http);
+        found.extend(filters.map(|it| it.backend_ref.service(name).namespace));
     }
     found
 }

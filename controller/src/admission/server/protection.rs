@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::admission::review::AdmissionRequest;
 use crate::k8s;
@@ -12,7 +12,9 @@ use crate::model::State;
 use crate::security::peer_ca::{AccessRequest, K8sRbac, K8sUser};
 use crate::xds::Detachments;
 
-/// The time for all access reviews of one request. The API server waits for three seconds.
+/// The time for a comparison, including its wait for a permit. The API server waits five seconds.
+const COMPARISON_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time for all access reviews of one request.
 const REVIEW_TIMEOUT: Duration = Duration::from_secs(1);
 /// A comparison can take long, and must not delay the injection of sidecars or xDS.
 static COMPARISONS: Semaphore = Semaphore::const_new(2);
@@ -35,8 +37,13 @@ pub(super) async fn warnings(
     state: Arc<State>,
     rbac: &dyn K8sRbac,
 ) -> Vec<String> {
-    let Some(found) = compare(review, state).await else {
-        return Vec::new();
+    let found = match timeout(COMPARISON_TIMEOUT, compare(review, state)).await {
+        Ok(Some(found)) => found,
+        Ok(None) => return Vec::new(),
+        Err(_) => {
+            let text = "Maille is too busy to tell whether this change detaches a policy; run `maille check`";
+            return vec![text.to_owned()];
+        }
     };
     let deadline = Instant::now() + REVIEW_TIMEOUT;
     let user = Arc::new(K8sUser {

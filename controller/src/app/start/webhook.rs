@@ -10,7 +10,9 @@ use tonic::service::Routes;
 use tokio::net::TcpListener;
 
 use super::components::AppContext;
-use crate::admission::{AdmissionMetrics, AdmissionServer, Injector, MeshView};
+use crate::admission::{
+    AdmissionMetrics, AdmissionServer, Injector, MeshView, start_detachment_events,
+};
 use crate::app::AppError;
 use crate::config::Config;
 use crate::identity::ServerTls;
@@ -90,6 +92,7 @@ impl AppContext {
             &self.config.secrets,
             self.config.injection.as_ref(),
         );
+        start_detachment_events(stage, client.clone(), Arc::clone(&self.consensus));
         let admission = AdmissionServer::new(
             stage,
             client.clone(),

@@ -136,7 +136,7 @@ impl Bypass {
             Cause::OtherRule => "is chosen by a header in a rule that lacks it; give that rule a policy of the same kind".to_owned(),
             Cause::Shadowed => format!("gets it because its rule shadows the protected one; give both routes the same `hostnames` and the protected rule the more specific match, or {exempt} if that is intended"),
             Cause::OtherService => "has the same workloads as the protected backend; use one Service port in both rules, so that the gateway applies the policy to every spelling of its requests".to_owned(),
-            Cause::RewrittenInto => format!("gets the protected paths after the rule has replaced a prefix; protect them under that prefix too, or {exempt} if that is intended"),
+            Cause::RewrittenInto => format!("gets the protected paths after the rule has rewritten the path; protect that rule too, or {exempt} if that is intended"),
             Cause::NotPermitted => "the protected rule is not permitted to use, so the gateway applies the policy only to the requests that this rule routes; add a ReferenceGrant, or delete the protected rule".to_owned(),
             Cause::Replacement => "replaces the protected backend; give it the policy, because `maille check` cannot find this later".to_owned(),
             Cause::NoSidecar => format!("has workloads without a sidecar; add them to the mesh, or {exempt} if that is intended"),

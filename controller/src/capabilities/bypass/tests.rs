@@ -400,10 +400,14 @@ fn a_gateways_rule_that_shadows_a_protected_one_is_reported() {
         ];
         check(&objects, expected);
     }
-    for (replacement, expected) in [("/", &["has replaced a prefix"][..]), ("/static", &[])] {
-        let rewrite = format!(
-            "{{type: URLRewrite, urlRewrite: {{path: {{type: ReplacePrefixMatch, replacePrefixMatch: {replacement}}}}}}}"
-        );
+    let reported = &["has rewritten the path"][..];
+    for (modifier, expected) in [
+        ("ReplacePrefixMatch, replacePrefixMatch: /", reported),
+        ("ReplacePrefixMatch, replacePrefixMatch: /static", &[]),
+        ("ReplaceFullPath, replaceFullPath: /admin/users", reported),
+        ("ReplaceFullPath, replaceFullPath: /administrators", &[]),
+    ] {
+        let rewrite = format!("{{type: URLRewrite, urlRewrite: {{path: {{type: {modifier}}}}}}}");
         let rule = format!(
             "matches: [{{{}}}], filters: [{rewrite}], {}",
             prefix("/v2"),

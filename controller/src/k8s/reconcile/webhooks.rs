@@ -13,7 +13,7 @@ use serde_json::json;
 use super::FIELD_MANAGER;
 
 const INJECTOR: &str = "maille-injector";
-const VALIDATOR: &str = "maille-validator";
+pub(super) const VALIDATOR: &str = "maille-validator";
 
 pub(super) async fn reconcile(client: Client, bundle: String) -> Result<(), kube::Error> {
     if bundle.is_empty() {

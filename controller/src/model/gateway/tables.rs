@@ -50,7 +50,7 @@ impl Mesh {
     }
 
     /// Returns whether `target` is in the referrer's namespace, or a ReferenceGrant permits it.
-    pub(super) fn may_refer(&self, referrer: &ObjectKey, target: &ObjectKey) -> bool {
+    pub(crate) fn may_refer(&self, referrer: &ObjectKey, target: &ObjectKey) -> bool {
         let (kind, namespace) = (referrer.kind(), &referrer.name.namespace);
         *namespace == target.name.namespace
             || in_namespace(self.reference_grants(), &target.name.namespace)

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
+use crate::model::policies::protective::POLICY_KINDS;
 use crate::model::{Kind, Mesh, MeshChange, Name, ObjectKey};
 
 /// The limit on the steps of a comparison, most of which compare two matches. It suffices for a
@@ -16,16 +17,6 @@ const SCOPE_FIELDS: [&str; 5] = [
     "selector",
     "routedBackends",
     "audit",
-];
-/// The kinds of policy that can protect traffic.
-pub(super) const POLICY_KINDS: [Kind; 7] = [
-    Kind::AuthorizationPolicy,
-    Kind::JwtPolicy,
-    Kind::ExternalAuthPolicy,
-    Kind::BasicAuthPolicy,
-    Kind::RateLimitPolicy,
-    Kind::HttpPolicy,
-    Kind::BackendTlsPolicy,
 ];
 
 /// A comparison of two meshes.
@@ -131,26 +122,6 @@ impl<'a> Comparison<'a> {
 
     pub(super) fn into_losses(self) -> BTreeMap<ObjectKey, String> {
         self.losses
-    }
-}
-
-/// Returns whether a stored object is a policy that rejects or encrypts traffic.
-pub(super) fn is_protective(mesh: &Mesh, key: &ObjectKey) -> bool {
-    let name = &key.name;
-    match key.kind() {
-        Kind::AuthorizationPolicy => {
-            let entry = mesh.authorization_policies().get(name);
-            entry.is_some_and(|it| !it.object.spec.audit)
-        }
-        Kind::RateLimitPolicy => {
-            let entry = mesh.rate_limit_policies().get(name);
-            entry.is_some_and(|it| !it.object.spec.audit)
-        }
-        Kind::HttpPolicy => mesh.http_policies().get(name).is_some_and(|entry| {
-            let spec = &entry.object.spec;
-            spec.max_request_body_bytes.is_some() || spec.max_requests_per_client.is_some()
-        }),
-        kind => POLICY_KINDS.contains(&kind),
     }
 }
 

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use xds_api::gateway::{ANY_HOST, SHARDS, shard_of};
 use xds_api::node::PROTECTION_LEVEL;
 
-use super::comparison::is_protective;
 use super::requests::{Probe, RequestSet};
 use crate::model::gateway::{
     GatewayPolicies, ResolvedGateway, ResolvedListener, Resolver, listener_policies, rule_policies,
 };
 use crate::model::kinds::route::precedence::Precedence;
+use crate::model::policies::protective::is_protective;
 use crate::model::{Kind, Mesh, Name, ObjectKey};
 
 /// The routes of a Gateway by hostname, each list in the order that breaks ties.

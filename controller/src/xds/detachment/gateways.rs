@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use super::comparison::{Comparison, POLICY_KINDS};
+use super::comparison::Comparison;
 use super::gateway_tables::{
     GatewayTables, HostTable, hostnames, listener_host, patterns, policy_keys,
 };
 use crate::model::gateway::{ResolvedGateway, rule_policies};
+use crate::model::policies::protective::POLICY_KINDS;
 use crate::model::{Kind, Name, ObjectKey};
 
 pub(super) fn compare(comparison: &mut Comparison<'_>) {

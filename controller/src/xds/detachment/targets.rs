@@ -1,6 +1,7 @@
 //! The policies whose target does not resolve, or that lose an object without which they fail.
 
-use super::comparison::{Comparison, POLICY_KINDS, is_protective};
+use super::comparison::Comparison;
+use super::foreign_pods;
 use crate::capabilities::{ended_protections, unusable_authentication};
 use crate::model::attachment::supports_route_kind;
 use crate::model::gateway::Resolver;
@@ -11,15 +12,19 @@ use crate::model::policies::policy_attachment::target_key;
 use crate::model::references::egress::is_attached;
 use crate::model::{Kind, Mesh, Name, ObjectKey};
 
-/// Returns a message for each policy of some namespaces whose target does not resolve.
+/// Returns a message for each policy of some namespaces whose target does not resolve, or whose
+/// backend another namespace reaches through an EndpointSlice.
 pub(crate) fn unresolved_targets(mesh: &Mesh, includes: impl Fn(&str) -> bool) -> Vec<String> {
     let mut gateways = Resolver::new(mesh);
     let describe = |policy: ObjectKey| {
         let problem = target_problem(&mut gateways, &policy)?;
         Some(format!("{policy} lacks its target: {problem}"))
     };
-    let policies = policies(mesh, includes).into_iter();
-    policies.filter_map(describe).collect()
+    let bypassed = foreign_pods::find(mesh).into_iter();
+    let bypassed = bypassed.filter(|(policy, _)| includes(&policy.name.namespace));
+    let bypassed = bypassed.map(|(policy, text)| format!("{policy} {text}"));
+    let policies = mesh.protective_policies(&includes).into_iter();
+    policies.filter_map(describe).chain(bypassed).collect()
 }
 
 /// Records the targets that no longer resolve. That needs no traffic at present, because a later
@@ -37,7 +42,7 @@ pub(super) fn compare(comparison: &mut Comparison<'_>) {
     }
     let (namespaces, is_global) = (comparison.namespaces(), comparison.may_change_gateways());
     let (mut earlier, mut later) = (Resolver::new(before), Resolver::new(after));
-    for policy in policies(after, |it| is_global || namespaces.contains(it)) {
+    for policy in after.protective_policies(|it| is_global || namespaces.contains(it)) {
         if let Some(problem) = target_problem(&mut later, &policy)
             && target_problem(&mut earlier, &policy).is_none()
         {
@@ -49,17 +54,6 @@ pub(super) fn compare(comparison: &mut Comparison<'_>) {
             comparison.record(&policy, format!("can no longer work: {problem}"));
         }
     }
-}
-
-fn policies(mesh: &Mesh, includes: impl Fn(&str) -> bool) -> Vec<ObjectKey> {
-    let mut found = Vec::new();
-    for kind in POLICY_KINDS {
-        let names = mesh.list_stored(kind).into_iter().map(|(name, _)| name);
-        let names = names.filter(|name| includes(&name.namespace));
-        found.extend(names.map(|name| ObjectKey::new(kind, name.clone())));
-    }
-    found.retain(|key| is_protective(mesh, key));
-    found
 }
 
 /// Returns why a policy lacks its passwords, or the grant for its authorizer.
@@ -156,6 +150,6 @@ pub(crate) fn policies_of_refused_rules(mesh: &Mesh) -> Vec<(ObjectKey, String)>
         );
         (is_refused && mesh.has_service_parent(&route)).then_some((policy, text))
     };
-    let policies = policies(mesh, |_| true).into_iter();
+    let policies = mesh.protective_policies(|_| true).into_iter();
     policies.filter_map(describe).collect()
 }

@@ -380,3 +380,68 @@ fn a_lost_grant_and_a_renamed_tls_port_are_reported() {
     );
     check(&before, &external("a.test, b.test"), &[]);
 }
+
+#[test]
+fn a_slice_that_leads_a_gateway_to_the_pods_of_another_namespace_is_reported() {
+    use crate::model::K8sSource;
+    use crate::model::services::slices::SERVICE_NAME_LABEL;
+    use crate::model::{MeshMode, Observe};
+
+    let endpoint = |name: Name, (key, value): (&str, &str), mode: MeshMode| Instance {
+        name,
+        labels: [(key.to_owned(), value.to_owned())].into(),
+        mesh: mode as i32,
+        source: Some(K8sSource {
+            uid: value.to_owned(),
+            version: 1,
+        }),
+        ..instance("blue", 1)
+    };
+    let shared = "{name: any, port: 80, protocol: HTTP, allowedRoutes: {namespaces: {from: All}}}";
+    let foreign = "parentRefs: [{name: edge, namespace: shop}], hostnames: [desk.test]";
+    let objects = [
+        web("blue"),
+        gateway(shared),
+        route(
+            "site",
+            &format!("{AT_EDGE}, hostnames: [shop.test]"),
+            &[TO_WEB],
+        ),
+        jwt("site", "kind: HTTPRoute, name: site"),
+        object(
+            Kind::Service,
+            "desk/web",
+            "ports: [{name: http, port: 80}], selector: {a: b}",
+        ),
+        route("desk/site", foreign, &[TO_WEB]),
+    ];
+    let mut log = TestLog::new();
+    log.set_level(LEVEL);
+    let mut observe = |pod: Instance| {
+        let batch = Observe {
+            namespaces: vec![pod.name.namespace.clone()],
+            pods: vec![pod],
+            ..Observe::default()
+        };
+        log.run(Command::Observe(batch)).into_result().unwrap();
+        write(log.state.mesh(), &objects.concat())
+    };
+    let before = observe(endpoint(
+        Name::new("shop", "blue"),
+        ("app", "blue"),
+        MeshMode::Native,
+    ));
+    let listed = (SERVICE_NAME_LABEL, "web");
+    let after = observe(endpoint(
+        Name::new("desk", "web-1.a"),
+        listed,
+        MeshMode::None,
+    ));
+    check_change(&before, &after, &["JWTPolicy shop/site is bypassed"]);
+    assert_eq!(unresolved_targets(&after, |it| it == "shop").len(), 1);
+    assert_eq!(unresolved_targets(&after, |it| it == "desk").len(), 0);
+    let grant = "from: [{group: gateway.networking.k8s.io, kind: HTTPRoute, namespace: desk}], to: [{group: '', kind: Service}]";
+    let permitted = write(&after, &object(Kind::ReferenceGrant, "desk", grant));
+    assert_eq!(unresolved_targets(&permitted, |_| true).len(), 0);
+    check_change(&permitted, &after, &["JWTPolicy shop/site is bypassed"]);
+}

@@ -3,6 +3,7 @@
 use super::client::HostRoutes;
 use super::decision::Rejection;
 use crate::data_path::router::PreservedTarget;
+use crate::model::matcher::URL_OVERRIDES;
 use crate::model::policy::ClientAttributes;
 use crate::model::snapshot::ExternalAuth;
 use crate::protocol::h1_syntax::Verbatim;
@@ -15,9 +16,6 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use std::collections::HashSet;
 use std::net::SocketAddr;
-
-/// The headers that IIS, Symfony and others read in place of the target.
-const URL_OVERRIDES: [&str; 2] = ["x-original-url", "x-rewrite-url"];
 
 /// A request without hop-by-hop headers, with the path that its policies have seen.
 pub(crate) struct CheckedRequest<'a> {

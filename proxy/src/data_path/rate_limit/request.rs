@@ -26,7 +26,7 @@ impl LimitedRequest<'_> {
         if matches.is_empty() {
             return true;
         }
-        let path = RequestPath::parse(self.head.uri.path());
+        let path = RequestPath::of(self.head);
         let first = matches.iter().find(|it| {
             if it.is_limited && it.is_broad {
                 it.condition.matches_broadly(&path, self.head)

@@ -1,6 +1,9 @@
 //! The paths that servers treat as equal. Deny rules, exemptions and rate limits all use this
 //! definition, so that no spelling of a path bypasses one of them.
 
+use super::values::is_same_name;
+use http::HeaderMap;
+use http::request::Parts;
 use std::borrow::Cow;
 use xds_api::runtime::path::encode_non_ascii;
 
@@ -8,6 +11,8 @@ use xds_api::runtime::path::encode_non_ascii;
 const SLASHES: [char; 2] = ['/', '\\'];
 /// The dots in a segment that may start a format. Each costs a comparison or a regex search.
 const MAX_FORMATS: usize = 8;
+/// The headers that IIS, Symfony and others read in place of the target.
+pub(crate) const URL_OVERRIDES: [&str; 2] = ["x-original-url", "x-rewrite-url"];
 
 /// The interpretations that servers give a path. Only for policies: the forwarded path is
 /// unchanged.
@@ -22,9 +27,19 @@ pub(crate) struct RequestPath<'a> {
     /// Whether the path contains `..` and the segment it removes is ambiguous, so that more
     /// interpretations exist.
     is_ambiguous: bool,
+    /// The request's headers, of which one may override the path.
+    headers: Option<&'a HeaderMap>,
 }
 
 impl<'a> RequestPath<'a> {
+    /// Parses the path of a request, for a server that may honour the [`URL_OVERRIDES`].
+    pub(crate) fn of(head: &'a Parts) -> Self {
+        Self {
+            headers: Some(&head.headers),
+            ..Self::parse(head.uri.path())
+        }
+    }
+
     /// Parses a request path without its query.
     pub(crate) fn parse(path: &'a str) -> Self {
         let normalized = normalize(path);
@@ -43,12 +58,38 @@ impl<'a> RequestPath<'a> {
             normalized,
             after_host: strip_host(path).map(normalize),
             is_ambiguous,
+            headers: None,
+        }
+    }
+
+    /// Returns the path of the header that overrides this one, if there is such a header.
+    fn overriding(&self) -> Option<Self> {
+        let is_override = |name: &str| URL_OVERRIDES.iter().any(|it| is_same_name(it, name));
+        let headers = self.headers?.iter();
+        let mut values = headers.filter(|(name, _)| is_override(name.as_str()));
+        let path = values.next()?.1.to_str().ok().and_then(url_path);
+        // Servers differ in how they combine several values, and in what `//` starts.
+        let path = path.filter(|it| values.next().is_none() && leading_slashes(it).is_none());
+        Some(path.map_or_else(Self::unreadable, Self::parse))
+    }
+
+    fn unreadable() -> Self {
+        Self {
+            is_ambiguous: true,
+            ..Self::parse("/")
         }
     }
 
     /// Returns whether any interpretation passes a test. Rules that restrict requests use this,
     /// with [`may_equal`] or [`may_start_with`].
     pub(crate) fn may_match(&self, test: impl Fn(&str) -> bool) -> bool {
+        self.any_form_matches(&test)
+            || self
+                .overriding()
+                .is_some_and(|it| it.any_form_matches(&test))
+    }
+
+    fn any_form_matches(&self, test: &impl Fn(&str) -> bool) -> bool {
         let matches =
             |path: &str| test(path) || (path.contains(';') && test(&without_parameters(path)));
         self.is_ambiguous
@@ -69,6 +110,13 @@ impl<'a> RequestPath<'a> {
     /// Returns whether the path passes a test both as it is and normalized. Rules that grant access
     /// use this.
     pub(crate) fn always_matches(&self, test: impl Fn(&str) -> bool) -> bool {
+        self.both_forms_match(&test)
+            && self
+                .overriding()
+                .is_none_or(|it| it.both_forms_match(&test))
+    }
+
+    fn both_forms_match(&self, test: &impl Fn(&str) -> bool) -> bool {
         !self.is_ambiguous
             && test(&self.normalized)
             && (self.literal == self.normalized || test(self.literal))
@@ -109,6 +157,20 @@ fn without_parameters(path: &str) -> String {
             None => segment,
         });
     normalize(&names.collect::<Vec<_>>().join("/")).into_owned()
+}
+
+/// Returns the path of a URL in origin form or in absolute form.
+fn url_path(url: &str) -> Option<&str> {
+    let target = match url.split_once("://") {
+        _ if url.starts_with('/') => url,
+        Some((scheme, rest)) if !scheme.contains('/') => {
+            let (host, path) = rest.find('/').map_or((rest, "/"), |it| rest.split_at(it));
+            // Some servers end the host at these characters, and others only at the slash.
+            (!host.contains(['?', '#', '\\'])).then_some(path)?
+        }
+        _ => return None,
+    };
+    target.split(['?', '#']).next()
 }
 
 fn strip_host(path: &str) -> Option<&str> {
@@ -173,7 +235,42 @@ fn decode(path: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::normalize;
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn a_header_that_overrides_the_path_is_another_interpretation() {
+        // Whether a request for `/public` may be for `/admin`, and whether it is for `/public`.
+        let (admin, public, neither) = ((true, false), (false, true), (false, false));
+        for (headers, expected) in [
+            (&[][..], public),
+            (&[("x-original-url", "/public?next=/admin")], public),
+            (&[("x-original-url", "https://shop.test/public")], public),
+            (&[("x-original-url", "/other")], neither),
+            (&[("x-original-url", "/admin")], admin),
+            (&[("x_rewrite_url", "/x/../%61dmin#a")], admin),
+            (&[("x-rewrite-url", "http://shop.test/admin")], admin),
+            (&[("x-rewrite-url", "http://shop.test?/admin")], admin),
+            (&[("x-rewrite-url", "admin")], admin),
+            (&[("x-rewrite-url", "//public")], admin),
+            (
+                &[("x-rewrite-url", "/public"), ("x-rewrite-url", "/public")],
+                admin,
+            ),
+        ] {
+            let mut request = http::Request::get("/public");
+            for (name, value) in headers {
+                request = request.header(*name, *value);
+            }
+            let (head, ()) = request.body(()).unwrap().into_parts();
+            let path = RequestPath::of(&head);
+            let found = (
+                path.may_match(|it| it == "/admin"),
+                path.always_matches(|it| it == "/public"),
+            );
+            assert_eq!(found, expected, "{headers:?}");
+        }
+    }
 
     #[test]
     fn equivalent_spellings_normalize_to_one_path() {

@@ -203,6 +203,18 @@ fn overrides(path: &str) -> Vec<String> {
     combine(&[&["POST ", "post "], &[path], &names, &["PUT", "get, put"]])
 }
 
+/// Returns requests whose header names the path `/a/b:c`, or whose path cannot be told.
+fn url_overrides(start: &str) -> Vec<String> {
+    let names = ["|x-original-url: ", "|x_rewrite_url: "];
+    let urls = [
+        "/a/b:c",
+        "https://web/A/b:c?d",
+        "a/b:c",
+        "/a/x?|x-original-url: /a/b:c",
+    ];
+    combine(&[&[start], &names, &urls])
+}
+
 fn denied_paths() -> Scenario {
     let rules = json!([{"to": [{"paths": ["/a/b:c"], "methods": ["PUT"]}]}]);
     Scenario {
@@ -212,7 +224,12 @@ fn denied_paths() -> Scenario {
         )],
         allowed: combine(&[&["GET /a/b:c", "PUT /a/x%3By"]]),
         denied: "PUT /a/b:c",
-        others: [spellings("PUT"), overrides("/a/b:c")].concat(),
+        others: [
+            spellings("PUT"),
+            overrides("/a/b:c"),
+            url_overrides("PUT /a/x"),
+        ]
+        .concat(),
     }
 }
 
@@ -226,9 +243,19 @@ fn allowed_paths() -> Scenario {
     ]);
     Scenario {
         policies: vec![("AuthorizationPolicy", json!({"rules": [{"to": [to]}]}))],
-        allowed: combine(&[&["GET /a/x", "POST /a/x%20y"]]),
-        denied: "GET /a/b:c",
-        others: [spellings("GET"), overrides("/a/x"), exits].concat(),
+        allowed: combine(&[&[
+            "GET /a/x",
+            "POST /a/x%20y",
+            "GET /a/x|x-original-url: http://web/a/x?y",
+        ]]),
+        denied: "GET /a/x|x-original-url: /a/b:c",
+        others: [
+            spellings("GET"),
+            overrides("/a/x"),
+            url_overrides("GET /a/x"),
+            exits,
+        ]
+        .concat(),
     }
 }
 
@@ -345,7 +372,12 @@ fn rate_limit() -> Scenario {
         policies: vec![("RateLimitPolicy", spec)],
         allowed: combine(&[&["GET /a/b:c", "PUT /a/b%3Ad", "PUT /a/b:c/d"]]),
         denied: "PUT /a/b:c",
-        others: [spellings("PUT"), overrides("/a/b:c")].concat(),
+        others: [
+            spellings("PUT"),
+            overrides("/a/b:c"),
+            url_overrides("PUT /a/x"),
+        ]
+        .concat(),
     }
 }
 

@@ -1,4 +1,6 @@
-//! Finds a gateway's rule that replaces a path prefix, and so reaches the paths of a protected one.
+//! Finds a gateway's rule that rewrites the path, and so reaches the paths of a protected one.
+
+use xds_api::match_scope::PathScope;
 
 use super::budget::SearchBudget;
 use super::{AttachedRoute, shared_hosts};
@@ -15,13 +17,13 @@ pub(super) fn leads_to<'a>(
     all: &[&AttachedRoute<'a>],
     budget: &SearchBudget,
 ) -> bool {
-    let Some(PathModifier::ReplacePrefixMatch {
-        replace_prefix_match: replacement,
-    }) = path_modifier(mesh, taker, other)
-    else {
+    let Some(modifier) = path_modifier(mesh, taker, other) else {
         return false;
     };
-    let is_protected = |path: &str| {
+    let is_protected = |path: &str, is_exact: bool| {
+        let covers = |scope: &PathScope<'_>| {
+            scope.start() == path && (is_exact || !matches!(scope, PathScope::Exact(_)))
+        };
         all.iter().any(|route| {
             let steps = route.hostnames.len() * taker.hostnames.len() + route.matches(mesh).len();
             // An unfinished search reports nothing.
@@ -29,21 +31,37 @@ pub(super) fn leads_to<'a>(
                 return true;
             }
             let mut rules = route.restrictions.iter().enumerate();
-            rules.any(|(index, it)| !it.is_empty() && starts(mesh, route, index).contains(&path))
+            rules.any(|(index, it)| !it.is_empty() && paths(mesh, route, index).iter().any(covers))
                 && !shared_hosts(route, taker).is_empty()
         })
     };
-    let (prefixes, targets) = (starts(mesh, taker, other), starts(mesh, protected, rule));
-    let rests = targets
-        .iter()
-        .filter_map(|it| it.strip_prefix(replacement.trim_end_matches('/')));
-    let mut rests = rests.filter(|it| it.is_empty() || it.starts_with('/'));
+    let (sources, targets) = (paths(mesh, taker, other), paths(mesh, protected, rule));
+    let is_exact = |scope: &PathScope<'_>| matches!(scope, PathScope::Exact(_));
+    let reaches = |source: &PathScope<'_>, target: &PathScope<'_>| match modifier {
+        PathModifier::ReplacePrefixMatch {
+            replace_prefix_match: replacement,
+        } => below(target.start(), replacement).is_some_and(|rest| {
+            !is_protected(&format!("{}{rest}", source.start()), is_exact(target))
+        }),
+        // Every page lies below a rule for `/`, and an exception from it may serve any of them.
+        PathModifier::ReplaceFullPath {
+            replace_full_path: replacement,
+        } => {
+            let rest = below(replacement, target.start()).filter(|_| target.start().len() > 1);
+            rest.is_some_and(|rest| rest.is_empty() || !is_exact(target))
+                && !is_protected(source.start(), is_exact(source))
+        }
+    };
     path_modifier(mesh, protected, rule).is_none()
-        && rests.any(|rest| {
-            prefixes
-                .iter()
-                .any(|it| !is_protected(&format!("{it}{rest}")))
-        })
+        && targets
+            .iter()
+            .any(|target| sources.iter().any(|source| reaches(source, target)))
+}
+
+/// Returns the rest of a path whose first segments are `prefix`.
+fn below<'p>(path: &'p str, prefix: &str) -> Option<&'p str> {
+    let rest = path.strip_prefix(prefix.trim_end_matches('/'))?;
+    (rest.is_empty() || rest.starts_with('/')).then_some(rest)
 }
 
 fn path_modifier<'m>(
@@ -58,8 +76,8 @@ fn path_modifier<'m>(
     })
 }
 
-/// Returns the start of the paths of each match of a rule.
-fn starts<'r>(mesh: &Mesh, route: &'r AttachedRoute<'_>, rule: usize) -> Vec<&'r str> {
+/// Returns the paths of each match of a rule.
+fn paths<'r>(mesh: &Mesh, route: &'r AttachedRoute<'_>, rule: usize) -> Vec<PathScope<'r>> {
     let matches = route.matches(mesh).iter().filter(|it| it.0 == rule);
-    matches.map(|it| it.2.scope("").path.start()).collect()
+    matches.map(|it| it.2.scope("").path).collect()
 }

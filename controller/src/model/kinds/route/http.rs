@@ -259,7 +259,7 @@ pub struct Timeouts {
     /// The timeout for the whole request, including retries. Default: see TrafficPolicy.
     #[serde(default, skip_serializing_if = "is_default")]
     pub request: Option<Duration>,
-    /// The timeout for one attempt, up to the end of the response's body. Must not exceed `request`.
+    /// The timeout for one attempt, including the response's body. Must not exceed `request`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub backend_request: Option<Duration>,
 }

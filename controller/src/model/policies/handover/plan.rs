@@ -19,30 +19,39 @@ fn directs_traffic(kind: Kind) -> bool {
     kind.is_route() || matches!(kind, Kind::Service | Kind::Workload | Kind::ListenerSet)
 }
 
-impl Mesh {
-    /// Returns whether a command may need a handover. This is cheap, and false for most commands.
-    pub(crate) fn may_need_handover(&self, command: &Command) -> bool {
-        let mut namespaces = BTreeSet::new();
-        let keys: Vec<&ObjectKey> = match command {
-            Command::WriteObjects(write) | Command::StageObjects(StageObjects { write, .. }) => {
+impl Command {
+    /// Returns the written and deleted objects that decide which workloads get a policy's traffic.
+    pub(crate) fn traffic_objects(&self) -> impl Iterator<Item = &ObjectKey> {
+        let keys: Vec<&ObjectKey> = match self {
+            Self::WriteObjects(write) | Self::StageObjects(StageObjects { write, .. }) => {
                 let deletes = write.deletes.iter().map(|it| &it.key);
                 write.puts.iter().map(|it| &it.key).chain(deletes).collect()
             }
-            Command::Observe(batch) => {
-                let is_listed = |it: &&Instance| it.slice_service().is_some();
-                let moved = batch.pods.iter().filter(|pod| {
-                    let stored = self.instance(&pod.name);
-                    is_listed(pod) || stored.is_some_and(|it| it.labels != pod.labels)
-                });
-                let deleted = batch.deleted_pods.iter().filter_map(|it| self.instance(it));
-                let pods = moved.chain(deleted.filter(is_listed));
-                namespaces.extend(pods.map(|it| it.name.namespace.as_str()));
+            Self::Observe(batch) => {
                 let objects = batch.objects.iter().map(|it| &it.key);
                 objects.chain(&batch.deleted_objects).collect()
             }
             _ => Vec::new(),
         };
-        let keys = keys.into_iter().filter(|key| directs_traffic(key.kind()));
+        keys.into_iter().filter(|key| directs_traffic(key.kind()))
+    }
+}
+
+impl Mesh {
+    /// Returns whether a command may need a handover. This is cheap, and false for most commands.
+    pub(crate) fn may_need_handover(&self, command: &Command) -> bool {
+        let mut namespaces = BTreeSet::new();
+        if let Command::Observe(batch) = command {
+            let is_listed = |it: &&Instance| it.slice_service().is_some();
+            let moved = batch.pods.iter().filter(|pod| {
+                let stored = self.instance(&pod.name);
+                is_listed(pod) || stored.is_some_and(|it| it.labels != pod.labels)
+            });
+            let deleted = batch.deleted_pods.iter().filter_map(|it| self.instance(it));
+            let pods = moved.chain(deleted.filter(is_listed));
+            namespaces.extend(pods.map(|it| it.name.namespace.as_str()));
+        }
+        let keys = command.traffic_objects();
         namespaces.extend(keys.map(|key| key.name.namespace.as_str()));
         let has_policies = |namespace: &&str| !self.server_policies(namespace).is_empty();
         self.level() >= PROTECTION_LEVEL && namespaces.iter().any(has_policies)
@@ -50,6 +59,31 @@ impl Mesh {
 }
 
 impl State {
+    /// Returns the policies that lead to new servers only by the combination of a command with the
+    /// changes that were written since this state. No handover has prepared those servers.
+    pub(crate) fn unplanned_policies(
+        &self,
+        command: &Command,
+        written: &Mesh,
+    ) -> BTreeSet<ObjectKey> {
+        let (expected, _) = self.dry_run("", command.clone());
+        let own: BTreeSet<&str> = command
+            .traffic_objects()
+            .map(|it| &*it.name.namespace)
+            .collect();
+        let mut missing = plan_namespaces([expected.mesh(), written]);
+        missing.retain(|it| own.contains(&*it.name.namespace));
+        let prepared = [self.mesh(), written].map(|it| it.handovers().values());
+        let prepared: BTreeSet<&Assignment> = prepared
+            .into_iter()
+            .flatten()
+            .flat_map(|it| &it.assignments)
+            .collect();
+        let assignments = missing.iter().flat_map(|it| &it.assignments);
+        let unplanned = assignments.filter(|it| it.is_gained && !prepared.contains(it));
+        unplanned.map(|it| it.policy.clone()).collect()
+    }
+
     /// Returns the handovers that a command needs, without IDs and times. Each lists the ports that
     /// gain a policy as `withheld`.
     pub(crate) fn plan_handovers(&self, command: &Command) -> Vec<Handover> {

@@ -1,4 +1,4 @@
--- The controller defines `NAMES`, `SOURCES`, `MAX_TOKEN_BYTES` and `IS_CHECKED` above this line.
+-- The controller defines `NAMES`, `SOURCES`, `MAX_TOKEN_BYTES`, `IS_CHECKED` and `HAS_PATHS` above.
 
 local DIGITS = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
 
@@ -117,6 +117,16 @@ local function remove_other_hosts(headers)
   end
 end
 
+-- Returns whether a header names another path than the policies see.
+local function overrides_path(headers)
+  local path = (headers:get(":path") or ""):match("^[^?#]*")
+  for _, name in ipairs({"x-original-url", "x-rewrite-url"}) do
+    local url = headers:get(name)
+    if url and url:gsub("^%a+://[^/\\?#]*", ""):match("^[^?#]*") ~= path then return true end
+  end
+  return headers:getNumValues("x-original-url") + headers:getNumValues("x-rewrite-url") > 1
+end
+
 function envoy_on_request(request)
   for _, name in ipairs(guarded_names(request:headers())) do
     if not NAMES[name] then
@@ -130,6 +140,8 @@ function envoy_on_request(request)
     request:headers():remove("x-original-url")
     request:headers():remove("x-rewrite-url")
     remove_other_hosts(request:headers())
+  elseif HAS_PATHS and overrides_path(request:headers()) then
+    return request:respond({[":status"] = "403"}, "a header overrides the path")
   end
   local token = select_token(request:headers())
   if token and is_invalid(token) then

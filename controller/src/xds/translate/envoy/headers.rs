@@ -5,6 +5,7 @@
 //!   and removes those names from trailers.
 //! - On a port with an authorizer, it removes the headers that override the URL or the host, and
 //!   rejects a request with an ambiguous method or host.
+//! - On a port whose policies depend on the path, it rejects a header that names another path.
 //! - It leaves the JWT filter only the first source's token, and marks an invalid one that the
 //!   filter would accept, such as one with `crit`.
 //!
@@ -19,6 +20,7 @@ use xds_api::envoy::extensions::filters::http::lua::v3::Lua;
 use xds_api::envoy::extensions::filters::http::rbac::v3::Rbac;
 use xds_api::envoy::extensions::filters::network::http_connection_manager::v3::HttpFilter;
 use xds_api::jwt::MAX_TOKEN_BYTES;
+use xds_api::maille::v1::AuthorizationRule;
 use xds_api::maille::v1::authorization_rule::Action;
 use xds_api::node::PROTECTION_LEVEL;
 
@@ -35,6 +37,8 @@ use crate::xds::translate::messages::{extension, pack};
 use crate::xds::translate::rate_limits::WorkloadLimits;
 
 const SCRIPT: &str = include_str!("headers.lua");
+/// The headers that IIS, Symfony and others read in place of the target.
+const URL_OVERRIDES: [&str; 2] = ["x-original-url", "x-rewrite-url"];
 
 /// Builds a filter that fetches its config by ECDS.
 pub(super) fn http_filter(name: &HeaderFilterName) -> HttpFilter {
@@ -47,7 +51,12 @@ pub(super) fn translate(mesh: &Mesh, name: Arc<str>) -> Option<TranslatedResourc
     envoy_instance(mesh, workload)?.port(port)?;
     let rules = WorkloadRules::new(mesh, workload, &mesh.merged_labels(workload));
     let mut names = policy_headers(&rules, port);
-    if limits_methods(&WorkloadLimits::new(mesh, workload), port) {
+    let limits = WorkloadLimits::new(mesh, workload);
+    let has_paths = matches_paths(&rules, &limits, port);
+    if has_paths {
+        names.extend(URL_OVERRIDES.map(str::to_owned));
+    }
+    if limits_methods(&limits, port) {
         // A rate limit matches only this spelling.
         names.insert(METHOD_OVERRIDE.to_owned());
     }
@@ -63,7 +72,7 @@ pub(super) fn translate(mesh: &Mesh, name: Arc<str>) -> Option<TranslatedResourc
         let names = Vec::from_iter(names).join(", ");
         let sources = sources.unwrap_or_default().join(", ");
         http::lua(format!(
-            "local NAMES = {{{names}}}\nlocal SOURCES = {{{sources}}}\nlocal MAX_TOKEN_BYTES = {MAX_TOKEN_BYTES}\nlocal IS_CHECKED = {is_checked}\n{SCRIPT}"
+            "local NAMES = {{{names}}}\nlocal SOURCES = {{{sources}}}\nlocal MAX_TOKEN_BYTES = {MAX_TOKEN_BYTES}\nlocal IS_CHECKED = {is_checked}\nlocal HAS_PATHS = {has_paths}\n{SCRIPT}"
         ))
     };
     let config = extension(&name, config);
@@ -99,17 +108,33 @@ fn checked_headers(rules: &WorkloadRules<'_>, port: u16) -> Vec<String> {
             .chain(&it.grpc.allowed_headers)
     });
     let listed = listed.filter(|name| *name != ALL_HEADERS);
-    let overrides = [
-        METHOD_OVERRIDE,
-        "x-forwarded-host",
-        "x-original-url",
-        "x-rewrite-url",
-    ]
-    .map(str::to_owned);
+    let overrides = [METHOD_OVERRIDE, "x-forwarded-host"].into_iter();
+    let overrides = overrides.chain(URL_OVERRIDES).map(str::to_owned);
     listed
         .map(|name| name.to_ascii_lowercase())
         .chain(overrides)
         .collect()
+}
+
+/// Returns whether an enforced policy of a port may treat two paths differently.
+fn matches_paths(rules: &WorkloadRules<'_>, limits: &WorkloadLimits, port: u16) -> bool {
+    let has_paths = |rule: &AuthorizationRule| {
+        let conditions = rule.conditions.as_ref();
+        let token = conditions.and_then(|it| it.missing_token.as_ref());
+        let mut exempt = token.into_iter().flat_map(|it| &it.exempt);
+        !rule.paths.is_empty()
+            || conditions.is_some_and(|it| !it.not_paths.is_empty())
+            || exempt.any(|it| !it.paths.is_empty() || !it.not_paths.is_empty())
+    };
+    let is_enforced =
+        |rule: &&AuthorizationRule| matches!(rule.action(), Action::Allow | Action::Deny);
+    let mut limits = limits.for_port(port);
+    rules
+        .for_port(port)
+        .iter()
+        .filter(is_enforced)
+        .any(has_paths)
+        || limits.any(|policy| !policy.audit && !policy.matches.is_empty())
 }
 
 fn limits_methods(limits: &WorkloadLimits, port: u16) -> bool {

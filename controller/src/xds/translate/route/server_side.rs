@@ -82,7 +82,7 @@ pub(crate) fn request_patterns(
             let excluded = earlier.iter().filter(|(other, _)| {
                 mesh.level() < PROTECTION_LEVEL
                     || !other.may_overlap(&own)
-                    || other.is_narrower(&own)
+                    || (other.is_narrower(&own) && other.repeats_conditions(&own))
             });
             patterns.push(RequestPattern {
                 methods,
@@ -103,7 +103,7 @@ pub(crate) fn request_patterns(
 
 /// Returns the policies of routes that servers apply to more requests after the finalization.
 pub(crate) fn widened_route_policies(mesh: &Mesh) -> Vec<(ObjectKey, String)> {
-    const TEXT: &str = "servers also apply it to gRPC methods that are not called by POST, to other spellings of its rule's conditions, and to the requests of rules that are not more specific in path or method; make those rules more specific, or exempt their requests";
+    const TEXT: &str = "servers also apply it to gRPC methods that are not called by POST, to other spellings of its rule's conditions, and to the requests of rules that are not more specific in path or method, or lack its conditions; make those rules more specific, or exempt their requests";
     let (finalized, mut found) = (mesh.finalized(), Vec::new());
     for kind in [
         Kind::JwtPolicy,

@@ -109,6 +109,8 @@ fn from_level_4_only_a_more_specific_rule_is_left_out() {
     };
     assert_eq!(describe(before), r#"["/login", "/api"] [4, 4] ["POST"]"#);
     assert_eq!(describe(&before.finalized()), r#"["/login"] [2, 4] []"#);
+    let of_gold = request_patterns(&before.finalized(), &http, Some("gold"));
+    assert_eq!(of_gold[0].excluded, []);
     let named = crate::xds::widened_route_policies(before);
     assert_eq!(named[0].0.to_string(), "JWTPolicy shop/a");
 }

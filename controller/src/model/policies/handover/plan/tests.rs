@@ -220,3 +220,22 @@ fn a_withheld_port_is_no_endpoint_and_survives_a_snapshot() {
     };
     assert!(keys.contains(&InvalidationKey::Endpoints(service)));
 }
+
+#[test]
+fn two_changes_that_only_together_move_a_policy_are_reported() {
+    let mut log =
+        log_with(&(policy(&format!("{TARGET}, routedBackends: Enforce")) + &service("idle")));
+    let basis = log.state.clone();
+    let selector = puts(&service("idle").replace("app: idle", "app: next"));
+    let (alone, _) = basis.dry_run("", selector.clone());
+    assert_eq!(basis.unplanned_policies(&selector, alone.mesh()).len(), 0);
+    let canary = puts(&route("r", "web", "idle", 80));
+    log.run(Command::UpdateHandover(plan_of(&log, &canary).unwrap()));
+    for change in [canary, selector.clone()] {
+        log.run(change).into_result().unwrap();
+    }
+    assert_eq!(
+        basis.unplanned_policies(&selector, log.state.mesh()).len(),
+        1
+    );
+}
