@@ -10,7 +10,7 @@ BINARIES := maille maille-controller maille-proxy maille-init
 # nothing is compiled twice.
 BUILD := cargo build --workspace --bins --examples
 SCRIPTS := .ci/run tests/bench tests/fuzz tests/run tests/setup tests/skew-clock \
-	tests/peers/fetch tests/fixtures/record \
+	tests/peers/fetch tests/fixtures/record docs/site/build \
 	$(addprefix cli/packaging/,build common deb dist images index man oci pgo publish sbom sysroot)
 # tests/setup installs tools there.
 TOOLS := PATH="$(CURDIR)/target/tools/bin:$$PATH"
@@ -21,7 +21,7 @@ GO_VET := CGO_ENABLED=0 go vet -trimpath -gcflags=all=-dwarf=false .
 
 .PHONY: dev test test-system test-kubernetes test-all build-tests lint lint-release lint-scripts \
 	conformance conformance-multicluster demo-kubernetes \
-	bench fuzz release install uninstall deb images dist publish \
+	bench fuzz docs release install uninstall deb images dist publish \
 	version setup setup-system setup-bench
 # Ctrl-C must reach `maille dev`, which cleans up.
 .NOTPARALLEL:
@@ -107,6 +107,11 @@ bench: setup-bench release
 # Needs a C++ compiler. ARGS: seconds, then the targets to run instead of all.
 fuzz: setup
 	tests/fuzz $(or $(ARGS),600)
+
+# The documentation as a site with search, in target/book. Fails on a broken link.
+docs:
+	@tests/setup docs
+	@$(TOOLS) docs/site/build
 
 # Statically linked binaries in target/release-bin. PGO=1 builds a faster proxy, in twice the time.
 release:
