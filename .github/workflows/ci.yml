@@ -41,8 +41,15 @@ jobs:
         with:
           init-shell: none
       - run: rustup toolchain install
+      - uses: Swatinem/rust-cache@v2
+        with:
+          # Pull requests read the cache of main. Caches of their own would evict it.
+          save-if: ${{ github.ref == 'refs/heads/main' }}
       - run: make lint-release
+      - run: make docs
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run
+      - name: Let the cache actions prune and read the files that root created
+        run: sudo chown -R "$USER" target ~/.cargo "$(go env GOCACHE)" "$(go env GOMODCACHE)"
 
   release:
     if: github.ref_type == 'tag'
