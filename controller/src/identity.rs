@@ -53,4 +53,6 @@ pub(crate) fn controller_identity(trust_domain: &str) -> String {
 }
 
 #[cfg(test)]
+pub(crate) mod testing;
+#[cfg(test)]
 mod tests;

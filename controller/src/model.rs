@@ -70,4 +70,6 @@ pub(crate) const LEVELS: std::ops::RangeInclusive<u32> = 1..=LEVEL;
 pub(crate) const KUBE_PROXY_LEVEL: u32 = 2;
 
 #[cfg(test)]
-pub(crate) mod tests;
+pub(crate) mod testing;
+#[cfg(test)]
+mod tests;

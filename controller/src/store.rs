@@ -25,3 +25,6 @@ pub mod table;
 pub mod upgrade_marker;
 
 pub use error::StoreError;
+
+#[cfg(test)]
+pub(crate) mod testing;

@@ -19,6 +19,7 @@ mod values;
 mod workload;
 mod workload_api;
 
+pub use crate::model::host_port::HostPort;
 pub use agent::{AgentConfig, AgentKind};
 pub use errors::{FieldError, InvalidConfig};
 pub use gateway::{GatewayConfig, KeyStorage};
@@ -27,11 +28,9 @@ pub use listen::{BindAddress, ListenConfig};
 pub use node::NodeProxyConfig;
 pub use pod::PodConfig;
 pub use probes::{ContainerProbe, HttpGetAction, ProbeAction, ProbeKind, ProbeScheme};
-pub use traffic::{ClientAddress, ForwardedFor, HttpLimits};
+pub use traffic::{ClientAddress, HttpLimits};
 pub use users::UidSet;
-pub use values::{
-    DnsLabel, DnsSubdomain, Egress, HostPort, LogFormat, ProtocolSetting, Redirection,
-};
+pub use values::{DnsLabel, DnsSubdomain, Egress, LogFormat, ProtocolSetting, Redirection};
 pub use workload::{PortConfig, WorkloadConfig};
 pub use workload_api::WorkloadApiConfig;
 pub use workloads::ProxyConfig;

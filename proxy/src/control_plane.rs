@@ -5,3 +5,6 @@ pub(crate) mod identity;
 pub(crate) mod health;
 pub(crate) mod host_rules;
 pub(crate) mod registration;
+
+#[cfg(test)]
+pub(crate) mod testing;

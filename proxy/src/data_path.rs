@@ -9,3 +9,8 @@ pub(crate) mod auth;
 pub(crate) mod inbound;
 pub(crate) mod outbound;
 pub(crate) mod gateway;
+
+#[cfg(test)]
+mod pair;
+#[cfg(test)]
+mod pair_tests;

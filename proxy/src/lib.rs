@@ -4,9 +4,9 @@
 //! Modules are listed leaves first, here and in each folder that only groups modules. A module uses
 //! only those above it. This crate does not depend on Raft, the model or the admin API.
 
+mod model;
 mod util;
 pub mod config;
-mod model;
 mod telemetry;
 mod control_plane;
 mod protocol;

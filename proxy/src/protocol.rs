@@ -6,3 +6,6 @@ pub(crate) mod transport;
 pub(crate) mod tcp;
 pub(crate) mod detect;
 pub(crate) mod http;
+
+#[cfg(test)]
+pub(crate) mod testing;

@@ -1,28 +1,26 @@
-//! Test helpers for the data path: a CA, log capture, a pair of proxies and test applications.
+//! Test helpers: addresses, log capture, waiting and test applications.
 #![allow(clippy::unwrap_used)]
 
-#[cfg(test)]
-pub(crate) mod fakes;
-#[cfg(test)]
-pub(crate) mod pair_tests;
 pub(crate) mod apps;
-pub(crate) mod frames;
-pub(crate) mod pair;
 pub(crate) mod spans;
 
-use crate::protocol::tls::TlsContext;
-use rcgen::{
-    BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, KeyUsagePurpose, SanType,
-};
-use rustls::RootCertStore;
-use rustls::pki_types::PrivateKeyDer;
+use crate::util::net;
+use socket2::{Domain, Socket, Type};
+use std::cell::RefCell;
+use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::os::unix::fs::fchown;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 use tempfile::NamedTempFile;
+use tokio::net::TcpListener;
 use tracing::subscriber::{DefaultGuard, NoSubscriber};
 use tracing::{Dispatch, Level};
+
+pub(crate) const SERVICE: &str = "demo/api:80";
+pub(crate) const OUT: &str = "out/api.demo:80";
+pub(crate) const CLIENT: &str = "spiffe://mesh.test/ns/demo/sa/web";
+pub(crate) const SERVER: &str = "spiffe://mesh.test/ns/demo/sa/api";
 
 /// Returns the directories that a role, `sidecar`, `gateway` or `node`, wrote in each release that
 /// has it. Tests only read them.
@@ -66,109 +64,6 @@ pub(crate) fn chown_socket(socket: impl AsFd) -> bool {
     fchown(socket, Some(61_003), None).is_ok()
 }
 
-/// A test CA for the trust domain `mesh.test`.
-#[derive(Debug)]
-pub(crate) struct Authority {
-    issuer: CertifiedIssuer<'static, KeyPair>,
-}
-
-impl Authority {
-    pub(crate) fn new() -> Self {
-        let mut params = CertificateParams::default();
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-        let key = KeyPair::generate().unwrap();
-        Self {
-            issuer: CertifiedIssuer::self_signed(params, key).unwrap(),
-        }
-    }
-
-    /// Issues a workload certificate, and returns a TLS context that trusts this CA.
-    pub(crate) fn tls_context(&self, namespace: &str, account: &str) -> TlsContext {
-        self.tls_context_trusting(namespace, account, &[self])
-    }
-
-    pub(crate) fn tls_context_trusting(
-        &self,
-        namespace: &str,
-        account: &str,
-        trusted: &[&Self],
-    ) -> TlsContext {
-        self.issue(CertificateParams::default(), namespace, account, trusted)
-    }
-
-    /// Like `tls_context`, with a certificate that expires soon.
-    pub(crate) fn short_lived_tls_context(
-        &self,
-        namespace: &str,
-        account: &str,
-        lifetime: Duration,
-    ) -> TlsContext {
-        let mut params = CertificateParams::default();
-        params.not_after = (SystemTime::now() + lifetime).into();
-        self.issue(params, namespace, account, &[self])
-    }
-
-    /// Returns the context of a workload in `domain` that also trusts the `peered` domains.
-    pub(crate) fn peered_context(&self, domain: &str, peered: &[(&str, &Self)]) -> TlsContext {
-        self.peered_context_trusting(domain, self, peered)
-    }
-
-    /// Like `peered_context`, with the roots of `local` for the workload's own domain.
-    pub(crate) fn peered_context_trusting(
-        &self,
-        domain: &str,
-        local: &Self,
-        peered: &[(&str, &Self)],
-    ) -> TlsContext {
-        let id = format!("spiffe://{domain}/ns/demo/sa/api");
-        self.issue_for(CertificateParams::default(), id, &[local], peered)
-    }
-
-    fn issue(
-        &self,
-        params: CertificateParams,
-        namespace: &str,
-        account: &str,
-        trusted: &[&Self],
-    ) -> TlsContext {
-        let id = format!("spiffe://mesh.test/ns/{namespace}/sa/{account}");
-        self.issue_for(params, id, trusted, &[])
-    }
-
-    fn issue_for(
-        &self,
-        mut params: CertificateParams,
-        id: String,
-        trusted: &[&Self],
-        peered: &[(&str, &Self)],
-    ) -> TlsContext {
-        params.subject_alt_names = vec![SanType::URI(id.try_into().unwrap())];
-        let key = KeyPair::generate().unwrap();
-        let leaf = params.signed_by(&key, &self.issuer).unwrap();
-        let mut roots = RootCertStore::empty();
-        for authority in trusted {
-            roots.add(authority.issuer.der().clone()).unwrap();
-        }
-        let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
-        let peered = peered.iter().map(|(name, authority)| {
-            let domain = crate::model::snapshot::PeeredDomain {
-                certificates: vec![authority.issuer.der().to_vec()],
-                revoked: Arc::default(),
-            };
-            (Arc::from(*name), domain)
-        });
-        TlsContext::new(
-            vec![leaf.der().clone()],
-            &key,
-            (roots, std::collections::BTreeSet::new()),
-            &peered.collect(),
-            Arc::default(),
-        )
-        .unwrap()
-    }
-}
-
 /// Returns true and prints a notice if a test that needs root must be skipped. Panics in CI.
 pub(crate) fn skip_unless_root() -> bool {
     use std::io::Write;
@@ -179,4 +74,43 @@ pub(crate) fn skip_unless_root() -> bool {
         writeln!(std::io::stderr(), "SKIPPED: needs root").ok();
     }
     skip
+}
+
+/// Reserves an unused loopback address.
+pub(crate) fn free_address() -> SocketAddr {
+    reserve_address("127.0.0.1:0".parse().unwrap())
+}
+
+/// Reserves an address for the duration of this test. Connections to it are refused unless the test
+/// listens there.
+pub(crate) fn reserve_address(address: SocketAddr) -> SocketAddr {
+    thread_local! {
+        // Each test runs on its own thread.
+        static RESERVED: RefCell<Vec<Socket>> = const { RefCell::new(Vec::new()) };
+    }
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+    socket.set_reuse_address(true).unwrap();
+    socket.bind(&address.into()).unwrap();
+    let address = socket.local_addr().unwrap().as_socket().unwrap();
+    RESERVED.with_borrow_mut(|reserved| reserved.push(socket));
+    address
+}
+
+pub(crate) fn listener() -> TcpListener {
+    net::listen("127.0.0.1:0".parse().unwrap(), false).unwrap()
+}
+
+/// Polls `found` until it returns a value, for at most ten seconds.
+pub(crate) async fn eventually<T>(what: &str, mut found: impl FnMut() -> Option<T>) -> T {
+    let deadline = tokio::time::Instant::now() + Duration::from_secs(10);
+    loop {
+        if let Some(found) = found() {
+            return found;
+        }
+        assert!(
+            tokio::time::Instant::now() < deadline,
+            "{what}: timed out after ten seconds"
+        );
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
 }

@@ -5,7 +5,6 @@ pub(crate) mod supervise;
 pub(crate) mod drain;
 pub(crate) mod files;
 pub(crate) mod dns_client;
-pub(crate) mod serialize;
 pub(crate) mod validity;
 pub(crate) mod net;
 pub mod handover;

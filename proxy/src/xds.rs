@@ -25,7 +25,6 @@ mod state;
 mod stream;
 #[cfg(test)]
 pub(crate) mod tests;
-mod translate;
 mod workload;
 
 pub(crate) use client::{XdsSettings, start};

@@ -66,7 +66,7 @@ mod tests {
 
     use super::*;
     use crate::model::kinds::SecretSpec;
-    use crate::model::tests::key_pair;
+    use crate::model::testing::key_pair;
 
     #[test]
     fn only_a_usable_certificate_is_accepted() {

@@ -105,8 +105,8 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
-    use crate::model::tests::TestLog;
-    use crate::model::tests::acme::{LISTENERS, gateway, update};
+    use crate::model::testing::TestLog;
+    use crate::model::testing::acme::{LISTENERS, gateway, update};
     use crate::model::{Command, Kind};
 
     #[test]

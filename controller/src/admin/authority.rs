@@ -181,7 +181,7 @@ mod tests {
     use prost::Message;
 
     use super::*;
-    use crate::consensus::alone::FakeConsensus;
+    use crate::consensus::testing::FakeConsensus;
     use crate::identity::now;
     use crate::model::Command;
     use crate::model::command::{Issue, IssueCertificate};

@@ -71,7 +71,7 @@ mod tests {
 
     use super::*;
     use crate::model::Command;
-    use crate::model::tests::{TestLog, instance};
+    use crate::model::testing::{TestLog, instance};
 
     fn port(name: &str, port: u32) -> NamedPort {
         NamedPort {

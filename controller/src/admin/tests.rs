@@ -23,7 +23,7 @@ use xds_api::maille::v1::*;
 
 use super::*;
 use crate::consensus::Consensus;
-use crate::consensus::alone::FakeConsensus;
+use crate::consensus::testing::FakeConsensus;
 use crate::fleet::{ClientsBackend, NamespaceFilter, TrafficBackend};
 use crate::identity::{Authority, AuthoritySettings, CaState, CertifyInput, Keyring, ServerTls};
 use crate::model::{Command, State};

@@ -184,7 +184,7 @@ async fn start(
         .add_service(KeyRefreshService::server(keys))
         .add_service(traffic)
         .add_service(ShareService::server(
-            context.node.raft.clone(),
+            Arc::new(context.node.raft.clone()),
             &context.metrics,
         ))
         .add_service(links)

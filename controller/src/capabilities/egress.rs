@@ -60,7 +60,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::model::Command;
-    use crate::model::tests::{TestLog, instance};
+    use crate::model::testing::{TestLog, instance};
 
     #[test]
     fn a_host_that_is_listed_twice_on_one_port_is_reported() {

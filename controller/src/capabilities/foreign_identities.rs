@@ -82,7 +82,7 @@ fn may_match(identity: &str, prefix: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::tests::TestLog;
+    use crate::model::testing::TestLog;
 
     #[test]
     fn foreign_identity_is_reported_with_its_field_path() {

@@ -221,3 +221,56 @@ fn canonical(mut condition: Value) -> String {
     }
     condition.to_string()
 }
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use xds_api::node::LEVEL;
+
+    use crate::capabilities::{join_messages, warnings};
+    use crate::model::testing::{TestLog, service};
+    use crate::model::{Kind, Name, ObjectKey};
+
+    #[test]
+    fn the_route_that_loses_to_an_older_one_is_named() {
+        let object = |kind: &str, name: &str, spec: &str| {
+            format!(
+                "{{apiVersion: gateway.networking.k8s.io/v1, kind: {kind}, metadata: {{name: {name}}}, spec: {{{spec}}}}}"
+            )
+        };
+        // Routes from before an upgrade keep their order.
+        for (level, order) in [(LEVEL, ["site", "a-new"]), (2, ["a-new", "site"])] {
+            let mut log = TestLog::new();
+            log.set_level(level);
+            let listeners =
+                "gatewayClassName: maille, listeners: [{name: http, port: 80, protocol: HTTP}]";
+            log.put(&(service("web") + &object("Gateway", "edge", listeners)))
+                .into_result()
+                .unwrap();
+            for (name, hosts) in [
+                ("site", "a.example"),
+                ("a-new", "a.example"),
+                ("site", "a.example, b.example"),
+            ] {
+                let spec = format!(
+                    "parentRefs: [{{name: edge}}], hostnames: [{hosts}], rules: [{{backendRefs: [{{name: web, port: 80}}]}}]"
+                );
+                log.put(&object("HTTPRoute", name, &spec))
+                    .into_result()
+                    .unwrap();
+            }
+            log.set_level(LEVEL);
+            let mesh = log.state.mesh();
+            let [winner, loser] = order.map(|name| {
+                let key = ObjectKey::new(Kind::HttpRoute, Name::new("default", name));
+                join_messages(&warnings(mesh, &mesh.parsed(&key).unwrap()))
+            });
+            assert_eq!(winner, "");
+            let expected = format!(
+                "spec.rules[0]: is shadowed for `a.example` at Gateway default/edge: HTTPRoute default/{}",
+                order[0]
+            );
+            assert!(loser.starts_with(&expected), "{loser}");
+        }
+    }
+}

@@ -5,7 +5,7 @@ use std::fmt::Write;
 
 use super::*;
 use crate::model::Command;
-use crate::model::tests::{TestLog, instance};
+use crate::model::testing::{TestLog, instance};
 
 const PAGE_HEADER: &str = "\
 <!-- Generated from controller/src/capabilities/table.rs. Do not edit; run the tests with UPDATE_DOCS=1. -->

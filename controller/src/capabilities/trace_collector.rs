@@ -78,7 +78,7 @@ fn carries_grpc(protocol: AppProtocol) -> bool {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::model::tests::TestLog;
+    use crate::model::testing::TestLog;
 
     const SERVICE: &str = "
 apiVersion: v1

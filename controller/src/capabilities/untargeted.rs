@@ -31,7 +31,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::model::Command;
-    use crate::model::tests::{TestLog, instance, service};
+    use crate::model::testing::{TestLog, instance, service};
 
     #[test]
     fn policy_warns_while_its_service_selects_no_workload() {

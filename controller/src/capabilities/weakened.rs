@@ -69,7 +69,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
-    use crate::model::tests::TestLog;
+    use crate::model::testing::TestLog;
 
     #[test]
     fn only_a_protection_that_ends_gets_a_warning() {

@@ -1,6 +1,6 @@
 //! Writes a change within the [handovers](crate::model::policies::handover) that it needs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -131,21 +131,6 @@ impl OpenHandovers {
             }
         }
         self.warnings
-    }
-}
-
-impl Handover {
-    /// Stops withholding the workloads whose streams have all ACKed the assignments.
-    pub(crate) fn confirm(&mut self, proxies: &[Proxy]) {
-        let prefix = format!("{}/", self.name.namespace);
-        let mut has_acked = BTreeMap::new();
-        for proxy in proxies {
-            if let Some(workload) = proxy.node.strip_prefix(&prefix) {
-                *has_acked.entry(workload).or_insert(true) &= proxy.has_acked(self.assigned_index);
-            }
-        }
-        self.withheld
-            .retain(|it| has_acked.get(it.workload.as_str()) != Some(&true));
     }
 }
 

@@ -198,7 +198,7 @@ mod tests {
 
     use super::*;
     use crate::model::command::{Issue, IssueCertificate, SetTrust};
-    use crate::model::tests::{TestLog, instance};
+    use crate::model::testing::{TestLog, instance};
     use crate::model::{Command, IssuanceRecord, K8sSource, Observe, Root};
     use prost::Message;
 

@@ -162,7 +162,7 @@ mod tests {
     use super::*;
     use crate::model::command::{Issue, IssueCertificate, StageObjects};
     use crate::model::policies::handover::{Assignment, WorkloadPort};
-    use crate::model::tests::{TestLog, puts};
+    use crate::model::testing::{TestLog, puts};
     use crate::model::{Command, IssuanceRecord};
 
     const START: i64 = 1_800_000_000;

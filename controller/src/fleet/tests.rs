@@ -20,7 +20,7 @@ use super::fan_out::{self, PeerResult};
 use super::{LocalClients, peer_queries};
 use crate::model::Command;
 use crate::raft::PeerTapStream;
-use crate::raft::tests::cluster::{TEST_TIMEOUT, TestCluster, other_than, rebind};
+use crate::raft::testing::{TEST_TIMEOUT, TestCluster, other_than, rebind};
 use crate::raft::{PeerLink, PeerQueryHandler};
 use crate::traffic::Traffic;
 use crate::util::health::Readiness;

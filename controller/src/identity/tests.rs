@@ -2,7 +2,6 @@
 #![allow(clippy::unwrap_used)]
 
 mod application;
-mod disk;
 mod external;
 mod grant;
 mod import;
@@ -21,9 +20,10 @@ use std::time::Duration;
 use rcgen::{CertificateParams, SanType};
 use rustls_pki_types::CertificateDer;
 
+use super::testing::settings;
 use super::*;
 use crate::config::RootFiles;
-use crate::consensus::alone::FakeConsensus;
+use crate::consensus::testing::FakeConsensus;
 use crate::consensus::{Consensus, ConsensusError};
 use crate::model::{Command, Proposal, TokenPurpose};
 use crate::security::peer_ca::Kek;
@@ -40,19 +40,6 @@ struct TestCa {
     authority: Authority,
     server_tls: ServerTls,
     supervisor: Supervisor,
-}
-
-fn settings() -> AuthoritySettings {
-    AuthoritySettings {
-        controller: "c1".to_owned(),
-        leaf_lifetime: Duration::from_secs(24 * 3600),
-        renew_expired_for: Duration::from_secs(72 * 3600),
-        root: None,
-        external_ca: None,
-        bundle_refresh: None,
-        dns_names: Vec::new(),
-        token_reviewer: None,
-    }
 }
 
 fn start(cluster: &Arc<FakeConsensus>, kek: [u8; 32], settings: AuthoritySettings) -> TestCa {

@@ -128,7 +128,7 @@ mod tests {
 
     use super::*;
     use crate::model::K8sSource;
-    use crate::model::tests::{TestLog, instance};
+    use crate::model::testing::{TestLog, instance};
 
     #[test]
     fn a_template_relabels_its_pods_and_keeps_their_other_labels() {

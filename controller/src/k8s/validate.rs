@@ -187,7 +187,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::model::tests::{TestLog, instance, service};
+    use crate::model::testing::{TestLog, instance, service};
     use crate::model::{Command, Instance, MeshMode, Observe};
 
     /// Returns a log with one Kubernetes namespace.

@@ -249,7 +249,7 @@ fn the_quickstart_is_valid_and_has_no_warning() {
         output.lines().all(|line| line.starts_with("object ")),
         "{output}"
     );
-    crate::model::tests::TestLog::new()
+    crate::model::testing::TestLog::new()
         .put(text)
         .into_result()
         .unwrap();

@@ -233,8 +233,8 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
-    use crate::model::tests::TestLog;
-    use crate::model::tests::observe::{k8s_service, shop, source};
+    use crate::model::testing::TestLog;
+    use crate::model::testing::observe::{k8s_service, shop, source};
 
     fn lines(log: &TestLog) -> Vec<String> {
         let events = log.state.changes().lists().into_iter().flatten();

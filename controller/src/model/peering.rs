@@ -99,4 +99,4 @@ impl Mesh {
 }
 
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;

@@ -17,9 +17,9 @@ use super::exporter::Exporter;
 use super::importer::Importer;
 use super::receipt::{LinkIndices, ProxyAcks, received_roots};
 use super::{ForeignGuard, gaps};
-use crate::model::peering::tests::{export, peered_log, peering, remote, update_link};
 use crate::model::peering::{PeeringLink, UpdateLink};
-use crate::model::tests::{TestLog, instance, service};
+use crate::model::testing::peering::{export, peered_log, peering, remote, update_link};
+use crate::model::testing::{TestLog, instance, service};
 use crate::model::{Command, Kind, Revocation};
 use crate::security::pki;
 use crate::security::tls::Caller;
@@ -308,7 +308,7 @@ async fn a_foreign_controller_reaches_only_the_peering_service() {
         ("east", "/maille.v1.Identity/Certify", false),
         ("west", "/maille.v1.Identity/Certify", true),
     ] {
-        let pem = crate::model::peering::tests::root();
+        let pem = crate::model::testing::peering::root();
         let mut leaf = pki::parse(&pki::parse_pem(pem.as_bytes()).unwrap()[0]).unwrap();
         leaf.uris = vec![crate::identity::controller_identity(domain)];
         let caller = Caller {

@@ -2,17 +2,28 @@
 
 use std::time::{Duration, Instant};
 
+use futures_util::future::BoxFuture;
 use tonic::Status;
 use xds_api::maille::v1::{GrantSharesRequest, ShareRequest, ShareResponse};
 
 use super::Raft;
+use crate::consensus::ShareAllocator;
 
 /// The timeout for the leader's response. The proxy soon sends a newer request anyway.
 const FORWARD_TIMEOUT: Duration = Duration::from_millis(500);
 
+impl ShareAllocator for Raft {
+    fn lease_shares(
+        &self,
+        holder: String,
+        request: ShareRequest,
+    ) -> BoxFuture<'_, Result<ShareResponse, Status>> {
+        Box::pin(self.request_shares(holder, request))
+    }
+}
+
 impl Raft {
-    /// Returns the leader's shares for the workload `holder`. The caller validates the request.
-    pub(crate) async fn lease_shares(
+    async fn request_shares(
         &self,
         holder: String,
         request: ShareRequest,

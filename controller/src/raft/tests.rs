@@ -2,7 +2,7 @@
 
 mod issuance_archive;
 mod clock;
-pub(crate) mod cluster;
+mod sealed_keys;
 mod divergence;
 mod conformance;
 mod feature_level;

@@ -40,7 +40,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
-    use crate::model::tests::{TestLog, instance};
+    use crate::model::testing::{TestLog, instance};
     use crate::model::{Command, Member};
 
     #[test]

@@ -10,7 +10,7 @@ use xds_api::maille::v1::{self as wire, RegisterRequest, RenewRequest, WithdrawR
 
 use super::table::{LeaseKey, LeaseTable};
 use super::*;
-use crate::consensus::alone::FakeConsensus;
+use crate::consensus::testing::FakeConsensus;
 use crate::consensus::{Consensus, ConsensusError};
 use crate::model::{Command, Instance, K8sSource, Member, Name, Observe};
 use crate::security::pki::{CertificateInfo, Validity};
@@ -314,7 +314,7 @@ async fn host_in_a_kubernetes_namespace_needs_a_matching_workload() {
         ..Observe::default()
     }));
     let workload = |spec: &str| {
-        crate::model::tests::puts(&format!(
+        crate::model::testing::puts(&format!(
             "apiVersion: maille.dev/v1alpha1\nkind: Workload\nmetadata: {{namespace: shop, name: web-1}}\nspec: {spec}\n"
         ))
     };

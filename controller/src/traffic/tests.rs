@@ -22,7 +22,7 @@ use super::history::History;
 use super::query::Query;
 use super::table::Clock;
 use super::{Series, TrafficTotals, Visibility, validate_request};
-use crate::model::tests::TestLog;
+use crate::model::testing::TestLog;
 
 const INTERVAL: Duration = Duration::from_secs(10);
 

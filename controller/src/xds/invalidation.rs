@@ -594,3 +594,40 @@ fn add_namespace_workloads(meshes: &[&Mesh; 2], namespace: &str, keys: &mut Keys
         keys.extend(names.map(InvalidationKey::Workload));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn a_port_that_is_no_longer_withheld_invalidates_its_endpoints() {
+        use crate::model::policies::handover::{Assignment, Handover, WorkloadPort};
+        use crate::model::testing::{TestLog, instance, service};
+        use crate::model::{Command, Name};
+
+        let mut log = TestLog::new();
+        log.set_level(xds_api::node::LEVEL);
+        log.run(Command::Register(instance("web", 1)))
+            .into_result()
+            .unwrap();
+        log.put(&service("web")).into_result().unwrap();
+        let port = WorkloadPort {
+            workload: "web".to_owned(),
+            port: 8080,
+        };
+        let [before, after] = [vec![port], Vec::new()].map(|withheld| {
+            log.run(Command::UpdateHandover(Handover {
+                name: Name::new("default", "1"),
+                assignments: vec![Assignment::default()],
+                withheld,
+                ..Handover::default()
+            }));
+            log.state.clone()
+        });
+        let Invalidation::Keys(keys) = invalidate(before.mesh(), after.mesh()) else {
+            panic!("everything is invalidated");
+        };
+        assert!(keys.contains(&InvalidationKey::Endpoints(Name::new("default", "web"))));
+    }
+}

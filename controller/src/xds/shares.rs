@@ -1,6 +1,7 @@
 //! The `RateLimitShares` service, from which native proxies lease shares of mesh-wide rate limits.
 //! It authenticates as xDS does, and forwards each valid request to the leader.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tonic::{Request, Response, Status, async_trait};
@@ -11,8 +12,8 @@ use xds_api::rate_limit::{MAX_LEASED_KEYS, MAX_LIMITS};
 use super::scope::ClientIdentity;
 use super::server::auth::{authorize, client_certificate};
 use super::translate::served_gateway;
+use crate::consensus::ShareAllocator;
 use crate::model::{Kind, Mesh, Name, ObjectKey, Rollout};
-use crate::raft::Raft;
 use crate::util::rate_limit::RateLimiter;
 use crate::util::telemetry::Metrics;
 
@@ -26,17 +27,23 @@ const REQUEST_INTERVAL: Duration = Duration::from_millis(15);
 /// The implementation of `maille.v1.RateLimitShares`.
 #[derive(Debug)]
 pub(crate) struct ShareService {
-    raft: Raft,
+    allocator: Arc<dyn ShareAllocator>,
     requests: RateLimiter,
 }
 
 impl ShareService {
     /// Builds the tonic service. Each request needs a `tls::Caller` extension.
-    pub(crate) fn server(raft: Raft, metrics: &Metrics) -> RateLimitSharesServer<Self> {
+    pub(crate) fn server(
+        allocator: Arc<dyn ShareAllocator>,
+        metrics: &Metrics,
+    ) -> RateLimitSharesServer<Self> {
         let requests = RateLimiter::new("shares", REQUEST_BURST);
         requests.register_metrics(metrics);
-        RateLimitSharesServer::new(Self { raft, requests })
-            .max_decoding_message_size(MAX_REQUEST_BYTES)
+        RateLimitSharesServer::new(Self {
+            allocator,
+            requests,
+        })
+        .max_decoding_message_size(MAX_REQUEST_BYTES)
     }
 }
 
@@ -47,7 +54,7 @@ impl RateLimitShares for ShareService {
         request: Request<ShareRequest>,
     ) -> Result<Response<ShareResponse>, Status> {
         let (_, extensions, mut request) = request.into_parts();
-        let state = self.raft.state().borrow().clone();
+        let state = self.allocator.state().borrow().clone();
         let (leaf, node) = (client_certificate(&extensions)?, request.node.take());
         let (_, client) = authorize(state.mesh(), leaf, node.as_ref())?;
         let holder = client.workload.to_string();
@@ -62,7 +69,7 @@ impl RateLimitShares for ShareService {
             let text = format!("the requested RateLimitPolicy does not apply to {holder}");
             return Err(Status::permission_denied(text));
         }
-        let response = self.raft.lease_shares(holder, request).await;
+        let response = self.allocator.lease_shares(holder, request).await;
         response.map(Response::new)
     }
 }

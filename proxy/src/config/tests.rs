@@ -1,8 +1,8 @@
 //! Tests of configuration parsing, validation errors and printing.
 #![allow(clippy::unwrap_used)]
 
-use super::{ClientAddress, ForwardedFor};
-use super::{Config, ProxyConfig};
+use super::{ClientAddress, Config, ProxyConfig};
+use crate::model::filter::ForwardedFor;
 
 mod gateways;
 mod pods;

@@ -1,7 +1,8 @@
 //! Settings of the data path: HTTP limits, and how the application learns its client's address.
 
 use super::fields::FieldReader;
-use serde::{Deserialize, Serialize};
+use crate::model::filter::ForwardedFor;
+use serde::Serialize;
 use std::collections::BTreeSet;
 use std::num::NonZeroU16;
 use std::ops::RangeInclusive;
@@ -99,17 +100,4 @@ impl FromStr for PortNumber {
         let port = text.parse().map(Self);
         port.map_err(|_| "must be a port from 1 to 65535")
     }
-}
-
-/// The handling of an inbound request's `X-Forwarded-For` header.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub enum ForwardedFor {
-    /// A request without the header gets one.
-    #[default]
-    Add,
-    /// The client's address is also appended to an existing header.
-    Append,
-    /// The header is never changed.
-    Off,
 }

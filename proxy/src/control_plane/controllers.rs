@@ -110,7 +110,7 @@ impl fmt::Display for Controllers {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::testing::fakes::eventually;
+    use crate::testing::eventually;
 
     fn announce(controllers: &Controllers, members: &[&str], via: &str) {
         let members: Vec<String> = members.iter().map(ToString::to_string).collect();

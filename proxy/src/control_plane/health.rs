@@ -134,7 +134,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::config::HealthCheck;
-    use crate::testing::pair::free_address;
+    use crate::testing::free_address;
     use crate::util::supervise::tasks;
 
     /// Returns a port with an exec health check.

@@ -266,9 +266,10 @@ impl Inbound {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use crate::data_path::pair::{TestProxy, server_snapshot};
     use crate::model::snapshot::Protocol;
-    use crate::testing::Authority;
-    use crate::testing::pair::{TestProxy, listener, server_snapshot};
+    use crate::protocol::testing::Authority;
+    use crate::testing::listener;
     use socket2::{Domain, Socket, Type};
 
     #[tokio::test]

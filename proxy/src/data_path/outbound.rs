@@ -179,8 +179,12 @@ impl Outbound {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::testing::pair::{TestProxy, client_snapshot, listener};
-    use crate::testing::{Authority, LogCapture, pair};
+
+    use crate::data_path::pair::{TestProxy, client_snapshot};
+    use crate::protocol::testing::Authority;
+    use crate::testing::LogCapture;
+    use crate::testing::listener;
+    use crate::testing::{SERVICE, free_address};
     use tracing::Level;
 
     /// Size limit of the task of a silent or HTTP/1 connection. Ten thousand of them take 25 MB.
@@ -190,7 +194,7 @@ mod tests {
     async fn public_address_is_external_if_the_workloads_is_private() {
         let authority = Authority::new();
         let snapshot = client_snapshot(
-            pair::free_address(),
+            free_address(),
             crate::model::snapshot::Protocol::Http1,
             vec![],
         );
@@ -226,7 +230,7 @@ mod tests {
     async fn metrics_scrapes_of_sidecars_are_recognized() {
         let authority = Authority::new();
         let snapshot = client_snapshot(
-            pair::free_address(),
+            free_address(),
             crate::model::snapshot::Protocol::Http1,
             vec![],
         );
@@ -248,7 +252,7 @@ mod tests {
     async fn rejected_destination_is_logged_once() {
         let authority = Authority::new();
         let snapshot = client_snapshot(
-            pair::free_address(),
+            free_address(),
             crate::model::snapshot::Protocol::Http1,
             vec![],
         );
@@ -264,9 +268,7 @@ mod tests {
             let stream = TcpStream::connect(address).await.unwrap();
             let error =
                 crate::data_path::router::OpaqueError::Unavailable("no endpoint is reachable");
-            let recorder = proxy
-                .shared
-                .record_connection(Direction::Outbound, pair::SERVICE);
+            let recorder = proxy.shared.record_connection(Direction::Outbound, SERVICE);
             outbound.reject_unreachable(
                 crate::protocol::tcp::Stream::new(stream),
                 &error,
@@ -286,7 +288,7 @@ mod tests {
     async fn failed_egress_connection_is_counted() {
         let authority = Authority::new();
         let snapshot = client_snapshot(
-            pair::free_address(),
+            free_address(),
             crate::model::snapshot::Protocol::Http1,
             vec![],
         );
@@ -294,9 +296,7 @@ mod tests {
         let outbound = Outbound::new(proxy.shared.clone(), OutboundSettings::default());
         let accepting = listener();
         let stream = TcpStream::connect(accepting.local_addr().unwrap()).await;
-        outbound
-            .passthrough(stream.unwrap(), pair::free_address())
-            .await;
+        outbound.passthrough(stream.unwrap(), free_address()).await;
         assert_eq!(proxy.count("maille_errors_total", &["connect"]), 1.0);
     }
 
@@ -304,7 +304,7 @@ mod tests {
     async fn a_connections_task_is_small() {
         let authority = Authority::new();
         let snapshot = client_snapshot(
-            pair::free_address(),
+            free_address(),
             crate::model::snapshot::Protocol::Http1,
             vec![],
         );

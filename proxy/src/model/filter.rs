@@ -11,6 +11,7 @@ mod mirror;
 mod rewrite;
 
 pub(crate) use cors::Cors;
+pub(crate) use forwarded_for::ForwardedFor;
 pub(crate) use forwarded_for::{ClientIp, FORWARDED_FOR, ForwardedForFilter};
 pub(crate) use headers::{HeaderChange, HeaderChanges};
 pub(crate) use mirror::Mirror;

@@ -8,7 +8,7 @@ pub(crate) use method::RequestMethod;
 pub(crate) use path::{RequestPath, URL_OVERRIDES, leading_slashes, may_equal, may_start_with};
 pub(crate) use values::is_same_name;
 
-use crate::util::serialize::readable;
+use crate::model::serialize::readable;
 use http::HeaderName;
 use http::header::HOST;
 use http::request::Parts;

@@ -34,7 +34,7 @@ pub(crate) use gateway::{
 };
 pub(crate) use inbound::{
     AccessLogFormat, CertificateRule, ExplicitListener, HeaderRule, InboundPort, InboundResource,
-    MtlsMode, Pattern, Rule, RuleAction, RuleConditions, TracingConfig,
+    MILLION, MtlsMode, Pattern, Rule, RuleAction, RuleConditions, TracingConfig,
 };
 pub(crate) use listener::{
     DomainNames, Host, Listener, PeeredDomain, Protocol, Revocations, Roots, SniRoute,
@@ -52,7 +52,7 @@ pub(crate) use route::{
 pub(crate) use token::{ClaimRule, MissingToken, TokenExemption};
 pub(crate) use upstreams::{GatewayPorts, Upstreams};
 
-use crate::util::serialize::sorted;
+use crate::model::serialize::sorted;
 use serde::Serialize;
 use std::sync::Arc;
 

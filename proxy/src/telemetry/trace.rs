@@ -18,7 +18,6 @@ mod tests;
 pub(crate) use attributes::string_attribute;
 pub(crate) use id::TraceId;
 pub(crate) use outcome::SpanOutcome;
-pub(crate) use propagation::MILLION;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) use propagation::check_round_trip;
 pub(crate) use queue::SpanQueue;

@@ -1,6 +1,6 @@
 //! Test servers and clients that are unaware of the mesh.
 
-use super::pair::listener;
+use super::listener;
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full};

@@ -1,8 +1,8 @@
 //! Test helpers for tracing.
 
-use super::pair::OUT;
+use super::OUT;
+use crate::model::snapshot::MILLION;
 use crate::model::snapshot::TracingConfig;
-use crate::telemetry::trace::MILLION;
 use xds_api::opentelemetry::proto::common::v1::any_value::Value;
 use xds_api::opentelemetry::proto::trace::v1::Span;
 

@@ -2,8 +2,8 @@
 
 use super::gateway::GatewayState;
 use super::publish::{DependencyGraph, Key, SnapshotBuilder};
-use super::translate::{ResourceValue, translate, translate_gateway};
 use crate::model::snapshot::{InboundStatus, Snapshot};
+use crate::model::translate::{ResourceValue, translate, translate_gateway};
 use bytes::Bytes;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;

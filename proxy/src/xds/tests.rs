@@ -1,11 +1,7 @@
 //! Tests of the xDS client against a fake control plane: subscriptions, warming and restarts.
 #![allow(clippy::unwrap_used)]
 
-mod gateway_messages;
-mod messages;
-
-pub(crate) use gateway_messages::*;
-pub(crate) use messages::*;
+pub(crate) use crate::model::testing::*;
 
 use super::client::RESPONSE_TIMEOUT;
 use super::persist::{POLICY_SAVE_TIMEOUT, SAVE_DELAY};
@@ -13,11 +9,11 @@ use super::{WorkloadInfo, XdsHandle, XdsLookup, XdsSettings, start};
 use crate::control_plane::controllers::Controllers;
 use crate::control_plane::identity;
 use crate::control_plane::identity::{Identity, IdentityStore};
+use crate::control_plane::testing::{FakeController, TestCa, tls_front, tls_front_on};
 use crate::model::snapshot::{DestinationResolver, InboundStatus, Resolution, Snapshot};
+use crate::model::testing::{TRUST_DOMAIN, spiffe};
 use crate::testing::LogCapture;
-use crate::testing::fakes::{
-    FakeController, TRUST_DOMAIN, TestCa, eventually, spiffe, tls_front, tls_front_on,
-};
+use crate::testing::eventually;
 use crate::util::supervise::{Tasks, tasks};
 use std::sync::Arc;
 use std::time::Duration;

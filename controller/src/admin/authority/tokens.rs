@@ -106,7 +106,7 @@ mod tests {
     use tonic::Code;
 
     use super::*;
-    use crate::consensus::alone::FakeConsensus;
+    use crate::consensus::testing::FakeConsensus;
 
     #[tokio::test]
     async fn a_cluster_without_a_root_is_unavailable_so_that_clients_retry() {

@@ -131,8 +131,8 @@ mod tests {
     use super::*;
     use crate::model::Command;
     use crate::model::peering::UpdateLink;
-    use crate::model::peering::tests::{peered_log, remote, update_link};
-    use crate::model::tests::{instance, service, upgrade::member};
+    use crate::model::testing::peering::{peered_log, remote, update_link};
+    use crate::model::testing::{instance, service, upgrade::member};
 
     #[test]
     fn every_affected_object_is_named() {

@@ -351,7 +351,7 @@ fn salt(client: &str, sequence: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::tests::{TestLog, service};
+    use crate::model::testing::{TestLog, service};
 
     #[test]
     fn a_stage_reaches_its_share_and_at_least_one() {

@@ -12,13 +12,9 @@ use tonic::Code;
 use xds_api::generated::google::rpc;
 
 use super::*;
-use crate::{
-    consensus::alone::FakeConsensus,
-    model::{
-        Command, Proposal,
-        tests::{instance, route, service},
-    },
-};
+use crate::consensus::testing::FakeConsensus;
+use crate::model::testing::{instance, route, service};
+use crate::model::{Command, Proposal};
 
 #[derive(Debug)]
 struct FakeReader(Arc<FakeConsensus>);
@@ -437,7 +433,7 @@ spec: {parentRefs: [{kind: Service, name: web, sectionName: htp}]}
 #[tokio::test]
 async fn an_exported_secret_has_no_key_and_keeps_the_stored_one() {
     use crate::model::command::SetLevel;
-    use crate::model::tests::{puts, tls_secret};
+    use crate::model::testing::{puts, tls_secret};
 
     let fixture = Fixture::new();
     let level = xds_api::node::LEVEL;

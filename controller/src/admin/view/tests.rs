@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::model::Command;
-use crate::model::tests::{TestLog, instance, observe::user_settings, service};
+use crate::model::testing::{TestLog, instance, observe::user_settings, service};
 
 const POLICY: &str = "apiVersion: maille.dev/v1alpha1\nkind: TrafficPolicy\nmetadata: {name: web}\nspec: {targetRef: {name: web}, connectTimeout: 2s}\n";
 const ROUTE: &str = "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {name: web}\nspec: {parentRefs: [{kind: Service, name: web}], rules: [{filters: [{type: URLRewrite, urlRewrite: {hostname: other.test}}], backendRefs: [{name: web, port: 80}]}]}\n";

@@ -4,7 +4,7 @@
 use xds_api::node::LEVEL;
 
 use super::*;
-use crate::model::tests::{TestLog, instance};
+use crate::model::testing::{TestLog, instance};
 use crate::model::{Command, Instance};
 
 const SERVICES: &str = "

@@ -318,7 +318,7 @@ mod tests {
 
     use super::*;
     use crate::consensus::Consensus;
-    use crate::consensus::alone::FakeConsensus;
+    use crate::consensus::testing::FakeConsensus;
     use crate::identity::issuance_writer::IssuanceWriter;
     use crate::identity::{AuthoritySettings, Keyring, ServerTls};
     use crate::security::peer_ca::Kek;

@@ -2,7 +2,7 @@
 
 use super::names::OnePod;
 use super::*;
-use crate::model::tests::observe::{pod, source};
+use crate::model::testing::observe::{pod, source};
 use crate::model::{Name, Observe};
 
 #[tokio::test]

@@ -1,53 +1,10 @@
 //! Tests that the root key and the data key never leave the process in plaintext, in the log or in
 //! a snapshot.
 
-use base64::Engine;
-use bytes::Bytes;
-
 use super::*;
+use crate::identity::testing::{contains_secret, plaintext_keys, scalar, unsealed};
 use crate::model::State;
 use crate::model::command::SetTrust;
-
-/// Returns the encodings in which a secret might leak: raw, hex, and base64 at every alignment.
-fn encodings(secret: &[u8]) -> Vec<Vec<u8>> {
-    let mut encodings = vec![
-        secret.to_vec(),
-        hex::encode(secret).into_bytes(),
-        hex::encode_upper(secret).into_bytes(),
-    ];
-    for shift in 0..3 {
-        let padded = [&vec![0; shift][..], secret].concat();
-        let text = base64::engine::general_purpose::STANDARD_NO_PAD.encode(padded);
-        // The first and last groups depend on the surrounding bytes.
-        encodings.push(text.as_bytes()[4..text.len() - 4].to_vec());
-    }
-    encodings
-}
-
-pub(super) fn contains_secret(haystack: &[u8], secret: &[u8]) -> bool {
-    encodings(secret).iter().any(|encoding| {
-        haystack
-            .windows(encoding.len())
-            .any(|window| window == encoding)
-    })
-}
-
-/// Extracts the private scalar from PKCS#8, to find the key in any container format.
-fn scalar(pkcs8: &[u8]) -> Vec<u8> {
-    let offset = pkcs8
-        .windows(2)
-        .position(|window| window == [0x04, 0x20])
-        .unwrap();
-    pkcs8[offset + 2..offset + 34].to_vec()
-}
-
-pub(super) fn plaintext_keys(state: &State, keyring: &Keyring) -> [Vec<u8>; 2] {
-    let root = super::super::root::unseal(state, keyring).unwrap();
-    [
-        scalar(&root.key.to_pkcs8().unwrap()),
-        keyring.data_key(state).unwrap().as_bytes().to_vec(),
-    ]
-}
 
 fn serialized(proposals: &[Proposal], state: &State) -> Vec<u8> {
     let mut bytes: Vec<u8> = proposals
@@ -59,15 +16,6 @@ fn serialized(proposals: &[Proposal], state: &State) -> Vec<u8> {
     }
     bytes.extend_from_slice(format!("{state:?} {proposals:?}").as_bytes());
     bytes
-}
-
-/// Builds the secret that a proposer would write if it forgot to seal.
-pub(super) fn unsealed(name: &str, plaintext: &[u8]) -> crate::model::SealedSecret {
-    crate::model::SealedSecret {
-        name: name.to_owned(),
-        sealed_by: "nothing".to_owned(),
-        blob: Bytes::copy_from_slice(plaintext),
-    }
 }
 
 #[tokio::test]
@@ -170,7 +118,9 @@ async fn imported_root_is_used_only_with_its_matching_key() {
 
 #[tokio::test]
 async fn the_key_of_a_secret_is_sealed_repeatably_and_only_for_that_secret() {
-    use crate::model::{Name, kinds::SecretSpec, tests::key_pair};
+    use crate::model::Name;
+    use crate::model::kinds::SecretSpec;
+    use crate::model::testing::key_pair;
 
     let ca = TestCa::ready().await;
     let (state, sealer) = (

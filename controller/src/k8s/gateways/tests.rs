@@ -15,7 +15,7 @@ use crate::k8s::sync::pending::ObservedItem;
 use crate::k8s::sync::resource_index::ResourceIndex;
 use crate::model::gateway::resolve;
 use crate::model::kinds::gateway::GATEWAY_LEVEL;
-use crate::model::tests::TestLog;
+use crate::model::testing::TestLog;
 use crate::model::{Command, Kind, Name, Observe};
 
 #[derive(Debug)]

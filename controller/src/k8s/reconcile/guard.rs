@@ -117,7 +117,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::model::Command;
-    use crate::model::tests::{TestLog, puts};
+    use crate::model::testing::{TestLog, puts};
 
     #[test]
     fn only_the_namespaces_on_which_a_policy_depends_are_guarded() {

@@ -8,8 +8,8 @@ use crate::k8s::gateways::deployed::DeployedGateway;
 use crate::k8s::sync::pending::{ItemKey, ObservedItem, PendingChanges};
 use crate::k8s::sync::resource_index::ResourceIndex;
 use crate::model::kinds::gateway::GATEWAY_LEVEL;
-use crate::model::tests::observe::too_many_services;
-use crate::model::tests::{TestLog, instance};
+use crate::model::testing::observe::too_many_services;
+use crate::model::testing::{TestLog, instance};
 use crate::model::{Command, MeshMode, Name, ObservedObject};
 
 const NOW: &str = "2026-12-18T12:00:00Z";

@@ -289,8 +289,8 @@ mod tests {
     use super::*;
     use crate::k8s::stub;
     use crate::k8s::sync::resource_index::ResourceIndex;
-    use crate::model::tests::TestLog;
-    use crate::model::tests::observe::{pod, shop, source};
+    use crate::model::testing::TestLog;
+    use crate::model::testing::observe::{pod, shop, source};
     use crate::model::{Command, Observe};
 
     #[derive(Debug)]

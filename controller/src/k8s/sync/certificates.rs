@@ -299,7 +299,7 @@ mod tests {
     use crate::k8s::stub;
     use crate::k8s::sync::resource_index::ResourceIndex;
     use crate::model::kinds::gateway::GATEWAY_LEVEL;
-    use crate::model::tests::TestLog;
+    use crate::model::testing::TestLog;
     use crate::security::peer_ca::Kek;
 
     fn gateway(secret: &str) -> ObservedItem {

@@ -72,8 +72,8 @@ mod tests {
     use super::*;
     use crate::k8s::sync::resource_index::ResourceIndex;
     use crate::model::Command;
-    use crate::model::tests::observe::shop;
-    use crate::model::tests::upgrade::upgraded;
+    use crate::model::testing::observe::shop;
+    use crate::model::testing::upgrade::upgraded;
 
     fn check(kind: Kind, spec: &Value, expected: bool) {
         let mut log = upgraded();

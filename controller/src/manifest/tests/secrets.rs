@@ -4,7 +4,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
 
 use crate::manifest::read;
-use crate::model::tests::key_pair;
+use crate::model::testing::key_pair;
 
 #[test]
 fn a_key_is_separated_from_its_secret() {

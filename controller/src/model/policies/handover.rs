@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use imbl::OrdMap;
+use xds_api::maille::v1::Proxy;
 
 use super::extension::{ExtendedPorts, takes_precedence};
 use super::policy_attachment::target_key;
@@ -77,6 +78,19 @@ pub(crate) struct WorkloadPort {
 }
 
 impl Handover {
+    /// Stops withholding the workloads whose streams have all ACKed the assignments.
+    pub(crate) fn confirm(&mut self, proxies: &[Proxy]) {
+        let prefix = format!("{}/", self.name.namespace);
+        let mut has_acked = BTreeMap::new();
+        for proxy in proxies {
+            if let Some(workload) = proxy.node.strip_prefix(&prefix) {
+                *has_acked.entry(workload).or_insert(true) &= proxy.has_acked(self.assigned_index);
+            }
+        }
+        self.withheld
+            .retain(|it| has_acked.get(it.workload.as_str()) != Some(&true));
+    }
+
     /// Returns the command that removes this handover.
     pub(crate) fn removal(&self) -> Self {
         Self {

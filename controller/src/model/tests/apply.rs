@@ -4,7 +4,7 @@ use bytes::Bytes;
 use prost::Message;
 use xds_api::node::LEVEL;
 
-use super::{TestLog, instance, puts, route, service};
+use crate::model::testing::{TestLog, instance, puts, route, service};
 use crate::model::{
     AnyObject, ApplyResult, Command, Health, IssuanceRecord, Kind, Member, Mesh, MeshChange,
     MeshMode, Name, ObjectKey, RejectionCode, Root, SealedSecret, State, TokenPurpose, TokenRecord,

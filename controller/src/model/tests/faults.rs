@@ -1,7 +1,7 @@
 //! Tests of fault policies: the feature level, references and expiry.
 
-use super::{TestLog, puts, service};
 use crate::model::command::StageObjects;
+use crate::model::testing::{TestLog, puts, service};
 use crate::model::{ApplyResult, Command, Kind, Member, Mesh, MeshChange, Name, ObjectKey, State};
 
 /// Ten seconds after the start of a `TestLog`.

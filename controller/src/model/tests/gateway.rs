@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use xds_api::gateway::shard_of;
 
-use super::{TestLog, puts, service, tls_secret};
 use crate::model::gateway::{self, GatewayIndex, hostnames_intersect, resolve};
 use crate::model::references::conditions::{Condition, route_conditions};
+use crate::model::testing::{TestLog, puts, service, tls_secret};
 use crate::model::{AnyObject, Command, Kind, Mesh, Name, ObjectKey};
 
 const HTTP: &str = "{name: http, port: 80, protocol: HTTP}";
@@ -289,7 +289,7 @@ fn gateways_need_the_feature_level() {
 }
 
 #[test]
-fn the_older_route_wins_and_the_other_is_named() {
+fn the_older_route_wins() {
     let check = |level: u32, order: [&str; 2]| {
         let mut log = TestLog::new();
         log.set_level(level);
@@ -312,16 +312,6 @@ fn the_older_route_wins_and_the_other_is_named() {
             routes.iter().map(|it| &it.name.name).collect::<Vec<_>>(),
             order
         );
-        let [winner, loser] = order.map(|name| {
-            let route = mesh.parsed(&key(Kind::HttpRoute, name)).unwrap();
-            crate::capabilities::join_messages(&crate::capabilities::warnings(mesh, &route))
-        });
-        assert_eq!(winner, "");
-        let expected = format!(
-            "spec.rules[0]: is shadowed for `a.example` at Gateway default/edge: HTTPRoute default/{}",
-            order[0]
-        );
-        assert!(loser.starts_with(&expected), "{loser}");
     };
     check(xds_api::node::LEVEL, ["site", "a-new"]);
     // Routes from before an upgrade keep their order.

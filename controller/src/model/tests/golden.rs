@@ -7,8 +7,10 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 
+use super::revocation::certificate;
 use super::trust::{issue, root};
-use super::{TestLog, instance, observe, puts, revocation::certificate, route, service};
+use crate::model::testing::observe;
+use crate::model::testing::{TestLog, instance, puts, route, service};
 use crate::model::{
     ApplyResult, Command, Issuer, Kind, Member, Name, ObjectKey, Observe, Proposal, Rejection,
     RejectionCode, Root, RootPhase, SealedSecret, State, TokenRecord,

@@ -1,7 +1,7 @@
 //! Tests of JWT policies: the feature level, and the life cycle of fetched keys.
 
-use super::{TestLog, service};
 use crate::model::policies::key_sets::{KeySource, UpdateKeySet, WITHDRAWN_KEYS};
+use crate::model::testing::{TestLog, service};
 use crate::model::{Command, Kind, MeshChange, Name, ObjectKey, State};
 
 const POLICY: &str = "apiVersion: maille.dev/v1alpha1\nkind: JWTPolicy\nmetadata: {name: p}\nspec: {targetRef: {name: web}, issuers: [{issuer: a, audiences: [web], jwksUrl: 'https://a.example/keys'}]}\n";

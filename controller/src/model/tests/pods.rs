@@ -2,8 +2,8 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use super::observe::{headless_shop, k8s_service, pod, shop, source};
-use super::{TestLog, instance};
+use crate::model::testing::observe::{headless_shop, k8s_service, pod, shop, source};
+use crate::model::testing::{TestLog, instance};
 use crate::model::{Command, Health, Instance, MeshMode, Name, Observe};
 
 fn address() -> IpAddr {

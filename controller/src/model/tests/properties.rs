@@ -3,8 +3,9 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::observe::{k8s_service, pod, source};
-use super::{TestLog, instance, puts, revocation::certificate, route, service};
+use super::revocation::certificate;
+use crate::model::testing::observe::{k8s_service, pod, source};
+use crate::model::testing::{TestLog, instance, puts, route, service};
 use crate::model::{
     ApplyResult, Command, DecodeError, Instance, Kind, Name, ObjectKey, Observe, Proposal, State,
     TokenRecord,

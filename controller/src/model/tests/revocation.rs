@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use prost::Message;
 
-use super::{TestLog, instance, service};
+use crate::model::testing::{TestLog, instance, service};
 use crate::model::{
     ApplyResult, Command, IssuanceRecord, Name, RejectionCode, Revocation, State,
     command::{Issue, IssueCertificate, Unrevoke},

@@ -1,9 +1,9 @@
 //! Tests of staged rollouts.
 
-use super::observe::{too_many_services, user_settings};
-use super::{TestLog, instance, puts, route, service};
 use crate::model::command::{DeleteObject, MoveRollout, RolloutStep, StageObjects, WriteObjects};
 use crate::model::rollout::bucket;
+use crate::model::testing::observe::{too_many_services, user_settings};
+use crate::model::testing::{TestLog, instance, puts, route, service};
 use crate::model::{ApplyResult, Command, Kind, Name, ObjectKey, RejectionCode, State};
 
 fn stage(write: Command, max_bucket: u32) -> Command {
@@ -117,7 +117,7 @@ fn writes_that_conflict_with_a_rollout_are_rejected() {
 #[test]
 fn k8s_managed_objects_cannot_be_staged() {
     let mut log = TestLog::new();
-    let batch = Command::Observe(super::observe::shop(1));
+    let batch = Command::Observe(crate::model::testing::observe::shop(1));
     log.run(batch).into_result().unwrap();
     let web = service("web").replace("{name: web}", "{name: web, namespace: shop}");
     let (code, text) = rejected(log.run(stage(puts(&web), 9)));

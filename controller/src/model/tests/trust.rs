@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use prost::Message;
 
-use super::TestLog;
+use crate::model::testing::TestLog;
 use crate::model::{
     ApplyResult, Command, IssuanceRecord, RejectionCode, Root, RootPhase,
     command::{Issue, IssueCertificate, SetTrust},

@@ -1,29 +1,13 @@
 //! Tests of the conditions under which an upgrade is finalized.
 
+use crate::model::testing::upgrade::{member, upgraded};
 use xds_api::node::{HOLD_LABEL, LEVEL};
 
-use super::{TestLog, puts, service};
+use crate::model::Kind;
+use crate::model::testing::{TestLog, puts, service};
 use crate::model::upgrade::UpgradeBlocker;
-use crate::model::{Command, Kind, Member};
 
 const RATE_LIMIT: &str = "{apiVersion: maille.dev/v1alpha1, kind: RateLimitPolicy, metadata: {name: web}, spec: {targetRef: {name: web}, total: {requests: 5}}}";
-
-/// Returns the command with which a controller reports its feature level.
-pub(crate) fn member(id: u64, max_level: u32) -> Command {
-    Command::PutMember(Member {
-        id,
-        name: format!("c{id}"),
-        max_level,
-        ..Member::default()
-    })
-}
-
-/// Returns a mesh at feature level 1 whose only controller has been upgraded.
-pub(crate) fn upgraded() -> TestLog {
-    let mut log = TestLog::new();
-    log.run(member(1, LEVEL)).into_result().unwrap();
-    log
-}
 
 fn hold(log: &mut TestLog, value: &str) {
     let settings = format!(

@@ -4,7 +4,7 @@
 use std::process::Command;
 use std::time::Duration;
 
-use super::cluster::{
+use crate::raft::testing::{
     NAMES, TestCluster, has_service, other_than, retry_until_ok, service_proposal, wait_until,
     write_service,
 };

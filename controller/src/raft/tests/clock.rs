@@ -3,10 +3,10 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::cluster::{
+use crate::model::Command;
+use crate::raft::testing::{
     NAMES, TestCluster, retry_until_ok, service_proposal, wait_until, write_service,
 };
-use crate::model::Command;
 
 const YEAR: u64 = 365 * 24 * 60 * 60 * 1000;
 

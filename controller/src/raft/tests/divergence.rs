@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use xds_api::maille::v1 as proto;
 
-use super::cluster::{TestCluster, wait_until};
 use crate::model::State;
+use crate::raft::testing::{TestCluster, wait_until};
 
 /// Returns each controller's latest digest, once all are for the same entry.
 fn digests(cluster: &TestCluster) -> Option<Vec<proto::Digest>> {

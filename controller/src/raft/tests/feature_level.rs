@@ -1,8 +1,8 @@
 //! Tests for feature level gating.
 #![allow(clippy::unwrap_used)]
 
-use super::cluster::{TestCluster, service_proposal};
 use crate::model::Command;
+use crate::raft::testing::{TestCluster, service_proposal};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn command_above_the_feature_level_never_enters_the_log() {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::cluster::{NAMES, TestCluster, reopen, wait_until};
+use crate::raft::testing::{NAMES, TestCluster, reopen, wait_until};
 use crate::store::directory::DirectoryMembership;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

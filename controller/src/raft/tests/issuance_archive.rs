@@ -3,11 +3,11 @@
 
 use prost::Message;
 
-use super::cluster::{NAMES, TestCluster, wait_until, write_until_compacted};
 use crate::model::command::{Issue, IssueCertificate};
 use crate::model::{Command, IssuanceRecord};
 use crate::raft::Raft;
 use crate::raft::storage::issuance_archive::RECORD_BYTES;
+use crate::raft::testing::{NAMES, TestCluster, wait_until, write_until_compacted};
 use crate::store::table::Table;
 
 /// Builds a command that issues a certificate that expired `seconds` ago.

@@ -10,21 +10,21 @@ use xds_api::join_token::JoinToken;
 use xds_api::maille::v1 as proto;
 use xds_api::node::LEVEL;
 
-use super::cluster::{
-    NAMES, TEST_TIMEOUT, TestCluster, has_service, other_than, rebind, retry_until_ok,
-    service_proposal, wait_for_promotion, wait_until, write_service, write_until_compacted,
-};
 use crate::model::codec::sha256;
 use crate::model::{Command, Member, Proposal, TokenPurpose, TokenRecord};
 use crate::raft::leadership::transfer::MAX_TARGET_SILENCE;
 use crate::raft::membership::members::change_membership;
 use crate::raft::status::acked_within;
+use crate::raft::testing::{
+    NAMES, TEST_TIMEOUT, TestCluster, has_service, other_than, rebind, retry_until_ok,
+    service_proposal, wait_for_promotion, wait_until, write_service, write_until_compacted,
+};
 use crate::raft::transport::network::ChannelKind;
 use crate::raft::transport::wire::LeaderRequest;
 use crate::raft::{MembershipError, Raft};
 use crate::store::directory::DataDirectory;
 use crate::store::file_system::Disk;
-use crate::store::file_system::tests::FullDiskFs;
+use crate::store::testing::FullDiskFs;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_controllers_bootstrap_in_any_order_and_all_accept_writes() {

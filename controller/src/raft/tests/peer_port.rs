@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::cluster::{TEST_TIMEOUT, TestCluster};
+use crate::raft::testing::{TEST_TIMEOUT, TestCluster};
 use crate::raft::transport::service::server;
 
 /// The HTTP/2 client preface, followed by an empty SETTINGS frame.

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use super::cluster::{
+use crate::raft::leadership::check_quorum::current_vote;
+use crate::raft::testing::{
     NAMES, TEST_TIMEOUT, TestCluster, has_service, service_proposal, wait_until, write_service,
 };
-use crate::raft::leadership::check_quorum::current_vote;
 use crate::raft::{Consistency, Raft};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,10 +1,10 @@
 //! Tests for recovery from a single surviving disk.
 #![allow(clippy::unwrap_used)]
 
-use super::cluster::{
+use crate::raft::RecoverySource;
+use crate::raft::testing::{
     NAMES, TestCluster, has_service, reopen, settings, wait_for_promotion, write_service,
 };
-use crate::raft::RecoverySource;
 
 /// Part of the error that stops a controller from an earlier recovery epoch.
 const FENCED: &str = "recovered without this controller's data directory";

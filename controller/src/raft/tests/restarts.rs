@@ -3,12 +3,12 @@
 
 use std::time::{Duration, Instant};
 
-use super::cluster::{
+use crate::consensus::ConsensusError;
+use crate::raft::propose::{LeaderError, MAX_IN_FLIGHT};
+use crate::raft::testing::{
     NAMES, TEST_TIMEOUT, TestCluster, has_service, other_than, rebind, retry_until_ok,
     service_proposal, wait_until, write_service,
 };
-use crate::consensus::ConsensusError;
-use crate::raft::propose::{LeaderError, MAX_IN_FLIGHT};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn repeated_leader_crashes_lose_no_acknowledged_write() {
@@ -207,7 +207,7 @@ async fn writes_are_rejected_before_the_disk_fills_and_resume_afterwards() {
             .expect("not ready in time");
         assert!(has_service(&raft.state().borrow(), "with room"));
         let result = raft
-            .propose(super::cluster::service_proposal("another"))
+            .propose(crate::raft::testing::service_proposal("another"))
             .await;
         if full {
             assert!(

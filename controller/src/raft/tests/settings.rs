@@ -1,8 +1,8 @@
 //! Tests for the openraft settings that safety depends on.
 #![allow(clippy::unwrap_used)]
 
-use super::cluster::settings;
 use crate::raft::Timing;
+use crate::raft::testing::settings;
 
 /// Leader restore loses acknowledged writes under `kill -9`: one log ID gets two payloads.
 #[test]

@@ -7,19 +7,19 @@ use std::time::{Duration, Instant};
 use futures_util::stream;
 use xds_api::maille::v1::SnapshotPart;
 
-use super::cluster::{
-    NAMES, TEST_TIMEOUT, TestCluster, has_service, other_than, wait_until, write_service,
-    write_until_compacted,
-};
 use crate::model::State;
 use crate::raft::leadership::check_quorum::current_vote;
 use crate::raft::restore;
+use crate::raft::testing::{
+    NAMES, TEST_TIMEOUT, TestCluster, has_service, other_than, wait_until, write_service,
+    write_until_compacted,
+};
 use crate::raft::transport::wire::encode_snapshot;
 use crate::raft::types::{SnapshotMeta, StoredMembership, from_stored_vote, log_id};
 use crate::security::peer_ca::{AdminCertificateSpec, AdminGrant, ClusterSecrets, init};
-use crate::store::file_system::tests::FullDiskFs;
 use crate::store::log::Position;
 use crate::store::snapshot::inspect;
+use crate::store::testing::FullDiskFs;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lagging_follower_installs_a_snapshot_and_restarts_from_it() {

@@ -10,7 +10,7 @@ use std::sync::mpsc;
 
 use super::*;
 use crate::store::file_system::Disk;
-use crate::store::file_system::tests::PanickingFs;
+use crate::store::testing::PanickingFs;
 
 const SMALL_SEGMENT: u64 = 64 << 10;
 

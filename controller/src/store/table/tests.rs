@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::*;
 use crate::store::file_system::Disk;
-use crate::store::file_system::tests::{FullDiskFs, PanickingFs};
+use crate::store::testing::{FullDiskFs, PanickingFs};
 
 fn open(path: &Path) -> Result<Tables, StoreError> {
     Tables::open(path, Arc::new(Disk), OnFailure(Arc::new(|_| ())))

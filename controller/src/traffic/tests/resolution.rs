@@ -2,8 +2,8 @@
 
 use xds_api::maille::v1::{Direction, Flow, Party};
 
-use crate::model::tests::observe::shop;
-use crate::model::tests::{TestLog, instance};
+use crate::model::testing::observe::shop;
+use crate::model::testing::{TestLog, instance};
 use crate::model::{Command, Name, Observe};
 use crate::traffic::FlowResolver;
 

@@ -11,9 +11,10 @@ use crate::model::command::{
     DeleteObject, HealthChange, InstanceRemoval, MoveRollout, PutObject, RemoveInstances,
     ReportHealth, SetTrust, StageObjects,
 };
-use crate::model::peering::{LinkStatus, UpdateLink, tests as peering};
-use crate::model::tests::observe::source;
-use crate::model::tests::{TestLog, instance, key_pair, puts, tls_secret};
+use crate::model::peering::{LinkStatus, UpdateLink};
+use crate::model::testing::observe::source;
+use crate::model::testing::peering;
+use crate::model::testing::{TestLog, instance, key_pair, puts, tls_secret};
 use crate::model::{
     Command, EnvoyListeners, Instance, Kind, Name, ObjectKey, Observe, ObservedObject, Root,
 };

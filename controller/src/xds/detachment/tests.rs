@@ -5,7 +5,7 @@ use xds_api::node::LEVEL;
 
 use super::*;
 use crate::model::command::{DeleteObject, WriteObjects};
-use crate::model::tests::{TestLog, instance, puts};
+use crate::model::testing::{TestLog, instance, puts};
 use crate::model::{Command, Instance, Kind, Name};
 
 const JWT: &str = "issuers: [{issuer: a, audiences: [web], jwksUrl: 'https://a.test/keys'}]";

@@ -18,8 +18,8 @@ use xds_api::server::XdsVariant;
 use super::*;
 use crate::model::command::{MoveRollout, RolloutStep, StageObjects};
 use crate::model::rollout::bucket;
-use crate::model::tests::observe::{shop, user_settings};
-use crate::model::tests::{TestLog, puts};
+use crate::model::testing::observe::{shop, user_settings};
+use crate::model::testing::{TestLog, puts};
 use crate::model::{Command, Health, Kind, Name};
 use crate::xds::scope::InstanceClaim;
 use crate::xds::translate::native::tests::sample;
@@ -290,14 +290,14 @@ fn only_changed_resources_are_sent() {
 fn route_change_adds_new_cluster_first_and_removes_old_one_last() {
     let mut fixture = Fixture::new();
     fixture.log.put(
-        &crate::model::tests::route("api", "api", "web-v2", 80)
+        &crate::model::testing::route("api", "api", "web-v2", 80)
             .replace("metadata: {", "metadata: {namespace: shop, "),
     );
     fixture.publish();
     fixture.subscribe_as_proxy(&["out/api.shop:80"]);
     fixture.drain();
     fixture.log.put(
-        &crate::model::tests::route("api", "api", "web", 80)
+        &crate::model::testing::route("api", "api", "web", 80)
             .replace("metadata: {", "metadata: {namespace: shop, "),
     );
     fixture.publish();
@@ -401,8 +401,8 @@ fn subscriptions_follow_service_deletion_and_creation() {
             "EDS -shop/db:5432".to_owned()
         ]
     );
-    let late =
-        crate::model::tests::service("late").replace("name: late}", "name: late, namespace: shop}");
+    let late = crate::model::testing::service("late")
+        .replace("name: late}", "name: late, namespace: shop}");
     fixture.log.put(&late).into_result().unwrap();
     fixture.publish();
     let lines = fixture.drain();

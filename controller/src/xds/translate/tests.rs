@@ -15,8 +15,8 @@ use xds_api::envoy::extensions::filters::network::tcp_proxy::v3::tcp_proxy::Clus
 
 use super::route::l4::BLACKHOLE;
 use super::*;
-use crate::model::tests::observe::{pod, shop, source, too_many_services, user_settings};
-use crate::model::tests::{TestLog, puts};
+use crate::model::testing::observe::{pod, shop, source, too_many_services, user_settings};
+use crate::model::testing::{TestLog, puts};
 use crate::model::{Command, Instance, Kind, ObjectKey, Observe, ObservedObject};
 
 mod auth;

@@ -79,7 +79,7 @@ async fn is_listening(addresses: &[SocketAddr]) -> bool {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::testing::pair::free_address;
+    use crate::testing::free_address;
     use crate::util::supervise::tasks;
     use tokio::net::TcpListener;
 

@@ -143,7 +143,7 @@ impl OutputTail {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::testing::fakes::eventually;
+    use crate::testing::eventually;
     use std::time::Duration;
 
     fn shell(script: &str) -> Vec<String> {

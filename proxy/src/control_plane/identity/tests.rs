@@ -3,10 +3,10 @@
 
 use super::*;
 use crate::control_plane::controllers::Controllers;
+use crate::control_plane::testing::{CallerIdentity, FakeController, TestCa, serve, stall_disk};
 use crate::model::snapshot::{Roots, Snapshot};
-use crate::testing::fakes::{
-    CallerIdentity, FakeController, TRUST_DOMAIN, TestCa, eventually, serve, spiffe, stall_disk,
-};
+use crate::model::testing::{TRUST_DOMAIN, spiffe};
+use crate::testing::eventually;
 use crate::util::supervise::{TaskExits, Tasks, tasks};
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;

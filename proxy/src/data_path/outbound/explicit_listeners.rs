@@ -113,10 +113,11 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::data_path::outbound::OutboundSettings;
+    use crate::data_path::pair::{TestProxy, client_snapshot};
     use crate::model::snapshot::Protocol;
-    use crate::testing::Authority;
-    use crate::testing::fakes::eventually;
-    use crate::testing::pair::{TestProxy, client_snapshot, free_address};
+    use crate::protocol::testing::Authority;
+    use crate::testing::eventually;
+    use crate::testing::free_address;
     use futures_util::FutureExt;
     use tokio::time::{Instant, timeout};
 

@@ -155,9 +155,10 @@ impl BindingCache {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use crate::data_path::pair::{TestProxy, client_snapshot};
     use crate::model::snapshot::{Protocol, ResourceMap};
-    use crate::testing::Authority;
-    use crate::testing::pair::{OUT, TestProxy, client_snapshot, free_address};
+    use crate::protocol::testing::Authority;
+    use crate::testing::{OUT, free_address};
 
     #[tokio::test]
     async fn idle_binding_does_not_retain_an_old_snapshot() {

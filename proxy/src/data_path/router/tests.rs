@@ -2,14 +2,13 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
+use crate::data_path::pair::{TestProxy, client_snapshot, endpoint, forward, route};
 use crate::model::snapshot::{Protocol, RouteAction, Routes, Snapshot};
 use crate::protocol::http::Body;
+use crate::protocol::testing::Authority;
 use crate::telemetry::record::{Record, RecordKind};
-use crate::testing::Authority;
 use crate::testing::apps::echo_server;
-use crate::testing::pair::{
-    SERVICE, TestProxy, client_snapshot, endpoint, forward, free_address, route,
-};
+use crate::testing::{SERVICE, free_address};
 use http::Request;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};

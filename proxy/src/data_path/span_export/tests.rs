@@ -2,11 +2,13 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
+use crate::data_path::pair::{TestProxy, client_snapshot, endpoint};
 use crate::model::snapshot::Protocol;
+use crate::protocol::testing::Authority;
 use crate::telemetry::trace::SpanQueue;
+use crate::testing::LogCapture;
 use crate::testing::apps::{self, TEST_TIMEOUT};
-use crate::testing::pair::{TestProxy, client_snapshot, endpoint, free_address};
-use crate::testing::{Authority, LogCapture};
+use crate::testing::free_address;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response};
 use http_body::Frame;

@@ -3,7 +3,7 @@
 
 use super::{FilterContext, FilterStop};
 use crate::model::matcher::StringMatch;
-use crate::util::serialize::readable;
+use crate::model::serialize::readable;
 use http::header::{
     ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,
     ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE,

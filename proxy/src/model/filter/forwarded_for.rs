@@ -1,10 +1,22 @@
 //! `X-Forwarded-For` filter, which tells an application the address of its client.
 
-use crate::config;
 use http::request::Parts;
 use http::{HeaderName, HeaderValue};
 use serde::Serialize;
 use std::net::IpAddr;
+
+/// The handling of an inbound request's `X-Forwarded-For` header.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, serde::Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum ForwardedFor {
+    /// A request without the header gets one.
+    #[default]
+    Add,
+    /// The client's address is also appended to an existing header.
+    Append,
+    /// The header is never changed.
+    Off,
+}
 
 /// The addresses of the client and of the intermediate proxies.
 pub(crate) const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
@@ -27,9 +39,9 @@ pub(crate) struct ForwardedForFilter {
 
 impl ForwardedForFilter {
     /// Creates the filter for a connection from `source`, unless `mode` turns it off.
-    pub(crate) fn new(mode: config::ForwardedFor, source: IpAddr) -> Option<Self> {
-        (mode != config::ForwardedFor::Off).then(|| Self {
-            append: mode == config::ForwardedFor::Append,
+    pub(crate) fn new(mode: ForwardedFor, source: IpAddr) -> Option<Self> {
+        (mode != ForwardedFor::Off).then(|| Self {
+            append: mode == ForwardedFor::Append,
             source,
             source_text: header_value(source),
         })

@@ -1,6 +1,6 @@
 //! Header modifier filters.
 
-use crate::util::serialize::readable;
+use crate::model::serialize::readable;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use serde::Serialize;
 

@@ -2,7 +2,7 @@
 
 use super::{FilterContext, FilterStop};
 use crate::model::matcher::PathMatch;
-use crate::util::serialize::readable;
+use crate::model::serialize::readable;
 use http::header::HOST;
 use http::request::Parts;
 use http::uri::{Authority, PathAndQuery};

@@ -1,7 +1,7 @@
 //! The places in a request that may hold a token.
 
 use super::TokenError;
-use crate::util::serialize::readable;
+use crate::model::serialize::readable;
 use http::header::{AUTHORIZATION, COOKIE};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use serde::Serialize;

@@ -1,7 +1,7 @@
 //! Checks one token: its issuer, times, signature, audience and type.
 
 use super::{Claims, KeyRefreshQueue};
-use crate::util::serialize::readable;
+use crate::model::serialize::readable;
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use http::{HeaderName, HeaderValue};

@@ -1,7 +1,7 @@
 //! The checks of external and basic authentication.
 
 use super::Rule;
-use crate::util::serialize::readable;
+use crate::model::serialize::readable;
 use http::HeaderValue;
 use serde::Serialize;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! Clusters and endpoints: load balancing, outlier detection and circuit breakers of one service
 //! port.
 
-use crate::config::HostPort;
-use crate::util::serialize::readable;
+use crate::model::host_port::HostPort;
+use crate::model::serialize::readable;
 use serde::{Serialize, Serializer};
 use serde_json::json;
 use std::net::SocketAddr;

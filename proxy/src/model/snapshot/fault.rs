@@ -1,6 +1,6 @@
 //! The faults to inject into the attempts of a route.
 
-use crate::util::serialize::readable;
+use crate::model::serialize::readable;
 use http::StatusCode;
 use serde::Serialize;
 use std::sync::Arc;

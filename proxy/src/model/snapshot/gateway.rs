@@ -18,7 +18,7 @@ pub(crate) use policy::{GatewayPolicy, RuleScope};
 pub(crate) use shard::{Shard, VirtualHost};
 
 use super::{AuthCheck, RateLimitPolicy};
-use crate::util::serialize::readable;
+use crate::model::serialize::readable;
 use ipnet::IpNet;
 use serde::Serialize;
 use std::net::IpAddr;

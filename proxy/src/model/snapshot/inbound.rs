@@ -4,7 +4,7 @@ use super::RateLimitPolicy;
 use super::listener::Protocol;
 use super::token::{ClaimRule, MissingToken};
 use crate::model::jwt::JwtVerifier;
-use crate::util::serialize::sorted;
+use crate::model::serialize::sorted;
 use ipnet::IpNet;
 use serde::{Serialize, Serializer};
 use std::collections::{BTreeMap, HashMap};
@@ -198,6 +198,9 @@ pub(crate) enum AccessLogFormat {
     /// One JSON object per line.
     Json,
 }
+
+/// The denominator of the sampling rate.
+pub(crate) const MILLION: u32 = 1_000_000;
 
 /// The workload's distributed tracing config.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]

@@ -1,7 +1,7 @@
 //! The workload's rate limit policies.
 
 use crate::model::matcher::RouteMatch;
-use crate::util::serialize::readable;
+use crate::model::serialize::readable;
 use http::HeaderName;
 use serde::Serialize;
 use std::sync::Arc;

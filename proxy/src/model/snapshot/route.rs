@@ -3,7 +3,7 @@
 use super::Faults;
 use crate::model::filter::Filters;
 use crate::model::matcher::RouteMatch;
-use crate::util::serialize::readable;
+use crate::model::serialize::readable;
 use http::StatusCode;
 use serde::{Serialize, Serializer};
 use serde_json::json;

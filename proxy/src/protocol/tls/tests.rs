@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::testing::Authority;
+use crate::protocol::testing::Authority;
 use crate::util::net;
 
 async fn handshake(

@@ -239,7 +239,7 @@ impl Drop for StreamLease {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::testing::fakes::eventually;
+    use crate::testing::eventually;
     use crate::util::supervise;
     use std::io;
     use std::pin::Pin;

@@ -163,9 +163,10 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::model::snapshot::MeshProtocol;
+    use crate::protocol::testing::Authority;
+    use crate::testing::LogCapture;
     use crate::testing::apps::TEST_TIMEOUT;
-    use crate::testing::pair::{SERVER, listener};
-    use crate::testing::{Authority, LogCapture};
+    use crate::testing::{SERVER, listener};
     use tracing::Level;
 
     #[tokio::test]

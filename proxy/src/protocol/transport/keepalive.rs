@@ -142,7 +142,7 @@ impl PingWatch {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::testing::frames::{DATA, PREFACE, frame};
+    use crate::protocol::testing::frames::{DATA, PREFACE, frame};
 
     #[tokio::test]
     async fn a_ping_right_after_data_is_not_a_keepalive() {

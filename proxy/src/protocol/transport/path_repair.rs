@@ -175,7 +175,7 @@ fn push_string(block: &mut Vec<u8>, text: &[u8]) {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::testing::frames::{DATA, frame};
+    use crate::protocol::testing::frames::{DATA, frame};
     use proptest::prelude::*;
 
     const SENT: &str = r#"/?q={"a":<1>}"#;

@@ -265,12 +265,13 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::model::snapshot::MeshProtocol;
+    use crate::protocol::testing::Authority;
+    use crate::protocol::testing::frames::{SETTINGS, frame};
+    use crate::protocol::testing::mesh_address;
     use crate::protocol::tls::Alpn;
     use crate::telemetry::metrics::Metrics;
-    use crate::testing::Authority;
     use crate::testing::apps::TEST_TIMEOUT;
-    use crate::testing::frames::{SETTINGS, frame};
-    use crate::testing::pair::{listener, mesh_address};
+    use crate::testing::listener;
     use crate::util::net;
     use crate::util::supervise;
     use tokio::io::AsyncWriteExt;

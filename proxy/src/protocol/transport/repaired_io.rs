@@ -127,7 +127,7 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for RepairedIo<I> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::testing::frames::{DATA, PREFACE, frame, get};
+    use crate::protocol::testing::frames::{DATA, PREFACE, frame, get};
     use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 
     /// Returns what arrives of `sent`, if writes and reads have at most these sizes.

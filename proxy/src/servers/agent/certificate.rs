@@ -51,7 +51,8 @@ fn certificates(chain: &[CertificateDer<'_>]) -> String {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::testing::fakes::{TestCa, spiffe};
+    use crate::control_plane::testing::TestCa;
+    use crate::model::testing::spiffe;
     use rustls::pki_types::PrivateKeyDer;
     use rustls::pki_types::pem::PemObject;
 

@@ -170,7 +170,8 @@ fn generation(files: &[(&str, &String)]) -> String {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::testing::fakes::{TestCa, spiffe, stall_disk};
+    use crate::control_plane::testing::{TestCa, stall_disk};
+    use crate::model::testing::spiffe;
     use crate::util::supervise::Readiness;
     use futures_util::FutureExt;
     use std::os::unix::fs::MetadataExt;

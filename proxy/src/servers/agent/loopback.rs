@@ -77,7 +77,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::testing::chown_socket;
-    use crate::testing::pair::free_address;
+    use crate::testing::free_address;
 
     #[tokio::test]
     async fn accepts_own_user_but_not_other_users_or_closed_sockets() {

@@ -265,9 +265,10 @@ impl RelayUpstream {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use crate::control_plane::testing::TestCa;
+    use crate::model::testing::spiffe;
     use crate::testing::LogCapture;
-    use crate::testing::fakes::{TestCa, spiffe};
-    use crate::testing::pair::free_address;
+    use crate::testing::free_address;
     use crate::util::supervise::tasks;
     use tracing::Level;
 

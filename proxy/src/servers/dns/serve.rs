@@ -332,7 +332,7 @@ async fn resolve_any(clients: Vec<&XdsHandle>, name: &str) -> XdsLookup<Arc<Host
 mod tests {
     use super::super::DnsLabels;
     use super::*;
-    use crate::testing::fakes::eventually;
+    use crate::testing::eventually;
     use crate::util::supervise::tasks;
 
     /// An A query for `a`.

@@ -5,9 +5,6 @@ use super::id::{SpanId, TraceId};
 use super::{b3, w3c};
 use http::HeaderMap;
 
-/// The denominator of the sampling rate.
-pub(crate) const MILLION: u32 = 1_000_000;
-
 /// Reads the first valid context. W3C wins over B3.
 fn extract(headers: &HeaderMap) -> Option<ReceivedContext> {
     w3c::extract(headers)

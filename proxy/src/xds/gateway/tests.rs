@@ -5,8 +5,9 @@ use super::fetch::KeyFetcher;
 use super::keys::load_key;
 use super::{GatewayState, GatewayStream};
 use crate::control_plane::controllers::connect;
+use crate::control_plane::testing::{TestCa, serve};
 use crate::model::snapshot::GatewayPorts;
-use crate::testing::fakes::{TestCa, serve, spiffe};
+use crate::model::testing::spiffe;
 use crate::xds::state::XdsState;
 use crate::xds::tests::{
     GATEWAY, any, cluster, endpoints, gateway_listener, gateway_resource, gateway_shard,

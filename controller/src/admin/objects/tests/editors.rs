@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::model::command::SetLevel;
-use crate::model::tests::upgrade::member;
+use crate::model::testing::upgrade::member;
 
 fn at_level(level: u32) -> Fixture {
     let fixture = Fixture::new();

@@ -5,8 +5,10 @@ use xds_api::maille::v1 as api;
 use super::{Fixture, error_text};
 use crate::admin::ObjectBackend;
 use crate::consensus::Consensus;
-use crate::model::tests::upgrade::member;
-use crate::model::{Command, command::SetLevel, tests::service};
+use crate::model::Command;
+use crate::model::command::SetLevel;
+use crate::model::testing::service;
+use crate::model::testing::upgrade::member;
 
 const BAD_SECRET: &str =
     "{apiVersion: v1, kind: Secret, metadata: {name: tls}, stringData: {tls.crt: x, tls.key: x}}";

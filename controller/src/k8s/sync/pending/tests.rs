@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::model::command::{InstanceRemoval, RemoveInstances};
-use crate::model::tests::{TestLog, instance};
+use crate::model::testing::{TestLog, instance};
 use crate::model::{ApplyResult, Command, Health};
 
 fn source(uid: &str, version: u64) -> K8sSource {
@@ -65,7 +65,7 @@ fn new_pod_with_a_proxy_waits_for_the_inputs_of_its_policies() {
     let (mut pending, mut log) = with_pods(0);
     (2..=PROTECTION_LEVEL).for_each(|level| log.set_level(level));
     let meshed = |name: &str, version| {
-        let pod = crate::model::tests::observe::pod(name, source(name, version));
+        let pod = crate::model::testing::observe::pod(name, source(name, version));
         let node = format!("node-{version}");
         ObservedItem::Pod(Box::new(Instance { node, ..pod }))
     };
@@ -92,7 +92,7 @@ fn new_pod_with_a_proxy_waits_for_the_inputs_of_its_policies() {
 
 #[test]
 fn policies_precede_their_targets_and_a_replaced_pod_leaves_at_once() {
-    use crate::model::tests::observe;
+    use crate::model::testing::observe;
     let (mut pending, mut log) = with_pods(0);
     (2..=PROTECTION_LEVEL).for_each(|level| log.set_level(level));
     let meshed = |uid| ObservedItem::Pod(Box::new(observe::pod("db-0", source(uid, 1))));
@@ -431,7 +431,7 @@ fn fields_of_level_2_are_committed_only_once_the_level_has_risen() {
     draining.node_addresses = vec!["10.99.0.1".to_owned()];
     pending.upsert(ObservedItem::Pod(draining));
     let mut service =
-        crate::model::tests::observe::k8s_service("web", "10.96.0.7", source("s1", 1));
+        crate::model::testing::observe::k8s_service("web", "10.96.0.7", source("s1", 1));
     let exposed = r#"],"exposure":{"nodePorts":{"30080":80}}}}"#;
     service.json = service.json.replace("]}}", exposed);
     pending.upsert(ObservedItem::Object(service));

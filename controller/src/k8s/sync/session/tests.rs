@@ -10,13 +10,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use xds_api::maille::v1::Proxy;
 
 use super::*;
-use crate::consensus::alone::FakeConsensus;
+use crate::consensus::testing::FakeConsensus;
 use crate::consensus::{Consensus, ConsensusError};
 use crate::k8s::status::writer::AckSource;
 use crate::k8s::stub;
 use crate::k8s::sync::K8sSyncMetrics;
 use crate::k8s::sync::metrics::KindLabels;
-use crate::model::tests::observe::{k8s_service, pod, source};
+use crate::model::testing::observe::{k8s_service, pod, source};
 use crate::model::{Command, Instance, ObjectKey, Observe, ObservedObject};
 
 #[derive(Debug)]

@@ -6,8 +6,8 @@ use serde_json::json;
 
 use super::*;
 use crate::model::Command;
-use crate::model::peering::tests::{peered_log, peering};
-use crate::model::tests::TestLog;
+use crate::model::testing::TestLog;
+use crate::model::testing::peering::{peered_log, peering};
 
 fn command(name: &str, is_current: bool) -> Command {
     let name = name.to_owned();

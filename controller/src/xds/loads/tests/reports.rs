@@ -11,8 +11,8 @@ use xds_api::load_metrics::RESPONSE_SECONDS;
 use super::super::report::{
     InFlight, LoadCounts, LoadTarget, MAX_CLUSTERS, MAX_LOCALITIES, MAX_METRICS, TargetLoad, parse,
 };
-use crate::model::tests::TestLog;
-use crate::model::tests::observe::{headless_shop, shop};
+use crate::model::testing::TestLog;
+use crate::model::testing::observe::{headless_shop, shop};
 use crate::model::{Command, Name, Observe};
 use crate::xds::names::ServicePortRef;
 use crate::xds::scope::Dialect;

@@ -17,7 +17,7 @@ use xds_api::type_url::TypeUrl;
 
 use super::*;
 use crate::consensus::ConsensusError;
-use crate::model::tests::TestLog;
+use crate::model::testing::TestLog;
 use crate::model::{ApplyResult, Proposal};
 use crate::security::pki::{CertificateInfo, Validity};
 use crate::security::tls::{Caller, DrainHandle};

@@ -4,7 +4,7 @@ use xds_api::gateway::{SHARDS, shard_of};
 use xds_api::maille::v1::FetchKeysRequest;
 
 use super::*;
-use crate::model::tests::tls_secret;
+use crate::model::testing::tls_secret;
 use crate::xds::gateway_keys::requested_certificates;
 
 const LISTENER: &str = "gateway/shop/edge";

@@ -5,8 +5,8 @@ use xds_api::workload_digest::WorkloadDigest;
 
 use super::*;
 use crate::model::command::{InstanceRemoval, RemoveInstances};
-use crate::model::tests::instance;
-use crate::model::tests::observe::{pod, source};
+use crate::model::testing::instance;
+use crate::model::testing::observe::{pod, source};
 use crate::model::{Instance, Observe};
 
 const SENT: &str = "LDS +in/shop/web-1";

@@ -1,7 +1,7 @@
 //! Tests of the resources that Envoy receives for pods behind headless services.
 
 use super::*;
-use crate::model::tests::observe::{headless_shop, pod, source};
+use crate::model::testing::observe::{headless_shop, pod, source};
 use crate::model::{Health, Instance, Observe};
 
 /// Creates an Envoy stream that has ACKed its initial configuration.

@@ -26,7 +26,7 @@ use xds_api::envoy::extensions::http::early_header_mutation::header_mutation::v3
 use xds_api::envoy::extensions::transport_sockets::tls::v3::{Secret, secret};
 
 use super::*;
-use crate::model::tests::{TestLog, instance, puts};
+use crate::model::testing::{TestLog, instance, puts};
 use crate::model::{Command, EnvoyListeners, Kind};
 use crate::xds::translate::native::tests::sample;
 

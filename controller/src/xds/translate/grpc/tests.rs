@@ -21,7 +21,7 @@ use xds_api::envoy::extensions::transport_sockets::tls::v3::{
 
 use super::*;
 use crate::model::kinds::route::http::Match;
-use crate::model::tests::{TestLog, instance, puts};
+use crate::model::testing::{TestLog, instance, puts};
 use crate::model::{Command, Instance, Name};
 use crate::xds::translate::native::tests::sample;
 use crate::xds::translate::route::matching::route_match;

@@ -16,7 +16,7 @@ use xds_api::envoy::extensions::transport_sockets::tls::v3::Secret;
 use xds_api::maille::v1;
 
 use super::*;
-use crate::model::tests::{TestLog, instance, puts};
+use crate::model::testing::{TestLog, instance, puts};
 use crate::model::{Command, Name};
 
 mod pods;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::*;
 use crate::capabilities::{Feature, SupportLevel, TABLE, warnings};
 use crate::model::command::{SetTrust, WriteObjects};
-use crate::model::tests::instance;
+use crate::model::testing::instance;
 use crate::model::{AnyObject, EnvoyListeners, Revocation, Root};
 use crate::xds::cache::ResourceCache;
 use crate::xds::hashes::resource_hashes;

@@ -3,7 +3,7 @@
 use xds_api::maille::v1::{Inbound, Protocol};
 
 use super::*;
-use crate::model::tests::observe::k8s_service;
+use crate::model::testing::observe::k8s_service;
 use crate::model::{EnvoyListeners, InstancePort, MeshMode};
 
 /// Returns a mesh with pods `native` and `envoy`, which declare no protocol, and one service for

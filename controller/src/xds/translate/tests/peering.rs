@@ -5,8 +5,8 @@ use xds_api::type_url::TypeUrl;
 use super::capabilities::manifest;
 use crate::capabilities::Dialect;
 use crate::model::peering::UpdateLink;
-use crate::model::peering::tests::{export, peered_log, remote, update_link};
-use crate::model::tests::{instance, service};
+use crate::model::testing::peering::{export, peered_log, remote, update_link};
+use crate::model::testing::{instance, service};
 use crate::model::{Command, Kind, Mesh};
 use crate::xds::translate::translate;
 

@@ -4,7 +4,7 @@ use xds_api::maille::v1;
 use xds_api::node::PROTECTION_LEVEL;
 
 use super::*;
-use crate::model::tests::{instance, service};
+use crate::model::testing::{instance, service};
 
 const SELECTOR: &str = "selector: {matchLabels: {app: web}}";
 const SERVICE: &str = "targetRef: {name: web}";

@@ -76,7 +76,7 @@ mod tests {
 
     use super::*;
     use crate::model::Command;
-    use crate::model::tests::{TestLog, instance};
+    use crate::model::testing::{TestLog, instance};
 
     /// `expected` has a letter for each of identity, default denial and deny rules, on port 8080
     /// and on the other ports.

@@ -108,8 +108,8 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
-    use crate::model::tests::observe::{shop, user_settings};
-    use crate::model::tests::{TestLog, instance};
+    use crate::model::testing::observe::{shop, user_settings};
+    use crate::model::testing::{TestLog, instance};
     use crate::model::{Command, Instance, Owner};
 
     const COLLECTOR: &str = "collector: {name: otel, namespace: shop, port: 4317}";

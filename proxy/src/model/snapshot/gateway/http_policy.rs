@@ -1,7 +1,7 @@
 //! The `HTTPPolicy` settings of a gateway's listener or route rule.
 
+use crate::model::serialize::readable;
 use crate::model::snapshot::{Pattern, Routes};
-use crate::util::serialize::readable;
 use regex::Regex;
 use serde::Serialize;
 use std::sync::Arc;

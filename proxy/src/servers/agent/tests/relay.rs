@@ -2,11 +2,13 @@
 
 use super::TestAgent;
 use crate::control_plane::registration::RegistrationState;
+use crate::control_plane::testing::{
+    CallerIdentity, FakeController, TestCa, serve, tls_front, tls_front_on,
+};
+use crate::model::testing::spiffe;
 use crate::servers::agent::failover::FAILOVER_TIMEOUT;
 use crate::servers::agent::relay::MAX_CALLS;
-use crate::testing::fakes::{
-    CallerIdentity, FakeController, TestCa, eventually, serve, spiffe, tls_front, tls_front_on,
-};
+use crate::testing::eventually;
 use ::http::{HeaderMap, Request, Response};
 use bytes::Bytes;
 use http_body_util::{BodyExt, StreamBody};

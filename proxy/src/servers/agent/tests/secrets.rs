@@ -1,8 +1,8 @@
 //! Tests of the agent's SDS server.
 
 use super::TestAgent;
+use crate::control_plane::testing::TestCa;
 use crate::servers::agent::certificate;
-use crate::testing::fakes::TestCa;
 use prost::Message;
 use std::time::Duration;
 use tokio::sync::mpsc;

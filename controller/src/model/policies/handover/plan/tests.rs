@@ -2,8 +2,7 @@
 
 use super::*;
 use crate::model::command::{DeleteObject, WriteObjects};
-use crate::model::tests::{TestLog, instance, puts, route, service};
-use crate::xds::{Invalidation, InvalidationKey, invalidate};
+use crate::model::testing::{TestLog, instance, puts, route, service};
 
 const TARGET: &str = "targetRef: {name: web}";
 
@@ -215,10 +214,6 @@ fn a_withheld_port_is_no_endpoint_and_survives_a_snapshot() {
     handover.withheld.clear();
     log.run(Command::UpdateHandover(handover));
     assert_eq!(log.state.mesh().endpoints(&service, 80).len(), 1);
-    let Invalidation::Keys(keys) = invalidate(before.mesh(), log.state.mesh()) else {
-        panic!("everything is invalidated");
-    };
-    assert!(keys.contains(&InvalidationKey::Endpoints(service)));
 }
 
 #[test]

@@ -12,7 +12,7 @@ use xds_api::maille::v1::Revoked;
 use xds_api::type_url::TypeUrl;
 
 use crate::model::command::Unrevoke;
-use crate::model::tests::{TestLog, instance};
+use crate::model::testing::{TestLog, instance};
 use crate::model::{Command, Name, Revocation};
 use crate::xds::scope::Dialect;
 use crate::xds::translate::{envoy, translate};

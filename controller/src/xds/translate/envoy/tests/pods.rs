@@ -1,7 +1,7 @@
 //! Tests of pods that are dialled by pod address.
 
 use super::*;
-use crate::model::tests::observe::{headless_shop, shop};
+use crate::model::testing::observe::{headless_shop, shop};
 use crate::model::{MeshMode, Observe};
 
 const POD_ADDR: &str = "10.0.0.7:8080";

@@ -65,7 +65,7 @@ fn excluded_ports_get_no_rule() {
 fn an_older_sidecar_denies_a_port_with_a_jwt_policy() {
     let objects = [
         "apiVersion: maille.dev/v1alpha1\nkind: Workload\nmetadata: {name: vault, labels: {app: web}}\nspec: {ports: [{port: 8080}]}\n---\n",
-        &crate::model::tests::service("web"),
+        &crate::model::testing::service("web"),
         "apiVersion: maille.dev/v1alpha1\nkind: JWTPolicy\nmetadata: {name: p}\nspec: {targetRef: {name: web}, issuers: [{issuer: a, audiences: [web], jwksUrl: 'https://a.example/keys'}]}\n",
     ];
     let mut log = TestLog::new();

@@ -1,7 +1,7 @@
 //! Tests of pods that are dialled by pod address.
 
 use super::*;
-use crate::model::tests::observe::{headless_shop, shop, source};
+use crate::model::testing::observe::{headless_shop, shop, source};
 use crate::model::{Instance, Observe};
 use xds_api::envoy::config::route::v3::route::Action;
 
@@ -65,7 +65,7 @@ fn reused_address_expects_the_new_pods_identity() {
     headless(&mut log);
     let next = Instance {
         identity: "spiffe://test.mesh/ns/shop/sa/other".to_owned(),
-        ..crate::model::tests::observe::pod("other-1", source("p2", 9))
+        ..crate::model::testing::observe::pod("other-1", source("p2", 9))
     };
     let reassigned = Observe {
         term: 1,

@@ -4,7 +4,7 @@
 use super::H2;
 use crate::config::{HttpGetAction, ProbeScheme};
 use crate::control_plane::health::targets::ProbeTargets;
-use crate::testing::fakes::TestCa;
+use crate::control_plane::testing::TestCa;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Stdio;
